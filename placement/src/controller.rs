@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use crate::catalog::{Catalog, ClusterSettings, Command, InitCluster, RulesStep, ScaleGroups};
+use crate::catalog::{Catalog, ClusterSettings, Command, InitCluster, ScaleGroups};
 use crate::parts::{Bootstrap, PlacementParts, Voter};
 use crate::planner::{self, PlannerLimits};
 use crate::propose::{ProposalError, propose};
@@ -45,14 +45,6 @@ pub(crate) struct ClusterInitSettings {
     pub(crate) cluster_id: ClusterId,
     pub(crate) voters: Vec<Voter>,
     pub(crate) bootstrap: Bootstrap,
-}
-
-/// The result of a controller step.
-enum ControllerStepResult {
-    /// The catalog changed, so the next step runs immediately.
-    Done,
-    /// The step had nothing to do or failed, so the next step runs after a delay.
-    Idle,
 }
 
 impl Controller {
@@ -92,11 +84,10 @@ impl Controller {
             leadership.wait_for(|leadership| leadership.here).await?;
             // Any change from here on triggers another step.
             map.mark_unchanged();
-            let stepped = self.step().await;
+            let has_changed = self.step().await;
             let retry = async {
-                match stepped {
-                    ControllerStepResult::Done => {}
-                    ControllerStepResult::Idle => sleep(POLL_INTERVAL).await,
+                if !has_changed {
+                    sleep(POLL_INTERVAL).await;
                 }
             };
             tokio::select! {
@@ -109,32 +100,33 @@ impl Controller {
         }
     }
 
-    async fn step(&self) -> ControllerStepResult {
+    /// Returns whether the step has changed the catalog, in which case the next step runs immediately.
+    async fn step(&self) -> bool {
         // Check locally first, because confirming leadership costs a quorum round.
         let (catalog, term) = (self.view.catalog(), self.group.leadership().term);
         let health = self.reports.health(term, &catalog);
         let (command, decisions) = decide(&catalog, &health, &self.beginning, self.limits);
         self.reports.record(term, &catalog, &decisions);
         if command.is_none() {
-            self.transfer_oracle(&decisions).await;
-            return ControllerStepResult::Idle;
+            self.transfer_oracle(&decisions, &health).await;
+            return false;
         }
         let Confirmed { term, .. } = match self.group.confirm().await {
             Ok(confirmed) => confirmed,
             Err(error) => {
                 tracing::debug!(%error, "controller could not confirm leadership");
-                return ControllerStepResult::Idle;
+                return false;
             }
         };
         let catalog = self.view.catalog();
         let health = self.reports.health(term, &catalog);
         let (Some(command), decisions) = decide(&catalog, &health, &self.beginning, self.limits)
         else {
-            return ControllerStepResult::Idle;
+            return false;
         };
         // Checked after reading the catalog, so that no event after a pause can trigger a step.
         if *self.paused.borrow() {
-            return ControllerStepResult::Idle;
+            return false;
         }
         match propose(&self.group, term, &command).await {
             Ok(answer) => {
@@ -144,34 +136,48 @@ impl Controller {
                     .iter()
                     .filter(|it| it.command() == Some(&command))
                     .for_each(log_admitted);
-                ControllerStepResult::Done
+                true
             }
             Err(ProposalError::Refused(refusal)) => {
                 tracing::warn!(%refusal, "the catalog rejected a controller step");
-                ControllerStepResult::Idle
+                false
             }
             Err(error @ (ProposalError::NotLeader { .. } | ProposalError::Unknown(_))) => {
                 tracing::debug!(?error, "controller step failed; retrying");
-                ControllerStepResult::Idle
+                false
             }
         }
     }
 
     /// Performs an admitted transfer of the placement group's leadership. The other transfers go to their nodes.
-    async fn transfer_oracle(&self, decisions: &[Decision]) {
-        let is_due = |it: &&Decision| it.hold.is_none() && it.proposal.policy == Policy::OracleZone;
-        let Some(&Action::Transfer { to, .. }) =
-            decisions.iter().find(is_due).map(|it| &it.proposal.action)
-        else {
-            return;
-        };
-        let mut targets = self.group.transfer_targets().into_iter();
-        if let Some(target) = targets.find(|it| it.is_responsive && it.node == to.0) {
+    async fn transfer_oracle(&self, decisions: &[Decision], health: &Health) {
+        let mut targets = self.group.transfer_targets();
+        targets.retain(|it| it.is_responsive);
+        let nodes = Vec::from_iter(targets.iter().map(|it| NodeId(it.node)));
+        let to = oracle_target(decisions, health, &nodes);
+        if let Some(target) = targets.iter().find(|it| Some(NodeId(it.node)) == to) {
             let result = self.group.transfer_lead(target.replica, TRANSFER_TIMEOUT);
             let (result, to) = (result.await, target.node);
             tracing::info!(to, ?result, "moving the oracle to the preferred zone");
         }
     }
+}
+
+/// Returns the target of an admitted transfer of the oracle: the proposed node if it is `responsive`, or else the first
+/// responsive node of the preferred zone. A node can send its reports while its placement replica does not respond.
+pub(crate) fn oracle_target(
+    decisions: &[Decision],
+    health: &Health,
+    responsive: &[NodeId],
+) -> Option<NodeId> {
+    let is_due = |it: &&Decision| it.hold.is_none() && it.proposal.policy == Policy::OracleZone;
+    let Action::Transfer { to, .. } = decisions.iter().find(is_due)?.proposal.action else {
+        return None;
+    };
+    let preferred = responsive
+        .iter()
+        .filter(|it| health.preferred_leaders.contains(it));
+    preferred.copied().min_by_key(|node| *node != to)
 }
 
 fn log_admitted(decision: &Decision) {
@@ -245,13 +251,8 @@ fn administer(
     if level > catalog.pending().level && (is_settled || enough && !has_groups) {
         return Some(Command::RaiseLevel(level));
     }
-    let change = catalog.pending().rules.change;
-    if let Some(change) = change.filter(|_| health.are_rules_late) {
-        let version = change.rules.version();
-        return Some(Command::StepRules(version, RulesStep::GiveUp));
-    }
-    if let Some(number) = health.expired_stop {
-        return Some(Command::ReleaseStop(number));
+    if let Some(command) = health.timers.expired(catalog) {
+        return Some(command);
     }
     // A node is registered before it reports its format level. Wait for the reports, because once groups exist the
     // cluster keeps its level for a day.
@@ -260,8 +261,8 @@ fn administer(
         return None;
     }
     // Planning fails only if there is no node. The next registration changes the catalog and triggers a retry.
-    let plan = planner::initial(catalog, usable).ok()?;
-    plan.steps.first().map(planner::PlacementStep::command)
+    let groups = planner::initial(catalog, usable);
+    groups.ok().map(Command::CreateGroups)
 }
 
 fn init(beginning: &ClusterInitSettings) -> Command {

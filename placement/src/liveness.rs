@@ -62,16 +62,6 @@ pub enum NodeState {
     Dead,
 }
 
-impl NodeState {
-    /// Whether new replicas may be placed on the node.
-    pub fn can_take_replicas(self) -> bool {
-        match self {
-            NodeState::Alive => true,
-            NodeState::Suspect | NodeState::Dead => false,
-        }
-    }
-}
-
 /// The leader of a group, as one of its replicas sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ReportedLeader {
@@ -79,15 +69,6 @@ pub struct ReportedLeader {
     pub node: NodeId,
     /// The leader's term.
     pub term: u64,
-}
-
-/// The report that a node sends every second.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Report {
-    /// The reporting node.
-    pub node: NodeId,
-    /// The leaders known to the node's replicas. Groups without a known leader are omitted.
-    pub leaders: Vec<(GroupId, ReportedLeader)>,
 }
 
 /// The aggregate of all reports.
@@ -112,27 +93,21 @@ impl NodeLiveness {
         }
     }
 
-    /// Records a report. A delayed report never overwrites newer information.
-    pub fn report(&mut self, report: &Report, now: Duration) {
-        self.expect(report.node, now);
-        for (group, leader) in &report.leaders {
-            let known = self.leaders.entry(*group).or_insert(*leader);
+    /// Records the leaders that a node has reported. A delayed report never overwrites newer information.
+    pub fn record_leaders(&mut self, leaders: impl Iterator<Item = (GroupId, ReportedLeader)>) {
+        for (group, leader) in leaders {
+            let known = self.leaders.entry(group).or_insert(leader);
             // A term has at most one leader, so an equal term adds no information.
             if leader.term > known.term {
-                *known = *leader;
+                *known = leader;
             }
         }
     }
 
-    /// Marks a newly registered node as alive without a report.
-    pub fn expect(&mut self, node: NodeId, now: Duration) {
+    /// Records that a node has reported or registered.
+    pub fn record_alive(&mut self, node: NodeId, now: Duration) {
         let last_report = self.last_report.entry(node).or_insert(now);
         *last_report = now.max(*last_report);
-    }
-
-    /// Forgets a node that was removed from the cluster. The leaders that it reported are kept.
-    pub fn forget(&mut self, node: NodeId) {
-        self.last_report.remove(&node);
     }
 
     /// Returns the time since tracking started.
@@ -162,12 +137,7 @@ impl NodeLiveness {
         }
     }
 
-    /// Returns a group's leader in the highest term reported.
-    pub fn leader(&self, group: GroupId) -> Option<ReportedLeader> {
-        self.leaders.get(&group).copied()
-    }
-
-    /// Returns all known leaders, sorted by group.
+    /// Returns the leader of each group in the highest term reported, sorted by group.
     pub fn leaders(&self) -> impl Iterator<Item = (GroupId, ReportedLeader)> + '_ {
         self.leaders.iter().map(|(group, leader)| (*group, *leader))
     }
@@ -183,26 +153,10 @@ mod tests {
         Duration::from_secs(count)
     }
 
-    fn report(leaders: &[(u32, u32, u64)]) -> Report {
-        let leader = |&(group, node, term)| {
-            (
-                GroupId(group),
-                ReportedLeader {
-                    node: NodeId(node),
-                    term,
-                },
-            )
-        };
-        Report {
-            node: NODE,
-            leaders: leaders.iter().map(leader).collect(),
-        }
-    }
-
     #[test]
     fn silent_node_becomes_suspect_then_dead() {
         let mut liveness = NodeLiveness::new(Options::default(), seconds(1000));
-        liveness.report(&report(&[]), seconds(1100));
+        liveness.record_alive(NODE, seconds(1100));
         for (now, expected) in [
             (1100, NodeState::Alive),
             (1129, NodeState::Alive),
@@ -214,7 +168,7 @@ mod tests {
         ] {
             assert_eq!(liveness.state(NODE, seconds(now)), expected, "{now}");
         }
-        liveness.report(&report(&[]), seconds(1800));
+        liveness.record_alive(NODE, seconds(1800));
         assert_eq!(liveness.state(NODE, seconds(1800)), NodeState::Alive);
     }
 
@@ -223,17 +177,15 @@ mod tests {
         let mut liveness = NodeLiveness::new(Options::default(), seconds(1000));
         assert_eq!(liveness.state(NODE, seconds(1029)), NodeState::Alive);
         assert_eq!(liveness.state(NODE, seconds(1600)), NodeState::Dead);
-        liveness.expect(NODE, seconds(1600));
+        liveness.record_alive(NODE, seconds(1600));
         assert_eq!(liveness.state(NODE, seconds(1600)), NodeState::Alive);
-        liveness.forget(NODE);
-        assert_eq!(liveness.state(NODE, seconds(1600)), NodeState::Dead);
     }
 
     #[test]
     fn a_lower_term_never_overwrites() {
         let mut liveness = NodeLiveness::new(Options::default(), seconds(0));
         let leads =
-            |liveness: &NodeLiveness| liveness.leader(GroupId(1)).map(|l| (l.node.0, l.term));
+            |liveness: &NodeLiveness| liveness.leaders().next().map(|(_, l)| (l.node.0, l.term));
         assert_eq!(leads(&liveness), None);
         for (node, term, expected) in [
             (1, 5, (1, 5)),
@@ -241,10 +193,14 @@ mod tests {
             (2, 6, (2, 6)),
             (1, 5, (2, 6)),
         ] {
-            liveness.report(&report(&[(1, node, term)]), seconds(1));
+            let leader = ReportedLeader {
+                node: NodeId(node),
+                term,
+            };
+            liveness.record_leaders([(GroupId(1), leader)].into_iter());
             assert_eq!(leads(&liveness), Some(expected), "{node} {term}");
         }
-        liveness.report(&report(&[]), seconds(2));
+        liveness.record_leaders(std::iter::empty());
         assert_eq!(leads(&liveness), Some((2, 6)));
         assert_eq!(liveness.leaders().count(), 1);
     }

@@ -74,7 +74,8 @@ impl StateMachine for CatalogMachine {
         self.catalog = Catalog::decode(&catalog.unwrap_or_default(), Revision(ceiling))
             .map_err(|error| corrupt(&error.to_string()))?
             .with_accounts(accounts);
-        *self.view.times() = times::load(state)?;
+        let times = times::load(state, META_TIMES)?;
+        *self.view.times() = times.ok_or_else(|| corrupt("a time mark is malformed"))?;
         self.changed = ChangedRecords::default();
         Ok(())
     }
@@ -95,7 +96,7 @@ impl StateMachine for CatalogMachine {
         };
         let outcome = self.catalog.apply(command);
         if outcome.answer.is_ok() && !marks.is_empty() {
-            times::store(txn, &mut self.view.times(), marks);
+            times::store(txn, META_TIMES, &mut self.view.times(), marks);
         }
         self.changed |= outcome.changed;
         Ok(match wanted {
@@ -160,7 +161,7 @@ pub fn canonical_state(reader: &dyn Reader, storage: keys::StorageId) -> Result<
     Ok(state)
 }
 
-pub(crate) fn corrupt(reason: &str) -> Error {
+fn corrupt(reason: &str) -> Error {
     Error::Corruption {
         context: format!("catalog: {reason}"),
     }

@@ -29,7 +29,7 @@ use crate::grants::{Block, Grants, Raise};
 use crate::metrics;
 use crate::parts::{PlacementClock, PlacementParts};
 use crate::propose::propose;
-use crate::times::PendingMarks;
+use crate::time_recorder::PendingMarks;
 use crate::view::CatalogView;
 
 /// The maximum number of revisions in one grant.

@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 
 use crate::catalog::Catalog;
 use crate::liveness::{self, NodeLiveness, NodeState, ReportedLeader};
-use crate::parts::PlacementClock;
+use crate::parts::{PlacementClock, PlacementParts};
 use crate::planner::{self, Blocker, PlannerLimits};
 use crate::scheduler::{Decision, Health};
 use crate::view::CatalogView;
@@ -47,21 +47,14 @@ pub(crate) struct Reports {
 }
 
 impl Reports {
-    pub(crate) fn new(
-        view: Arc<CatalogView>,
-        replica: ReplicaId,
-        clock: PlacementClock,
-        options: liveness::Options,
-        limits: PlannerLimits,
-        leader_zone: String,
-    ) -> Reports {
+    pub(crate) fn new(parts: &PlacementParts) -> Reports {
         Reports {
-            view,
-            replica,
-            clock,
-            options,
-            limits,
-            leader_zone,
+            view: parts.view.clone(),
+            replica: ReplicaId(parts.group.replica()),
+            clock: parts.clock.clone(),
+            options: parts.liveness,
+            limits: parts.limits,
+            leader_zone: parts.leader_zone.clone(),
             current: Mutex::new(None),
             about: Mutex::default(),
             summary: Mutex::default(),
@@ -82,18 +75,15 @@ impl Reports {
             };
             (known.id.0 == leads.replica).then_some((GroupId(leads.group), leader))
         };
-        let liveness_report = liveness::Report {
-            node,
-            leaders: report.leads.iter().filter_map(leader).collect(),
-        };
         let now = (self.clock)();
         let mut current = self.lock();
         let (liveness, work) = self.of(&mut current, term, now);
         if catalog.node(node).is_some() {
-            if !liveness.state(node, now).can_take_replicas() {
+            if liveness.state(node, now) != NodeState::Alive {
                 self.revived.notify_one();
             }
-            liveness.report(&liveness_report, now);
+            liveness.record_alive(node, now);
+            liveness.record_leaders(report.leads.iter().filter_map(leader));
             self.remember(&catalog, node, report.about.as_ref());
             work.colocation.record(&report.contention, now);
             if let Some(load) = &report.load {
@@ -103,6 +93,8 @@ impl Reports {
         }
         let suspects = catalog.nodes().map(|record| record.node.id);
         let suspects = suspects.filter(|id| liveness.state(*id, now) != NodeState::Alive);
+        // A report without `about` is only a query, whose sender would not act on a leadership transfer.
+        let advice = report.about.as_ref().and_then(|_| work.advice(node));
         Reported {
             epoch: catalog.epoch().0,
             suspects: suspects.map(|id| id.0).collect(),
@@ -116,10 +108,8 @@ impl Reports {
                 false => Vec::new(),
             },
             load: report.asks_load.then(|| work.recorded_load()),
-            // The request handler fills in the accounts version. A report without `about` is only a query, whose sender
-            // would not act on a leadership transfer.
-            accounts: 0,
-            hand_over: report.about.as_ref().and_then(|_| work.advice(node)),
+            accounts: self.view.accounts().version(),
+            hand_over: advice.filter(|_| self.limits.is_auto),
             health: self.summary(&catalog, liveness, now),
             rejoin: self.should_rejoin(report, &catalog, liveness, now),
             is_removed: catalog.has_removed(node),
@@ -188,7 +178,7 @@ impl Reports {
     pub(crate) fn registered(&self, term: u64, node: NodeId, level: u32) {
         let now = (self.clock)();
         let mut current = self.lock();
-        self.of(&mut current, term, now).0.expect(node, now);
+        self.of(&mut current, term, now).0.record_alive(node, now);
         drop(current);
         let mut known = self.about.lock().expect("the mutex is not poisoned");
         let about = known.entry(node).or_default();
@@ -215,8 +205,6 @@ impl Reports {
         let mut health = Health {
             to_rebuild,
             led_for: liveness.age(now),
-            are_rules_late: work.are_rules_late(catalog, now),
-            expired_stop: work.expired_stop(catalog, now),
             oracle: catalog
                 .placement()
                 .and_then(|it| Some(it.replica(self.replica)?.node)),

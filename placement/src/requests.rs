@@ -1,157 +1,135 @@
-//! The request handlers, one function per request type.
+//! Receives requests from peer links and from the local node, and passes each to its handler.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use caucus_api::limits::TIME_MARKS_MAX;
 use caucus_api::placement::error::Code;
 use caucus_api::placement::{
-    self, AccountsSince, Activate, Activated, Backing, ChangeReport, Error, FollowMap,
-    LastGrantedRevision, Leading, Map, MemberStatus, MoveReport, Operate, Register, Registered,
-    Report, Request, Response, Retire, RulesReport,
+    self, Activated, Backing, Error, FollowMap, LastGrantedRevision, Leading, Map, MemberStatus,
+    Register, Registered, Report, Request, Response, TimeMarks, TimesQuery,
 };
-use caucus_api::{PlacementRequestBody, PlacementResponseBody};
+use caucus_api::{PlacementRequestBody as RequestBody, PlacementResponseBody as ResponseBody};
+use caucus_peer::{Frame, Handler, Link, Service};
 use caucus_ring::{Epoch, FormatLevel, GroupId, GroupState, NodeId, Roles};
+use prost::Message;
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use crate::catalog::{Command, CommandOutput, Refusal, RegisterNode, RetireGroup, StorageUuid};
+use crate::catalog::{Command, CommandOutput, RegisterNode, RetireGroup, StorageUuid};
 use crate::oracle::{BLOCK_REVISIONS_MAX, Granted, OracleError, OracleRequest};
-use crate::propose::{ProposalError, propose};
+use crate::responses::{Handled, failed, invalid, unavailable, unexpected_output};
 use crate::service::Placement;
+use crate::times;
 
 /// The maximum time that a request waits for a new map.
 const MAP_WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// A request, classified by the component that serves it.
-pub(crate) enum ClassifiedRequest {
-    /// Served by the oracle's queue, in arrival order.
-    Oracle(OracleRequest, Option<Backing>),
-    /// Served by its own task.
-    Other(TaskRequest),
-}
-
-/// A request that is served by its own task; see [`ClassifiedRequest::Other`].
-pub(crate) enum TaskRequest {
-    FollowMap(FollowMap),
-    Register(RegisterNode),
-    Report(Box<Report>),
-    Times(placement::TimesQuery),
-    Activate(GroupId),
-    Retire(RetireGroup),
-    Operate(Operate),
-    ChangeReport(ChangeReport),
-    MoveReport(MoveReport),
-    RulesReport(RulesReport),
-    AccountsSince(AccountsSince),
-    /// Checks whether the replica with this id is a member of the group.
-    FindMember(u64),
-}
-
-/// Validates and classifies a request. Returns the error response for an invalid one.
-pub(crate) fn sort(request: Request) -> Result<ClassifiedRequest, Response> {
-    let task = match request.body {
-        Some(PlacementRequestBody::GrantRequest(outgoing)) => {
-            if !(1..=BLOCK_REVISIONS_MAX).contains(&outgoing.count) {
-                return Err(invalid(format!(
-                    "a block must have 1 to {BLOCK_REVISIONS_MAX} revisions, not {}",
-                    outgoing.count
-                )));
+impl Handler for Placement {
+    fn frame(&self, link: &Arc<Link>, frame: Frame) {
+        let ours = Service::from_number(frame.service) == Some(Service::Placement);
+        if !ours || frame.is_reply() {
+            return;
+        }
+        let (request, to) = (Request::decode(frame.body.clone()), link.clone());
+        let reply = move |response: Response| {
+            // `send_now` closes a link that cannot keep up, and the caller retries on a new one.
+            _ = to.send_now(frame.reply(Bytes::from(response.encode_to_vec())));
+        };
+        let request = match request {
+            Ok(request) => request,
+            Err(error) => {
+                return reply(response_of(Err(invalid(&format!(
+                    "failed to decode: {error}"
+                )))));
             }
-            return Ok(ClassifiedRequest::Oracle(
-                OracleRequest::Block(outgoing.count),
-                outgoing.backing,
-            ));
+        };
+        if let Some((wanted, backing)) = oracle_request(&request) {
+            return self.call_oracle(wanted, backing, reply);
         }
-        Some(PlacementRequestBody::LastGranted(outgoing)) => {
-            let wanted = match outgoing.skip_to {
-                0 => OracleRequest::Last,
-                revision => OracleRequest::SkipTo(revision),
-            };
-            return Ok(ClassifiedRequest::Oracle(wanted, outgoing.backing));
-        }
-        Some(PlacementRequestBody::FollowMap(follow)) => TaskRequest::FollowMap(follow),
-        Some(PlacementRequestBody::Register(register)) => {
-            TaskRequest::Register(registration(register)?)
-        }
-        Some(PlacementRequestBody::Report(report)) => TaskRequest::Report(Box::new(report)),
-        Some(PlacementRequestBody::Times(query)) => TaskRequest::Times(query),
-        Some(PlacementRequestBody::Activate(Activate { group })) => {
-            TaskRequest::Activate(GroupId(group))
-        }
-        Some(PlacementRequestBody::Retire(Retire { group, epoch })) => {
-            TaskRequest::Retire(RetireGroup {
-                group: GroupId(group),
-                epoch: Epoch(epoch),
-            })
-        }
-        Some(PlacementRequestBody::Operate(operate)) => TaskRequest::Operate(operate),
-        Some(PlacementRequestBody::ChangeReport(report)) => TaskRequest::ChangeReport(report),
-        Some(PlacementRequestBody::MoveReport(report)) => TaskRequest::MoveReport(report),
-        Some(PlacementRequestBody::RulesReport(report)) => TaskRequest::RulesReport(report),
-        Some(PlacementRequestBody::AccountsSince(since)) => TaskRequest::AccountsSince(since),
-        Some(PlacementRequestBody::FindMember(task)) => TaskRequest::FindMember(task.replica),
-        // The node serves consistency checks itself.
-        Some(PlacementRequestBody::Consistency(_)) | None => {
-            return Err(invalid("unknown request type".to_owned()));
-        }
-    };
-    Ok(ClassifiedRequest::Other(task))
+        let Ok(permit) = self.permits.clone().try_acquire_owned() else {
+            return reply(response_of(Err(unavailable("too many requests in flight"))));
+        };
+        let (Some(this), link) = (self.me.upgrade(), link.clone()) else {
+            return;
+        };
+        self.tasks.spawn(async move {
+            tokio::select! {
+                response = this.handle(request) => reply(response),
+                () = link.gone() => {}
+                () = this.shutdown.cancelled() => {}
+            }
+            drop(permit);
+        });
+    }
 }
 
-fn registration(register: Register) -> Result<RegisterNode, Response> {
-    let storage = register.storage_id[..].try_into();
-    let storage = storage.map_err(|_| invalid("a storage id must have 16 bytes".to_owned()))?;
-    Ok(RegisterNode {
-        id: NodeId(register.node),
-        storage: StorageUuid(storage),
-        peer_address: register.peer_addr,
-        client_address: register.client_addr,
-        zone: register.zone,
-        roles: Roles {
-            router: register.router,
-            shard: register.shard,
-            placement: register.placement,
-        },
-        level: register.level.max(FormatLevel::Initial.number()),
-    })
+/// Returns the content of a request that the oracle's queue serves, in arrival order and without a task.
+fn oracle_request(request: &Request) -> Option<(OracleRequest, Option<Backing>)> {
+    match request.body.as_ref()? {
+        RequestBody::GrantRequest(it) => Some((OracleRequest::Block(it.count), it.backing)),
+        RequestBody::LastGranted(it) if it.skip_to == 0 => Some((OracleRequest::Last, it.backing)),
+        RequestBody::LastGranted(it) => Some((OracleRequest::SkipTo(it.skip_to), it.backing)),
+        _ => None,
+    }
 }
 
 impl Placement {
-    pub(crate) fn call_oracle(
+    /// Serves an in-process request, exactly as if it had arrived over a link.
+    pub async fn handle(&self, request: Request) -> Response {
+        if let Some((wanted, backing)) = oracle_request(&request) {
+            return self.await_oracle(wanted, backing).await;
+        }
+        self.with_leader(response_of(self.dispatch(request).await))
+    }
+
+    async fn dispatch(&self, request: Request) -> Handled {
+        let unknown = || invalid("unknown request type");
+        match request.body.ok_or_else(unknown)? {
+            RequestBody::FollowMap(follow) => Ok(ResponseBody::Map(self.follow_map(follow).await)),
+            RequestBody::Register(register) => self.register(register).await,
+            RequestBody::Times(query) => self.query_times(query).await,
+            RequestBody::Report(report) => self.report(&report),
+            RequestBody::Activate(it) => self.activate(GroupId(it.group)).await,
+            RequestBody::Retire(it) => self.retire(GroupId(it.group), Epoch(it.epoch)).await,
+            RequestBody::Operate(operate) => self.operate(operate).await,
+            RequestBody::ChangeReport(report) => self.handle_change_report(report).await,
+            RequestBody::MoveReport(report) => self.handle_move_report(report).await,
+            RequestBody::RulesReport(report) => self.handle_rules_report(report).await,
+            RequestBody::AccountsSince(since) => self.accounts_since(since).await,
+            RequestBody::FindMember(it) => self.find_member(it.replica).await,
+            // The oracle serves the first two, and the node serves consistency checks itself.
+            RequestBody::GrantRequest(_)
+            | RequestBody::LastGranted(_)
+            | RequestBody::Consistency(_) => Err(unknown()),
+        }
+    }
+
+    async fn await_oracle(&self, wanted: OracleRequest, backing: Option<Backing>) -> Response {
+        let (sender, response) = oneshot::channel();
+        // The caller may have stopped waiting.
+        self.call_oracle(wanted, backing, move |response| _ = sender.send(response));
+        response.await.unwrap_or_else(|_| shut_down())
+    }
+
+    fn call_oracle(
         &self,
         wanted: OracleRequest,
         backing: Option<Backing>,
         reply: impl FnOnce(Response) + Send + 'static,
     ) {
-        let this = self.me();
-        let answer = move |result: Result<Granted, OracleError>| {
-            let response = match result {
-                Ok(Granted::Block(block)) => {
-                    response_of(PlacementResponseBody::Granted(placement::Granted {
-                        first: block.first,
-                        count: block.count,
-                    }))
-                }
-                Ok(Granted::Last { revision, term }) => {
-                    let this = this.as_ref();
-                    let leader = this.and_then(|this| this.group.leadership().leader);
-                    response_of(PlacementResponseBody::LastGranted(LastGrantedRevision {
-                        revision,
-                        leader: leader.unwrap_or(0),
-                        term,
-                        applied_index: this.map_or(0, |this| this.view.applied().at.index),
-                    }))
-                }
-                Err(OracleError::NotLeader { leader }) => match &this {
-                    Some(this) => this.not_leader(leader),
-                    None => unavailable("the service has shut down"),
-                },
-                Err(OracleError::Unavailable(reason)) => unavailable(&reason),
-            };
-            reply(match &this {
-                Some(this) => this.with_leader(response),
-                None => response,
-            });
+        if let OracleRequest::Block(count) = wanted
+            && !(1..=BLOCK_REVISIONS_MAX).contains(&count)
+        {
+            let reason =
+                format!("a block must have 1 to {BLOCK_REVISIONS_MAX} revisions, not {count}");
+            return reply(response_of(Err(invalid(&reason))));
+        }
+        let Some(this) = self.me.upgrade() else {
+            return reply(shut_down());
         };
+        let answer = move |result| reply(this.with_leader(response_of(this.granted(result))));
         let confirm = |Backing { term, replica }| {
             self.group
                 .confirm_by(caucus_raft::Backing { term, replica })
@@ -163,22 +141,23 @@ impl Placement {
         }
     }
 
-    pub(crate) async fn answer(&self, task: TaskRequest) -> Response {
-        let response = match task {
-            TaskRequest::FollowMap(follow) => self.follow_map(follow).await,
-            TaskRequest::Register(register) => self.register(register).await,
-            TaskRequest::Times(query) => self.query_times(query).await,
-            TaskRequest::Report(report) => self.report(&report),
-            TaskRequest::Activate(group) => self.activate(group).await,
-            TaskRequest::Retire(retire) => self.retire(retire).await,
-            TaskRequest::Operate(operate) => self.operate(operate).await,
-            TaskRequest::ChangeReport(report) => self.handle_change_report(report).await,
-            TaskRequest::MoveReport(report) => self.handle_move_report(report).await,
-            TaskRequest::RulesReport(report) => self.handle_rules_report(report).await,
-            TaskRequest::AccountsSince(since) => self.accounts_since(since).await,
-            TaskRequest::FindMember(replica) => self.find_member(replica).await,
-        };
-        self.with_leader(response)
+    fn granted(&self, result: Result<Granted, OracleError>) -> Handled {
+        match result {
+            Ok(Granted::Block(block)) => Ok(ResponseBody::Granted(placement::Granted {
+                first: block.first,
+                count: block.count,
+            })),
+            Ok(Granted::Last { revision, term }) => {
+                Ok(ResponseBody::LastGranted(LastGrantedRevision {
+                    revision,
+                    leader: self.group.leadership().leader.unwrap_or(0),
+                    term,
+                    applied_index: self.view.applied().at.index,
+                }))
+            }
+            Err(OracleError::NotLeader { leader }) => Err(self.not_leader(leader)),
+            Err(OracleError::Unavailable(reason)) => Err(unavailable(&reason)),
+        }
     }
 
     /// Adds the current leader to a response, so that all nodes soon learn of a new term from any request.
@@ -195,7 +174,7 @@ impl Placement {
     }
 
     /// Waits for a newer map. Any replica serves this request, because a stale map is better than none.
-    async fn follow_map(&self, follow: FollowMap) -> Response {
+    async fn follow_map(&self, follow: FollowMap) -> Map {
         let wait = Duration::from_millis(follow.wait_ms.into()).min(MAP_WAIT_MAX);
         let mut maps = self.view.watch_map();
         let newer = maps.wait_for(|map| {
@@ -209,7 +188,7 @@ impl Placement {
             }
         };
         let map = timeout(wait, report).await.unwrap_or(None);
-        response_of(PlacementResponseBody::Map(match map {
+        match map {
             Some(map) => Map {
                 epoch: map.epoch().0,
                 map: self.view.encoded(&map),
@@ -218,7 +197,7 @@ impl Placement {
                 epoch: self.view.map().map_or(0, |map| map.epoch().0),
                 map: Bytes::new(),
             },
-        }))
+        }
     }
 
     /// Completes when a leader of `term` or later is known. Never completes if `term` is 0.
@@ -230,146 +209,101 @@ impl Placement {
         }
     }
 
-    async fn register(&self, register: RegisterNode) -> Response {
-        let leadership = self.group.leadership();
-        let level = register.level;
-        let answer = match self.propose(&Command::RegisterNode(register)).await {
-            Ok(answer) => answer,
-            Err(response) => return response,
+    async fn register(&self, register: Register) -> Handled {
+        let storage = register.storage_id[..].try_into();
+        let storage = storage.map_err(|_| invalid("a storage id must have 16 bytes"))?;
+        let term = self.group.leadership().term;
+        let level = register.level.max(FormatLevel::Initial.number());
+        let command = Command::RegisterNode(RegisterNode {
+            id: NodeId(register.node),
+            storage: StorageUuid(storage),
+            peer_address: register.peer_addr,
+            client_address: register.client_addr,
+            zone: register.zone,
+            roles: Roles {
+                router: register.router,
+                shard: register.shard,
+                placement: register.placement,
+            },
+            level,
+        });
+        let (output, catalog) = (self.propose(&command).await?, self.view.catalog());
+        let (CommandOutput::Registered { node }, Some(settings)) = (output, catalog.settings())
+        else {
+            return Err(unexpected_output());
         };
-        let catalog = self.view.catalog();
-        match (answer, catalog.settings()) {
-            (CommandOutput::Registered { node }, Some(settings)) => {
-                self.reports.registered(leadership.term, node, level);
-                response_of(PlacementResponseBody::Registered(Registered {
-                    node: node.0,
-                    cluster_id: Bytes::copy_from_slice(&settings.cluster_id.0),
-                }))
-            }
-            (
-                CommandOutput::Registered { .. }
-                | CommandOutput::RulesSet { .. }
-                | CommandOutput::Done
-                | CommandOutput::Changing(_)
-                | CommandOutput::Moving(_)
-                | CommandOutput::MoveStatus(_)
-                | CommandOutput::Accounts { .. },
-                _,
-            ) => unavailable("the catalog returned an unexpected result type"),
-        }
+        self.reports.registered(term, node, level);
+        Ok(ResponseBody::Registered(Registered {
+            node: node.0,
+            cluster_id: Bytes::copy_from_slice(&settings.cluster_id.0),
+        }))
     }
 
-    async fn find_member(&self, replica: u64) -> Response {
+    /// Serves a query for time marks. A query writes nothing.
+    async fn query_times(&self, query: TimesQuery) -> Handled {
+        if query.revisions.len() + query.limit as usize > TIME_MARKS_MAX {
+            return Err(invalid(&format!(
+                "a query may select at most {TIME_MARKS_MAX} marks"
+            )));
+        }
+        // The oracle confirms the leadership, so the marks cover every revision granted before the query.
+        let confirmed = self.await_oracle(OracleRequest::Last, None).await;
+        if let Some(ResponseBody::Error(error)) = confirmed.body {
+            return Err(error);
+        }
+        // A mark leaves the pending list after it has entered the table, so this order misses none.
+        let now_s = self.pending_marks.now_s();
+        let pending = self.pending_marks.all();
+        let marks = times::select(&self.view.times(), pending, &query);
+        Ok(ResponseBody::Times(TimeMarks { marks, now_s }))
+    }
+
+    /// Checks whether the replica with this id is a member of the group.
+    async fn find_member(&self, replica: u64) -> Handled {
         let confirmed = self.group.confirm().await;
         match self.group.members().filter(|_| confirmed.is_ok()) {
-            Some(members) => response_of(PlacementResponseBody::MemberStatus(MemberStatus {
+            Some(members) => Ok(ResponseBody::MemberStatus(MemberStatus {
                 is_member: members.may_have(replica),
             })),
-            None => self.not_leader(self.group.leadership().leader),
+            None => Err(self.not_leader(self.group.leadership().leader)),
         }
     }
 
     /// Records a node's report. Unconfirmed leadership suffices, because no decision rests on a single report.
-    fn report(&self, report: &Report) -> Response {
-        let leadership = self.group.leadership();
-        if !leadership.here {
-            return self.not_leader(leadership.leader);
-        }
-        let mut reported = self.reports.take(leadership.term, report);
-        reported.accounts = self.view.accounts().version();
-        reported.hand_over = reported.hand_over.filter(|_| self.limits.is_auto);
-        response_of(PlacementResponseBody::Reported(Box::new(reported)))
+    fn report(&self, report: &Report) -> Handled {
+        let reported = self.reports.take(self.leading_term()?, report);
+        Ok(ResponseBody::Reported(Box::new(reported)))
     }
 
-    async fn activate(&self, group: GroupId) -> Response {
-        let known = self.view.catalog();
+    async fn activate(&self, group: GroupId) -> Handled {
+        let known = self.view.catalog().group(group).map(|group| group.state);
         // An active group stays active, so even a lagging replica can respond.
-        if known
-            .group(group)
-            .is_some_and(|group| group.state == GroupState::Active)
-        {
-            return response_of(PlacementResponseBody::Activated(Activated {}));
+        if known != Some(GroupState::Active) {
+            self.propose(&Command::ActivateGroup(group)).await?;
         }
-        match self.propose(&Command::ActivateGroup(group)).await {
-            Ok(_) => response_of(PlacementResponseBody::Activated(Activated {})),
-            Err(response) => response,
-        }
+        Ok(ResponseBody::Activated(Activated {}))
     }
 
     /// Retires an empty group. If the catalog rejects the command, the caller checks again and retries.
-    async fn retire(&self, retire: RetireGroup) -> Response {
-        self.noted(&Command::RetireGroup(retire)).await
+    async fn retire(&self, group: GroupId, epoch: Epoch) -> Handled {
+        let command = Command::RetireGroup(RetireGroup { group, epoch });
+        self.propose_for_group(&command).await?;
+        Ok(ResponseBody::Activated(Activated {}))
     }
 
-    /// Proposes a command on behalf of a group. A rejection is returned as unavailable, so that the group retries.
-    pub(crate) async fn noted(&self, command: &Command) -> Response {
-        match self.try_propose(command).await {
-            Ok(Ok(_)) => response_of(PlacementResponseBody::Activated(Activated {})),
-            Ok(Err(refusal)) => unavailable(&refusal.to_string()),
-            Err(response) => response,
-        }
-    }
-
-    async fn propose(&self, command: &Command) -> Result<CommandOutput, Response> {
+    async fn propose(&self, command: &Command) -> Result<CommandOutput, Error> {
         let answer = self.try_propose(command).await?;
         answer.map_err(|refusal| failed(Code::Refused, refusal.to_string()))
     }
-
-    /// Like `propose`, but returns the catalog's rejection for the caller to handle.
-    pub(crate) async fn try_propose(
-        &self,
-        command: &Command,
-    ) -> Result<Result<CommandOutput, Refusal>, Response> {
-        let leadership = self.group.leadership();
-        if !leadership.here {
-            return Err(self.not_leader(leadership.leader));
-        }
-        match propose(&self.group, leadership.term, command).await {
-            Ok(answer) => Ok(Ok(answer)),
-            Err(ProposalError::NotLeader { leader }) => Err(self.not_leader(leader)),
-            Err(ProposalError::Unknown(reason)) => Err(unavailable(&reason)),
-            // The cluster is about to be initialized, so the caller should retry.
-            Err(ProposalError::Refused(Refusal::NotInitialized)) => {
-                Err(unavailable(&Refusal::NotInitialized.to_string()))
-            }
-            Err(ProposalError::Refused(refusal)) => Ok(Err(refusal)),
-        }
-    }
-
-    pub(crate) fn not_leader(&self, leader: Option<u32>) -> Response {
-        let addr = leader.and_then(|node| {
-            let catalog = self.view.catalog();
-            let known = catalog.node(NodeId(node));
-            let known = known.map(|record| record.node.peer_address.clone());
-            known.or_else(|| self.seeds.get(&node).cloned())
-        });
-        response_of(PlacementResponseBody::Error(Error {
-            code: Code::NotLeader as i32,
-            message: "this replica is not the leader of the placement group".to_owned(),
-            leader_addr: addr.unwrap_or_default(),
-        }))
-    }
 }
 
-pub(crate) fn unavailable(reason: &str) -> Response {
-    failed(Code::Unavailable, format!("placement: {reason}"))
+fn shut_down() -> Response {
+    response_of(Err(unavailable("the service has shut down")))
 }
 
-pub(crate) fn invalid(reason: String) -> Response {
-    failed(Code::Invalid, format!("invalid request: {reason}"))
-}
-
-fn failed(code: Code, message: String) -> Response {
-    response_of(PlacementResponseBody::Error(Error {
-        code: code as i32,
-        message,
-        leader_addr: String::new(),
-    }))
-}
-
-pub(crate) fn response_of(body: PlacementResponseBody) -> Response {
+fn response_of(handled: Handled) -> Response {
     Response {
-        body: Some(body),
+        body: Some(handled.unwrap_or_else(ResponseBody::Error)),
         ..Response::default()
     }
 }

@@ -1,6 +1,7 @@
 //! Tracks the reported load, and the scheduler's timers. The state lives in the placement leader's memory, so a new leader
 //! starts empty and does no load-based rebalancing in its first minutes.
 
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -17,8 +18,6 @@ use crate::split_tracker::{SplitConditions, SplitTracker};
 const MEAN_OVER: Duration = Duration::from_secs(600);
 /// The load is steady while no group's request cost drifts by more than `1 / STEADY_PART` of the mean.
 const STEADY_PART: u64 = 10;
-/// The maximum time for which a routing rule change may freeze vnodes.
-const RULES_TIMEOUT: Duration = Duration::from_secs(3);
 /// The maximum number of hot keys tracked per node.
 const KEYS_MAX: usize = 32;
 
@@ -33,10 +32,6 @@ pub(crate) struct LoadTracker {
     timers: Timers,
     /// The request cost of each group at the start of the current period of steady load.
     steady: (Duration, BTreeMap<GroupId, u64>),
-    /// The version of the pending routing rules, and the time at which their timeout started.
-    rules_since: Option<(u64, Duration)>,
-    /// The number of the reservation to stop a node, and the time at which this leader first saw it.
-    stop_since: Option<(u64, Duration)>,
     /// The admitted leadership transfers, by the current leader.
     transfers: BTreeMap<NodeId, (Policy, HandOver)>,
 }
@@ -134,11 +129,13 @@ impl LoadTracker {
             let parts = self.vnodes.range((vnode, 0)..=(vnode, u32::MAX));
             parts.map(|(_, known)| known.now).sum()
         };
+        // Only contention needs the current costs.
+        let costs = LazyCell::new(|| costs(&self.vnodes, map, |it| it.now));
         let inputs = ColocationInputs {
             catalog,
             waiters_min: limits.colocate_waiters,
             linked: &self.splits.links.all,
-            costs: self.costs(map, |it| it.now),
+            cost: &|group| costs.get(&group).copied().unwrap_or(0),
             load: &load,
         };
         health.from_samples = self.colocation.propose(&inputs, now);
@@ -157,8 +154,7 @@ impl LoadTracker {
                 _ => ranges.push((GroupId(*group), known.mean)),
             }
         }
-        health.weights =
-            Weights::with_ranges(map.ring(), &whole, &ranges, catalog.groups().count());
+        health.weights = Weights::new(map.ring(), &whole, &ranges, catalog.groups().count());
         colocated.union_with(&self.splits.links.strong);
         health.weights.colocated = colocated;
         health.steady_since = self.steady_since(map, now);
@@ -166,30 +162,10 @@ impl LoadTracker {
         health.timers = self.timers.clone();
     }
 
-    /// Returns the request cost of each group.
-    fn costs(
-        &self,
-        map: &ClusterMap,
-        load: fn(&VnodeLoadRecord) -> VnodeLoad,
-    ) -> BTreeMap<GroupId, u64> {
-        let mut costs = BTreeMap::from_iter(map.groups().iter().map(|group| (group.id, 0)));
-        for ((vnode, group), known) in &self.vnodes {
-            let owner = if *group == 0 {
-                map.owner(*vnode)
-            } else {
-                GroupId(*group)
-            };
-            costs
-                .entry(owner)
-                .and_modify(|cost| *cost += load(known).cost());
-        }
-        costs
-    }
-
     /// Returns the time since which the average request cost of every group has hardly changed. The average lags behind a
     /// shift of the load, so a plan that is made before it has settled would be reversed by the next one.
     fn steady_since(&mut self, map: &ClusterMap, now: Duration) -> Duration {
-        let costs = self.costs(map, |it| it.mean);
+        let costs = costs(&self.vnodes, map, |it| it.mean);
         let mean = costs.values().sum::<u64>() / costs.len().max(1) as u64;
         let drift_max = mean.max(GROUP_COST_MIN as u64) / STEADY_PART;
         let is_near = |(id, cost): (_, &u64)| {
@@ -219,35 +195,31 @@ impl LoadTracker {
         }
     }
 
-    /// Whether a routing rule change has timed out. Must be called periodically.
-    pub(crate) fn are_rules_late(&mut self, catalog: &Catalog, now: Duration) -> bool {
-        let pending = catalog.pending();
-        // The rule change makes no progress until vnode moves have finished, so that time does not count.
-        let change = pending.rules.change.filter(|_| pending.moves.is_empty());
-        let version = change.map(|change| change.rules.version());
-        let known = self
-            .rules_since
-            .filter(|(known, _)| Some(*known) == version);
-        self.rules_since = known.or_else(|| Some((version?, now)));
-        let waits = |(_, since): (u64, Duration)| now.saturating_sub(since) >= RULES_TIMEOUT;
-        self.rules_since.is_some_and(waits)
-    }
-
-    /// Returns the number of the reservation to stop a node, if its time is up. Must be called periodically.
-    pub(crate) fn expired_stop(&mut self, catalog: &Catalog, now: Duration) -> Option<u64> {
-        let stop = catalog.pending().stop?;
-        self.stop_since
-            .take_if(|(number, _)| *number != stop.number);
-        let (number, since) = *self.stop_since.get_or_insert((stop.number, now));
-        (now.saturating_sub(since).as_secs() >= stop.seconds.into()).then_some(number)
-    }
-
     /// Returns the leadership transfer that a node should perform. Each transfer is returned once.
     pub(crate) fn advice(&mut self, node: NodeId) -> Option<HandOver> {
         let (policy, transfer) = self.transfers.remove(&node)?;
         self.timers.start_cooldown(policy);
         Some(transfer)
     }
+}
+
+/// Returns the request cost of each group.
+fn costs(
+    vnodes: &BTreeMap<(Vnode, u32), VnodeLoadRecord>,
+    map: &ClusterMap,
+    load: fn(&VnodeLoadRecord) -> VnodeLoad,
+) -> BTreeMap<GroupId, u64> {
+    let mut costs = BTreeMap::from_iter(map.groups().iter().map(|group| (group.id, 0)));
+    for ((vnode, group), known) in vnodes {
+        let owner = match group {
+            0 => map.owner(*vnode),
+            _ => GroupId(*group),
+        };
+        costs
+            .entry(owner)
+            .and_modify(|cost| *cost += load(known).cost());
+    }
+    costs
 }
 
 impl VnodeLoadRecord {

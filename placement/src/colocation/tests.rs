@@ -52,7 +52,7 @@ impl ColocationFixture {
             let inputs = ColocationInputs {
                 catalog: &self.catalog,
                 linked: &self.loads.keys().copied().collect(),
-                costs: BTreeMap::new(),
+                cost: &|_| 0,
                 waiters_min: self.limits.colocate_waiters,
                 load: &|vnode| self.loads.get(&vnode).copied().unwrap_or_default(),
             };
@@ -191,7 +191,7 @@ fn rebalancing_keeps_a_set_together_until_it_is_idle() {
     let (mut fixture, all @ [a, b, c, d]) = ColocationFixture::new();
     fixture.run(10, &[[a, b], [b, c], [c, d]].map(hot));
     fixture.set_load(&all, 0, 2000.0);
-    let weights = Weights::new(&Ring::new(VNODES).unwrap(), &fixture.loads, 4);
+    let weights = Weights::new(&Ring::new(VNODES).unwrap(), &fixture.loads, &[], 4);
     let separates = |fixture: &ColocationFixture| {
         let mut weights = weights.clone();
         weights.colocated = fixture.tracker.colocated();

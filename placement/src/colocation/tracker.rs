@@ -59,8 +59,8 @@ pub(crate) struct ColocationInputs<'a> {
     pub(crate) waiters_min: u32,
     /// The vnodes that sampled transactions connect within one group.
     pub(crate) linked: &'a VnodeSet,
-    /// The last reported request cost of each group.
-    pub(crate) costs: BTreeMap<GroupId, u64>,
+    /// Returns the last reported request cost of a group.
+    pub(crate) cost: &'a dyn Fn(GroupId) -> u64,
     /// Returns the last reported load of a vnode.
     pub(crate) load: &'a dyn Fn(Vnode) -> VnodeLoad,
 }
@@ -197,10 +197,7 @@ impl ColocationInputs<'_> {
         let candidates = receiving_groups(self.catalog).filter_map(|group| {
             let part = parts.get(&group)?;
             let load = self.total_load(part.iter());
-            let others = self
-                .costs
-                .get(&group)
-                .map_or(0, |all| all.saturating_sub(load.cost()));
+            let others = (self.cost)(group).saturating_sub(load.cost());
             let (size, others) = (load.bytes / SIGNIFICANT_BYTES, others / SIGNIFICANT_COST);
             // A tie is broken by the vnode, because the group ID would attract all sets to one group.
             Some((

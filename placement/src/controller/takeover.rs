@@ -77,9 +77,10 @@ pub(crate) fn successor(catalog: &Catalog, health: &Health, old: NodeId) -> Opti
 
 /// Returns the node health to use for replica placement: a node that is being replaced counts as dead, and its
 /// successor gets no replicas until the replacement is decided.
-pub(crate) fn adjust(catalog: &Catalog, health: &Health) -> Health {
+pub(super) fn adjust(catalog: &Catalog, health: &Health) -> Health {
     let mut adjusted = health.clone();
-    for new in reserved(catalog, health).keys() {
+    adjusted.reserved = reserved(catalog, health);
+    for new in adjusted.reserved.keys() {
         adjusted.usable.remove(new);
     }
     for Takeover { old, .. } in takeovers(catalog, health).filter(|it| it.stage == Stage::Replacing)
@@ -125,7 +126,7 @@ fn takeovers<'a>(catalog: &'a Catalog, health: &'a Health) -> impl Iterator<Item
     })
 }
 
-pub(super) fn has_replicas(catalog: &Catalog, node: NodeId) -> bool {
+pub(crate) fn has_replicas(catalog: &Catalog, node: NodeId) -> bool {
     let placement = catalog.placement();
     let mut groups = catalog.groups().chain(&placement);
     groups.any(|group| group.replica_on(node).is_some())

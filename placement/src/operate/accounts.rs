@@ -1,21 +1,19 @@
 //! Applies operators' changes to users and roles, and propagates them to all nodes.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_accounts::ChangeEnvelope;
 use caucus_api::PlacementResponseBody;
 use caucus_api::limits::ACCOUNTS_ACK_TIMEOUT;
-use caucus_api::placement::{AccountsSince, OperationResult, Response};
+use caucus_api::placement::{AccountsSince, OperationResult};
 use caucus_ring::NodeId;
 use prost::Message;
-use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::{to_response, word};
+use super::OperatorResult;
 use crate::catalog::{Command, CommandOutput};
-use crate::requests::{invalid, response_of, unavailable};
+use crate::responses::{Handled, invalid, unexpected_output};
 use crate::service::Placement;
 
 /// The maximum time that a request waits for an accounts change.
@@ -24,43 +22,29 @@ const ACCOUNTS_WAIT_MAX: Duration = Duration::from_secs(10);
 const AWAITED_SILENCE_MAX: Duration = Duration::from_secs(2);
 const SILENCE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The accounts version that each node reports it is enforcing.
-#[derive(Debug)]
-pub(crate) struct AckedAccountVersions(watch::Sender<BTreeMap<NodeId, u64>>);
-
-impl Default for AckedAccountVersions {
-    fn default() -> AckedAccountVersions {
-        AckedAccountVersions(watch::Sender::new(BTreeMap::new()))
-    }
-}
-
 impl Placement {
     /// Applies an accounts change and returns the new version once every live node enforces it. A revoked permission is
     /// therefore gone when the response arrives.
-    pub(super) async fn change_accounts(&self, request: &Bytes) -> Response {
-        let change = ChangeEnvelope::decode(request.clone()).ok();
-        let Some(change) = change.and_then(|changing| changing.change) else {
-            return invalid("unknown change to users or roles".to_owned());
+    pub(super) async fn change_accounts(&self, request: &Bytes) -> OperatorResult {
+        let envelope = ChangeEnvelope::decode(request.clone()).ok();
+        let change = envelope.and_then(|envelope| envelope.change);
+        let change = change.ok_or_else(|| invalid("unknown change to users or roles"))?;
+        let output = self.try_propose(&Command::ChangeAccounts(change)).await??;
+        let CommandOutput::Accounts { version } = output else {
+            return Err(unexpected_output().into());
         };
-        match self.try_propose(&Command::ChangeAccounts(change)).await {
-            Ok(Ok(CommandOutput::Accounts { version })) => {
-                self.wait_for_acks(version).await;
-                to_response(OperationResult {
-                    change: version,
-                    ..OperationResult::default()
-                })
-            }
-            Ok(Ok(_)) => unavailable("the catalog returned an unexpected result type"),
-            Ok(Err(refusal)) => self.refused((word(&refusal), refusal.to_string())),
-            Err(response) => response,
-        }
+        self.wait_for_acks(version).await;
+        Ok(OperationResult {
+            change: version,
+            ..OperationResult::default()
+        })
     }
 
     async fn wait_for_acks(&self, version: u64) {
         let (catalog, term) = (self.view.catalog(), self.group.leadership().term);
         let routers = catalog.nodes().filter(|record| record.node.roles.router);
         let mut awaited: Vec<NodeId> = routers.map(|record| record.node.id).collect();
-        let mut acked_versions = self.acked_versions.0.subscribe();
+        let mut acked_versions = self.acked_versions.subscribe();
         let all = async {
             loop {
                 awaited.retain(|node| self.reports.silence(term, *node) < AWAITED_SILENCE_MAX);
@@ -80,14 +64,12 @@ impl Placement {
     }
 
     /// Returns the accounts changes since a version. Only a confirmed leader is sure to have every acknowledged change.
-    pub(crate) async fn accounts_since(&self, since: AccountsSince) -> Response {
-        let leadership = self.group.leadership();
-        if !leadership.here || self.group.confirm().await.is_err() {
-            return self.not_leader(leadership.leader.filter(|_| !leadership.here));
-        }
+    pub(crate) async fn accounts_since(&self, since: AccountsSince) -> Handled {
+        self.leading_term()?;
+        self.confirm().await?;
         if since.node != 0 {
             let node = NodeId(since.node);
-            self.acked_versions.0.send_if_modified(|acked_versions| {
+            self.acked_versions.send_if_modified(|acked_versions| {
                 acked_versions.insert(node, since.version) != Some(since.version)
             });
         }
@@ -97,7 +79,7 @@ impl Placement {
         // After a timeout, the response reports no changes.
         _ = timeout(wait, newer).await;
         let delta = self.view.accounts().delta(since.version);
-        response_of(PlacementResponseBody::Accounts(
+        Ok(PlacementResponseBody::Accounts(
             delta.encode_to_vec().into(),
         ))
     }

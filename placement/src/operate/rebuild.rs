@@ -3,8 +3,8 @@
 use caucus_api::placement::RebuildReplica;
 use caucus_ring::{FormatLevel, GroupId, NodeId, ReplicaId};
 
-use super::{OperatorRejection, word};
-use crate::catalog::{Command, Rebuild, Refusal};
+use super::{OperatorResult, Rejected};
+use crate::catalog::{Command, Rebuild};
 use crate::service::Placement;
 
 impl Placement {
@@ -13,17 +13,13 @@ impl Placement {
         &self,
         request: &RebuildReplica,
         term: u64,
-    ) -> Result<Command, OperatorRejection> {
+    ) -> OperatorResult<Command> {
         let (id, node) = (GroupId(request.group), NodeId(request.node));
         let (catalog, map) = (self.view.catalog(), self.view.map());
-        // Even a rejected command enters the log, and a replica of an earlier release stops at an unknown command.
-        let (needed, level) = (FormatLevel::Recovery.number(), catalog.pending().level);
-        if level < needed {
-            let refusal = Refusal::Level { needed, level };
-            return Err((word(&refusal), refusal.to_string()));
-        }
+        self.require(FormatLevel::Recovery)?;
         let group = map.as_ref().and_then(|map| map.group(id));
-        let group = group.ok_or_else(|| ("group_not_found", format!("there is no group {id}")))?;
+        let group =
+            group.ok_or_else(|| Rejected("group_not_found", format!("there is no group {id}")))?;
         let command = |replica| {
             Ok(Command::Rebuild(Rebuild {
                 group: id,
@@ -31,7 +27,7 @@ impl Placement {
                 is_automatic: false,
             }))
         };
-        let refuse = |detail: String| Err(("bad_target", detail));
+        let refuse = |detail: String| Err(Rejected("bad_target", detail));
         let Some(current) = group.replica_on(node) else {
             return refuse(format!("group {id} has no replica on node {node}"));
         };
@@ -54,7 +50,7 @@ impl Placement {
         if !current.role.votes() && !about.corrupt_replicas.contains(&current.id.0) {
             let detail =
                 format!("the replica of group {id} on node {node} is new and is catching up");
-            return Err(("in_progress", detail));
+            return Err(Rejected("in_progress", detail));
         }
         if self.reports.health(term, &catalog).silent.contains(&node) {
             return refuse(format!(

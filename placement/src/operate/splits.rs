@@ -4,21 +4,17 @@ use caucus_api::placement::SetSplit;
 use caucus_api::placement::set_split::Action;
 use caucus_ring::{GroupId, SPLIT_RANGES_MAX, SplitMode, SplitRange};
 
-use super::OperatorRejection;
+use super::{OperatorResult, Rejected};
 use crate::catalog::{Catalog, Command, SplitCommand, SplitTarget};
 use crate::planner::{self, Weights};
 use crate::service::Placement;
 
 impl Placement {
     /// Builds the command for a request. The catalog validates the prefix and the split points.
-    pub(super) fn set_split(
-        &self,
-        request: &SetSplit,
-        term: u64,
-    ) -> Result<Command, OperatorRejection> {
-        let catalog = self.view.catalog();
-        let weights = self.reports.health(term, &catalog).weights;
-        command(&catalog, &weights, request).map(Command::Split)
+    pub(super) fn set_split(&self, request: &SetSplit, term: u64) -> OperatorResult<Command> {
+        let (catalog, health) = self.adjusted_health(term);
+        let command = command(&catalog, &health.weights, request)?;
+        self.admit(Command::Split(command), &catalog, &health)
     }
 }
 
@@ -26,12 +22,17 @@ fn command(
     catalog: &Catalog,
     weights: &Weights,
     request: &SetSplit,
-) -> Result<SplitCommand, OperatorRejection> {
+) -> OperatorResult<SplitCommand> {
     let known = catalog.splits().directory(&request.prefix);
     let is_pinned = known.is_some_and(|known| known.mode == SplitMode::Pinned);
     let planned = known.map(|known| known.target.as_ref().unwrap_or(&known.ranges).clone());
     let (mode, ranges) = match request.action() {
-        Action::Unspecified => return Err(("invalid_request", "unknown split action".to_owned())),
+        Action::Unspecified => {
+            return Err(Rejected(
+                "invalid_request",
+                "unknown split action".to_owned(),
+            ));
+        }
         Action::EnableAuto => return Ok(SplitCommand::SetAuto(true)),
         Action::DisableAuto => return Ok(SplitCommand::SetAuto(false)),
         Action::Add => {
@@ -62,10 +63,10 @@ fn add_points(
     weights: &Weights,
     request: &SetSplit,
     mut ranges: Vec<SplitRange>,
-) -> Result<Vec<SplitRange>, OperatorRejection> {
+) -> OperatorResult<Vec<SplitRange>> {
     if !(1..=SPLIT_RANGES_MAX).contains(&request.points.len()) {
         let why = format!("a split needs 1 to {SPLIT_RANGES_MAX} split points");
-        return Err(("invalid_request", why));
+        return Err(Rejected("invalid_request", why));
     }
     let map = catalog.cluster_map();
     let owner = map.map(|map| map.owner(map.vnode(&request.prefix)));
@@ -83,7 +84,7 @@ fn add_points(
                 let groups = planner::receiving_groups(catalog).filter(|id| Some(*id) != previous);
                 let best = groups.min_by_key(|id| (held(id), loads.get(id).copied()));
                 let why = "a split needs a second group: run `caucus group add`";
-                best.ok_or_else(|| ("bad_target", why.to_owned()))?
+                best.ok_or_else(|| Rejected("bad_target", why.to_owned()))?
             }
             (to, _) => GroupId(to),
         };

@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use caucus_api::PlacementResponseBody;
-use caucus_api::placement::{self, Blocker, MoveReplica, MoveVnodes, OperationResult, Response};
+use caucus_api::placement::{self, Blocker, Error, MoveReplica, MoveVnodes, OperationResult};
 use caucus_ring::{Epoch, FormatLevel, GroupId, NodeId, PlannedMove, Vnode, VnodeSet};
 
-use super::{OperatorRejection, to_response, word};
+use super::{OperatorError, OperatorResult, Rejected};
 use crate::catalog::{Catalog, Command, MoveStep, Plan, Refusal, SplitCommand};
 use crate::controller::adjust;
 use crate::service::Placement;
@@ -16,7 +15,7 @@ use crate::{planner, scheduler};
 const PLANS_MAX: usize = 20;
 
 impl Placement {
-    pub(super) fn explain(&self, term: u64) -> Response {
+    pub(super) fn explain(&self, term: u64) -> OperationResult {
         let catalog = self.view.catalog();
         let health = self.reports.health(term, &catalog);
         let decisions = scheduler::schedule(&catalog, &adjust(&catalog, &health), self.limits);
@@ -41,11 +40,11 @@ impl Placement {
             remedy: held.remedy,
             is_skew,
         });
-        to_response(OperationResult {
+        OperationResult {
             level: catalog.pending().level,
             held: held.collect(),
             ..OperationResult::default()
-        })
+        }
     }
 
     fn of_hot_spot(&self, vnode: Vnode, term: u64) -> planner::Blocker {
@@ -62,7 +61,7 @@ impl Placement {
         }
     }
 
-    pub(super) fn forecast(&self, term: u64) -> Response {
+    pub(super) fn forecast(&self, term: u64) -> OperationResult {
         let catalog = self.view.catalog();
         let health = self.reports.health(term, &catalog);
         let forecast = scheduler::forecast(&catalog, &health, self.limits);
@@ -72,52 +71,34 @@ impl Placement {
             from: number(change.from),
             to: number(change.to),
         });
-        to_response(OperationResult {
+        OperationResult {
             level: catalog.pending().level,
             epoch: catalog.epoch().0,
             planned: forecast.moves.iter().map(encode_move).collect(),
             planned_replicas: replicas.collect(),
             detail: forecast.waits_for.unwrap_or_default(),
             ..OperationResult::default()
-        })
+        }
     }
 
     /// Applies the given plan, or computes and applies a new one.
-    pub(super) async fn plan(&self, request: placement::Plan, term: u64) -> Response {
-        let made = match request.epoch {
-            0 => match self.even_out(term).await {
-                Ok(made) => made,
-                Err(response) => return response,
+    pub(super) async fn plan(&self, request: &placement::Plan, term: u64) -> OperatorResult {
+        let plan = match request.epoch {
+            0 => self.even_out(term).await?,
+            epoch => Plan {
+                epoch: Epoch(epoch),
+                moves: Result::from_iter(request.moves.iter().map(planned_move))?,
             },
-            epoch => {
-                let moves = request.moves.iter().map(planned_move);
-                let moves = moves.collect::<Result<Vec<PlannedMove>, OperatorRejection>>();
-                let epoch = Epoch(epoch);
-                moves.map(|moves| Plan { epoch, moves })
-            }
-        };
-        let plan = match made {
-            Ok(plan) => plan,
-            Err(refused) => return self.refused(refused),
         };
         let planned = plan.moves.iter().map(encode_move).collect();
         // A plan computed here is already in the catalog and needs no second proposal.
         let command = (request.epoch != 0).then_some(Command::Plan(plan));
-        let mut response = self.done(command).await;
-        if let Some(PlacementResponseBody::OperationResult(operated)) = &mut response.body
-            && operated.refusal.is_empty()
-        {
-            operated.planned = planned;
-            operated.epoch = self.view.catalog().epoch().0;
-        }
-        response
+        let result = self.done(command).await?;
+        Ok(OperationResult { planned, ..result })
     }
 
     /// Computes and commits a plan that balances the groups, and returns it.
-    pub(super) async fn even_out(
-        &self,
-        term: u64,
-    ) -> Result<Result<Plan, OperatorRejection>, Response> {
+    pub(super) async fn even_out(&self, term: u64) -> OperatorResult<Plan> {
         for _ in 0..PLANS_MAX {
             let catalog = self.view.catalog();
             let weights = self.reports.health(term, &catalog).weights;
@@ -126,22 +107,22 @@ impl Placement {
                 moves: planner::balance(&catalog, &weights),
             };
             if plan.moves.is_empty() {
-                return Ok(Ok(plan));
+                return Ok(plan);
             }
             match self.try_propose(&Command::Plan(plan.clone())).await? {
-                Ok(_) => return Ok(Ok(plan)),
+                Ok(_) => return Ok(plan),
                 // The map changed in the meantime, so plan again.
                 Err(Refusal::StalePlan { .. }) => {}
-                Err(refusal) => return Ok(Err((word(&refusal), refusal.to_string()))),
+                Err(refusal) => return Err(refusal.into()),
             }
         }
         let why = "the cluster changes faster than a plan can be made: try again";
-        Ok(Err(("in_progress", why.to_owned())))
+        Err(Rejected("in_progress", why.to_owned()))
     }
 
     /// Clears the plan and the targets of splits, and aborts the moves that have not flipped. No new moves may be
     /// starting. Groups learn of the abort from the next map.
-    pub(super) async fn abort_moves(&self) -> Result<(), Response> {
+    pub(super) async fn abort_moves(&self) -> Result<(), Error> {
         let pending = self.view.catalog().pending();
         // An earlier release cannot decode the command.
         let has_splits = pending.supports(FormatLevel::Splits);
@@ -160,8 +141,8 @@ impl Placement {
     }
 
     /// Builds the command that moves vnodes from one group to another.
-    pub(super) fn move_vnodes(&self, request: &MoveVnodes) -> Result<Command, OperatorRejection> {
-        let catalog = self.view.catalog();
+    pub(super) fn move_vnodes(&self, request: &MoveVnodes, term: u64) -> OperatorResult<Command> {
+        let (catalog, health) = self.adjusted_health(term);
         let mut moved = BTreeMap::<GroupId, VnodeSet>::new();
         for vnode in &request.vnodes {
             let (vnode, owner) = owned(&catalog, *vnode)?;
@@ -172,7 +153,7 @@ impl Placement {
             let detail = format!(
                 "group {to} is being removed: cancel the removal with `caucus group remove {to} --undo`"
             );
-            return Err(("bad_target", detail));
+            return Err(Rejected("bad_target", detail));
         }
         // Skip the vnodes that the destination already owns.
         let is_all_there = moved.len() == 1;
@@ -180,10 +161,14 @@ impl Placement {
         let mut moved = moved.into_iter();
         match (moved.next(), moved.next()) {
             (Some((from, vnodes)), None) => {
-                Ok(Command::BeginMove(PlannedMove { from, to, vnodes }))
+                let command = Command::BeginMove(PlannedMove { from, to, vnodes });
+                self.admit(command, &catalog, &health)
             }
-            (None, _) => Err(("bad_target", "specify the vnodes to move".to_owned())),
-            (Some((one, _)), Some((other, _))) => Err((
+            (None, _) => Err(Rejected(
+                "bad_target",
+                "specify the vnodes to move".to_owned(),
+            )),
+            (Some((one, _)), Some((other, _))) => Err(Rejected(
                 "bad_target",
                 format!(
                     "the vnodes belong to both group {one} and group {other}: move them one group at a time"
@@ -193,7 +178,7 @@ impl Placement {
     }
 }
 
-fn owned(catalog: &Catalog, vnode: u32) -> Result<(Vnode, GroupId), OperatorRejection> {
+fn owned(catalog: &Catalog, vnode: u32) -> OperatorResult<(Vnode, GroupId)> {
     let number = u16::try_from(vnode).ok();
     let owner = number.and_then(|number| catalog.owners().get(usize::from(number)));
     match (number, owner) {
@@ -202,8 +187,8 @@ fn owned(catalog: &Catalog, vnode: u32) -> Result<(Vnode, GroupId), OperatorReje
     }
 }
 
-fn no_vnode(vnode: u32) -> OperatorRejection {
-    ("vnode_not_found", format!("there is no vnode {vnode}"))
+fn no_vnode(vnode: u32) -> OperatorError {
+    Rejected("vnode_not_found", format!("there is no vnode {vnode}"))
 }
 
 fn encode_move(planned: &PlannedMove) -> placement::PlannedMove {
@@ -214,7 +199,7 @@ fn encode_move(planned: &PlannedMove) -> placement::PlannedMove {
     }
 }
 
-fn planned_move(reported: &placement::PlannedMove) -> Result<PlannedMove, OperatorRejection> {
+fn planned_move(reported: &placement::PlannedMove) -> OperatorResult<PlannedMove> {
     let vnodes = reported.vnodes.iter();
     let vnodes = vnodes.map(|vnode| {
         u16::try_from(*vnode)

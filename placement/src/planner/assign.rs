@@ -19,12 +19,8 @@ pub struct Candidate {
 /// The criteria, in order of priority: a group's nodes are distinct; its zones are distinct where possible; all nodes
 /// have equally many replicas; and each node shares groups with many others, which spreads the load after a failure.
 /// Leaders are then balanced as far as the chosen members allow.
-pub fn assign(candidates: &[Candidate], groups: usize, replicas: usize) -> Vec<Vec<NodeId>> {
-    assign_with_existing(&[], candidates, groups, replicas)
-}
-
-/// Like `assign`, but takes the existing groups `others` into account without changing them.
-pub fn assign_with_existing(
+/// The existing groups `others` count towards the criteria, and do not change.
+pub fn assign(
     others: &[Vec<NodeId>],
     candidates: &[Candidate],
     groups: usize,
@@ -197,7 +193,7 @@ mod tests {
     }
 
     fn check(candidates: &[Candidate], groups: usize, replicas: usize, uneven_max: usize) {
-        let assigned = assign(candidates, groups, replicas);
+        let assigned = assign(&[], candidates, groups, replicas);
         let case = format!("{candidates:?} {groups} {replicas}: {assigned:?}");
         let zone = |node: &NodeId| {
             candidates
@@ -253,7 +249,7 @@ mod tests {
     #[test]
     fn each_node_shares_groups_with_all_others() {
         let candidates = nodes(&[""; 6]);
-        let assigned = assign(&candidates, 12, 3);
+        let assigned = assign(&[], &candidates, 12, 3);
         for candidate in &candidates {
             let mine = assigned
                 .iter()
@@ -275,7 +271,7 @@ mod tests {
 
     #[test]
     fn no_nodes_or_no_groups_assign_nothing() {
-        assert_eq!(assign(&[], 2, 3), [vec![], vec![]]);
-        assert_eq!(assign(&nodes(&["a"]), 0, 3), Vec::<Vec<NodeId>>::new());
+        assert_eq!(assign(&[], &[], 2, 3), [vec![], vec![]]);
+        assert_eq!(assign(&[], &nodes(&["a"]), 0, 3), Vec::<Vec<NodeId>>::new());
     }
 }

@@ -2,11 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use caucus_ring::{Group, GroupId, NodeId, Replica, ReplicaId, ReplicaRole, Ring, Vnode, VnodeSet};
+use caucus_ring::{Group, GroupId, NodeId, Replica, ReplicaId, ReplicaRole, Ring, VnodeSet};
 
-use super::assign::{Candidate, assign, assign_with_existing};
+use super::assign::{Candidate, assign};
 use super::spread::by_weight;
-use super::{PlacementPlan, PlacementStep, PlannedGroup};
 use crate::catalog::{Catalog, ClusterSettings, GROUPS_MAX, GroupRecord};
 
 /// The default number of data groups per shard node.
@@ -31,7 +30,7 @@ pub enum PlanningError {
 pub fn initial(
     catalog: &Catalog,
     usable: &BTreeSet<NodeId>,
-) -> Result<PlacementPlan, PlanningError> {
+) -> Result<Vec<GroupRecord>, PlanningError> {
     let settings = catalog.settings().ok_or(PlanningError::NotInitialized)?;
     let ring = Ring::shared(settings.vnodes).map_err(|_| PlanningError::NotInitialized)?;
     if catalog.groups().next().is_some() {
@@ -42,17 +41,12 @@ pub fn initial(
         return Err(PlanningError::NoShardNode);
     }
     let groups = group_count(settings, candidates.len());
-    let assigned = assign(&candidates, groups, settings.replication as usize);
-    let shares = shares(&ring, groups);
-    let records = records(catalog, assigned).into_iter().zip(shares);
-    let planned = records.map(|(record, (vnodes, arc))| PlannedGroup {
-        record: GroupRecord { vnodes, ..record },
-        arc,
-    });
-    Ok(PlacementPlan {
-        basis: catalog.epoch(),
-        steps: vec![PlacementStep::CreateGroups(planned.collect())],
-    })
+    let assigned = assign(&[], &candidates, groups, settings.replication as usize);
+    let mut records = records(catalog, assigned);
+    for (vnode, group) in ring.iter().zip(by_weight(ring.arcs(), groups)) {
+        records[group].vnodes.insert(vnode);
+    }
+    Ok(records)
 }
 
 /// Plans additional groups. They start without vnodes and receive them through moves. The `oracle`'s node counts as
@@ -74,7 +68,7 @@ pub fn more_groups(
     let mut others: Vec<Vec<NodeId>> = catalog.groups().map(nodes).collect();
     others.extend(oracle.map(|node| vec![node]));
     let count = count.min(GROUPS_MAX as usize + 1);
-    let assigned = assign_with_existing(&others, &candidates, count, settings.replication as usize);
+    let assigned = assign(&others, &candidates, count, settings.replication as usize);
     Ok(records(catalog, assigned))
 }
 
@@ -121,15 +115,4 @@ fn group_count(settings: &ClusterSettings, nodes: usize) -> usize {
     wanted
         .min(GROUPS_MAX as usize)
         .min(settings.vnodes as usize)
-}
-
-/// Returns the vnodes of each group and their total arc length.
-fn shares(ring: &Ring, groups: usize) -> Vec<(VnodeSet, u128)> {
-    let mut shares = vec![(VnodeSet::new(), 0); groups];
-    let bins = by_weight(ring.arcs(), groups);
-    for ((vnode, arc), bin) in (0..=u16::MAX).map(Vnode).zip(ring.arcs()).zip(bins) {
-        shares[bin].0.insert(vnode);
-        shares[bin].1 += u128::from(*arc);
-    }
-    shares
 }

@@ -1,7 +1,6 @@
 //! The planner, which decides where replicas and vnodes belong.
 //!
-//! The planner is a pure, deterministic function from the catalog and the usable nodes to a [`PlacementPlan`]. A plan is a
-//! value: it can be printed, costed, rejected, or executed later by the controller, one step at a time.
+//! The planner is a set of pure, deterministic functions from the catalog and the usable nodes to the changes that are needed.
 //!
 //! Each kind of plan has its own file: [`initial`], [`repair()`], [`shrink()`], [`even()`] and [`balance`], which uses
 //! [`Weights`]. The scheduler decides when a plan may run. [`explain()`] reports the changes in progress. The initial plan
@@ -18,7 +17,6 @@ mod explain;
 mod initial;
 mod leader_zone;
 mod leads;
-mod plan;
 mod readiness;
 mod rebalance;
 mod repair;
@@ -33,7 +31,6 @@ pub use explain::{Blocker, explain, group_name, heaviest};
 pub use initial::{GROUPS_PER_NODE_DEFAULT, PlanningError, initial, more_groups};
 pub use leader_zone::{preferred_nodes, zone_transfers};
 pub use leads::lead;
-pub use plan::{Cost, PlacementPlan, PlacementStep, PlannedGroup};
 pub use readiness::{receiving_groups, unready_groups};
 pub use rebalance::{balance, empty_groups, is_uneven};
 pub use repair::repair;

@@ -47,7 +47,7 @@ fn five_nodes() -> Catalog {
         Command::RaiseLevel(FormatLevel::LATEST.number()),
     );
     let plan = initial(&catalog, &all(&catalog)).unwrap();
-    apply(&mut catalog, plan.steps[0].command());
+    apply(&mut catalog, Command::CreateGroups(plan));
     (1..=3).for_each(|group| apply(&mut catalog, Command::ActivateGroup(GroupId(group))));
     converge(&mut catalog, &[]);
     catalog

@@ -45,7 +45,7 @@ pub(crate) fn cluster_of(vnodes: u32, nodes: u32, groups: u32, level: FormatLeve
     let mut catalog = catalog(vnodes, groups, &[]);
     (1..=nodes).for_each(|id| join(&mut catalog, id, id));
     apply(&mut catalog, Command::RaiseLevel(level.number()));
-    let first = initial(&catalog, &all(&catalog)).unwrap().steps[0].command();
+    let first = Command::CreateGroups(initial(&catalog, &all(&catalog)).unwrap());
     apply(&mut catalog, first);
     catalog
 }
@@ -149,7 +149,7 @@ fn an_upgraded_cluster_keeps_its_size() {
 /// Performs transfers until none is wanted, and returns the number of groups that each node leads.
 fn settle(catalog: &Catalog, mut leaders: BTreeMap<GroupId, NodeId>) -> BTreeMap<NodeId, usize> {
     let groups = leaders.len();
-    let weights = Weights::new(&Ring::new(1024).unwrap(), &BTreeMap::new(), groups);
+    let weights = Weights::new(&Ring::new(1024).unwrap(), &BTreeMap::new(), &[], groups);
     let (nodes, mut transfers) = (all(catalog), 0);
     while let Some((group, to)) = lead(catalog, &leaders, &nodes, Some(NodeId(1)), &weights) {
         leaders.insert(group, to);

@@ -107,12 +107,10 @@ fn catalog_accepts_the_initial_plan_and_arcs_are_balanced() {
         let plan = initial(&catalog, &all(&catalog)).unwrap();
         assert_eq!(plan, initial(&catalog, &all(&catalog)).unwrap());
         assert_eq!(
-            plan.cost().replicas,
-            u64::from(groups) * nodes.min(3) as u64
+            plan.iter().flat_map(|it| &it.replicas).count(),
+            groups as usize * nodes.min(3)
         );
-        for step in &plan.steps {
-            assert!(catalog.apply(step.command()).answer.is_ok(), "{plan}");
-        }
+        catalog.apply(Command::CreateGroups(plan)).answer.unwrap();
         assert_eq!(catalog.check(), Ok(()));
 
         let ring = Ring::new(4096).unwrap();
@@ -138,20 +136,17 @@ fn only_usable_shards_get_replicas() {
         (Roles::ALL, ""),
     ];
     let catalog = catalog(64, 0, &nodes);
-    let plan = initial(&catalog, &BTreeSet::from([1, 2, 3].map(NodeId))).unwrap();
-    let Some(PlacementStep::CreateGroups(groups)) = plan.steps.first() else {
-        panic!("{plan}");
-    };
+    let groups = initial(&catalog, &BTreeSet::from([1, 2, 3].map(NodeId))).unwrap();
     // Two groups per usable shard node.
     assert_eq!(groups.len(), 4);
-    for group in groups {
-        let mut nodes: Vec<u32> = group.record.replicas.iter().map(|r| r.node.0).collect();
+    for group in &groups {
+        let mut nodes: Vec<u32> = group.replicas.iter().map(|r| r.node.0).collect();
         nodes.sort_unstable();
         assert_eq!(nodes, [1, 3]);
     }
     let leaders = groups
         .iter()
-        .filter(|group| group.record.replicas[0].node == NodeId(1));
+        .filter(|group| group.replicas[0].node == NodeId(1));
     assert_eq!(leaders.count(), 2);
     assert_eq!(
         initial(&catalog, &BTreeSet::from([NodeId(2)])),
@@ -170,42 +165,25 @@ fn replica_ids_continue_after_the_placement_group() {
         2,
         &[(Roles::ALL, "a"), (Roles::ALL, "b"), (Roles::ALL, "a")],
     );
-    let plan = initial(&catalog, &all(&catalog)).unwrap();
-    let Some(PlacementStep::CreateGroups(groups)) = plan.steps.first() else {
-        panic!("{plan}");
-    };
+    let groups = initial(&catalog, &all(&catalog)).unwrap();
     let ids: Vec<u64> = groups
         .iter()
-        .flat_map(|g| &g.record.replicas)
+        .flat_map(|g| &g.replicas)
         .map(|r| r.id.0)
         .collect();
     assert_eq!(ids, [2, 3, 4, 5, 6, 7]);
-    assert_eq!(groups[0].record.id, GroupId(1));
-}
-
-#[test]
-fn plan_display_format() {
-    let catalog = catalog(64, 2, &[(Roles::ALL, ""); 3]);
-    let plan = initial(&catalog, &all(&catalog)).unwrap();
-    assert_eq!(
-        plan.to_string(),
-        "plan from epoch 4: 6 replicas to build, 0 bytes to copy, \
-         0.00 % of the ring and 0 leaders to move\n\
-         1. create 2 groups\n   \
-         group 1 on nodes 1 2 3, 32 vnodes, 49.96 % of the ring\n   \
-         group 2 on nodes 2 1 3, 32 vnodes, 50.04 % of the ring\n"
-    );
+    assert_eq!(groups[0].id, GroupId(1));
 }
 
 /// Returns weights without any load, based on arc length alone.
 fn arcs_alone() -> Weights {
-    Weights::new(&Ring::new(4096).unwrap(), &BTreeMap::new(), 1)
+    Weights::new(&Ring::new(4096).unwrap(), &BTreeMap::new(), &[], 1)
 }
 
 /// Returns a catalog with active groups that can move vnodes.
 pub(crate) fn serving(vnodes: u32, groups: u32) -> Catalog {
     let mut catalog = catalog(vnodes, groups, &[(Roles::ALL, ""); 3]);
-    let create = initial(&catalog, &all(&catalog)).unwrap().steps[0].command();
+    let create = Command::CreateGroups(initial(&catalog, &all(&catalog)).unwrap());
     let activations = (1..=groups).map(GroupId).map(Command::ActivateGroup);
     for command in [create, Command::RaiseLevel(2)]
         .into_iter()
@@ -268,7 +246,7 @@ fn length(ring: &Ring, vnode: caucus_ring::Vnode) -> u128 {
 fn new_groups_get_their_share_and_no_vnode_moves_twice() {
     let mut catalog = catalog(4096, 3, &[(Roles::ALL, ""); 3]);
     let ring = Ring::new(4096).unwrap();
-    let first = initial(&catalog, &all(&catalog)).unwrap().steps[0].command();
+    let first = Command::CreateGroups(initial(&catalog, &all(&catalog)).unwrap());
     let more = |catalog: &mut Catalog, command| {
         assert!(catalog.apply(command).answer.is_ok());
         let groups: Vec<GroupId> = catalog.groups().map(|group| group.id).collect();
@@ -353,7 +331,7 @@ fn only_by_itself(catalog: &mut Catalog) {
 /// Returns a catalog at level 2 with three active, balanced groups.
 fn even_groups() -> Catalog {
     let mut catalog = catalog(4096, 3, &[(Roles::ALL, ""); 3]);
-    let first = initial(&catalog, &all(&catalog)).unwrap().steps[0].command();
+    let first = Command::CreateGroups(initial(&catalog, &all(&catalog)).unwrap());
     let begun = (1..=3).map(|group| Command::ActivateGroup(GroupId(group)));
     for command in std::iter::once(first)
         .chain(begun)
@@ -377,10 +355,10 @@ fn busy_vnodes_weigh_more_and_an_oversized_vnode_stays() {
         .filter(|vnode| catalog.owners()[usize::from(vnode.0)] == GroupId(1));
     let of_first: Vec<caucus_ring::Vnode> = of_first.take(40).collect();
     let idle = of_first.iter().map(|vnode| (*vnode, load(1.0))).collect();
-    let weights = Weights::new(&ring, &idle, 3);
+    let weights = Weights::new(&ring, &idle, &[], 3);
     assert_eq!(weights, arcs_alone(), "a low request rate is ignored");
     let busy = of_first.iter().map(|vnode| (*vnode, load(100.0))).collect();
-    let weights = Weights::new(&ring, &busy, 3);
+    let weights = Weights::new(&ring, &busy, &[], 3);
     assert!(is_uneven(&catalog, &weights));
     assert_eq!(
         rebalance(&catalog, PlannerLimits::default(), &weights, false),
@@ -400,7 +378,7 @@ fn busy_vnodes_weigh_more_and_an_oversized_vnode_stays() {
     let hot = of_first[0];
     let owner = catalog.owners()[usize::from(hot.0)];
     assert_eq!(heaviest(&catalog, &weights), None);
-    let weights = Weights::new(&ring, &BTreeMap::from([(hot, load(9000.0))]), 3);
+    let weights = Weights::new(&ring, &BTreeMap::from([(hot, load(9000.0))]), &[], 3);
     assert_eq!(heaviest(&catalog, &weights), Some(hot));
     let moved = settle(&mut catalog, &weights);
     assert!(!moved.contains(&hot) && !moved.is_empty());
@@ -431,7 +409,7 @@ fn restarted_node_regains_leadership() {
 fn replicas_move_to_new_nodes_and_keep_zone_diversity() {
     let zones = ["a", "b", "c", "a", "b", "c"].map(|zone| (Roles::ALL, zone));
     let mut catalog = catalog(64, 6, &zones[..3]);
-    let first = initial(&catalog, &all(&catalog)).unwrap().steps[0].command();
+    let first = Command::CreateGroups(initial(&catalog, &all(&catalog)).unwrap());
     assert!(catalog.apply(first).answer.is_ok());
     for group in 1..=6 {
         let begun = Command::ActivateGroup(GroupId(group));
@@ -487,7 +465,7 @@ fn replicas_move_to_new_nodes_and_keep_zone_diversity() {
 #[test]
 fn blocked_changes_have_a_reason_and_a_remedy() {
     let mut catalog = catalog(64, 2, &[(Roles::ALL, ""); 3]);
-    let first = initial(&catalog, &all(&catalog)).unwrap().steps[0].command();
+    let first = Command::CreateGroups(initial(&catalog, &all(&catalog)).unwrap());
     let drain = Command::ChangeNode(NodeId(3), crate::catalog::NodeChange::Drain);
     for command in [
         first,

@@ -72,13 +72,8 @@ pub fn group_weights(catalog: &Catalog, weights: &Weights) -> BTreeMap<GroupId, 
 
 impl Weights {
     /// Computes the weights for a ring shared by `groups` groups. Bytes and requests count only above their minimum
-    /// thresholds.
-    pub fn new(ring: &Ring, loads: &BTreeMap<Vnode, VnodeLoad>, groups: usize) -> Weights {
-        Weights::with_ranges(ring, loads, &[], groups)
-    }
-
-    /// Like [`new`](Self::new), with the load of the parts of split vnodes.
-    pub fn with_ranges(
+    /// thresholds. `ranges` has the load of the parts of split vnodes.
+    pub fn new(
         ring: &Ring,
         loads: &BTreeMap<Vnode, VnodeLoad>,
         ranges: &[(GroupId, VnodeLoad)],

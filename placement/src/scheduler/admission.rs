@@ -133,6 +133,9 @@ impl<'a> Constraints<'a> {
             Action::Command(Command::ChangeReplicas(change)) => change.to?,
             Action::Command(_) => return None,
         };
+        if let Some(&old) = self.health.reserved.get(&to) {
+            return Some(Hold::Reserved { new: to, old });
+        }
         (self.catalog.node(to).is_some() && !self.live.contains(&to)).then_some(Hold::UnfitNode(to))
     }
 

@@ -22,6 +22,8 @@ pub(crate) struct Health {
     pub(crate) silent: BTreeSet<NodeId>,
     /// The nodes with a current report; none until all have had the time to report to this leader.
     pub(crate) reporting: BTreeSet<NodeId>,
+    /// The new nodes that are about to replace another node, each with that node.
+    pub(crate) reserved: BTreeMap<NodeId, NodeId>,
     /// The corrupt replicas that can be rebuilt safely and automatically.
     pub(crate) to_rebuild: Vec<(GroupId, ReplicaId)>,
     /// The nodes with committed writes that the other replicas have lost.
@@ -37,10 +39,6 @@ pub(crate) struct Health {
     /// The time since which the load has been steady.
     pub(crate) steady_since: Duration,
     pub(crate) timers: Timers,
-    /// Whether a routing rule change has timed out.
-    pub(crate) are_rules_late: bool,
-    /// The number of the reservation to stop a node, if its time is up.
-    pub(crate) expired_stop: Option<u64>,
     /// The groups that cannot take keys, because they lack a quorum or disk space.
     pub(crate) unready: BTreeSet<GroupId>,
     /// Those of them that lack a quorum.

@@ -22,6 +22,11 @@ pub(crate) enum Hold {
     AutoDisabled,
     Paused,
     UnfitNode(NodeId),
+    /// A replica on the new node would prevent it from replacing the old one.
+    Reserved {
+        new: NodeId,
+        old: NodeId,
+    },
     NoQuorum(GroupId),
     NoSpace(GroupId),
     Waits(Condition),
@@ -53,6 +58,11 @@ impl Hold {
             Hold::AutoDisabled => "`balance.auto` is off",
             Hold::Paused => "rebalancing is paused",
             Hold::UnfitNode(node) => return format!("node {node} is not sending heartbeats"),
+            Hold::Reserved { new, old } => {
+                return format!(
+                    "node {new} is about to replace node {old} at the same peer address"
+                );
+            }
             Hold::NoQuorum(group) => return format!("group {group} lacks a quorum"),
             Hold::NoSpace(group) => return format!("group {group} is short of disk space"),
             Hold::Waits(Condition::ReplicaChange) => "replicas are moving to other nodes",
@@ -125,6 +135,7 @@ impl Decision {
             },
             (
                 Hold::UnfitNode(_)
+                | Hold::Reserved { .. }
                 | Hold::Waits(_)
                 | Hold::BusyGroup(_)
                 | Hold::Limit(_)

@@ -36,6 +36,4 @@ pub(crate) fn schedule(catalog: &Catalog, health: &Health, limits: PlannerLimits
 #[cfg(test)]
 mod convergence_tests;
 #[cfg(test)]
-mod modelled_cluster;
-#[cfg(test)]
 pub(crate) mod tests;

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use caucus_ring::{GroupId, NodeId, PlannedMove, Vnode, VnodeSet};
+use caucus_ring::{FormatLevel, GroupId, NodeId, PlannedMove, Rule, RuleEntry, Vnode, VnodeSet};
 
 use super::policy::Condition;
 use super::*;
-use crate::catalog::{ChangeReplicas, Command};
+use crate::catalog::{ChangeReplicas, Command, MoveStep, RulesStep, SetRules};
 use crate::planner::Weights;
 use crate::planner::tests::serving;
 
@@ -189,4 +189,61 @@ fn a_delay_restarts_with_another_proposal_and_a_cooldown_follows_a_change() {
         [600, 9000].map(|at| is_due(Policy::Balance, None, at)),
         [false; 2]
     );
+}
+
+/// Runs a round at a time, and returns the command that ends an expired change.
+fn expired_at(timers: &mut Timers, catalog: &Catalog, seconds: u64) -> Option<Command> {
+    timers.now = Duration::from_secs(seconds);
+    let expired = timers.expired(catalog);
+    timers.record(catalog, &[]);
+    expired
+}
+
+#[test]
+fn a_rule_change_expires_but_not_while_vnodes_move() {
+    let (mut catalog, mut timers) = (serving(64, 4), Timers::default());
+    catalog.apply(vnode_move(&catalog, 1, 2)).answer.unwrap();
+    let entry = RuleEntry {
+        prefix: b"/a/".to_vec(),
+        rule: Rule::WholeKey,
+    };
+    let set = SetRules {
+        expected_version: 0,
+        entries: vec![entry],
+    };
+    catalog.apply(Command::SetRules(set)).answer.unwrap();
+    assert_eq!(
+        [0, 9].map(|at| expired_at(&mut timers, &catalog, at)),
+        [None, None]
+    );
+    for number in catalog.pending().moves.into_keys() {
+        catalog
+            .apply(Command::StepMove(number, MoveStep::Abort))
+            .answer
+            .unwrap();
+    }
+    let results = [10, 12, 13].map(|at| expired_at(&mut timers, &catalog, at));
+    assert_eq!(
+        results,
+        [None, None, Some(Command::StepRules(1, RulesStep::GiveUp))]
+    );
+}
+
+#[test]
+fn a_stop_reservation_expires_after_its_last_renewal() {
+    let (mut catalog, mut timers) = (serving(64, 4), Timers::default());
+    let level = Command::RaiseLevel(FormatLevel::LATEST.number());
+    catalog.apply(level).answer.unwrap();
+    for times in [[0, 59], [60, 119]] {
+        catalog
+            .apply(Command::ReserveStop(NodeId(1), 60))
+            .answer
+            .unwrap();
+        assert_eq!(
+            times.map(|at| expired_at(&mut timers, &catalog, at)),
+            [None, None]
+        );
+    }
+    let release = Command::ReleaseStop(catalog.pending().stop.unwrap().number);
+    assert_eq!(expired_at(&mut timers, &catalog, 120), Some(release));
 }

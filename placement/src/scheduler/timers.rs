@@ -1,17 +1,28 @@
-//! The delays and cool-downs of the policies. The caller passes the time.
+//! The delays and cool-downs of the policies, and the timeouts of pending changes. The caller passes the time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{Decision, Hold, Policy, Proposal};
-use crate::catalog::Catalog;
+use crate::catalog::{Catalog, Command, RulesStep};
+
+/// The maximum time for which a routing rule change may freeze vnodes.
+const RULES_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The subject of a timer. A timer runs while its subject keeps the same key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Timed {
+    Proposal(Policy),
+    RuleChange,
+    Stop,
+}
 
 /// The times that admission depends on. They live in the placement leader's memory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Timers {
     pub(crate) now: Duration,
-    /// The delay key of each policy's proposal, and the time since which the policy has proposed it.
-    wanted: BTreeMap<Policy, (u64, Duration)>,
+    /// The key and the start of each running timer.
+    running: BTreeMap<Timed, (u64, Duration)>,
     /// The start of each cool-down.
     acted_at: BTreeMap<Policy, Duration>,
     are_ignored: bool,
@@ -28,13 +39,36 @@ impl Timers {
 
     /// Records a round of the scheduler. A policy that has proposed nothing starts its delay again.
     pub(crate) fn record(&mut self, catalog: &Catalog, decisions: &[Decision]) {
+        let pending = catalog.pending();
         let proposals = decisions.iter().map(|decision| &decision.proposal);
-        let wanted = proposals.filter_map(|it| Some((it.policy, (it.delay_key?, self.since(it)))));
-        self.wanted = wanted.collect();
+        let proposals = proposals.map(|it| (Timed::Proposal(it.policy), it.delay_key));
+        // A rule change makes no progress until vnode moves have finished, so that time does not count.
+        let rules = pending.rules.change.filter(|_| pending.moves.is_empty());
+        let keys = proposals.chain([
+            (Timed::RuleChange, rules.map(|it| it.rules.version())),
+            (Timed::Stop, pending.stop.map(|it| it.number)),
+        ]);
+        let running = keys.filter_map(|(timed, key)| Some((timed, (key?, self.since(timed, key)))));
+        self.running = running.collect();
         // Every move changes the load, whichever policy has started it.
-        if !catalog.pending().moves.is_empty() || !catalog.pending().planned.is_empty() {
+        if !pending.moves.is_empty() || !pending.planned.is_empty() {
             self.start_cooldown(Policy::Balance);
         }
+    }
+
+    /// Returns the command that ends a routing rule change, or a reservation to stop a node, whose time is up.
+    pub(crate) fn expired(&self, catalog: &Catalog) -> Option<Command> {
+        let pending = catalog.pending();
+        let has_run = |timed, key, time| self.now >= self.since(timed, Some(key)) + time;
+        if let Some(version) = pending.rules.change.map(|it| it.rules.version())
+            && pending.moves.is_empty()
+            && has_run(Timed::RuleChange, version, RULES_TIMEOUT)
+        {
+            return Some(Command::StepRules(version, RulesStep::GiveUp));
+        }
+        let stop = pending.stop?;
+        let time = Duration::from_secs(stop.seconds.into());
+        has_run(Timed::Stop, stop.number, time).then_some(Command::ReleaseStop(stop.number))
     }
 
     pub(crate) fn start_cooldown(&mut self, policy: Policy) {
@@ -44,16 +78,16 @@ impl Timers {
     pub(super) fn hold(&self, proposal: &Proposal) -> Option<Hold> {
         let rules = proposal.policy.rules();
         let is_recent = |at: Duration, period| !self.are_ignored && self.now < at + period;
-        if is_recent(self.since(proposal), rules.delay) {
+        let since = self.since(Timed::Proposal(proposal.policy), proposal.delay_key);
+        if is_recent(since, rules.delay) {
             return Some(Hold::Delay(rules.delay));
         }
         let acted_at = self.acted_at.get(&proposal.policy)?;
         is_recent(*acted_at, rules.cooldown).then_some(Hold::Cooldown(rules.cooldown))
     }
 
-    fn since(&self, proposal: &Proposal) -> Duration {
-        let known = self.wanted.get(&proposal.policy);
-        let known = known.filter(|(key, _)| Some(*key) == proposal.delay_key);
+    fn since(&self, timed: Timed, key: Option<u64>) -> Duration {
+        let known = self.running.get(&timed).filter(|it| Some(it.0) == key);
         known.map_or(self.now, |(_, since)| *since)
     }
 }

@@ -4,10 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use caucus_ring::{ClusterId, FormatLevel, GroupId, NodeId, Roles};
 
-use crate::catalog::{Catalog, ChangeId, Command, NodeChange, RegisterNode, StorageUuid};
+use crate::catalog::{
+    Catalog, ChangeId, ChangeReplicas, Command, NodeChange, RegisterNode, StorageUuid,
+};
 use crate::controller::{self, ClusterInitSettings};
 use crate::planner::PlannerLimits;
-use crate::scheduler::Health;
+use crate::scheduler::{self, Constraints, Health, Hold, Policy, Proposal, Timers};
 use crate::{Bootstrap, Voter};
 
 fn decide(catalog: &Catalog, health: &Health, beginning: &ClusterInitSettings) -> Option<Command> {
@@ -306,6 +308,44 @@ fn a_new_node_is_reserved_until_its_replacement_is_recorded() {
         let found = controller::takeover::successor(&catalog, &silent(&catalog, nodes), NodeId(2));
         assert_eq!(found, expected, "silent: {nodes:?}");
     }
+}
+
+#[test]
+fn an_operator_cannot_move_a_replica_to_a_reserved_node() {
+    let mut catalog = grown();
+    register_at(&mut catalog, 5, 2, Roles::ALL);
+    let health = controller::adjust(&catalog, &silent(&catalog, &[]));
+    let constraints = Constraints::new(&catalog, &health, PlannerLimits::default());
+    let hold = |to| {
+        let (group, to, from) = (GroupId(1), Some(NodeId(to)), None);
+        let command = Command::ChangeReplicas(ChangeReplicas { group, to, from });
+        constraints.hold(&Proposal::new(Policy::Operator, String::new(), command))
+    };
+    let (new, old) = (NodeId(5), NodeId(2));
+    assert_eq!([4, 5].map(hold), [None, Some(Hold::Reserved { new, old })]);
+}
+
+#[test]
+fn the_oracle_moves_to_another_preferred_node_if_its_target_does_not_respond() {
+    let mut catalog = grown();
+    catalog.apply(Command::Pause(false)).answer.unwrap();
+    let mut health = Health {
+        usable: [1, 2, 3].map(NodeId).into(),
+        oracle: Some(NodeId(1)),
+        preferred_leaders: [2, 3].map(NodeId).into(),
+        timers: Timers::ignored(),
+        ..Health::default()
+    };
+    let target = |health: &Health, responsive: &[u32]| {
+        let decisions = scheduler::schedule(&catalog, health, PlannerLimits::default());
+        let responsive = Vec::from_iter(responsive.iter().copied().map(NodeId));
+        controller::oracle_target(&decisions, health, &responsive).map(|node| node.0)
+    };
+    assert_eq!(target(&health, &[3, 2]), Some(2), "the proposed node");
+    assert_eq!(target(&health, &[4, 3]), Some(3));
+    assert_eq!(target(&health, &[4]), None);
+    health.timers = Timers::default();
+    assert_eq!(target(&health, &[2, 3]), None, "the delay has not passed");
 }
 
 #[test]

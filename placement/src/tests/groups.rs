@@ -196,8 +196,8 @@ async fn replica_is_not_moved_to_a_new_node_at_the_address_of_another() {
     }
     let (group, from, to) = (1, 0, 5);
     let operation = Some(Operation::MoveReplica(MoveReplica { group, from, to }));
-    match member.placement.operate(Operate { operation }).await.body {
-        Some(PlacementResponseBody::OperationResult(result)) => {
+    match member.placement.operate(Operate { operation }).await {
+        Ok(PlacementResponseBody::OperationResult(result)) => {
             assert_eq!(result.refusal, "in_progress");
             assert!(result.detail.contains("replace node 4"), "{result:?}");
         }

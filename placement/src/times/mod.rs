@@ -7,16 +7,15 @@
 //!
 //! A *mark* states that the revisions after the previous mark, up to its own, were granted within a span of seconds.
 //! The span is one second, unless marks were merged or the clock went backwards. Times are informational: no decision
-//! of the store depends on them.
+//! of the store depends on them. The recorder is in `time_recorder`.
 
 mod query;
-mod recorder;
 mod stored;
 mod table;
 
-pub(crate) use recorder::{PendingMarks, record};
+pub(crate) use query::select;
 pub(crate) use stored::{load, store};
-pub(crate) use table::TimeTable;
+pub(crate) use table::{TimeTable, merged};
 
 #[cfg(test)]
 mod tests;

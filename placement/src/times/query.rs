@@ -1,40 +1,11 @@
-//! Serves queries for time marks from the table and from the leader's pending marks. A query writes nothing.
+//! Selects time marks from the table and from the leader's pending marks.
 
-use caucus_api::PlacementResponseBody;
-use caucus_api::limits::TIME_MARKS_MAX;
-use caucus_api::placement::{Response, TimeMark, TimeMarks, TimesQuery};
-use tokio::sync::oneshot;
+use caucus_api::placement::{TimeMark, TimesQuery};
 
 use super::table::{TimeTable, follow};
-use crate::oracle::OracleRequest;
-use crate::requests::{invalid, response_of, unavailable};
-use crate::service::Placement;
-
-impl Placement {
-    pub(crate) async fn query_times(&self, query: TimesQuery) -> Response {
-        if query.revisions.len() + query.limit as usize > TIME_MARKS_MAX {
-            return invalid(format!("a query may select at most {TIME_MARKS_MAX} marks"));
-        }
-        // The oracle confirms the leadership, so the marks cover every revision granted before the query.
-        let (sender, confirmed) = oneshot::channel();
-        self.call_oracle(OracleRequest::Last, None, move |response| {
-            _ = sender.send(response);
-        });
-        let confirmed = confirmed.await;
-        let confirmed = confirmed.unwrap_or_else(|_| unavailable("the service has shut down"));
-        if !matches!(confirmed.body, Some(PlacementResponseBody::LastGranted(_))) {
-            return confirmed;
-        }
-        // A mark leaves the pending list after it has entered the table, so this order misses none.
-        let now_s = self.pending_marks.now_s();
-        let pending = self.pending_marks.all();
-        let marks = select(&self.view.times(), pending, &query);
-        response_of(PlacementResponseBody::Times(TimeMarks { marks, now_s }))
-    }
-}
 
 /// Returns the marks that a query selects, in revision order.
-pub(super) fn select(
+pub(crate) fn select(
     table: &TimeTable,
     pending: Vec<TimeMark>,
     query: &TimesQuery,

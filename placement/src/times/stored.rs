@@ -11,26 +11,27 @@ use caucus_engine::{Error, keys};
 use caucus_raft::{StateView, Txn};
 
 use super::table::{MarkWrite, TimeTable};
-use crate::machine::{META_TIMES, corrupt};
 use crate::metrics;
 
-/// Reads the table from a replica's state.
-pub(crate) fn load(state: &StateView) -> Result<TimeTable, Error> {
-    let prefix = keys::meta(state.storage(), META_TIMES);
+/// Reads the table from the records under the [`keys::meta`] number `meta`. Returns `None` if a record is malformed.
+pub(crate) fn load(state: &StateView, meta: u8) -> Result<Option<TimeTable>, Error> {
+    let prefix = keys::meta(state.storage(), meta);
     let mut records = state.scan(&(prefix.clone()..keys::prefix_end(&prefix)))?;
     let mut table = TimeTable::default();
     while let Some((key, value)) = records.next()? {
         let loaded =
             decode(&key[prefix.len()..], &value).and_then(|(mark, tier)| table.load(mark, tier));
-        loaded.ok_or_else(|| corrupt("a time mark is malformed"))?;
+        if loaded.is_none() {
+            return Ok(None);
+        }
     }
     metrics::time_marks(table.len());
-    Ok(table)
+    Ok(Some(table))
 }
 
 /// Appends the marks of a log entry to the table and to its records.
-pub(crate) fn store(txn: &mut Txn, table: &mut TimeTable, marks: Vec<TimeMark>) {
-    let prefix = keys::meta(txn.storage(), META_TIMES);
+pub(crate) fn store(txn: &mut Txn, meta: u8, table: &mut TimeTable, marks: Vec<TimeMark>) {
+    let prefix = keys::meta(txn.storage(), meta);
     let key = |revision: u64| Bytes::from([&prefix[..], &revision.to_be_bytes()].concat());
     for write in marks.into_iter().flat_map(|mark| table.append(mark)) {
         match write {
@@ -65,6 +66,7 @@ fn decode(revision: &[u8], value: &[u8]) -> Option<(TimeMark, u8)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::machine::META_TIMES;
 
     #[test]
     fn the_record_layout_is_pinned() {

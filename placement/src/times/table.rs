@@ -146,7 +146,7 @@ pub(super) fn follow(last: Option<TimeMark>, mark: TimeMark) -> (TimeMark, bool)
 }
 
 /// Returns one mark that covers two consecutive marks.
-pub(super) fn merged(older: TimeMark, newer: TimeMark) -> TimeMark {
+pub(crate) fn merged(older: TimeMark, newer: TimeMark) -> TimeMark {
     TimeMark {
         revision: newer.revision,
         since_s: older.since_s.min(newer.since_s),

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use caucus_api::placement::{TimeMark, TimesQuery};
 use proptest::prelude::*;
 
+use super::TimeTable;
 use super::query::select;
 use super::table::MarkWrite;
-use super::{PendingMarks, TimeTable};
+use crate::time_recorder::PendingMarks;
 
 /// The start of an hour.
 const START: u64 = 1_800_000_000;

@@ -129,13 +129,9 @@ fn command(catalog: &Catalog, act: RandomCommand) -> Option<Command> {
         RandomCommand::Command(command) => Some(command),
         RandomCommand::Plan => {
             let all: BTreeSet<NodeId> = catalog.nodes().map(|record| record.node.id).collect();
-            Some(
-                planner::initial(catalog, &all)
-                    .ok()?
-                    .steps
-                    .first()?
-                    .command(),
-            )
+            planner::initial(catalog, &all)
+                .ok()
+                .map(Command::CreateGroups)
         }
         RandomCommand::Retire(group) => Some(Command::RetireGroup(RetireGroup {
             group: GroupId(group),

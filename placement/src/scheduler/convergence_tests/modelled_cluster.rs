@@ -8,9 +8,9 @@ use caucus_api::placement::{
 };
 use caucus_ring::{ClusterMap, FormatLevel, GroupId, NodeId};
 
-use super::{Decision, Health, schedule};
 use crate::catalog::{Catalog, ChangeId, Command, MoveStep};
 use crate::planner::{self, PlannerLimits, scaling_tests};
+use crate::scheduler::{Decision, Health, schedule};
 use crate::work::LoadTracker;
 
 pub(super) const STEP: Duration = Duration::from_secs(15);

@@ -1,13 +1,15 @@
 //! Under a steady load, the scheduler reaches a fixed point, never undoes its own move, and ends no worse than it began.
 
+mod modelled_cluster;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use caucus_ring::{GroupId, NodeId};
 use proptest::prelude::*;
 
+use self::modelled_cluster::{ModelledCluster, NODES, STEP, Workload, key};
 use super::Hold;
-use super::modelled_cluster::{ModelledCluster, NODES, STEP, Workload, key};
 
 /// Longer than the longest cool-down and delay together.
 const QUIET: Duration = Duration::from_secs(75 * 60);

@@ -10,9 +10,9 @@ use caucus_ring::{ClusterMap, FormatLevel};
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 
-use super::table::merged;
 use crate::catalog::Command;
 use crate::propose::propose;
+use crate::times::merged;
 use crate::view::CatalogView;
 
 /// The maximum number of marks that wait for the log, for example during an upgrade. Older marks are merged.
@@ -36,7 +36,7 @@ impl PendingMarks {
     }
 
     /// Returns the current Unix time in seconds.
-    pub(super) fn now_s(&self) -> u64 {
+    pub(crate) fn now_s(&self) -> u64 {
         (self.unix_ms)() / 1000
     }
 
@@ -45,7 +45,7 @@ impl PendingMarks {
         self.granted_at(revision, self.now_s());
     }
 
-    pub(super) fn granted_at(&self, revision: u64, second: u64) {
+    pub(crate) fn granted_at(&self, revision: u64, second: u64) {
         let mut marks = self.lock();
         // The oldest mark may become the first of the table, whose revisions have no known time.
         let may_extend = marks.len() > 1;
