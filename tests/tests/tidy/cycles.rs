@@ -10,7 +10,9 @@ use caucus_tests::sources;
 use crate::assert_none;
 
 const CORE_CRATES: &[&str] = &[
+    "placement/accounts/src/",
     "placement/ring/src/",
+    "placement/src/",
     "router/src/",
     "shard/api/src/",
     "shard/client/src/",
