@@ -6,23 +6,20 @@ mod permission;
 
 use std::sync::Arc;
 
-use caucus_access::{
-    AccountChangeError, AccountSelector, AuthAction, Frontend, cookie, sasl_digest,
-};
+use caucus_access::{AccountChangeError, AccountSelector, AuthAction, cookie, sasl_digest};
 use caucus_accounts::{
     AccountRefusal, Accounts, Change, ClusterPrivilege, NAME_BYTES_MAX, NewRole, ROOT, Role, User,
     UserLimits, UserSpec,
 };
 use caucus_client::AuthSnapshot;
 use http::header::{CACHE_CONTROL, SET_COOKIE};
-use http::{HeaderValue, Method, StatusCode};
+use http::{HeaderValue, StatusCode};
 use serde_json::{Value, json};
-use tokio::time::Instant;
 
 pub(super) use self::described::operations;
 use self::permission::Permitted;
 use super::body;
-use super::call::{self, HttpCall, TIMEOUT, require};
+use super::call::{HttpCall, require};
 use super::problem::{Code, Problem, invalid};
 use super::reply::{self, Answer};
 
@@ -104,70 +101,59 @@ enum WantedDuty {
     Admin,
 }
 
-/// Handles the authentication, user and role routes.
-pub(super) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
-    let (frontend, parts) = (call.frontend, call.parts);
-    let (_, deadline) = call.query(TIMEOUT)?;
-    let segments: Vec<&str> = parts.uri.path().split('/').skip(2).collect();
-    let allowed = match (&parts.method, &segments[..]) {
-        (&Method::GET, ["auth"]) => return state(frontend, deadline).await,
-        (&Method::GET, ["auth", "permissions"]) => {
-            return own::permissions(frontend, deadline).await;
+async fn set_auth(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    let (frontend, deadline) = (call.frontend, call.deadline);
+    require(frontend, ClusterPrivilege::Admin, deadline).await?;
+    let Switch { enabled } = body::parse(&call.payload.read().await?)?;
+    let switched = match enabled {
+        true => frontend.guard(deadline).await,
+        false => {
+            frontend
+                .change_accounts(Change::DisableAuth(()), deadline)
+                .await
         }
-        (&Method::PUT, ["auth"]) => {
-            require(frontend, ClusterPrivilege::Admin, deadline).await?;
-            let Switch { enabled } = body::parse(&call.payload.read().await?)?;
-            let switched = match enabled {
-                true => frontend.guard(deadline).await,
-                false => {
-                    frontend
-                        .change_accounts(Change::DisableAuth(()), deadline)
-                        .await
-                }
-            };
-            switched.map_err(refused)?;
-            return state(frontend, deadline).await;
-        }
-        (&Method::POST, ["auth", "token"]) => {
-            let (token, expires) = token(call, deadline).await?;
-            return Ok(json_of(&json!({ "token": token, "expires": expires })));
-        }
-        (&Method::POST, ["auth", "session"]) => {
-            let (token, expires) = token(call, deadline).await?;
-            let is_encrypted = parts.extensions.get::<Encrypted>().is_some();
-            let cookie = cookie(&token, SESSION_S, is_encrypted);
-            return with_cookie(json_of(&json!({ "expires": expires })), &cookie);
-        }
-        (&Method::DELETE, ["auth", "session"]) => {
-            return with_cookie(reply::empty(StatusCode::NO_CONTENT), &cookie("", 0, false));
-        }
-        (&Method::GET, ["users"]) => {
-            let known = frontend.accounts(AccountSelector::All, deadline).await?;
-            let accounts = known.accounts();
-            let users = accounts.users().into_iter();
-            let users = users.filter_map(|name| Some(user(name, accounts.user(name)?)));
-            return Ok(json_of(&json!({ "users": users.collect::<Vec<Value>>() })));
-        }
-        (&Method::GET, ["roles"]) => {
-            let known = frontend.accounts(AccountSelector::All, deadline).await?;
-            let accounts = known.accounts();
-            let roles = accounts.roles().into_iter();
-            let roles = roles.filter_map(|name| Some(role(name, accounts.role(name)?)));
-            return Ok(json_of(&json!({ "roles": roles.collect::<Vec<Value>>() })));
-        }
-        (_, ["users", named]) => return of_user(call, call::name(named)?, deadline).await,
-        (_, ["roles", named]) => return of_role(call, call::name(named)?, deadline).await,
-        (_, ["auth"]) => "GET, PUT",
-        (_, ["auth", "token"]) => "POST",
-        (_, ["auth", "session"]) => "POST, DELETE",
-        (_, ["users" | "roles"] | ["auth", "permissions"]) => "GET",
-        _ => return Err(Problem::no_route(parts.uri.path())),
     };
-    Err(Problem::method_not_allowed(allowed))
+    switched.map_err(refused)?;
+    state(call).await
 }
 
-async fn state(frontend: &Frontend, deadline: Instant) -> Result<Answer, Problem> {
-    let known = frontend.enforced_accounts(deadline).await?;
+async fn sign_in(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    let (token, expires) = token(call).await?;
+    Ok(json_of(&json!({ "token": token, "expires": expires })))
+}
+
+async fn open_session(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    let is_encrypted = call.parts.extensions.get::<Encrypted>().is_some();
+    let (token, expires) = token(call).await?;
+    let cookie = cookie(&token, SESSION_S, is_encrypted);
+    with_cookie(json_of(&json!({ "expires": expires })), &cookie)
+}
+
+async fn close_session(_: HttpCall<'_>) -> Result<Answer, Problem> {
+    with_cookie(reply::empty(StatusCode::NO_CONTENT), &cookie("", 0, false))
+}
+
+async fn list_users(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    let (frontend, deadline) = (call.frontend, call.deadline);
+    let known = frontend.accounts(AccountSelector::All, deadline).await?;
+    let accounts = known.accounts();
+    let users = accounts.users().into_iter();
+    let users = users.filter_map(|name| Some(user(name, accounts.user(name)?)));
+    Ok(json_of(&json!({ "users": users.collect::<Vec<Value>>() })))
+}
+
+async fn list_roles(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    let (frontend, deadline) = (call.frontend, call.deadline);
+    let known = frontend.accounts(AccountSelector::All, deadline).await?;
+    let accounts = known.accounts();
+    let roles = accounts.roles().into_iter();
+    let roles = roles.filter_map(|name| Some(role(name, accounts.role(name)?)));
+    Ok(json_of(&json!({ "roles": roles.collect::<Vec<Value>>() })))
+}
+
+async fn state(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    let frontend = call.frontend;
+    let known = frontend.enforced_accounts(call.deadline).await?;
     // A token keeps its signature after its user is deleted or changes the password.
     let is_valid = matches!(frontend.judge(&AuthAction::SignedIn), Some(Ok(())));
     let name = frontend.user_name().filter(|_| is_valid);
@@ -188,9 +174,10 @@ async fn state(frontend: &Frontend, deadline: Instant) -> Result<Answer, Problem
     Ok(json_of(&state))
 }
 
-async fn token(call: HttpCall<'_>, deadline: Instant) -> Result<(String, u64), Problem> {
+async fn token(call: HttpCall<'_>) -> Result<(String, u64), Problem> {
+    let (frontend, deadline) = (call.frontend, call.deadline);
     let SignIn { user, password } = body::parse(&call.payload.read().await?)?;
-    let token = call.frontend.sign_in(&user, &password, deadline).await?;
+    let token = frontend.sign_in(&user, &password, deadline).await?;
     token.ok_or_else(|| Problem::new(Code::NotGuarded, "authentication is not enabled"))
 }
 
@@ -205,107 +192,100 @@ fn with_cookie(mut answer: Answer, cookie: &str) -> Result<Answer, Problem> {
     Ok(answer)
 }
 
-async fn of_user(call: HttpCall<'_>, name: String, deadline: Instant) -> Result<Answer, Problem> {
-    let (frontend, method) = (call.frontend, &call.parts.method);
-    let changed = match *method {
-        Method::GET => {
-            let known = frontend
-                .accounts(AccountSelector::User(&name), deadline)
-                .await?;
-            return shown_user(&known, &name);
-        }
-        Method::PUT => {
-            let wanted: WantedUser = body::parse(&call.payload.read().await?)?;
-            let known = frontend.accounts(AccountSelector::All, deadline).await?;
-            let sasl_digest = match (wanted.sasl, &wanted.password) {
-                (Some(true), Some(password)) => sasl_digest(&name, password),
-                (Some(_), None) => return Err(invalid("`sasl` requires `password`")),
-                (Some(false) | None, _) => Default::default(),
-            };
-            let before = known.accounts().user(&name);
-            let roles = wanted.roles.or_else(|| Some(before?.roles.clone()));
-            let mut all = roles.iter().flatten();
-            if let Some(missing) = all.find(|role| role_of(known.accounts(), role).is_none()) {
-                let missing: String = missing.chars().take(NAME_BYTES_MAX).collect();
-                let why = format!("{}: `{missing}`", AccountRefusal::NoRole);
-                return Err(Problem::new(Code::RoleNotFound, why));
-            }
-            let password = match wanted.password {
-                Some(password) => Some(frontend.hash(password).await?),
-                None => None,
-            };
-            Change::SetUser(UserSpec {
-                name: name.clone(),
-                password,
-                roles: roles.unwrap_or_default(),
-                sasl_digest,
-            })
-        }
-        Method::DELETE => Change::DeleteUser(name.clone()),
-        _ => return Err(Problem::method_not_allowed("GET, PUT, DELETE")),
-    };
-    let known = change(frontend, changed, deadline).await?;
-    match *method {
-        Method::DELETE => Ok(reply::empty(StatusCode::NO_CONTENT)),
-        _ => shown_user(&known, &name),
-    }
+async fn get_user(call: HttpCall<'_>, name: &str) -> Result<Answer, Problem> {
+    let known = call
+        .frontend
+        .accounts(AccountSelector::User(name), call.deadline)
+        .await?;
+    shown_user(&known, name)
 }
 
-async fn of_role(call: HttpCall<'_>, name: String, deadline: Instant) -> Result<Answer, Problem> {
-    let (frontend, method) = (call.frontend, &call.parts.method);
-    let changed = match *method {
-        Method::GET => {
-            let known = frontend
-                .accounts(AccountSelector::Role(&name), deadline)
-                .await?;
-            return shown_role(&known, &name);
-        }
-        Method::PUT => {
-            let wanted: WantedRole = body::parse(&call.payload.read().await?)?;
-            let permissions = wanted.permissions.into_iter().map(Permitted::permission);
-            let duty = match wanted.duty {
-                WantedDuty::None => ClusterPrivilege::None,
-                WantedDuty::Status => ClusterPrivilege::Status,
-                WantedDuty::Rebalance => ClusterPrivilege::Rebalance,
-                WantedDuty::Admin => ClusterPrivilege::Admin,
-            };
-            let role = Role {
-                permissions: permissions.collect::<Result<_, _>>()?,
-                duty: duty as i32,
-                limits: wanted.limits.map(|limits| UserLimits {
-                    requests: limits.requests_per_s.unwrap_or(0),
-                    watches: limits.watches.unwrap_or(0),
-                    leases: limits.leases.unwrap_or(0),
-                }),
-                compact: wanted
-                    .privileges
-                    .map(|all| all.contains(&Privilege::Compact)),
-            };
-            if role.compacts() != role.writes() && !frontend.records_privileges() {
-                require(frontend, ClusterPrivilege::Admin, deadline).await?;
-                let why = "the privilege `compact` requires format level 6; until `caucus cluster upgrade`, write permission implies it";
-                return Err(Problem::new(Code::MixedVersions, why));
-            }
-            Change::SetRole(NewRole {
-                name: name.clone(),
-                role: Some(role),
-            })
-        }
-        Method::DELETE => Change::DeleteRole(name.clone()),
-        _ => return Err(Problem::method_not_allowed("GET, PUT, DELETE")),
+async fn set_user(call: HttpCall<'_>, name: &str) -> Result<Answer, Problem> {
+    let (frontend, deadline) = (call.frontend, call.deadline);
+    let wanted: WantedUser = body::parse(&call.payload.read().await?)?;
+    let known = frontend.accounts(AccountSelector::All, deadline).await?;
+    let sasl_digest = match (wanted.sasl, &wanted.password) {
+        (Some(true), Some(password)) => sasl_digest(name, password),
+        (Some(_), None) => return Err(invalid("`sasl` requires `password`")),
+        (Some(false) | None, _) => Default::default(),
     };
-    let known = change(frontend, changed, deadline).await?;
-    match *method {
-        Method::DELETE => Ok(reply::empty(StatusCode::NO_CONTENT)),
-        _ => shown_role(&known, &name),
+    let before = known.accounts().user(name);
+    let roles = wanted.roles.or_else(|| Some(before?.roles.clone()));
+    let mut all = roles.iter().flatten();
+    if let Some(missing) = all.find(|role| role_of(known.accounts(), role).is_none()) {
+        let missing: String = missing.chars().take(NAME_BYTES_MAX).collect();
+        let why = format!("{}: `{missing}`", AccountRefusal::NoRole);
+        return Err(Problem::new(Code::RoleNotFound, why));
     }
+    let password = match wanted.password {
+        Some(password) => Some(frontend.hash(password).await?),
+        None => None,
+    };
+    let changed = Change::SetUser(UserSpec {
+        name: name.to_owned(),
+        password,
+        roles: roles.unwrap_or_default(),
+        sasl_digest,
+    });
+    let known = change(&call, changed).await?;
+    shown_user(&known, name)
 }
 
-async fn change(
-    frontend: &Frontend,
-    change: Change,
-    deadline: Instant,
-) -> Result<Arc<AuthSnapshot>, Problem> {
+async fn delete_user(call: HttpCall<'_>, name: &str) -> Result<Answer, Problem> {
+    change(&call, Change::DeleteUser(name.to_owned())).await?;
+    Ok(reply::empty(StatusCode::NO_CONTENT))
+}
+
+async fn get_role(call: HttpCall<'_>, name: &str) -> Result<Answer, Problem> {
+    let known = call
+        .frontend
+        .accounts(AccountSelector::Role(name), call.deadline)
+        .await?;
+    shown_role(&known, name)
+}
+
+async fn set_role(call: HttpCall<'_>, name: &str) -> Result<Answer, Problem> {
+    let (frontend, deadline) = (call.frontend, call.deadline);
+    let wanted: WantedRole = body::parse(&call.payload.read().await?)?;
+    let permissions = wanted.permissions.into_iter().map(Permitted::permission);
+    let duty = match wanted.duty {
+        WantedDuty::None => ClusterPrivilege::None,
+        WantedDuty::Status => ClusterPrivilege::Status,
+        WantedDuty::Rebalance => ClusterPrivilege::Rebalance,
+        WantedDuty::Admin => ClusterPrivilege::Admin,
+    };
+    let role = Role {
+        permissions: permissions.collect::<Result<_, _>>()?,
+        duty: duty as i32,
+        limits: wanted.limits.map(|limits| UserLimits {
+            requests: limits.requests_per_s.unwrap_or(0),
+            watches: limits.watches.unwrap_or(0),
+            leases: limits.leases.unwrap_or(0),
+        }),
+        compact: wanted
+            .privileges
+            .map(|all| all.contains(&Privilege::Compact)),
+    };
+    if role.compacts() != role.writes() && !frontend.records_privileges() {
+        require(frontend, ClusterPrivilege::Admin, deadline).await?;
+        let why = "the privilege `compact` requires format level 6; until `caucus cluster upgrade`, write permission implies it";
+        return Err(Problem::new(Code::MixedVersions, why));
+    }
+    let changed = Change::SetRole(NewRole {
+        name: name.to_owned(),
+        role: Some(role),
+    });
+    let known = change(&call, changed).await?;
+    shown_role(&known, name)
+}
+
+async fn delete_role(call: HttpCall<'_>, name: &str) -> Result<Answer, Problem> {
+    change(&call, Change::DeleteRole(name.to_owned())).await?;
+    Ok(reply::empty(StatusCode::NO_CONTENT))
+}
+
+async fn change(call: &HttpCall<'_>, change: Change) -> Result<Arc<AuthSnapshot>, Problem> {
+    let (frontend, deadline) = (call.frontend, call.deadline);
     let changed = frontend.change_accounts(change, deadline).await;
     changed.map_err(refused)?;
     Ok(frontend.newest_accounts(deadline).await?)

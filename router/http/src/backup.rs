@@ -21,14 +21,12 @@ use http::StatusCode;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-pub(super) use self::contents::begin;
 use super::call::{HttpCall, TIMEOUT, require};
 use super::openapi::{self, Operation, fields, text};
 use super::operator::no_map;
 use super::payload::Payload;
 use super::problem::{Code, Problem, invalid};
 use super::reply::{self, Answer};
-use super::view::{ViewRequest, Viewed};
 use super::{body, key, kv};
 
 /// Returns the status of the cluster's scheduled backups, as the body of `GET /v1/backups`.
@@ -70,6 +68,7 @@ pub(super) fn operations() -> Vec<Operation> {
             .gives(200, saved)
             .fails(&[Code::Unavailable]),
         openapi::get("backup", "/v1/backup", entries)
+            .handler(contents::begin)
             .query(contents::PARAMS)
             .param(
                 "after",
@@ -81,19 +80,20 @@ pub(super) fn operations() -> Vec<Operation> {
     ]
 }
 
+#[inline]
 pub(super) fn restore_operations() -> Vec<Operation> {
     let begin = "Prepares an empty store for a restore";
     let restore = "Applies the puts and deletes of a backup";
     vec![
-        openapi::post("begin_restore", "/v1/restore/begin", begin)
+        openapi::post("begin_restore", "/v1/restore/begin", begin).handler(prepare)
             .query(TIMEOUT)
             .takes::<Begin>()
             .example(json!({ "above": 0, "prefix": "/restored/" }))
             .gives(200, fields().numbers("revision"))
             .fails(&[Code::Exists, Code::MixedVersions, Code::InvalidRequest]),
-        openapi::post("restore", "/v1/restore", restore)
+        openapi::post("restore", "/v1/restore", restore).handler(self::restore)
             .query(TIMEOUT)
-            .query(&["full", "zxids_up_to"])
+            .query(&["full", "zxids_up_to"]).unparsed()
             .param(
                 "full",
                 json!({ "type": "boolean" }),
@@ -117,10 +117,8 @@ pub(super) fn restore_operations() -> Vec<Operation> {
     ]
 }
 
-/// Handles `GET /v1/backups`.
-async fn list(view: ViewRequest) -> Viewed {
-    view.params(&[])?;
-    match &view.backups {
+async fn list(call: HttpCall<'_>) -> Result<Value, Problem> {
+    match &call.views.backups {
         None => Ok(json!({ "backups": [] })),
         Some(status) => status()
             .await
@@ -128,28 +126,9 @@ async fn list(view: ViewRequest) -> Viewed {
     }
 }
 
-/// Handles the restore routes.
-pub(super) async fn restore(call: HttpCall<'_>) -> Result<Answer, Problem> {
-    let (frontend, path) = (call.frontend, call.parts.uri.path());
-    if !matches!(
-        path,
-        "/v1/restore" | "/v1/restore/begin" | metadata::PATH | state::PATH
-    ) {
-        return Err(Problem::new(Code::NotFound, "there is no such route"));
-    }
-    call.only("POST")?;
-    let allowed = match path {
-        metadata::PATH => return metadata::restore(call).await,
-        "/v1/restore" => &["full", "timeout", "zxids_up_to"],
-        _ => TIMEOUT,
-    };
-    let (params, deadline) = call.query(allowed)?;
-    if path == state::PATH {
-        return state::record(call, deadline).await;
-    }
-    if path != "/v1/restore" {
-        return prepare(call, deadline).await;
-    }
+async fn restore(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    let frontend = call.frontend;
+    let (params, deadline) = call.query(&["full", "timeout", "zxids_up_to"])?;
     let zxids_up_to = match params.number("zxids_up_to", 0..=REVISION_MAX as usize)? {
         Some(up_to) => Some(trees::grant_zxids(frontend, Revision(up_to as u64), deadline).await?),
         None => None,
@@ -165,8 +144,8 @@ pub(super) async fn restore(call: HttpCall<'_>) -> Result<Answer, Problem> {
     put_all(&frontend, Some(granted), trees, call.payload, deadline).await
 }
 
-async fn prepare(call: HttpCall<'_>, deadline: Instant) -> Result<Answer, Problem> {
-    let frontend = call.frontend;
+async fn prepare(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    let (frontend, deadline) = (call.frontend, call.deadline);
     let Begin {
         above,
         prefix,

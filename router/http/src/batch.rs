@@ -129,7 +129,7 @@ pub(crate) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
     call.only("POST")?;
     let frontend = call.frontend;
     idempotency::refuse(call.parts, "/v1/batch").map_err(Problem::of_write)?;
-    let timeout = call.params(TIMEOUT).and_then(|it| call.timeout(&it));
+    let timeout = call.parse(TIMEOUT).and_then(|it| call.timeout(&it));
     let timeout = timeout.map_err(Problem::of_write)?;
     let body = call.payload.read().await.map_err(Problem::of_write)?;
     let operations = parse(&body).map_err(Problem::of_write)?;

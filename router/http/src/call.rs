@@ -18,7 +18,7 @@ use crate::key::percent_decode;
 use crate::params::Params;
 use crate::payload::Payload;
 use crate::problem::{Code, Problem, invalid};
-use crate::{body, idempotency, media};
+use crate::{Backups, MetricsText, body, idempotency, media};
 
 /// The maximum length of the name of a lock, counter, topic or other recipe object.
 const NAME_BYTES_MAX: usize = 255;
@@ -34,21 +34,23 @@ pub(crate) struct HttpCall<'a> {
     pub(crate) frontend: &'a Frontend,
     pub(crate) parts: &'a Parts,
     pub(crate) payload: &'a mut Payload,
-    /// The rest of the path after the route's name, still percent-encoded.
-    pub(crate) rest: &'a str,
+    /// The query parameters that the operation declares. They are empty for a handler that parses the query itself.
+    pub(crate) params: &'a Params<'a>,
+    /// The end of the timeout in `params`, or of the default timeout.
+    pub(crate) deadline: Instant,
     pub(crate) shutdown: &'a CancellationToken,
+    pub(crate) views: &'a ViewSources,
+}
+
+/// The data sources of the views. Only a handler that is registered with `Operation::shows` may read them.
+pub(crate) struct ViewSources {
+    /// The frontend of the system principal.
+    pub(crate) system: Frontend,
+    pub(crate) metrics_text: MetricsText,
+    pub(crate) backups: Option<Backups>,
 }
 
 impl<'a> HttpCall<'a> {
-    /// Returns the path segments after the recipe's name. A trailing `/` is ignored.
-    pub(crate) fn segments(&self) -> Vec<&'a str> {
-        let rest = self.rest.strip_suffix('/').unwrap_or(self.rest);
-        match rest {
-            "" => Vec::new(),
-            rest => rest.split('/').collect(),
-        }
-    }
-
     /// Whether a query parameter is present, with any value.
     pub(crate) fn has_param(&self, name: &str) -> bool {
         let mut pairs = self.parts.uri.query().unwrap_or_default().split('&');
@@ -59,11 +61,11 @@ impl<'a> HttpCall<'a> {
         &self.parts.method
     }
 
-    pub(crate) fn params(&self, allowed: &[&'static str]) -> Result<Params<'a>, Problem> {
+    pub(crate) fn parse(&self, allowed: &[&'static str]) -> Result<Params<'a>, Problem> {
         Params::parse(self.parts.uri.query(), allowed)
     }
 
-    pub(crate) fn deadline(&self, params: &Params<'_>) -> Result<Instant, Problem> {
+    pub(crate) fn deadline_of(&self, params: &Params<'_>) -> Result<Instant, Problem> {
         Ok(Instant::now() + self.timeout(params)?)
     }
 
@@ -73,15 +75,9 @@ impl<'a> HttpCall<'a> {
 
     /// Parses the query, and returns it with the deadline.
     pub(crate) fn query(&self, allowed: &[&'static str]) -> Result<(Params<'a>, Instant), Problem> {
-        let params = self.params(allowed)?;
-        let deadline = self.deadline(&params)?;
+        let params = self.parse(allowed)?;
+        let deadline = self.deadline_of(&params)?;
         Ok((params, deadline))
-    }
-
-    /// Checks the method of a request whose only query parameter is `timeout`, and returns the deadline.
-    pub(crate) fn accept(&self, methods: &'static str) -> Result<Instant, Problem> {
-        self.only(methods)?;
-        self.deadline(&self.params(TIMEOUT)?)
     }
 
     /// Returns the media type of the body.
@@ -97,15 +93,6 @@ impl<'a> HttpCall<'a> {
         Ok((body::parse_any(&body)?, body))
     }
 
-    /// Parses a `POST` whose only query parameter is `timeout`. Returns the parsed body, the raw body and the deadline.
-    pub(crate) async fn post<T: DeserializeOwned>(
-        &mut self,
-    ) -> Result<(T, Bytes, Instant), Problem> {
-        let deadline = self.accept("POST")?;
-        let (requested, body) = self.json().await?;
-        Ok((requested, body, deadline))
-    }
-
     /// Returns the request's idempotency key, scoped to its method and path, with `body` as its content.
     pub(crate) fn idempotency_key(&self, body: &[u8]) -> Result<Option<IdempotencyKey>, Problem> {
         let scope = [
@@ -115,16 +102,12 @@ impl<'a> HttpCall<'a> {
         idempotency::name(self.parts, &scope, &[body])
     }
 
-    /// Rejects all other methods. `methods` has the format of an `Allow` header.
-    pub(crate) fn only(&self, methods: &'static str) -> Result<(), Problem> {
-        match methods.split(", ").any(|name| self.method() == name) {
+    /// Rejects all other methods.
+    pub(crate) fn only(&self, method: &'static str) -> Result<(), Problem> {
+        match self.method() == method {
             true => Ok(()),
-            false => Err(Problem::method_not_allowed(methods)),
+            false => Err(Problem::method_not_allowed(method)),
         }
-    }
-
-    pub(crate) fn no_route(&self) -> Problem {
-        Problem::no_route(self.parts.uri.path())
     }
 }
 

@@ -47,7 +47,7 @@ pub(super) async fn handle(call: HttpCall<'_>, path: Option<&str>) -> Result<Ans
 }
 
 async fn change(call: HttpCall<'_>, path: &str, how: &str) -> Result<Answer, Problem> {
-    let params = call.params(TIMEOUT)?;
+    let params = call.parse(TIMEOUT)?;
     let key = key::from_path(path)?;
     let timeout = call.timeout(&params)?;
     let body = call.payload.read().await?;

@@ -24,10 +24,12 @@ struct CompactBody {
     keep_seconds: Option<u64>,
 }
 
+#[inline]
 pub(super) fn operations() -> Vec<Operation> {
     let summary = "Discards history up to a revision or an age";
     vec![
         openapi::post("compact", "/v1/compact", summary)
+            .handler(compact)
             .query(TIMEOUT)
             .takes::<CompactBody>()
             .example(serde_json::json!({ "revision": 1 }))
@@ -42,8 +44,8 @@ pub(super) fn operations() -> Vec<Operation> {
 }
 
 /// Responds once every group has logged the compaction, so that reads below the revision fail from then on.
-pub(super) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
-    let (frontend, deadline) = (call.frontend, call.accept("POST")?);
+async fn compact(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    let (frontend, deadline) = (call.frontend, call.deadline);
     let requested: CompactBody = body::parse(&call.payload.read().await?)?;
     match (requested.revision, requested.keep_seconds) {
         (Some(0), None) => Err(invalid("the revision must be at least 1")),

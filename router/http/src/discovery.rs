@@ -20,7 +20,6 @@ use crate::params::{Params, impossible};
 use crate::problem::{Code, Problem, invalid};
 use crate::reply::{self, Answer};
 
-const PARAMS: &[&str] = &["source", "service", "tag", "healthy", "port", "timeout"];
 const LABEL_PREFIX: &str = "__meta_caucus_";
 /// The format has no pagination, so the size of a response needs a limit.
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
@@ -35,7 +34,8 @@ pub(super) fn operations() -> Vec<Operation> {
             "/v1/discovery/prometheus",
             summary,
         )
-        .query(PARAMS)
+        .handler(list)
+        .query(&["source", "service", "tag", "healthy", "port", "timeout"])
         .param(
             "source",
             word("services nodes"),
@@ -52,17 +52,15 @@ pub(super) fn operations() -> Vec<Operation> {
     ]
 }
 
-/// Handles `GET /v1/discovery/prometheus`.
-pub(super) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
-    call.only("GET")?;
-    let (frontend, (params, deadline)) = (call.frontend, call.query(PARAMS)?);
+async fn list(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    let (frontend, params, deadline) = (call.frontend, call.params, call.deadline);
     let mut targets = Targets {
         body: vec![b'['],
         port: params.number("port", 1..=65_535)?,
     };
     match params.text("source")? {
-        None | Some("services") => add_services(&mut targets, frontend, &params, deadline).await?,
-        Some("nodes") => add_nodes(&mut targets, frontend, &params, deadline).await?,
+        None | Some("services") => add_services(&mut targets, frontend, params, deadline).await?,
+        Some("nodes") => add_nodes(&mut targets, frontend, params, deadline).await?,
         Some(_) => return Err(impossible("source", "`services` or `nodes`")),
     }
     targets.body.push(b']');

@@ -1,6 +1,5 @@
 //! Dispatches requests to their handlers.
 
-use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,28 +8,28 @@ use caucus_access::{AuthAction, ConnectionBudget, Frontend, Peer, RequestCharge}
 use caucus_accounts::ClusterPrivilege;
 use caucus_router::Trace;
 use futures::future::{BoxFuture, FutureExt};
-use http::header::ORIGIN;
+use http::header::{CONTENT_LENGTH, ORIGIN};
 use http::request::Parts;
-use http::{Request, Response};
-use hyper::body::Incoming;
-use hyper::service::Service as _;
-use hyper_util::service::TowerToHyperService;
+use http::{Method, Request, Response};
+use hyper::body::{Body as _, Incoming};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::accounts::Encrypted;
-use super::call::HttpCall;
+use super::call::{HttpCall, ViewSources, require};
 use super::cors::AllowedOrigins;
 use super::payload::Payload;
 use super::problem::{Code, Problem};
-use super::reply::{Answer, Body, streamed, whole};
+use super::reply::{Body, streamed, whole};
 use super::traces::RequestTracer;
-use super::{Hooks, Mounts, ServerOptions, openapi, operator};
+use super::{Hooks, Mounts, ServerOptions, batch, kv, listing, stream, txn};
+use crate::handler::Handled;
 use crate::metrics::HttpMetrics;
-use crate::route::{AUTH, Route, route};
-use crate::services::{Administer, Service, administer};
+use crate::params::Params;
+use crate::recipes::config;
+use crate::route::{AUTH, Route, RoutingTable};
+use crate::services::Service;
 use crate::slow::SlowRequestGuard;
-use crate::view::ColdState;
 
 /// The size of a header field beyond its name and value, as HTTP/2 counts it.
 const FIELD_BYTES: usize = 32;
@@ -39,8 +38,8 @@ const FIELD_BYTES: usize = 32;
 pub(super) struct Dispatcher {
     frontend: Frontend,
     mounts: Box<dyn Mounts>,
-    cold: TowerToHyperService<axum::Router>,
-    administer: Administer,
+    routes: &'static RoutingTable,
+    views: ViewSources,
     metrics: HttpMetrics,
     tracer: RequestTracer,
     sites: AllowedOrigins,
@@ -56,17 +55,18 @@ impl Dispatcher {
         options: &ServerOptions,
         shutdown: CancellationToken,
     ) -> Arc<Dispatcher> {
-        let cold = ColdState {
-            frontend: frontend.as_system(),
+        let routes = RoutingTable::get();
+        let views = ViewSources {
+            system: frontend.as_system(),
             metrics_text: here.metrics_text,
             backups: here.backups,
         };
         Arc::new(Dispatcher {
             mounts: here.mounts,
             frontend,
-            cold: TowerToHyperService::new(cold_routes(cold)),
-            administer,
-            metrics: HttpMetrics::default(),
+            routes,
+            views,
+            metrics: HttpMetrics::new(routes.count()),
             tracer: RequestTracer::new(here.traces),
             sites: AllowedOrigins::new(options.origins.clone()),
             body_timeout: options.body_timeout,
@@ -88,7 +88,7 @@ impl Dispatcher {
     ) -> (Response<Body>, Option<RequestCharge>) {
         let started = Instant::now();
         let (mut parts, body) = request.into_parts();
-        let route = route(&parts, |parts| self.mounts.select(parts));
+        let route = self.routes.route(&parts, |parts| self.mounts.select(parts));
         if peer.is_encrypted && route.name == AUTH {
             parts.extensions.insert(Encrypted);
         }
@@ -225,8 +225,7 @@ impl Dispatcher {
             return self.refuse(context, &parts.method, payload, problem).await;
         }
         if context.route.is_view(&parts) {
-            let usable = payload.drain().await;
-            return self.answer_cold(context, parts, usable).await;
+            return self.answer_view(context, &parts, &mut payload).await;
         }
         let guard = SlowRequestGuard {
             frontend: self.frontend(context),
@@ -236,17 +235,7 @@ impl Dispatcher {
             trace: context.trace,
             response: None,
         };
-        let call = HttpCall {
-            frontend: self.frontend(context),
-            parts: &parts,
-            payload: &mut payload,
-            rest: context.route.rest(parts.uri.path()),
-            shutdown: &self.shutdown,
-        };
-        let answered = match context.route.service {
-            Service::Console => self.mounts.console(&parts).map(whole),
-            service => service.handle(call, self.administer).await,
-        };
+        let answered = self.handle(context, &parts, &mut payload).await;
         let usable = payload.drain().await;
         let answer = answered.unwrap_or_else(|mut problem| {
             problem.closes |= !usable;
@@ -275,32 +264,74 @@ impl Dispatcher {
         self.answered(context, &method, streamed(answer))
     }
 
-    async fn answer_cold(
+    async fn handle(
         &self,
         context: HttpRequestContext<'_>,
-        mut parts: Parts,
-        usable: bool,
+        parts: &Parts,
+        payload: &mut Payload,
+    ) -> Handled {
+        let params = Params::default();
+        let call = HttpCall {
+            frontend: self.frontend(context),
+            parts,
+            payload,
+            params: &params,
+            deadline: context.started + self.frontend.options().timeout,
+            shutdown: &self.shutdown,
+            views: &self.views,
+        };
+        match context.route.service {
+            Service::Key => kv::handle(call).await.map(whole),
+            Service::Listing
+                if parts.method == Method::GET && stream::is_requested(&parts.headers) =>
+            {
+                stream::begin(call).await.map(streamed)
+            }
+            Service::Listing => listing::handle(call).await.map(whole),
+            Service::Batch => batch::handle(call).await.map(whole),
+            Service::Txn => txn::handle(call).await.map(whole),
+            Service::Config => config::handle(call).await,
+            Service::Console => self.mounts.console(parts).map(whole),
+            Service::Operator if !context.route.is_view(parts) => {
+                require(call.frontend, ClusterPrivilege::Rebalance, call.deadline).await?;
+                context.route.handle(call).await
+            }
+            Service::Plain | Service::Recipe | Service::Operator => {
+                context.route.handle(call).await
+            }
+            Service::Grpc | Service::Gateway | Service::Unknown => {
+                Err(Problem::no_route(parts.uri.path()))
+            }
+        }
+    }
+
+    async fn answer_view(
+        &self,
+        context: HttpRequestContext<'_>,
+        parts: &Parts,
+        payload: &mut Payload,
     ) -> Response<Body> {
-        let method = parts.method.clone();
-        let names = operator::KeyNames::of(self.frontend(context));
-        parts.extensions.insert(names);
+        let usable = payload.drain().await;
         // These handlers read the cluster's state as the system principal, so check the privilege here.
         let privilege = AuthAction::ClusterPrivilege(ClusterPrivilege::Status);
-        let answer = match self.allow(context, privilege).await {
-            Err(problem) => whole(problem.into_response()),
-            Ok(()) if usable => {
-                let request = Request::from_parts(parts, axum::body::Body::empty());
-                let Ok(answer): Result<_, Infallible> = self.cold.call(request).await;
-                streamed(answer)
-            }
+        let answered = match self.allow(context, privilege).await {
+            Err(problem) => Err(problem),
+            Ok(()) if usable => self.handle(context, parts, payload).await,
             Ok(()) => {
                 let mut problem =
                     Problem::new(Code::BodyTooLarge, "this route does not accept a body");
                 problem.closes = true;
-                whole(problem.into_response())
+                Err(problem)
             }
         };
-        self.answered(context, &method, answer)
+        let mut answer = answered.unwrap_or_else(|problem| whole(problem.into_response()));
+        // Over HTTP/2, hyper sends the body even in response to `HEAD`.
+        if parts.method == Method::HEAD {
+            let length = answer.body().size_hint().lower();
+            answer.headers_mut().insert(CONTENT_LENGTH, length.into());
+            answer = whole(answer.map(|_| Default::default()));
+        }
+        self.answered(context, &parts.method, answer)
     }
 
     /// Authorizes an action, unless the route is public.
@@ -319,7 +350,7 @@ impl Dispatcher {
     async fn refuse(
         &self,
         context: HttpRequestContext<'_>,
-        method: &http::Method,
+        method: &Method,
         mut payload: Payload,
         mut problem: Problem,
     ) -> Response<Body> {
@@ -335,7 +366,7 @@ impl Dispatcher {
     fn answered(
         &self,
         context: HttpRequestContext<'_>,
-        method: &http::Method,
+        method: &Method,
         answer: Response<Body>,
     ) -> Response<Body> {
         let took = context.started.elapsed();
@@ -353,20 +384,4 @@ struct HttpRequestContext<'a> {
     /// The client's frontend, if authentication or the audit log is enabled.
     client_frontend: Option<&'a Frontend>,
     trace: Option<&'a Trace>,
-}
-
-/// Returns the router of the read-only routes, which register their handlers with `Operation::shows` or `served_by`.
-fn cold_routes(cold: ColdState) -> axum::Router {
-    openapi::axum_routes()
-        .method_not_allowed_fallback(method_not_allowed)
-        .fallback(not_found)
-        .with_state(cold)
-}
-
-async fn method_not_allowed() -> Answer {
-    Problem::method_not_allowed("GET, HEAD").into_response()
-}
-
-async fn not_found(uri: http::Uri) -> Answer {
-    Problem::no_route(uri.path()).into_response()
 }

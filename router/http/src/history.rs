@@ -49,11 +49,11 @@ pub(super) fn of(path: &str) -> Option<&str> {
 
 /// Returns one page of history; its `below` field is the cursor for the next page. `path` is as for [`kv::key_of`].
 pub(super) async fn handle(call: &HttpCall<'_>, path: Option<&str>) -> Result<Answer, Problem> {
-    let (frontend, params) = (call.frontend, call.params(PARAMS)?);
+    let (frontend, params) = (call.frontend, call.parse(PARAMS)?);
     let key = kv::key_of(path, &params, PARAMS)?;
     let limit = params.number("limit", 1..=LIMIT_MAX)?;
     let below = params.number("below", 1..=usize::MAX >> 1)?;
-    let deadline = call.deadline(&params)?;
+    let deadline = call.deadline_of(&params)?;
     let limit = limit.unwrap_or(LIMIT_DEFAULT);
     let below = below.map_or(0, |below| below as u64);
     let (changes, revision) = frontend

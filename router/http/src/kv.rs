@@ -109,8 +109,8 @@ async fn get_or_history(
     whole: Option<&str>,
     key: &str,
 ) -> Result<Answer, Problem> {
-    let may_be_either = call.params(&["timeout"]).is_ok();
-    let may_be_history = call.params(&["limit", "below", "timeout"]).is_ok();
+    let may_be_either = call.parse(&["timeout"]).is_ok();
+    let may_be_history = call.parse(&["limit", "below", "timeout"]).is_ok();
     if may_be_either || !may_be_history {
         let answer = get(call, whole, false).await;
         let is_there = match &answer {
@@ -146,11 +146,11 @@ pub(super) fn key_of(
 }
 
 async fn get(call: &HttpCall<'_>, path_key: Option<&str>, head: bool) -> Result<Answer, Problem> {
-    let (frontend, params) = (call.frontend, call.params(READ_PARAMS)?);
+    let (frontend, params) = (call.frontend, call.parse(READ_PARAMS)?);
     let key = key_of(path_key, &params, READ_PARAMS)?;
     let condition = ReadConditions::parse(&call.parts.headers)?;
     let raw = params.flag("raw")?;
-    let deadline = call.deadline(&params)?;
+    let deadline = call.deadline_of(&params)?;
     let (is_global, at) = (params.wants_global()?, params.revision()?);
     let read = if params.wants_serializable() {
         Box::pin(serializable::get(frontend, key.clone(), head, at, deadline)).await?
@@ -217,7 +217,7 @@ pub(super) fn write_record(out: &mut Vec<u8>, key: &[u8], record: &Record) {
 }
 
 async fn put(call: HttpCall<'_>, path_key: Option<&str>) -> Result<Answer, Problem> {
-    let params = call.params(PUT_PARAMS)?;
+    let params = call.parse(PUT_PARAMS)?;
     let key = key_of(path_key, &params, PUT_PARAMS)?;
     let condition = condition::of_write(&call.parts.headers)?;
     let timeout = call.timeout(&params)?;
@@ -306,10 +306,10 @@ pub(super) fn write_put(out: &mut Vec<u8>, key: &[u8], outcome: &Outcome) -> Res
 }
 
 async fn delete(call: &HttpCall<'_>, path_key: Option<&str>) -> Result<Answer, Problem> {
-    let params = call.params(DELETE_PARAMS)?;
+    let params = call.parse(DELETE_PARAMS)?;
     let key = key_of(path_key, &params, DELETE_PARAMS)?;
     let condition = condition::of_write(&call.parts.headers)?;
-    let deadline = call.deadline(&params)?;
+    let deadline = call.deadline_of(&params)?;
     let name = idempotency::name(call.parts, &[b"delete", &key], &[])?;
     let delete = delete_of(key, condition);
     let written = call.frontend.write(delete, name, deadline).await?;

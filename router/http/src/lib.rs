@@ -3,7 +3,7 @@
 //! ```text
 //!  serve ─▶ connection ─▶ Dispatcher ─┬─ /v1/kv, /v1/kv/{key}, /v1/batch, … ─▶ handlers, called directly
 //!                                     ├─ gRPC, /v3/… ─▶ etcd API
-//!                                     └─ other routes ─▶ axum
+//!                                     └─ other routes ─▶ the handler that the operation names
 //! ```
 //!
 //! Hot routes are called directly, with no boxed layers and a single response buffer. Responses are JSON, and errors
@@ -26,6 +26,7 @@ mod discovery;
 mod dispatcher;
 mod explain;
 mod frames;
+mod handler;
 mod history;
 mod hooks;
 mod idempotency;
@@ -56,7 +57,6 @@ pub mod traces;
 mod txn;
 mod undo;
 mod value;
-mod view;
 mod watch;
 mod wire;
 

@@ -73,9 +73,9 @@ pub(super) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
     if call.method() != Method::GET {
         return Err(Problem::method_not_allowed(METHODS));
     }
-    let (frontend, params) = (call.frontend, call.params(PARAMS)?);
+    let (frontend, params) = (call.frontend, call.parse(PARAMS)?);
     let mut listing = listing(&params, PAGE_KEYS_MAX)?;
-    let deadline = call.deadline(&params)?;
+    let deadline = call.deadline_of(&params)?;
     // Read all groups, and all following pages, at one revision.
     if params.wants_global()? && listing.revision.is_none() {
         listing.revision = Some(frontend.granted(deadline).await?);

@@ -8,7 +8,7 @@ use caucus_activity::traffic::REQUEST_COUNTERS;
 use http::{Method, StatusCode};
 use metrics::{Counter, Histogram, counter, histogram};
 
-use crate::route::{self, Route};
+use crate::route::Route;
 use crate::services::TrafficClass;
 
 caucus_metrics::table! {
@@ -30,14 +30,6 @@ pub(crate) struct HttpMetrics {
     routes: Vec<[PerMethod; METHODS.len()]>,
 }
 
-impl Default for HttpMetrics {
-    fn default() -> HttpMetrics {
-        HttpMetrics {
-            routes: (0..route::count()).map(|_| Default::default()).collect(),
-        }
-    }
-}
-
 #[derive(Default)]
 struct PerMethod {
     duration: OnceLock<Histogram>,
@@ -45,6 +37,11 @@ struct PerMethod {
 }
 
 impl HttpMetrics {
+    pub(crate) fn new(routes: usize) -> HttpMetrics {
+        let routes = (0..routes).map(|_| Default::default()).collect();
+        HttpMetrics { routes }
+    }
+
     pub(crate) fn record(&self, route: &Route, method: &Method, code: StatusCode, took: Duration) {
         let method = method_index(method);
         let handles = &self.routes[route.index][method];
@@ -72,10 +69,10 @@ impl HttpMetrics {
                 )
             })
             .record(took.as_secs_f64());
-        let latency = match route.service.traffic() {
+        let latency = match route.traffic {
             TrafficClass::Timed => Some(took),
             TrafficClass::Blocking => None,
-            TrafficClass::Uncounted | TrafficClass::Admin => return,
+            TrafficClass::Uncounted => return,
         };
         REQUEST_COUNTERS.count(ClientProtocol::Http, CODES[code_index] >= 500, latency);
     }

@@ -15,7 +15,7 @@ use super::problem::{Code, Problem};
 const TIMEOUT_HEADER: &str = "caucus-timeout";
 
 /// The query parameters of one request.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Params<'a> {
     given: Vec<Param<'a>>,
 }

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use axum::extract::State;
 use caucus_router::Readiness;
 use http::{HeaderValue, StatusCode};
 use tokio::time::Instant;
 
+use super::call::HttpCall;
 use super::json;
 use super::openapi::{Operation, fields, get, number, text};
+use super::problem::Problem;
 use super::reply::{self, Answer};
-use super::view::ColdState;
 
 const PLAIN: &str = "text/plain; version=0.0.4; charset=utf-8";
 /// The timeout of a readiness probe.
@@ -21,7 +21,7 @@ pub(super) fn operations() -> Vec<Operation> {
     let why = ready().texts("reason").list("groups", number());
     vec![
         get("healthz", "/healthz", "Checks that the node is alive")
-            .served_by(healthz)
+            .shows(healthz)
             .plain()
             .answers_with(200, PLAIN, text()),
         get(
@@ -29,7 +29,7 @@ pub(super) fn operations() -> Vec<Operation> {
             "/readyz",
             "Checks that this node has caught up and can serve requests",
         )
-        .served_by(readyz)
+        .shows(readyz)
         .plain()
         .gives(200, ready())
         .gives(503, why),
@@ -38,20 +38,18 @@ pub(super) fn operations() -> Vec<Operation> {
             "/metrics",
             "Returns metrics in the Prometheus text format",
         )
-        .served_by(metrics)
+        .shows(metrics)
         .plain()
         .answers_with(200, PLAIN, text()),
     ]
 }
 
-/// Handles `GET /healthz`, the liveness probe.
-pub(super) async fn healthz() -> Answer {
-    plain("ok\n".to_owned())
+async fn healthz(_: HttpCall<'_>) -> Result<Answer, Problem> {
+    Ok(plain("ok\n".to_owned()))
 }
 
-/// Handles `GET /metrics`, in the Prometheus text format.
-pub(super) async fn metrics(State(cold): State<ColdState>) -> Answer {
-    plain((cold.metrics_text)())
+async fn metrics(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    Ok(plain((call.views.metrics_text)()))
 }
 
 fn plain(text: String) -> Answer {
@@ -60,13 +58,11 @@ fn plain(text: String) -> Answer {
 
 /// Handles `GET /readyz`: whether this node has caught up and can reach a data group. A request with parameters goes to
 /// etcd's probe of the same name, which has a different response format.
-pub(super) async fn readyz(State(cold): State<ColdState>) -> Answer {
-    let readiness = cold
-        .frontend
-        .node_readiness(Instant::now() + READY_TIMEOUT)
-        .await;
+async fn readyz(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    let deadline = Instant::now() + READY_TIMEOUT;
+    let readiness = call.views.system.node_readiness(deadline).await;
     let Some(reason) = readiness.missing() else {
-        return reply::json(StatusCode::OK, br#"{"ready":true}"#.to_vec());
+        return Ok(reply::json(StatusCode::OK, br#"{"ready":true}"#.to_vec()));
     };
     let silent = match readiness {
         Readiness::Silent(groups) => groups,
@@ -78,11 +74,11 @@ pub(super) async fn readyz(State(cold): State<ColdState>) -> Answer {
         | Readiness::AuditFailing
         | Readiness::Leaving => Vec::new(),
     };
-    reply::object(StatusCode::SERVICE_UNAVAILABLE, |object| {
+    Ok(reply::object(StatusCode::SERVICE_UNAVAILABLE, |object| {
         object.boolean("ready", false);
         object.text("reason", reason);
         json::array(object.field("groups"), silent, |out, group| {
             out.extend_from_slice(group.to_string().as_bytes());
         });
-    })
+    }))
 }

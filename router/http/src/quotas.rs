@@ -1,16 +1,14 @@
 //! Quotas on key prefixes.
 
 use caucus_accounts::{Change, ClusterPrivilege, Quota};
-use http::{Method, StatusCode};
 use serde_json::{Value, json};
 
 use super::accounts::refused;
 use super::body;
-use super::call::{HttpCall, require};
+use super::call::{HttpCall, TIMEOUT, require};
 use super::openapi::{self, Operation, fields};
 use super::operator::{KeyNames, named};
 use super::problem::{Code, Problem, invalid};
-use super::reply::{self, Answer};
 
 const QUOTAS: &str = "/v1/quotas";
 const PARAMS: &[&str] = &["prefix", "prefix64", "timeout"];
@@ -26,6 +24,7 @@ struct Wanted {
     bytes: Option<u64>,
 }
 
+#[inline]
 pub(super) fn operations() -> Vec<Operation> {
     let used = fields().numbers("keys bytes").named("Used");
     let quota = fields().key_names("prefix").numbers("keys? bytes?");
@@ -41,58 +40,51 @@ pub(super) fn operations() -> Vec<Operation> {
     ];
     vec![
         openapi::get("list_quotas", QUOTAS, "Lists quotas and their usage")
-            .query(&PARAMS[2..])
+            .handler(list)
+            .query(TIMEOUT)
             .gives(200, quotas.clone())
             .fails(&codes[..2]),
         openapi::put("set_quota", QUOTAS, "Sets the quota on a prefix")
+            .handler(set)
             .query(PARAMS)
             .takes::<Wanted>()
             .example(json!({ "keys": 10_000, "bytes": 64 << 20 }))
             .gives(200, quotas.clone())
             .fails(codes),
         openapi::delete("remove_quota", QUOTAS, "Removes the quota on a prefix")
+            .handler(remove)
             .query(PARAMS)
             .gives(200, quotas)
             .fails(codes),
     ]
 }
 
-/// Handles the quota routes.
-pub(super) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
-    let (frontend, parts) = (call.frontend, call.parts);
-    if parts.uri.path() != QUOTAS {
-        return Err(Problem::new(
-            Code::NotFound,
-            "there is no such route; use `/v1/quotas`",
-        ));
+async fn set(call: HttpCall<'_>) -> Result<Value, Problem> {
+    let wanted: Wanted = body::parse(&call.payload.read().await?)?;
+    match (wanted.keys.unwrap_or(0), wanted.bytes.unwrap_or(0)) {
+        (0, 0) => Err(invalid("a quota needs `keys` or `bytes` greater than 0")),
+        (keys, bytes) => change(call, keys, bytes).await,
     }
-    let is_read = parts.method == Method::GET;
-    let known_params = if is_read { &PARAMS[2..] } else { PARAMS };
-    let (params, deadline) = call.query(known_params)?;
-    if !is_read {
-        let (keys, bytes) = match parts.method {
-            Method::PUT => {
-                let wanted: Wanted = body::parse(&call.payload.read().await?)?;
-                match (wanted.keys.unwrap_or(0), wanted.bytes.unwrap_or(0)) {
-                    (0, 0) => {
-                        return Err(invalid("a quota needs `keys` or `bytes` greater than 0"));
-                    }
-                    limits => limits,
-                }
-            }
-            Method::DELETE => (0, 0),
-            _ => return Err(Problem::method_not_allowed("GET, PUT, DELETE")),
-        };
-        let quota = Quota {
-            prefix: named(&params, "prefix", "prefix64")?,
-            keys,
-            bytes,
-        };
-        let changed = frontend
-            .change_accounts(Change::SetQuota(quota), deadline)
-            .await;
-        changed.map_err(refused)?;
-    }
+}
+
+async fn remove(call: HttpCall<'_>) -> Result<Value, Problem> {
+    change(call, 0, 0).await
+}
+
+async fn change(call: HttpCall<'_>, keys: u64, bytes: u64) -> Result<Value, Problem> {
+    let prefix = named(call.params, "prefix", "prefix64")?;
+    let quota = Change::SetQuota(Quota {
+        prefix,
+        keys,
+        bytes,
+    });
+    let changed = call.frontend.change_accounts(quota, call.deadline).await;
+    changed.map_err(refused)?;
+    list(call).await
+}
+
+async fn list(call: HttpCall<'_>) -> Result<Value, Problem> {
+    let (frontend, deadline) = (call.frontend, call.deadline);
     require(frontend, ClusterPrivilege::Status, deadline).await?;
     let known = frontend.newest_accounts(deadline).await?;
     let names = KeyNames::of(frontend);
@@ -108,5 +100,5 @@ pub(super) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
         }
         quotas.push(one);
     }
-    Ok(reply::value(StatusCode::OK, &json!({ "quotas": quotas })))
+    Ok(json!({ "quotas": quotas }))
 }

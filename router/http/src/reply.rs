@@ -12,6 +12,9 @@ use super::json::ObjectWriter;
 /// A buffered response, as handlers return it.
 pub type Answer = Response<Full<Bytes>>;
 
+/// A streaming response, as handlers return it.
+pub(crate) type Streamed = Response<axum::body::Body>;
+
 /// A response body: usually one buffer, otherwise a stream.
 pub(crate) type Body = Either<Full<Bytes>, axum::body::Body>;
 
@@ -59,7 +62,7 @@ pub(crate) fn whole(answer: Answer) -> Response<Body> {
 }
 
 /// Wraps a streaming response.
-pub(crate) fn streamed(answer: Response<axum::body::Body>) -> Response<Body> {
+pub(crate) fn streamed(answer: Streamed) -> Response<Body> {
     answer.map(Either::Right)
 }
 

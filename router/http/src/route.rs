@@ -1,15 +1,20 @@
 //! The routing table, which is derived from the operations. A route is the set of paths with one first segment after `/v1/`.
-//! It selects a request's service and the `route` label of its metrics.
+//! It selects a request's handler and the `route` label of its metrics.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::sync::LazyLock;
+use std::sync::OnceLock;
 
 use http::Method;
 use http::request::Parts;
 
 use crate::Mounted;
-use crate::openapi::Operation;
-use crate::services::{Service, operations};
+use crate::call::{self, HttpCall};
+use crate::handler::Handled;
+use crate::key::percent_decode;
+use crate::openapi::{Operation, Serving, is_name};
+use crate::problem::{Code, Problem, invalid};
+use crate::services::{Service, ServiceEntry, TrafficClass, operations};
 
 pub(crate) const KEY_PREFIX: &str = "/v1/kv/";
 pub(crate) const AUTH: &str = "/v1/auth";
@@ -30,14 +35,12 @@ const WITH_TRAILING_SLASH: [&str; 6] = [
 pub(crate) struct Route {
     /// The metric label.
     pub(crate) name: &'static str,
-    /// The position in a table of [`count`] routes.
+    /// The position in a table of [`RoutingTable::count`] routes.
     pub(crate) index: usize,
     pub(crate) service: Service,
+    pub(crate) traffic: TrafficClass,
     pub(crate) is_public: bool,
-    /// Whether an operation has an axum handler.
-    has_views: bool,
-    /// Whether an operation needs the handler of the service.
-    has_handler: bool,
+    has_only_views: bool,
     is_exact: bool,
     /// Templates with fewer parameters come first.
     endpoints: Vec<DescribedPath>,
@@ -52,24 +55,60 @@ static OTHER: Route = Route::fixed(5, "other", Service::Unknown);
 const FIXED_ROUTES: usize = 6;
 
 /// The other routes, by [`root`].
-static ROUTES: LazyLock<BTreeMap<&str, Route>> = LazyLock::new(|| {
-    let mut roots = BTreeMap::<_, Vec<_>>::new();
-    for (service, _, operation) in operations() {
-        roots
-            .entry(root(operation.path))
-            .or_default()
-            .push((service, operation));
-    }
-    roots.remove(LISTING.name);
-    let routes = roots.into_iter().zip(FIXED_ROUTES..);
-    routes
-        .map(|((root, all), index)| (root, Route::of(index, root, &all)))
-        .collect()
-});
+pub(crate) struct RoutingTable(BTreeMap<&'static str, Route>);
 
-/// Returns the number of routes.
-pub(crate) fn count() -> usize {
-    FIXED_ROUTES + ROUTES.len()
+impl RoutingTable {
+    #[inline]
+    pub(crate) fn get() -> &'static RoutingTable {
+        static TABLE: OnceLock<RoutingTable> = OnceLock::new();
+        TABLE.get_or_init(|| RoutingTable::of(operations()))
+    }
+
+    fn of(operations: Vec<(ServiceEntry, Operation)>) -> RoutingTable {
+        let mut roots = BTreeMap::<_, Vec<_>>::new();
+        for (entry, operation) in operations {
+            let same_root = roots.entry(root(operation.path)).or_default();
+            same_root.push((entry, operation));
+        }
+        roots.remove(LISTING.name);
+        let routes = roots.into_iter().zip(FIXED_ROUTES..);
+        let routes = routes.map(|((root, all), index)| (root, Route::of(index, root, all)));
+        RoutingTable(routes.collect())
+    }
+
+    /// Returns the number of routes.
+    pub(crate) fn count(&self) -> usize {
+        FIXED_ROUTES + self.0.len()
+    }
+
+    /// The route of a request. `select` recognizes the services that share the port.
+    pub(crate) fn route(
+        &self,
+        parts: &Parts,
+        select: impl FnOnce(&Parts) -> Option<Mounted>,
+    ) -> &Route {
+        let path = parts.uri.path();
+        if path.starts_with(KEY_PREFIX) {
+            return &KEY;
+        }
+        match select(parts) {
+            Some(Mounted::Grpc) => return &GRPC,
+            Some(Mounted::Gateway) => return &GATEWAY,
+            Some(Mounted::Console) => return &CONSOLE,
+            None => {}
+        }
+        if path == LISTING.name {
+            let mut pairs = parts.uri.query().unwrap_or_default().split('&');
+            let names_key = pairs.any(|pair| pair.starts_with("key64="))
+                || [Method::PUT, Method::DELETE].contains(&parts.method);
+            return if names_key { &KEY } else { &LISTING };
+        }
+        let matches = |route: &&Route| match route.is_exact {
+            true => path == route.name,
+            false => route.endpoint(without_slash(path), "GET").is_some(),
+        };
+        self.0.get(root(path)).filter(matches).unwrap_or(&OTHER)
+    }
 }
 
 /// Returns a path up to the end of its first segment after `/v1/`.
@@ -78,35 +117,44 @@ fn root(path: &str) -> &str {
     end.map_or(path, |end| &path[.."/v1/".len() + end])
 }
 
+fn without_slash(path: &str) -> &str {
+    path.strip_suffix('/').unwrap_or(path)
+}
+
 impl Route {
     const fn fixed(index: usize, name: &'static str, service: Service) -> Route {
         Route {
             name,
             index,
             service,
+            traffic: match service {
+                Service::Key | Service::Listing => TrafficClass::Timed,
+                _ => TrafficClass::Uncounted,
+            },
             is_public: matches!(service, Service::Console | Service::Unknown),
-            has_views: false,
-            has_handler: !matches!(service, Service::Unknown),
+            has_only_views: matches!(service, Service::Unknown),
             is_exact: false,
             endpoints: Vec::new(),
         }
     }
 
-    /// Builds a route from its operations, which belong to one service.
-    fn of(index: usize, root: &'static str, operations: &[(Service, Operation)]) -> Route {
-        let mut methods = BTreeMap::<_, Vec<_>>::new();
+    /// Builds a route from its operations, which belong to one module.
+    fn of(index: usize, root: &'static str, operations: Vec<(ServiceEntry, Operation)>) -> Route {
+        let (service, _, traffic) = operations[0].0;
+        let has_only_views = operations.iter().all(|(_, it)| it.serving.is_view);
+        let mut paths = BTreeMap::<_, Vec<_>>::new();
         for (_, operation) in operations {
-            methods
-                .entry(operation.path)
-                .or_default()
-                .push(operation.method);
+            let methods = paths.entry(operation.path).or_default();
+            methods.push((operation.method.to_uppercase(), operation.serving));
         }
-        let endpoints = methods
-            .into_iter()
-            .map(|(template, methods)| DescribedPath {
-                template,
-                allow: methods.join(", ").to_uppercase(),
-            });
+        let endpoints = paths.into_iter().map(|(template, methods)| DescribedPath {
+            template,
+            allow: match has_only_views {
+                true => "GET, HEAD".to_owned(),
+                false => Vec::from_iter(methods.iter().map(|(name, _)| &name[..])).join(", "),
+            },
+            methods,
+        });
         let mut endpoints = Vec::from_iter(endpoints);
         endpoints.sort_by_key(|endpoint| endpoint.template.matches('{').count());
         let name = match &endpoints[..] {
@@ -117,50 +165,105 @@ impl Route {
         Route {
             name,
             index,
-            service: operations[0].0,
+            service,
+            traffic,
             is_public: PUBLIC.contains(&name),
-            has_views: operations.iter().any(|(_, it)| it.handler.is_some()),
-            has_handler: operations.iter().any(|(_, it)| it.handler.is_none()),
+            has_only_views,
             is_exact: endpoints.len() == 1 && !WITH_TRAILING_SLASH.contains(&name),
             endpoints,
         }
     }
 
-    /// Whether axum serves a request. In a route with both kinds of handlers, axum serves the reads, except those of a path
+    /// Whether a request is treated as one for a view. Among the operator's routes, the reads are, except those of a path
     /// without a `GET` operation.
     pub(crate) fn is_view(&self, parts: &Parts) -> bool {
-        !self.has_handler
-            || self.has_views
+        self.has_only_views
+            || self.service == Service::Operator
                 && [Method::GET, Method::HEAD].contains(&parts.method)
                 && self
-                    .endpoint(parts.uri.path())
-                    .is_none_or(|it| it.accepts(&Method::GET))
+                    .endpoint(parts.uri.path(), "GET")
+                    .is_none_or(|it| it.serving("GET").is_some())
     }
 
-    /// Returns the rest of a path after the route's name and a `/`.
-    pub(crate) fn rest<'a>(&self, path: &'a str) -> &'a str {
-        let rest = path.strip_prefix(self.name).unwrap_or_default();
-        rest.strip_prefix('/').unwrap_or(rest)
+    /// Returns the template that matches a path. A literal segment takes precedence over a parameter, but it hides a name
+    /// only for its own methods: a member may be called `watch`.
+    fn endpoint(&self, path: &str, method: &str) -> Option<&DescribedPath> {
+        let mut matching = self.endpoints.iter().filter(|it| it.matches(path));
+        let first = matching.next()?;
+        if first.serving(method).is_some() {
+            return Some(first);
+        }
+        let has_names = |it: &&DescribedPath| it.params(path).all(|(param, _)| is_name(param));
+        matching.find(has_names).or(Some(first))
     }
 
-    fn endpoint(&self, path: &str) -> Option<&DescribedPath> {
-        self.endpoints
-            .iter()
-            .find(|endpoint| endpoint.matches(path))
+    /// Returns the operation of a request and the parameters of its path.
+    fn select<'a>(
+        &'static self,
+        parts: &'a Parts,
+    ) -> Result<(&'static Serving, [Cow<'a, str>; 2]), Problem> {
+        let (mut path, is_view) = (parts.uri.path(), self.is_view(parts));
+        if self.service == Service::Recipe || self.name == "/v1/backup" {
+            path = without_slash(path);
+        }
+        let method = match parts.method.as_str() {
+            "HEAD" if is_view => "GET",
+            method => method,
+        };
+        let endpoint = self.endpoint(path, method);
+        let Some(endpoint) = endpoint.filter(|_| !(is_view && path.ends_with('/'))) else {
+            let not_found = |detail| Problem::new(Code::NotFound, detail);
+            return Err(match (self.service, self.name) {
+                (Service::Operator, _) if !is_view => Problem::method_not_allowed("GET"),
+                (_, "/v1/quotas") => not_found("there is no such route; use `/v1/quotas`"),
+                (_, "/v1/restore") => not_found("there is no such route"),
+                _ => Problem::no_route(path),
+            });
+        };
+        let serving = endpoint.serving(method);
+        let serving = serving.ok_or_else(|| Problem::method_not_allowed(&endpoint.allow))?;
+        let mut values = [Cow::Borrowed(""), Cow::Borrowed("")];
+        for (value, (param, segment)) in values.iter_mut().zip(endpoint.params(path)) {
+            *value = if is_name(param) {
+                call::name(segment)?.into()
+            } else if is_view && let Ok(decoded) = percent_decode(segment) {
+                let text = String::from_utf8(decoded.into_owned());
+                text.map_err(|_| invalid("the path is not UTF-8"))?.into()
+            } else {
+                segment.into()
+            };
+        }
+        Ok((serving, values))
+    }
+
+    /// Parses the path and the query of a request as its operation declares them, and calls the operation's handler.
+    pub(crate) async fn handle(&'static self, mut call: HttpCall<'_>) -> Handled {
+        let (serving, [first, second]) = self.select(call.parts)?;
+        let params = serving.query.as_ref().map(|allowed| call.parse(allowed));
+        let params = params.transpose()?.unwrap_or_default();
+        if serving.query.iter().flatten().any(|it| *it == "timeout") {
+            call.deadline = call.deadline_of(&params)?;
+        }
+        let params = &params;
+        match &serving.handler {
+            Some(handler) => handler(HttpCall { params, ..call }, [&first, &second]).await,
+            None => Err(Problem::no_route(call.parts.uri.path())),
+        }
     }
 }
 
-/// A path template and its methods.
-pub(crate) struct DescribedPath {
+/// A path template and its operations.
+struct DescribedPath {
     template: &'static str,
     /// The methods, as the value of an `Allow` header.
-    pub(crate) allow: String,
+    allow: String,
+    methods: Vec<(String, Serving)>,
 }
 
 impl DescribedPath {
-    /// Whether an operation has this method.
-    pub(crate) fn accepts(&self, method: &Method) -> bool {
-        self.allow.split(", ").any(|name| name == method.as_str())
+    fn serving(&self, method: &str) -> Option<&Serving> {
+        let found = self.methods.iter().find(|(name, _)| name == method);
+        found.map(|(_, serving)| serving)
     }
 
     fn matches(&self, path: &str) -> bool {
@@ -175,41 +278,14 @@ impl DescribedPath {
         }
         given.next().is_none()
     }
-}
 
-/// Returns the template that matches a path. A literal segment takes precedence over a parameter.
-pub(crate) fn endpoint(path: &str) -> Option<&'static DescribedPath> {
-    ROUTES.get(root(path))?.endpoint(path)
-}
-
-/// The route of a request. `select` recognizes the services that share the port.
-pub(crate) fn route(
-    parts: &Parts,
-    select: impl FnOnce(&Parts) -> Option<Mounted>,
-) -> &'static Route {
-    let path = parts.uri.path();
-    if path.starts_with(KEY_PREFIX) {
-        return &KEY;
+    /// Returns the name of each parameter with its segment of a matching path.
+    fn params<'a>(&self, path: &'a str) -> impl Iterator<Item = (&'static str, &'a str)> {
+        let pairs = self.template.split('/').zip(path.split('/'));
+        pairs.filter_map(|(param, segment)| {
+            Some((param.strip_prefix('{')?.strip_suffix('}')?, segment))
+        })
     }
-    match select(parts) {
-        Some(Mounted::Grpc) => return &GRPC,
-        Some(Mounted::Gateway) => return &GATEWAY,
-        Some(Mounted::Console) => return &CONSOLE,
-        None => {}
-    }
-    if path == LISTING.name {
-        let mut pairs = parts.uri.query().unwrap_or_default().split('&');
-        let names_key = pairs.any(|pair| pair.starts_with("key64="))
-            || [Method::PUT, Method::DELETE].contains(&parts.method);
-        return if names_key { &KEY } else { &LISTING };
-    }
-    let matches = |route: &&Route| match route.is_exact {
-        true => path == route.name,
-        false => route
-            .endpoint(path.strip_suffix('/').unwrap_or(path))
-            .is_some(),
-    };
-    ROUTES.get(root(path)).filter(matches).unwrap_or(&OTHER)
 }
 
 #[cfg(test)]

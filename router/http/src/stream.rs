@@ -34,7 +34,7 @@ pub(crate) fn is_requested(headers: &HeaderMap) -> bool {
 
 /// Starts a stream. An invalid request or a failure of the first page returns an error response instead.
 pub(crate) async fn begin(call: HttpCall<'_>) -> Result<Response<Body>, Problem> {
-    let (frontend, params) = (call.frontend, call.params(listing::PARAMS)?);
+    let (frontend, params) = (call.frontend, call.parse(listing::PARAMS)?);
     let limit_max = usize::MAX >> 1;
     let limit = params.number("limit", 1..=limit_max)?;
     let mut listing = listing::listing(&params, limit_max)?;

@@ -16,21 +16,21 @@ use super::openapi::{self, Operation, fields};
 use super::problem::{Code, Problem, invalid};
 use super::reply::{self, Answer};
 
-const PARAMS: &[&str] = &["after", "limit", "timeout"];
 /// The longest wait for optional times, so that a history stays readable while the placement group has no quorum.
 const OPTIONAL_WAIT_MAX: Duration = Duration::from_secs(2);
 
+#[inline]
 pub(super) fn operations() -> Vec<Operation> {
     let mark = fields()
         .numbers("revision since_s until_s")
         .named("TimeMark");
     vec![
-        openapi::get("list_times", "/v1/times", "Lists when revisions were granted")
+        openapi::get("list_times", "/v1/times", "Lists when revisions were granted").handler(list)
             .more(
                 "Each mark covers the revisions after the previous mark, up to its `revision`. They were granted from \
                  the Unix second `since_s` to the end of the second `until_s`. A `since_s` of 0 is unknown.",
             )
-            .query(PARAMS)
+            .query(&["after", "limit", "timeout"])
             .param("after", openapi::number(), "only marks above this revision")
             .limit(TIME_MARKS_MAX, "marks")
             .gives(200, fields().list("marks", mark))
@@ -38,18 +38,19 @@ pub(super) fn operations() -> Vec<Operation> {
     ]
 }
 
-/// Handles `GET /v1/times`.
-pub(super) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
-    call.only("GET")?;
-    let (params, deadline) = call.query(PARAMS)?;
+async fn list(call: HttpCall<'_>) -> Result<Answer, Problem> {
     let query = TimesQuery {
-        after: params.number("after", 0..=usize::MAX >> 1)?.unwrap_or(0) as u64,
-        limit: params
+        after: call
+            .params
+            .number("after", 0..=usize::MAX >> 1)?
+            .unwrap_or(0) as u64,
+        limit: call
+            .params
             .number("limit", 1..=TIME_MARKS_MAX)?
             .unwrap_or(TIME_MARKS_MAX) as u32,
         ..TimesQuery::default()
     };
-    let times = call.frontend.time_marks(query, deadline).await?;
+    let times = call.frontend.time_marks(query, call.deadline).await?;
     let times = times.ok_or_else(not_recorded)?;
     Ok(reply::object(StatusCode::OK, |object| {
         object.objects("marks", times.marks, |object, mark| {

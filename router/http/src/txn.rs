@@ -173,7 +173,7 @@ pub(super) fn operations() -> Vec<Route> {
 /// Handles `POST /v1/txn`.
 pub(super) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
     call.only("POST")?;
-    let timeout = call.params(TIMEOUT).and_then(|it| call.timeout(&it));
+    let timeout = call.parse(TIMEOUT).and_then(|it| call.timeout(&it));
     let timeout = timeout.map_err(Problem::of_write)?;
     let body = call.payload.read().await.map_err(Problem::of_write)?;
     let mut txn = parse(&body).map_err(Problem::of_write)?;

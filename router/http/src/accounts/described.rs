@@ -1,4 +1,4 @@
-//! The OpenAPI description of the `accounts` routes.
+//! The operations of authentication, users and roles.
 
 use serde_json::json;
 
@@ -18,6 +18,7 @@ const CHANGED: &[Code] = &[
     Code::RootNeeded,
 ];
 
+#[inline]
 pub(crate) fn operations() -> Vec<Operation> {
     let mut all = of_auth();
     all.push(own_permissions());
@@ -26,6 +27,7 @@ pub(crate) fn operations() -> Vec<Operation> {
     all.into_iter().map(|it| it.query(TIMEOUT)).collect()
 }
 
+#[inline]
 fn of_auth() -> Vec<Operation> {
     let state = fields()
         .booleans("enabled")
@@ -40,8 +42,10 @@ fn of_auth() -> Vec<Operation> {
             "/v1/auth",
             "Returns whether authentication is enabled, and the caller's identity",
         )
+        .handler(super::state)
         .gives(200, state.clone()),
         openapi::put("set_auth", "/v1/auth", "Enables or disables authentication")
+            .handler(super::set_auth)
             .takes::<Switch>()
             .gives(200, state)
             .fails(CHANGED),
@@ -50,6 +54,7 @@ fn of_auth() -> Vec<Operation> {
             "/v1/auth/token",
             "Issues a token for a user name and password",
         )
+        .handler(super::sign_in)
         .takes::<SignIn>()
         .example(sign_in.clone())
         .gives(200, fields().texts("token").numbers("expires"))
@@ -59,6 +64,7 @@ fn of_auth() -> Vec<Operation> {
             "/v1/auth/session",
             "Sets a session cookie for a user name and password",
         )
+        .handler(super::open_session)
         .takes::<SignIn>()
         .example(sign_in)
         .gives(200, fields().numbers("expires"))
@@ -68,10 +74,12 @@ fn of_auth() -> Vec<Operation> {
             "/v1/auth/session",
             "Clears the session cookie",
         )
+        .handler(super::close_session)
         .done(),
     ]
 }
 
+#[inline]
 fn own_permissions() -> Operation {
     let own = fields()
         .booleans("enabled")
@@ -85,30 +93,37 @@ fn own_permissions() -> Operation {
         "/v1/auth/permissions",
         "Returns the caller's roles and effective permissions",
     )
+    .handler(super::own::permissions)
     .gives(200, own.named("OwnPermissions"))
     .fails(&[Code::NotSignedIn])
 }
 
+#[inline]
 fn of_users() -> Vec<Operation> {
     let user = fields().texts("name").booleans("has_password");
     let user = user.list("roles", text()).booleans("sasl").named("User");
     vec![
         openapi::get("list_users", "/v1/users", "Lists users")
+            .handler(super::list_users)
             .gives(200, fields().list("users", user.clone()))
             .fails(REFUSED),
         openapi::get("get_user", "/v1/users/{user}", "A user")
+            .handler(super::get_user)
             .gives(200, user.clone())
             .fails(&[REFUSED, &[Code::UserNotFound][..]].concat()),
         openapi::put("set_user", "/v1/users/{user}", "Creates or updates a user")
+            .handler(super::set_user)
             .takes::<WantedUser>()
             .gives(200, user)
             .fails(CHANGED),
         openapi::delete("delete_user", "/v1/users/{user}", "Deletes a user")
+            .handler(super::delete_user)
             .done()
             .fails(&[CHANGED, &[Code::UserNotFound][..]].concat()),
     ]
 }
 
+#[inline]
 fn of_roles() -> Vec<Operation> {
     let role = fields()
         .texts("name")
@@ -122,12 +137,15 @@ fn of_roles() -> Vec<Operation> {
     let role = role.named("Role");
     vec![
         openapi::get("list_roles", "/v1/roles", "Lists roles")
+            .handler(super::list_roles)
             .gives(200, fields().list("roles", role.clone()))
             .fails(REFUSED),
         openapi::get("get_role", "/v1/roles/{role}", "A role")
+            .handler(super::get_role)
             .gives(200, role.clone())
             .fails(&[REFUSED, &[Code::RoleNotFound][..]].concat()),
         openapi::put("set_role", "/v1/roles/{role}", "Creates or updates a role")
+            .handler(super::set_role)
             .takes::<WantedRole>()
             .gives(200, role)
             .fails(CHANGED),
@@ -136,6 +154,7 @@ fn of_roles() -> Vec<Operation> {
             "/v1/roles/{role}",
             "Deletes a role and revokes it from all users",
         )
+        .handler(super::delete_role)
         .done()
         .fails(CHANGED),
     ]

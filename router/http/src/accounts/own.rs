@@ -2,17 +2,18 @@
 
 use std::collections::BTreeSet;
 
-use caucus_access::{AuthAction, Frontend};
+use caucus_access::AuthAction;
 use caucus_accounts::ROOT;
 use serde_json::json;
-use tokio::time::Instant;
 
 use super::{highest_privilege, json_of, permission, word_of};
+use crate::call::HttpCall;
 use crate::problem::Problem;
 use crate::reply::Answer;
 
 /// Uses the accounts that this node enforces, so the route also works without a quorum.
-pub(super) async fn permissions(frontend: &Frontend, deadline: Instant) -> Result<Answer, Problem> {
+pub(super) async fn permissions(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    let (frontend, deadline) = (call.frontend, call.deadline);
     let known = frontend.enforced_accounts(deadline).await?;
     frontend.allow(AuthAction::SignedIn, deadline).await?;
     let accounts = known.accounts();

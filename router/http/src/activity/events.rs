@@ -2,22 +2,22 @@
 
 use std::ops::RangeInclusive;
 
-use caucus_access::Frontend;
 use caucus_activity::events::{ClusterEvent, ClusterEventKind};
-use http::request::Parts;
 use serde_json::{Value, json};
 
 use super::query::{ActivityQuery, IDS, response_schema};
+use crate::accounts::json_of;
+use crate::call::HttpCall;
 use crate::openapi::{self, Operation, fields, number, range, text, word};
 use crate::operator::{KeyNames, unescape};
 use crate::params::{Params, impossible};
 use crate::problem::Problem;
+use crate::reply::Answer;
 
-pub(super) const PATH: &str = "/v1/events";
-const PARAMS: &[&str] = &["limit", "since_ms", "until_ms", "kind", "node", "group"];
 const LIMIT_MAX: usize = 10_000;
 const TIMES: RangeInclusive<usize> = 0..=1 << 53;
 
+#[inline]
 pub(super) fn operation() -> Operation {
     let event = fields()
         .texts("id kind category message")
@@ -26,32 +26,37 @@ pub(super) fn operation() -> Operation {
         .list("nodes", number())
         .list("groups", number());
     let response = response_schema().booleans("more");
-    openapi::get("list_events", PATH, "Lists cluster events, newest first")
-        .query(PARAMS)
-        .limit(LIMIT_MAX, "events, 100 by default")
-        .param(
-            "since_ms",
-            range(TIMES),
-            "the earliest time, in Unix milliseconds",
-        )
-        .param(
-            "until_ms",
-            range(TIMES),
-            "the latest time, in Unix milliseconds",
-        )
-        .param("kind", text(), "kinds or categories, separated by commas")
-        .param("node", range(IDS), "only the events that affect this node")
-        .param(
-            "group",
-            range(IDS),
-            "only the events that affect this group",
-        )
-        .gives(200, response.list("events", event.named("ClusterEvent")))
+    openapi::get(
+        "list_events",
+        "/v1/events",
+        "Lists cluster events, newest first",
+    )
+    .handler(get)
+    .query(&["limit", "since_ms", "until_ms", "kind", "node", "group"])
+    .limit(LIMIT_MAX, "events, 100 by default")
+    .param(
+        "since_ms",
+        range(TIMES),
+        "the earliest time, in Unix milliseconds",
+    )
+    .param(
+        "until_ms",
+        range(TIMES),
+        "the latest time, in Unix milliseconds",
+    )
+    .param("kind", text(), "kinds or categories, separated by commas")
+    .param("node", range(IDS), "only the events that affect this node")
+    .param(
+        "group",
+        range(IDS),
+        "only the events that affect this group",
+    )
+    .gives(200, response.list("events", event.named("ClusterEvent")))
 }
 
-pub(super) async fn get(frontend: &Frontend, parts: &Parts) -> Result<Value, Problem> {
-    let query = ActivityQuery::begin(frontend, &parts.uri, PARAMS).await?;
-    let params = &query.params;
+async fn get(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    let query = ActivityQuery::begin(call.frontend, call.params).await?;
+    let params = call.params;
     let limit = params.number("limit", 1..=LIMIT_MAX)?.unwrap_or(100);
     let since = params.number("since_ms", TIMES)?.unwrap_or(0) as u64;
     let until = params.number("until_ms", TIMES)?.unwrap_or(usize::MAX) as u64;
@@ -65,7 +70,7 @@ pub(super) async fn get(frontend: &Frontend, parts: &Parts) -> Result<Value, Pro
             && node.is_none_or(|node| event.nodes.contains(&node))
             && group.is_none_or(|group| event.groups.contains(&group))
     });
-    let names = KeyNames::of(frontend);
+    let names = KeyNames::of(call.frontend);
     let visible = |event: &ClusterEvent| match event.directory().map(unescape) {
         None => row(event),
         Some(Some(directory)) if names.is_visible(&directory) => row(event),
@@ -76,7 +81,7 @@ pub(super) async fn get(frontend: &Frontend, parts: &Parts) -> Result<Value, Pro
     let mut response = query.response(&pulled.missing);
     response["more"] = (events.len() > limit).into();
     response["events"] = events.iter().take(limit).map(visible).collect();
-    Ok(response)
+    Ok(json_of(&response))
 }
 
 fn kinds<'a>(params: &'a Params<'_>) -> Result<Vec<&'a str>, Problem> {

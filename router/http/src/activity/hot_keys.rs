@@ -2,37 +2,38 @@
 
 use std::collections::BTreeSet;
 
-use caucus_access::Frontend;
 use caucus_activity::MissingReason;
 use caucus_api::placement::KeyLoad;
 use caucus_ring::NodeId;
-use http::request::Parts;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::query::{ActivityQuery, IDS, add_key, response_schema, rounded};
+use crate::accounts::json_of;
+use crate::call::HttpCall;
 use crate::openapi::{self, Operation, decimal, fields, range};
 use crate::problem::{Code, Problem};
+use crate::reply::Answer;
 
-pub(super) const PATH: &str = "/v1/hot-keys";
-const PARAMS: &[&str] = &["limit", "node"];
 const LIMIT_MAX: usize = 1000;
 
+#[inline]
 pub(super) fn operation() -> Operation {
     let key = fields()
         .key()
         .booleans("key_hidden")
         .numbers("group vnode node")
         .has("requests_per_s", decimal());
-    openapi::get("list_hot_keys", PATH, "Lists the busiest keys")
-        .query(PARAMS)
+    openapi::get("list_hot_keys", "/v1/hot-keys", "Lists the busiest keys")
+        .handler(get)
+        .query(&["limit", "node"])
         .limit(LIMIT_MAX, "keys, 20 by default")
         .param("node", range(IDS), "only the groups that this node leads")
         .gives(200, response_schema().list("keys", key.named("HotKey")))
         .fails(&[Code::NodeNotFound])
 }
 
-pub(super) async fn get(frontend: &Frontend, parts: &Parts) -> Result<Value, Problem> {
-    let query = ActivityQuery::begin(frontend, &parts.uri, PARAMS).await?;
+async fn get(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    let query = ActivityQuery::begin(call.frontend, call.params).await?;
     let limit = query.params.number("limit", 1..=LIMIT_MAX)?.unwrap_or(20);
     let (keys, missing) = query.hot_keys(limit).await?;
     let rows = keys.into_iter().map(|(node, load)| {
@@ -42,12 +43,12 @@ pub(super) async fn get(frontend: &Frontend, parts: &Parts) -> Result<Value, Pro
             "vnode": load.vnode,
             "node": node.0,
         });
-        add_key(frontend, &mut row, &load.key);
+        add_key(call.frontend, &mut row, &load.key);
         row
     });
     let mut response = query.response(&missing);
     response["keys"] = rows.collect();
-    Ok(response)
+    Ok(json_of(&response))
 }
 
 /// The busiest keys with the nodes that serve them, busiest first, and the nodes that did not respond.

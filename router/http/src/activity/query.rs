@@ -6,7 +6,6 @@ use std::sync::Arc;
 use caucus_access::Frontend;
 use caucus_activity::{Activity, MissingReason};
 use caucus_ring::{ClusterMap, NodeId};
-use http::Uri;
 use serde_json::{Value, json};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
@@ -32,7 +31,7 @@ impl Default for QueryPermits {
 /// An authorized request.
 pub(crate) struct ActivityQuery<'a> {
     pub(super) activity: &'a Activity,
-    pub(crate) params: Params<'a>,
+    pub(crate) params: &'a Params<'a>,
     pub(crate) map: Arc<ClusterMap>,
     _permit: SemaphorePermit<'a>,
 }
@@ -40,8 +39,7 @@ pub(crate) struct ActivityQuery<'a> {
 impl<'a> ActivityQuery<'a> {
     pub(crate) async fn begin(
         frontend: &'a Frontend,
-        uri: &'a Uri,
-        allowed: &[&'static str],
+        params: &'a Params<'a>,
     ) -> Result<ActivityQuery<'a>, Problem> {
         let busy = |_| {
             let why =
@@ -52,7 +50,7 @@ impl<'a> ActivityQuery<'a> {
             activity: frontend
                 .activity(Instant::now() + frontend.options().timeout)
                 .await?,
-            params: Params::parse(uri.query(), allowed)?,
+            params,
             map: frontend.map().ok_or_else(no_map)?,
             _permit: frontend
                 .extension::<QueryPermits>()

@@ -5,17 +5,18 @@ use std::cmp::Reverse;
 use caucus_access::Frontend;
 use caucus_activity::slow::SlowRequest;
 use caucus_ring::NodeId;
-use http::request::Parts;
 use serde_json::{Value, json};
 
 use super::query::{ActivityQuery, IDS, add_key, response_schema};
+use crate::accounts::json_of;
+use crate::call::HttpCall;
 use crate::openapi::{self, Operation, fields, range};
 use crate::problem::{Code, Problem};
+use crate::reply::Answer;
 
-pub(super) const PATH: &str = "/v1/slow-requests";
-const PARAMS: &[&str] = &["limit", "node"];
 const LIMIT_MAX: usize = 1000;
 
+#[inline]
 pub(super) fn operation() -> Operation {
     let request = fields()
         .numbers("time_ms node took_ms")
@@ -25,10 +26,11 @@ pub(super) fn operation() -> Operation {
     let response = response_schema().numbers("threshold_ms");
     openapi::get(
         "list_slow_requests",
-        PATH,
+        "/v1/slow-requests",
         "Lists slow requests, newest first",
     )
-    .query(PARAMS)
+    .handler(get)
+    .query(&["limit", "node"])
     .limit(LIMIT_MAX, "requests, 100 by default")
     .param(
         "node",
@@ -39,8 +41,8 @@ pub(super) fn operation() -> Operation {
     .fails(&[Code::NodeNotFound])
 }
 
-pub(super) async fn get(frontend: &Frontend, parts: &Parts) -> Result<Value, Problem> {
-    let query = ActivityQuery::begin(frontend, &parts.uri, PARAMS).await?;
+async fn get(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    let query = ActivityQuery::begin(call.frontend, call.params).await?;
     let limit = query.params.number("limit", 1..=LIMIT_MAX)?.unwrap_or(100);
     let collected = query
         .activity
@@ -54,11 +56,11 @@ pub(super) async fn get(frontend: &Frontend, parts: &Parts) -> Result<Value, Pro
     let rows = requests
         .into_iter()
         .take(limit)
-        .map(|(node, request)| row(frontend, node, request));
+        .map(|(node, request)| row(call.frontend, node, request));
     let mut response = query.response(&collected.missing);
     response["threshold_ms"] = (query.activity.settings().slow_threshold.as_millis() as u64).into();
     response["requests"] = rows.collect();
-    Ok(response)
+    Ok(json_of(&response))
 }
 
 fn row(frontend: &Frontend, node: NodeId, request: &SlowRequest) -> Value {

@@ -1,23 +1,23 @@
 //! Request rates, errors and latency percentiles, for the cluster and for each node.
 
-use caucus_access::Frontend;
 use caucus_activity::ClientProtocol;
 use caucus_activity::traffic::{
     HistorySteps, NodeTraffic, STEP_S_MIN, TrafficInterval, TrafficRates, WINDOW_S_MAX,
 };
 use caucus_ring::NodeId;
-use http::request::Parts;
 use serde_json::{Value, json};
 
 use super::query::{ActivityQuery, IDS, node_schema, response_schema, rounded};
+use crate::accounts::json_of;
+use crate::call::HttpCall;
 use crate::openapi::{self, Operation, decimal, fields, or_null, range};
 use crate::problem::{Code, Problem};
+use crate::reply::Answer;
 
-pub(super) const PATH: &str = "/v1/traffic";
-const PARAMS: &[&str] = &["window", "step", "node", "per_node"];
 /// The time that nodes have to take the sample at the end of a step.
 const SAMPLE_DELAY_MS: u64 = 250;
 
+#[inline]
 pub(super) fn operation() -> Operation {
     let rates = || {
         fields()
@@ -42,10 +42,11 @@ pub(super) fn operation() -> Operation {
         .list("nodes", node.named("NodeTraffic"));
     openapi::get(
         "get_traffic",
-        PATH,
+        "/v1/traffic",
         "Returns request rates, errors and latency",
     )
-    .query(PARAMS)
+    .handler(get)
+    .query(&["window", "step", "node", "per_node"])
     .param(
         "window",
         range(0..=WINDOW_S_MAX),
@@ -70,8 +71,8 @@ pub(super) fn operation() -> Operation {
     .fails(&[Code::NodeNotFound])
 }
 
-pub(super) async fn get(frontend: &Frontend, parts: &Parts) -> Result<Value, Problem> {
-    let query = ActivityQuery::begin(frontend, &parts.uri, PARAMS).await?;
+async fn get(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    let query = ActivityQuery::begin(call.frontend, call.params).await?;
     let window_s = query
         .params
         .number("window", 0..=WINDOW_S_MAX)?
@@ -101,7 +102,7 @@ pub(super) async fn get(frontend: &Frontend, parts: &Parts) -> Result<Value, Pro
     response["current"] = by_protocol(&Vec::from_iter(current));
     response["history"] = cluster_history(&collected.nodes, &times);
     response["nodes"] = nodes.collect();
-    Ok(response)
+    Ok(json_of(&response))
 }
 
 /// Returns the steps of a window with their end times. Steps end at multiples of their length, so a repeated query returns

@@ -27,9 +27,8 @@ const CLUSTER: HeaderName = HeaderName::from_static("caucus-cluster");
 
 /// Starts a stream. An invalid request or a failure of the first read returns an error response instead.
 pub(crate) async fn begin(call: HttpCall<'_>) -> Result<Response<Body>, Problem> {
-    call.only("GET")?;
     let (frontend, parts) = (call.frontend, call.parts);
-    let (params, deadline) = call.query(PARAMS)?;
+    let (params, deadline) = (call.params, call.deadline);
     let revision = |name| {
         let number = params.number(name, 1..=usize::MAX >> 1)?;
         Ok::<_, Problem>(number.map(|number| Revision(number as u64)))

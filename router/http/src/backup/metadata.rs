@@ -12,10 +12,10 @@ use crate::openapi::{self, Operation, fields, number, text};
 use crate::problem::{Code, Problem, invalid};
 use crate::reply::Answer;
 
-pub(super) const PATH: &str = "/v1/restore/metadata";
 /// The maximum body size, which fits the maximum number of users.
 const BODY_BYTES_MAX: usize = 128 << 20;
 
+#[inline]
 pub(super) fn operation() -> Operation {
     let summary = "Adds the routing rules, directory splits, quotas, roles and users of a backup";
     let result = fields()
@@ -25,9 +25,11 @@ pub(super) fn operation() -> Operation {
         .booleans("auth_enabled")
         .texts("token?");
     let (flag, offset) = (json!({ "type": "boolean" }), number());
-    openapi::post("restore_metadata", PATH, summary)
+    openapi::post("restore_metadata", "/v1/restore/metadata", summary)
+        .handler(restore)
         .query(TIMEOUT)
         .query(&["dry_run", "sequence_offset"])
+        .unparsed()
         .param(
             "dry_run",
             flag,
@@ -48,8 +50,8 @@ pub(super) fn check_level(frontend: &Frontend) -> Result<(), Problem> {
     }
 }
 
-/// Handles the request. The body is the cluster metadata as backup entries.
-pub(super) async fn restore(call: HttpCall<'_>) -> Result<Answer, Problem> {
+/// The body is the cluster metadata as backup entries.
+async fn restore(call: HttpCall<'_>) -> Result<Answer, Problem> {
     let frontend = call.frontend;
     let (params, deadline) = call.query(&["dry_run", "sequence_offset", "timeout"])?;
     let offset = params.number("sequence_offset", 0..=REVISION_MAX as usize)?;

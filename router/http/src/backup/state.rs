@@ -2,18 +2,13 @@
 
 use caucus_accounts::RestoreStart;
 use caucus_api::limits::KEY_BYTES_MAX;
-use http::StatusCode;
-use serde_json::json;
-use tokio::time::Instant;
+use serde_json::{Value, json};
 
 use crate::accounts::refused;
 use crate::body;
 use crate::call::{HttpCall, TIMEOUT};
 use crate::openapi::{self, Operation, fields, text};
 use crate::problem::{Code, Problem, invalid};
-use crate::reply::{self, Answer};
-
-pub(super) const PATH: &str = "/v1/restore/state";
 
 #[derive(serde::Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "snake_case")]
@@ -39,9 +34,11 @@ struct RestoreStateChange {
     dry_run: bool,
 }
 
+#[inline]
 pub(super) fn operation() -> Operation {
     let summary = "Records the start or the end of a restore or an import";
-    openapi::post("set_restore_state", PATH, summary)
+    openapi::post("set_restore_state", "/v1/restore/state", summary)
+        .handler(record)
         .query(TIMEOUT)
         .takes::<RestoreStateChange>()
         .example(json!({ "state": "abandoned", "dry_run": true }))
@@ -49,9 +46,9 @@ pub(super) fn operation() -> Operation {
         .fails(&[Code::InvalidRequest, Code::MixedVersions])
 }
 
-/// Handles the request. The response lists the affected prefixes.
-pub(super) async fn record(call: HttpCall<'_>, deadline: Instant) -> Result<Answer, Problem> {
-    let frontend = call.frontend;
+/// The response lists the affected prefixes.
+async fn record(call: HttpCall<'_>) -> Result<Value, Problem> {
+    let (frontend, deadline) = (call.frontend, call.deadline);
     let RestoreStateChange {
         state,
         prefix,
@@ -81,6 +78,5 @@ pub(super) async fn record(call: HttpCall<'_>, deadline: Instant) -> Result<Answ
             .await
             .map(|()| own),
     };
-    let body = json!({ "prefixes": prefixes.map_err(refused)? });
-    Ok(reply::value(StatusCode::OK, &body))
+    Ok(json!({ "prefixes": prefixes.map_err(refused)? }))
 }

@@ -1,8 +1,7 @@
 //! The OpenAPI document at `/v1/openapi.json`, and an interactive documentation page at `/v1/docs`.
 //!
-//! The operations are also the server's list of paths and methods. Each operation is declared next to its handler, with
-//! the handler's body types, parameter list and error codes. The routing table and the axum router ([`axum_routes`]) are
-//! built from the operations.
+//! The operations are also the server's list of paths and methods. Each operation names its handler, with the handler's
+//! body types, parameter list and error codes. The routing table is built from the operations.
 
 mod descriptions;
 mod operation;
@@ -19,15 +18,15 @@ use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
 use xxhash_rust::xxh3::xxh3_64;
 
-pub(crate) use self::operation::{Operation, delete, get, post, put};
+pub(crate) use self::operation::{Operation, Serving, delete, get, is_name, post, put};
 pub(crate) use self::schema::{
     ObjectSchema, decimal, either, fields, integer, list, message, number, or_null, range, refer,
     text, word,
 };
 use super::reply::{self, Answer};
-use crate::problem;
+use crate::call::HttpCall;
+use crate::problem::{self, Problem};
 use crate::services::operations;
-use crate::view::ColdState;
 
 const ABOUT: &str = "Every node serves every request. Unknown query parameters are rejected. Errors are RFC 9457 problems: \
  `code` is stable and machine-readable, each status lists its possible codes, and `retryable` indicates \
@@ -42,7 +41,7 @@ struct OpenapiDocument {
 }
 
 /// Handles `GET /v1/openapi.json`.
-async fn document(headers: HeaderMap) -> Answer {
+async fn document(call: HttpCall<'_>) -> Result<Answer, Problem> {
     static DESCRIBED: OnceLock<OpenapiDocument> = OnceLock::new();
     let OpenapiDocument { json, etag } = DESCRIBED.get_or_init(|| {
         let json = describe().to_string();
@@ -50,7 +49,7 @@ async fn document(headers: HeaderMap) -> Answer {
         let json = json.into();
         OpenapiDocument { json, etag }
     });
-    tagged(&headers, etag, "application/json", json)
+    Ok(tagged(&call.parts.headers, etag, "application/json", json))
 }
 
 /// Returns the ETag of static content.
@@ -84,17 +83,7 @@ fn tagged(
     answer
 }
 
-/// Returns a router for the operations that have an axum handler.
-pub(super) fn axum_routes() -> axum::Router<ColdState> {
-    let mut router = axum::Router::new();
-    for (_, _, operation) in operations() {
-        if let Some(handler) = operation.handler {
-            router = router.route(operation.path, handler);
-        }
-    }
-    router
-}
-
+#[inline]
 pub(crate) fn own_operations() -> Vec<Operation> {
     let html = "text/html; charset=utf-8";
     vec![
@@ -103,7 +92,7 @@ pub(crate) fn own_operations() -> Vec<Operation> {
             "/v1/openapi.json",
             "Returns this OpenAPI document",
         )
-        .served_by(document)
+        .shows(document)
         .plain()
         .gives(200, json!({ "type": "object" })),
         get(
@@ -111,7 +100,7 @@ pub(crate) fn own_operations() -> Vec<Operation> {
             "/v1/docs",
             "Returns the interactive documentation page",
         )
-        .served_by(page::page)
+        .shows(page::page)
         .plain()
         .answers_with(200, html, text()),
         get(
@@ -119,7 +108,7 @@ pub(crate) fn own_operations() -> Vec<Operation> {
             "/v1/docs/{file}",
             "Returns an asset of the documentation page",
         )
-        .served_by(page::file)
+        .shows(page::file)
         .plain()
         .answers_with(200, "text/css", text())
         .answers_with(200, "text/javascript", text())
@@ -127,6 +116,7 @@ pub(crate) fn own_operations() -> Vec<Operation> {
     ]
 }
 
+#[inline]
 fn describe() -> Value {
     let settings = SchemaSettings::draft2020_12().with(|settings| {
         settings.definitions_path = "/components/schemas".into();
@@ -135,7 +125,7 @@ fn describe() -> Value {
     let mut generator = SchemaGenerator::new(settings);
     let (mut tags, mut paths) = (Vec::new(), Map::new());
     let mut common = vec![problem::described().named("Problem"), alive(), end()];
-    for (_, tag, mut operation) in operations() {
+    for ((_, tag, _), mut operation) in operations() {
         tags.push(json!({ "name": tag }));
         common.append(&mut operation.named);
         let (method, path) = (operation.method, operation.path);

@@ -2,17 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use axum::handler::Handler;
-use axum::routing::MethodRouter;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
 use super::descriptions;
 use super::schema::{either, fields, range, refer, text};
+use crate::handler::{BoxedHandler, HandlerFn};
 use crate::media;
 use crate::problem::Code;
 use crate::stream::NDJSON;
-use crate::view::{self, ColdState, ViewRequest, Viewed};
 
 /// The errors of every route that parses query parameters.
 const OF_ALL: &[Code] = &[
@@ -54,8 +52,21 @@ pub(crate) struct Operation {
     answers: BTreeMap<String, Value>,
     codes: Vec<Code>,
     pub(super) named: Vec<Value>,
-    /// The axum handler, or `None` if the handler of the service serves the operation.
-    pub(crate) handler: Option<MethodRouter<ColdState>>,
+    pub(crate) serving: Serving,
+}
+
+/// The part of an operation that the routing table keeps.
+pub(crate) struct Serving {
+    /// `None` if the dispatcher calls the module directly.
+    pub(crate) handler: Option<BoxedHandler>,
+    /// The query parameters to parse before the handler is called, or `None` to leave the query to the handler.
+    pub(crate) query: Option<Vec<&'static str>>,
+    pub(crate) is_view: bool,
+}
+
+/// Whether a path parameter is the name of a recipe object, a user or a role.
+pub(crate) fn is_name(param: &str) -> bool {
+    !["file", "group", "key", "lease", "node", "path", "vnode"].contains(&param)
 }
 
 /// Starts a `GET` operation. `id` is its name in generated clients.
@@ -94,7 +105,11 @@ impl Operation {
             answers: BTreeMap::new(),
             codes: OF_ALL.to_vec(),
             named: Vec::new(),
-            handler: None,
+            serving: Serving {
+                handler: None,
+                query: Some(Vec::new()),
+                is_view: false,
+            },
         };
         for name in path.split('{').skip(1) {
             let name = name.split('}').next().unwrap_or_default();
@@ -109,30 +124,37 @@ impl Operation {
             }));
             operation.codes.extend(match name {
                 "key" => OF_KEYS,
-                "file" | "group" | "lease" | "node" | "path" | "vnode" => &[],
-                _ => &[Code::BadName],
+                name if is_name(name) => &[Code::BadName],
+                _ => &[],
             });
         }
         operation
     }
 
-    /// Registers the handler of a `GET` operation that returns a JSON report.
-    pub(crate) fn shows<F: Future<Output = Viewed> + Send + 'static>(
+    /// Names the handler, which receives the parameters of the path after the request. Names are decoded and validated.
+    pub(crate) fn handler<const N: usize>(
         mut self,
-        report: fn(ViewRequest) -> F,
+        handler: impl for<'a> HandlerFn<'a, N> + Send + Sync + 'static,
     ) -> Operation {
-        assert_eq!(self.method, "get", "axum serves only reads: {}", self.id);
-        self.handler = Some(view::get(report));
+        assert_eq!(self.path.matches('{').count(), N, "{}", self.id);
+        self.serving.handler = Some(Box::new(move |call, path| handler.start(call, path)));
         self
     }
 
-    /// Registers the axum handler of any other `GET` operation.
-    pub(crate) fn served_by<T: 'static>(
+    /// Names the handler of a view: a read of the cluster's state that also serves `HEAD`. Unless the route is public, the
+    /// dispatcher requires the `status` privilege.
+    pub(crate) fn shows<const N: usize>(
         mut self,
-        handler: impl Handler<T, ColdState>,
+        handler: impl for<'a> HandlerFn<'a, N> + Send + Sync + 'static,
     ) -> Operation {
-        assert_eq!(self.method, "get", "axum serves only reads: {}", self.id);
-        self.handler = Some(axum::routing::get(handler));
+        assert_eq!(self.method, "get", "a view is a read: {}", self.id);
+        self.serving.is_view = true;
+        self.handler(handler)
+    }
+
+    /// Leaves the query to the handler.
+    pub(crate) fn unparsed(mut self) -> Operation {
+        self.serving.query = None;
         self
     }
 
@@ -155,6 +177,9 @@ impl Operation {
                 param["allowEmptyValue"] = true.into();
             }
             self.params.push(param);
+            if let Some(query) = &mut self.serving.query {
+                query.push(name);
+            }
             if *name == "timeout" {
                 self.codes.push(Code::Deadline);
             }
@@ -312,7 +337,7 @@ impl Operation {
     /// Removes all error codes, for a route that reads no parameters and cannot fail.
     pub(crate) fn plain(mut self) -> Operation {
         self.codes.clear();
-        self
+        self.unparsed()
     }
 
     /// Serializes the operation for the document.

@@ -1,6 +1,5 @@
 //! The documentation page, which renders the OpenAPI document and lets users send requests.
 
-use axum::extract::Path;
 use bytes::Bytes;
 use http::header::{
     CACHE_CONTROL, CONTENT_SECURITY_POLICY, HeaderName, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS,
@@ -8,6 +7,7 @@ use http::header::{
 use http::{HeaderMap, HeaderValue};
 
 use super::{etag, tagged};
+use crate::call::HttpCall;
 use crate::problem::{Code, Problem};
 use crate::reply::Answer;
 
@@ -21,16 +21,18 @@ const FILES: [(&str, &str, &str); 2] = [
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
     base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// Handles `GET /v1/docs`.
-pub(crate) async fn page(headers: HeaderMap) -> Answer {
-    answer(&headers, "text/html; charset=utf-8", PAGE)
+pub(crate) async fn page(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    Ok(answer(
+        &call.parts.headers,
+        "text/html; charset=utf-8",
+        PAGE,
+    ))
 }
 
-/// Handles `GET /v1/docs/{file}`.
-pub(crate) async fn file(Path(name): Path<String>, headers: HeaderMap) -> Answer {
+pub(crate) async fn file(call: HttpCall<'_>, name: &str) -> Result<Answer, Problem> {
     match FILES.iter().find(|(known, ..)| *known == name) {
-        Some((_, media_type, text)) => answer(&headers, media_type, text),
-        None => Problem::new(Code::NotFound, "documentation file not found").into_response(),
+        Some((_, media_type, text)) => Ok(answer(&call.parts.headers, media_type, text)),
+        None => Err(Problem::new(Code::NotFound, "documentation file not found")),
     }
 }
 

@@ -35,7 +35,7 @@ fn all_references_resolve_and_all_schemas_are_used() {
 fn operations_are_unique_and_parameters_are_described() {
     let mut ids = BTreeSet::new();
     let mut paths = BTreeSet::new();
-    for (_, tag, operation) in operations() {
+    for ((_, tag, _), operation) in operations() {
         assert!(
             ids.insert(operation.id),
             "duplicate operation id {}",
@@ -58,7 +58,7 @@ fn operations_are_unique_and_parameters_are_described() {
 fn schema_names_are_unique() {
     let mut named: BTreeMap<String, Value> = BTreeMap::new();
     let mut generator = SchemaGenerator::default();
-    for (_, tag, operation) in operations() {
+    for ((_, tag, _), operation) in operations() {
         each(&operation.write(tag, &mut generator), &mut |fields| {
             let Some(Value::String(name)) = fields.get(schema::NAMED) else {
                 return;

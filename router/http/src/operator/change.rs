@@ -1,29 +1,22 @@
 //! Operator endpoints that modify the cluster.
 
-use caucus_accounts::ClusterPrivilege;
 use caucus_api::placement::leaving_node::Change;
 use caucus_api::placement::operate::Operation;
 use caucus_api::placement::{
     Abort, EmptyGroup, LeavingNode, MoveReplica, MoveVnodes, OperationResult, Plan, PlannedMove,
-    Upgrade,
+    RebuildReplica, Upgrade,
 };
-use caucus_ring::{ClusterMap, GroupId};
+use caucus_ring::{GroupId, NodeId};
 use caucus_router::PlacementError;
 use http::StatusCode;
-use http::request::Parts;
 use serde_json::json;
-use tokio::time::Instant;
 
-use super::{
-    any_group, lead, missing, number_of, rebuild, recover, ring, routes, seen, splits, stop,
-};
-use crate::call::{HttpCall, TIMEOUT, require};
+use super::{any_group, lead, missing, no_map, number_of, recover, ring, stop};
+use crate::body;
+use crate::call::{HttpCall, TIMEOUT};
 use crate::openapi::{self, decimal, fields, list, number};
-use crate::params::Params;
-use crate::payload::Payload;
 use crate::problem::{Code, Problem, invalid};
 use crate::reply::{self, Answer};
-use crate::{body, route};
 
 #[derive(serde::Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -122,8 +115,14 @@ struct ReplicationChange {
     factor: u32,
 }
 
-const NODE_PARAMS: &[&str] = &["timeout", "dead"];
-const GROUP_PARAMS: &[&str] = &["timeout", "undo"];
+#[derive(serde::Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct ReplicaRebuild {
+    /// The node whose replica is rebuilt.
+    node: u32,
+    /// The ID of that replica. If it is given, a retry cannot rebuild the replica's successor.
+    replica: Option<u64>,
+}
 
 /// The error codes with which the placement leader may reject an operation.
 pub(super) const REFUSALS: &[Code] = &[
@@ -152,15 +151,23 @@ pub(super) fn step() -> serde_json::Value {
     step.has("vnodes", list(number())).named("Step")
 }
 
+#[inline]
 pub(super) fn operations() -> Vec<openapi::Operation> {
     let operations = of_nodes().into_iter().chain(of_groups());
     let operations = operations.chain([
-        rebuild::operation(),
+        openapi::post(
+            "rebuild_replica",
+            "/v1/groups/{group}/rebuild",
+            "Rebuilds a replica on its node from the other replicas",
+        )
+        .handler(rebuild_replica)
+        .takes::<ReplicaRebuild>(),
         openapi::post(
             "set_replication",
             "/v1/cluster/replication",
             "Changes the replication factor",
         )
+        .handler(set_replication)
         .takes::<ReplicationChange>(),
     ]);
     // Generated clients derive a type name from the released name of this schema.
@@ -173,6 +180,7 @@ pub(super) fn operations() -> Vec<openapi::Operation> {
     let applied = applied.named("Applied");
     let operations = operations.chain([
         openapi::post("apply_plan", apply, "Applies a rebalancing plan")
+            .handler(apply_plan)
             .takes::<Planned>()
             .gives(200, applied.clone())
             .gives(202, applied),
@@ -181,6 +189,7 @@ pub(super) fn operations() -> Vec<openapi::Operation> {
             transfer,
             "Transfers a group's leadership to another node",
         )
+        .handler(lead::transfer)
         .takes::<lead::Transfer>()
         .gives(200, fields().numbers("group leader")),
         openapi::post(
@@ -188,6 +197,7 @@ pub(super) fn operations() -> Vec<openapi::Operation> {
             "/v1/groups/{group}/verify",
             "Starts a consistency check of a group",
         )
+        .handler(super::verify::start)
         .gives(202, super::verify::schema()),
         stop::reservation(),
     ]);
@@ -197,39 +207,52 @@ pub(super) fn operations() -> Vec<openapi::Operation> {
         .collect()
 }
 
+#[inline]
 fn of_nodes() -> [openapi::Operation; 4] {
     const NODE: &str = "/v1/nodes/{node}";
     let (drain, add) = ("/v1/nodes/{node}/drain", "/v1/nodes/{node}/add");
     let replace = "/v1/nodes/{node}/replace";
     [
-        openapi::post("drain_node", drain, "Moves all replicas off a node"),
-        openapi::post("add_node", add, "Allows replicas on a drained node again"),
+        openapi::post("drain_node", drain, "Moves all replicas off a node").handler(drain_node),
+        openapi::post("add_node", add, "Allows replicas on a drained node again").handler(add_node),
         openapi::post(
             "replace_node",
             replace,
             "Moves all replicas of a node to a replacement node",
         )
+        .handler(replace_node)
         .takes::<Replace>(),
-        openapi::delete("remove_node", NODE, "Removes a node from the cluster").query(NODE_PARAMS),
+        openapi::delete("remove_node", NODE, "Removes a node from the cluster")
+            .handler(remove_node)
+            .query(&["timeout", "dead"]),
     ]
 }
 
+#[inline]
 fn of_groups() -> [openapi::Operation; 4] {
     const GROUP: &str = "/v1/groups/{group}";
     let (replica, vnodes) = ("/v1/groups/{group}/move-replica", "/v1/vnodes/move");
     [
-        openapi::post("add_groups", "/v1/groups", "Adds groups").takes::<Groups>(),
+        openapi::post("add_groups", "/v1/groups", "Adds groups")
+            .handler(add_groups)
+            .takes::<Groups>(),
         openapi::delete(
             "remove_group",
             GROUP,
             "Removes a group after moving its vnodes to other groups",
         )
-        .query(GROUP_PARAMS),
-        openapi::post("move_replica", replica, "Moves a replica to another node").takes::<Move>(),
-        openapi::post("move_vnodes", vnodes, "Moves vnodes to another group").takes::<Vnodes>(),
+        .handler(remove_group)
+        .query(&["timeout", "undo"]),
+        openapi::post("move_replica", replica, "Moves a replica to another node")
+            .handler(move_replica)
+            .takes::<Move>(),
+        openapi::post("move_vnodes", vnodes, "Moves vnodes to another group")
+            .handler(move_vnodes)
+            .takes::<Vnodes>(),
     ]
 }
 
+#[inline]
 fn of_rebalancing() -> [openapi::Operation; 4] {
     let (upgrade, pause) = ("/v1/cluster/upgrade", "/v1/rebalance/pause");
     let (resume, abort) = ("/v1/rebalance/resume", "/v1/rebalance/abort");
@@ -238,145 +261,117 @@ fn of_rebalancing() -> [openapi::Operation; 4] {
             "upgrade",
             upgrade,
             "Raises the format level to enable a release's new features",
-        ),
-        openapi::post("pause", pause, "Pauses automatic rebalancing"),
-        openapi::post("resume", resume, "Resumes automatic rebalancing"),
+        )
+        .handler(self::upgrade),
+        openapi::post("pause", pause, "Pauses automatic rebalancing").handler(self::pause),
+        openapi::post("resume", resume, "Resumes automatic rebalancing").handler(self::resume),
         openapi::post(
             "abort",
             abort,
             "Pauses rebalancing and rolls back moves in progress",
-        ),
+        )
+        .handler(self::abort),
     ]
 }
 
-/// Rejects a method that the path's OpenAPI operations do not include.
-fn check_method(parts: &Parts) -> Result<(), Problem> {
-    match route::endpoint(parts.uri.path()) {
-        Some(endpoint) if endpoint.accepts(&parts.method) => Ok(()),
-        Some(endpoint) => Err(Problem::method_not_allowed(&endpoint.allow)),
-        None => Err(Problem::method_not_allowed("GET")),
-    }
+async fn drain_node(call: HttpCall<'_>, named: &str) -> Result<Answer, Problem> {
+    change_node(call, named, Change::Drain, 0).await
+}
+
+async fn add_node(call: HttpCall<'_>, named: &str) -> Result<Answer, Problem> {
+    change_node(call, named, Change::Add, 0).await
+}
+
+async fn replace_node(call: HttpCall<'_>, named: &str) -> Result<Answer, Problem> {
+    let Replace { with } = body::parse(&call.payload.read().await?)?;
+    change_node(call, named, Change::Replace, with).await
+}
+
+async fn remove_node(call: HttpCall<'_>, named: &str) -> Result<Answer, Problem> {
+    change_node(call, named, Change::Remove, 0).await
+}
+
+async fn change_node(
+    call: HttpCall<'_>,
+    named: &str,
+    change: Change,
+    heir: u32,
+) -> Result<Answer, Problem> {
+    let map = call.frontend.map().ok_or_else(no_map)?;
+    // Removal is idempotent, so it accepts a node that is no longer in the map.
+    let accepts = |node: &u32| change == Change::Remove || map.node(NodeId(*node)).is_some();
+    let node = named.parse().ok().filter(accepts);
+    let leaving = LeavingNode {
+        node: node.ok_or_else(|| missing(Code::NodeNotFound, "node", named))?,
+        change: change.into(),
+        is_dead: call.params.flag("dead")?,
+        heir,
+    };
+    operate(call, Operation::Node(leaving)).await
+}
+
+async fn add_groups(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    let Groups { count } = body::parse_optional(&call.payload.read().await?)?;
+    operate(call, Operation::AddGroups(count.unwrap_or(1))).await
+}
+
+async fn remove_group(call: HttpCall<'_>, named: &str) -> Result<Answer, Problem> {
+    let map = call.frontend.map().ok_or_else(no_map)?;
+    let undo = call.params.flag("undo")?;
+    // Removal is idempotent, so it accepts a group that is already gone.
+    let gone = named.parse().ok();
+    let gone = gone.filter(|group| !undo && map.is_gone(GroupId(*group)));
+    let group = gone.map_or_else(|| number_of(&map, named), Ok)?;
+    operate(call, Operation::EmptyGroup(EmptyGroup { group, undo })).await
+}
+
+async fn move_replica(call: HttpCall<'_>, named: &str) -> Result<Answer, Problem> {
+    let group = any_group(call.frontend, named)?;
+    let requested: Move = body::parse(&call.payload.read().await?)?;
+    operate(call, requested.of(group)?).await
+}
+
+async fn rebuild_replica(call: HttpCall<'_>, named: &str) -> Result<Answer, Problem> {
+    let group = any_group(call.frontend, named)?;
+    let ReplicaRebuild { node, replica } = body::parse(&call.payload.read().await?)?;
+    let rebuild = RebuildReplica {
+        group,
+        node,
+        replica: replica.unwrap_or(0),
+    };
+    operate(call, Operation::RebuildReplica(rebuild)).await
+}
+
+async fn move_vnodes(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    let Vnodes { vnodes, to } = body::parse(&call.payload.read().await?)?;
+    operate(call, Operation::MoveVnodes(MoveVnodes { vnodes, to })).await
+}
+
+async fn set_replication(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    let ReplicationChange { factor } = body::parse(&call.payload.read().await?)?;
+    operate(call, Operation::SetReplication(factor)).await
+}
+
+async fn upgrade(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    operate(call, Operation::Upgrade(Upgrade {})).await
+}
+
+async fn pause(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    operate(call, Operation::Pause(true)).await
+}
+
+async fn resume(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    operate(call, Operation::Pause(false)).await
+}
+
+async fn abort(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    operate(call, Operation::Abort(Abort {})).await
 }
 
 /// Responds when the operation has completed (200) or started (202).
-pub(crate) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
-    let (frontend, parts) = (call.frontend, call.parts);
-    let until = Instant::now() + frontend.options().timeout;
-    require(frontend, ClusterPrivilege::Rebalance, until).await?;
-    check_method(parts)?;
-    let segments: Vec<&str> = parts.uri.path().split('/').skip(2).collect();
-    if segments == ["routes"] {
-        return routes::change(call).await;
-    }
-    let known: &[&str] = match segments[..] {
-        ["nodes", _] => NODE_PARAMS,
-        ["groups", _] => GROUP_PARAMS,
-        _ => TIMEOUT,
-    };
-    let params = call.params(known)?;
-    let timeout = call.timeout(&params)?;
-    if let ["nodes", node, "safe-to-stop"] = segments[..] {
-        let verdict = stop::reserve(call, node, timeout).await?;
-        return Ok(reply::value(StatusCode::OK, &verdict));
-    }
-    let deadline = Instant::now() + timeout;
-    if segments == ["cluster", "recover"] {
-        return recover::handle(call, deadline).await;
-    }
-    if segments == ["splits"] {
-        return Box::pin(splits::change(call, deadline)).await;
-    }
-    let map = frontend.map().ok_or_else(seen::no_map)?;
-    if let ["groups", group, "transfer-leader"] = segments[..] {
-        let group = any_group(&map, group)?;
-        return lead::transfer(call, group, deadline).await;
-    }
-    if let ["groups", group, "verify"] = segments[..] {
-        return super::verify::start(frontend, any_group(&map, group)?, deadline).await;
-    }
-    let operation = match segments[..] {
-        ["groups", group, "rebuild"] => {
-            rebuild::parse(any_group(&map, group)?, call.payload).await?
-        }
-        _ => operation(&segments, &map, &params, call.payload).await?,
-    };
-    let is_plan = matches!(operation, Operation::Plan(_));
-    let operated = frontend.operate(operation, deadline).await;
-    match is_plan {
-        true => taken(&map, &done(operated)?),
-        false => described(operated),
-    }
-}
-
-async fn operation(
-    segments: &[&str],
-    map: &ClusterMap,
-    params: &Params<'_>,
-    payload: &mut Payload,
-) -> Result<Operation, Problem> {
-    let node = |named: &str, change, heir| {
-        let number = named.parse().ok();
-        let known = number.filter(|number| map.nodes().iter().any(|node| node.id.0 == *number));
-        // Removal is idempotent, so it accepts a node that is no longer in the map.
-        let node = match change {
-            Change::Remove => number,
-            _ => known,
-        };
-        let node = node.ok_or_else(|| missing(Code::NodeNotFound, "node", named))?;
-        Ok::<_, Problem>(Operation::Node(LeavingNode {
-            node,
-            change: change.into(),
-            is_dead: params.flag("dead")?,
-            heir,
-        }))
-    };
-    Ok(match segments {
-        ["groups", group, "move-replica"] => {
-            let group = any_group(map, group)?;
-            body::parse::<Move>(&payload.read().await?)?.of(group)?
-        }
-        ["nodes", named, "replace"] => {
-            let Replace { with } = body::parse(&payload.read().await?)?;
-            node(named, Change::Replace, with)?
-        }
-        ["nodes", named, "drain"] => node(named, Change::Drain, 0)?,
-        ["nodes", named, "add"] => node(named, Change::Add, 0)?,
-        ["nodes", named] => node(named, Change::Remove, 0)?,
-        ["vnodes", "move"] => {
-            let body = payload.read().await?;
-            let Vnodes { vnodes, to } = body::parse(&body)?;
-            Operation::MoveVnodes(MoveVnodes { vnodes, to })
-        }
-        ["groups"] => {
-            let requested: Groups = body::parse_optional(&payload.read().await?)?;
-            Operation::AddGroups(requested.count.unwrap_or(1))
-        }
-        ["groups", named] => {
-            let undo = params.flag("undo")?;
-            // Removal is idempotent, so it accepts a group that is already gone.
-            let gone = named.parse().ok();
-            let gone = gone.filter(|group| !undo && map.is_gone(GroupId(*group)));
-            let group = gone.map_or_else(|| number_of(map, named), Ok)?;
-            Operation::EmptyGroup(EmptyGroup { group, undo })
-        }
-        ["rebalance", "abort"] => Operation::Abort(Abort {}),
-        ["rebalance", "apply"] => {
-            let body = payload.read().await?;
-            Operation::Plan(body::parse_any::<Planned>(&body)?.plan()?)
-        }
-        ["rebalance", "pause"] => Operation::Pause(true),
-        ["rebalance", "resume"] => Operation::Pause(false),
-        ["cluster", "replication"] => {
-            let ReplicationChange { factor } = body::parse(&payload.read().await?)?;
-            Operation::SetReplication(factor)
-        }
-        ["cluster", "upgrade"] => Operation::Upgrade(Upgrade {}),
-        _ => return Err(Problem::no_route(&format!("/v1/{}", segments.join("/")))),
-    })
-}
-
-fn described(operated: Result<OperationResult, PlacementError>) -> Result<Answer, Problem> {
-    let operated = done(operated)?;
+async fn operate(call: HttpCall<'_>, operation: Operation) -> Result<Answer, Problem> {
+    call.frontend.map().ok_or_else(no_map)?;
+    let operated = done(call.frontend.operate(operation, call.deadline).await)?;
     let status = match operated.change {
         0 => StatusCode::OK,
         _ => StatusCode::ACCEPTED,
@@ -389,13 +384,15 @@ fn described(operated: Result<OperationResult, PlacementError>) -> Result<Answer
     }))
 }
 
-/// Builds the response for an accepted plan.
-fn taken(map: &ClusterMap, operated: &OperationResult) -> Result<Answer, Problem> {
+async fn apply_plan(mut call: HttpCall<'_>) -> Result<Answer, Problem> {
+    let map = call.frontend.map().ok_or_else(no_map)?;
+    let plan = Operation::Plan(call.json::<Planned>().await?.0.plan()?);
+    let operated = done(call.frontend.operate(plan, call.deadline).await)?;
     let status = match operated.planned.is_empty() {
         true => StatusCode::OK,
         false => StatusCode::ACCEPTED,
     };
-    let steps = ring::steps(map, &operated.planned);
+    let steps = ring::steps(&map, &operated.planned);
     let body = json!({ "level": operated.level, "epoch": operated.epoch, "steps": steps });
     Ok(reply::value(status, &body))
 }

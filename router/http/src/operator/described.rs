@@ -1,13 +1,14 @@
-//! The OpenAPI description of the operator endpoints.
+//! The operations that read the state of the cluster.
 
 use serde_json::{Value, json};
 
-use super::{RING_PARAMS, VNODES_PARAMS, change, routes, splits, stop, top};
+use super::{change, routes, splits, stop, top};
 use crate::openapi::{
     ObjectSchema, Operation, decimal, either, fields, get, list, number, or_null, text, word,
 };
 use crate::problem::Code;
 
+#[inline]
 pub(crate) fn operations() -> Vec<Operation> {
     let mut operations = views();
     operations.push(super::verify::view());
@@ -53,7 +54,7 @@ fn views() -> Vec<Operation> {
         .fails(group),
         get("list_vnodes", "/v1/vnodes", "Lists vnodes")
             .shows(super::vnodes)
-            .query(VNODES_PARAMS)
+            .query(&["group"])
             .gives(200, list(of_vnode()))
             .fails(group),
         get("get_vnode", "/v1/vnodes/{vnode}", "Returns a vnode")
@@ -66,7 +67,7 @@ fn views() -> Vec<Operation> {
             "Returns each group's share of the ring, or the location of a key",
         )
         .shows(super::ring)
-        .query(RING_PARAMS)
+        .query(&["key", "key64"])
         .gives(200, either([ring(), home()]))
         .fails(&[Code::KeyEmpty, Code::KeyTooLong]),
         top_view(),
@@ -240,7 +241,7 @@ fn top_view() -> Operation {
         "Lists the busiest groups, vnodes, directories or keys",
     )
     .shows(top::top)
-    .query(top::PARAMS)
+    .query(&["by", "limit"])
     .param(
         "by",
         word("group vnode directory key"),

@@ -7,9 +7,8 @@ use caucus_api::shard::{LeadTransfer, TransferLead};
 use caucus_api::{Failure, ReplyBody, RequestBody};
 use caucus_ring::GroupId;
 use http::StatusCode;
-use tokio::time::Instant;
 
-use super::change;
+use super::{any_group, change};
 use crate::body;
 use crate::call::HttpCall;
 use crate::problem::{Code, Problem};
@@ -24,12 +23,9 @@ pub(super) struct Transfer {
 }
 
 /// Responds once leadership has moved, or immediately if the target is already the leader.
-pub(super) async fn transfer(
-    call: HttpCall<'_>,
-    group: u32,
-    deadline: Instant,
-) -> Result<Answer, Problem> {
-    let frontend = call.frontend;
+pub(super) async fn transfer(call: HttpCall<'_>, named: &str) -> Result<Answer, Problem> {
+    let (frontend, deadline) = (call.frontend, call.deadline);
+    let group = any_group(frontend, named)?;
     let requested: Transfer = body::parse_optional(&call.payload.read().await?)?;
     let to = requested.to.unwrap_or(0);
     if requested.to == Some(0) {

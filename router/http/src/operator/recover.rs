@@ -3,15 +3,12 @@
 use std::collections::BTreeSet;
 
 use caucus_router::{RecoveredGroup, RecoveryError, RecoveryReport};
-use http::StatusCode;
-use serde_json::json;
-use tokio::time::Instant;
+use serde_json::{Value, json};
 
 use crate::body;
 use crate::call::HttpCall;
 use crate::openapi::{self, fields, number, or_null};
 use crate::problem::{Code, Problem};
-use crate::reply::{self, Answer};
 
 #[derive(Default, serde::Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -23,6 +20,7 @@ struct GroupsRecover {
     lost_nodes: Option<Vec<u32>>,
 }
 
+#[inline]
 pub(super) fn operation() -> openapi::Operation {
     let group = fields().numbers("group node replica");
     let group = group.has("complete_revision", or_null(number()));
@@ -34,6 +32,7 @@ pub(super) fn operation() -> openapi::Operation {
         .has("consistent_revision", or_null(number()));
     let summary = "Plans or executes the recovery of groups that have lost their quorum";
     openapi::post("recover_groups", "/v1/cluster/recover", summary)
+        .handler(recover)
         .takes::<GroupsRecover>()
         .gives(200, report.named("GroupRecovery"))
         .fails(&[
@@ -45,12 +44,15 @@ pub(super) fn operation() -> openapi::Operation {
         ])
 }
 
-pub(super) async fn handle(call: HttpCall<'_>, deadline: Instant) -> Result<Answer, Problem> {
+async fn recover(call: HttpCall<'_>) -> Result<Value, Problem> {
+    let (frontend, deadline) = (call.frontend, call.deadline);
     let requested: GroupsRecover = body::parse_optional(&call.payload.read().await?)?;
     let groups = BTreeSet::from_iter(requested.groups);
     let lost_nodes = requested.lost_nodes.map(BTreeSet::from_iter);
     let is_confirmed = lost_nodes.is_some();
-    let done = Box::pin(call.frontend.recover_groups(groups, lost_nodes, deadline)).await?;
+    let done = frontend
+        .recover_groups(groups, lost_nodes, deadline)
+        .await?;
     let report = done.map_err(|error| Problem::new(code(&error), error.to_string()))?;
     Ok(described(&report, is_confirmed))
 }
@@ -65,7 +67,7 @@ fn code(error: &RecoveryError) -> Code {
     }
 }
 
-fn described(report: &RecoveryReport, is_recovered: bool) -> Answer {
+fn described(report: &RecoveryReport, is_recovered: bool) -> Value {
     let group = |it: &RecoveredGroup| {
         json!({
             "group": it.group,
@@ -74,12 +76,11 @@ fn described(report: &RecoveryReport, is_recovered: bool) -> Answer {
             "complete_revision": it.complete_revision,
         })
     };
-    let body = json!({
+    json!({
         "recovered": is_recovered,
         "lost_nodes": report.lost_nodes,
         "groups": report.groups.iter().map(group).collect::<Vec<_>>(),
         "partial_transactions": report.partial_transactions,
         "consistent_revision": report.consistent_revision,
-    });
-    reply::value(StatusCode::OK, &body)
+    })
 }

@@ -6,7 +6,6 @@ use caucus_access::Frontend;
 use caucus_api::placement::SetRoute;
 use caucus_api::placement::operate::Operation;
 use caucus_ring::{ClusterMap, Rule, RuleEntry, Rules, wire};
-use http::{Method, StatusCode};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -16,12 +15,11 @@ use crate::body;
 use crate::call::HttpCall;
 use crate::openapi::{self, fields, number, word};
 use crate::problem::{Code, Problem};
-use crate::reply::{self, Answer};
-use crate::view::{ViewRequest, Viewed};
 
 /// The query parameters of `PUT` and `DELETE`.
 const PARAMS: &[&str] = &["prefix", "prefix64", "if_version", "timeout"];
 
+#[inline]
 pub(super) fn operations() -> [openapi::Operation; 3] {
     const ROUTES: &str = "/v1/routes";
     let route = fields().key_names("prefix").has("segments?", number());
@@ -48,6 +46,7 @@ pub(super) fn operations() -> [openapi::Operation; 3] {
             .shows(routes)
             .gives(200, rules.clone()),
         openapi::put("set_route", ROUTES, set)
+            .handler(self::set)
             .query(PARAMS)
             .takes::<Wanted>()
             .gives(200, rules.clone())
@@ -57,6 +56,7 @@ pub(super) fn operations() -> [openapi::Operation; 3] {
             ROUTES,
             "Removes the routing rule for a prefix",
         )
+        .handler(remove)
         .query(PARAMS)
         .gives(200, rules)
         .fails(codes),
@@ -97,27 +97,29 @@ impl Wanted {
     }
 }
 
-/// Handles `GET /v1/routes`.
-pub(crate) async fn routes(view: ViewRequest) -> Viewed {
-    view.params(&[])?;
-    let map = view.frontend.map().ok_or_else(seen::no_map)?;
-    Ok(described(map.rules(), &view.names))
+async fn routes(call: HttpCall<'_>) -> Result<Value, Problem> {
+    let map = call.views.system.map().ok_or_else(seen::no_map)?;
+    Ok(described(map.rules(), &KeyNames::of(call.frontend)))
+}
+
+async fn set(call: HttpCall<'_>) -> Result<Value, Problem> {
+    let wanted: Wanted = body::parse(&call.payload.read().await?)?;
+    change(call, Some(wanted.rule()?)).await
+}
+
+async fn remove(call: HttpCall<'_>) -> Result<Value, Problem> {
+    change(call, None).await
 }
 
 /// Sets or removes a rule, and responds once the change is in effect.
-pub(super) async fn change(call: HttpCall<'_>) -> Result<Answer, Problem> {
-    let (frontend, (params, deadline)) = (call.frontend, call.query(PARAMS)?);
-    let prefix = key::named(&params, "prefix", "prefix64")?;
-    let version = params.number("if_version", 0..=usize::MAX >> 1)?;
-    let wanted = match call.method() == Method::PUT {
-        false => None,
-        true => {
-            let body = call.payload.read().await?;
-            let rule = body::parse::<Wanted>(&body)?.rule()?;
-            let prefix = prefix.to_vec();
-            Some(RuleEntry { prefix, rule })
-        }
-    };
+async fn change(call: HttpCall<'_>, rule: Option<Rule>) -> Result<Value, Problem> {
+    let (frontend, deadline) = (call.frontend, call.deadline);
+    let prefix = key::named(call.params, "prefix", "prefix64")?;
+    let version = call.params.number("if_version", 0..=usize::MAX >> 1)?;
+    let wanted = rule.map(|rule| RuleEntry {
+        prefix: prefix.to_vec(),
+        rule,
+    });
     let checked = Rules::new(0, wanted.iter().cloned().collect());
     checked.map_err(|error| Problem::new(Code::InvalidRequest, error.to_string()))?;
     let encoded = wanted.as_ref().map(wire::RuleEntry::from);
@@ -133,8 +135,7 @@ pub(super) async fn change(call: HttpCall<'_>) -> Result<Answer, Problem> {
     let mut rules = map.rules().entries().iter();
     let now = rules.find(|entry| entry.prefix == *prefix);
     if now == wanted.as_ref() || map.rules().version() > operated.change {
-        let body = described(map.rules(), &names);
-        return Ok(reply::value(StatusCode::OK, &body));
+        return Ok(described(map.rules(), &names));
     }
     Err(refused(&map, &names))
 }

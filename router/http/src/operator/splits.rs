@@ -9,7 +9,6 @@ use caucus_api::placement::set_split::Action;
 use caucus_ring::{ClusterMap, Epoch, GroupId, SplitDirectory, SplitMode, SplitRange, Vnode};
 use http::StatusCode;
 use serde_json::{Value, json};
-use tokio::time::Instant;
 
 use super::change::{REFUSALS, done};
 use super::{KeyNames, seen, split_points};
@@ -17,7 +16,6 @@ use crate::call::{HttpCall, TIMEOUT};
 use crate::openapi::{self, fields, word};
 use crate::problem::{Problem, invalid};
 use crate::reply::{self, Answer};
-use crate::view::{ViewRequest, Viewed};
 use crate::{body, key};
 
 #[derive(serde::Deserialize, schemars::JsonSchema)]
@@ -88,6 +86,7 @@ impl SplitChange {
     }
 }
 
+#[inline]
 pub(super) fn operations() -> [openapi::Operation; 2] {
     const SPLITS: &str = "/v1/splits";
     let listed = fields().booleans("auto").numbers("epoch");
@@ -103,6 +102,7 @@ pub(super) fn operations() -> [openapi::Operation; 2] {
             .shows(splits)
             .gives(200, listed.named("Splits")),
         openapi::post("change_split", SPLITS, change)
+            .handler(self::change)
             .more(more)
             .query(TIMEOUT)
             .takes::<SplitChange>()
@@ -131,20 +131,17 @@ pub(super) fn range_move_schema() -> Value {
     keys.numbers("from to").named("RangeMove")
 }
 
-/// Handles `GET /v1/splits`.
-async fn splits(view: ViewRequest) -> Viewed {
-    view.params(&[])?;
-    let map = view.frontend.map().ok_or_else(seen::no_map)?;
+async fn splits(call: HttpCall<'_>) -> Result<Value, Problem> {
+    let map = call.views.system.map().ok_or_else(seen::no_map)?;
     Ok(json!({
         "auto": map.splits().is_auto,
         "epoch": map.epoch().0,
-        "directories": directories(&map, &view.names),
+        "directories": directories(&map, &KeyNames::of(call.frontend)),
     }))
 }
 
-/// Handles `POST /v1/splits`. The caller has checked the `rebalance` privilege.
-pub(super) async fn change(call: HttpCall<'_>, deadline: Instant) -> Result<Answer, Problem> {
-    let frontend = call.frontend;
+async fn change(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    let (frontend, deadline) = (call.frontend, call.deadline);
     let body = call.payload.read().await?;
     let mut request = body::parse::<SplitChange>(&body)?.request()?;
     let prefix = request.prefix.clone();

@@ -16,7 +16,6 @@ use super::{change, missing};
 use crate::call::HttpCall;
 use crate::openapi::{self, fields, text};
 use crate::problem::{Code, Problem};
-use crate::view::{ViewRequest, Viewed};
 
 const PATH: &str = "/v1/nodes/{node}/safe-to-stop";
 /// The interval at which a check looks for new reports.
@@ -45,27 +44,24 @@ pub(super) fn view() -> openapi::Operation {
         .fails(&[Code::NodeNotFound])
 }
 
+#[inline]
 pub(super) fn reservation() -> openapi::Operation {
     let summary = "Checks whether a node can stop, and if so keeps all others from stopping";
     openapi::post("reserve_stop", PATH, summary)
+        .handler(reserve)
         .takes::<StopReservationRequest>()
         .gives(200, schema())
 }
 
-async fn check(view: ViewRequest) -> Viewed {
-    view.params(&[])?;
-    let (node, reasons) = reasons_not_to_stop(&view.frontend, &view.segment).await?;
+async fn check(call: HttpCall<'_>, named: &str) -> Result<Value, Problem> {
+    let (node, reasons) = reasons_not_to_stop(&call.views.system, named).await?;
     Ok(verdict(node, &reasons))
 }
 
 /// The reservation precedes the decisive check, so two nodes cannot both pass. The first check keeps a node that cannot stop
 /// from blocking the others.
-pub(super) async fn reserve(
-    call: HttpCall<'_>,
-    named: &str,
-    timeout: Duration,
-) -> Result<Value, Problem> {
-    let frontend = call.frontend;
+async fn reserve(call: HttpCall<'_>, named: &str) -> Result<Value, Problem> {
+    let (frontend, timeout) = (call.frontend, call.timeout(call.params)?);
     let StopReservationRequest { seconds } = crate::body::parse(&call.payload.read().await?)?;
     if !STOP_RESERVATION_SECONDS.contains(&seconds) {
         let (min, max) = STOP_RESERVATION_SECONDS.into_inner();

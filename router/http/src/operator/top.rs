@@ -10,28 +10,25 @@ use tokio::time::Instant;
 
 use super::{KeyNames, ring, seen};
 use crate::activity::ActivityQuery;
+use crate::call::HttpCall;
 use crate::params::impossible;
 use crate::problem::{Code, Problem};
-use crate::view::{ViewRequest, Viewed};
 
 /// The default number of rows.
 const ROWS: usize = 20;
 pub(super) const ROWS_MAX: usize = 1000;
-pub(super) const PARAMS: &[&str] = &["by", "limit"];
 /// The weight of a write relative to a read when rows are ranked.
 const WRITE_COST: f32 = 4.0;
 
-/// Handles `GET /v1/top?by=&limit=`.
-pub(crate) async fn top(view: ViewRequest) -> Viewed {
-    let params = view.params(PARAMS)?;
-    let rows = params.number("limit", 1..=ROWS_MAX)?.unwrap_or(ROWS);
-    let frontend = &view.frontend;
-    let query = || ActivityQuery::begin(frontend, &view.uri, PARAMS);
-    let rows = match params.text("by")? {
+pub(super) async fn top(call: HttpCall<'_>) -> Result<Value, Problem> {
+    let rows = call.params.number("limit", 1..=ROWS_MAX)?.unwrap_or(ROWS);
+    let (frontend, names) = (&call.views.system, KeyNames::of(call.frontend));
+    let query = || ActivityQuery::begin(frontend, call.params);
+    let rows = match call.params.text("by")? {
         None | Some("group") => by_load(frontend, rows, groups).await?,
         Some("vnode") => by_load(frontend, rows, vnodes).await?,
-        Some("directory") => directories(&query().await?, rows, &view.names).await?,
-        Some("key") => keys(&query().await?, rows, &view.names).await?,
+        Some("directory") => directories(&query().await?, rows, &names).await?,
+        Some("key") => keys(&query().await?, rows, &names).await?,
         Some(_) => return Err(impossible("by", "`group`, `vnode`, `directory` or `key`")),
     };
     Ok(rows.into())

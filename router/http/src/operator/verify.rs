@@ -8,11 +8,11 @@ use http::StatusCode;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::{any_group, no_map};
+use super::any_group;
+use crate::call::HttpCall;
 use crate::openapi::{Operation, fields, get, or_null, word};
 use crate::problem::{Code, Problem};
 use crate::reply::{self, Answer};
-use crate::view::{ViewRequest, Viewed};
 
 pub(super) fn view() -> Operation {
     let summary = "Returns the last consistency check of a group";
@@ -36,30 +36,22 @@ pub(super) fn schema() -> Value {
 }
 
 /// Responds as soon as the group's leader has accepted the check.
-pub(super) async fn start(
-    frontend: &Frontend,
-    group: u32,
-    deadline: Instant,
-) -> Result<Answer, Problem> {
-    let body = describe(frontend, group, true, deadline).await?;
+pub(super) async fn start(call: HttpCall<'_>, named: &str) -> Result<Answer, Problem> {
+    let body = describe(call.frontend, named, true, call.deadline).await?;
     Ok(reply::value(StatusCode::ACCEPTED, &body))
 }
 
-/// Handles `GET /v1/groups/{g}/consistency`.
-async fn consistency(view: ViewRequest) -> Viewed {
-    view.params(&[])?;
-    let frontend = &view.frontend;
-    let group = any_group(&*frontend.map().ok_or_else(no_map)?, &view.segment)?;
-    let deadline = Instant::now() + frontend.options().timeout;
-    describe(frontend, group, false, deadline).await
+async fn consistency(call: HttpCall<'_>, named: &str) -> Result<Value, Problem> {
+    describe(&call.views.system, named, false, call.deadline).await
 }
 
 async fn describe(
     frontend: &Frontend,
-    group: u32,
+    named: &str,
     start: bool,
     deadline: Instant,
 ) -> Result<Value, Problem> {
+    let group = any_group(frontend, named)?;
     let state = frontend.consistency(GroupId(group), start, deadline).await;
     let state = state.map_err(|error| match error {
         PlacementError::Unavailable { last } | PlacementError::NotSent(last) => {

@@ -1,15 +1,10 @@
-//! The HTTP API of barriers, at `/v1/barriers/{name}`. `GET` returns the status.
-//!
-//! For a single barrier, `PUT` closes it, `DELETE` opens it, and `POST …/wait {"wait"}` blocks until it is open. For a
-//! double barrier, `POST …/enter {"parties", "ttl", "wait"}` blocks until enough parties have entered. `POST …/leave`
-//! takes the returned key and token, and blocks until all parties have left.
+//! The HTTP API of single and double barriers.
 
 use bytes::Bytes;
 use caucus_recipes::barriers::{self, Error, PARTIES_MAX};
-use http::Method;
 use tokio::time::Instant;
 
-use crate::call::{self, HttpCall, TIMEOUT, WAIT_S_MAX, check_count, wait};
+use crate::call::{HttpCall, TIMEOUT, WAIT_S_MAX, check_count, wait};
 use crate::lease::{show, ttl};
 use crate::openapi::{self, Operation, fields};
 use crate::problem::{Code, Problem};
@@ -60,14 +55,19 @@ pub(crate) fn operations() -> Vec<Operation> {
     let leave = "/v1/barriers/{barrier}/leave";
     let late = &[Code::NotAcquired];
     let operations = [
-        openapi::get("get_barrier", BARRIER, "Returns the status of a barrier").gives(200, status),
+        openapi::get("get_barrier", BARRIER, "Returns the status of a barrier")
+            .handler(self::status)
+            .gives(200, status),
         openapi::put("close_barrier", BARRIER, "Closes a barrier")
+            .handler(close)
             .named()
             .done(),
         openapi::delete("open_barrier", BARRIER, "Opens a barrier")
+            .handler(open)
             .named()
             .done(),
         openapi::post("await_barrier", wait, "Waits until a barrier is open")
+            .handler(pass)
             .takes::<WaitBody>()
             .gives(200, fields().booleans("open"))
             .fails(late),
@@ -76,6 +76,7 @@ pub(crate) fn operations() -> Vec<Operation> {
             enter,
             "Enters a double barrier and waits for the other parties",
         )
+        .handler(self::enter)
         .takes::<EnterBody>()
         .example(serde_json::json!({ "parties": 1, "ttl": 60 }))
         .named()
@@ -87,6 +88,7 @@ pub(crate) fn operations() -> Vec<Operation> {
             leave,
             "Leaves a double barrier and waits until all parties have left",
         )
+        .handler(self::leave)
         .takes::<LeaveBody>()
         .gives(200, fields().booleans("left"))
         .fails(late)
@@ -101,44 +103,36 @@ fn until(wait_s: Option<f64>) -> Result<Instant, Problem> {
     Ok(Instant::now() + wait(wait_s.unwrap_or(WAIT_S_MAX))?)
 }
 
-pub(crate) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
-    match call.segments()[..] {
-        [barrier] => one(call, &call::name(barrier)?).await,
-        [barrier, "wait"] => pass(call, &call::name(barrier)?).await,
-        [barrier, "enter"] => enter(call, &call::name(barrier)?).await,
-        [barrier, "leave"] => leave(call, &call::name(barrier)?).await,
-        _ => Err(call.no_route()),
-    }
+async fn status(call: HttpCall<'_>, barrier: &str) -> Result<Answer, Problem> {
+    let (status, revision) = barriers::show(call.frontend, barrier, call.deadline).await?;
+    Ok(reply::object_at(revision, |object| {
+        object.boolean("closed", status.closed);
+        object.boolean("ready", status.ready);
+        object.number("parties", status.parties as u64);
+    }))
 }
 
-async fn one(call: HttpCall<'_>, barrier: &str) -> Result<Answer, Problem> {
-    let deadline = call.deadline(&call.params(TIMEOUT)?)?;
-    let (frontend, name) = (call.frontend, call.idempotency_key(b"")?);
-    let revision = match *call.method() {
-        Method::PUT => barriers::close(frontend, barrier, name, deadline).await?,
-        Method::DELETE => barriers::open(frontend, barrier, name, deadline).await?,
-        Method::GET => {
-            let (status, revision) = barriers::show(frontend, barrier, deadline).await?;
-            return Ok(reply::object_at(revision, |object| {
-                object.boolean("closed", status.closed);
-                object.boolean("ready", status.ready);
-                object.number("parties", status.parties as u64);
-            }));
-        }
-        _ => return Err(Problem::method_not_allowed("GET, PUT, DELETE")),
-    };
+async fn close(call: HttpCall<'_>, barrier: &str) -> Result<Answer, Problem> {
+    let name = call.idempotency_key(b"")?;
+    let revision = barriers::close(call.frontend, barrier, name, call.deadline).await?;
+    Ok(reply::done_at(revision))
+}
+
+async fn open(call: HttpCall<'_>, barrier: &str) -> Result<Answer, Problem> {
+    let name = call.idempotency_key(b"")?;
+    let revision = barriers::open(call.frontend, barrier, name, call.deadline).await?;
     Ok(reply::done_at(revision))
 }
 
 async fn pass(mut call: HttpCall<'_>, barrier: &str) -> Result<Answer, Problem> {
-    let (requested, _, deadline) = call.post::<WaitBody>().await?;
+    let (requested, _) = call.json::<WaitBody>().await?;
     let until = until(requested.wait)?;
-    let revision = barriers::wait(call.frontend, barrier, until, deadline).await?;
+    let revision = barriers::wait(call.frontend, barrier, until, call.deadline).await?;
     Ok(reply::true_at("open", revision))
 }
 
 async fn enter(mut call: HttpCall<'_>, barrier: &str) -> Result<Answer, Problem> {
-    let (requested, body, deadline) = call.post::<EnterBody>().await?;
+    let (requested, body) = call.json::<EnterBody>().await?;
     let name = call.idempotency_key(&body)?;
     check_count("parties", requested.parties, PARTIES_MAX)?;
     let party = (
@@ -146,7 +140,8 @@ async fn enter(mut call: HttpCall<'_>, barrier: &str) -> Result<Answer, Problem>
         ttl(requested.ttl.unwrap_or(TTL_S_DEFAULT))?,
     );
     let until = until(requested.wait)?;
-    let entered = barriers::enter(call.frontend, barrier, party, name, until, deadline).await?;
+    let entered =
+        barriers::enter(call.frontend, barrier, party, name, until, call.deadline).await?;
     Ok(reply::object_at(entered.revision, |object| {
         object.bytes("key", "key64", &entered.key);
         object.number("token", entered.token);
@@ -156,11 +151,11 @@ async fn enter(mut call: HttpCall<'_>, barrier: &str) -> Result<Answer, Problem>
 }
 
 async fn leave(mut call: HttpCall<'_>, barrier: &str) -> Result<Answer, Problem> {
-    let (requested, _, deadline) = call.post::<LeaveBody>().await?;
+    let (requested, _) = call.json::<LeaveBody>().await?;
     let until = until(requested.wait)?;
     let key = Bytes::from(requested.key);
     let party = (&key, requested.token);
-    let revision = barriers::leave(call.frontend, barrier, party, until, deadline).await?;
+    let revision = barriers::leave(call.frontend, barrier, party, until, call.deadline).await?;
     Ok(reply::true_at("left", revision))
 }
 

@@ -1,11 +1,8 @@
-//! The HTTP API of counters, at `/v1/counters/{name}`: `GET`, `PUT {"value"}` and `DELETE`. `POST …/add {"by"}` returns
-//! the new value. `POST …/next {"count"}` allocates sequence numbers and returns the first and the last.
+//! The HTTP API of counters and sequences.
 
 use caucus_recipes::counters::{self, Count, Error};
-use http::Method;
-use tokio::time::Instant;
 
-use crate::call::{self, HttpCall, TIMEOUT, check_count};
+use crate::call::{HttpCall, TIMEOUT, check_count};
 use crate::json::ObjectWriter;
 use crate::openapi::{self, Operation, fields, integer};
 use crate::problem::{Code, Problem};
@@ -55,12 +52,15 @@ pub(crate) fn operations() -> Vec<Operation> {
             COUNTER,
             "Returns a counter's value, or 0 if it was never set",
         )
+        .handler(read)
         .gives(200, value()),
         openapi::put("set_counter", COUNTER, "Sets a counter's value")
+            .handler(set)
             .takes::<SetBody>()
             .named()
             .gives(200, value()),
         openapi::delete("delete_counter", COUNTER, "Removes a counter")
+            .handler(remove)
             .named()
             .done(),
         openapi::post(
@@ -68,6 +68,7 @@ pub(crate) fn operations() -> Vec<Operation> {
             add,
             "Adds to a counter and returns the new value",
         )
+        .handler(self::add)
         .takes::<AddBody>()
         .named()
         .gives(200, value()),
@@ -76,6 +77,7 @@ pub(crate) fn operations() -> Vec<Operation> {
             next,
             "Allocates the next number or block of a sequence",
         )
+        .handler(self::next)
         .takes::<NextBody>()
         .named()
         .gives(200, block),
@@ -87,55 +89,38 @@ pub(crate) fn operations() -> Vec<Operation> {
         .collect()
 }
 
-pub(crate) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
-    let (_, deadline) = call.query(TIMEOUT)?;
-    match call.segments()[..] {
-        [counter] => one_counter(call, &call::name(counter)?, deadline).await,
-        [counter, "add"] => add(call, &call::name(counter)?, deadline).await,
-        [counter, "next"] => next(call, &call::name(counter)?, deadline).await,
-        _ => Err(call.no_route()),
-    }
-}
-
-async fn one_counter(
-    mut call: HttpCall<'_>,
-    counter: &str,
-    deadline: Instant,
-) -> Result<Answer, Problem> {
-    let frontend = call.frontend;
-    let count = match *call.method() {
-        Method::GET => counters::read(frontend, counter, deadline).await?,
-        Method::PUT => {
-            let (requested, body) = call.json::<SetBody>().await?;
-            let name = call.idempotency_key(&body)?;
-            counters::set(frontend, counter, requested.value, name, deadline).await?
-        }
-        Method::DELETE => {
-            let name = call.idempotency_key(b"")?;
-            let revision = counters::remove(frontend, counter, name, deadline).await?;
-            return Ok(reply::done_at(revision));
-        }
-        _ => return Err(Problem::method_not_allowed("GET, PUT, DELETE")),
-    };
+async fn read(call: HttpCall<'_>, counter: &str) -> Result<Answer, Problem> {
+    let count = counters::read(call.frontend, counter, call.deadline).await?;
     Ok(shown(&count))
 }
 
-async fn add(mut call: HttpCall<'_>, counter: &str, deadline: Instant) -> Result<Answer, Problem> {
-    call.only("POST")?;
+async fn set(mut call: HttpCall<'_>, counter: &str) -> Result<Answer, Problem> {
+    let (SetBody { value }, body) = call.json().await?;
+    let name = call.idempotency_key(&body)?;
+    let count = counters::set(call.frontend, counter, value, name, call.deadline).await?;
+    Ok(shown(&count))
+}
+
+async fn remove(call: HttpCall<'_>, counter: &str) -> Result<Answer, Problem> {
+    let name = call.idempotency_key(b"")?;
+    let revision = counters::remove(call.frontend, counter, name, call.deadline).await?;
+    Ok(reply::done_at(revision))
+}
+
+async fn add(mut call: HttpCall<'_>, counter: &str) -> Result<Answer, Problem> {
     let (requested, body) = call.json::<AddBody>().await?;
     let name = call.idempotency_key(&body)?;
     let by = requested.by.unwrap_or(1);
-    let count = counters::add(call.frontend, counter, by, name, deadline).await?;
+    let count = counters::add(call.frontend, counter, by, name, call.deadline).await?;
     Ok(shown(&count))
 }
 
-async fn next(mut call: HttpCall<'_>, counter: &str, deadline: Instant) -> Result<Answer, Problem> {
-    call.only("POST")?;
+async fn next(mut call: HttpCall<'_>, counter: &str) -> Result<Answer, Problem> {
     let (requested, body) = call.json::<NextBody>().await?;
     let taken = requested.count.unwrap_or(1);
     check_count("count", taken, BLOCK_MAX)?;
     let name = call.idempotency_key(&body)?;
-    let count = counters::allocate(call.frontend, counter, taken, name, deadline).await?;
+    let count = counters::allocate(call.frontend, counter, taken, name, call.deadline).await?;
     Ok(answer(&count, |object| {
         // The addition did not overflow, so this cannot either.
         object.integer("first", count.value - (taken - 1));

@@ -1,25 +1,19 @@
-//! The HTTP API of elections, at `/v1/elections/{name}`.
-//!
-//! `GET` lists the candidates, and `GET …/leader` returns the leader. `POST …/campaign {"ttl", "wait", "value",
-//! "lease"}` waits for leadership and returns `{"key", "token", "lease", …}`. `POST
-//! …/proclaim` (with `"value"`) and `POST …/resign` take that key and token. `GET …/observe` streams leader changes as
-//! server-sent events or NDJSON. `GET /v1/elections` lists the elections that have candidates.
+//! The HTTP API of elections.
 
 use bytes::Bytes;
 use caucus_api::shard::Put;
 use caucus_recipes::elections::{self, Candidacy, ElectionCandidate, Error, Observer};
 use caucus_recipes::queue::AttemptFailure;
-use http::Response;
 use serde_json::value::RawValue;
 
-use crate::call::{self, HttpCall, TIMEOUT, WAIT_S_MAX, wait};
+use crate::call::{HttpCall, TIMEOUT, WAIT_S_MAX, wait};
 use crate::frames::{self, Frames, MessageSource};
 use crate::json::ObjectWriter;
 use crate::lease::{existing, show, ttl};
 use crate::openapi::{self, Operation, fields, message};
 use crate::problem::{Code, Problem};
 use crate::recipes::listing;
-use crate::reply::{self, Answer};
+use crate::reply::{self, Answer, Streamed};
 use crate::{body, media, value};
 
 /// The default TTL in seconds.
@@ -75,54 +69,45 @@ pub(crate) fn operations() -> Vec<Operation> {
         message("none", fields().numbers("at?")),
     ];
     let operations = [
-        openapi::get("get_election", ELECTION, "Lists the candidates in order").gives(200, all),
+        openapi::get("get_election", ELECTION, "Lists the candidates in order")
+            .handler(candidates)
+            .gives(200, all),
         openapi::get("get_leader", leader, "Returns the current leader")
+            .handler(self::leader)
             .gives(200, candidate().named("Candidate"))
             .fails(&[Code::NoLeader]),
-        openapi::get("observe_election", observe, "Streams leader changes").streams(messages),
+        openapi::get("observe_election", observe, "Streams leader changes")
+            .handler(self::observe)
+            .streams(messages),
         openapi::post(
             "campaign",
             campaign,
             "Campaigns and waits until the caller is the leader",
         )
+        .handler(self::campaign)
         .takes::<CampaignBody<'_>>()
         .named()
         .gives(200, elected)
         .fails(&[Code::LeaseNotFound, Code::NotAcquired, Code::SessionExpired]),
         openapi::post("proclaim", proclaim, "Updates the leader's value")
+            .handler(self::proclaim)
             .takes::<CandidateBody<'_>>()
             .named()
             .gives(200, fields().booleans("proclaimed"))
             .fails(&[Code::NotLeading]),
         openapi::post("resign", resign, "Gives up leadership or a candidacy")
+            .handler(self::resign)
             .takes::<CandidateBody<'_>>()
             .named()
             .gives(200, fields().booleans("resigned"))
             .fails(&[Code::NotLeading]),
     ];
-    let names = listing::operation("list_elections", "/v1/elections", "elections");
+    let names = listing::operation("list_elections", "/v1/elections", "election", "elections");
     let operations = operations.into_iter().map(|it| it.query(TIMEOUT));
     operations.chain([names]).collect()
 }
 
-pub(crate) async fn handle(call: HttpCall<'_>) -> Result<Response<reply::Body>, Problem> {
-    let answer = match call.segments()[..] {
-        [] => listing::names(call, "election", "elections").await,
-        [election] => candidates(call, &call::name(election)?).await,
-        [election, "leader"] => leader(call, &call::name(election)?).await,
-        [election, "campaign"] => campaign(call, &call::name(election)?).await,
-        [election, "proclaim"] => proclaim(call, &call::name(election)?).await,
-        [election, "resign"] => resign(call, &call::name(election)?).await,
-        [election, "observe"] => {
-            return observe(call, &call::name(election)?).await;
-        }
-        _ => Err(call.no_route()),
-    };
-    answer.map(reply::whole)
-}
-
 async fn campaign(call: HttpCall<'_>, election: &str) -> Result<Answer, Problem> {
-    let deadline = call.accept("POST")?;
     let body = call.payload.read().await?;
     let requested: CampaignBody<'_> = body::parse_any(&body)?;
     let lease = existing(requested.lease.as_deref(), requested.ttl)?;
@@ -135,7 +120,8 @@ async fn campaign(call: HttpCall<'_>, election: &str) -> Result<Answer, Problem>
         lease,
     };
     let name = call.idempotency_key(&body)?;
-    let elected = elections::campaign(call.frontend, election, &candidacy, name, deadline).await?;
+    let elected =
+        elections::campaign(call.frontend, election, &candidacy, name, call.deadline).await?;
     Ok(reply::object_at(elected.revision, |object| {
         object.bytes("key", "key64", &elected.key);
         object.number("token", elected.token);
@@ -160,32 +146,30 @@ fn put_of(value: Option<&RawValue>, body: &Bytes) -> Result<Put, Problem> {
 }
 
 async fn proclaim(call: HttpCall<'_>, election: &str) -> Result<Answer, Problem> {
-    let deadline = call.accept("POST")?;
     let body = call.payload.read().await?;
     let requested: CandidateBody<'_> = body::parse_any(&body)?;
     let name = call.idempotency_key(&body)?;
     let put = put_of(requested.value, &body)?;
     let key = Bytes::from(requested.key);
     let candidate = (&key, requested.token);
-    let proclaimed = elections::proclaim(call.frontend, election, candidate, put, name, deadline);
+    let proclaimed =
+        elections::proclaim(call.frontend, election, candidate, put, name, call.deadline);
     Ok(reply::true_at("proclaimed", proclaimed.await?))
 }
 
 async fn resign(call: HttpCall<'_>, election: &str) -> Result<Answer, Problem> {
-    let deadline = call.accept("POST")?;
     let body = call.payload.read().await?;
     let requested: CandidateBody<'_> = body::parse_any(&body)?;
     let name = call.idempotency_key(&body)?;
     let key = Bytes::from(requested.key);
     let candidate = (&key, requested.token);
-    let resigned = elections::resign(call.frontend, election, candidate, name, deadline);
+    let resigned = elections::resign(call.frontend, election, candidate, name, call.deadline);
     Ok(reply::true_at("resigned", resigned.await?))
 }
 
 async fn leader(call: HttpCall<'_>, election: &str) -> Result<Answer, Problem> {
-    let deadline = call.accept("GET")?;
     let queue = elections::queue(election);
-    let (leader, revision) = elections::leader(call.frontend, &queue, deadline).await?;
+    let (leader, revision) = elections::leader(call.frontend, &queue, call.deadline).await?;
     let leader = leader.ok_or(Error::NoLeader)?;
     Ok(reply::object_at(revision, |object| {
         write_candidate(object, &leader);
@@ -193,8 +177,7 @@ async fn leader(call: HttpCall<'_>, election: &str) -> Result<Answer, Problem> {
 }
 
 async fn candidates(call: HttpCall<'_>, election: &str) -> Result<Answer, Problem> {
-    let deadline = call.accept("GET")?;
-    let (candidates, revision) = elections::show(call.frontend, election, deadline).await?;
+    let (candidates, revision) = elections::show(call.frontend, election, call.deadline).await?;
     Ok(reply::object_at(revision, |object| {
         object.text("election", election);
         object.objects("candidates", &candidates, write_candidate);
@@ -209,16 +192,15 @@ fn write_candidate(object: &mut ObjectWriter<'_>, candidate: &ElectionCandidate)
     object.number("revision", candidate.record.mod_revision);
 }
 
-async fn observe(call: HttpCall<'_>, election: &str) -> Result<Response<reply::Body>, Problem> {
-    let deadline = call.accept("GET")?;
-    let observer = Observer::begin(call.frontend, &elections::queue(election), deadline).await?;
+async fn observe(call: HttpCall<'_>, election: &str) -> Result<Streamed, Problem> {
+    let observer =
+        Observer::begin(call.frontend, &elections::queue(election), call.deadline).await?;
     let mut frames = Frames::requested(call.parts);
     // Report immediately that there is no leader.
     if !observer.has_unreported_change() {
         frames.message("none", None, |_| {});
     }
-    let answer = frames::respond(frames, None, call.shutdown, observer);
-    Ok(reply::streamed(answer))
+    Ok(frames::respond(frames, None, call.shutdown, observer))
 }
 
 impl MessageSource for Observer {

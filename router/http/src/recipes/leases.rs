@@ -1,15 +1,11 @@
 //! The HTTP API of leases.
 //!
-//! On `/v1/leases`, `POST {"ttl", "lease"}` grants a lease, `GET` lists leases (`limit`, `after`), and
-//! `POST …/keepalive {"leases"}` renews many. On `/v1/leases/{lease}`, `GET` (`keys`) reads the lease, `DELETE` revokes
-//! it and deletes its keys, and `POST …/keepalive` renews it.
-//!
 //! IDs are strings of 16 hexadecimal digits, because many JSON parsers do not support 64-bit integers.
 
 use std::time::Duration;
 
 use caucus_router::{LeaseError, LeaseStatus};
-use http::{Method, StatusCode};
+use http::StatusCode;
 
 use crate::call::{HttpCall, TIMEOUT};
 use crate::json::ObjectWriter;
@@ -41,9 +37,6 @@ struct KeepAliveBody {
     leases: Vec<String>,
 }
 
-const LIST_PARAMS: &[&str] = &["timeout", "limit", "after"];
-const GET_PARAMS: &[&str] = &["timeout", "keys"];
-
 pub(crate) fn operations() -> Vec<Operation> {
     const LEASES: &str = "/v1/leases";
     const LEASE: &str = "/v1/leases/{lease}";
@@ -61,7 +54,8 @@ pub(crate) fn operations() -> Vec<Operation> {
     let with_keys = status().list("keys?", fields().key());
     vec![
         openapi::get("list_leases", LEASES, "Lists leases")
-            .query(LIST_PARAMS)
+            .handler(list)
+            .query(&["timeout", "limit", "after"])
             .limit(LEASES_MAX, "leases per page")
             .param(
                 "after",
@@ -70,6 +64,7 @@ pub(crate) fn operations() -> Vec<Operation> {
             )
             .gives(200, all),
         openapi::post("grant_lease", LEASES, "Grants a lease")
+            .handler(grant)
             .query(TIMEOUT)
             .takes::<GrantBody>()
             .example(serde_json::json!({ "ttl": 60, "lease": "7" }))
@@ -77,7 +72,8 @@ pub(crate) fn operations() -> Vec<Operation> {
             .gives(201, fields().texts("lease").numbers("ttl revision"))
             .fails(&[Code::LeaseExists]),
         openapi::get("get_lease", LEASE, "Returns a lease")
-            .query(GET_PARAMS)
+            .handler(get)
+            .query(&["timeout", "keys"])
             .gives(200, with_keys.named("LeaseWithKeys"))
             .fails(&[Code::LeaseNotFound]),
         openapi::delete(
@@ -85,10 +81,12 @@ pub(crate) fn operations() -> Vec<Operation> {
             LEASE,
             "Revokes a lease and deletes its keys",
         )
+        .handler(revoke)
         .query(TIMEOUT)
         .done()
         .fails(&[Code::LeaseNotFound]),
         openapi::post("keep_lease_alive", one, "Renews a lease")
+            .handler(keep_alive)
             .query(TIMEOUT)
             .gives(200, alive())
             .fails(&[Code::LeaseNotFound]),
@@ -97,6 +95,7 @@ pub(crate) fn operations() -> Vec<Operation> {
             many,
             "Renews many leases; a lease that no longer exists has `ttl` 0",
         )
+        .handler(keep_alive_many)
         .query(TIMEOUT)
         .takes::<KeepAliveBody>()
         .gives(200, fields().list("leases", alive()))
@@ -104,27 +103,12 @@ pub(crate) fn operations() -> Vec<Operation> {
     ]
 }
 
-pub(crate) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
-    match call.segments()[..] {
-        [] if call.method() == Method::GET => list(call).await,
-        [] => grant(call).await,
-        ["keepalive"] => keep_alive_many(call).await,
-        [lease] => one(call, id(lease)?).await,
-        [lease, "keepalive"] => {
-            call.only("POST")?;
-            keep_alive(call, id(lease)?).await
-        }
-        _ => Err(call.no_route()),
-    }
-}
-
 async fn grant(mut call: HttpCall<'_>) -> Result<Answer, Problem> {
-    let deadline = call.accept("GET, POST")?;
     let (requested, body) = call.json::<GrantBody>().await?;
     let ttl = ttl(requested.ttl)?;
     let lease = requested.lease.as_deref().map(id).transpose()?;
     let name = call.idempotency_key(&body)?;
-    let granted = call.frontend.grant(lease, ttl, name, deadline).await?;
+    let granted = call.frontend.grant(lease, ttl, name, call.deadline).await?;
     let mut answer = reply::object(StatusCode::CREATED, |object| {
         object.text("lease", &show(granted.id));
         object.number("ttl", granted.ttl.as_secs());
@@ -135,11 +119,10 @@ async fn grant(mut call: HttpCall<'_>) -> Result<Answer, Problem> {
 }
 
 async fn list(call: HttpCall<'_>) -> Result<Answer, Problem> {
-    let (params, deadline) = call.query(LIST_PARAMS)?;
-    let limit = params.number("limit", 1..=LEASES_MAX)?;
+    let limit = call.params.number("limit", 1..=LEASES_MAX)?;
     let limit = limit.unwrap_or(LEASES_DEFAULT);
-    let after = params.text("after")?.map(id).transpose()?.unwrap_or(0);
-    let mut leases = call.frontend.leases(deadline).await?;
+    let after = call.params.text("after")?.map(id).transpose()?.unwrap_or(0);
+    let mut leases = call.frontend.leases(call.deadline).await?;
     leases.retain(|lease| lease.id > after);
     let more = leases.len() > limit;
     leases.truncate(limit);
@@ -149,41 +132,35 @@ async fn list(call: HttpCall<'_>) -> Result<Answer, Problem> {
     }))
 }
 
-async fn one(call: HttpCall<'_>, lease: u64) -> Result<Answer, Problem> {
-    let frontend = call.frontend;
-    match *call.method() {
-        Method::GET => {
-            let (params, deadline) = call.query(GET_PARAMS)?;
-            let status = frontend.lease(lease, deadline).await?;
-            let keys = match params.flag("keys")? {
-                true => Some(frontend.lease_keys(&status, deadline).await?),
-                false => None,
-            };
-            Ok(reply::object(StatusCode::OK, |object| {
-                write_status(object, &status);
-                if let Some(keys) = keys {
-                    object.objects("keys", keys, |object, key| object.key(&key));
-                }
-            }))
+async fn get(call: HttpCall<'_>, lease: &str) -> Result<Answer, Problem> {
+    let status = call.frontend.lease(id(lease)?, call.deadline).await?;
+    let keys = match call.params.flag("keys")? {
+        true => Some(call.frontend.lease_keys(&status, call.deadline).await?),
+        false => None,
+    };
+    Ok(reply::object(StatusCode::OK, |object| {
+        write_status(object, &status);
+        if let Some(keys) = keys {
+            object.objects("keys", keys, |object, key| object.key(&key));
         }
-        Method::DELETE => {
-            let deadline = call.deadline(&call.params(TIMEOUT)?)?;
-            Ok(reply::done_at(frontend.revoke(lease, deadline).await?))
-        }
-        _ => Err(Problem::method_not_allowed("GET, DELETE")),
-    }
+    }))
 }
 
-async fn keep_alive(call: HttpCall<'_>, lease: u64) -> Result<Answer, Problem> {
-    let deadline = call.deadline(&call.params(TIMEOUT)?)?;
-    let ttl = call.frontend.keep_alive(lease, deadline).await?;
+async fn revoke(call: HttpCall<'_>, lease: &str) -> Result<Answer, Problem> {
+    let revision = call.frontend.revoke(id(lease)?, call.deadline).await?;
+    Ok(reply::done_at(revision))
+}
+
+async fn keep_alive(call: HttpCall<'_>, lease: &str) -> Result<Answer, Problem> {
+    let lease = id(lease)?;
+    let ttl = call.frontend.keep_alive(lease, call.deadline).await?;
     Ok(reply::object(StatusCode::OK, |object| {
         write_alive(object, lease, Some(ttl))
     }))
 }
 
 async fn keep_alive_many(mut call: HttpCall<'_>) -> Result<Answer, Problem> {
-    let (requested, _, deadline) = call.post::<KeepAliveBody>().await?;
+    let (requested, _) = call.json::<KeepAliveBody>().await?;
     if requested.leases.len() > LEASES_MAX {
         return Err(Problem::new(
             Code::TooManyOperations,
@@ -191,7 +168,7 @@ async fn keep_alive_many(mut call: HttpCall<'_>) -> Result<Answer, Problem> {
         ));
     }
     let ids: Result<Vec<u64>, Problem> = requested.leases.iter().map(|lease| id(lease)).collect();
-    let alive = call.frontend.keep_all_alive(ids?, deadline).await?;
+    let alive = call.frontend.keep_all_alive(ids?, call.deadline).await?;
     Ok(reply::object(StatusCode::OK, |object| {
         object.objects("leases", alive, |object, (lease, ttl)| {
             write_alive(object, lease, ttl);

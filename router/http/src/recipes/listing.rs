@@ -16,26 +16,29 @@ use crate::reply::{self, Answer};
 const NAMES_MAX: usize = 10_000;
 const NAMES_DEFAULT: usize = 1_000;
 
-/// The query parameters of [`names`].
 pub(super) const PARAMS: &[&str] = &["timeout", "limit", "after"];
 
-/// Describes the operation that lists names. `field` is as for [`names`].
-pub(super) fn operation(id: &'static str, path: &'static str, field: &str) -> Operation {
-    openapi::get(id, path, "Lists the names in use")
+/// Declares the operation that lists the names of one kind in the response field `field`.
+pub(super) fn operation(
+    id: &'static str,
+    path: &'static str,
+    kind: &'static str,
+    field: &'static str,
+) -> Operation {
+    let mut operation = openapi::get(id, path, "Lists the names in use")
         .query(PARAMS)
+        .unparsed()
         .limit(NAMES_MAX, "names per page")
-        .gives(200, listed(field))
+        .gives(200, listed(field));
+    operation.serving.handler = Some(Box::new(move |call, _| {
+        Box::pin(async move { page(call, kind, field).await.map(reply::whole) })
+    }));
+    operation
 }
 
-/// Returns the schema of the response of [`names`].
+/// Returns the schema of the response of [`page`].
 pub(super) fn listed(field: &str) -> ObjectSchema {
     fields().list(field, text()).booleans("more")
-}
-
-/// Handles `GET /v1/{kinds}`.
-pub(super) async fn names(call: HttpCall<'_>, kind: &str, field: &str) -> Result<Answer, Problem> {
-    call.only("GET")?;
-    page(call, kind, field).await
 }
 
 /// Returns one page of the names of objects that have keys, in key order, starting after the name `after`.

@@ -1,8 +1,4 @@
-//! The HTTP API of locks, at `/v1/locks/{name}`.
-//!
-//! `GET` lists the holders and waiters. `POST …/acquire {"ttl", "wait", "kind", "permits", "owner", "delay",
-//! "lease"}` returns `{"key", "token", "lease", …}`, which `POST …/release` and `POST …/check` accept. `DELETE
-//! …/holders/{lease}` forcibly releases a holder. `GET /v1/locks` lists the locks in use.
+//! The HTTP API of locks.
 //!
 //! Tokens are create revisions, so a later holder of a lock always has a higher token.
 
@@ -10,7 +6,7 @@ use bytes::Bytes;
 use caucus_recipes::locks::{self, AcquireOptions, Error, LockKind, PERMITS_MAX};
 
 use crate::body::or_default;
-use crate::call::{self, HttpCall, TIMEOUT, check_length, wait};
+use crate::call::{HttpCall, TIMEOUT, check_length, wait};
 use crate::json::ObjectWriter;
 use crate::lease::{id, show, ttl};
 use crate::openapi::{self, Operation, fields, word};
@@ -85,19 +81,23 @@ pub(crate) fn operations() -> Vec<Operation> {
             "/v1/locks/{lock}",
             "Lists the holders and waiters of a lock",
         )
+        .handler(one)
         .gives(200, shown),
         openapi::post("acquire_lock", acquire, "Acquires a lock")
+            .handler(self::acquire)
             .takes::<AcquireBody>()
             .named()
             .gives(200, attempt().numbers("ttl?").named("LockAcquired"))
             .fails(&[Code::LeaseNotFound, Code::NotAcquired])
             .fails(&[Code::OtherKind, Code::SessionExpired]),
         openapi::post("release_lock", release, "Releases a lock")
+            .handler(self::release)
             .takes::<HeldBody>()
             .named()
             .gives(200, fields().booleans("released"))
             .fails(&[Code::NotHeld]),
         openapi::post("check_lock", check, "Checks that a lock is still held")
+            .handler(self::check)
             .takes::<HeldBody>()
             .gives(200, fields().booleans("held"))
             .fails(&[Code::NotHeld]),
@@ -106,34 +106,20 @@ pub(crate) fn operations() -> Vec<Operation> {
             holder,
             "Forcibly releases another client's lock",
         )
+        .handler(force)
         .done()
         .fails(&[Code::NotHeld]),
     ];
-    let names = listing::operation("list_locks", "/v1/locks", "locks");
+    let names = listing::operation("list_locks", "/v1/locks", "lock", "locks");
     let operations = operations.into_iter().map(|it| it.query(TIMEOUT));
     operations.chain([names]).collect()
 }
 
-pub(crate) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
-    match call.segments()[..] {
-        [] => listing::names(call, "lock", "locks").await,
-        [lock] => {
-            call.only("GET")?;
-            one(call, &call::name(lock)?).await
-        }
-        [lock, "acquire"] => acquire(call, &call::name(lock)?).await,
-        [lock, "release"] => release(call, &call::name(lock)?).await,
-        [lock, "check"] => check(call, &call::name(lock)?).await,
-        [lock, "holders", lease] => force(call, &call::name(lock)?, id(lease)?).await,
-        _ => Err(call.no_route()),
-    }
-}
-
 async fn acquire(mut call: HttpCall<'_>, lock: &str) -> Result<Answer, Problem> {
-    let (requested, body, deadline) = call.post::<AcquireBody>().await?;
+    let (requested, body) = call.json::<AcquireBody>().await?;
     let acquire_options = acquire_options(requested)?;
     let name = call.idempotency_key(&body)?;
-    let held = locks::acquire(call.frontend, lock, &acquire_options, name, deadline).await?;
+    let held = locks::acquire(call.frontend, lock, &acquire_options, name, call.deadline).await?;
     Ok(reply::object_at(held.revision, |object| {
         object.bytes("key", "key64", &held.key);
         object.number("token", held.token);
@@ -183,29 +169,28 @@ fn kind(kind: &KindBody, permits: Option<u32>) -> Result<LockKind, Problem> {
 }
 
 async fn release(mut call: HttpCall<'_>, lock: &str) -> Result<Answer, Problem> {
-    let (held, body, deadline) = call.post::<HeldBody>().await?;
+    let (held, body) = call.json::<HeldBody>().await?;
     let name = call.idempotency_key(&body)?;
     let key = Bytes::from(held.key);
-    let revision = locks::release(call.frontend, lock, &key, held.token, name, deadline).await?;
+    let revision =
+        locks::release(call.frontend, lock, &key, held.token, name, call.deadline).await?;
     Ok(reply::true_at("released", revision))
 }
 
 async fn check(mut call: HttpCall<'_>, lock: &str) -> Result<Answer, Problem> {
-    let (held, _, deadline) = call.post::<HeldBody>().await?;
+    let (held, _) = call.json::<HeldBody>().await?;
     let key = Bytes::from(held.key);
-    let revision = locks::check(call.frontend, lock, &key, held.token, deadline).await?;
+    let revision = locks::check(call.frontend, lock, &key, held.token, call.deadline).await?;
     Ok(reply::true_at("held", revision))
 }
 
-async fn force(call: HttpCall<'_>, lock: &str, lease: u64) -> Result<Answer, Problem> {
-    let deadline = call.accept("DELETE")?;
-    let revision = locks::force(call.frontend, lock, lease, deadline).await?;
+async fn force(call: HttpCall<'_>, lock: &str, lease: &str) -> Result<Answer, Problem> {
+    let revision = locks::force(call.frontend, lock, id(lease)?, call.deadline).await?;
     Ok(reply::done_at(revision))
 }
 
 async fn one(call: HttpCall<'_>, lock: &str) -> Result<Answer, Problem> {
-    let deadline = call.deadline(&call.params(TIMEOUT)?)?;
-    let (attempts, revision) = locks::show(call.frontend, lock, deadline).await?;
+    let (attempts, revision) = locks::show(call.frontend, lock, call.deadline).await?;
     Ok(reply::object_at(revision, |object| {
         object.text("lock", lock);
         for (field, holds) in [("holders", true), ("waiters", false)] {

@@ -1,12 +1,8 @@
-//! The HTTP API of group membership, at `/v1/members/{group}`.
-//!
-//! `GET` lists the members in join order, `POST {"ttl", "id", "metadata", "lease"}` joins, and `GET …/watch` streams
-//! membership changes. `PUT …/{id} {"metadata"}` updates a member and `DELETE …/{id}` removes it; with `joined`, both
-//! apply only to the member that joined at that revision. `GET /v1/members` lists the groups.
+//! The HTTP API of group membership.
 
 use caucus_recipes::Written;
 use caucus_recipes::members::{self, Error, GroupMember, Joining, MemberEvent, MemberWatch};
-use http::{Method, Response, StatusCode};
+use http::StatusCode;
 
 use crate::body::or_default;
 use crate::call::{self, HttpCall, TIMEOUT, check_length};
@@ -17,7 +13,7 @@ use crate::media;
 use crate::openapi::{self, Operation, fields, message};
 use crate::problem::{Code, Problem, invalid};
 use crate::recipes::listing;
-use crate::reply::{self, Answer};
+use crate::reply::{self, Answer, Streamed};
 
 /// The default TTL in seconds.
 const TTL_S_DEFAULT: i64 = 10;
@@ -66,11 +62,13 @@ pub(crate) fn operations() -> Vec<Operation> {
     ];
     let watch = "/v1/members/{cluster}/watch";
     vec![
-        listing::operation("list_member_clusters", "/v1/members", "groups"),
+        listing::operation("list_member_clusters", "/v1/members", "member", "groups"),
         openapi::get("list_members", CLUSTER, "Lists the members in join order")
+            .handler(list)
             .query(TIMEOUT)
             .gives(200, all()),
         openapi::post("join", CLUSTER, "Joins")
+            .handler(join)
             .query(TIMEOUT)
             .takes::<JoinBody>()
             .example(serde_json::json!({ "id": "example", "ttl": 60, "metadata": { "zone": "a" } }))
@@ -78,15 +76,18 @@ pub(crate) fn operations() -> Vec<Operation> {
             .gives(201, member().named("Member"))
             .fails(&[Code::Exists, Code::LeaseNotFound]),
         openapi::get("watch_members", watch, "Streams membership changes")
+            .handler(self::watch)
             .query(TIMEOUT)
             .streams(messages),
         openapi::put("change_member", MEMBER, "Updates a member's metadata")
+            .handler(change)
             .query(ONE_PARAMS)
             .takes::<ChangeBody>()
             .named()
             .done()
             .fails(&[Code::MemberNotFound]),
         openapi::delete("leave", MEMBER, "Leaves")
+            .handler(leave)
             .query(ONE_PARAMS)
             .named()
             .done()
@@ -94,25 +95,7 @@ pub(crate) fn operations() -> Vec<Operation> {
     ]
 }
 
-pub(crate) async fn handle(call: HttpCall<'_>) -> Result<Response<reply::Body>, Problem> {
-    let answer = match call.segments()[..] {
-        [] => listing::names(call, "member", "groups").await,
-        [group] if call.method() == Method::GET => list(call, &call::name(group)?).await,
-        [group] => {
-            call.only("GET, POST")?;
-            join(call, &call::name(group)?).await
-        }
-        [group, "watch"] if call.method() == Method::GET => {
-            return watch(call, &call::name(group)?).await;
-        }
-        [group, member] => one(call, &call::name(group)?, &call::name(member)?).await,
-        _ => Err(call.no_route()),
-    };
-    answer.map(reply::whole)
-}
-
 async fn join(mut call: HttpCall<'_>, group: &str) -> Result<Answer, Problem> {
-    let deadline = call.deadline(&call.params(TIMEOUT)?)?;
     let (requested, body) = call.json::<JoinBody>().await?;
     let lease = existing(requested.lease.as_deref(), requested.ttl)?;
     if let Some(id) = &requested.id {
@@ -126,7 +109,7 @@ async fn join(mut call: HttpCall<'_>, group: &str) -> Result<Answer, Problem> {
         lease,
     };
     let name = call.idempotency_key(&body)?;
-    let joined = members::join(call.frontend, group, &joining, name, deadline).await;
+    let joined = members::join(call.frontend, group, &joining, name, call.deadline).await;
     let (member, revision) = joined?;
     let mut answer = reply::object_at(revision, |object| write_member(object, &member));
     *answer.status_mut() = StatusCode::CREATED;
@@ -140,33 +123,31 @@ pub(crate) fn check_metadata(metadata: &Written) -> Result<(), Problem> {
 }
 
 async fn list(call: HttpCall<'_>, group: &str) -> Result<Answer, Problem> {
-    let deadline = call.deadline(&call.params(TIMEOUT)?)?;
-    let (members, revision) = members::list(call.frontend, group, deadline).await?;
+    let (members, revision) = members::list(call.frontend, group, call.deadline).await?;
     Ok(reply::object_at(revision, |object| {
         object.objects("members", &members, write_member);
     }))
 }
 
-async fn one(mut call: HttpCall<'_>, group: &str, member: &str) -> Result<Answer, Problem> {
-    let (params, deadline) = call.query(ONE_PARAMS)?;
-    let joined = params.number("joined", 1..=usize::MAX >> 1)?;
-    let joined = joined.map(|joined| joined as u64);
-    let frontend = call.frontend;
-    let revision = match *call.method() {
-        Method::PUT => {
-            let (requested, body) = call.json::<ChangeBody>().await?;
-            check_metadata(&requested.metadata)?;
-            let name = call.idempotency_key(&body)?;
-            let metadata = &requested.metadata;
-            members::change(frontend, group, member, joined, metadata, name, deadline).await?
-        }
-        Method::DELETE => {
-            let name = call.idempotency_key(b"")?;
-            members::leave(frontend, group, member, joined, name, deadline).await?
-        }
-        _ => return Err(Problem::method_not_allowed("PUT, DELETE")),
-    };
-    Ok(reply::done_at(revision))
+/// Parses `joined`, which restricts a request to the member that joined at that revision.
+fn joined(call: &HttpCall<'_>) -> Result<Option<u64>, Problem> {
+    let joined = call.params.number("joined", 1..=usize::MAX >> 1)?;
+    Ok(joined.map(|joined| joined as u64))
+}
+
+async fn change(mut call: HttpCall<'_>, group: &str, member: &str) -> Result<Answer, Problem> {
+    let (frontend, joined, deadline) = (call.frontend, joined(&call)?, call.deadline);
+    let (ChangeBody { metadata }, body) = call.json().await?;
+    check_metadata(&metadata)?;
+    let name = call.idempotency_key(&body)?;
+    let changed = members::change(frontend, group, member, joined, &metadata, name, deadline);
+    Ok(reply::done_at(changed.await?))
+}
+
+async fn leave(call: HttpCall<'_>, group: &str, member: &str) -> Result<Answer, Problem> {
+    let (joined, name) = (joined(&call)?, call.idempotency_key(b"")?);
+    let left = members::leave(call.frontend, group, member, joined, name, call.deadline);
+    Ok(reply::done_at(left.await?))
 }
 
 fn write_member(object: &mut ObjectWriter<'_>, member: &GroupMember) {
@@ -177,17 +158,15 @@ fn write_member(object: &mut ObjectWriter<'_>, member: &GroupMember) {
     object.number("changed", member.changed);
 }
 
-async fn watch(call: HttpCall<'_>, group: &str) -> Result<Response<reply::Body>, Problem> {
-    let deadline = call.deadline(&call.params(TIMEOUT)?)?;
-    let watch = MemberWatch::open(call.frontend, group, deadline).await?;
+async fn watch(call: HttpCall<'_>, group: &str) -> Result<Streamed, Problem> {
+    let watch = MemberWatch::open(call.frontend, group, call.deadline).await?;
     let mut frames = Frames::requested(call.parts);
     let (members, revision) = (watch.members(), watch.revision().0);
     frames.message("members", Some(revision), |object| {
         object.objects("members", &members, write_member);
         object.number("revision", revision);
     });
-    let answer = frames::respond(frames, None, call.shutdown, watch);
-    Ok(reply::streamed(answer))
+    Ok(frames::respond(frames, None, call.shutdown, watch))
 }
 
 impl MessageSource for MemberWatch {

@@ -1,20 +1,13 @@
 //! The HTTP API of the service registry.
-//!
-//! On `/v1/services/{name}`, `GET` lists the instances (`healthy`, `tag`), and `GET …/watch` streams all instances
-//! after each change. On `/v1/services/{name}/{id}`, `PUT {"address", "port", "tags", "metadata", "ttl",
-//! "critical_after", "check", "status"}` registers an instance, `GET` reads it, `DELETE` removes it, and `POST
-//! …/heartbeat {"status", "note"}` renews it. `GET /v1/services` lists the services. `note` explains an instance's
-//! status, including a critical one.
 
 use caucus_recipes::Written;
 use caucus_recipes::services::check::is_checkable;
 use caucus_recipes::services::{
     self, Error, Health, Instance, InstanceCheck, Probe, Registered, ServiceWatch, Status,
 };
-use http::{Method, Response};
 
 use crate::body::or_default;
-use crate::call::{self, HttpCall, TIMEOUT, check_length};
+use crate::call::{HttpCall, TIMEOUT, check_length};
 use crate::frames::{self, Frames, MessageSource};
 use crate::json::{self, ObjectWriter};
 use crate::lease::ttl;
@@ -22,7 +15,7 @@ use crate::openapi::{self, Operation, fields, message, text, word};
 use crate::problem::{Code, Problem, invalid};
 use crate::recipes::listing;
 use crate::recipes::members::check_metadata;
-use crate::reply::{self, Answer};
+use crate::reply::{self, Answer, Streamed};
 
 /// The default TTL in seconds.
 const TTL_S_DEFAULT: i64 = 30;
@@ -84,8 +77,6 @@ struct HeartbeatBody {
     note: String,
 }
 
-const LIST_PARAMS: &[&str] = &["timeout", "healthy", "tag"];
-
 /// Returns the schema of the output of [`write_instance`].
 fn described() -> serde_json::Value {
     let check = fields().texts("http?").numbers("tcp? interval timeout");
@@ -108,60 +99,46 @@ pub(crate) fn operations() -> Vec<Operation> {
     );
     let all = || fields().list("instances", described());
     vec![
-        listing::operation("list_services", "/v1/services", "services"),
+        listing::operation("list_services", "/v1/services", "service", "services"),
         openapi::get(
             "list_instances",
             SERVICE,
             "Lists the instances of a service",
         )
-        .query(LIST_PARAMS)
+        .handler(list)
+        .query(&["timeout", "healthy", "tag"])
         .gives(200, all()),
         openapi::get(
             "watch_instances",
             watch,
             "Streams all instances after each change",
         )
+        .handler(self::watch)
         .query(TIMEOUT)
         .streams([message("instances", all().numbers("revision"))]),
         openapi::get("get_instance", INSTANCE, "Returns an instance")
+            .handler(get)
             .query(TIMEOUT)
             .gives(200, described())
             .fails(&[Code::InstanceNotFound]),
         openapi::put("register_instance", INSTANCE, "Registers an instance")
+            .handler(register)
             .query(TIMEOUT)
             .takes::<RegisterBody>()
             .example(serde_json::json!({ "address": "127.0.0.1", "port": 7400, "tags": ["blue"] }))
             .done(),
         openapi::delete("remove_instance", INSTANCE, "Removes an instance")
+            .handler(deregister)
             .query(TIMEOUT)
             .done()
             .fails(&[Code::InstanceNotFound]),
         openapi::post("heartbeat", beat, "Sends a heartbeat for an instance")
+            .handler(heartbeat)
             .query(TIMEOUT)
             .takes::<HeartbeatBody>()
             .done()
             .fails(&[Code::InstanceNotFound]),
     ]
-}
-
-pub(crate) async fn handle(call: HttpCall<'_>) -> Result<Response<reply::Body>, Problem> {
-    let answer = match call.segments()[..] {
-        [] => listing::names(call, "service", "services").await,
-        [service] => {
-            call.only("GET")?;
-            list(call, &call::name(service)?).await
-        }
-        [service, "watch"] if call.method() == Method::GET => {
-            return watch(call, &call::name(service)?).await;
-        }
-        [service, id] => one(call, &call::name(service)?, &call::name(id)?).await,
-        [service, id, "heartbeat"] => {
-            call.only("POST")?;
-            heartbeat(call, &call::name(service)?, &call::name(id)?).await
-        }
-        _ => Err(call.no_route()),
-    };
-    answer.map(reply::whole)
 }
 
 fn instance(requested: RegisterBody) -> Result<(Instance, Health), Problem> {
@@ -241,49 +218,43 @@ fn is_path(path: &str) -> bool {
         && path.bytes().all(|b| b.is_ascii_graphic())
 }
 
-async fn one(mut call: HttpCall<'_>, service: &str, id: &str) -> Result<Answer, Problem> {
-    let deadline = call.deadline(&call.params(TIMEOUT)?)?;
-    let frontend = call.frontend;
-    match *call.method() {
-        Method::PUT => {
-            let (requested, _) = call.json::<RegisterBody>().await?;
-            let (instance, health) = instance(requested)?;
-            let done = services::register(frontend, service, id, &instance, &health, deadline);
-            Ok(reply::done_at(done.await?))
-        }
-        Method::DELETE => {
-            let revision = services::deregister(frontend, service, id, deadline).await?;
-            Ok(reply::done_at(revision))
-        }
-        Method::GET => {
-            let (all, revision) = services::show(frontend, service, deadline).await?;
-            let found = all.into_iter().find(|instance| instance.id == id);
-            let found = found.ok_or(Error::NotFound)?;
-            Ok(reply::object_at(revision, |object| {
-                write_instance(object, &found)
-            }))
-        }
-        _ => Err(Problem::method_not_allowed("GET, PUT, DELETE")),
-    }
+async fn register(mut call: HttpCall<'_>, service: &str, id: &str) -> Result<Answer, Problem> {
+    let (requested, _) = call.json::<RegisterBody>().await?;
+    let (instance, health) = instance(requested)?;
+    let (frontend, deadline) = (call.frontend, call.deadline);
+    let revision = services::register(frontend, service, id, &instance, &health, deadline).await?;
+    Ok(reply::done_at(revision))
+}
+
+async fn deregister(call: HttpCall<'_>, service: &str, id: &str) -> Result<Answer, Problem> {
+    let revision = services::deregister(call.frontend, service, id, call.deadline).await?;
+    Ok(reply::done_at(revision))
+}
+
+async fn get(call: HttpCall<'_>, service: &str, id: &str) -> Result<Answer, Problem> {
+    let (all, revision) = services::show(call.frontend, service, call.deadline).await?;
+    let found = all.into_iter().find(|instance| instance.id == id);
+    let found = found.ok_or(Error::NotFound)?;
+    Ok(reply::object_at(revision, |object| {
+        write_instance(object, &found)
+    }))
 }
 
 async fn heartbeat(mut call: HttpCall<'_>, service: &str, id: &str) -> Result<Answer, Problem> {
-    let deadline = call.deadline(&call.params(TIMEOUT)?)?;
     let (requested, _) = call.json::<HeartbeatBody>().await?;
     check_length("note", requested.note.len(), TEXT_BYTES_MAX)?;
     let health = Health {
         status: requested.status.unwrap_or(Status::Passing),
         note: requested.note,
     };
-    let revision = services::heartbeat(call.frontend, service, id, &health, deadline).await?;
+    let revision = services::heartbeat(call.frontend, service, id, &health, call.deadline).await?;
     Ok(reply::done_at(revision))
 }
 
 async fn list(call: HttpCall<'_>, service: &str) -> Result<Answer, Problem> {
-    let (params, deadline) = call.query(LIST_PARAMS)?;
-    let healthy = params.flag("healthy")?;
-    let tag = params.text("tag")?;
-    let (mut all, revision) = services::show(call.frontend, service, deadline).await?;
+    let healthy = call.params.flag("healthy")?;
+    let tag = call.params.text("tag")?;
+    let (mut all, revision) = services::show(call.frontend, service, call.deadline).await?;
     all.retain(|found| !healthy || found.health.status != Status::Critical);
     if let Some(tag) = tag {
         all.retain(|found| found.instance.tags.iter().any(|has| has == tag));
@@ -326,13 +297,11 @@ fn write_instance(object: &mut ObjectWriter<'_>, found: &Registered) {
     object.number("revision", *revision);
 }
 
-async fn watch(call: HttpCall<'_>, service: &str) -> Result<Response<reply::Body>, Problem> {
-    let deadline = call.deadline(&call.params(TIMEOUT)?)?;
-    let watch = ServiceWatch::open(call.frontend, service, deadline).await?;
+async fn watch(call: HttpCall<'_>, service: &str) -> Result<Streamed, Problem> {
+    let watch = ServiceWatch::open(call.frontend, service, call.deadline).await?;
     let mut frames = Frames::requested(call.parts);
     write_all(&mut frames, &watch);
-    let answer = frames::respond(frames, None, call.shutdown, watch);
-    Ok(reply::streamed(answer))
+    Ok(frames::respond(frames, None, call.shutdown, watch))
 }
 
 fn write_all(frames: &mut Frames, watch: &ServiceWatch) {

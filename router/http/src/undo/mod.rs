@@ -59,6 +59,7 @@ struct UndoBody {
     dry_run: bool,
 }
 
+#[inline]
 pub(super) fn operations() -> Vec<Operation> {
     let change = fields()
         .key()
@@ -72,7 +73,7 @@ pub(super) fn operations() -> Vec<Operation> {
         .texts("to_time? cursor?")
         .list("changes", change.named("UndoChange"));
     vec![
-        openapi::post("undo", "/v1/undo", "Returns the keys of a prefix to an earlier state")
+        openapi::post("undo", "/v1/undo", "Returns the keys of a prefix to an earlier state").handler(undo)
             .more("Each request handles one page. Repeat it with the response's `to_revision`, `revision` and `cursor` until the response has no `cursor`.")
             .query(TIMEOUT)
             .takes::<UndoBody>()
@@ -83,9 +84,8 @@ pub(super) fn operations() -> Vec<Operation> {
     ]
 }
 
-/// Handles `POST /v1/undo`.
-pub(super) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
-    let (frontend, deadline) = (call.frontend, call.accept("POST")?);
+async fn undo(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    let (frontend, deadline) = (call.frontend, call.deadline);
     let request: UndoBody = body::parse(&call.payload.read().await?)?;
     request.validate()?;
     let prefix = Bytes::from(request.prefix.clone());

@@ -55,12 +55,12 @@ pub(super) fn operations() -> Vec<Operation> {
         message("progress", fields().numbers("revision")),
     ];
     vec![
-        openapi::get("watch", "/v1/watch", "Streams changes to keys")
+        openapi::get("watch", "/v1/watch", "Streams changes to keys").handler(begin)
             .more(
                 "Select the keys with one of `key`, `key64`, `prefix`, or `start` and `end`. Without \
                  any of them, all keys are watched.",
             )
-            .query(request::PARAMS)
+            .query(request::PARAMS).unparsed()
             .resumed()
             .streams(messages)
             .fails(&[Code::KeyEmpty, Code::KeyTooLong]),
@@ -68,8 +68,7 @@ pub(super) fn operations() -> Vec<Operation> {
 }
 
 /// Starts a watch. An invalid request returns an error response instead of a stream.
-pub(super) async fn begin(call: HttpCall<'_>) -> Result<Response<Body>, Problem> {
-    call.only("GET")?;
+async fn begin(call: HttpCall<'_>) -> Result<Response<Body>, Problem> {
     let requested = request::parse(call.parts, call.frontend.options())?;
     let deadline = Instant::now() + requested.timeout;
     let frames = Frames::requested(call.parts);

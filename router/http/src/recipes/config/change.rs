@@ -67,7 +67,7 @@ struct DeleteBody {
 }
 
 pub(super) async fn set(mut call: HttpCall<'_>, path: Path) -> Result<Answer, Problem> {
-    let params = call.params(PARAMS)?;
+    let params = call.parse(PARAMS)?;
     let (value, content_type, body) = read_value(&mut call).await?;
     one(call, &params, path, Edit::Set(value, content_type), &body).await
 }
@@ -82,12 +82,12 @@ pub(super) async fn read_value(call: &mut HttpCall<'_>) -> Result<(Bytes, String
 }
 
 pub(super) async fn delete(call: HttpCall<'_>, path: Path) -> Result<Answer, Problem> {
-    let params = call.params(PARAMS)?;
+    let params = call.parse(PARAMS)?;
     one(call, &params, path, Edit::Delete, b"").await
 }
 
 pub(super) async fn rollback(call: HttpCall<'_>, path: Path) -> Result<Answer, Problem> {
-    let params = call.params(ROLLBACK_PARAMS)?;
+    let params = call.parse(ROLLBACK_PARAMS)?;
     let version = params.number("rollback", 1..=usize::MAX >> 1)?;
     let version =
         version.ok_or_else(|| invalid("POST requires the `rollback` parameter with a version"))?;
@@ -103,7 +103,7 @@ async fn one(
     edit: Edit,
     content: &[u8],
 ) -> Result<Answer, Problem> {
-    let deadline = call.deadline(params)?;
+    let deadline = call.deadline_of(params)?;
     let text = |name| Ok::<_, Problem>(params.text(name)?.unwrap_or_default().to_owned());
     let expect = expected(&call, params)?;
     let publication = Publication {
@@ -167,7 +167,7 @@ fn check_texts(publication: &Publication) -> Result<(), Problem> {
 
 /// Handles `POST /v1/config`.
 pub(super) async fn publish(call: HttpCall<'_>) -> Result<Answer, Problem> {
-    let deadline = call.deadline(&call.params(TIMEOUT)?)?;
+    let (_, deadline) = call.query(TIMEOUT)?;
     let body = call.payload.read().await?;
     let requested: PublishBody<'_> = body::parse_any(&body)?;
     let count = requested.set.len() + requested.delete.len();

@@ -36,7 +36,8 @@ use crate::reply;
 pub(crate) use self::described::operations;
 
 pub(crate) async fn handle(call: HttpCall<'_>) -> Result<Response<reply::Body>, Problem> {
-    let decoded = percent_decode(call.rest)?;
+    let rest = call.parts.uri.path().strip_prefix("/v1/config/");
+    let decoded = percent_decode(rest.unwrap_or_default())?;
     let text = std::str::from_utf8(&decoded).map_err(|_| bad_path())?;
     if text.is_empty() {
         let answer = match *call.method() {

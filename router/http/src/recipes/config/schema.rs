@@ -39,7 +39,7 @@ fn require_flag(params: &Params<'_>, name: &'static str) -> Result<(), Problem> 
 }
 
 async fn get(call: HttpCall<'_>, path: &Path) -> Result<Answer, Problem> {
-    let deadline = call.deadline(&call.params(PARAMS)?)?;
+    let (_, deadline) = call.query(PARAMS)?;
     let (path, record, revision) = schema::get(call.frontend, path, deadline).await?;
     // A direct write to the key can store any bytes.
     let json: &RawValue = serde_json::from_slice(&record.value).map_err(|error| {
@@ -68,11 +68,11 @@ async fn list(call: HttpCall<'_>, prefix: &Path) -> Result<Answer, Problem> {
 }
 
 async fn set(call: HttpCall<'_>, path: &Path) -> Result<Answer, Problem> {
-    let params = call.params(SET_PARAMS)?;
+    let params = call.parse(SET_PARAMS)?;
     require_flag(&params, "schema")?;
     let (expect, force) = (change::expected(&call, &params)?, params.flag("force")?);
     let content = call.payload.read().await?;
-    let deadline = call.deadline(&params)?;
+    let deadline = call.deadline_of(&params)?;
     let json = content.slice_ref(body::parse::<&RawValue>(&content)?.get().as_bytes());
     let revision = schema::set(call.frontend, path, json, expect.as_ref(), force, deadline).await?;
     Ok(reply::object_at(revision, |object| {
@@ -82,9 +82,9 @@ async fn set(call: HttpCall<'_>, path: &Path) -> Result<Answer, Problem> {
 }
 
 async fn delete(call: HttpCall<'_>, path: &Path) -> Result<Answer, Problem> {
-    let params = call.params(PARAMS)?;
+    let params = call.parse(PARAMS)?;
     require_flag(&params, "schema")?;
-    let deadline = call.deadline(&params)?;
+    let deadline = call.deadline_of(&params)?;
     let expect = change::expected(&call, &params)?;
     let (deleted, revision) =
         schema::delete(call.frontend, path, expect.as_ref(), deadline).await?;
@@ -97,7 +97,7 @@ async fn delete(call: HttpCall<'_>, path: &Path) -> Result<Answer, Problem> {
 
 /// Validates a value without publishing it.
 pub(super) async fn validate(mut call: HttpCall<'_>, path: &Path) -> Result<Answer, Problem> {
-    let params = call.params(VALIDATE_PARAMS)?;
+    let params = call.parse(VALIDATE_PARAMS)?;
     require_flag(&params, "validate")?;
     let (value, content_type, _) = change::read_value(&mut call).await?;
     let record = Record {
@@ -105,7 +105,7 @@ pub(super) async fn validate(mut call: HttpCall<'_>, path: &Path) -> Result<Answ
         content_type,
         ..Record::default()
     };
-    let deadline = call.deadline(&params)?;
+    let deadline = call.deadline_of(&params)?;
     let (schemas, revision) = schema::validate(call.frontend, path, record, deadline).await?;
     Ok(reply::object_at(revision, |object| {
         object.text("path", &path.to_string());

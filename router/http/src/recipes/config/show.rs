@@ -186,7 +186,7 @@ fn layer(encoded: &str) -> Result<Path, Problem> {
 }
 
 pub(super) async fn policy(mut call: HttpCall<'_>, path: &Path) -> Result<Answer, Problem> {
-    let deadline = call.deadline(&call.params(POLICY_PARAMS)?)?;
+    let (_, deadline) = call.query(POLICY_PARAMS)?;
     if path.to_string() != path.namespace() {
         return Err(invalid("a policy applies only to a whole namespace"));
     }

@@ -25,7 +25,7 @@ pub(super) async fn begin(
     call: HttpCall<'_>,
     path: Path,
 ) -> Result<Response<reply::Body>, Problem> {
-    let deadline = call.deadline(&call.params(PARAMS)?)?;
+    let (_, deadline) = call.query(PARAMS)?;
     let granted = call.frontend.granted(deadline).await?;
     let last = frames::last_event_id(call.parts)?.map(Revision);
     // An ID from the future belongs to another store, so ignore it.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use caucus_recipes::topics::{self, Consumer, Error, MESSAGES_MAX, StartOffset};
-use http::{Method, StatusCode};
+use http::StatusCode;
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -65,11 +65,8 @@ pub(super) struct FetchBody {
     wait: f64,
 }
 
-pub(super) const PAGE_PARAMS: &[&str] = &["timeout", "limit"];
-
 pub(super) async fn list(call: HttpCall<'_>, topic: &str) -> Result<Answer, Problem> {
-    let deadline = call.accept("GET")?;
-    let (consumers, next) = topics::consumers(call.frontend, topic, deadline).await?;
+    let (consumers, next) = topics::consumers(call.frontend, topic, call.deadline).await?;
     Ok(reply::object_at(call.frontend.highest(), |object| {
         object.objects("consumers", &consumers, |object, (name, consumer)| {
             write_consumer(object, name, consumer, next);
@@ -87,38 +84,32 @@ fn write_consumer(object: &mut ObjectWriter<'_>, name: &str, consumer: &Consumer
     }
 }
 
-pub(super) async fn one(
+pub(super) async fn get(call: HttpCall<'_>, topic: &str, name: &str) -> Result<Answer, Problem> {
+    let (consumer, next) = topics::consumer(call.frontend, topic, name, call.deadline).await?;
+    Ok(shown(&call, name, &consumer, next))
+}
+
+pub(super) async fn create(
     mut call: HttpCall<'_>,
     topic: &str,
     name: &str,
 ) -> Result<Answer, Problem> {
-    let deadline = call.deadline(&call.params(TIMEOUT)?)?;
-    let frontend = call.frontend;
-    match *call.method() {
-        Method::GET => {
-            let (consumer, next) = topics::consumer(frontend, topic, name, deadline).await?;
-            Ok(shown(&call, name, &consumer, next))
-        }
-        Method::PUT => {
-            let (requested, _) = call.json::<ConsumerBody>().await?;
-            let from = match &requested.from {
-                Value::Null => StartOffset::First,
-                Value::String(text) => begin_of(text.as_bytes())?,
-                other => begin_of(other.to_string().as_bytes())?,
-            };
-            let made =
-                topics::create_consumer(frontend, topic, name, from, requested.shared, deadline);
-            let (consumer, next) = made.await?;
-            let mut answer = shown(&call, name, &consumer, next);
-            *answer.status_mut() = StatusCode::CREATED;
-            Ok(answer)
-        }
-        Method::DELETE => {
-            topics::remove_consumer(frontend, topic, name, deadline).await?;
-            Ok(reply::empty(StatusCode::NO_CONTENT))
-        }
-        _ => Err(Problem::method_not_allowed("GET, PUT, DELETE")),
-    }
+    let (ConsumerBody { from, shared }, _) = call.json().await?;
+    let from = match from {
+        Value::Null => StartOffset::First,
+        Value::String(text) => begin_of(text.as_bytes())?,
+        other => begin_of(other.to_string().as_bytes())?,
+    };
+    let created = topics::create_consumer(call.frontend, topic, name, from, shared, call.deadline);
+    let (consumer, next) = created.await?;
+    let mut answer = shown(&call, name, &consumer, next);
+    *answer.status_mut() = StatusCode::CREATED;
+    Ok(answer)
+}
+
+pub(super) async fn remove(call: HttpCall<'_>, topic: &str, name: &str) -> Result<Answer, Problem> {
+    topics::remove_consumer(call.frontend, topic, name, call.deadline).await?;
+    Ok(reply::empty(StatusCode::NO_CONTENT))
 }
 
 fn shown(call: &HttpCall<'_>, name: &str, consumer: &Consumer, next: u64) -> Answer {
@@ -127,36 +118,26 @@ fn shown(call: &HttpCall<'_>, name: &str, consumer: &Consumer, next: u64) -> Ans
     })
 }
 
-/// Dispatches the operations of a consumer.
-pub(super) async fn work(
+pub(super) async fn messages(
     call: HttpCall<'_>,
     topic: &str,
     name: &str,
-    what: &str,
 ) -> Result<Answer, Problem> {
-    match what {
-        "messages" => messages(call, topic, name).await,
-        "ack" => ack(call, topic, name).await,
-        "seek" => seek(call, topic, name).await,
-        "fetch" => fetch(call, topic, name).await,
-        _ => Err(call.no_route()),
-    }
-}
-
-async fn messages(call: HttpCall<'_>, topic: &str, name: &str) -> Result<Answer, Problem> {
-    call.only("GET")?;
-    let (params, deadline) = call.query(PAGE_PARAMS)?;
-    let limit = params.number("limit", 1..=PAGE_MAX)?;
-    let (consumer, _) = topics::consumer(call.frontend, topic, name, deadline).await?;
+    let limit = call.params.number("limit", 1..=PAGE_MAX)?;
+    let (consumer, _) = topics::consumer(call.frontend, topic, name, call.deadline).await?;
     if consumer.shared {
         return Err(Error::Kind("a shared consumer must use `fetch`").into());
     }
     let from = StartOffset::Offset(consumer.acked);
-    read_page(&call, topic, from, limit, None, deadline).await
+    read_page(&call, topic, from, limit, None).await
 }
 
-async fn ack(mut call: HttpCall<'_>, topic: &str, name: &str) -> Result<Answer, Problem> {
-    let (requested, _, deadline) = call.post::<AckBody>().await?;
+pub(super) async fn ack(
+    mut call: HttpCall<'_>,
+    topic: &str,
+    name: &str,
+) -> Result<Answer, Problem> {
+    let (requested, _) = call.json::<AckBody>().await?;
     let range = match (requested.offset, requested.from, requested.to) {
         (Some(offset), None, None) => (offset, offset.saturating_add(1)),
         (None, Some(from), Some(to)) if from <= to => (from, to.saturating_add(1)),
@@ -166,13 +147,18 @@ async fn ack(mut call: HttpCall<'_>, topic: &str, name: &str) -> Result<Answer, 
             ));
         }
     };
-    let consumer = topics::ack(call.frontend, topic, name, range, deadline).await?;
+    let consumer = topics::ack(call.frontend, topic, name, range, call.deadline).await?;
     Ok(acked(&call, &consumer))
 }
 
-async fn seek(mut call: HttpCall<'_>, topic: &str, name: &str) -> Result<Answer, Problem> {
-    let (requested, _, deadline) = call.post::<SeekBody>().await?;
-    let consumer = topics::seek(call.frontend, topic, name, requested.offset, deadline).await?;
+pub(super) async fn seek(
+    mut call: HttpCall<'_>,
+    topic: &str,
+    name: &str,
+) -> Result<Answer, Problem> {
+    let (requested, _) = call.json::<SeekBody>().await?;
+    let consumer =
+        topics::seek(call.frontend, topic, name, requested.offset, call.deadline).await?;
     Ok(acked(&call, &consumer))
 }
 
@@ -182,9 +168,12 @@ fn acked(call: &HttpCall<'_>, consumer: &Consumer) -> Answer {
     })
 }
 
-async fn fetch(mut call: HttpCall<'_>, topic: &str, name: &str) -> Result<Answer, Problem> {
-    call.only("POST")?;
-    call.params(TIMEOUT)?;
+pub(super) async fn fetch(
+    mut call: HttpCall<'_>,
+    topic: &str,
+    name: &str,
+) -> Result<Answer, Problem> {
+    call.parse(TIMEOUT)?;
     let (requested, _) = call.json::<FetchBody>().await?;
     call::check_name(&requested.member)?;
     let count = requested.count.unwrap_or(1);

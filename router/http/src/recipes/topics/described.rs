@@ -1,4 +1,4 @@
-//! The OpenAPI description of the topic routes.
+//! The operations of topics.
 
 use serde_json::{Value, json};
 
@@ -24,19 +24,22 @@ fn of_topics() -> Vec<Operation> {
         status.has("retention", retention.clone()).named("Topic")
     };
     vec![
-        listing::operation("list_topics", "/v1/topics", "topics"),
+        listing::operation("list_topics", "/v1/topics", "topic", "topics"),
         openapi::get(
             "get_topic",
             TOPIC,
             "Returns a topic's offsets and retention policy",
         )
+        .handler(super::show)
         .query(TIMEOUT)
         .gives(200, status()),
         openapi::put("set_topic", TOPIC, "Sets a topic's retention policy")
+            .handler(super::set)
             .query(TIMEOUT)
             .takes::<TopicBody>()
             .gives(200, status()),
         openapi::delete("delete_topic", TOPIC, "Removes a topic with its consumers")
+            .handler(super::remove)
             .query(TIMEOUT)
             .done(),
     ]
@@ -68,10 +71,12 @@ fn of_messages() -> Vec<Operation> {
     let (one, subscribe) = ("/v1/topics/{topic}/message", "/v1/topics/{topic}/subscribe");
     let published = || fields().numbers("first last revision").named("Published");
     let read = openapi::get("read_messages", MESSAGES, "Reads a page of messages")
-        .query(messages::PAGE_PARAMS)
+        .handler(messages::page)
+        .query(&["timeout", "from", "limit", "key"])
         .limit(messages::PAGE_MAX, "messages per page");
     let subscribe = openapi::get("subscribe", subscribe, "Streams messages")
-        .query(stream::AT_PARAMS)
+        .handler(stream::begin_at)
+        .query(&["timeout", "from", "key"])
         .resumed();
     vec![
         from(read).gives(200, page()).fails(OFFSETS),
@@ -80,6 +85,7 @@ fn of_messages() -> Vec<Operation> {
             MESSAGES,
             "Publishes a batch of messages atomically",
         )
+        .handler(messages::publish_many)
         .query(TIMEOUT)
         .takes::<messages::PublishBody<'_>>()
         .example(json!({ "messages": [{ "value": "hello" }, { "key": "a", "value": 7 }] }))
@@ -87,7 +93,8 @@ fn of_messages() -> Vec<Operation> {
         .gives(201, published())
         .fails(&[Code::BadContentType]),
         openapi::post("publish_message", one, "Publishes the body as one message")
-            .query(messages::ONE_PARAMS)
+            .handler(messages::publish_one)
+            .query(&["timeout", "key"])
             .takes_value()
             .named()
             .gives(201, published()),
@@ -111,17 +118,21 @@ fn of_consumers() -> Vec<Operation> {
             "/v1/topics/{topic}/consumers",
             "Lists durable consumers",
         )
+        .handler(consumers::list)
         .gives(200, all),
         openapi::get("get_consumer", CONSUMER, "Returns a consumer's progress")
+            .handler(consumers::get)
             .gives(200, consumer().named("Consumer"))
             .fails(&[Code::NoConsumer]),
         openapi::put("make_consumer", CONSUMER, "Creates a durable consumer")
+            .handler(consumers::create)
             .takes::<consumers::ConsumerBody>()
             .example(json!({ "from": "first" }))
             .gives(201, consumer().named("Consumer"))
             .fails(&[Code::Exists])
             .fails(OFFSETS),
         openapi::delete("delete_consumer", CONSUMER, "Removes a consumer")
+            .handler(consumers::remove)
             .done()
             .fails(&[Code::NoConsumer]),
     ];
@@ -143,7 +154,8 @@ fn of_their_work() -> Vec<Operation> {
             read,
             "Reads messages from the first unacknowledged offset",
         )
-        .query(consumers::PAGE_PARAMS)
+        .handler(consumers::messages)
+        .query(&["timeout", "limit"])
         .limit(messages::PAGE_MAX, "messages per page")
         .gives(200, page()),
         openapi::get(
@@ -151,16 +163,19 @@ fn of_their_work() -> Vec<Operation> {
             subscribe,
             "Streams messages from the first unacknowledged offset",
         )
-        .query(stream::AS_PARAMS)
+        .handler(stream::begin_as)
+        .query(&["timeout", "key"])
         .resumed()
         .streams(stream_messages()),
         openapi::post("acknowledge", ack, "Acknowledges messages up to an offset")
+            .handler(consumers::ack)
             .query(TIMEOUT)
             .takes::<consumers::AckBody>()
             .example(json!({ "offset": 0 }))
             .gives(200, acked())
             .fails(&[Code::Acknowledged]),
         openapi::post("seek", seek, "Moves a consumer to another offset")
+            .handler(consumers::seek)
             .query(TIMEOUT)
             .takes::<consumers::SeekBody>()
             .example(json!({ "offset": 0 }))
@@ -170,7 +185,9 @@ fn of_their_work() -> Vec<Operation> {
             fetch,
             "Fetches messages of a shared consumer",
         )
+        .handler(consumers::fetch)
         .query(TIMEOUT)
+        .unparsed()
         .takes::<consumers::FetchBody>()
         .gives(200, fetched.numbers("times")),
     ];

@@ -5,7 +5,6 @@ use caucus_api::limits::PAGE_BYTES_MAX;
 use caucus_recipes::topics::{self, MESSAGES_MAX, Message, Published, StartOffset, StoredMessage};
 use http::StatusCode;
 use serde_json::value::RawValue;
-use tokio::time::Instant;
 
 use super::begin;
 use crate::batch::Text;
@@ -20,8 +19,6 @@ use crate::value::{self, given};
 /// The maximum number of messages per page.
 pub(super) const PAGE_MAX: usize = 10_000;
 const PAGE_DEFAULT: usize = 100;
-pub(super) const PAGE_PARAMS: &[&str] = &["timeout", "from", "limit", "key"];
-pub(super) const ONE_PARAMS: &[&str] = &["timeout", "key"];
 /// The maximum length of a message key.
 const KEY_BYTES_MAX: usize = 4096;
 
@@ -60,7 +57,6 @@ impl MessageBody<'_> {
 }
 
 pub(super) async fn publish_many(call: HttpCall<'_>, topic: &str) -> Result<Answer, Problem> {
-    let deadline = call.accept("GET, POST")?;
     let body = call.payload.read().await?;
     let requested: PublishBody<'_> = body::parse(&body)?;
     if !(1..=MESSAGES_MAX).contains(&requested.messages.len()) {
@@ -72,17 +68,15 @@ pub(super) async fn publish_many(call: HttpCall<'_>, topic: &str) -> Result<Answ
     let messages = messages.map(|message| message.message(&body));
     let messages: Result<Vec<Message>, Problem> = messages.collect();
     let name = call.idempotency_key(&body)?;
-    let published = topics::publish(call.frontend, topic, messages?, name, deadline).await?;
+    let published = topics::publish(call.frontend, topic, messages?, name, call.deadline).await?;
     Ok(published_answer(&published))
 }
 
 pub(super) async fn publish_one(call: HttpCall<'_>, topic: &str) -> Result<Answer, Problem> {
-    call.only("POST")?;
-    let (params, deadline) = call.query(ONE_PARAMS)?;
     let content_type = call.content_type()?;
     let body = call.payload.read().await?;
     let value = media::checked(content_type, body.clone())?;
-    let key = Bytes::copy_from_slice(params.get("key").unwrap_or_default());
+    let key = Bytes::copy_from_slice(call.params.get("key").unwrap_or_default());
     check_length("key", key.len(), KEY_BYTES_MAX)?;
     let name = call.idempotency_key(&[&body[..], &[0], &key].concat())?;
     let message = Message {
@@ -90,7 +84,8 @@ pub(super) async fn publish_one(call: HttpCall<'_>, topic: &str) -> Result<Answe
         value,
         content_type: content_type.to_owned(),
     };
-    let published = topics::publish(call.frontend, topic, vec![message], name, deadline).await?;
+    let published =
+        topics::publish(call.frontend, topic, vec![message], name, call.deadline).await?;
     Ok(published_answer(&published))
 }
 
@@ -105,10 +100,9 @@ fn published_answer(published: &Published) -> Answer {
 }
 
 pub(super) async fn page(call: HttpCall<'_>, topic: &str) -> Result<Answer, Problem> {
-    let (params, deadline) = call.query(PAGE_PARAMS)?;
-    let from = begin(&params)?.unwrap_or(StartOffset::First);
-    let limit = params.number("limit", 1..=PAGE_MAX)?;
-    read_page(&call, topic, from, limit, params.get("key"), deadline).await
+    let from = begin(call.params)?.unwrap_or(StartOffset::First);
+    let limit = call.params.number("limit", 1..=PAGE_MAX)?;
+    read_page(&call, topic, from, limit, call.params.get("key")).await
 }
 
 /// Returns a page of messages, or those of them that have `key`. In the response, `after` is the start of the next page, and
@@ -119,10 +113,9 @@ pub(super) async fn read_page(
     from: StartOffset,
     limit: Option<usize>,
     key: Option<&[u8]>,
-    deadline: Instant,
 ) -> Result<Answer, Problem> {
     let limits = (limit.unwrap_or(PAGE_DEFAULT), PAGE_BYTES_MAX);
-    let read = topics::page(call.frontend, topic, from, limits, deadline);
+    let read = topics::page(call.frontend, topic, from, limits, call.deadline);
     let (mut messages, after, next) = read.await?;
     messages.retain(|stored| key.is_none_or(|key| stored.message.key == *key));
     Ok(reply::object_at(call.frontend.highest(), |object| {

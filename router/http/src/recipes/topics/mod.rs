@@ -1,22 +1,4 @@
-//! The HTTP API of topics, at `/v1/topics`.
-//!
-//! ```text
-//!  GET    /v1/topics                            the topic names
-//!  GET    …/{topic}                             the offsets and the retention policy
-//!  PUT    …/{topic}                             {"retention": {"messages_max", "bytes_max", "age_seconds_max"}}
-//!  DELETE …/{topic}
-//!  POST   …/{topic}/messages                    {"messages": [{"key", "value"|"value64", "content_type"}]}
-//!  POST   …/{topic}/message                     publishes the body as one message; ?key=
-//!  GET    …/{topic}/messages                    a page: ?from=first|last|OFFSET, ?limit, ?key
-//!  GET    …/{topic}/subscribe                   a stream; Last-Event-ID is the last offset received
-//!  GET    …/{topic}/consumers                   durable consumers
-//!  PUT    …/{topic}/consumers/{name}            {"from", "shared"}
-//!  GET, DELETE
-//!  GET    …/consumers/{name}/messages           a page from the first unacknowledged offset; also …/subscribe
-//!  POST   …/consumers/{name}/ack                {"offset"}; for a shared consumer also {"from", "to"}
-//!  POST   …/consumers/{name}/seek               {"offset"}
-//!  POST   …/consumers/{name}/fetch              {"member", "count", "visible", "wait"}
-//! ```
+//! The HTTP API of topics.
 
 mod consumers;
 mod described;
@@ -24,14 +6,12 @@ mod messages;
 mod stream;
 
 use caucus_recipes::topics::{self, Error, Policy, StartOffset};
-use http::{Method, Response};
 
 use crate::body::or_default;
-use crate::call::{self, HttpCall, TIMEOUT};
+use crate::call::HttpCall;
 use crate::json::ObjectWriter;
 use crate::params::{Params, impossible};
 use crate::problem::{Code, Problem, invalid};
-use crate::recipes::listing;
 use crate::reply::{self, Answer};
 
 pub(crate) use self::described::operations;
@@ -44,48 +24,20 @@ struct TopicBody {
     retention: Policy,
 }
 
-pub(crate) async fn handle(call: HttpCall<'_>) -> Result<Response<reply::Body>, Problem> {
-    let segments = call.segments();
-    let Some(topic) = segments.first() else {
-        return listing::names(call, "topic", "topics")
-            .await
-            .map(reply::whole);
-    };
-    let topic = call::name(topic)?;
-    let answer = match segments[1..] {
-        [] => one(call, &topic).await,
-        ["messages"] if call.method() == Method::GET => messages::page(call, &topic).await,
-        ["messages"] => messages::publish_many(call, &topic).await,
-        ["message"] => messages::publish_one(call, &topic).await,
-        ["subscribe"] => return stream::begin_at(call, &topic).await,
-        ["consumers"] => consumers::list(call, &topic).await,
-        ["consumers", name] => consumers::one(call, &topic, &call::name(name)?).await,
-        ["consumers", name, "subscribe"] => {
-            return stream::begin_as(call, &topic, &call::name(name)?).await;
-        }
-        ["consumers", name, what] => consumers::work(call, &topic, &call::name(name)?, what).await,
-        _ => Err(call.no_route()),
-    };
-    answer.map(reply::whole)
+async fn set(mut call: HttpCall<'_>, topic: &str) -> Result<Answer, Problem> {
+    let (requested, _) = call.json::<TopicBody>().await?;
+    topics::set_policy(call.frontend, topic, &requested.retention, call.deadline).await?;
+    show(call, topic).await
 }
 
-async fn one(mut call: HttpCall<'_>, topic: &str) -> Result<Answer, Problem> {
-    let deadline = call.deadline(&call.params(TIMEOUT)?)?;
-    let frontend = call.frontend;
-    match *call.method() {
-        Method::GET => {}
-        Method::PUT => {
-            let (requested, _) = call.json::<TopicBody>().await?;
-            topics::set_policy(frontend, topic, &requested.retention, deadline).await?;
-        }
-        Method::DELETE => {
-            let revision = topics::remove(frontend, topic, deadline).await?;
-            return Ok(reply::done_at(revision));
-        }
-        _ => return Err(Problem::method_not_allowed("GET, PUT, DELETE")),
-    }
-    let status = topics::show(frontend, topic, deadline).await?;
-    Ok(reply::object_at(frontend.highest(), |object| {
+async fn remove(call: HttpCall<'_>, topic: &str) -> Result<Answer, Problem> {
+    let revision = topics::remove(call.frontend, topic, call.deadline).await?;
+    Ok(reply::done_at(revision))
+}
+
+async fn show(call: HttpCall<'_>, topic: &str) -> Result<Answer, Problem> {
+    let status = topics::show(call.frontend, topic, call.deadline).await?;
+    Ok(reply::object_at(call.frontend.highest(), |object| {
         object.text("topic", topic);
         object.number("first", status.first);
         object.number("next", status.next);

@@ -2,46 +2,32 @@
 
 use bytes::Bytes;
 use caucus_recipes::topics::{self, Error, StartOffset, StoredMessage, Subscription};
-use http::Response;
-use tokio::time::Instant;
 
 use super::begin;
 use super::messages::write_message;
 use crate::call::HttpCall;
 use crate::frames::{self, Frames, MessageSource};
 use crate::problem::Problem;
-use crate::reply;
-
-pub(super) const AS_PARAMS: &[&str] = &["timeout", "key"];
-pub(super) const AT_PARAMS: &[&str] = &["timeout", "from", "key"];
+use crate::reply::Streamed;
 
 pub(super) async fn begin_as(
     call: HttpCall<'_>,
     topic: &str,
     name: &str,
-) -> Result<Response<reply::Body>, Problem> {
-    call.only("GET")?;
-    let (params, deadline) = call.query(AS_PARAMS)?;
-    let (consumer, _) = topics::consumer(call.frontend, topic, name, deadline).await?;
+) -> Result<Streamed, Problem> {
+    let (consumer, _) = topics::consumer(call.frontend, topic, name, call.deadline).await?;
     if consumer.shared {
         let why = "a shared consumer must use `fetch`";
         return Err(Error::Kind(why).into());
     }
-    let key = params.get("key").map(Bytes::copy_from_slice);
     let from = resumed(&call)?.unwrap_or(StartOffset::Offset(consumer.acked));
-    stream(call, topic, from, key, deadline).await
+    stream(call, topic, from).await
 }
 
-pub(super) async fn begin_at(
-    call: HttpCall<'_>,
-    topic: &str,
-) -> Result<Response<reply::Body>, Problem> {
-    call.only("GET")?;
-    let (params, deadline) = call.query(AT_PARAMS)?;
-    let key = params.get("key").map(Bytes::copy_from_slice);
-    let requested = begin(&params)?.unwrap_or(StartOffset::Last);
+pub(super) async fn begin_at(call: HttpCall<'_>, topic: &str) -> Result<Streamed, Problem> {
+    let requested = begin(call.params)?.unwrap_or(StartOffset::Last);
     let from = resumed(&call)?.unwrap_or(requested);
-    stream(call, topic, from, key, deadline).await
+    stream(call, topic, from).await
 }
 
 /// Returns the position after the last message that a resuming client received.
@@ -50,20 +36,13 @@ fn resumed(call: &HttpCall<'_>) -> Result<Option<StartOffset>, Problem> {
     Ok(last.map(|last| StartOffset::Offset(last + 1)))
 }
 
-async fn stream(
-    call: HttpCall<'_>,
-    topic: &str,
-    from: StartOffset,
-    key: Option<Bytes>,
-    deadline: Instant,
-) -> Result<Response<reply::Body>, Problem> {
+async fn stream(call: HttpCall<'_>, topic: &str, from: StartOffset) -> Result<Streamed, Problem> {
     let subscribed = Subscribed {
-        subscription: Subscription::open(call.frontend, topic, from, deadline).await?,
-        key,
+        subscription: Subscription::open(call.frontend, topic, from, call.deadline).await?,
+        key: call.params.get("key").map(Bytes::copy_from_slice),
     };
     let frames = Frames::requested(call.parts);
-    let answer = frames::respond(frames, None, call.shutdown, subscribed);
-    Ok(reply::streamed(answer))
+    Ok(frames::respond(frames, None, call.shutdown, subscribed))
 }
 
 /// A stream of messages. A `gone` event reports messages that retention removed before delivery.

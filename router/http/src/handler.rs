@@ -1,0 +1,75 @@
+//! Adapts the functions that operations name to one type, which the routing table stores.
+
+use futures::future::{BoxFuture, TryFutureExt as _};
+use http::{Response, StatusCode};
+use serde_json::Value;
+
+use crate::call::HttpCall;
+use crate::problem::Problem;
+use crate::reply::{self, Answer, Body};
+
+pub(crate) type Handled = Result<Response<Body>, Problem>;
+
+/// The parameters of a path, in order. Unused entries are empty.
+pub(crate) type PathParams<'a> = [&'a str; 2];
+
+pub(crate) type BoxedHandler =
+    Box<dyn for<'a> Fn(HttpCall<'a>, PathParams<'a>) -> BoxFuture<'a, Handled> + Send + Sync>;
+
+/// An `async fn` that takes the request and the `N` parameters of its path.
+pub(crate) trait HandlerFn<'a, const N: usize> {
+    fn start(&self, call: HttpCall<'a>, path: PathParams<'a>) -> BoxFuture<'a, Handled>;
+}
+
+impl<'a, F, T, R: HandlerOutput> HandlerFn<'a, 0> for F
+where
+    F: Fn(HttpCall<'a>) -> T,
+    T: Future<Output = Result<R, Problem>> + Send + 'a,
+{
+    fn start(&self, call: HttpCall<'a>, _: PathParams<'a>) -> BoxFuture<'a, Handled> {
+        Box::pin(self(call).map_ok(R::into_response))
+    }
+}
+
+impl<'a, F, T, R: HandlerOutput> HandlerFn<'a, 1> for F
+where
+    F: Fn(HttpCall<'a>, &'a str) -> T,
+    T: Future<Output = Result<R, Problem>> + Send + 'a,
+{
+    fn start(&self, call: HttpCall<'a>, path: PathParams<'a>) -> BoxFuture<'a, Handled> {
+        Box::pin(self(call, path[0]).map_ok(R::into_response))
+    }
+}
+
+impl<'a, F, T, R: HandlerOutput> HandlerFn<'a, 2> for F
+where
+    F: Fn(HttpCall<'a>, &'a str, &'a str) -> T,
+    T: Future<Output = Result<R, Problem>> + Send + 'a,
+{
+    fn start(&self, call: HttpCall<'a>, path: PathParams<'a>) -> BoxFuture<'a, Handled> {
+        Box::pin(self(call, path[0], path[1]).map_ok(R::into_response))
+    }
+}
+
+/// A buffered response, a streaming response, or the JSON body of a 200 response.
+pub(crate) trait HandlerOutput: 'static {
+    fn into_response(self) -> Response<Body>;
+}
+
+impl HandlerOutput for Answer {
+    fn into_response(self) -> Response<Body> {
+        reply::whole(self)
+    }
+}
+
+impl HandlerOutput for reply::Streamed {
+    fn into_response(self) -> Response<Body> {
+        reply::streamed(self)
+    }
+}
+
+impl HandlerOutput for Value {
+    fn into_response(self) -> Response<Body> {
+        reply::whole(reply::value(StatusCode::OK, &self))
+    }
+}
