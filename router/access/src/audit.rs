@@ -172,16 +172,6 @@ impl Frontend {
         }
     }
 
-    /// Like [`admit_change`](Self::admit_change), for a request to the placement group.
-    pub(super) async fn admit_placement_change(
-        &self,
-        draft: Option<AuditDraft>,
-        deadline: Instant,
-    ) -> Result<Option<PendingAuditLine>, PlacementError> {
-        let admitted = self.admit_change(draft, deadline).await;
-        admitted.map_err(|error| PlacementError::NotSent(error.to_string()))
-    }
-
     /// Admits a request and records it as done, for a request whose line does not depend on its result.
     pub(super) async fn record_admitted(
         &self,

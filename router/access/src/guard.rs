@@ -7,7 +7,7 @@ use bytes::Bytes;
 use caucus_accounts::{Access, ClusterPrivilege};
 use caucus_api::placement::operate::Operation;
 use caucus_api::placement::{
-    HealthSummary, Load, OperationResult, Reported, TimeMarks, TimesQuery,
+    ConsistencyResponse, HealthSummary, Load, OperationResult, Reported, TimeMarks, TimesQuery,
 };
 use caucus_api::shard::{self, NoOpMode, Reply, Span, Txn, Write};
 use caucus_api::znode;
@@ -22,7 +22,7 @@ use tokio::time::Instant;
 
 use super::AuthAction;
 use super::alarms::StoreEffect;
-use super::audit::{self, AuditDraft, audited};
+use super::audit::{self, AuditDraft, PendingAuditLine, audited};
 use crate::Frontend;
 
 /// Key operations, with the same semantics as the router's.
@@ -124,25 +124,15 @@ impl Frontend {
     ) -> Result<(Read, Option<shard::Record>), Error> {
         self.enter(AuthAction::Key(Access::Read, &key), deadline)
             .await?;
-        if !is_same_znode(&key, &beside) {
-            self.allow_sibling(&beside, deadline).await?;
+        if !beside.is_empty() && !is_same_znode(&key, &beside) {
+            self.allow(AuthAction::Key(Access::Read, &beside), deadline)
+                .await?;
         }
         let read = self
             .shared
             .router
             .get_with_sibling((key, beside), mode, at_least, deadline);
         read.await
-    }
-
-    /// Checks read permission on the additional key of a read. An empty key means that there is none.
-    async fn allow_sibling(&self, sibling: &[u8], deadline: Instant) -> Result<(), Error> {
-        match sibling.is_empty() {
-            true => Ok(()),
-            false => {
-                self.allow(AuthAction::Key(Access::Read, sibling), deadline)
-                    .await
-            }
-        }
     }
 
     /// Reads one key from a nearby replica. The read requires read permission.
@@ -182,10 +172,29 @@ impl Frontend {
     ) -> Result<Page, Error> {
         let auth_action = AuthAction::Range(Access::Read, &listing.start, &listing.end);
         self.enter(auth_action, deadline).await?;
-        if !is_same_znode(&listing.beside, &listing.start) {
-            self.allow_sibling(&listing.beside, deadline).await?;
+        if !listing.beside.is_empty() && !is_same_znode(&listing.beside, &listing.start) {
+            self.allow(AuthAction::Key(Access::Read, &listing.beside), deadline)
+                .await?;
         }
         self.shared.router.list(listing, at_least, deadline).await
+    }
+
+    /// Visits the items of all pages of a listing at one revision, and returns that revision.
+    pub async fn scan(
+        &self,
+        mut listing: Listing,
+        deadline: Instant,
+        mut visit: impl FnMut(shard::Item),
+    ) -> Result<Revision, Error> {
+        loop {
+            let page = self.list(&listing, Revision(0), deadline).await?;
+            let revision = *listing.revision.get_or_insert(page.revision);
+            page.items.into_iter().for_each(&mut visit);
+            match page.next {
+                Some(next) => listing.start = next,
+                None => return Ok(revision),
+            }
+        }
     }
 
     /// Executes a transaction. The principal needs permission for every branch.
@@ -339,18 +348,46 @@ impl Frontend {
             Operation::ChangeAccounts(_) => ClusterPrivilege::Admin,
             _ => ClusterPrivilege::Rebalance,
         };
+        let about = || format!("{operation:?}");
+        let line = self.admit_to_placement(duty, about, deadline).await?;
+        let work = self.shared.router.operate(operation, deadline);
+        audited(line, work.await)
+    }
+
+    /// Returns the state of a group's consistency checks, which requires the `status` privilege. With `start`, also
+    /// starts a check, which requires the `rebalance` privilege and is audited.
+    pub async fn consistency(
+        &self,
+        group: GroupId,
+        start: bool,
+        deadline: Instant,
+    ) -> Result<ConsistencyResponse, PlacementError> {
+        let duty = match start {
+            true => ClusterPrivilege::Rebalance,
+            false => ClusterPrivilege::Status,
+        };
+        let about = || format!("Verify({group})");
+        let line = self.admit_to_placement(duty, about, deadline).await?;
+        let work = self.shared.router.consistency(group, start, deadline);
+        audited(line, work.await)
+    }
+
+    /// Authorizes a request to the placement group, and begins its audit line.
+    async fn admit_to_placement(
+        &self,
+        duty: ClusterPrivilege,
+        about: impl FnOnce() -> String,
+        deadline: Instant,
+    ) -> Result<Option<PendingAuditLine>, PlacementError> {
         let allowed = self.require(duty, deadline).await;
         allowed.map_err(|error| PlacementError::Refused(error.to_string()))?;
         let draft = match duty {
-            ClusterPrivilege::Rebalance => {
-                self.draft("operate", || format!("{operation:?}").into())
-            }
+            ClusterPrivilege::Rebalance => self.draft("operate", || about().into()),
             // Queries are not audited, and account changes have their own audit lines.
             ClusterPrivilege::None | ClusterPrivilege::Status | ClusterPrivilege::Admin => None,
         };
-        let line = self.admit_placement_change(draft, deadline).await?;
-        let work = self.shared.router.operate(operation, deadline);
-        audited(line, work.await)
+        let admitted = self.admit_change(draft, deadline).await;
+        admitted.map_err(|error| PlacementError::NotSent(error.to_string()))
     }
 
     /// Sends an operator request to a group, if the principal has the privilege for it. The outer error means that the
@@ -369,125 +406,68 @@ impl Frontend {
     }
 }
 
-/// Operations that reveal no keys and need no permission.
-impl Frontend {
+/// Exposes the router's methods of the same names, for operations that reveal no keys and need no permission.
+macro_rules! unrestricted {
+    ($($(#[$about:meta])* fn $name:ident($($argument:ident: $type:ty),*) -> $result:ty;)*) => {
+        impl Frontend {
+            $($(#[$about])* #[inline] pub fn $name(&self, $($argument: $type),*) -> $result {
+                self.shared.router.$name($($argument),*)
+            })*
+        }
+    };
+    ($($(#[$about:meta])* async fn $name:ident($($argument:ident: $type:ty),*) -> $result:ty;)*) => {
+        impl Frontend {
+            $($(#[$about])* pub async fn $name(&self, $($argument: $type),*) -> $result {
+                self.shared.router.$name($($argument),*).await
+            })*
+        }
+    };
+}
+
+unrestricted! {
     /// Returns the router's options.
-    #[inline]
-    pub fn options(&self) -> &RouterOptions {
-        self.shared.router.options()
-    }
-
+    fn options() -> &RouterOptions;
     /// The highest revision that this node has seen in a response.
-    #[inline]
-    pub fn highest(&self) -> Revision {
-        self.shared.router.highest()
-    }
-
-    /// The last revision that the oracle has granted.
-    pub async fn granted(&self, deadline: Instant) -> Result<Revision, Error> {
-        self.shared.router.granted(deadline).await
-    }
-
-    /// The time marks that a query selects, or `None` if the cluster's format level records no times.
-    pub async fn time_marks(
-        &self,
-        query: TimesQuery,
-        deadline: Instant,
-    ) -> Result<Option<TimeMarks>, Error> {
-        self.shared.router.time_marks(query, deadline).await
-    }
-
-    /// Rejects a revision that the oracle has not granted.
-    pub async fn check_granted(&self, at: Revision, deadline: Instant) -> Result<(), Error> {
-        self.shared.router.check_granted(at, deadline).await
-    }
-
-    /// A revision at which nearby replicas can serve the spans, if one is known.
-    pub async fn near_revision(
-        &self,
-        spans: &[Span],
-        deadline: Instant,
-    ) -> Result<Option<Revision>, Error> {
-        self.shared.router.near_revision(spans, deadline).await
-    }
-
-    /// The revision up to which a replica of every group of the spans is complete.
-    pub async fn lowest_revision(
-        &self,
-        spans: &[Span],
-        deadline: Instant,
-    ) -> Result<Revision, Error> {
-        self.shared.router.lowest_revision(spans, deadline).await
-    }
-
-    /// Whether the oracle answers a request that is sent now.
-    pub async fn has_oracle(&self) -> bool {
-        self.shared.router.has_oracle().await
-    }
-
-    /// Like [`has_oracle`](Self::has_oracle), but may return an earlier result instead of waiting.
-    pub async fn had_oracle(&self) -> bool {
-        self.shared.router.had_oracle().await
-    }
-
+    fn highest() -> Revision;
     /// The newest cluster map, if this node has one.
-    #[inline]
-    pub fn map(&self) -> Option<Arc<ClusterMap>> {
-        self.shared.router.map()
-    }
-
-    /// Waits for a cluster map that is newer than `epoch`; `None` after the deadline.
-    pub async fn map_after(&self, epoch: Epoch, deadline: Instant) -> Option<Arc<ClusterMap>> {
-        self.shared.router.map_after(epoch, deadline).await
-    }
-
+    fn map() -> Option<Arc<ClusterMap>>;
     /// The last known leader of a group.
-    #[inline]
-    pub fn leader(&self, group: GroupId) -> Option<NodeId> {
-        self.shared.router.leader(group)
-    }
-
+    fn leader(group: GroupId) -> Option<NodeId>;
     /// The last known leader and term of the placement group.
-    #[inline]
-    pub fn placement_facts(&self) -> PlacementFacts {
-        self.shared.router.placement_facts()
-    }
-
-    /// The placement leader's report on nodes and leaders; `None` after the deadline.
-    pub async fn placement_report(&self, deadline: Instant) -> Option<Reported> {
-        self.shared.router.placement_report(deadline).await
-    }
-
-    /// The result contains key names, which the caller must filter with [`may_see_key`](Self::may_see_key).
-    pub async fn load(&self, deadline: Instant) -> Option<Load> {
-        self.shared.router.load(deadline).await
-    }
-
-    /// Whether the node has caught up and every data group responds.
-    pub async fn readiness(&self, deadline: Instant) -> Readiness {
-        self.shared.router.readiness(deadline).await
-    }
-
-    /// Whether the node has caught up and at least one data group responds.
-    pub async fn node_readiness(&self, deadline: Instant) -> Readiness {
-        self.shared.router.node_readiness(deadline).await
-    }
-
-    /// The health of the cluster according to the placement leader.
-    pub async fn health(&self, deadline: Instant) -> HealthSummary {
-        self.shared.router.health(deadline).await
-    }
-
+    fn placement_facts() -> PlacementFacts;
     /// The number of revisions that automatic compaction keeps, if new writes alone can make it discard history.
-    pub fn revisions_kept(&self) -> Option<u64> {
-        self.shared.router.revisions_kept()
-    }
-
+    fn revisions_kept() -> Option<u64>;
     /// Whether the node is about to shut down.
-    #[inline]
-    pub fn is_leaving(&self) -> bool {
-        self.shared.router.is_leaving()
-    }
+    fn is_leaving() -> bool;
+}
+
+unrestricted! {
+    /// The last revision that the oracle has granted.
+    async fn granted(deadline: Instant) -> Result<Revision, Error>;
+    /// The time marks that a query selects, or `None` if the cluster's format level records no times.
+    async fn time_marks(query: TimesQuery, deadline: Instant) -> Result<Option<TimeMarks>, Error>;
+    /// Rejects a revision that the oracle has not granted.
+    async fn check_granted(at: Revision, deadline: Instant) -> Result<(), Error>;
+    /// A revision at which nearby replicas can serve the spans, if one is known.
+    async fn near_revision(spans: &[Span], deadline: Instant) -> Result<Option<Revision>, Error>;
+    /// The revision up to which a replica of every group of the spans is complete.
+    async fn lowest_revision(spans: &[Span], deadline: Instant) -> Result<Revision, Error>;
+    /// Whether the oracle answers a request that is sent now.
+    async fn has_oracle() -> bool;
+    /// Like [`has_oracle`](Self::has_oracle), but may return an earlier result instead of waiting.
+    async fn had_oracle() -> bool;
+    /// Waits for a cluster map that is newer than `epoch`; `None` after the deadline.
+    async fn map_after(epoch: Epoch, deadline: Instant) -> Option<Arc<ClusterMap>>;
+    /// The placement leader's report on nodes and leaders; `None` after the deadline.
+    async fn placement_report(deadline: Instant) -> Option<Reported>;
+    /// The result contains key names, which the caller must filter with [`may_see_key`](Self::may_see_key).
+    async fn load(deadline: Instant) -> Option<Load>;
+    /// Whether the node has caught up and every data group responds.
+    async fn readiness(deadline: Instant) -> Readiness;
+    /// Whether the node has caught up and at least one data group responds.
+    async fn node_readiness(deadline: Instant) -> Readiness;
+    /// The health of the cluster according to the placement leader.
+    async fn health(deadline: Instant) -> HealthSummary;
 }
 
 /// Whether `key` is a znode and `directory` is its directory record. A znode's stat is stored in both records, so read

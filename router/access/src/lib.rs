@@ -20,7 +20,6 @@ mod alarms;
 mod audit;
 mod auth_action;
 mod budget;
-mod consistency;
 mod contents;
 mod entry;
 mod execute;

@@ -41,25 +41,18 @@ pub(crate) async fn scan_prefix(
     frontend: &Frontend,
     prefix: &Bytes,
     deadline: Instant,
-    mut visit: impl FnMut(Item),
+    visit: impl FnMut(Item),
 ) -> Result<Revision, Error> {
     let revision = frontend.granted(deadline).await?;
     let (start, end) = prefix_range(prefix);
-    let mut listing = Listing {
+    let listing = Listing {
         start,
         end,
         limit: PAGE_KEYS_MAX,
         revision: Some(revision),
         ..Listing::default()
     };
-    loop {
-        let page = frontend.list(&listing, Revision(0), deadline).await?;
-        page.items.into_iter().for_each(&mut visit);
-        match page.next {
-            Some(next) => listing.start = next,
-            None => return Ok(revision),
-        }
-    }
+    frontend.scan(listing, deadline, visit).await
 }
 
 /// The changes to a key range, in order, without gaps and grouped by revision.

@@ -96,23 +96,6 @@ fn descendants(root: &Bytes, path: &str) -> Listing {
     }
 }
 
-/// Visits the records of a listing at one revision, and returns that revision.
-async fn scan(
-    frontend: &Frontend,
-    mut listing: Listing,
-    deadline: Instant,
-    mut visit: impl FnMut(&Item),
-) -> Result<Revision, Error> {
-    loop {
-        let page = frontend.list(&listing, Revision(0), deadline).await?;
-        page.items.iter().for_each(&mut visit);
-        match page.next {
-            Some(next) => (listing.start, listing.revision) = (next, Some(page.revision)),
-            None => return Ok(page.revision),
-        }
-    }
-}
-
 /// Returns the number of a znode's descendants.
 pub(super) async fn count_below(
     frontend: &Frontend,
@@ -121,11 +104,12 @@ pub(super) async fn count_below(
     deadline: Instant,
 ) -> Result<u64, Error> {
     let (mut count, top) = (0, znode::key(root, b"/"));
-    let visit = |item: &Item| {
+    let visit = |item: Item| {
         let is_znode = item.record.as_ref().is_some_and(|it| it.znode.is_some());
         count += u64::from(is_znode && item.key != top);
     };
-    scan(frontend, descendants(root, path), deadline, visit).await?;
+    let listing = descendants(root, path);
+    frontend.scan(listing, deadline, visit).await?;
     Ok(count)
 }
 
@@ -137,7 +121,7 @@ async fn measure(
     deadline: Instant,
 ) -> Result<SubtreeSize, Error> {
     let (mut size, mut key_bytes, mut owned_bytes) = (SubtreeSize::default(), 0, 0);
-    let visit = |item: &Item| {
+    let visit = |item: Item| {
         key_bytes += item.key.len() as u64;
         let record = item.record.as_ref().filter(|it| it.znode.is_some());
         let Some((record, path)) = record.zip(znode::path(root, &item.key)) else {
@@ -153,7 +137,8 @@ async fn measure(
             }
         }
     };
-    let revision = scan(frontend, descendants(root, path), deadline, visit).await?;
+    let listing = descendants(root, path);
+    let revision = frontend.scan(listing, deadline, visit).await?;
     let totals = Listing {
         count_only: true,
         revision: Some(revision),
