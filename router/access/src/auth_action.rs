@@ -64,43 +64,29 @@ impl AuthAction<'_> {
             Access::Write => "write",
             Access::ReadWrite => "read and write",
         };
-        match *self {
-            AuthAction::SignedIn => format!("the user `{user}` may not perform this operation"),
-            AuthAction::Compact => {
-                format!("the user `{user}` needs a role with the privilege `compact`")
-            }
+        let reason = match *self {
+            AuthAction::SignedIn => "may not perform this operation".to_owned(),
+            AuthAction::Compact => "needs a role with the privilege `compact`".to_owned(),
             AuthAction::Lease(id) => format!(
-                "the user `{user}` may not use the lease {id:016x}: it belongs to another user, or has keys that `{user}` may not write"
+                "may not use the lease {id:016x}: it belongs to another user, or has keys that `{user}` may not write"
             ),
             AuthAction::ClusterPrivilege(duty) => {
                 let duty = format!("{duty:?}").to_lowercase();
-                format!("the user `{user}` needs a role with the privilege `{duty}`")
+                format!("needs a role with the privilege `{duty}`")
             }
-            AuthAction::Key(access, key) => {
-                format!(
-                    "the user `{user}` may not {} `{}`",
-                    verb(access),
-                    shown(key)
-                )
-            }
-            AuthAction::Range(access, start, []) => {
-                format!(
-                    "the user `{user}` may not {} all keys from `{}` onward",
-                    verb(access),
-                    shown(start)
-                )
-            }
+            AuthAction::Key(access, key) => format!("may not {} `{}`", verb(access), shown(key)),
             AuthAction::Range(access, start, end) => {
-                let (start, end) = (shown(start), shown(end));
-                format!(
-                    "the user `{user}` may not {} all keys in the range [`{start}`, `{end}`)",
-                    verb(access)
-                )
+                let keys = match end {
+                    [] => format!("from `{}` onward", shown(start)),
+                    _ => format!("in the range [`{}`, `{}`)", shown(start), shown(end)),
+                };
+                format!("may not {} all keys {keys}", verb(access))
             }
-            AuthAction::Txn(_) => format!(
-                "the user `{user}` lacks permission for a compare or an operation of the transaction"
-            ),
-        }
+            AuthAction::Txn(_) => {
+                "lacks permission for a compare or an operation of the transaction".to_owned()
+            }
+        };
+        format!("the user `{user}` {reason}")
     }
 }
 

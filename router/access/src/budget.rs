@@ -10,7 +10,6 @@ use caucus_router::Error;
 
 use crate::Frontend;
 use crate::limits::limited;
-use crate::metrics::Limit;
 
 /// The size that a request counts in addition to its headers and its body.
 const REQUEST_OVERHEAD_BYTES: usize = 1 << 10;
@@ -40,9 +39,9 @@ impl BudgetPool {
 
     fn refusal(self, is_trusted: bool) -> Error {
         let (limit, state) = match self {
-            BudgetPool::Requests => (Limit::ConnectionRequests, "requests in progress"),
-            BudgetPool::Responses => (Limit::ConnectionResponses, "unread responses"),
-            BudgetPool::Watches => (Limit::ConnectionWatches, "watches"),
+            BudgetPool::Requests => ("connection_requests", "requests in progress"),
+            BudgetPool::Responses => ("connection_responses", "unread responses"),
+            BudgetPool::Watches => ("connection_watches", "watches"),
         };
         let (connection, remedy) = match is_trusted {
             true => ("a connection", "use more connections"),

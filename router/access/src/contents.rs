@@ -97,10 +97,6 @@ impl From<LeaseError> for ContentsError {
 impl Frontend {
     /// Returns the backup's revision and a stream of encoded entries (`caucus_api::backup`). The last entry reports
     /// success or failure.
-    ///
-    /// # Errors
-    ///
-    /// See [`ContentsError`].
     pub async fn contents(
         &self,
         wanted: BackupSelection,

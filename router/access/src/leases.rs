@@ -18,6 +18,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use caucus_accounts::Access;
 use caucus_api::shard::{Put, Txn, Write};
+use caucus_api::txn::for_each_operation;
 use caucus_api::{LeaseStepKind, TxnOp, WriteAction};
 use caucus_ring::Revision;
 use caucus_router::{Error, Granted, IdempotencyKey, LeaseError, LeaseStatus, Outcome};
@@ -105,15 +106,13 @@ impl Uses {
 
 /// Records the owner in every grant of a transaction.
 fn set_owner(txn: &mut Txn, owner: &str) {
-    for operation in txn.then.iter_mut().chain(&mut txn.otherwise) {
-        if let Some(TxnOp::Txn(inner)) = &mut operation.operation {
-            set_owner(inner, owner);
-        } else if let Some(TxnOp::Lease(step)) = &mut operation.operation
+    for_each_operation(txn, &mut |operation| {
+        if let TxnOp::Lease(step) = operation
             && step.kind() == LeaseStepKind::Grant
         {
             owner.clone_into(&mut step.owner);
         }
-    }
+    });
 }
 
 /// The router's lease operations.
@@ -288,17 +287,12 @@ impl Frontend {
         deadline: Instant,
     ) -> Result<(), Error> {
         let mut uses = Uses::default();
-        if let Some(WriteAction::Put(put)) = &write.action
-            && put.lease != 0
-            && !self.may_use_all_leases()
-        {
-            uses.attach(&write.key, Some(put), &[]);
-        } else if let Some(WriteAction::Txn(txn)) = &write.action
-            && !self.may_use_all_leases()
-        {
-            uses.collect(txn);
-        } else {
-            return Ok(());
+        match &write.action {
+            Some(WriteAction::Put(put)) if put.lease != 0 && !self.may_use_all_leases() => {
+                uses.attach(&write.key, Some(put), &[]);
+            }
+            Some(WriteAction::Txn(txn)) if !self.may_use_all_leases() => uses.collect(txn),
+            _ => return Ok(()),
         }
         Box::pin(self.allow_uses(uses.into_list(), deadline)).await
     }

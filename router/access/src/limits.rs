@@ -18,7 +18,7 @@ use caucus_router::{Error, Granted, LeaseError, Listing, Op, OpAnswer, Outcome, 
 use tokio::time::{Instant, timeout_at};
 
 use super::Principal;
-use crate::metrics::{self, Limit};
+use crate::metrics::{LIMITS_REFUSALS_TOTAL, show_used};
 use crate::{Frontend, not_applied};
 
 /// The burst allowance of an idle user, as a duration at the allowed rate.
@@ -97,8 +97,9 @@ impl Growth {
     }
 }
 
-pub(crate) fn limited(limit: Limit, is_write: bool, why: String) -> Error {
-    metrics::refused_at(limit).increment(1);
+/// Counts a refusal under the label `limit`, and returns its error.
+pub(crate) fn limited(limit: &'static str, is_write: bool, why: String) -> Error {
+    metrics::counter!(LIMITS_REFUSALS_TOTAL, "limit" => limit).increment(1);
     Error {
         reason: Reason::Limited(why),
         outcome: match is_write {
@@ -135,7 +136,7 @@ impl Frontend {
                 "the user `{name}` is limited to {} requests per second per node",
                 limits.requests
             );
-            return Err(limited(Limit::Requests, is_write, why));
+            return Err(limited("requests", is_write, why));
         }
         usage.due = Some(due + Duration::from_secs(1) / limits.requests);
         Ok(())
@@ -153,7 +154,7 @@ impl Frontend {
                 "the user `{name}` is limited to {} watches per node",
                 limits.watches
             );
-            return Err(limited(Limit::Watches, false, why));
+            return Err(limited("watches", false, why));
         }
         let one = usage.watches.clone();
         Ok(Some(WatchPermit { _one: one }))
@@ -191,7 +192,7 @@ impl Frontend {
             }
         }
         let why = format!("the user `{name}` is limited to {max} leases per node");
-        Err(limited(Limit::Leases, true, why).into())
+        Err(limited("leases", true, why).into())
     }
 
     /// Counts a granted lease against the principal's limit.
@@ -283,10 +284,7 @@ impl Frontend {
             return Ok(());
         };
         let prefix = String::from_utf8_lossy(&quota.prefix);
-        let why = format!(
-            "the quota allows at most {most} {} under `{prefix}`",
-            limit.name()
-        );
+        let why = format!("the quota allows at most {most} {limit} under `{prefix}`");
         Err(limited(limit, true, why))
     }
 
@@ -329,7 +327,7 @@ impl Frontend {
             bytes: page.bytes,
             until: begun + COUNT_INTERVAL_MIN.max(begun.elapsed() * COUNTING_PART),
         };
-        metrics::show_used(&quota.prefix, used.keys, used.bytes);
+        show_used(&quota.prefix, used.keys, used.bytes);
         *meter.used.lock().expect("the mutex is not poisoned") = Some(used);
         Ok(used)
     }
@@ -360,12 +358,12 @@ impl Meter {
 }
 
 /// Returns the limit that the additional keys and bytes would exceed, with its value.
-fn over(quota: &Quota, used: Used, keys: u64, bytes: u64) -> Option<(Limit, u64)> {
+fn over(quota: &Quota, used: Used, keys: u64, bytes: u64) -> Option<(&'static str, u64)> {
     let is_over = |most: u64, used: u64, more: u64| most > 0 && more > 0 && used + more > most;
     if is_over(quota.keys, used.keys, keys) {
-        return Some((Limit::Keys, quota.keys));
+        return Some(("keys", quota.keys));
     }
-    is_over(quota.bytes, used.bytes, bytes).then_some((Limit::Bytes, quota.bytes))
+    is_over(quota.bytes, used.bytes, bytes).then_some(("bytes", quota.bytes))
 }
 
 /// Collects the writes of all branches, because the executed branch is not known in advance.
@@ -428,8 +426,8 @@ mod tests {
         let until = Instant::now();
         let used = |keys, bytes| Used { keys, bytes, until };
         assert_eq!(over(&quota, used(9, 99), 1, 1), None);
-        assert_eq!(over(&quota, used(10, 50), 1, 1), Some((Limit::Keys, 10)));
-        assert_eq!(over(&quota, used(9, 99), 1, 2), Some((Limit::Bytes, 100)));
+        assert_eq!(over(&quota, used(10, 50), 1, 1), Some(("keys", 10)));
+        assert_eq!(over(&quota, used(9, 99), 1, 2), Some(("bytes", 100)));
         // Usage exceeds both limits, as after lowering a quota.
         assert_eq!(over(&quota, used(20, 200), 0, 0), None);
         let open = Quota { keys: 0, ..quota };

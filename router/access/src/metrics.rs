@@ -1,6 +1,6 @@
 //! Metrics of user limits, connection limits and quotas.
 
-use metrics::{Counter, counter, gauge};
+use metrics::gauge;
 
 caucus_metrics::table! {
     /// Requests rejected by a user limit, a connection limit or a prefix quota, by limit
@@ -9,39 +9,6 @@ caucus_metrics::table! {
     pub(crate) LIMITS_QUOTA_KEYS = describe_gauge "caucus_limits_quota_keys" in Count by "prefix";
     /// Bytes of keys and values under a prefix with a quota, as last counted by this node
     pub(crate) LIMITS_QUOTA_BYTES = describe_gauge "caucus_limits_quota_bytes" in Bytes by "prefix";
-}
-
-/// A resource that a user limit, a connection limit or a prefix quota restricts.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Limit {
-    Requests,
-    Watches,
-    Leases,
-    Keys,
-    Bytes,
-    ConnectionRequests,
-    ConnectionResponses,
-    ConnectionWatches,
-}
-
-impl Limit {
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Limit::Requests => "requests",
-            Limit::Watches => "watches",
-            Limit::Leases => "leases",
-            Limit::Keys => "keys",
-            Limit::Bytes => "bytes",
-            Limit::ConnectionRequests => "connection_requests",
-            Limit::ConnectionResponses => "connection_responses",
-            Limit::ConnectionWatches => "connection_watches",
-        }
-    }
-}
-
-/// Returns the counter of requests rejected by `limit`.
-pub(crate) fn refused_at(limit: Limit) -> Counter {
-    counter!(LIMITS_REFUSALS_TOTAL, "limit" => limit.name())
 }
 
 /// Updates the usage gauges of a prefix.
