@@ -2,226 +2,114 @@
 
 use tonic::{Code, Status};
 
-/// An etcd error. Clients match on its text.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
-pub enum Refusal {
+/// Declares each error with its gRPC status code and its text.
+macro_rules! refusals {
+    ($($(#[$about:meta])* $name:ident: $code:ident $text:tt,)*) => {
+        /// An etcd error.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
+        pub enum Refusal {
+            $($(#[$about])* #[doc = $text] #[error($text)] $name,)*
+        }
+
+        impl Refusal {
+            /// Returns the error's gRPC status code.
+            pub fn code(self) -> Code {
+                match self { $(Self::$name => Code::$code,)* }
+            }
+        }
+    };
+}
+
+refusals! {
     // KV
-    /// A key is empty.
-    #[error("etcdserver: key is not provided")]
-    EmptyKey,
+    EmptyKey: InvalidArgument "etcdserver: key is not provided",
     /// A put keeps the value or lease of a missing key, or a transaction has an empty operation.
-    #[error("etcdserver: key not found")]
-    KeyNotFound,
+    KeyNotFound: InvalidArgument "etcdserver: key not found",
     /// A put has both `ignore_value` and a value.
-    #[error("etcdserver: value is provided")]
-    ValueProvided,
+    ValueProvided: InvalidArgument "etcdserver: value is provided",
     /// A put has both `ignore_lease` and a lease.
-    #[error("etcdserver: lease is provided")]
-    LeaseProvided,
-    /// A transaction has too many operations.
-    #[error("etcdserver: too many operations in txn request")]
-    TooManyOps,
-    /// A transaction would write a key twice.
-    #[error("etcdserver: duplicate key given in txn request")]
-    DuplicateKey,
+    LeaseProvided: InvalidArgument "etcdserver: lease is provided",
+    TooManyOps: InvalidArgument "etcdserver: too many operations in txn request",
+    DuplicateKey: InvalidArgument "etcdserver: duplicate key given in txn request",
     /// The sort order or target is undefined (since etcd 3.5).
-    #[error("etcdserver: invalid sort option")]
-    InvalidSortOption,
-    /// The requested revision has been compacted.
-    #[error("etcdserver: mvcc: required revision has been compacted")]
-    Compacted,
-    /// The requested revision is in the future.
-    #[error("etcdserver: mvcc: required revision is a future revision")]
-    FutureRevision,
+    InvalidSortOption: InvalidArgument "etcdserver: invalid sort option",
+    Compacted: OutOfRange "etcdserver: mvcc: required revision has been compacted",
+    FutureRevision: OutOfRange "etcdserver: mvcc: required revision is a future revision",
     /// The storage quota is exceeded.
-    #[error("etcdserver: mvcc: database space exceeded")]
-    NoSpace,
+    NoSpace: ResourceExhausted "etcdserver: mvcc: database space exceeded",
 
     // Lease
-    /// There is no such lease.
-    #[error("etcdserver: requested lease not found")]
-    LeaseNotFound,
-    /// The lease id is in use.
-    #[error("etcdserver: lease already exists")]
-    LeaseExists,
-    /// The TTL exceeds the maximum.
-    #[error("etcdserver: too large lease TTL")]
-    LeaseTtlTooLarge,
+    LeaseNotFound: NotFound "etcdserver: requested lease not found",
+    LeaseExists: FailedPrecondition "etcdserver: lease already exists",
+    LeaseTtlTooLarge: OutOfRange "etcdserver: too large lease TTL",
 
     // Lock and election
     /// The lease of a client waiting for a lock has expired (since etcd 3.5; 3.4 reports the lock as acquired).
-    #[error("mutex: session is expired")]
-    SessionExpired,
-    /// A resign or proclaim request has no leader field.
-    #[error("\"leader\" field must be provided")]
-    LeaderNotProvided,
-    /// The election has no leader.
-    #[error("election: no leader")]
-    ElectionNoLeader,
+    SessionExpired: Unknown "mutex: session is expired",
+    LeaderNotProvided: Unknown "\"leader\" field must be provided",
+    ElectionNoLeader: Unknown "election: no leader",
     /// The caller of `Proclaim` is not the current leader.
-    #[error("election: not leader")]
-    ElectionNotLeader,
+    ElectionNotLeader: Unknown "election: not leader",
 
     // Cluster
     /// Another member has this address.
-    #[error("etcdserver: Peer URLs already exists")]
-    PeerUrlExists,
+    PeerUrlExists: FailedPrecondition "etcdserver: Peer URLs already exists",
     /// The change would leave too few running members.
-    #[error("etcdserver: re-configuration failed due to not enough started members")]
-    MemberNotEnoughStarted,
-    /// A member URL is invalid or missing.
-    #[error("etcdserver: given member URLs are invalid")]
-    MemberBadUrls,
-    /// There is no such member.
-    #[error("etcdserver: member not found")]
-    MemberNotFound,
-    /// Only a learner can be promoted.
-    #[error("etcdserver: can only promote a learner member")]
-    MemberNotLearner,
+    MemberNotEnoughStarted: FailedPrecondition "etcdserver: re-configuration failed due to not enough started members",
+    MemberBadUrls: InvalidArgument "etcdserver: given member URLs are invalid",
+    MemberNotFound: NotFound "etcdserver: member not found",
+    MemberNotLearner: FailedPrecondition "etcdserver: can only promote a learner member",
 
     // Maintenance
     /// Leadership cannot be transferred to this member.
-    #[error("etcdserver: bad leader transferee")]
-    BadLeaderTransferee,
-    /// The downgrade target version is malformed.
-    #[error("etcdserver: wrong downgrade target version format")]
-    WrongDowngradeVersionFormat,
+    BadLeaderTransferee: FailedPrecondition "etcdserver: bad leader transferee",
+    WrongDowngradeVersionFormat: InvalidArgument "etcdserver: wrong downgrade target version format",
     /// The downgrade target is not the previous version.
-    #[error("etcdserver: invalid downgrade target version")]
-    InvalidDowngradeTargetVersion,
+    InvalidDowngradeTargetVersion: InvalidArgument "etcdserver: invalid downgrade target version",
 
     // Auth
-    /// Authentication is disabled.
-    #[error("etcdserver: authentication is not enabled")]
-    AuthNotEnabled,
-    /// The user name is empty.
-    #[error("etcdserver: user name is empty")]
-    UserEmpty,
-    /// There is no such user.
-    #[error("etcdserver: user name not found")]
-    UserNotFound,
-    /// The role name is empty.
-    #[error("etcdserver: role name is empty")]
-    RoleEmpty,
-    /// There is no such role.
-    #[error("etcdserver: role name not found")]
-    RoleNotFound,
+    AuthNotEnabled: FailedPrecondition "etcdserver: authentication is not enabled",
+    UserEmpty: InvalidArgument "etcdserver: user name is empty",
+    UserNotFound: FailedPrecondition "etcdserver: user name not found",
+    RoleEmpty: InvalidArgument "etcdserver: role name is empty",
+    RoleNotFound: FailedPrecondition "etcdserver: role name not found",
     /// A grant to a role has no permission.
-    #[error("etcdserver: permission not given")]
-    PermissionNotGiven,
+    PermissionNotGiven: InvalidArgument "etcdserver: permission not given",
     /// `AuthEnable` without the user `root`.
-    #[error("etcdserver: root user does not exist")]
-    RootUserNotExist,
+    RootUserNotExist: FailedPrecondition "etcdserver: root user does not exist",
     /// `AuthEnable` while the user `root` lacks the role `root`.
-    #[error("etcdserver: root user does not have root role")]
-    RootRoleNotExist,
-    /// `UserAdd` for an existing user.
-    #[error("etcdserver: user name already exists")]
-    UserExists,
-    /// `RoleAdd` for an existing role.
-    #[error("etcdserver: role name already exists")]
-    RoleExists,
-    /// The user name or password is wrong.
-    #[error("etcdserver: authentication failed, invalid user ID or password")]
-    AuthFailed,
-    /// The user lacks the required permission.
-    #[error("etcdserver: permission denied")]
-    PermissionDenied,
-    /// `UserRevokeRole` of a role that the user lacks.
-    #[error("etcdserver: role is not granted to the user")]
-    RoleNotGranted,
-    /// `RoleRevokePermission` of a permission that the role lacks.
-    #[error("etcdserver: permission is not granted to the role")]
-    PermissionNotGranted,
+    RootRoleNotExist: FailedPrecondition "etcdserver: root user does not have root role",
+    UserExists: FailedPrecondition "etcdserver: user name already exists",
+    RoleExists: FailedPrecondition "etcdserver: role name already exists",
+    AuthFailed: InvalidArgument "etcdserver: authentication failed, invalid user ID or password",
+    PermissionDenied: PermissionDenied "etcdserver: permission denied",
+    RoleNotGranted: FailedPrecondition "etcdserver: role is not granted to the user",
+    PermissionNotGranted: FailedPrecondition "etcdserver: permission is not granted to the role",
     /// The token is invalid or has expired.
-    #[error("etcdserver: invalid auth token")]
-    InvalidAuthToken,
+    InvalidAuthToken: Unauthenticated "etcdserver: invalid auth token",
     /// The change would lock out the `root` user, or a permission's range is empty.
-    #[error("etcdserver: invalid auth management")]
-    InvalidAuthManagement,
+    InvalidAuthManagement: InvalidArgument "etcdserver: invalid auth management",
 
     // Any call
-    /// The request exceeds the server's size limit.
-    #[error("etcdserver: request is too large")]
-    RequestTooLarge,
+    RequestTooLarge: InvalidArgument "etcdserver: request is too large",
     /// The server is overloaded.
-    #[error("etcdserver: too many requests")]
-    TooManyRequests,
+    TooManyRequests: ResourceExhausted "etcdserver: too many requests",
     /// There is no leader, and the client requires one.
-    #[error("etcdserver: no leader")]
-    NoLeader,
-    /// This member is not the leader.
-    #[error("etcdserver: not leader")]
-    NotLeader,
+    NoLeader: Unavailable "etcdserver: no leader",
+    NotLeader: FailedPrecondition "etcdserver: not leader",
     /// The leader changed while the request waited.
-    #[error("etcdserver: leader changed")]
-    LeaderChanged,
+    LeaderChanged: Unavailable "etcdserver: leader changed",
     /// Not all cluster members support the request.
-    #[error("etcdserver: not capable")]
-    NotCapable,
+    NotCapable: FailedPrecondition "etcdserver: not capable",
     /// The server is shutting down.
-    #[error("etcdserver: server stopped")]
-    Stopped,
+    Stopped: Unavailable "etcdserver: server stopped",
     /// The request timed out and may have been executed.
-    #[error("etcdserver: request timed out")]
-    Timeout,
+    Timeout: Unavailable "etcdserver: request timed out",
     /// The members' data has diverged.
-    #[error("etcdserver: corrupt cluster")]
-    Corrupt,
+    Corrupt: DataLoss "etcdserver: corrupt cluster",
 }
 
 impl Refusal {
-    /// Returns the error's gRPC status code.
-    pub fn code(self) -> Code {
-        match self {
-            Self::EmptyKey
-            | Self::KeyNotFound
-            | Self::ValueProvided
-            | Self::LeaseProvided
-            | Self::TooManyOps
-            | Self::DuplicateKey
-            | Self::InvalidSortOption
-            | Self::MemberBadUrls
-            | Self::WrongDowngradeVersionFormat
-            | Self::InvalidDowngradeTargetVersion
-            | Self::UserEmpty
-            | Self::RoleEmpty
-            | Self::PermissionNotGiven
-            | Self::AuthFailed
-            | Self::InvalidAuthManagement
-            | Self::RequestTooLarge => Code::InvalidArgument,
-            Self::Compacted | Self::FutureRevision | Self::LeaseTtlTooLarge => Code::OutOfRange,
-            Self::NoSpace | Self::TooManyRequests => Code::ResourceExhausted,
-            Self::LeaseNotFound | Self::MemberNotFound => Code::NotFound,
-            Self::LeaseExists
-            | Self::PeerUrlExists
-            | Self::MemberNotEnoughStarted
-            | Self::MemberNotLearner
-            | Self::BadLeaderTransferee
-            | Self::AuthNotEnabled
-            | Self::UserNotFound
-            | Self::RoleNotFound
-            | Self::RootUserNotExist
-            | Self::RootRoleNotExist
-            | Self::UserExists
-            | Self::RoleExists
-            | Self::RoleNotGranted
-            | Self::PermissionNotGranted
-            | Self::NotLeader
-            | Self::NotCapable => Code::FailedPrecondition,
-            Self::NoLeader | Self::LeaderChanged | Self::Stopped | Self::Timeout => {
-                Code::Unavailable
-            }
-            Self::PermissionDenied => Code::PermissionDenied,
-            Self::InvalidAuthToken => Code::Unauthenticated,
-            Self::Corrupt => Code::DataLoss,
-            Self::SessionExpired
-            | Self::LeaderNotProvided
-            | Self::ElectionNoLeader
-            | Self::ElectionNotLeader => Code::Unknown,
-        }
-    }
-
     /// Returns the error as etcd's Lock and Election services report it. They call the other services as a client,
     /// which keeps the error text but loses the code.
     pub fn relayed(self) -> Status {
