@@ -44,10 +44,6 @@ fn long(bytes: &[u8], at: usize) -> Option<u64> {
 
 impl Database {
     /// Opens the database at the newer of its two meta pages.
-    ///
-    /// # Errors
-    ///
-    /// [`BoltError`] if the file is unreadable or has no valid meta page.
     pub fn open(file: File) -> Result<Database, BoltError> {
         let length = file.metadata()?.len();
         let mut newest: Option<(u64, Database)> = None;
@@ -86,10 +82,6 @@ impl Database {
     }
 
     /// Returns a bucket's entries in key order, or `None` if the bucket does not exist.
-    ///
-    /// # Errors
-    ///
-    /// [`BoltError`] if the file is unreadable or corrupt.
     pub fn bucket(&self, name: &str) -> Result<Option<BucketIter<'_>>, BoltError> {
         let mut buckets = BucketIter::new(self, self.node(self.root, self.pages)?);
         while let Some((is_bucket, key, value)) = buckets.next_element()? {

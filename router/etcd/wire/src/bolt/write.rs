@@ -84,20 +84,15 @@ impl<'a> BoltLayout<'a> {
     }
 
     /// Writes the database sequentially.
-    ///
-    /// # Errors
-    ///
-    /// Reading a value or writing the output failed.
     pub fn write(&self, out: &mut dyn Write) -> io::Result<()> {
         for number in 0..2 {
             out.write_all(&self.meta(number))?;
         }
-        let free = BoltPageBuilder::new(2, FREE).finish(1);
-        out.write_all(&free)?;
+        out.write_all(&BoltPageBuilder::new(2, FREE, 0).finish(1))?;
         for (_, tree) in &self.buckets {
             tree.write(out)?;
         }
-        let mut root = BoltPageBuilder::new(self.root, LEAF);
+        let mut root = BoltPageBuilder::new(self.root, LEAF, self.buckets.len());
         for (name, tree) in &self.buckets {
             let mut header = [0; 16];
             header[..8].copy_from_slice(&tree.root().to_le_bytes());
@@ -108,7 +103,7 @@ impl<'a> BoltLayout<'a> {
     }
 
     fn meta(&self, number: u64) -> Vec<u8> {
-        let mut page = BoltPageBuilder::new(number, META);
+        let mut page = BoltPageBuilder::new(number, META, 0);
         let meta = &mut page.data;
         for word in [MAGIC, VERSION, PAGE_BYTES as u32, 0] {
             meta.extend_from_slice(&word.to_le_bytes());
@@ -211,7 +206,7 @@ impl<'a> BucketTree<'a> {
 
     fn write(&self, out: &mut dyn Write) -> io::Result<()> {
         for leaf in &self.leaves {
-            let mut page = BoltPageBuilder::new(leaf.page, LEAF);
+            let mut page = BoltPageBuilder::new(leaf.page, LEAF, leaf.count);
             for number in leaf.first..leaf.first + leaf.count {
                 let bytes = self.entries.value_bytes(number);
                 page.add_to_leaf(0, &self.entries.key(number), bytes);
@@ -221,7 +216,7 @@ impl<'a> BucketTree<'a> {
         }
         for (level, branches) in self.branches.iter().enumerate() {
             for branch in branches {
-                let mut page = BoltPageBuilder::new(branch.page, BRANCH);
+                let mut page = BoltPageBuilder::new(branch.page, BRANCH, branch.count);
                 for number in branch.first..branch.first + branch.count {
                     let below = self.below(level)[number].page;
                     page.add_to_branch(&self.first_key(level, number), below);
@@ -237,69 +232,51 @@ impl<'a> BucketTree<'a> {
 struct BoltPageBuilder {
     page: u64,
     flags: u16,
-    /// The elements, each with the offset of its bytes in `data`.
-    elements: Vec<(usize, Element)>,
+    /// The number of elements of the finished page.
+    count: usize,
+    elements: Vec<[u32; 4]>,
     data: Vec<u8>,
 }
 
-enum Element {
-    Leaf { flags: u32, key: u32, value: u32 },
-    Branch { key: u32, page: u64 },
-}
-
 impl BoltPageBuilder {
-    fn new(page: u64, flags: u16) -> BoltPageBuilder {
+    fn new(page: u64, flags: u16, count: usize) -> BoltPageBuilder {
         BoltPageBuilder {
             page,
             flags,
+            count,
             elements: Vec::new(),
             data: Vec::new(),
         }
     }
 
+    /// Returns the offset from the next element to its data.
+    fn offset(&self) -> u32 {
+        ((self.count - self.elements.len()) * HEADER_BYTES + self.data.len()) as u32
+    }
+
     /// Adds a leaf element. The caller must append the value to `data`.
     fn add_to_leaf(&mut self, flags: u32, key: &[u8], value: usize) {
-        let element = Element::Leaf {
-            flags,
-            key: key.len() as u32,
-            value: value as u32,
-        };
-        self.elements.push((self.data.len(), element));
+        let element = [flags, self.offset(), key.len() as u32, value as u32];
+        self.elements.push(element);
         self.data.extend_from_slice(key);
     }
 
     fn add_to_branch(&mut self, key: &[u8], page: u64) {
-        let element = Element::Branch {
-            key: key.len() as u32,
-            page,
-        };
-        self.elements.push((self.data.len(), element));
+        let (low, high) = (page as u32, (page >> 32) as u32);
+        let element = [self.offset(), key.len() as u32, low, high];
+        self.elements.push(element);
         self.data.extend_from_slice(key);
     }
 
     fn finish(self, pages: u64) -> Vec<u8> {
         let bytes = pages as usize * PAGE_BYTES;
         let mut out = Vec::with_capacity(bytes);
-        let count = self.elements.len();
         out.extend_from_slice(&self.page.to_le_bytes());
         out.extend_from_slice(&self.flags.to_le_bytes());
-        out.extend_from_slice(&(count as u16).to_le_bytes());
+        out.extend_from_slice(&(self.count as u16).to_le_bytes());
         out.extend_from_slice(&(pages as u32 - 1).to_le_bytes());
-        for (number, (at, element)) in self.elements.into_iter().enumerate() {
-            let at = ((count - number) * HEADER_BYTES + at) as u32;
-            match element {
-                Element::Leaf { flags, key, value } => {
-                    for word in [flags, at, key, value] {
-                        out.extend_from_slice(&word.to_le_bytes());
-                    }
-                }
-                Element::Branch { key, page } => {
-                    for word in [at, key] {
-                        out.extend_from_slice(&word.to_le_bytes());
-                    }
-                    out.extend_from_slice(&page.to_le_bytes());
-                }
-            }
+        for word in self.elements.as_flattened() {
+            out.extend_from_slice(&word.to_le_bytes());
         }
         out.extend_from_slice(&self.data);
         assert!(out.len() <= bytes);
