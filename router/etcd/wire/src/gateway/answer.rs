@@ -1,10 +1,10 @@
 //! Encodes responses, errors and stream lines as etcd's gateway does.
 
 use axum::body::Body;
-use axum::response::Response;
+use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
-use http::{HeaderMap, HeaderValue, StatusCode};
+use http::{HeaderValue, StatusCode};
 use serde::Serialize;
 use tonic::{Code, Status};
 
@@ -58,11 +58,7 @@ impl From<&Status> for StreamError {
 
 pub(super) fn success(answer: &impl Serialize) -> Response {
     match serde_json::to_vec(answer) {
-        Ok(text) => {
-            let mut response = Response::new(Body::from(text));
-            set_json(response.headers_mut());
-            response
-        }
+        Ok(text) => json_response(StatusCode::OK, text.into()),
         Err(error) => failure(&Status::internal(error.to_string())),
     }
 }
@@ -75,14 +71,12 @@ pub fn failure(status: &Status) -> Response {
         code: status.code().into(),
     };
     let text = serde_json::to_vec(&body).unwrap_or_default();
-    let mut response = Response::new(Body::from(text));
-    *response.status_mut() = http_status(status.code());
-    set_json(response.headers_mut());
-    response
+    json_response(http_status(status.code()), text.into())
 }
 
-pub(super) fn set_json(headers: &mut HeaderMap) {
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+pub(super) fn json_response(status: StatusCode, body: Body) -> Response {
+    let content_type = HeaderValue::from_static("application/json");
+    (status, [(CONTENT_TYPE, content_type)], body).into_response()
 }
 
 /// Maps a gRPC code to an HTTP status, as the gateway does since etcd 3.5. Version 3.4 returned 412 for a failed

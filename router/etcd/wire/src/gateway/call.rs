@@ -20,7 +20,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Status, Streaming};
 use tonic_prost::ProstCodec;
 
-use super::answer::{failure, http_status, line, set_json, success};
+use super::answer::{failure, http_status, json_response, line, success};
 use super::messages::{JsonMessageError, JsonMessageReader, refusal, too_large};
 use super::{MAX_BODY_BYTES, MAX_MESSAGE_BYTES};
 use crate::codec::framed;
@@ -151,10 +151,7 @@ where
         let line = Ok::<Bytes, Infallible>(line(answer));
         Some((line, goes_on.then_some(answers)))
     });
-    let mut response = Response::new(Body::from_stream(lines));
-    *response.status_mut() = status;
-    set_json(response.headers_mut());
-    response
+    json_response(status, Body::from_stream(lines))
 }
 
 async fn message<I: DeserializeOwned + Default>(
