@@ -8,9 +8,11 @@ use caucus_etcd::v3electionpb::{
     ProclaimResponse, ResignRequest, ResignResponse,
 };
 use caucus_etcd::{Refusal, check};
-use caucus_recipes::elections::{self, Observer};
+use caucus_recipes::elections::{self, ElectionCandidate, Observer};
+use caucus_ring::Revision;
 use caucus_router::{Outcome, Reason};
-use futures::stream::unfold;
+use futures::future::ready;
+use futures::stream::{StreamExt as _, TryStreamExt as _, try_unfold};
 use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
 
@@ -85,10 +87,7 @@ impl Election for EtcdServices {
             let found = elections::leader(&self.frontend, &queue, deadline).await;
             let (leader, revision) = found.map_err(refused)?;
             let leader = leader.ok_or_else(|| Refusal::ElectionNoLeader.relayed())?;
-            Ok(LeaderResponse {
-                header: Some(self.header(revision)),
-                kv: Some(reply::key_value(leader.key, leader.record)),
-            })
+            Ok(self.leader_response(leader, revision))
         };
         self.measured(EtcdCall::Leader, work).await
     }
@@ -100,29 +99,17 @@ impl Election for EtcdServices {
         let queue = queue(&request.into_inner().name);
         let observer = Observer::begin(&self.frontend, &queue, deadline);
         let observer = observer.await.map_err(refused)?;
-        let this = self.clone();
-        let leaders = unfold(Some((this, observer)), |watching| async {
-            let (this, mut observer) = watching?;
-            loop {
-                let update = tokio::select! {
-                    update = observer.next() => update,
-                    () = this.shutdown.cancelled() => return None,
-                };
-                match update {
-                    // Like etcd, send nothing while there is no leader.
-                    Ok((_, None)) => {}
-                    Ok((revision, Some(leader))) => {
-                        let response = LeaderResponse {
-                            header: Some(this.header(revision)),
-                            kv: Some(reply::key_value(leader.key, leader.record)),
-                        };
-                        return Some((Ok(response), Some((this, observer))));
-                    }
-                    Err(error) => return Some((Err(refused(error)), None)),
-                }
-            }
+        let changes = try_unfold(observer, |mut observer| async {
+            let change = observer.next().await.map_err(refused)?;
+            Ok::<_, Status>(Some((change, observer)))
         });
-        Ok(Response::new(Box::pin(leaders)))
+        let (this, shutdown) = (self.clone(), self.shutdown.clone().cancelled_owned());
+        // Like etcd, send nothing while there is no leader.
+        let leaders = changes.try_filter_map(move |(revision, leader)| {
+            let response = leader.map(|leader| this.leader_response(leader, revision));
+            ready(Ok(response))
+        });
+        Ok(Response::new(Box::pin(leaders.take_until(shutdown))))
     }
 
     async fn resign(&self, request: Request<ResignRequest>) -> RpcResult<ResignResponse> {
@@ -144,6 +131,15 @@ impl Election for EtcdServices {
             })
         };
         self.measured(EtcdCall::Resign, work).await
+    }
+}
+
+impl EtcdServices {
+    fn leader_response(&self, leader: ElectionCandidate, revision: Revision) -> LeaderResponse {
+        LeaderResponse {
+            header: Some(self.header(revision)),
+            kv: Some(reply::key_value(leader.key, leader.record)),
+        }
     }
 }
 

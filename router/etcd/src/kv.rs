@@ -21,7 +21,6 @@ use tokio::time::Instant;
 use tonic::{Request, Status};
 
 use super::lease::not_leased;
-use super::moment::ReadPoint;
 use super::range_stream::Pieces;
 use super::reply::{self, refused};
 use super::{CallDeadlines, EtcdServices, RpcResult, range, read_only, tree};
@@ -107,29 +106,19 @@ impl EtcdServices {
         let moment = self
             .moment(&spans, read_mode, call_deadlines.next())
             .await?;
-        let mut read = self.read_as_of(&request, moment, call_deadlines).await;
+        let mut read = range::read(&self.frontend, &request, moment, call_deadlines).await;
         if read.is_err()
             && let Some(older) = Box::pin(self.older(&spans, moment, call_deadlines.next())).await
         {
-            read = self.read_as_of(&request, older, call_deadlines).await;
+            read = range::read(&self.frontend, &request, older, call_deadlines).await;
         }
-        read
+        Ok(self.range_response(read?))
     }
 
-    async fn read_as_of(
+    pub(super) fn range_response(
         &self,
-        request: &RangeRequest,
-        moment: ReadPoint,
-        call_deadlines: CallDeadlines,
-    ) -> Result<RangeResponse, Status> {
-        let ranged = match request.range_end.is_empty() {
-            true => range::one(&self.frontend, request, moment, call_deadlines.next()).await,
-            false => Box::pin(range::many(&self.frontend, request, moment, call_deadlines)).await,
-        };
-        Ok(self.range_response(ranged?))
-    }
-
-    fn range_response(&self, (ranged, revision): (shard::Ranged, Revision)) -> RangeResponse {
+        (ranged, revision): (shard::Ranged, Revision),
+    ) -> RangeResponse {
         let mut response = reply::range(ranged);
         response.header = Some(self.header(revision));
         response

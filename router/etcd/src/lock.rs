@@ -30,44 +30,34 @@ const WITHDRAWAL_MARGIN_MAX: Duration = Duration::from_millis(250);
 impl Lock for EtcdServices {
     async fn lock(&self, request: Request<LockRequest>) -> RpcResult<LockResponse> {
         let deadlines = self.deadlines(request.metadata());
-        let work = pin!(self.take_lock(request.into_inner(), deadlines));
+        let request = request.into_inner();
+        let work = pin!(async move {
+            let queue = queue(&request.name);
+            let held = self.hold(&queue, request.lease, None, deadlines).await?;
+            Ok(LockResponse {
+                header: Some(self.header(held.revision)),
+                key: held.key,
+            })
+        });
         self.measured(EtcdCall::Lock, work).await
     }
 
     async fn unlock(&self, request: Request<UnlockRequest>) -> RpcResult<UnlockResponse> {
         let deadline = self.deadline(request.metadata());
-        let work = pin!(self.give_lock(request.into_inner(), deadline));
+        let request = request.into_inner();
+        let work = pin!(async move {
+            check::unlock(&request).map_err(Refusal::relayed)?;
+            let delete = WriteAction::Delete(Delete {});
+            let outcome = self.write(request.key, delete, deadline).await?;
+            Ok(UnlockResponse {
+                header: Some(self.header(Revision(outcome.revision))),
+            })
+        });
         self.measured(EtcdCall::Unlock, work).await
     }
 }
 
 impl EtcdServices {
-    async fn take_lock(
-        &self,
-        request: LockRequest,
-        deadlines: (Instant, Option<Instant>),
-    ) -> Result<LockResponse, Status> {
-        let queue = queue(&request.name);
-        let held = self.hold(&queue, request.lease, None, deadlines).await?;
-        Ok(LockResponse {
-            header: Some(self.header(held.revision)),
-            key: held.key,
-        })
-    }
-
-    async fn give_lock(
-        &self,
-        request: UnlockRequest,
-        deadline: Instant,
-    ) -> Result<UnlockResponse, Status> {
-        check::unlock(&request).map_err(Refusal::relayed)?;
-        let delete = WriteAction::Delete(Delete {});
-        let outcome = self.write(request.key, delete, deadline).await?;
-        Ok(UnlockResponse {
-            header: Some(self.header(Revision(outcome.revision))),
-        })
-    }
-
     /// Enqueues a key attached to a lease, and waits until it is first. Lease 0 grants a new lease. `value` replaces
     /// the value of an existing key.
     pub(super) async fn hold(

@@ -19,8 +19,20 @@ use super::{CallDeadlines, tree};
 /// most 2 GiB.
 const ANSWER_BYTES_MAX: usize = 256 << 20;
 
-/// Reads one key, and returns it with the revision for the header.
-pub(super) async fn one(
+/// Reads a key or a range, and returns it with the revision for the header.
+pub(super) async fn read(
+    frontend: &Frontend,
+    request: &RangeRequest,
+    moment: ReadPoint,
+    call_deadlines: CallDeadlines,
+) -> Result<(Ranged, Revision), Status> {
+    match request.range_end.is_empty() {
+        true => one(frontend, request, moment, call_deadlines.next()).await,
+        false => Box::pin(many(frontend, request, moment, call_deadlines)).await,
+    }
+}
+
+async fn one(
     frontend: &Frontend,
     request: &RangeRequest,
     moment: ReadPoint,
@@ -71,13 +83,12 @@ fn of_record(request: &RangeRequest, record: Option<Record>) -> Ranged {
 
 /// Reads a range across all groups at one revision. That is the header's revision, unless the request names an older
 /// one.
-pub(super) async fn many(
+async fn many(
     frontend: &Frontend,
     request: &RangeRequest,
     moment: ReadPoint,
-    call_deadlines: impl Into<CallDeadlines>,
+    call_deadlines: CallDeadlines,
 ) -> Result<(Ranged, Revision), Status> {
-    let call_deadlines = call_deadlines.into();
     let range_read = tree::range(request);
     let in_order = range_read.target() == Target::Key && range_read.order() != Order::Descend;
     let wanted = match usize::try_from(range_read.limit) {

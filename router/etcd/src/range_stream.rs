@@ -18,13 +18,13 @@ use caucus_etcd::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse
 use caucus_etcd::mvccpb::KeyValue;
 use caucus_ring::Revision;
 use caucus_router::{Listing, ReadAhead};
-use futures::stream::{Stream, StreamExt as _, iter, unfold};
+use futures::stream::{StreamExt as _, iter, try_unfold};
 use tokio::time::Instant;
 use tonic::codegen::BoxStream;
 use tonic::{Request, Status};
 
 use super::moment::ReadPoint;
-use super::reply::{self, key_value, refused};
+use super::reply::{key_value, refused};
 use super::{EtcdServices, RpcResult, client_timeout, range, tree};
 use crate::metrics::EtcdCall;
 
@@ -53,22 +53,22 @@ impl EtcdServices {
         let read_mode = (request.revision, request.serializable);
         let moment = self.moment(&spans, read_mode, deadline).await?;
         if request.range_end.is_empty() || request.count_only {
-            let read = match request.range_end.is_empty() {
-                true => range::one(&self.frontend, &request, moment, deadline).await,
-                false => range::many(&self.frontend, &request, moment, deadline).await,
-            };
-            let (ranged, revision) = read?;
-            let header = Some(self.header(revision));
-            let whole = RangeResponse {
-                header,
-                ..reply::range(ranged)
-            };
+            let read = range::read(&self.frontend, &request, moment, deadline.into());
+            let whole = self.range_response(read.await?);
             return Ok(Box::pin(iter([Ok(piece(whole))])));
         }
         let mut reading = RangeStreamReader::new(self.clone(), &request, moment, until);
         let first = reading.next().await?;
         let rest = first.header.is_none().then_some(reading);
-        Ok(Box::pin(iter([Ok(piece(first))]).chain(pieces(rest))))
+        let rest = try_unfold(rest, |reading| async {
+            let Some(mut reading) = reading else {
+                return Ok::<_, Status>(None);
+            };
+            let next = reading.next().await?;
+            let rest = next.header.is_none().then_some(reading);
+            Ok(Some((piece(next), rest)))
+        });
+        Ok(Box::pin(iter([Ok(piece(first))]).chain(rest)))
     }
 
     /// Returns a page's deadline: the default request timeout, capped by the client's deadline.
@@ -109,22 +109,6 @@ fn piece(response: RangeResponse) -> RangeStreamResponse {
     RangeStreamResponse {
         range_response: Some(response),
     }
-}
-
-/// Streams the chunks after the first, if there are any.
-fn pieces(
-    reading: Option<RangeStreamReader>,
-) -> impl Stream<Item = Result<RangeStreamResponse, Status>> {
-    unfold(reading, |reading| async {
-        let mut reading = reading?;
-        Some(match reading.next().await {
-            Ok(next) => {
-                let has_more = next.header.is_none();
-                (Ok(piece(next)), has_more.then_some(reading))
-            }
-            Err(status) => (Err(status), None),
-        })
-    })
 }
 
 /// The state of a streamed range read.

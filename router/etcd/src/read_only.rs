@@ -93,11 +93,8 @@ impl EtcdServices {
         call_deadlines: CallDeadlines,
     ) -> Result<caucus_api::shard::Ranged, Status> {
         let moment = moment.fixed(range_request.revision)?;
-        let read = match range_request.range_end.is_empty() {
-            true => range::one(&self.frontend, range_request, moment, call_deadlines.next()).await,
-            false => range::many(&self.frontend, range_request, moment, call_deadlines).await,
-        };
-        read.map(|(ranged, _)| ranged)
+        let read = range::read(&self.frontend, range_request, moment, call_deadlines);
+        Ok(read.await?.0)
     }
 }
 

@@ -24,7 +24,8 @@ use caucus_etcd::{CancelReason, NO_WATCH, Refusal};
 use caucus_ring::Revision;
 use caucus_router::watch::{End, WatchMessage, WatchUpdate};
 use caucus_router::{Error, Reason};
-use futures::stream::unfold;
+use futures::future::OptionFuture;
+use futures::stream::try_unfold;
 use tokio::time::{Instant, sleep_until};
 use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -74,13 +75,9 @@ impl Watch for EtcdServices {
             lately: PendingProgress::default(),
             leader_gone,
         };
-        let answers = unfold(Some(session), |session| async {
-            let mut session = session?;
-            match session.next().await {
-                Ok(Some(answer)) => Some((Ok(answer), Some(session))),
-                Ok(None) => None,
-                Err(status) => Some((Err(status), None)),
-            }
+        let answers = try_unfold(session, |mut session| async {
+            let answer = session.next().await?;
+            Ok::<_, Status>(answer.map(|answer| (answer, session)))
         });
         Ok(Response::new(Box::pin(answers)))
     }
@@ -127,16 +124,17 @@ impl EtcdWatchStream {
             if self.request_stream.is_none() && self.open.is_empty() {
                 return Ok(None);
             }
-            let hold_deadline = self.progress.hold_deadline();
+            let request = OptionFuture::from(self.request_stream.as_mut().map(Streaming::message));
+            let hold = OptionFuture::from(self.progress.hold_deadline().map(sleep_until));
             tokio::select! {
-                received = next_request(&mut self.request_stream) => match received? {
+                Some(received) = request => match received? {
                     Some(request) => self.handle_request(request).await?,
                     // Open watches continue until the client disconnects.
                     None => self.request_stream = None,
                 },
                 message = self.watches.next() => self.take(message).await?,
                 () = sleep_until(self.next_look), if self.notifying > 0 => self.look(),
-                () = until(hold_deadline) => self.progress.stop_holding(),
+                Some(()) = hold => self.progress.stop_holding(),
                 revision = self.lately.answer() => self.notify(revision),
                 () = self.leader_gone.wait() => return Err(Refusal::NoLeader.into()),
                 () = self.etcd.shutdown.cancelled() => return Err(Refusal::Stopped.into()),
@@ -372,20 +370,4 @@ impl EtcdWatchStream {
 /// Returns an error after which clients resume their watches. On most other errors they abandon all watches.
 fn interrupted(_: Error) -> Status {
     Refusal::Timeout.into()
-}
-
-async fn until(deadline: Option<Instant>) {
-    match deadline {
-        Some(deadline) => sleep_until(deadline).await,
-        None => std::future::pending().await,
-    }
-}
-
-async fn next_request(
-    stream: &mut Option<Streaming<WatchRequest>>,
-) -> Result<Option<WatchRequest>, Status> {
-    match stream {
-        Some(stream) => stream.message().await,
-        None => std::future::pending().await,
-    }
 }

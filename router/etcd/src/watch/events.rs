@@ -8,8 +8,6 @@ use caucus_etcd::mvccpb::event::EventType;
 use caucus_etcd::mvccpb::{Event as EtcdEvent, KeyValue};
 use caucus_router::watch::Event;
 
-use crate::reply;
-
 /// For clients that request fragmentation, responses above this size are split.
 const FRAGMENT_BYTES: usize = check::MAX_REQUEST_BYTES;
 
@@ -35,16 +33,14 @@ pub(super) fn to_etcd_event(event: &Event, with_previous: bool) -> EtcdEvent {
 }
 
 fn key_value(key: &Bytes, record: &Record) -> KeyValue {
-    // Copy only the fields that etcd exposes.
-    let shown = Record {
+    KeyValue {
+        key: key.clone(),
         value: record.value.clone(),
-        create_revision: record.create_revision,
-        mod_revision: record.mod_revision,
-        version: record.version,
-        lease: record.lease,
-        ..Record::default()
-    };
-    reply::key_value(key.clone(), shown)
+        create_revision: record.create_revision as i64,
+        mod_revision: record.mod_revision as i64,
+        version: record.version as i64,
+        lease: record.lease as i64,
+    }
 }
 
 /// Splits a response's events into fragments, for a client that can reassemble them.
