@@ -31,6 +31,8 @@ const READY: [ProbeCheck; 4] = [
 ];
 
 type ProbeQuery = Query<Vec<(String, String)>>;
+/// The check that the path names, if any.
+type NamedCheck = Option<Path<String>>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ProbeCheck {
@@ -66,9 +68,9 @@ pub(super) fn router(etcd: Arc<EtcdServices>) -> Router {
         .route("/version", get(version))
         .route("/health", get(health))
         .route("/livez", get(live))
-        .route("/livez/{check}", get(live_check))
+        .route("/livez/{check}", get(live))
         .route("/readyz", get(ready))
-        .route("/readyz/{check}", get(ready_check))
+        .route("/readyz/{check}", get(ready))
         .with_state(etcd)
 }
 
@@ -115,28 +117,12 @@ fn excludes(params: &[(String, String)], name: &str) -> bool {
     excluded.any(|(_, excluded)| excluded == name)
 }
 
-async fn live(State(etcd): State<Arc<EtcdServices>>, Query(params): ProbeQuery) -> Response {
-    etcd.run(&LIVE, &params).await
+async fn live(etcd: State<Arc<EtcdServices>>, named: NamedCheck, params: ProbeQuery) -> Response {
+    etcd.run(&LIVE, named, &params).await
 }
 
-async fn ready(State(etcd): State<Arc<EtcdServices>>, Query(params): ProbeQuery) -> Response {
-    etcd.run(&READY, &params).await
-}
-
-async fn live_check(
-    State(etcd): State<Arc<EtcdServices>>,
-    Path(name): Path<String>,
-    Query(params): ProbeQuery,
-) -> Response {
-    etcd.run_one(&LIVE, &name, &params).await
-}
-
-async fn ready_check(
-    State(etcd): State<Arc<EtcdServices>>,
-    Path(name): Path<String>,
-    Query(params): ProbeQuery,
-) -> Response {
-    etcd.run_one(&READY, &name, &params).await
+async fn ready(etcd: State<Arc<EtcdServices>>, named: NamedCheck, params: ProbeQuery) -> Response {
+    etcd.run(&READY, named, &params).await
 }
 
 impl EtcdServices {
@@ -144,32 +130,27 @@ impl EtcdServices {
         self.node.database().is_corrupt || self.is_raised(AlarmKind::Corrupt)
     }
 
-    async fn run_one(
+    /// Runs the named check, or else all that are not excluded. The response has a line per check if one failed or
+    /// `verbose` is set.
+    async fn run(
         &self,
-        checks: &[ProbeCheck],
-        name: &str,
+        all: &[ProbeCheck],
+        named: NamedCheck,
         params: &[(String, String)],
     ) -> Response {
-        match checks.iter().find(|check| check.name() == name) {
-            Some(check) => {
-                let params = params.iter().filter(|(field, _)| field != "exclude");
-                let params: Vec<_> = params.cloned().collect();
-                self.run(&[*check], &params).await
-            }
-            None => (StatusCode::NOT_FOUND, "404 page not found\n").into_response(),
+        let mut checks = all.to_vec();
+        checks.retain(|check| match &named {
+            Some(Path(name)) => check.name() == name,
+            None => !excludes(params, check.name()),
+        });
+        if named.is_some() && checks.is_empty() {
+            return (StatusCode::NOT_FOUND, "404 page not found\n").into_response();
         }
-    }
-
-    /// Runs the checks. The response has a line per check if one failed or `verbose` is set.
-    async fn run(&self, checks: &[ProbeCheck], params: &[(String, String)]) -> Response {
         let mut lines = String::new();
         let mut are_well = true;
-        let checks = checks
-            .iter()
-            .filter(|check| !excludes(params, check.name()));
         for check in checks {
             let name = check.name();
-            match self.passes(*check).await {
+            match self.passes(check).await {
                 Ok(()) => lines += &format!("[+]{name} ok\n"),
                 Err(why) => {
                     are_well = false;
