@@ -1,7 +1,6 @@
 //! Serves one connection: reads requests, and writes responses and events in order.
 
 use std::collections::VecDeque;
-use std::future::pending;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,8 +8,8 @@ use std::time::Duration;
 use caucus_access::{Frontend, Peer};
 use caucus_tls::Stream;
 use caucus_zookeeper::jute::{Input, Jute, Malformed, frame};
-use caucus_zookeeper::{Code, KeeperState, ReplyHeader, Request, WatcherEvent, ZkResponse, xid};
-use futures::future::BoxFuture;
+use caucus_zookeeper::{Code, ReplyHeader, Request, SYNC_CONNECTED, WatcherEvent, ZkResponse, xid};
+use futures::future::{BoxFuture, OptionFuture};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -148,7 +147,7 @@ impl ZkConnection {
             let has_room = self.has_room();
             tokio::select! {
                 biased;
-                ran = finish(&mut self.run) => {
+                Some(ran) = OptionFuture::from(self.run.as_mut()) => {
                     self.run = None;
                     let took = self.begun.elapsed();
                     if self.client.frontend.is_slow(took) {
@@ -291,19 +290,12 @@ impl ZkConnection {
         };
         let event = WatcherEvent {
             kind: notification.what.number(),
-            state: KeeperState::SyncConnected.number(),
+            state: SYNC_CONNECTED,
             path: notification.path.to_string(),
         };
         frame(&mut self.wire.out, |out| {
             header.write(out);
             event.write(out);
         });
-    }
-}
-
-async fn finish(run: &mut Option<BoxFuture<'static, FinishedZkBatch>>) -> FinishedZkBatch {
-    match run {
-        Some(run) => run.await,
-        None => pending().await,
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use caucus_activity::ClientProtocol;
 use caucus_activity::traffic::REQUEST_COUNTERS;
-use caucus_zookeeper::Code;
+use caucus_zookeeper::{Code, Request};
 use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
 
 caucus_metrics::table! {
@@ -62,7 +62,7 @@ impl Meters {
             Code::Ok => ("done", &handles.done),
             _ => ("failed", &handles.failed),
         };
-        let name = name(kind);
+        let name = Request::name(kind);
         let count = || counter!(REQUESTS_TOTAL, "operation" => name, "result" => result);
         handle.get_or_init(count).increment(1);
         let time = || histogram!(REQUEST_DURATION_SECONDS, "operation" => name);
@@ -78,38 +78,4 @@ impl Meters {
 pub(super) fn count_server_error() {
     counter!(SERVER_ERRORS_TOTAL).increment(1);
     REQUEST_COUNTERS.count(ClientProtocol::ZooKeeper, true, None);
-}
-
-/// Returns ZooKeeper's name for an operation code.
-pub(super) fn name(kind: i32) -> &'static str {
-    const NAMES: &[(i32, &str)] = &[
-        (1, "create"),
-        (2, "delete"),
-        (3, "exists"),
-        (4, "getData"),
-        (5, "setData"),
-        (6, "getACL"),
-        (7, "setACL"),
-        (8, "getChildren"),
-        (9, "sync"),
-        (12, "getChildren2"),
-        (14, "multi"),
-        (15, "create2"),
-        (16, "reconfig"),
-        (17, "checkWatches"),
-        (18, "removeWatches"),
-        (19, "createContainer"),
-        (21, "createTTL"),
-        (22, "multiRead"),
-        (100, "auth"),
-        (101, "setWatches"),
-        (102, "sasl"),
-        (103, "getEphemerals"),
-        (104, "getAllChildrenNumber"),
-        (105, "setWatches2"),
-        (106, "addWatch"),
-        (-11, "closeSession"),
-    ];
-    let known = NAMES.iter().find(|(number, _)| *number == kind);
-    known.map_or("other", |(_, name)| name)
 }

@@ -9,7 +9,6 @@ use caucus_api::znode;
 use caucus_zookeeper::{Code, Request};
 
 use super::client::{Client, FinishedZkBatch, ZkBatchResult};
-use super::metrics::name;
 
 /// The error that ZooKeeper clients report for a request without a response.
 const CONNECTION_LOSS: &str = "ConnectionLoss";
@@ -21,7 +20,7 @@ pub(super) fn record(client: &Client, (batch, result): &FinishedZkBatch, took: D
     let key = |path: &str| znode::key(&client.tree.root, path.as_bytes()).into();
     let code = |result: &ZkBatchResult| result.replies.first()?.answer.as_ref().err().copied();
     submit(client, took, || SlowRequest {
-        operation: name(requests[0].request.kind()).to_owned(),
+        operation: Request::name(requests[0].request.kind()).to_owned(),
         result: match result {
             Ok(result) => format!("{:?}", code(result).unwrap_or(Code::Ok)),
             Err(_) => CONNECTION_LOSS.to_owned(),
@@ -39,7 +38,7 @@ pub(super) fn record(client: &Client, (batch, result): &FinishedZkBatch, took: D
 /// Records a batch that was still running when its connection closed, if it was slow.
 pub(super) fn record_abandoned(client: &Client, kind: i32, took: Duration) {
     submit(client, took, || SlowRequest {
-        operation: name(kind).to_owned(),
+        operation: Request::name(kind).to_owned(),
         result: CONNECTION_LOSS.to_owned(),
         failed: true,
         ..SlowRequest::default()

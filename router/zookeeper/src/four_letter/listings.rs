@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::sync::Arc;
 
-use crate::metrics;
+use caucus_zookeeper::Request;
+
 use crate::statistics::ConnectionStats;
 use crate::tree::ZnodeTree;
 use crate::usage::SubtreeSize;
@@ -23,7 +24,7 @@ pub(super) fn client_line(stats: &ConnectionStats, more: &str) -> String {
 
 pub(super) fn cons(tree: &ZnodeTree) -> String {
     let lines = tree.statistics.snapshot().1.into_values().map(|stats| {
-        let name = stats.last.map_or("SESS", |last| metrics::name(last.kind));
+        let name = stats.last.map_or("SESS", |last| Request::name(last.kind));
         let operation: String = name.to_uppercase().chars().take(4).collect();
         let (xid, zxid, responded_ms, took) = match stats.last {
             Some(last) => (last.xid, last.zxid, last.unix_ms, last.took.as_millis()),

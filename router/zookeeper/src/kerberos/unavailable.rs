@@ -24,11 +24,7 @@ impl Context {
     }
 }
 
-/// Checks the keytab.
-///
-/// # Errors
-///
-/// This build cannot use any keytab.
+/// Fails, because this build cannot use any keytab.
 pub fn check_keytab() -> Result<(), String> {
     Err(UNAVAILABLE.to_owned())
 }

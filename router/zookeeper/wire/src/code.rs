@@ -88,10 +88,5 @@ numbers! {
     }
 }
 
-numbers! {
-    /// The session state that watch events report.
-    KeeperState {
-        /// The client is connected.
-        SyncConnected = 3,
-    }
-}
+/// The session state that watch events report: the client is connected.
+pub const SYNC_CONNECTED: i32 = 3;

@@ -33,10 +33,6 @@ impl Input {
 /// A value with a jute encoding.
 pub trait Jute: Sized {
     /// Decodes one value from the input.
-    ///
-    /// # Errors
-    ///
-    /// The input is truncated or invalid.
     fn read(input: &mut Input) -> Result<Self, Malformed>;
 
     /// Appends the encoded value to `out`.

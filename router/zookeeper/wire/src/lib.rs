@@ -26,7 +26,7 @@ mod messages;
 pub mod path;
 mod request;
 
-pub use code::{Code, EventType, KeeperState};
+pub use code::{Code, EventType, SYNC_CONNECTED};
 pub use messages::*;
 pub use request::{MultiStepResult, Request, ZkResponse, operation};
 

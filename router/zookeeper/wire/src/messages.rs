@@ -200,7 +200,7 @@ records! {
     WatcherEvent {
         /// An [`EventType`](crate::EventType).
         kind: i32,
-        /// A [`KeeperState`](crate::KeeperState).
+        /// The session state, such as [`SYNC_CONNECTED`](crate::SYNC_CONNECTED).
         state: i32,
         /// The znode's path.
         path: String,

@@ -32,7 +32,7 @@ pub mod operation {
 }
 
 macro_rules! requests {
-    ($($(#[$about:meta])* $name:ident($type:ty) = $number:literal,)*) => {
+    ($($(#[$about:meta])* $name:ident($type:ty) = $number:literal $label:literal,)*) => {
         /// A client request.
         #[derive(Debug, Clone, PartialEq, Eq)]
         pub enum Request {
@@ -51,10 +51,6 @@ macro_rules! requests {
 
         impl Request {
             /// Decodes the body of a request with the operation code `kind`. Returns `None` for an unknown operation.
-            ///
-            /// # Errors
-            ///
-            /// The body is malformed.
             pub fn read_any(kind: i32, input: &mut Input) -> Result<Option<Request>, Malformed> {
                 Ok(Some(match kind {
                     $($number => Request::$name(Jute::read(input)?),)*
@@ -79,6 +75,17 @@ macro_rules! requests {
                 }
             }
 
+            /// Returns the name of an operation code in metrics and reports.
+            pub fn name(kind: i32) -> &'static str {
+                match kind {
+                    $($number => $label,)*
+                    14 => "multi",
+                    22 => "multiRead",
+                    -11 => "closeSession",
+                    _ => "other",
+                }
+            }
+
             /// Encodes the request body, which follows the operation code.
             pub fn write(&self, out: &mut Vec<u8>) {
                 match self {
@@ -99,53 +106,53 @@ macro_rules! requests {
 
 requests! {
     /// Creates a znode and returns its path.
-    Create(Create) = 1,
+    Create(Create) = 1 "create",
     /// Deletes a znode that has no children.
-    Delete(Versioned) = 2,
+    Delete(Versioned) = 2 "delete",
     /// Checks whether a znode exists.
-    Exists(Read) = 3,
+    Exists(Read) = 3 "exists",
     /// Returns a znode's data.
-    GetData(Read) = 4,
+    GetData(Read) = 4 "getData",
     /// Sets a znode's data.
-    SetData(SetData) = 5,
+    SetData(SetData) = 5 "setData",
     /// Returns a znode's ACL.
-    GetAcl(Path) = 6,
+    GetAcl(Path) = 6 "getACL",
     /// Sets a znode's ACL.
-    SetAcl(SetAcl) = 7,
+    SetAcl(SetAcl) = 7 "setACL",
     /// Returns the names of a znode's children.
-    GetChildren(Read) = 8,
+    GetChildren(Read) = 8 "getChildren",
     /// Ensures that later reads are at least as recent as this request.
-    Sync(Path) = 9,
+    Sync(Path) = 9 "sync",
     /// Returns the names of a znode's children and its stat.
-    GetChildren2(Read) = 12,
+    GetChildren2(Read) = 12 "getChildren2",
     /// Fails a `multi` unless a znode has the given version.
-    Check(Versioned) = 13,
+    Check(Versioned) = 13 "other",
     /// Creates a znode and returns its path and stat.
-    Create2(Create) = 15,
+    Create2(Create) = 15 "create2",
     /// Changes the members of the ensemble.
-    Reconfig(Reconfig) = 16,
+    Reconfig(Reconfig) = 16 "reconfig",
     /// Checks whether a watch is set.
-    CheckWatches(WatchOf) = 17,
+    CheckWatches(WatchOf) = 17 "checkWatches",
     /// Removes watches.
-    RemoveWatches(WatchOf) = 18,
+    RemoveWatches(WatchOf) = 18 "removeWatches",
     /// Creates a container znode, which is deleted after its last child.
-    CreateContainer(Create) = 19,
+    CreateContainer(Create) = 19 "createContainer",
     /// Creates a znode that is deleted once it has been unused for its TTL.
-    CreateTtl(CreateTtl) = 21,
+    CreateTtl(CreateTtl) = 21 "createTTL",
     /// Authenticates the client.
-    Auth(Auth) = 100,
+    Auth(Auth) = 100 "auth",
     /// Restores the watches of a previous connection.
-    SetWatches(SetWatches) = 101,
+    SetWatches(SetWatches) = 101 "setWatches",
     /// Carries the client's next token of a SASL exchange.
-    Sasl(Option<Bytes>) = 102,
+    Sasl(Option<Bytes>) = 102 "sasl",
     /// Returns the session's ephemeral znodes.
-    GetEphemerals(Path) = 103,
+    GetEphemerals(Path) = 103 "getEphemerals",
     /// Returns the number of a znode's descendants.
-    GetAllChildrenNumber(Path) = 104,
+    GetAllChildrenNumber(Path) = 104 "getAllChildrenNumber",
     /// Like `SetWatches`, including persistent watches.
-    SetWatches2(SetWatches2) = 105,
+    SetWatches2(SetWatches2) = 105 "setWatches2",
     /// Sets a persistent watch.
-    AddWatch(WatchOf) = 106,
+    AddWatch(WatchOf) = 106 "addWatch",
 }
 
 const END: MultiHeader = MultiHeader {
@@ -178,11 +185,7 @@ fn steps(input: &mut Input) -> Result<Vec<Request>, Malformed> {
 }
 
 impl Request {
-    /// Decodes the body of a request with the operation code `kind`.
-    ///
-    /// # Errors
-    ///
-    /// The operation is unknown, or the body is malformed.
+    /// Decodes the body of a request with the operation code `kind`. An unknown operation is malformed.
     pub fn read(kind: i32, input: &mut Input) -> Result<Request, Malformed> {
         Request::read_any(kind, input)?.ok_or(Malformed)
     }
@@ -279,10 +282,6 @@ impl ZkResponse {
     }
 
     /// Decodes the response to a request.
-    ///
-    /// # Errors
-    ///
-    /// The body is malformed.
     pub fn read(request: &Request, input: &mut Input) -> Result<ZkResponse, Malformed> {
         Ok(match request {
             Request::Create(_) | Request::Sync(_) => ZkResponse::Path(Jute::read(input)?),
