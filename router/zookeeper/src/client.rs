@@ -80,6 +80,18 @@ impl FromIterator<PendingZkReply> for ZkBatchResult {
     }
 }
 
+/// Converts a failure with an error code to the response to a single request.
+pub(super) fn refused_on_error(
+    request: &PipelinedRequest,
+    ran: Result<ZkBatchResult, ZkFailure>,
+) -> Result<ZkBatchResult, ZkFailure> {
+    let Err(ZkFailure::Code(code)) = ran else {
+        return ran;
+    };
+    let refusal = PendingZkReply::new(request, Err(code));
+    Ok(ZkBatchResult::from_iter([refusal]))
+}
+
 /// The result of a read.
 pub(super) struct ZkReadResult {
     pub(super) answer: Result<ZkResponse, Code>,
@@ -112,31 +124,18 @@ impl Client {
         }
         let deadline = self.deadline();
         match run {
-            ZkBatch::Reads(requests) => Box::pin(async move {
-                let ran = self.read_all(&requests, seen, deadline).await;
-                (
-                    ZkBatch::Reads(requests),
-                    self.after_events(ran, deadline).await,
-                )
+            ZkBatch::Reads(_) => Box::pin(async move {
+                let ran = self.read_all(run.requests(), seen, deadline).await;
+                (run, self.after_events(ran, deadline).await)
             }),
-            ZkBatch::Writes(requests) => Box::pin(async move {
-                let ran = self.write_all(&requests, deadline).await;
-                (
-                    ZkBatch::Writes(requests),
-                    self.after_events(ran, deadline).await,
-                )
+            ZkBatch::Writes(_) => Box::pin(async move {
+                let ran = self.write_all(run.requests(), deadline).await;
+                (run, self.after_events(ran, deadline).await)
             }),
-            ZkBatch::Alone(request) => Box::pin(async move {
-                let ran = match self.alone(&request, seen, deadline).await {
-                    Err(ZkFailure::Code(code)) => Ok([PendingZkReply::new(&request, Err(code))]
-                        .into_iter()
-                        .collect()),
-                    done => done,
-                };
-                (
-                    ZkBatch::Alone(request),
-                    self.after_events(ran, deadline).await,
-                )
+            ZkBatch::Alone(_) => Box::pin(async move {
+                let request = &run.requests()[0];
+                let ran = refused_on_error(request, self.alone(request, seen, deadline).await);
+                (run, self.after_events(ran, deadline).await)
             }),
         }
     }

@@ -9,7 +9,7 @@ use caucus_zookeeper::{Code, Create, MultiStepResult, Request, ZkResponse, opera
 use tokio::time::Instant;
 
 use super::acl;
-use super::client::{Client, PendingZkReply, ZkBatchResult};
+use super::client::{Client, PendingZkReply, ZkBatchResult, refused_on_error};
 use super::failure::{ZkFailure, refused};
 use super::pipeline::PipelinedRequest;
 use super::stat::stat;
@@ -31,11 +31,8 @@ mod flags {
     pub(super) const TTL_SEQUENTIAL: i32 = 6;
 }
 
-/// A step, with the error code to return if it is invalid.
-struct ValidatedZnodeStep {
-    step: ZnodeStep,
-    code: Code,
-}
+/// A step, or the error code of an invalid one. The group receives an empty step in its place, and rejects it.
+type ValidatedZnodeStep = Result<ZnodeStep, Code>;
 
 impl Client {
     /// Executes writes in one log entry. If the batch is rejected as a whole, retries each write separately.
@@ -44,24 +41,15 @@ impl Client {
         requests: &[PipelinedRequest],
         deadline: Instant,
     ) -> Result<ZkBatchResult, ZkFailure> {
-        match self.write_together(requests, deadline).await {
-            Err(ZkFailure::Code(_)) if requests.len() > 1 => {}
-            Err(ZkFailure::Code(code)) => {
-                let refusal = |request| PendingZkReply::new(request, Err(code));
-                return Ok(requests.iter().map(refusal).collect());
-            }
-            done => return done,
+        match (self.write_together(requests, deadline).await, requests) {
+            (ran, [only]) => return refused_on_error(only, ran),
+            (Err(ZkFailure::Code(_)), _) => {}
+            (ran, _) => return ran,
         }
         let mut all = ZkBatchResult::default();
-        for one in requests {
-            let one = std::slice::from_ref(one);
-            match self.write_together(one, deadline).await {
-                Ok(ran) => all.replies.extend(ran.replies),
-                Err(ZkFailure::Code(code)) => {
-                    all.replies.push(PendingZkReply::new(&one[0], Err(code)))
-                }
-                Err(cut) => return Err(cut),
-            }
+        for one in requests.chunks(1) {
+            let ran = self.write_together(one, deadline).await;
+            all.replies.extend(refused_on_error(&one[0], ran)?.replies);
         }
         Ok(all)
     }
@@ -84,6 +72,7 @@ impl Client {
             .iter()
             .map(|requests| self.unit(&requests.request))
             .collect();
+        let or_empty = |step: &ValidatedZnodeStep| step.clone().unwrap_or_default();
         let sent = units.iter().flatten().map(|steps| Znodes {
             root: self.tree.root.clone(),
             session: self.session.id,
@@ -91,7 +80,7 @@ impl Client {
             now_ms: self.tree.now_ms(),
             ids: self.ids.clone(),
             is_super: self.is_super(),
-            steps: steps.iter().map(|step| step.step.clone()).collect(),
+            steps: steps.iter().map(or_empty).collect(),
             ..Znodes::default()
         });
         let done = write(&self.frontend, sent.collect(), deadline).await?;
@@ -132,21 +121,8 @@ impl Client {
         }
     }
 
-    fn step(&self, request: &Request) -> ValidatedZnodeStep {
-        match self.sound_step(request) {
-            Ok(step) => ValidatedZnodeStep {
-                step,
-                code: Code::BadArguments,
-            },
-            Err(code) => ValidatedZnodeStep {
-                step: ZnodeStep::default(),
-                code,
-            },
-        }
-    }
-
     /// Validates a request and converts it to a step.
-    fn sound_step(&self, request: &Request) -> Result<ZnodeStep, Code> {
+    fn step(&self, request: &Request) -> ValidatedZnodeStep {
         match request {
             Request::Create(body) | Request::Create2(body) | Request::CreateContainer(body) => {
                 self.create(body, 0)
@@ -273,10 +249,10 @@ fn answer(
 ) -> Result<Result<ZkResponse, Code>, ZkFailure> {
     let code = match done.refusal() {
         ZnodeRefusal::None => Code::Ok,
-        ZnodeRefusal::Invalid => {
-            let step = steps.get(done.refused as usize);
-            step.map_or(Code::BadArguments, |step| step.code)
-        }
+        ZnodeRefusal::Invalid => match steps.get(done.refused as usize) {
+            Some(Err(code)) => *code,
+            Some(Ok(_)) | None => Code::BadArguments,
+        },
         refusal => match refused(refusal) {
             ZkFailure::Code(code) => code,
             cut => return Err(cut),
