@@ -33,7 +33,6 @@ pub use self::read::{
     ConfigEntry, ConfigVersion, Listed, effective, get, history, list, policy, version,
 };
 pub use self::stored::{Meta, VersionPolicy};
-pub(crate) use self::turns::PathLocks;
 pub use self::watch::{ConfigChange, ConfigWatch};
 
 /// The `kind` segment of the recipe's directory.

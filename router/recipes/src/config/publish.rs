@@ -16,8 +16,8 @@ use super::backoff::Backoff;
 use super::path::{self, Path};
 use super::schema::Schemas;
 use super::stored::{Meta, Request, VersionPolicy};
+use super::turns::PathLocks;
 use super::{Error, read};
-use crate::State;
 use crate::stored::encode;
 
 /// The maximum number of old versions that one publication removes per path, and of expired idempotency records per
@@ -175,7 +175,7 @@ pub async fn publish(
     deadline: Instant,
 ) -> Result<Published, Error> {
     let paths = publication.edits.iter().map(|(path, ..)| path);
-    let turn = timeout_at(deadline, State::of(frontend).turns.take(paths));
+    let turn = timeout_at(deadline, frontend.extension::<PathLocks>().take(paths));
     let _turn = turn.await.map_err(|_| Error::Contended)?;
     let mut backoff = Backoff::default();
     let mut validated = Schemas::default();

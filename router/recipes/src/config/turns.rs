@@ -12,7 +12,7 @@ type PathLock = Arc<tokio::sync::Mutex<()>>;
 
 /// One lock for each path that is being published.
 #[derive(Debug, Default)]
-pub(crate) struct PathLocks {
+pub(super) struct PathLocks {
     paths: Mutex<HashMap<Path, PathLock>>,
 }
 

@@ -9,6 +9,7 @@ use caucus_api::shard::{Put, RangeRead};
 use caucus_api::txn::{TxnBuilder, below};
 use caucus_ring::Revision;
 use caucus_router::{IdempotencyKey, LeaseError};
+use futures::future::OptionFuture;
 use tokio::time::{Instant, sleep_until};
 
 use super::withdraw::{EntryClaim, Withdrawal, remove_lost};
@@ -109,7 +110,7 @@ impl QueueAttempt {
         name: Option<IdempotencyKey>,
         deadline: Instant,
     ) -> Result<(QueueAttempt, QueueSnapshot), AttemptFailure> {
-        let whole = at_once || !super::follows(frontend, queue);
+        let whole = at_once || !super::followed(frontend).contains_key(&queue.prefix);
         let some = RangeRead {
             span: Some(below(&queue.prefix)),
             limit: if whole { 0 } else { SAMPLE },
@@ -239,12 +240,7 @@ impl QueueAttempt {
         let mut waiting = super::wait_in(&self.frontend, queue, created, seen);
         // The TTL is unknown until the first keepalive, so assume the shortest one.
         let mut due = Instant::now() + KEEP_ALIVE_MIN;
-        let late = async {
-            match until {
-                Some(until) => sleep_until(until).await,
-                None => std::future::pending().await,
-            }
-        };
+        let late = OptionFuture::from(until.map(sleep_until));
         tokio::pin!(late);
         loop {
             tokio::select! {
@@ -259,7 +255,7 @@ impl QueueAttempt {
                 () = sleep_until(due) => {
                     due = Instant::now() + (self.alive().await? / 3).max(KEEP_ALIVE_MIN);
                 }
-                () = &mut late => return self.time_out(None).await,
+                Some(()) = &mut late => return self.time_out(None).await,
             }
         }
     }

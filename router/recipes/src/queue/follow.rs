@@ -12,7 +12,6 @@ use tokio::time::{Instant, sleep};
 
 use super::line::QueueOrder;
 use super::{QueueSnapshot, QueueWaitResult, WaitQueue};
-use crate::State;
 use crate::mirror::{prefix_range, scan_prefix, watch_after};
 
 /// The delay before a failed read or watch is retried.
@@ -165,7 +164,7 @@ impl QueueFollower {
 
     /// Deregisters the follower unless a command has just arrived. Returns whether the follower should stop.
     fn ends(&mut self) -> bool {
-        let mut followed = State::of(&self.frontend).queues.lock();
+        let mut followed = super::followed(&self.frontend);
         if !self.commands.is_empty() {
             return false;
         }

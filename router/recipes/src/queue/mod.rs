@@ -32,7 +32,6 @@ pub use self::attempt::{AttemptFailure, HeldEntry, QueueAttempt, QueueEntry};
 use self::follow::{Command, QueueFollower};
 pub(crate) use self::line::QueueOrder;
 pub(crate) use self::withdraw::{release_entry, remove_entry, remove_lost};
-use crate::State;
 
 /// The sharing mode of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -103,14 +102,11 @@ pub struct QueueSnapshot {
 
 /// The queues that have waiters on this router.
 #[derive(Debug, Default)]
-pub(crate) struct Queues {
-    followed: Mutex<HashMap<Bytes, mpsc::UnboundedSender<Command>>>,
-}
+struct Queues(Mutex<HashMap<Bytes, mpsc::UnboundedSender<Command>>>);
 
-impl Queues {
-    fn lock(&self) -> MutexGuard<'_, HashMap<Bytes, mpsc::UnboundedSender<Command>>> {
-        self.followed.lock().expect("the mutex is not poisoned")
-    }
+fn followed(frontend: &Frontend) -> MutexGuard<'_, HashMap<Bytes, mpsc::UnboundedSender<Command>>> {
+    let Queues(queues) = frontend.extension();
+    queues.lock().expect("the mutex is not poisoned")
 }
 
 /// A registered waiter. Dropping it cancels the wait.
@@ -153,14 +149,6 @@ pub(crate) async fn read_in_order(
     Ok((done.ranged(0).items, done.store))
 }
 
-/// Whether this router already follows the queue.
-fn follows(frontend: &Frontend, queue: &WaitQueue) -> bool {
-    State::of(frontend)
-        .queues
-        .lock()
-        .contains_key(&queue.prefix)
-}
-
 /// Registers a waiter for the entry with this create revision. `seen` is an optional snapshot of the whole queue at or
 /// after that revision.
 fn wait_in(
@@ -170,7 +158,7 @@ fn wait_in(
     seen: Option<QueueSnapshot>,
 ) -> QueueWaiter {
     let (notify, receiver) = oneshot::channel();
-    let mut followed = State::of(frontend).queues.lock();
+    let mut followed = followed(frontend);
     let known = followed.get(&queue.prefix).cloned();
     let commands = known.unwrap_or_else(|| {
         let (sender, commands) = mpsc::unbounded_channel();

@@ -26,7 +26,6 @@ pub use self::batch::{MESSAGES_MAX, Message, StoredMessage};
 pub use self::consume::{Fetched, ack, fetch};
 pub use self::consumer::{Consumer, consumer, consumers, create_consumer, remove_consumer, seek};
 pub use self::publish::{Published, publish};
-pub(crate) use self::retain::TrimmingTopics;
 pub use self::retain::{Policy, TopicStatus, remove, set_policy, show};
 pub use self::subscribe::{Subscription, page};
 

@@ -15,8 +15,8 @@ use tokio::time::Instant;
 
 use super::batch::Batch;
 use super::{Error, KIND, inside, offset_of};
+use crate::directory;
 use crate::stored::{decode, encode, malformed};
-use crate::{State, directory};
 
 /// The maximum number of batches removed per transaction.
 const REMOVED_MAX: usize = 256;
@@ -106,7 +106,7 @@ pub(super) fn number(record: Option<&Record>) -> Result<u64, Error> {
 
 /// The topics that this router is currently trimming, each with whether a later publication needs another run.
 #[derive(Debug, Default)]
-pub(crate) struct TrimmingTopics(Mutex<HashMap<String, bool>>);
+struct TrimmingTopics(Mutex<HashMap<String, bool>>);
 
 /// Reserves the trimming of a topic until dropped. Concurrent runs would only duplicate work.
 pub(super) struct TrimGuard {
@@ -118,7 +118,7 @@ pub(super) struct TrimGuard {
 impl TrimGuard {
     /// Returns `None` if the topic is already being trimmed, and requests another run in that case.
     pub(super) fn take(frontend: &Frontend, topic: &str) -> Option<TrimGuard> {
-        let mut topics = State::of(frontend).trimming.lock();
+        let mut topics = trimming(frontend);
         let is_running = topics.contains_key(topic);
         topics.insert(topic.to_owned(), is_running);
         (!is_running).then(|| TrimGuard {
@@ -130,7 +130,7 @@ impl TrimGuard {
 
     /// Ends a run. Keeps the reservation if another run was requested, and releases it atomically otherwise.
     pub(super) fn finish(mut self) -> Option<TrimGuard> {
-        let mut topics = State::of(&self.frontend).trimming.lock();
+        let mut topics = trimming(&self.frontend);
         let repeats = topics.get_mut(&self.topic).is_some_and(std::mem::take);
         if !repeats {
             topics.remove(&self.topic);
@@ -144,18 +144,14 @@ impl TrimGuard {
 impl Drop for TrimGuard {
     fn drop(&mut self) {
         if !self.is_released {
-            State::of(&self.frontend)
-                .trimming
-                .lock()
-                .remove(&self.topic);
+            trimming(&self.frontend).remove(&self.topic);
         }
     }
 }
 
-impl TrimmingTopics {
-    fn lock(&self) -> MutexGuard<'_, HashMap<String, bool>> {
-        self.0.lock().expect("the mutex is not poisoned")
-    }
+fn trimming(frontend: &Frontend) -> MutexGuard<'_, HashMap<String, bool>> {
+    let TrimmingTopics(topics) = frontend.extension();
+    topics.lock().expect("the mutex is not poisoned")
 }
 
 /// Removes a bounded number of the batches that exceed the retention policy. Concurrent runs are safe, because only one
