@@ -17,7 +17,7 @@ use bytes::Bytes;
 use caucus_access::Frontend;
 use caucus_api::ProblemKind;
 use caucus_api::shard::compare::{Relation, Target};
-use caucus_api::shard::{Compare, Put};
+use caucus_api::shard::{Compare, Put, RangeRead};
 use caucus_api::txn::{TxnBuilder, below};
 use caucus_ring::Revision;
 use caucus_router::{IdempotencyKey, LeaseError};
@@ -103,7 +103,11 @@ pub async fn show(
     let steps = TxnBuilder::new()
         .read(&inside(barrier, "closed"))
         .read(&inside(barrier, "ready"))
-        .range(count(barrier));
+        .range(RangeRead {
+            span: Some(below(&inside(barrier, "in/"))),
+            count_only: true,
+            ..RangeRead::default()
+        });
     let mut done = frontend.execute(steps, None, deadline).await?;
     let status = BarrierStatus {
         closed: done.record(0).is_some(),
@@ -111,14 +115,6 @@ pub async fn show(
         parties: done.ranged(2).count as usize,
     };
     Ok((status, done.store))
-}
-
-fn count(barrier: &str) -> caucus_api::shard::RangeRead {
-    caucus_api::shard::RangeRead {
-        span: Some(below(&inside(barrier, "in/"))),
-        count_only: true,
-        ..Default::default()
-    }
 }
 
 /// Waits until a single barrier is open.
@@ -131,10 +127,8 @@ pub async fn wait(
     let closed = inside(barrier, "closed");
     let mut mirror = Mirror::open(frontend, &closed, deadline).await?;
     while mirror.keys().contains_key(&closed) {
-        match timeout_at(until, mirror.next()).await {
-            Ok(changed) => _ = changed?,
-            Err(_) => return Err(Error::Late("the barrier is closed")),
-        }
+        let changed = timeout_at(until, mirror.next()).await;
+        changed.map_err(|_| Error::Late("the barrier is closed"))??;
     }
     Ok(mirror.revision())
 }
@@ -398,10 +392,8 @@ async fn finish_round(
     // finish first.
     let is_of_round = |record: &caucus_api::shard::Record| record.create_revision < left;
     while mirror.keys().values().any(is_of_round) {
-        match timeout_at(until, mirror.next()).await {
-            Ok(changed) => _ = changed?,
-            Err(_) => return Err(Error::LeftEarly),
-        }
+        let changed = timeout_at(until, mirror.next()).await;
+        changed.map_err(|_| Error::LeftEarly)??;
     }
     // The wait may have outlasted the request's deadline.
     let deadline = Instant::now() + frontend.options().timeout;

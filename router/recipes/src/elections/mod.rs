@@ -58,22 +58,13 @@ pub enum Error {
     Store(#[from] caucus_router::Error),
     /// The candidacy ended without leadership.
     #[error(transparent)]
-    AttemptFailure(AttemptFailure),
+    AttemptFailure(#[from] AttemptFailure),
     /// The key and token do not identify the leader or a candidate.
     #[error("no candidate has this key and token, or the candidate is not the leader")]
     NotLeader,
     /// The election has no candidates.
     #[error("the election has no leader")]
     NoLeader,
-}
-
-impl From<AttemptFailure> for Error {
-    fn from(ended: AttemptFailure) -> Error {
-        match ended {
-            AttemptFailure::Store(error) => Error::Store(error),
-            ended => Error::AttemptFailure(ended),
-        }
-    }
 }
 
 /// Returns the queue of an election.

@@ -3,7 +3,7 @@
 //! Every router follows the index of instances to check. If the index is not empty, the routers elect one checker, and
 //! the next candidate takes over if it fails. Nothing is written while no instance has a check.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv6Addr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,9 +12,9 @@ use bytes::Bytes;
 use caucus_access::Frontend;
 use futures::future::BoxFuture;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::task::JoinSet;
 use tokio::time::{Instant, interval_at, sleep, timeout};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::networks::{Network, connect};
 use super::{Error, Health, Instance, InstanceCheck, Probe, Status, heartbeat, instance_key};
@@ -51,11 +51,8 @@ pub fn run(
     allowed: &[Network],
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, ()> {
-    Box::pin(check_all(frontend.as_system(), allowed.into(), shutdown))
-}
-
-async fn check_all(frontend: Frontend, allowed: Arc<[Network]>, shutdown: CancellationToken) {
-    let work = async {
+    let (frontend, allowed) = (frontend.as_system(), Arc::from(allowed));
+    let work = async move {
         loop {
             if let Err(error) = turn(&frontend, &allowed).await {
                 tracing::debug!(%error, "health checker failed; restarting");
@@ -63,10 +60,10 @@ async fn check_all(frontend: Frontend, allowed: Arc<[Network]>, shutdown: Cancel
             sleep(RETRY_DELAY).await;
         }
     };
-    shutdown.run_until_cancelled(work).await;
+    Box::pin(async move { _ = shutdown.run_until_cancelled(work).await })
 }
 
-async fn turn(frontend: &Frontend, allowed: &Arc<[Network]>) -> Result<(), caucus_router::Error> {
+async fn turn(frontend: &Frontend, allowed: &Arc<[Network]>) -> Result<(), elections::Error> {
     let deadline = || Instant::now() + frontend.options().timeout;
     let mut index = Mirror::open(frontend, &directory(KIND, NAME), deadline()).await?;
     while index.keys().is_empty() {
@@ -80,16 +77,12 @@ async fn turn(frontend: &Frontend, allowed: &Arc<[Network]>) -> Result<(), caucu
         lease: None,
     };
     let name = format!("{KIND}-{NAME}");
-    let elected = match elections::campaign(frontend, &name, &candidacy, None, deadline()).await {
-        Ok(elected) => elected,
-        Err(elections::Error::Store(error)) => return Err(error),
-        Err(_) => return Ok(()),
-    };
+    let elected = elections::campaign(frontend, &name, &candidacy, None, deadline()).await?;
     let led = lead(frontend, allowed, &mut index, elected.lease).await;
     let candidate = (&elected.key, elected.token);
     // If this fails, the lease expires.
     _ = elections::resign(frontend, &name, candidate, None, deadline()).await;
-    led
+    Ok(led?)
 }
 
 /// Runs the checks until the index is empty or the lease is lost.
@@ -101,35 +94,21 @@ async fn lead(
 ) -> Result<(), caucus_router::Error> {
     let every = Duration::from_secs(LEASE_S) / 3;
     let mut turns = interval_at(Instant::now() + every, every);
-    let mut running: BTreeMap<(String, String), CancellationToken> = BTreeMap::new();
-    let mut checks = JoinSet::new();
+    let mut running: BTreeMap<(String, String), AbortOnDropHandle<()>> = BTreeMap::new();
     loop {
         // Finished checks are restarted below if they are still in the index.
-        while checks.try_join_next().is_some() {}
-        running.retain(|_, stop| !stop.is_cancelled());
+        running.retain(|_, check| !check.is_finished());
         let named = index.keys().keys().filter_map(|key| parse_index_key(key));
-        let named: Vec<_> = named.collect();
-        for (name, stop) in &running {
-            if !named.contains(name) {
-                stop.cancel();
-            }
-        }
-        for name in named {
-            running.entry(name).or_insert_with_key(|(service, id)| {
-                let stop = CancellationToken::new();
-                let (frontend, service, id) = (frontend.clone(), service.clone(), id.clone());
-                let (ended, stopped) = (stop.clone().drop_guard(), stop.clone());
-                let allowed = allowed.clone();
-                checks.spawn(async move {
-                    let _ended = ended;
-                    let work = check_periodically(&frontend, &allowed, &service, &id);
-                    stopped.run_until_cancelled(work).await;
-                });
-                stop
-            });
-        }
-        if running.is_empty() {
+        let named: BTreeSet<_> = named.collect();
+        if running.is_empty() && named.is_empty() {
             return Ok(());
+        }
+        running.retain(|name, _| named.contains(name));
+        for name in named {
+            running.entry(name).or_insert_with_key(|name| {
+                let check = check_periodically(frontend.clone(), allowed.clone(), name.clone());
+                AbortOnDropHandle::new(tokio::spawn(check))
+            });
         }
         tokio::select! {
             changed = index.next() => {
@@ -148,7 +127,8 @@ async fn lead(
 }
 
 /// Checks an instance periodically until it is removed or no longer has a check.
-async fn check_periodically(frontend: &Frontend, allowed: &[Network], service: &str, id: &str) {
+async fn check_periodically(frontend: Frontend, allowed: Arc<[Network]>, name: (String, String)) {
+    let (service, id) = &name;
     loop {
         let deadline = Instant::now() + frontend.options().timeout;
         let key = instance_key(service, id);
@@ -162,11 +142,11 @@ async fn check_periodically(frontend: &Frontend, allowed: &[Network], service: &
             return;
         };
         let begun = Instant::now();
-        let health = probe(allowed, &instance, &check).await;
+        let health = probe(&allowed, &instance, &check).await;
         metrics::histogram!(SERVICES_CHECK_SECONDS, "result" => health.status.name())
             .record(begun.elapsed().as_secs_f64());
         let deadline = Instant::now() + frontend.options().timeout;
-        match heartbeat(frontend, service, id, &health, deadline).await {
+        match heartbeat(&frontend, service, id, &health, deadline).await {
             Ok(_) | Err(Error::Contended | Error::Store(_)) => {}
             Err(Error::NotFound) => return,
         }

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use caucus_access::{Frontend, Watches};
-use caucus_api::range::prefix_end;
-use caucus_api::shard::{Record, Span};
+use caucus_api::shard::Record;
+use caucus_api::txn::below;
 use caucus_ring::Revision;
 use caucus_router::watch::{WatchSpec, WatchUpdate};
 use caucus_router::{Error, Listing};
@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::{Health, Instance, KIND, Status};
 use crate::directory;
-use crate::mirror::ended;
+use crate::mirror::{ended, prefix_range};
 use crate::place::name_of_segment;
 
 const PREFIX: &str = "/@service/";
@@ -61,8 +61,7 @@ impl RegistryChange {
 /// Returns the key range of one service, or of all services.
 pub fn key_range(service: Option<&str>) -> (Bytes, Bytes) {
     let start = service.map_or(PREFIX.into(), |service| directory(KIND, service));
-    let end = prefix_end(&start).unwrap_or_default();
-    (start, end)
+    prefix_range(&start)
 }
 
 /// A paginated snapshot of the registry. Services do not interleave, and the statuses of a service precede its
@@ -87,13 +86,7 @@ impl<'a> RegistryScan<'a> {
 
     /// Starts a scan of all services that needs no quorum, and may therefore be stale.
     pub async fn serializable(frontend: &'a Frontend, deadline: Instant) -> Result<Self, Error> {
-        let (start, end) = key_range(None);
-        let span = Span {
-            start,
-            end,
-            range: true,
-            ..Span::default()
-        };
+        let span = below(&PREFIX.into());
         match frontend.near_revision(&[span], deadline).await? {
             None | Some(Revision(0)) => Self::latest(frontend, None, deadline).await,
             Some(revision) => Ok(Self::at(frontend, None, revision, true)),
