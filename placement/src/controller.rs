@@ -11,7 +11,7 @@ pub(crate) mod takeover;
 use std::sync::Arc;
 use std::time::Duration;
 
-use caucus_raft::{Confirmed, Group};
+use caucus_raft::{Confirmed, Group, TRANSFER_TIMEOUT};
 use caucus_ring::{ClusterId, FormatLevel, NodeId, Replica, ReplicaId, ReplicaRole};
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -29,7 +29,6 @@ use crate::view::CatalogView;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// After running a new release for this long, a cluster is not expected to be downgraded.
 const RAISE_LEVEL_AFTER: Duration = Duration::from_secs(24 * 3600);
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) struct Controller {
     group: Group,

@@ -7,7 +7,6 @@ mod splits;
 mod vnodes;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use caucus_api::PlacementResponseBody;
 use caucus_api::placement::leaving_node::Change;
@@ -17,7 +16,7 @@ use caucus_api::placement::{
     ChangeReport, ChangeStatus, EmptyGroup, Error, LeavingNode, MoveReplica, MoveReport,
     MoveStatus, Operate, OperationResult, move_status,
 };
-use caucus_raft::TransferError;
+use caucus_raft::{TRANSFER_TIMEOUT, TransferError};
 use caucus_ring::{FormatLevel, GroupId, NodeId};
 
 use self::OperatorError::{Failed, Rejected};
@@ -30,9 +29,6 @@ use crate::planner;
 use crate::responses::{Handled, invalid, unexpected_output};
 use crate::scheduler::{Constraints, Health, Hold, Policy, Proposal};
 use crate::service::Placement;
-
-/// The timeout for the election in a leadership transfer.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The reason why an operation has failed.
 enum OperatorError {
