@@ -2,7 +2,7 @@
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
+use std::collections::btree_map::{Entry, Range};
 use std::ops::Bound;
 
 use bytes::Bytes;
@@ -162,70 +162,48 @@ impl Reader for Txn {
         if space == Space::Log {
             return Ok(stored);
         }
-        let open = end.is_empty();
-        if !open && start >= end {
+        if !end.is_empty() && start >= end {
             return Ok(stored);
         }
-        Ok(Box::new(Overlaid {
+        let mut scan = Overlaid {
             stored,
             stored_next: None,
-            stored_known: false,
             changes: &self.changes,
+            rest: Range::default(),
             start: Bytes::copy_from_slice(start),
-            end: (!open).then(|| Bytes::copy_from_slice(end)),
+            end: (!end.is_empty()).then(|| Bytes::copy_from_slice(end)),
             direction,
-            from: None,
-        }))
+        };
+        scan.rest = scan.changes_between(start, scan.end_bound());
+        Ok(Box::new(scan))
     }
 }
 
 /// An engine scan merged with the buffered changes.
 struct Overlaid<'a> {
     stored: Box<dyn Scan + Send + 'a>,
-    stored_next: Option<(Bytes, Bytes)>,
-    stored_known: bool,
+    /// The next result of `stored`, if it has been read.
+    stored_next: Option<Option<(Bytes, Bytes)>>,
     changes: &'a BufferedChanges,
+    /// The changes that the scan has not passed yet.
+    rest: Range<'a, Key, BufferedChange>,
     start: Bytes,
     end: Option<Bytes>,
     direction: Direction,
-    /// The position in the changes: after this key, or at it following a seek.
-    from: Option<Bound<Bytes>>,
 }
 
-impl Overlaid<'_> {
-    fn next_change(&self) -> Option<(&Bytes, &Option<Bytes>)> {
-        let start = Bound::Included(&self.start[..]);
-        let end = match &self.end {
-            Some(end) => Bound::Excluded(&end[..]),
-            None => Bound::Unbounded,
-        };
-        let from = self.from.as_ref().map(|from| match from {
-            Bound::Included(key) => Bound::Included(&key[..]),
-            Bound::Excluded(key) => Bound::Excluded(&key[..]),
-            Bound::Unbounded => Bound::Unbounded,
-        });
-        // A bound outside the range leaves nothing; `BTreeMap::range` would panic.
-        match self.direction {
-            Direction::Forward => {
-                let start = from.unwrap_or(start);
-                let mut rest = self.changes.range::<[u8], _>((start, Bound::Unbounded));
-                let (key, change) = rest.next()?;
-                let inside = self.end.as_ref().is_none_or(|end| key.bytes < end);
-                inside.then_some((&key.bytes, &change.value))
-            }
-            Direction::Reverse => {
-                let end = from.unwrap_or(end);
-                let mut rest = self.changes.range::<[u8], _>((Bound::Unbounded, end));
-                let (key, change) = rest.next_back()?;
-                (key.bytes >= self.start).then_some((&key.bytes, &change.value))
-            }
-        }
+impl<'a> Overlaid<'a> {
+    fn end_bound(&self) -> Bound<&[u8]> {
+        self.end
+            .as_deref()
+            .map_or(Bound::Unbounded, Bound::Excluded)
     }
 
-    fn comes_first(&self, change: &[u8], stored: &[u8]) -> bool {
-        match self.direction {
-            Direction::Forward => change <= stored,
-            Direction::Reverse => change >= stored,
+    fn changes_between(&self, start: &[u8], end: Bound<&[u8]>) -> Range<'a, Key, BufferedChange> {
+        match end {
+            // `BTreeMap::range` would panic.
+            Bound::Included(end) | Bound::Excluded(end) if end < start => Range::default(),
+            _ => self.changes.range::<[u8], _>((Bound::Included(start), end)),
         }
     }
 }
@@ -233,49 +211,46 @@ impl Overlaid<'_> {
 impl Scan for Overlaid<'_> {
     fn next(&mut self) -> Result<Option<(Bytes, Bytes)>, Error> {
         loop {
-            if !self.stored_known {
-                self.stored_next = self.stored.next()?;
-                self.stored_known = true;
-            }
-            let change = self.next_change();
-            let change = change.filter(|(key, _)| {
-                let stored = self.stored_next.as_ref();
-                stored.is_none_or(|(stored, _)| self.comes_first(key, stored))
-            });
-            let Some((key, value)) = change.map(|(key, value)| (key.clone(), value.clone())) else {
-                self.stored_known = self.stored_next.is_none();
-                return Ok(self.stored_next.take());
+            let stored = match self.stored_next.take() {
+                Some(stored) => stored,
+                None => self.stored.next()?,
             };
-            if self
-                .stored_next
-                .as_ref()
-                .is_some_and(|(stored, _)| *stored == key)
-            {
-                self.stored_next = None;
-                self.stored_known = false;
+            let stored_key = stored.as_ref().map(|(key, _)| key);
+            let mut rest = self.rest.clone();
+            let change = match self.direction {
+                Direction::Forward => rest.next(),
+                Direction::Reverse => rest.next_back(),
+            };
+            let comes_first = |key: &Bytes, stored: &Bytes| match self.direction {
+                Direction::Forward => key <= stored,
+                Direction::Reverse => key >= stored,
+            };
+            let change =
+                change.filter(|(key, _)| stored_key.is_none_or(|it| comes_first(&key.bytes, it)));
+            let Some((key, change)) = change else {
+                self.stored_next = stored.is_none().then_some(None);
+                return Ok(stored);
+            };
+            self.rest = rest;
+            if stored_key != Some(&key.bytes) {
+                self.stored_next = Some(stored);
             }
-            self.from = Some(Bound::Excluded(key.clone()));
-            if let Some(value) = value {
-                return Ok(Some((key, value)));
+            if let Some(value) = &change.value {
+                return Ok(Some((key.bytes.clone(), value.clone())));
             }
         }
     }
 
     fn seek(&mut self, key: &[u8]) {
         self.stored.seek(key);
-        self.stored_known = false;
         self.stored_next = None;
-        let inside = match self.direction {
-            Direction::Forward => key.max(&self.start),
-            Direction::Reverse => key,
-        };
-        let beyond = match (&self.end, self.direction) {
-            (Some(end), Direction::Reverse) => key >= &end[..],
-            (None, _) | (Some(_), Direction::Forward) => false,
-        };
-        self.from = match (beyond, &self.end) {
-            (true, Some(end)) => Some(Bound::Excluded(end.clone())),
-            _ => Some(Bound::Included(Bytes::copy_from_slice(inside))),
+        let is_before_end = self.end.as_deref().is_none_or(|end| key < end);
+        self.rest = match self.direction {
+            Direction::Forward => self.changes_between(key.max(&self.start), self.end_bound()),
+            Direction::Reverse if is_before_end => {
+                self.changes_between(&self.start, Bound::Included(key))
+            }
+            Direction::Reverse => self.changes_between(&self.start, self.end_bound()),
         };
     }
 }
