@@ -7,6 +7,7 @@ use caucus_engine::Error;
 use futures::future::{BoxFuture, ready};
 
 use crate::state::Adapter;
+use crate::stop::shut_down;
 use crate::{CheckpointSink, Group};
 
 impl Group {
@@ -32,10 +33,7 @@ impl Group {
                 "the replica is quarantined: its state at log index {index} differs from that of a quorum"
             ),
         });
-        if let Err(error) = self.raft().shutdown().await {
-            let (group, replica) = (self.id(), self.replica());
-            tracing::warn!(group, replica, %error, "a replica did not stop cleanly");
-        }
+        shut_down(self.raft(), self.id(), self.replica()).await;
     }
 }
 

@@ -8,8 +8,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use caucus_engine::Engine;
 use caucus_engine::keys::StorageId;
+use caucus_engine::{Engine, Error};
 use caucus_peer::Peers;
 use caucus_planted as planted;
 use futures::future::BoxFuture;
@@ -18,12 +18,11 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 pub use self::corrupt::CorruptReplica;
-use self::corrupt::FailedStarts;
 use self::recovery::Recovery;
 use crate::campaign::SLOW_DISK_TIMEOUT;
 use crate::log::{
     DIVERGED, Log, LogHandle, LogPlace, LogWriterHandle, MILESTONE_BYTES_MAX, Mark, Marks,
-    OpenError,
+    OpenError, synced,
 };
 use crate::net::{
     Acked, DialerFactory, Directory, Inbox, LeaderChecks, RateLimit, ReplicaReceiver,
@@ -35,6 +34,7 @@ use crate::stall::NodeWaits;
 use crate::state::{
     Adapter, CorruptionMonitor, Places, StateMachine, StateView, applied, write_now,
 };
+use crate::stop::shut_down;
 use crate::types::Raft;
 use crate::{Contact, Group, HostError, Options, metrics, pulse};
 
@@ -72,7 +72,8 @@ pub struct Host {
     inbox: Arc<Inbox>,
     groups: Mutex<BTreeMap<(u32, u64), Group>>,
     recovery: Recovery,
-    failed_starts: FailedStarts,
+    /// The replicas whose last start failed because of their data, with the cause.
+    failed_starts: Mutex<BTreeMap<(u32, u64), String>>,
     shutdown: CancellationToken,
 }
 
@@ -110,7 +111,7 @@ impl Host {
             writer,
             groups: Mutex::new(BTreeMap::new()),
             recovery: Recovery::default(),
-            failed_starts: FailedStarts::default(),
+            failed_starts: Mutex::default(),
             shutdown: CancellationToken::new(),
         });
         tokio::spawn(host.clone().run_maintenance());
@@ -182,7 +183,7 @@ impl Host {
     ) -> BoxFuture<'_, Result<Group, HostError>> {
         Box::pin(async move {
             let started = self.start_replica(group, replica, machine).await;
-            self.failed_starts.observe((group, replica), &started);
+            self.observe_start((group, replica), &started);
             started
         })
     }
@@ -215,8 +216,7 @@ impl Host {
             heartbeat_timeout: self.options.contact_timeout(),
             snapshot_chunk_bytes: self.options.snapshot_chunk_bytes,
             snapshot_rate: self.snapshot_rate.clone(),
-            appended: log.appended.clone(),
-            needed: log.needed.clone(),
+            log: log.clone(),
             acked: acked.clone(),
             space: space.clone(),
         };
@@ -308,9 +308,7 @@ impl Host {
             if !ended.log.stop.has_stopped() {
                 write_now(ended.raft()).await;
             }
-            if let Err(error) = ended.raft().shutdown().await {
-                tracing::warn!(group, replica, %error, "a replica did not stop cleanly");
-            }
+            shut_down(ended.raft(), group, replica).await;
         }
         ended
     }
@@ -328,7 +326,7 @@ impl Host {
         // Remove the mark first, because a mark without its log would quarantine the replica.
         self.marks.forget(group, replica);
         self.quarantined.forget(group, replica);
-        self.failed_starts.forget(group, replica);
+        self.failed_starts().remove(&(group, replica));
         self.write_marks(Vec::new()).await;
         self.places.wipe(group, replica)?;
         Ok(true)
@@ -363,14 +361,10 @@ impl Host {
         if let Err(error) = applied::flush(&self.engine).await {
             tracing::warn!(%error, "failed to flush the state");
         }
-        let (sender, synced) = tokio::sync::oneshot::channel();
-        self.engine.sync(Box::new(move |result| {
-            let _ = sender.send(result);
-        }));
-        match synced.await {
-            Ok(Ok(())) => self.write_marks(Vec::new()).await,
-            Ok(Err(error)) => tracing::warn!(%error, "the final sync failed"),
-            Err(_) => tracing::warn!("the engine closed before the final sync"),
+        match synced(self.engine.as_ref()).await {
+            Ok(()) => self.write_marks(Vec::new()).await,
+            Err(Error::Closed) => tracing::warn!("the engine closed before the final sync"),
+            Err(error) => tracing::warn!(%error, "the final sync failed"),
         }
     }
 
@@ -380,11 +374,7 @@ impl Host {
 
     async fn run_maintenance(self: Arc<Self>) {
         let mut tick = tokio::time::interval(HOUSEKEEPING_EVERY);
-        loop {
-            tokio::select! {
-                () = self.shutdown.cancelled() => return,
-                _ = tick.tick() => {}
-            }
+        while let Some(_tick) = self.shutdown.run_until_cancelled(tick.tick()).await {
             let groups = self.groups();
             gauge(&groups, self.quarantined.count());
             self.announce_restarts();
@@ -396,11 +386,7 @@ impl Host {
     async fn trim_logs(self: Arc<Self>) {
         let (max, kept) = (self.options.log_bytes_max, self.options.log_bytes_kept);
         let mut tick = tokio::time::interval(HOUSEKEEPING_EVERY);
-        loop {
-            tokio::select! {
-                () = self.shutdown.cancelled() => return,
-                _ = tick.tick() => {}
-            }
+        while let Some(_tick) = self.shutdown.run_until_cancelled(tick.tick()).await {
             for group in self.groups() {
                 group.trim_log(max, kept).await;
             }

@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use crate::log::Log;
 use crate::metrics;
 use crate::state::CorruptionMonitor;
+use crate::stop::shut_down;
 use crate::types::{Raft, TypeConfig};
 
 /// The metrics of a follower change with every append. They are read at most this often while its leader stays the same.
@@ -79,9 +80,7 @@ pub(crate) fn follow_leadership(
                 _ = abandoned_term.changed() => {}
                 error = damage.found() => {
                     log.stop.note_storage(&error);
-                    if let Err(error) = raft.shutdown().await {
-                        tracing::warn!(group, replica, %error, "a replica did not stop cleanly");
-                    }
+                    shut_down(&raft, group, replica).await;
                     break;
                 }
             }

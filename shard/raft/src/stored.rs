@@ -49,21 +49,15 @@ pub struct LogExtent {
 impl StoredReplica {
     /// Lists the replicas in a store.
     pub fn list(store: &dyn Reader) -> Result<Vec<StoredReplica>, Error> {
-        let range = keys::kind_range(keys::NODE_STORAGE, keys::node_kind::POINTER);
-        let mut scan = store.scan(Space::State, &range.start, &range.end, Direction::Forward)?;
-        let mut replicas = Vec::new();
-        while let Some((key, value)) = scan.next()? {
-            let parsed = keys::parse_pointer(&key).zip(ReplicaStorage::decode(value).ok());
-            let ((group, replica), ReplicaStorage { log, state }) =
-                parsed.ok_or_else(|| corrupt("a replica's storage pointer is invalid"))?;
-            replicas.push(StoredReplica {
-                group: group as u32,
-                replica,
-                state,
-                log,
-            });
-        }
-        Ok(replicas)
+        let invalid = || corrupt("a replica's storage pointer is invalid");
+        let places = ReplicaStorage::list(store, invalid)?.into_iter();
+        let replica = |((group, replica), ReplicaStorage { log, state })| StoredReplica {
+            group,
+            replica,
+            state,
+            log,
+        };
+        Ok(places.map(replica).collect())
     }
 
     /// Verifies the entries that follow the state. A corrupt entry ends the usable log. `marks` is the path of the

@@ -1,7 +1,7 @@
 //! Replicas whose data cannot be trusted. The node reports them, so that the placement leader can have them rebuilt.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::MutexGuard;
 
 use super::Host;
 use crate::{Group, HostError};
@@ -17,39 +17,30 @@ pub struct CorruptReplica {
     pub reason: String,
 }
 
-/// The replicas whose last start failed because of their data, with the cause.
-#[derive(Default)]
-pub(super) struct FailedStarts(Mutex<BTreeMap<(u32, u64), String>>);
-
-impl FailedStarts {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<(u32, u64), String>> {
-        self.0.lock().expect("the mutex is not poisoned")
+impl Host {
+    pub(super) fn failed_starts(&self) -> MutexGuard<'_, BTreeMap<(u32, u64), String>> {
+        self.failed_starts
+            .lock()
+            .expect("the mutex is not poisoned")
     }
 
     /// Records the result of a start.
-    pub(super) fn observe(&self, id: (u32, u64), started: &Result<Group, HostError>) {
-        let reason = match started {
+    pub(super) fn observe_start(&self, id: (u32, u64), started: &Result<Group, HostError>) {
+        match started {
             Err(HostError::Quarantined { reason, .. }) => {
-                Some(format!("the replica is quarantined: {reason}"))
+                let reason = format!("the replica is quarantined: {reason}");
+                self.failed_starts().insert(id, reason)
             }
-            Err(HostError::Engine(error)) if error.is_corruption() => Some(error.to_string()),
+            Err(HostError::Engine(error)) if error.is_corruption() => {
+                self.failed_starts().insert(id, error.to_string())
+            }
             Ok(_)
             | Err(HostError::Engine(_) | HostError::Removed { .. } | HostError::Fatal { .. }) => {
-                None
+                self.failed_starts().remove(&id)
             }
         };
-        match reason {
-            Some(reason) => self.lock().insert(id, reason),
-            None => self.lock().remove(&id),
-        };
     }
 
-    pub(super) fn forget(&self, group: u32, replica: u64) {
-        self.lock().remove(&(group, replica));
-    }
-}
-
-impl Host {
     /// Returns the replicas, by group and id, that have committed entries which their leader lacks. They may be among the
     /// [`Host::corrupt_replicas`], but must not be rebuilt.
     pub fn contradicted_replicas(&self) -> Vec<(u32, u64)> {
@@ -58,7 +49,7 @@ impl Host {
 
     /// Returns the replicas that have stopped, or failed to start, because of their data.
     pub fn corrupt_replicas(&self) -> Vec<CorruptReplica> {
-        let mut found = self.failed_starts.lock().clone();
+        let mut found = self.failed_starts().clone();
         for group in self.groups() {
             let id = (group.id(), group.replica());
             if group.log.stop.is_corruption() || self.quarantined.contains(id.0, id.1) {

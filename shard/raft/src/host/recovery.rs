@@ -12,10 +12,11 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use caucus_engine::SpaceState;
 use futures::future::BoxFuture;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::Notify;
 
 use super::Host;
 use crate::Group;
+use crate::log::synced;
 
 /// The number of restart announcements, one per second, after which no owner is assumed to restart the replica.
 const ANNOUNCEMENTS_MAX: u32 = 60;
@@ -57,11 +58,7 @@ impl Host {
             stopped.log.give_up().await;
             stopped.log.wake_waiters();
             // Opening a log assumes that everything in the engine is durable.
-            let (sender, synced) = oneshot::channel();
-            self.engine.sync(Box::new(move |result| {
-                let _ = sender.send(result);
-            }));
-            if !matches!(synced.await, Ok(Ok(()))) {
+            if synced(self.engine.as_ref()).await.is_err() {
                 return false;
             }
             self.end(group, replica).await;

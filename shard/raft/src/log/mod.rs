@@ -26,4 +26,4 @@ pub(crate) use store::{
 };
 #[cfg(test)]
 pub(crate) use writer::stopped;
-pub(crate) use writer::{LogOp, LogWriterHandle};
+pub(crate) use writer::{LogWriterHandle, synced};

@@ -14,8 +14,8 @@ use prost::Message;
 use tokio::sync::{oneshot, watch};
 
 use super::tail::Tail;
-use super::writer::stopped;
-use super::{LogOp, LogWriterHandle, Mark, Marks, Needed};
+use super::writer::{LogOp, LogOpKind, stopped};
+use super::{LogWriterHandle, Mark, Marks, Needed};
 use crate::stall::Stalls;
 use crate::stop::Stop;
 use crate::types::{Entry, LogId, TypeConfig, Vote};
@@ -139,13 +139,8 @@ impl Bytecount {
 
     /// Returns the highest milestone index that is followed by at least `kept` bytes of log.
     fn before(&self, kept: u64) -> Option<u64> {
-        let mut cut = None;
-        for (index, bytes) in &self.milestones {
-            if self.total - bytes >= kept {
-                cut = Some(*index);
-            }
-        }
-        cut
+        let mut milestones = self.milestones.iter();
+        Some(milestones.rfind(|(_, bytes)| self.total - bytes >= kept)?.0)
     }
 }
 
@@ -285,14 +280,8 @@ impl Log {
     pub(crate) async fn give_up(self: &Arc<Self>) {
         *self.wiped.write().expect("the lock is not poisoned") = true;
         self.set_broken(&caucus_engine::Error::Closed);
-        let (done, refused) = oneshot::channel();
-        let last = LogOp::Written {
-            log: self.clone(),
-            batch: WriteBatch::new(),
-            done,
-        };
         // The writer runs in order, so this is a barrier: all earlier operations are written or rejected first.
-        if self.writer.push(last).await.is_ok() {
+        if let Ok(refused) = self.queue(WriteBatch::new()).await {
             let _ = refused.await;
         }
     }
@@ -318,10 +307,6 @@ impl Log {
         self.engine.space()
     }
 
-    pub(super) fn set_durable_vote(&self, vote: wire::Vote) {
-        self.lock().durable.vote = Some(vote);
-    }
-
     /// Returns the log size since the last purge, and the index up to which a purge leaves about `kept` bytes.
     pub(crate) fn purgeable(&self, kept: u64) -> (u64, Option<u64>) {
         let inner = self.lock();
@@ -331,15 +316,12 @@ impl Log {
     /// Records the current durable position in the synced marks.
     pub(crate) fn mark(&self) {
         let inner = self.lock();
-        self.marks.note(self.mark_of(&inner, inner.durable.last));
+        self.marks.note(self.mark_of(&inner));
     }
 
     /// Persists a mark that includes a lost entry, so that the log cannot be opened again.
     pub(crate) async fn mark_lost(&self, missing: wire::LogId) -> io::Result<()> {
-        let mark = {
-            let inner = self.lock();
-            self.mark_of(&inner, inner.durable.last)
-        };
+        let mark = self.mark_of(&self.lock());
         self.marks.note(Mark {
             last: Some(missing),
             ..mark
@@ -347,7 +329,8 @@ impl Log {
         self.marks.clone().flush().await
     }
 
-    fn mark_of(&self, inner: &Inner, last: Option<wire::LogId>) -> Mark {
+    fn mark_of(&self, inner: &Inner) -> Mark {
+        let last = inner.durable.last;
         Mark {
             group: self.place.group,
             replica: self.place.replica,
@@ -384,16 +367,18 @@ impl Log {
         (batch, inner.last, inner.truncations)
     }
 
+    async fn push(self: &Arc<Self>, batch: WriteBatch, kind: LogOpKind) -> io::Result<()> {
+        let log = self.clone();
+        self.writer.push(LogOp { log, batch, kind }).await
+    }
+
     /// Queues a batch, and returns the wait for its write.
     async fn queue(
         self: &Arc<Self>,
         batch: WriteBatch,
     ) -> io::Result<impl Future<Output = io::Result<()>> + use<>> {
         let (done, written) = oneshot::channel();
-        let log = self.clone();
-        self.writer
-            .push(LogOp::Written { log, batch, done })
-            .await?;
+        self.push(batch, LogOpKind::Written(done)).await?;
         Ok(async { written.await.map_err(|_| stopped())? })
     }
 
@@ -419,7 +404,7 @@ impl Log {
             if inner.durable.last.is_some_and(|last| last.index >= from) {
                 inner.durable.last = kept;
             }
-            self.mark_of(&inner, inner.durable.last)
+            self.mark_of(&inner)
         };
         // The mark must be lowered before the log is truncated; see `mark`.
         self.marks.note(mark);
@@ -537,15 +522,7 @@ impl RaftLogStorage<TypeConfig> for LogHandle {
             Bytes::from(vote.encode_to_vec()),
         );
         let (done, durable) = oneshot::channel();
-        self.0
-            .writer
-            .push(LogOp::Vote {
-                log: self.0.clone(),
-                batch,
-                vote,
-                done,
-            })
-            .await?;
+        self.0.push(batch, LogOpKind::Vote(vote, done)).await?;
         durable.await.map_err(|_| stopped())??;
         self.0.lock().vote = Some(vote);
         Ok(())
@@ -562,16 +539,12 @@ impl RaftLogStorage<TypeConfig> for LogHandle {
             return Ok(());
         };
         self.0.appended.send_replace(last.index);
-        self.0
-            .writer
-            .push(LogOp::Append {
-                log: self.0.clone(),
-                batch,
-                last,
-                truncations,
-                done: callback,
-            })
-            .await
+        let append = LogOpKind::Append {
+            last,
+            truncations,
+            done: callback,
+        };
+        self.0.push(batch, append).await
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {

@@ -25,28 +25,23 @@ const QUEUE_OPS_MAX: usize = 8192;
 const BATCH_OPS_MAX: usize = 1024;
 
 /// One request to the writer. Its batch contains only that request's keys.
-pub(crate) enum LogOp {
+pub(super) struct LogOp {
+    pub(super) log: Arc<Log>,
+    pub(super) batch: WriteBatch,
+    pub(super) kind: LogOpKind,
+}
+
+pub(super) enum LogOpKind {
     /// An append. The entries are already readable, and are durable when `done` runs.
     Append {
-        log: Arc<Log>,
-        batch: WriteBatch,
         last: wire::LogId,
         truncations: u64,
         done: IOFlushed<TypeConfig>,
     },
     /// A vote, which completes when it is durable.
-    Vote {
-        log: Arc<Log>,
-        batch: WriteBatch,
-        vote: wire::Vote,
-        done: oneshot::Sender<io::Result<()>>,
-    },
+    Vote(wire::Vote, oneshot::Sender<io::Result<()>>),
     /// A truncation or purge, which completes when it is written. The WAL orders it before all later writes.
-    Written {
-        log: Arc<Log>,
-        batch: WriteBatch,
-        done: oneshot::Sender<io::Result<()>>,
-    },
+    Written(oneshot::Sender<io::Result<()>>),
 }
 
 /// A handle to the writer's queue. Cheap to clone.
@@ -66,13 +61,21 @@ impl LogWriterHandle {
         (LogWriterHandle { queue, wait }, task)
     }
 
-    pub(crate) async fn push(&self, op: LogOp) -> io::Result<()> {
+    pub(super) async fn push(&self, op: LogOp) -> io::Result<()> {
         self.queue.send(op).await.map_err(|_| stopped())
     }
 }
 
 pub(crate) fn stopped() -> io::Error {
     io::Error::other("the log writer has stopped")
+}
+
+/// Waits until all logged writes before this call are durable.
+pub(crate) async fn synced(engine: &dyn Engine) -> Result<(), caucus_engine::Error> {
+    let (sender, synced) = oneshot::channel();
+    // The caller may have stopped waiting.
+    engine.sync(Box::new(move |result| _ = sender.send(result)));
+    synced.await.unwrap_or(Err(caucus_engine::Error::Closed))
 }
 
 async fn run(engine: Arc<dyn Engine>, mut queue: mpsc::Receiver<LogOp>, wait: Arc<WaitClock>) {
@@ -101,7 +104,7 @@ async fn write_batch(engine: &dyn Engine, ops: &mut Vec<LogOp>, meters: &metrics
     let started = Instant::now();
     let mut batch = WriteBatch::new();
     for op in ops.iter_mut() {
-        batch.append(op.take_batch());
+        batch.append(std::mem::take(&mut op.batch));
     }
     meters.batch(ops.len(), batch.size_bytes());
     let wrote = match planted::fails(planted::LOG_WRITING) {
@@ -111,7 +114,7 @@ async fn write_batch(engine: &dyn Engine, ops: &mut Vec<LogOp>, meters: &metrics
     if let Err(error) = wrote {
         tracing::error!(%error, "failed to write the Raft log");
         // None of these logs may continue, because later writes would follow a gap.
-        ops.iter().for_each(|op| op.log().set_broken(&error));
+        ops.iter().for_each(|op| op.log.set_broken(&error));
         ops.drain(..).for_each(|op| op.fail(&error));
         return;
     }
@@ -120,12 +123,7 @@ async fn write_batch(engine: &dyn Engine, ops: &mut Vec<LogOp>, meters: &metrics
         return;
     }
     planted::at(planted::LOG_WRITTEN);
-    let (sender, synced) = oneshot::channel();
-    engine.sync(Box::new(move |result| {
-        // The writer awaits the result below, and is gone only if the process is exiting.
-        let _ = sender.send(result);
-    }));
-    let result = synced.await.unwrap_or(Err(caucus_engine::Error::Closed));
+    let result = synced(engine).await;
     meters.synced(started.elapsed());
     planted::at(planted::LOG_SYNCED);
     match result {
@@ -139,11 +137,11 @@ async fn write_batch(engine: &dyn Engine, ops: &mut Vec<LogOp>, meters: &metrics
 
 /// Fails the operations of logs that have lost a write.
 fn refuse_broken(ops: &mut Vec<LogOp>) {
-    if ops.iter().all(|op| op.log().broken().is_none()) {
+    if ops.iter().all(|op| op.log.broken().is_none()) {
         return;
     }
     for op in std::mem::take(ops) {
-        match op.log().broken().cloned() {
+        match op.log.broken().cloned() {
             Some(error) => op.fail(&error),
             None => ops.push(op),
         }
@@ -154,80 +152,45 @@ fn refuse_broken(ops: &mut Vec<LogOp>) {
 fn written(ops: impl Iterator<Item = LogOp>) -> Vec<LogOp> {
     let mut waiting = Vec::new();
     for op in ops {
-        match op {
-            LogOp::Append { ref log, last, .. } => {
-                log.set_written(last.index);
-                match planted::is(planted::APPEND_NOT_SYNCED) {
-                    true => op.answer_unsynced(),
-                    false => waiting.push(op),
-                }
+        // The planted bugs complete an operation as if it were durable, without updating the synced mark.
+        let needs_sync = match &op.kind {
+            LogOpKind::Append { last, .. } => {
+                op.log.set_written(last.index);
+                !planted::is(planted::APPEND_NOT_SYNCED)
             }
-            LogOp::Vote { .. } if planted::is(planted::VOTE_NOT_SYNCED) => op.answer_unsynced(),
-            LogOp::Vote { .. } => waiting.push(op),
-            LogOp::Written { done, .. } => {
-                // The caller's group may have stopped.
-                let _ = done.send(Ok(()));
-            }
+            LogOpKind::Vote(..) => !planted::is(planted::VOTE_NOT_SYNCED),
+            LogOpKind::Written(_) => false,
+        };
+        match needs_sync {
+            true => waiting.push(op),
+            false => op.complete(Ok(())),
         }
     }
     waiting
 }
 
 impl LogOp {
-    fn log(&self) -> &Arc<Log> {
-        match self {
-            LogOp::Append { log, .. } | LogOp::Vote { log, .. } | LogOp::Written { log, .. } => log,
-        }
-    }
-
-    fn take_batch(&mut self) -> WriteBatch {
-        match self {
-            LogOp::Append { batch, .. }
-            | LogOp::Vote { batch, .. }
-            | LogOp::Written { batch, .. } => std::mem::take(batch),
-        }
-    }
-
     fn succeed(self) {
-        match self {
-            LogOp::Append {
-                log,
-                last,
-                truncations,
-                done,
-                ..
-            } => {
-                log.set_durable(last, truncations);
-                done.io_completed(Ok(()));
-            }
-            LogOp::Vote {
-                log, vote, done, ..
-            } => {
-                log.set_durable_vote(vote);
-                let _ = done.send(Ok(()));
-            }
-            LogOp::Written { done, .. } => {
-                let _ = done.send(Ok(()));
-            }
+        match &self.kind {
+            LogOpKind::Append {
+                last, truncations, ..
+            } => self.log.set_durable(*last, *truncations),
+            LogOpKind::Vote(vote, _) => self.log.lock().durable.vote = Some(*vote),
+            LogOpKind::Written(_) => {}
         }
-    }
-
-    /// Completes the operation as if it were durable, without updating the synced mark. Used by planted bugs.
-    fn answer_unsynced(self) {
-        match self {
-            LogOp::Append { done, .. } => done.io_completed(Ok(())),
-            LogOp::Vote { done, .. } | LogOp::Written { done, .. } => _ = done.send(Ok(())),
-        }
+        self.complete(Ok(()));
     }
 
     fn fail(self, error: &caucus_engine::Error) {
-        self.log().stop.note_storage(error);
-        let error = io::Error::other(error.clone());
-        match self {
-            LogOp::Append { done, .. } => done.io_completed(Err(error)),
-            LogOp::Vote { done, .. } | LogOp::Written { done, .. } => {
-                let _ = done.send(Err(error));
-            }
+        self.log.stop.note_storage(error);
+        self.complete(Err(io::Error::other(error.clone())));
+    }
+
+    fn complete(self, result: io::Result<()>) {
+        match self.kind {
+            LogOpKind::Append { done, .. } => done.io_completed(result),
+            // The caller's group may have stopped.
+            LogOpKind::Vote(_, done) | LogOpKind::Written(done) => _ = done.send(result),
         }
     }
 }

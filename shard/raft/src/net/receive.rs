@@ -21,6 +21,7 @@ use crate::campaign::LeaderContact;
 use crate::log::Log;
 use crate::quarantine::Quarantine;
 use crate::state::Places;
+use crate::stop::shut_down;
 use crate::types::{Raft, TypeConfig};
 use crate::wire;
 
@@ -93,9 +94,7 @@ impl ReplicaReceiver {
     /// Stops a quarantined replica, and then persists its mark, which a running replica could lower again.
     pub(super) async fn stop_and_mark(&self, missing: wire::LogId) {
         let (group, replica) = (self.log.place.group, self.log.place.replica);
-        if let Err(error) = self.raft.shutdown().await {
-            tracing::warn!(group, replica, %error, "a replica did not stop cleanly");
-        }
+        shut_down(&self.raft, group, replica).await;
         if let Err(error) = self.log.mark_lost(missing).await {
             tracing::warn!(group, replica, %error, "failed to persist the quarantine; retrying every second");
         }

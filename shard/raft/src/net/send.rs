@@ -20,11 +20,10 @@ use openraft::raft::{
     VoteRequest, VoteResponse,
 };
 use prost::Message;
-use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::{Acked, Directory};
-use crate::log::Needed;
+use crate::log::{Log, Needed};
 use crate::space::SpaceReports;
 use crate::types::{Member, TypeConfig, Vote};
 use crate::wire;
@@ -50,10 +49,7 @@ pub(crate) struct DialerFactory {
     pub(crate) heartbeat_timeout: Duration,
     pub(crate) snapshot_chunk_bytes: usize,
     pub(crate) snapshot_rate: Arc<super::RateLimit>,
-    /// The last index of the local log.
-    pub(crate) appended: watch::Sender<u64>,
-    /// The entries that the local log retains for snapshot transfers.
-    pub(crate) needed: Arc<Needed>,
+    pub(crate) log: Arc<Log>,
     pub(crate) acked: Arc<Acked>,
     pub(crate) space: Arc<SpaceReports>,
 }
@@ -113,8 +109,8 @@ impl Dialer {
     }
 
     async fn lane(&self) -> Result<(Arc<Peer>, Lane), RPCError<TypeConfig>> {
-        self.check_space().map_err(RPCError::Unreachable)?;
-        let peer = self.peer().map_err(RPCError::Unreachable)?;
+        self.check_space()?;
+        let peer = self.peer()?;
         let lane = peer.lane().await.map_err(rpc_error)?;
         Ok((peer, lane))
     }
@@ -125,7 +121,7 @@ impl Dialer {
         body: Vec<u8>,
         limit: Duration,
     ) -> Result<Bytes, RPCError<TypeConfig>> {
-        let peer = self.peer().map_err(RPCError::Unreachable)?;
+        let peer = self.peer()?;
         let answer = peer.call(service, Bytes::from(body), limit).await;
         answer.map_err(rpc_error)
     }
@@ -232,44 +228,28 @@ fn append_result(
     }
 }
 
-/// The requests of one openraft append stream, delayed by up to [`COMMIT_DELAY`].
-struct DelayedAppends<S> {
-    input: S,
-    appended: watch::Receiver<u64>,
-    acked: Arc<Acked>,
-    /// The last entry of the last request, if it had entries.
-    sent: Option<u64>,
-}
-
-impl<S> DelayedAppends<S>
+/// Delays the requests of one openraft append stream by up to [`COMMIT_DELAY`].
+fn delayed<S>(input: S, factory: &DialerFactory) -> impl Stream<Item = S::Item> + Send + use<S>
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
 {
-    fn new(input: S, factory: &DialerFactory) -> Self {
-        DelayedAppends {
-            input,
-            appended: factory.appended.subscribe(),
-            acked: factory.acked.clone(),
-            sent: None,
-        }
-    }
-
-    fn into_stream(self) -> impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send {
-        futures::stream::unfold(self, |mut this| async move {
-            if let Some(sent) = this.sent {
-                let more = this.appended.wait_for(|last| *last > sent);
-                // On a timeout or a closed log, openraft decides what to send next.
-                tokio::select! {
-                    biased;
-                    _ = tokio::time::timeout(COMMIT_DELAY, more) => {}
-                    () = this.acked.commit_wanted.notified() => {}
-                }
+    let (appended, acked) = (factory.log.appended.subscribe(), factory.acked.clone());
+    // `sent` is the last entry of the last request, if it had entries.
+    let state = (input, appended, acked, None::<u64>);
+    futures::stream::unfold(state, |(mut input, mut appended, acked, sent)| async move {
+        if let Some(sent) = sent {
+            let more = appended.wait_for(|last| *last > sent);
+            // On a timeout or a closed log, openraft decides what to send next.
+            tokio::select! {
+                biased;
+                _ = tokio::time::timeout(COMMIT_DELAY, more) => {}
+                () = acked.commit_wanted.notified() => {}
             }
-            let request = this.input.next().await?;
-            this.sent = request.entries.last().map(|entry| entry.log_id.index);
-            Some((request, this))
-        })
-    }
+        }
+        let request = input.next().await?;
+        let sent = request.entries.last().map(|entry| entry.log_id.index);
+        Some((request, (input, appended, acked, sent)))
+    })
 }
 
 type Appended<'s> = BoxStream<'s, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>;
@@ -340,9 +320,9 @@ impl NetStreamAppend<TypeConfig> for Dialer {
             };
             // Each request is queued when it is taken from `input`, so requests arrive in order. Only the responses are
             // awaited concurrently.
-            let requests = DelayedAppends::new(input, &self.factory).into_stream();
+            let requests = delayed(input, &self.factory);
             let (acked, space) = (self.factory.acked.clone(), self.factory.space.clone());
-            let needed = self.factory.needed.clone();
+            let needed = self.factory.log.needed.clone();
             let answers = requests.map(move |rpc| {
                 let last = rpc.entries.last().map(|entry| entry.log_id);
                 let (term, heartbeat_sent) =

@@ -7,7 +7,7 @@ use caucus_engine::{Direction, Space, keys};
 use caucus_peer::{CallError, Lane, Service};
 use caucus_planted as planted;
 use futures::stream::{self, StreamExt, TryStreamExt};
-use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::errors::{NetworkError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{NetSnapshot, RPCOption};
 use openraft::raft::SnapshotResponse;
 use prost::Message;
@@ -56,7 +56,7 @@ impl NetSnapshot<TypeConfig> for Dialer {
             )));
         }
         let last = source.applied.last.map_or(0, |last| last.index);
-        let sending = self.factory.needed.behind(last);
+        let sending = self.factory.log.needed.behind(last);
         let response = tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
             sent = send(self, vote, source, &sending) => sent,
@@ -73,8 +73,8 @@ async fn send(
     sending: &Sending,
 ) -> Result<SnapshotResponse<TypeConfig>, SnapshotSendError> {
     let begun = Instant::now();
-    dialer.check_space().map_err(StreamingError::Unreachable)?;
-    let peer = dialer.peer().map_err(StreamingError::Unreachable)?;
+    dialer.check_space()?;
+    let peer = dialer.peer()?;
     let lane = peer.own_lane().await.map_err(failure)?;
     // The receiver keeps its staged copy until the link closes, also if this future is cancelled.
     let _closing = lane.link().close_on_drop();
@@ -140,12 +140,7 @@ async fn send_chunks(
 }
 
 fn failure(error: CallError) -> SnapshotSendError {
-    match rpc_error(error) {
-        RPCError::Unreachable(error) => StreamingError::Unreachable(error),
-        RPCError::Network(error) => StreamingError::Network(error),
-        RPCError::Timeout(error) => StreamingError::Timeout(error),
-        RPCError::RemoteError(error) => StreamingError::Unreachable(Unreachable::new(&error)),
-    }
+    rpc_error(error).into()
 }
 
 fn other<E: std::error::Error + 'static>(error: &E) -> SnapshotSendError {

@@ -17,13 +17,12 @@ use caucus_planted as planted;
 use futures::{Stream, StreamExt};
 use openraft::RaftSnapshotBuilder;
 use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
-use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::gather::Gathered;
 use super::places::ReplicaStorage;
 use super::{Places, Position, Staged, StateMachine, StateView, applied};
-use crate::log::Log;
+use crate::log::{Log, synced};
 use crate::types::{
     CommittedLeaderId, Entry, EntryPayload, LogId, Membership, Reply, SnapshotMeta,
     StoredMembership, TypeConfig, WithAdapter,
@@ -288,27 +287,17 @@ impl Adapter {
             log: self.log.place.storage,
             state: storage,
         };
-        let mut batch = WriteBatch::new();
-        self.places.point(group, replica, place, &mut batch);
         let engine = self.view.engine().clone();
         planted::at(planted::SNAPSHOT_INSTALLING);
-        self.log.unless_wiped(|| {
-            engine.write(batch.essential())?;
-            self.places.moved(group, replica, place);
-            Ok(())
-        })?;
+        self.log
+            .unless_wiped(|| self.places.point(group, replica, place))?;
         self.view.swap(storage);
         // Delete only after the swap, so that a reader who finds old keys missing also sees the new storage id. After a
         // crash in between, the sweep at the next start removes the old state.
         let mut batch = WriteBatch::new();
         batch.delete_range(Space::State, keys::prefix_range(old));
         engine.write(batch.essential())?;
-        let (sender, synced) = oneshot::channel();
-        engine.sync(Box::new(move |result| {
-            // The receiver is dropped only with the replica.
-            let _ = sender.send(result);
-        }));
-        synced.await.unwrap_or(Err(caucus_engine::Error::Closed))?;
+        synced(engine.as_ref()).await?;
         self.machine.open(&self.view)?;
         self.applied = applied::read(engine.as_ref(), storage)?;
         self.publish();

@@ -3,11 +3,11 @@
 //! A storage id is never reused. A replica's pointer record holds the ids of its log and its state. A snapshot is
 //! received under a new id and installed with one pointer write. Unreferenced ids are removed when the node starts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use caucus_engine::{Direction, Engine, Error, Space, WriteBatch, keys};
+use caucus_engine::{Direction, Engine, Error, Reader, Space, WriteBatch, keys};
 use prost::Message;
 
 /// The [`keys::node`] record of the next storage id.
@@ -20,6 +20,24 @@ pub(crate) struct ReplicaStorage {
     pub(crate) log: keys::StorageId,
     #[prost(uint32, tag = "2")]
     pub(crate) state: keys::StorageId,
+}
+
+impl ReplicaStorage {
+    /// Reads the pointer records of all replicas. `invalid` returns the error for a record that cannot be decoded.
+    pub(crate) fn list(
+        store: &(impl Reader + ?Sized),
+        invalid: fn() -> Error,
+    ) -> Result<BTreeMap<(u32, u64), ReplicaStorage>, Error> {
+        let range = keys::kind_range(keys::NODE_STORAGE, keys::node_kind::POINTER);
+        let mut scan = store.scan(Space::State, &range.start, &range.end, Direction::Forward)?;
+        let mut places = BTreeMap::new();
+        while let Some((key, value)) = scan.next()? {
+            let (group, replica) = keys::parse_pointer(&key).ok_or_else(invalid)?;
+            let place = ReplicaStorage::decode(value).map_err(|_| invalid())?;
+            places.insert((group as u32, replica), place);
+        }
+        Ok(places)
+    }
 }
 
 /// The storage ids of a node.
@@ -39,20 +57,7 @@ impl Places {
             Some(bytes) => u32::from_be_bytes(bytes[..].try_into().map_err(|_| corrupt())?),
             None => 1,
         };
-        let mut places = BTreeMap::new();
-        let pointers = keys::kind_range(keys::NODE_STORAGE, keys::node_kind::POINTER);
-        let mut scan = engine.scan(
-            Space::State,
-            &pointers.start,
-            &pointers.end,
-            Direction::Forward,
-        )?;
-        while let Some((key, value)) = scan.next()? {
-            let (group, replica) = keys::parse_pointer(&key).ok_or_else(corrupt)?;
-            let place = ReplicaStorage::decode(value).map_err(|_| corrupt())?;
-            places.insert((group as u32, replica), place);
-        }
-        drop(scan);
+        let places = ReplicaStorage::list(engine.as_ref(), corrupt)?;
         let this = Places {
             engine,
             inner: Mutex::new(Inner { next, places }),
@@ -63,17 +68,9 @@ impl Places {
 
     /// Removes unreferenced storage, such as unfinished snapshots and replaced states.
     fn sweep(&self) -> Result<(), Error> {
-        let (next, mut used) = {
-            let inner = self.lock();
-            let used: Vec<_> = inner
-                .places
-                .values()
-                .flat_map(|place| [place.log, place.state])
-                .collect();
-            (inner.next, used)
-        };
-        used.sort_unstable();
-        used.dedup();
+        let inner = self.lock();
+        let (next, places) = (inner.next, inner.places.values());
+        let used = BTreeSet::from_iter(places.flat_map(|place| [place.log, place.state]));
         let mut batch = WriteBatch::new();
         let mut from = 1;
         for id in used.into_iter().chain([next]) {
@@ -102,10 +99,7 @@ impl Places {
             log: self.allocate()?,
             state: self.allocate()?,
         };
-        let mut batch = WriteBatch::new();
-        self.point(group, replica, place, &mut batch);
-        self.engine.write(batch.essential())?;
-        self.moved(group, replica, place);
+        self.point(group, replica, place)?;
         Ok(place)
     }
 
@@ -125,24 +119,13 @@ impl Places {
         Ok(id)
     }
 
-    /// Adds the write of a replica's pointer record to `batch`.
-    pub(crate) fn point(
-        &self,
-        group: u32,
-        replica: u64,
-        place: ReplicaStorage,
-        batch: &mut WriteBatch,
-    ) {
-        batch.put(
-            Space::State,
-            keys::pointer(u64::from(group), replica),
-            place.encode_to_vec(),
-        );
-    }
-
-    /// Updates the in-memory pointer after the batch of [`Places::point`] is written.
-    pub(crate) fn moved(&self, group: u32, replica: u64, place: ReplicaStorage) {
-        self.lock().places.insert((group, replica), place);
+    /// Writes a replica's pointer record.
+    pub(crate) fn point(&self, group: u32, replica: u64, to: ReplicaStorage) -> Result<(), Error> {
+        let (mut batch, key) = (WriteBatch::new(), keys::pointer(u64::from(group), replica));
+        batch.put(Space::State, key, to.encode_to_vec());
+        self.engine.write(batch.essential())?;
+        self.lock().places.insert((group, replica), to);
+        Ok(())
     }
 
     /// Returns whether the replica was removed from this node.
