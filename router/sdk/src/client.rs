@@ -12,7 +12,7 @@ use hyper::header::{CONTENT_TYPE, HeaderName};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
-use crate::endpoints::{Ask, BadEndpoint, Endpoints, Error, Problem};
+use crate::endpoints::{Ask, BadEndpoint, Endpoints, Error, Problem, none_if};
 use crate::{Campaign, Lease, LockRequest, Watch, encoded};
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
@@ -68,31 +68,26 @@ impl Client {
     /// Returns a key's record in the API's JSON form, or `None` if the key does not exist.
     pub async fn get(&self, key: &str) -> Result<Option<Value>, Error> {
         let request = Ask::new(Method::GET, path_of(key));
-        match self.endpoints.send_for_json(&request).await {
-            Ok(record) => self
-                .endpoints
-                .field::<u64>(&record, "revision")
-                .map(|_| Some(record)),
-            Err(error) if error.code() == Some("key_not_found") => Ok(None),
-            Err(error) => Err(error),
-        }
+        let Some(record) = none_if(
+            "key_not_found",
+            self.endpoints.send_for_json(&request).await,
+        )?
+        else {
+            return Ok(None);
+        };
+        self.endpoints.field::<u64>(&record, "revision")?;
+        Ok(Some(record))
     }
 
     /// Returns a key's value as the exact bytes that were written, or `None` if the key does not exist.
     pub async fn get_bytes(&self, key: &str) -> Result<Option<Bytes>, Error> {
         let request = Ask::new(Method::GET, format!("{}?raw=true", path_of(key)));
-        match self.endpoints.send(&request).await {
-            Ok(value) => Ok(Some(value)),
-            Err(error) if error.code() == Some("key_not_found") => Ok(None),
-            Err(error) => Err(error),
-        }
+        none_if("key_not_found", self.endpoints.send(&request).await)
     }
 
     /// Writes a JSON value and returns the revision of the write.
     pub async fn put(&self, key: &str, value: &Value) -> Result<u64, Error> {
-        let request = Ask::new(Method::PUT, path_of(key)).body(value.to_string());
-        let request = request.header(CONTENT_TYPE, "application/json");
-        self.write(request.unwrap_or_else(|_| unreachable_header()))
+        self.put_bytes(key, "application/json", value.to_string())
             .await
     }
 
@@ -112,11 +107,7 @@ impl Client {
                 retryable: false,
             })
         });
-        self.write(request?).await
-    }
-
-    async fn write(&self, put: Ask) -> Result<u64, Error> {
-        let done = self.once(put).await?;
+        let done = self.once(request?).await?;
         self.endpoints.field(&done, "revision")
     }
 
@@ -128,15 +119,14 @@ impl Client {
 
     /// Executes a transaction in the format of `/v1/txn`.
     pub async fn txn(&self, txn: &Value) -> Result<Value, Error> {
-        self.once(Ask::new(Method::POST, "/v1/txn".to_owned()).body(txn.to_string()))
-            .await
+        self.once(Ask::post("/v1/txn".to_owned(), txn)).await
     }
 
     /// Grants a lease and keeps it alive. `ttl` is truncated to whole seconds, with a minimum of one.
     pub async fn lease(&self, ttl: Duration) -> Result<Lease, Error> {
         let sent = tokio::time::Instant::now();
         let body = json!({ "ttl": ttl.as_secs().max(1) });
-        let request = Ask::new(Method::POST, "/v1/leases".to_owned()).body(body.to_string());
+        let request = Ask::post("/v1/leases".to_owned(), &body);
         let granted = self.endpoints.send_for_json(&request).await?;
         Lease::begin(self.clone(), &granted, sent).await
     }
@@ -169,12 +159,9 @@ impl Client {
     fn named(&self, request: Ask) -> Ask {
         let number = self.names.next.fetch_add(1, Ordering::Relaxed);
         let name = format!("{:016x}-{number}", self.names.client);
-        let request = request.repeatable().header(IDEMPOTENCY_KEY, &name);
-        request.unwrap_or_else(|_| unreachable_header())
+        request.repeatable().own_header(IDEMPOTENCY_KEY, &name)
     }
-}
 
-impl Client {
     /// Waits up to `wait` for a lock or a leadership. A client whose connection breaks loses its position, so it
     /// re-enters at the end of the queue and keeps waiting.
     pub(crate) async fn turn(
@@ -197,11 +184,6 @@ impl Client {
             }
         }
     }
-}
-
-/// Digits, letters and a slash always form a valid header value.
-fn unreachable_header() -> Ask {
-    unreachable!("letters and digits form a valid header value")
 }
 
 fn path_of(key: &str) -> String {

@@ -6,9 +6,9 @@ use hyper::Method;
 use serde::Serialize;
 use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
-use tokio::time::Instant;
 
-use crate::endpoints::{Ask, Error};
+use crate::endpoints::{Ask, Error, none_if};
+use crate::hold::HoldGuard;
 use crate::{Client, Lease, encoded};
 
 const TTL_DEFAULT: Duration = Duration::from_secs(10);
@@ -83,38 +83,19 @@ impl Campaign {
                 wait: left.as_secs_f64(),
                 value: &self.value,
             };
-            let request = Ask::new(Method::POST, format!("{}/campaign", self.path));
-            request.body(written(&body).get().to_owned())
+            Ask::post(format!("{}/campaign", self.path), &body)
         };
-        let sent = Instant::now();
-        let elected = self.client.turn(self.wait, make_request).await?;
-        let token = self.client.endpoints().field(&elected, "token")?;
-        let key = self.client.endpoints().field(&elected, "key")?;
-        match Lease::begin(self.client.clone(), &elected, sent).await {
-            Ok(lease) => Ok(Leadership {
-                lease,
-                client: self.client,
-                path: self.path,
-                elected,
-                token,
-                key,
-            }),
-            // Resign, or the election would have no active leader until the lease expires.
-            Err(error) => {
-                _ = resign(&self.client, &self.path, &elected).await;
-                Err(error)
-            }
-        }
+        let resign = format!("{}/resign", self.path);
+        let hold = HoldGuard::take(self.client, self.wait, make_request, resign).await?;
+        let path = self.path;
+        Ok(Leadership { hold, path })
     }
 
     /// Returns the current leader in the API's JSON form, or `None` if there is none.
     pub async fn leader(&self) -> Result<Option<Value>, Error> {
         let request = Ask::new(Method::GET, format!("{}/leader", self.path));
-        match self.client.endpoints().send_for_json(&request).await {
-            Ok(leader) => Ok(Some(leader)),
-            Err(error) if error.code() == Some("no_leader") => Ok(None),
-            Err(error) => Err(error),
-        }
+        let leader = self.client.endpoints().send_for_json(&request).await;
+        none_if("no_leader", leader)
     }
 }
 
@@ -122,33 +103,29 @@ impl Campaign {
 /// drop, the leadership ends when its lease expires.
 #[derive(Debug)]
 pub struct Leadership {
-    client: Client,
+    hold: HoldGuard,
     path: String,
-    elected: Value,
-    token: u64,
-    key: String,
-    lease: Lease,
 }
 
 impl Leadership {
     /// Returns the fencing token, which increases with each new leader.
     pub fn token(&self) -> u64 {
-        self.token
+        self.hold.token
     }
 
     /// Returns the candidate's key.
     pub fn key(&self) -> &str {
-        &self.key
+        &self.hold.key
     }
 
     /// Returns the lease that backs the leadership.
     pub fn lease(&self) -> &Lease {
-        &self.lease
+        &self.hold.lease
     }
 
     /// Completes when the leadership may have been lost, and another candidate may be the leader.
     pub async fn lost(&self) {
-        self.lease.lost().await;
+        self.hold.lease.lost().await;
     }
 
     /// Updates the proclaimed value.
@@ -163,24 +140,16 @@ impl Leadership {
             token: self.token(),
             value,
         };
-        let request = Ask::new(Method::POST, format!("{}/proclaim", self.path));
-        let request = request.body(written(&body).get().to_owned());
-        self.client.once(request).await?;
-        Ok(())
+        let request = Ask::post(format!("{}/proclaim", self.path), &body);
+        self.hold.client.once(request).await.map(drop)
     }
 
     /// Gives up the leadership.
     pub async fn resign(self) -> Result<(), Error> {
-        resign(&self.client, &self.path, &self.elected).await
+        self.hold.release().await
     }
 }
 
-async fn resign(client: &Client, path: &str, elected: &Value) -> Result<(), Error> {
-    let request = Ask::new(Method::POST, format!("{path}/resign"));
-    client.once(request.body(elected.to_string())).await?;
-    Ok(())
-}
-
-fn written(value: &impl Serialize) -> Box<RawValue> {
+fn written(value: &Value) -> Box<RawValue> {
     to_raw_value(value).expect("the value serializes to JSON")
 }

@@ -12,14 +12,14 @@ use bytes::Bytes;
 use caucus_tls::{ClientFiles, config_without_roots, root_cause};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
-use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue};
+use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use serde_json::value::RawValue;
 use tokio::time::timeout;
@@ -87,6 +87,11 @@ impl Ask {
         }
     }
 
+    pub(crate) fn post(path: String, json: &impl Serialize) -> Ask {
+        let body = serde_json::to_vec(json).expect("the body serializes to JSON");
+        Ask::new(Method::POST, path).body(body)
+    }
+
     /// Marks the request as idempotent, so that it is retried if no response arrives.
     #[must_use]
     pub fn repeatable(mut self) -> Ask {
@@ -106,14 +111,15 @@ impl Ask {
     }
 
     /// Sets a header.
-    pub fn header(
-        mut self,
-        name: hyper::header::HeaderName,
-        value: &str,
-    ) -> Result<Ask, BadHeader> {
+    pub fn header(mut self, name: HeaderName, value: &str) -> Result<Ask, BadHeader> {
         let value = value.parse().map_err(|_| BadHeader(name.to_string()))?;
         self.headers.insert(name, value);
         Ok(self)
+    }
+
+    /// Sets a header whose value this crate has built from digits, letters and punctuation.
+    pub(crate) fn own_header(self, name: HeaderName, value: &str) -> Ask {
+        self.header(name, value).expect("the header value is valid")
     }
 
     /// Sets the body.
@@ -157,6 +163,14 @@ impl Error {
             Error::Refused(problem) => problem.retryable,
             Error::NoAnswer { .. } => true,
         }
+    }
+}
+
+/// Converts the error with this code to `None`.
+pub(crate) fn none_if<T>(code: &str, result: Result<T, Error>) -> Result<Option<T>, Error> {
+    match result {
+        Err(error) if error.code() == Some(code) => Ok(None),
+        result => result.map(Some),
     }
 }
 

@@ -10,7 +10,7 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use crate::Client;
-use crate::endpoints::{Ask, Error};
+use crate::endpoints::{Ask, Error, none_if};
 
 /// The delay between keepalive retries.
 const AGAIN_AFTER: Duration = Duration::from_millis(100);
@@ -81,11 +81,8 @@ impl Lease {
     /// Revokes the lease and deletes all keys attached to it.
     pub async fn revoke(self) -> Result<(), Error> {
         let request = Ask::new(Method::DELETE, format!("/v1/leases/{}", self.id)).repeatable();
-        match self.client.endpoints().send(&request).await {
-            Ok(_) => Ok(()),
-            Err(error) if error.code() == Some("lease_not_found") => Ok(()),
-            Err(error) => Err(error),
-        }
+        let revoked = self.client.endpoints().send(&request).await;
+        none_if("lease_not_found", revoked).map(drop)
     }
 }
 

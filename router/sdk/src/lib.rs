@@ -34,6 +34,7 @@ mod address;
 mod client;
 mod election;
 mod endpoints;
+mod hold;
 mod lease;
 mod lines;
 mod liveness;

@@ -53,25 +53,11 @@ impl Lines {
         path: &str,
         last: Option<u64>,
     ) -> Result<Lines, Error> {
-        let endpoint = endpoints.base(index).to_owned();
-        let mut request = Ask::new(Method::GET, path.to_owned());
-        let headers = [
-            (ACCEPT, Some("application/x-ndjson".to_owned())),
-            (
-                HeaderName::from_static("last-event-id"),
-                last.map(|last| last.to_string()),
-            ),
-        ];
-        for (name, value) in headers {
-            if let Some(value) = value {
-                request = request
-                    .header(name, &value)
-                    .map_err(|bad| Error::NoAnswer {
-                        endpoint: endpoint.clone(),
-                        reason: bad.to_string(),
-                        unsent: true,
-                    })?;
-            }
+        let request = Ask::new(Method::GET, path.to_owned());
+        let mut request = request.own_header(ACCEPT, "application/x-ndjson");
+        if let Some(last) = last {
+            request =
+                request.own_header(HeaderName::from_static("last-event-id"), &last.to_string());
         }
         let answer = endpoints.open_at(index, &request).await?;
         let revision = answer.headers().get("caucus-revision");
@@ -85,7 +71,7 @@ impl Lines {
             received: Instant::now(),
             revision,
             body: answer.into_body(),
-            endpoint,
+            endpoint: endpoints.base(index).to_owned(),
             messages: JsonLineSplitter::default(),
         })
     }

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use hyper::Method;
 use serde_json::{Value, json};
-use tokio::time::Instant;
 
 use crate::endpoints::{Ask, Error};
+use crate::hold::HoldGuard;
 use crate::{Client, Lease, encoded};
 
 /// The default TTL of a lock.
@@ -76,30 +75,14 @@ impl LockRequest {
         let mut body = self.body;
         body["ttl"] = self.ttl.as_secs().max(1).into();
         let path = format!("/v1/locks/{}", encoded(&self.name));
-        let sent = Instant::now();
         let make_request = |left: Duration| {
             let mut body = body.clone();
             body["wait"] = left.as_secs_f64().into();
-            Ask::new(Method::POST, format!("{path}/acquire")).body(body.to_string())
+            Ask::post(format!("{path}/acquire"), &body)
         };
-        let held = self.client.turn(self.wait, make_request).await?;
-        let token = self.client.endpoints().field(&held, "token")?;
-        let key = self.client.endpoints().field(&held, "key")?;
-        match Lease::begin(self.client.clone(), &held, sent).await {
-            Ok(lease) => Ok(Lock {
-                lease,
-                client: self.client,
-                path,
-                held,
-                token,
-                key,
-            }),
-            // Release the lock, or it would stay blocked until the lease expires.
-            Err(error) => {
-                _ = release(&self.client, &path, &held).await;
-                Err(error)
-            }
-        }
+        let release = format!("{path}/release");
+        let hold = HoldGuard::take(self.client, self.wait, make_request, release).await?;
+        Ok(Lock { hold })
     }
 }
 
@@ -107,44 +90,33 @@ impl LockRequest {
 /// lock is released when its lease expires.
 #[derive(Debug)]
 pub struct Lock {
-    client: Client,
-    path: String,
-    held: Value,
-    token: u64,
-    key: String,
-    lease: Lease,
+    hold: HoldGuard,
 }
 
 impl Lock {
     /// Returns the fencing token, which increases with each holder of the lock. The protected resource should reject a
     /// token lower than one that it has already seen.
     pub fn token(&self) -> u64 {
-        self.token
+        self.hold.token
     }
 
     /// Returns the holder's key. The lock is held while this key exists with the token as its creation revision.
     pub fn key(&self) -> &str {
-        &self.key
+        &self.hold.key
     }
 
     /// Returns the lease that backs the lock.
     pub fn lease(&self) -> &Lease {
-        &self.lease
+        &self.hold.lease
     }
 
     /// Completes when the lock may have been lost.
     pub async fn lost(&self) {
-        self.lease.lost().await;
+        self.hold.lease.lost().await;
     }
 
     /// Releases the lock. Fails with `not_held` if the lock was lost.
     pub async fn release(self) -> Result<(), Error> {
-        release(&self.client, &self.path, &self.held).await
+        self.hold.release().await
     }
-}
-
-async fn release(client: &Client, path: &str, held: &Value) -> Result<(), Error> {
-    let request = Ask::new(Method::POST, format!("{path}/release"));
-    client.once(request.body(held.to_string())).await?;
-    Ok(())
 }
