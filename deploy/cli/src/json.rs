@@ -40,20 +40,16 @@ impl<'a> JsonShape<'a> {
         // `"\ud800"` is valid JSON but not valid Unicode.
         shape.unwrap_or(JsonShape::Plain(text))
     }
-
-    /// Whether the value is a scalar or an empty container.
-    pub(crate) fn is_leaf(&self) -> bool {
-        match self {
-            JsonShape::Object(fields) => fields.is_empty(),
-            JsonShape::Array(items) => items.is_empty(),
-            JsonShape::Text(_) | JsonShape::Plain(_) => true,
-        }
-    }
 }
 
 /// Returns the fields of an object. Any other value has none.
 pub(crate) fn fields(object: &RawValue) -> Vec<(String, &RawValue)> {
     serde_json::from_str(object.get()).map_or(Vec::new(), |OrderedFields(fields)| fields)
+}
+
+/// Returns the items of an array. Any other value has none.
+pub(crate) fn items(array: &RawValue) -> Vec<&RawValue> {
+    serde_json::from_str(array.get()).unwrap_or_default()
 }
 
 /// Returns the field with this name.
@@ -165,22 +161,31 @@ pub(crate) fn visible(text: &str) -> Cow<'_, str> {
 
 /// Pretty-prints a value, with one line per field and item.
 pub(crate) fn pretty(json: &RawValue) -> String {
-    let mut layout = Layout {
-        out: String::with_capacity(json.get().len() * 2),
-        level: 0,
-        opened: false,
-    };
-    let mut rest = json.get();
+    let mut out = String::with_capacity(json.get().len() * 2);
+    let (mut rest, mut previous, mut level) = (json.get(), "", 0);
     while let Some(next) = rest.chars().next() {
         let length = match next {
             '"' => string_length(rest),
             _ => next.len_utf8(),
         };
         let (token, more) = rest.split_at(length);
-        layout.add(token);
         rest = more;
+        if next.is_ascii_whitespace() {
+            continue;
+        }
+        let (is_first, closes) = (matches!(previous, "{" | "["), matches!(token, "}" | "]"));
+        // An empty container stays on one line.
+        let starts_line = (previous == "," || is_first != closes) && level <= LEVELS_MAX;
+        level -= usize::from(closes);
+        if starts_line {
+            out.push('\n');
+            out.extend(std::iter::repeat_n("  ", level));
+        }
+        out.push_str(if token == ":" { ": " } else { token });
+        level += usize::from(matches!(token, "{" | "["));
+        previous = token;
     }
-    layout.out
+    out
 }
 
 /// Returns the length of the JSON string at the start of `text`, including its quotes.
@@ -192,58 +197,6 @@ fn string_length(text: &str) -> usize {
         ends
     });
     end.map_or(text.len(), |end| end + 2)
-}
-
-struct Layout {
-    out: String,
-    level: usize,
-    /// Whether the last token was an opening bracket.
-    opened: bool,
-}
-
-impl Layout {
-    fn add(&mut self, token: &str) {
-        match token {
-            " " | "\t" | "\n" | "\r" => {}
-            "{" | "[" => {
-                self.begin();
-                self.out.push_str(token);
-                self.level += 1;
-                self.opened = true;
-            }
-            "}" | "]" => {
-                let is_empty = std::mem::take(&mut self.opened);
-                if !is_empty {
-                    self.break_line(self.level - 1);
-                }
-                self.level -= 1;
-                self.out.push_str(token);
-            }
-            "," => {
-                self.out.push(',');
-                self.break_line(self.level);
-            }
-            ":" => self.out.push_str(": "),
-            _ => {
-                self.begin();
-                self.out.push_str(token);
-            }
-        }
-    }
-
-    /// Starts a new line for the first element after an opening bracket.
-    fn begin(&mut self) {
-        if std::mem::take(&mut self.opened) {
-            self.break_line(self.level);
-        }
-    }
-
-    fn break_line(&mut self, level: usize) {
-        if self.level <= LEVELS_MAX {
-            self.out.push('\n');
-            self.out.extend(std::iter::repeat_n("  ", level));
-        }
-    }
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! The commands for a single key or a listing.
 
+use std::collections::HashSet;
 use std::io::IsTerminal;
 use std::path::Path;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use super::{encoded, key_path};
 use crate::client_args::ClientArgs;
 use crate::endpoints::{Ask, Cluster};
 use crate::fatal::Fatal;
-use crate::json::{JsonShape, Object};
+use crate::json::{self, Object};
 use crate::output::{OutputFormat, print_bytes};
 use crate::request::{self, Query, post};
 use crate::terminal::progress;
@@ -109,16 +110,14 @@ pub struct GetArgs {
 /// Prints the raw value or the whole response.
 pub(super) async fn get(args: GetArgs) -> Result<(), Fatal> {
     let endpoints = args.cluster.connect()?;
-    let then = args.revision.map(|revision| format!("revision={revision}"));
-    let stale = args
-        .serializable
-        .then(|| "consistency=serializable".to_owned());
-    let then = then.into_iter().chain(stale).collect::<Vec<_>>().join("&");
+    let path = Query(key_path(&args.key))
+        .flag("raw=true", args.output.is_none())
+        .with("revision", args.revision)
+        .flag("consistency=serializable", args.serializable);
+    let request = request::get(path.0);
     if let Some(form) = args.output {
-        let request = request::get(format!("{}?{then}", key_path(&args.key)));
         return form.print(&endpoints.send_for_text(&request).await?);
     }
-    let request = request::get(format!("{}?raw=true&{then}", key_path(&args.key)));
     print_bytes(&endpoints.send(&request).await?)?;
     match std::io::stdout().is_terminal() {
         true => print_bytes(b"\n"),
@@ -271,58 +270,29 @@ pub(super) async fn list(args: ListArgs) -> Result<(), Fatal> {
         .with("revision", args.revision)
         .flag("consistency=global", args.global)
         .flag("consistency=serializable", args.serializable);
-    let mut whole = MergedPages::default();
+    let mut whole = Vec::new();
     let mut pages = super::export::Pages::new(base.0, args.limit);
     let spinner = progress::spinner("listing");
     while let Some(page) = pages.next(&endpoints).await? {
-        whole.add(serde_json::from_slice(&page).map_err(Fatal::failed)?);
+        whole.push(serde_json::from_slice(&page).map_err(Fatal::failed)?);
     }
     drop(spinner);
-    args.target.output.print(&whole.end())
+    args.target.output.print(&merged(&whole))
 }
 
 /// Merges pages into one response: lists are concatenated, and other fields keep their first value.
-#[derive(Default)]
-struct MergedPages(Vec<(String, MergedField)>);
-
-enum MergedField {
-    List(Vec<Box<RawValue>>),
-    Plain(Box<RawValue>),
-}
-
-impl MergedPages {
-    fn add(&mut self, page: &RawValue) {
-        let fields = crate::json::fields(page).into_iter();
-        for (name, value) in fields.filter(|(name, _)| name != "cursor") {
-            let there = self.0.iter_mut().find(|(other, _)| *other == name);
-            let mut part = match JsonShape::of(value) {
-                JsonShape::Array(items) => {
-                    MergedField::List(items.into_iter().map(RawValue::to_owned).collect())
-                }
-                JsonShape::Object(_) | JsonShape::Text(_) | JsonShape::Plain(_) => {
-                    MergedField::Plain(value.to_owned())
-                }
-            };
-            match (there, &mut part) {
-                (Some((_, MergedField::List(there))), MergedField::List(more)) => {
-                    there.append(more)
-                }
-                (Some(_), _) => {}
-                (None, _) => self.0.push((name, part)),
-            }
-        }
+fn merged(pages: &[Box<RawValue>]) -> Option<Box<RawValue>> {
+    let fields: Vec<_> = pages.iter().flat_map(|page| json::fields(page)).collect();
+    let (mut object, mut seen) = (Object::default(), HashSet::from(["cursor"]));
+    for (name, first) in fields.iter().filter(|(name, _)| seen.insert(name)) {
+        let parts = fields.iter().filter(|(other, _)| other == name);
+        let items = parts.flat_map(|(_, part)| json::items(part));
+        object = match first.get().starts_with('[') {
+            true => object.with(name, &items.collect::<Vec<_>>()),
+            false => object.with(name, first),
+        };
     }
-
-    fn end(self) -> Option<Box<RawValue>> {
-        let object = self
-            .0
-            .iter()
-            .fold(Object::default(), |object, (name, part)| match part {
-                MergedField::List(items) => object.with(name, items),
-                MergedField::Plain(value) => object.with(name, value),
-            });
-        (!self.0.is_empty()).then(|| object.end())
-    }
+    (seen.len() > 1).then(|| object.end())
 }
 
 #[cfg(test)]
@@ -332,15 +302,12 @@ mod tests {
 
     #[test]
     fn pages_are_merged() {
-        let mut whole = MergedPages::default();
-        for page in [
+        let pages = [
             r#"{"items":[{"v":1.10}],"prefixes":["a"],"revision":5,"cursor":"x"}"#,
             r#"{"items":[2,12e5],"prefixes":[],"revision":5}"#,
-        ] {
-            whole.add(&value_of(page));
-        }
+        ];
         assert_eq!(
-            whole.end().unwrap().get(),
+            merged(&pages.map(value_of)).unwrap().get(),
             r#"{"items":[{"v":1.10},2,12e5],"prefixes":["a"],"revision":5}"#
         );
     }

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use serde_json::value::RawValue;
 
-use crate::json::{JsonShape, field, one_line, visible};
+use crate::json::{JsonShape, field, items, one_line, visible};
 
 /// The fields of one object.
 type FieldSlice<'a> = [(String, &'a RawValue)];
@@ -33,19 +33,14 @@ fn object(fields: &FieldSlice<'_>) -> String {
         let _ = writeln!(text, "{:width$}  {}", visible(name), cell(value));
     }
     for (name, value) in lists {
-        if let JsonShape::Array(rows) = JsonShape::of(value) {
-            let _ = write!(text, "\n{}\n{}", visible(name), rows_of(&rows));
-        }
+        let _ = write!(text, "\n{}\n{}", visible(name), rows_of(&items(value)));
     }
     text
 }
 
 fn is_list(value: &RawValue) -> bool {
-    let is_object = |row: &&RawValue| row.get().starts_with('{');
-    match JsonShape::of(value) {
-        JsonShape::Array(rows) => !rows.is_empty() && rows.iter().all(is_object),
-        JsonShape::Object(_) | JsonShape::Text(_) | JsonShape::Plain(_) => false,
-    }
+    let rows = items(value);
+    !rows.is_empty() && rows.iter().all(|row| row.get().starts_with('{'))
 }
 
 fn rows_of(rows: &[&RawValue]) -> String {

@@ -10,59 +10,40 @@ use crate::json::{JsonShape, LEVELS_MAX, one_line};
 /// Formats a value as a YAML document.
 pub(super) fn text(response: &RawValue) -> String {
     let mut out = String::new();
-    block(&mut out, response, 0, 0);
+    block(&mut out, response, 0, 0, false);
     out
 }
 
-/// Writes a value whose first line is already started at column `indent`.
-fn block(out: &mut String, value: &RawValue, indent: usize, level: usize) {
-    let shape = JsonShape::of(value);
-    if shape.is_leaf() || level == LEVELS_MAX {
-        leaf(out, value, shape, indent);
-        return;
-    }
-    let start = " ".repeat(indent);
-    match shape {
-        JsonShape::Object(fields) => {
+/// Writes a value whose first line is already started: at column `indent`, or after a field name in that column.
+fn block(out: &mut String, value: &RawValue, indent: usize, level: usize, is_field: bool) {
+    let start_line = |out: &mut String, number: usize, indent: usize| match (number, is_field) {
+        (0, false) => {}
+        (0, true) => *out += &format!("\n{}", " ".repeat(indent)),
+        _ => *out += &" ".repeat(indent),
+    };
+    match JsonShape::of(value) {
+        JsonShape::Object(fields) if !fields.is_empty() && level < LEVELS_MAX => {
+            let indent = if is_field { indent + 2 } else { indent };
             for (number, (name, value)) in fields.iter().enumerate() {
-                if number > 0 {
-                    out.push_str(&start);
-                }
+                start_line(out, number, indent);
                 out.push_str(&key(name));
                 out.push(':');
-                below(out, value, indent, level + 1);
+                block(out, value, indent, level + 1, true);
             }
         }
-        JsonShape::Array(items) => {
-            for (number, item) in items.iter().enumerate() {
-                if number > 0 {
-                    out.push_str(&start);
-                }
-                out.push_str("- ");
-                block(out, item, indent + 2, level + 1);
-            }
-        }
-        // Scalars were handled as leaves above.
-        JsonShape::Text(_) | JsonShape::Plain(_) => {}
-    }
-}
-
-/// Writes the value of a field after its name.
-fn below(out: &mut String, value: &RawValue, indent: usize, level: usize) {
-    let shape = JsonShape::of(value);
-    if shape.is_leaf() || level == LEVELS_MAX {
-        out.push(' ');
-        leaf(out, value, shape, indent);
-        return;
-    }
-    let indent = match shape {
         // The dashes of a list are aligned with the field name.
-        JsonShape::Array(_) => indent,
-        JsonShape::Object(_) | JsonShape::Text(_) | JsonShape::Plain(_) => indent + 2,
-    };
-    out.push('\n');
-    out.push_str(&" ".repeat(indent));
-    block(out, value, indent, level);
+        JsonShape::Array(items) if !items.is_empty() && level < LEVELS_MAX => {
+            for (number, item) in items.iter().enumerate() {
+                start_line(out, number, indent);
+                out.push_str("- ");
+                block(out, item, indent + 2, level + 1, false);
+            }
+        }
+        shape => {
+            out.extend(is_field.then_some(' '));
+            leaf(out, value, shape, indent);
+        }
+    }
 }
 
 /// Writes a leaf value, which ends the line. A multi-line string adds further lines.
