@@ -1,15 +1,59 @@
 //! Reads the messages of a stream verbatim. A message with invalid UTF-8 does not end the stream: it is decoded
 //! lossily, with a warning.
 
+use std::ops::ControlFlow;
+use std::time::Duration;
+
 use caucus_sdk::Lines;
 use serde_json::value::RawValue;
 
-use crate::endpoints::{Endpoints, Error};
+use crate::endpoints::{Cluster, Endpoints, Error};
+use crate::fatal::Fatal;
 use crate::json::{field, fields};
+use crate::notice;
+
+/// The delay before a closed stream is reopened.
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// Passes the messages of a stream to `show`, with failover between nodes, until `show` breaks or a non-retryable error
+/// occurs. `show` returns the position after which to resume, if the message has one. With `resumes_at_start`, the
+/// start revision is the first position, so that nothing is missed if the stream breaks before the first message.
+pub(crate) async fn follow(
+    cluster: &Cluster,
+    path: &str,
+    resumes_at_start: bool,
+    mut show: impl FnMut(&Message) -> ControlFlow<(), Option<u64>>,
+) -> Result<(), Fatal> {
+    let (endpoints, mut last) = (cluster.connect()?, None);
+    loop {
+        let at = endpoints.in_use();
+        let read = async {
+            let mut messages = MessageStream::open(&endpoints, path, last).await?;
+            last = last.or(messages.lines.revision().filter(|_| resumes_at_start));
+            while let Some(message) = messages.next().await? {
+                match show(&message) {
+                    ControlFlow::Continue(position) => last = position.or(last),
+                    ControlFlow::Break(()) => return Ok(true),
+                }
+            }
+            Ok::<bool, Error>(false)
+        };
+        match read.await {
+            Ok(true) => return Ok(()),
+            Ok(false) => {}
+            Err(error) if error.is_retryable() => {
+                notice!("{error}; trying another node");
+                endpoints.leave(at);
+            }
+            Err(error) => return Err(error.into()),
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}
 
 /// A message stream from one node.
 #[derive(Debug)]
-pub(crate) struct MessageStream {
+struct MessageStream {
     lines: Lines,
     endpoint: String,
 }
@@ -25,7 +69,7 @@ pub(crate) struct Message {
 
 impl MessageStream {
     /// Opens the stream at the current endpoint, resuming after the revision `last`.
-    pub(crate) async fn open(
+    async fn open(
         endpoints: &Endpoints,
         path: &str,
         last: Option<u64>,
@@ -36,14 +80,9 @@ impl MessageStream {
         })
     }
 
-    /// Returns the revision after which a watch reports changes.
-    pub(crate) fn revision(&self) -> Option<u64> {
-        self.lines.revision()
-    }
-
     /// Returns the next message other than a keepalive, or `None` if the connection has closed. An `end` message
     /// becomes an error with its reason.
-    pub(crate) async fn next(&mut self) -> Result<Option<Message>, Error> {
+    async fn next(&mut self) -> Result<Option<Message>, Error> {
         while let Some(line) = self.lines.next_line().await? {
             let message = self.read(&line)?;
             match message.event.as_str() {
@@ -96,8 +135,6 @@ impl Message {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
 
@@ -127,7 +164,7 @@ mod tests {
         let mut messages = MessageStream::open(&endpoints, "/v1/watch", None)
             .await
             .unwrap();
-        assert_eq!(messages.revision(), Some(5));
+        assert_eq!(messages.lines.revision(), Some(5));
         let mut revisions = Vec::new();
         while let Some(message) = messages.next().await.unwrap() {
             assert_eq!(message.event, "changes");

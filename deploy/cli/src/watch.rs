@@ -1,19 +1,16 @@
 //! `caucus watch`: streams changes, with failover between nodes.
 
-use std::time::Duration;
+use std::ops::ControlFlow;
 
 use serde_json::value::RawValue;
 
-use crate::endpoints::{Cluster, Endpoints, Error};
+use crate::endpoints::Cluster;
 use crate::fatal::Fatal;
-use crate::json::{self, JsonShape, fields};
-use crate::notice;
+use crate::json::{self, fields};
 use crate::output::{self, cell, print_bytes};
 use crate::request::Query;
-use crate::stream::{Message, MessageStream};
+use crate::stream::{self, Message};
 
-/// The delay before a closed stream is reopened.
-const PAUSE: Duration = Duration::from_millis(200);
 /// The interval of progress notifications without `--progress`, in seconds.
 const PROGRESS_S: u64 = 60;
 
@@ -95,30 +92,20 @@ enum OutputFormat {
 
 /// Watches until it is interrupted, reaches `--count`, or gets a non-retryable error.
 pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
-    let endpoints = args.cluster.connect()?;
-    let path = path(&args);
-    let mut shown = WatchPrinter {
-        form: args.output,
-        progress: args.progress.is_some(),
-        initial: args.initial,
-        left: args.count.unwrap_or(u64::MAX),
-        last: None,
-    };
-    loop {
-        let at = endpoints.in_use();
-        match attempt(&endpoints, &path, &mut shown).await {
-            Ok(true) => return Ok(()),
-            Ok(false) => {}
-            Err(Error::Refused(problem)) if !problem.retryable => {
-                return Err(Fatal::failed(problem));
-            }
-            Err(error) => {
-                notice!("{error}; trying another node");
-                endpoints.leave(at);
+    let mut left = args.count.unwrap_or(u64::MAX);
+    let show = |message: &Message| {
+        if message.event != "progress" || args.progress.is_some() {
+            left = left.saturating_sub(changes(message).len() as u64);
+            // An error means that standard output is closed.
+            if print(message, args.output).is_err() || left == 0 {
+                return ControlFlow::Break(());
             }
         }
-        tokio::time::sleep(PAUSE).await;
-    }
+        // An incomplete initial state is requested again in full.
+        let revision = message.number("revision");
+        ControlFlow::Continue(revision.filter(|_| message.event != "state"))
+    };
+    stream::follow(&args.cluster, &path(&args), !args.initial, show).await
 }
 
 fn path(args: &Args) -> String {
@@ -137,73 +124,23 @@ fn path(args: &Args) -> String {
     path.with("progress", args.progress.or(Some(PROGRESS_S))).0
 }
 
-/// Reads one stream to its end. Returns whether the watch is finished.
-async fn attempt(
-    endpoints: &Endpoints,
-    path: &str,
-    shown: &mut WatchPrinter,
-) -> Result<bool, Error> {
-    let mut messages = MessageStream::open(endpoints, path, shown.last).await?;
-    // Record the start revision, so that nothing is missed if the stream breaks before the first message. An incomplete
-    // initial state is requested again in full.
-    if !shown.initial {
-        shown.last = shown.last.or(messages.revision());
-    }
-    while let Some(message) = messages.next().await? {
-        if shown.show(&message) {
-            return Ok(true);
-        }
-    }
-    Ok(false)
-}
-
-/// Prints the messages of a watch and tracks its position.
-struct WatchPrinter {
-    form: OutputFormat,
-    /// Whether to print progress notifications.
-    progress: bool,
-    initial: bool,
-    /// The number of changes still to print.
-    left: u64,
-    /// The revision up to which all changes have been printed.
-    last: Option<u64>,
-}
-
-impl WatchPrinter {
-    /// Prints a message. Returns whether the watch is finished.
-    fn show(&mut self, message: &Message) -> bool {
-        if message.event != "state" {
-            self.last = message.number("revision").or(self.last);
-        }
-        if message.event == "progress" && !self.progress {
-            return false;
-        }
-        let printed = match self.form {
-            OutputFormat::Json => output::OutputFormat::Json.print_message(&message.text),
-            OutputFormat::Yaml => output::OutputFormat::Yaml.print_message(&message.text),
-            OutputFormat::Text if crate::terminal::is_active() => {
-                output::OutputFormat::Table.print_message(&message.text)
-            }
-            OutputFormat::Text => print_bytes(text(message).as_bytes()),
-        };
-        if printed.is_err() {
-            // Standard output is closed.
-            return true;
-        }
-        self.left = self.left.saturating_sub(changes(message).len() as u64);
-        self.left == 0
-    }
+fn print(message: &Message, form: OutputFormat) -> Result<(), Fatal> {
+    let form = match form {
+        OutputFormat::Json => output::OutputFormat::Json,
+        OutputFormat::Yaml => output::OutputFormat::Yaml,
+        OutputFormat::Text if crate::terminal::is_active() => output::OutputFormat::Table,
+        OutputFormat::Text => return print_bytes(text(message).as_bytes()),
+    };
+    form.print_message(&message.text)
 }
 
 /// The fields of an object.
 type ObjectFields<'a> = Vec<(String, &'a RawValue)>;
 
 fn changes(message: &Message) -> Vec<ObjectFields<'_>> {
-    let fields = fields(&message.text);
-    match json::field(&fields, "changes").map(JsonShape::of) {
-        Some(JsonShape::Array(changes)) => changes.into_iter().map(self::fields).collect(),
-        _ => Vec::new(),
-    }
+    let changes = json::field(&fields(&message.text), "changes");
+    let changes = changes.into_iter().flat_map(json::items);
+    changes.map(fields).collect()
 }
 
 /// Formats a field for display. Binary data is shown in base64.

@@ -1,13 +1,11 @@
 //! Sends the requests of the recipe commands and prints their responses.
 
-use crate::endpoints::{Ask, Cluster, Endpoints, Error};
-use crate::fatal::Fatal;
-use crate::notice;
-use crate::output::OutputFormat;
-use crate::stream::MessageStream;
+use std::ops::ControlFlow;
 
-/// The delay before a closed stream is reopened.
-const PAUSE: std::time::Duration = std::time::Duration::from_millis(200);
+use crate::endpoints::{Ask, Cluster};
+use crate::fatal::Fatal;
+use crate::output::OutputFormat;
+use crate::stream::{self, Message};
 
 /// The cluster to connect to and the output format.
 #[derive(Debug, clap::Args)]
@@ -43,38 +41,11 @@ impl RecipeArgs {
     /// Prints the messages of a stream until it is interrupted or gets a non-retryable error. `id` names the message
     /// field that holds the resume position, if there is one.
     pub(super) async fn follow(&self, path: &str, id: Option<&str>) -> Result<(), Fatal> {
-        let endpoints = self.cluster.connect()?;
-        let mut last = None;
-        loop {
-            match self.follow_once(&endpoints, path, id, &mut last).await {
-                Ok(()) => {}
-                Err(error) if error.is_retryable() => {
-                    notice!("{error}; trying another node");
-                    endpoints.leave(endpoints.in_use());
-                }
-                Err(error) => return Err(error.into()),
-            }
-            tokio::time::sleep(PAUSE).await;
-        }
-    }
-
-    async fn follow_once(
-        &self,
-        endpoints: &Endpoints,
-        path: &str,
-        id: Option<&str>,
-        last: &mut Option<u64>,
-    ) -> Result<(), Error> {
-        let mut messages = MessageStream::open(endpoints, path, *last).await?;
-        while let Some(message) = messages.next().await? {
-            if self.output.print_message(&message.text).is_err() {
-                // Standard output is closed.
-                std::process::exit(0);
-            }
-            if let Some(id) = id {
-                *last = message.number(id).or(*last);
-            }
-        }
-        Ok(())
+        let show = |message: &Message| match self.output.print_message(&message.text) {
+            Ok(()) => ControlFlow::Continue(id.and_then(|id| message.number(id))),
+            // Standard output is closed.
+            Err(_) => ControlFlow::Break(()),
+        };
+        stream::follow(&self.cluster, path, false, show).await
     }
 }
