@@ -6,37 +6,26 @@ use tokio::signal::unix::{self, SignalKind};
 use crate::fatal::Fatal;
 
 /// The signals that stop this process.
-pub(crate) struct Signals {
-    term: unix::Signal,
-    int: unix::Signal,
-    hup: Option<unix::Signal>,
-    quit: Option<unix::Signal>,
-}
+pub(crate) struct Signals(Vec<(Signal, unix::Signal)>);
 
 impl Signals {
     pub(crate) fn listen() -> Result<Signals, Fatal> {
-        let listen = |kind| unix::signal(kind).map_err(Fatal::failed);
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
         // `nohup` makes this process ignore these signals, and intends that for the command too.
-        let unless_ignored = |kind: SignalKind| match is_ignored(&status, kind.as_raw_value()) {
-            true => Ok(None),
-            false => listen(kind).map(Some),
-        };
-        Ok(Signals {
-            hup: unless_ignored(SignalKind::hangup())?,
-            quit: unless_ignored(SignalKind::quit())?,
-            term: listen(SignalKind::terminate())?,
-            int: listen(SignalKind::interrupt())?,
-        })
+        let optional = [Signal::HUP, Signal::QUIT].into_iter();
+        let optional = optional.filter(|signal| !is_ignored(&status, signal.as_raw()));
+        let mut listeners = Vec::new();
+        for signal in optional.chain([Signal::TERM, Signal::INT]) {
+            let listener = unix::signal(SignalKind::from_raw(signal.as_raw()));
+            listeners.push((signal, listener.map_err(Fatal::failed)?));
+        }
+        Ok(Signals(listeners))
     }
 
     pub(crate) async fn next(&mut self) -> Signal {
-        tokio::select! {
-            () = recv_or_pend(Some(&mut self.term)) => Signal::TERM,
-            () = recv_or_pend(Some(&mut self.int)) => Signal::INT,
-            () = recv_or_pend(self.hup.as_mut()) => Signal::HUP,
-            () = recv_or_pend(self.quit.as_mut()) => Signal::QUIT,
-        }
+        let waits = self.0.iter_mut().map(|(_, it)| Box::pin(it.recv()));
+        let index = futures::future::select_all(waits).await.1;
+        self.0[index].0
     }
 }
 
@@ -56,13 +45,6 @@ pub(crate) fn terminate(received: Signal) -> ! {
     _ = kill_process(getpid(), received);
     // The first process of a container ignores signals that have no handler.
     std::process::exit(128 + received.as_raw())
-}
-
-async fn recv_or_pend(signal: Option<&mut unix::Signal>) {
-    match signal {
-        Some(signal) => _ = signal.recv().await,
-        None => std::future::pending().await,
-    }
 }
 
 /// Whether a process ignores a signal, according to `/proc/PID/status`.
