@@ -7,29 +7,18 @@ use caucus_backup::{BackupName, Destination, Inventory};
 use crate::fatal::Fatal;
 use crate::notice;
 
-/// An open destination.
-pub(super) struct ExistingDestination {
-    pub(super) place: Destination,
-    /// The backup that the address ends with, if it has the form `DESTINATION/BACKUP`.
-    pub(super) backup: Option<String>,
-}
-
-impl ExistingDestination {
-    pub(super) fn open(address: &str) -> Result<ExistingDestination, Fatal> {
-        let (place, backup) = match Destination::check(address)? {
-            Some(folder) => split_folder(address, &folder)?,
-            None => match address.trim_end_matches('/').rsplit_once('/') {
-                Some((above, name)) if BackupName::parse(name).is_some() => {
-                    (above.to_owned(), Some(name.to_owned()))
-                }
-                _ => (address.to_owned(), None),
-            },
-        };
-        Ok(ExistingDestination {
-            place: Destination::open(&place)?,
-            backup,
-        })
-    }
+/// Opens a destination. Also returns the backup that the address ends with, if it has the form `DESTINATION/BACKUP`.
+pub(super) fn open_existing(address: &str) -> Result<(Destination, Option<String>), Fatal> {
+    let (place, backup) = match Destination::check(address)? {
+        Some(folder) => split_folder(address, &folder)?,
+        None => match address.trim_end_matches('/').rsplit_once('/') {
+            Some((above, name)) if BackupName::parse(name).is_some() => {
+                (above.to_owned(), Some(name.to_owned()))
+            }
+            _ => (address.to_owned(), None),
+        },
+    };
+    Ok((Destination::open(&place)?, backup))
 }
 
 fn split_folder(address: &str, folder: &Path) -> Result<(String, Option<String>), Fatal> {

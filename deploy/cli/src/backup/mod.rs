@@ -16,7 +16,7 @@ use caucus_backup::{BackupOptions, Destination, Error, Manifest};
 use clap::Subcommand;
 use serde_json::Value;
 
-use self::existing::{ExistingDestination, warn_of_unreadable};
+use self::existing::{open_existing, warn_of_unreadable};
 use self::keys::KeyringArgs;
 pub use self::metadata::MetadataRestore;
 pub use self::record::{RecordedRestore, RestoreProgress};
@@ -104,12 +104,11 @@ pub struct DeleteArgs {
     cluster: Option<String>,
 }
 
-/// Runs `caucus backup`.
 pub(crate) async fn run(command: Command) -> Result<(), Fatal> {
     match command {
         Command::Create(args) => create(args).await,
         Command::List { place, output } => {
-            let ExistingDestination { place, backup } = ExistingDestination::open(&place)?;
+            let (place, backup) = open_existing(&place)?;
             let inventory = place.list().await?;
             warn_of_unreadable(&inventory);
             match backup {
@@ -140,7 +139,8 @@ async fn create(args: CreateArgs) -> Result<(), Fatal> {
         ));
     }
     let bar = progress::transfer("backing up", None);
-    let source = Remote::new(args.target.cluster.connect()?).with_progress(bar.clone());
+    let mut source = Remote::new(args.target.cluster.connect()?);
+    source.bar = bar.clone();
     if args.place == "-" {
         let out = std::io::BufWriter::new(std::io::stdout());
         let made = caucus_backup::write_tar(out, &source, &backup_options).await?;
@@ -177,7 +177,7 @@ fn warn_of_omissions(backup: &Manifest) {
 }
 
 async fn verify(place: &str, mut names: Vec<String>, keys: &KeyringArgs) -> Result<(), Fatal> {
-    let ExistingDestination { place, backup } = ExistingDestination::open(place)?;
+    let (place, backup) = open_existing(place)?;
     let inventory = place.list().await?;
     names.extend(backup);
     if names.is_empty() {
@@ -204,7 +204,7 @@ async fn verify(place: &str, mut names: Vec<String>, keys: &KeyringArgs) -> Resu
 }
 
 async fn delete(args: DeleteArgs) -> Result<(), Fatal> {
-    let ExistingDestination { place, backup } = ExistingDestination::open(&args.place)?;
+    let (place, backup) = open_existing(&args.place)?;
     if let Some(backup) = backup {
         return Err(Fatal::setup(format!(
             "{}: this is the backup {backup}; specify the destination that contains it",

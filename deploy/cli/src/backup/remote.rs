@@ -11,10 +11,10 @@ use caucus_api::backup::{
 use caucus_api::placement::TimeMark;
 use caucus_backup::{BackupSource, Contents, RestoreTarget, SourceError, SourceRequest};
 use futures::future::BoxFuture;
-use futures::{FutureExt as _, StreamExt as _};
+use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _};
 use http_body_util::BodyDataStream;
 use hyper::Method;
-use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderName};
+use hyper::header::{CONTENT_TYPE, HeaderName};
 use indicatif::ProgressBar;
 use serde_json::{Value, json};
 use tokio::time::timeout;
@@ -36,11 +36,11 @@ pub struct Remote {
     /// The prefix of the idempotency keys, which prevent duplicate lease grants.
     name: String,
     /// Whether the writes are a full restore, which preserves create revisions and lease owners.
-    is_full: bool,
+    pub(super) is_full: bool,
     /// The highest zxid that imported znodes keep; `None` gives them new zxids, except in a full restore.
     zxids_up_to: Option<u64>,
     /// Counts the bytes that a backup reads.
-    bar: ProgressBar,
+    pub(super) bar: ProgressBar,
 }
 
 impl Remote {
@@ -54,18 +54,6 @@ impl Remote {
             zxids_up_to: None,
             bar: ProgressBar::hidden(),
         }
-    }
-
-    /// Like [`Remote::new`], and `is_full` selects a full restore into a cluster that supports one.
-    pub(super) fn for_restore(endpoints: Endpoints, is_full: bool) -> Remote {
-        Remote {
-            is_full,
-            ..Remote::new(endpoints)
-        }
-    }
-
-    pub(super) fn with_progress(self, bar: ProgressBar) -> Remote {
-        Remote { bar, ..self }
     }
 
     /// Returns the endpoints of the cluster.
@@ -117,20 +105,17 @@ impl Remote {
             }
         };
         let (head, body) = response.into_parts();
-        let text = |name| text(&head.headers, name).unwrap_or_default();
+        let header = |name: &str| head.headers.get(name).and_then(|value| value.to_str().ok());
+        let text = |name: &str| header(name).unwrap_or_default();
         let revision = text("caucus-revision").parse().ok();
         let revision =
             revision.ok_or_else(|| self.malformed("is not a backup: it has no revision"))?;
         let entries = futures::stream::unfold(BodyDataStream::new(body), |mut body| async {
-            match timeout(IDLE_TIMEOUT, body.next()).await {
-                Ok(None) => None,
-                Ok(Some(Ok(some))) => Some((Ok(some), body)),
-                Ok(Some(Err(error))) => Some((Err(error.to_string()), body)),
-                Err(_) => Some((
-                    Err("timed out waiting for data from the node".to_owned()),
-                    body,
-                )),
-            }
+            let chunk = match timeout(IDLE_TIMEOUT, body.next()).await {
+                Ok(chunk) => chunk?.map_err(|error| error.to_string()),
+                Err(_) => Err("timed out waiting for data from the node".to_owned()),
+            };
+            Some((chunk, body))
         });
         let bar = self.bar.clone();
         let entries =
@@ -210,19 +195,14 @@ pub(super) async fn send_with_retry(endpoints: &Endpoints, request: &Ask) -> Res
     }
 }
 
-fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
-    headers.get(name)?.to_str().ok()
-}
-
 impl BackupSource for Remote {
     fn read(&self, request: SourceRequest) -> BoxFuture<'_, Result<Contents, SourceError>> {
-        let opened = self.open(request);
         let refused = |error: Error| match error.code() {
             Some("compacted") => SourceError::Compacted,
             Some("in_progress") => SourceError::RestoreUnfinished(error.to_string()),
             _ => SourceError::Other(error.to_string()),
         };
-        async move { opened.await.map_err(refused) }.boxed()
+        self.open(request).map_err(refused).boxed()
     }
 
     fn time_marks(&self, after: u64) -> BoxFuture<'_, Result<Vec<TimeMark>, String>> {
@@ -256,12 +236,11 @@ impl BackupSource for Remote {
 impl RestoreTarget for Remote {
     fn write(&self, entries: Bytes) -> BoxFuture<'_, Result<(), String>> {
         let written = self.restore(entries);
-        async move { written.await.map_err(|error| error.to_string()) }.boxed()
+        written.map_err(|error| error.to_string()).boxed()
     }
 
     fn grant(&self, lease: Lease) -> BoxFuture<'_, Result<u64, String>> {
-        let granted = self.lease(lease);
-        async move { granted.await.map_err(|error| error.to_string()) }.boxed()
+        self.lease(lease).map_err(|error| error.to_string()).boxed()
     }
 
     fn keep_alive(&self, leases: Vec<u64>) -> BoxFuture<'_, Result<(), String>> {

@@ -101,7 +101,8 @@ impl Restoration<'_> {
         let written = recorded.run(async |progress| {
             let gaps = (floor, age.filter(|_| !self.keep_sequences));
             let (endpoints, wanted) = self.prepare(endpoints, metadata, gaps, progress).await?;
-            let remote = Remote::for_restore(endpoints, is_full);
+            let mut remote = Remote::new(endpoints);
+            remote.is_full = is_full;
             let writing = Metered::new(&remote, Some(bytes), self.bytes_per_second);
             let Err(error) = write(&wanted, &writing).await else {
                 return Ok(());

@@ -6,7 +6,7 @@ use caucus_backup::{Chain, Inventory, KeySelection, PointInTime, RestorePoint};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use super::existing::{ExistingDestination, warn_of_unreadable};
+use super::existing::{open_existing, warn_of_unreadable};
 use super::keys::KeyringArgs;
 use super::record::abandon;
 use super::restoration::Restoration;
@@ -107,14 +107,13 @@ impl RestoreArgs {
     }
 }
 
-/// Runs `caucus restore`.
 pub(crate) async fn restore(args: RestoreArgs) -> Result<(), Fatal> {
     let Some(place) = args.place.as_deref().filter(|_| !args.abandon) else {
         let abandoned = abandon(&args.target.cluster, &args.prefix, args.dry_run).await?;
         return args.target.output.print(&abandoned);
     };
     let when = args.when()?;
-    let ExistingDestination { place, backup } = ExistingDestination::open(place)?;
+    let (place, backup) = open_existing(place)?;
     let name = args.backup.as_deref().or(backup.as_deref());
     let inventory = place.list().await?;
     let chain = args.chain(&inventory, name, when)?;
