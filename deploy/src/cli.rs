@@ -82,7 +82,7 @@ pub(crate) enum Config {
     #[command(flatten)]
     Server(server::ConfigCommand),
     #[command(flatten)]
-    Recipe(recipes::config::Command),
+    Recipe(recipes::ConfigCommand),
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use clap::{ArgGroup, Subcommand, ValueEnum};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::client_args::ClientArgs;
 use crate::endpoints::Ask;
@@ -11,33 +11,31 @@ use crate::fatal::Fatal;
 use crate::kv::encoded;
 use crate::notice;
 use crate::request::{delete, get, put};
+use crate::targeted::Targeted;
 use crate::text;
 
 /// `caucus auth`.
 #[derive(Debug, Subcommand)]
 pub enum Auth {
     /// Show whether authentication is enabled, and the current user.
-    Status(ClientArgs),
+    Status,
     /// Enable authentication.
     #[command(after_help = "The user root must exist first:
   caucus user set root --roles root --new-password-from FILE")]
-    Enable(ClientArgs),
+    Enable,
     /// Disable authentication. Users and roles are kept.
-    Disable(ClientArgs),
+    Disable,
 }
 
 /// `caucus user`.
 #[derive(Debug, Subcommand)]
 pub enum User {
     /// List all users.
-    List(ClientArgs),
+    List,
     /// Show a user.
     Get {
         /// The user name.
         name: String,
-        /// The cluster and the output format.
-        #[command(flatten)]
-        target: ClientArgs,
     },
     /// Create or update a user. Omitted settings are unchanged.
     #[command(
@@ -68,17 +66,11 @@ pub enum User {
         /// this option disables SASL for the user.
         #[arg(long, requires = "password_source")]
         sasl: bool,
-        /// The cluster and the output format.
-        #[command(flatten)]
-        target: ClientArgs,
     },
     /// Delete a user, which also ends the user's open streams.
     Delete {
         /// The user name.
         name: String,
-        /// The cluster and the output format.
-        #[command(flatten)]
-        target: ClientArgs,
     },
 }
 
@@ -86,14 +78,11 @@ pub enum User {
 #[derive(Debug, Subcommand)]
 pub enum Role {
     /// List all roles.
-    List(ClientArgs),
+    List,
     /// Show a role.
     Get {
         /// The role name.
         name: String,
-        /// The cluster and the output format.
-        #[command(flatten)]
-        target: ClientArgs,
     },
     /// Create a role, or replace its permissions, duty and limits.
     #[command(after_help = "Examples:
@@ -125,17 +114,11 @@ pub enum Role {
         /// The limits to set.
         #[command(flatten)]
         limits: RoleLimits,
-        /// The cluster and the output format.
-        #[command(flatten)]
-        target: ClientArgs,
     },
     /// Delete a role and revoke it from all users.
     Delete {
         /// The role name.
         name: String,
-        /// The cluster and the output format.
-        #[command(flatten)]
-        target: ClientArgs,
     },
 }
 
@@ -157,7 +140,7 @@ pub struct RoleLimits {
 #[derive(Debug, Subcommand)]
 pub enum Quota {
     /// List all quotas and their usage.
-    List(ClientArgs),
+    List,
     /// Set the quota on a prefix.
     #[command(after_help = "Example:
   caucus quota set /app/ --keys 10000 --bytes 67108864")]
@@ -170,22 +153,17 @@ pub enum Quota {
         /// The maximum total size of keys and values in bytes, excluding history.
         #[arg(long, value_name = "COUNT")]
         bytes: Option<u64>,
-        /// The cluster and the output format.
-        #[command(flatten)]
-        target: ClientArgs,
     },
     /// Remove the quota on a prefix.
     Remove {
         /// The key prefix, as `list` shows it.
         prefix: String,
-        /// The cluster and the output format.
-        #[command(flatten)]
-        target: ClientArgs,
     },
 }
 
 /// The administrative privilege level that [`Role::Set`] assigns.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, serde::Serialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Duty {
     /// No administrative privileges.
     None,
@@ -197,34 +175,28 @@ pub enum Duty {
     Admin,
 }
 
-/// Runs `caucus auth`.
-pub(crate) async fn auth(command: Auth) -> Result<(), Fatal> {
-    let (target, request) = match command {
-        Auth::Status(target) => (target, get("/v1/auth")),
-        Auth::Enable(target) => (target, switch(true)),
-        Auth::Disable(target) => (target, switch(false)),
+pub(crate) async fn auth(Targeted(command, target): Targeted<Auth>) -> Result<(), Fatal> {
+    let switch = |is_on: bool| put("/v1/auth", json!({ "enabled": is_on })).repeatable();
+    let request = match command {
+        Auth::Status => get("/v1/auth"),
+        Auth::Enable => switch(true),
+        Auth::Disable => switch(false),
     };
     target.print(&request).await
 }
 
-fn switch(is_on: bool) -> Ask {
-    put("/v1/auth", json!({ "enabled": is_on })).repeatable()
-}
-
-/// Runs `caucus user`.
-pub(crate) async fn user(command: User) -> Result<(), Fatal> {
+pub(crate) async fn user(Targeted(command, target): Targeted<User>) -> Result<(), Fatal> {
     let path = |name: &str| format!("/v1/users/{}", encoded(name));
-    let (target, request) = match command {
-        User::List(target) => return list(target, "users").await,
-        User::Get { name, target } => (target, get(path(&name))),
-        User::Delete { name, target } => (target, delete(path(&name))),
+    let request = match command {
+        User::List => return print_list(&target, &get("/v1/users"), "users").await,
+        User::Get { name } => get(path(&name)),
+        User::Delete { name } => delete(path(&name)),
         User::Set {
             name,
             roles,
             new_password,
             new_password_from,
             sasl,
-            target,
         } => {
             let password = match new_password_from {
                 Some(file) => Some(first_line(&file)?),
@@ -239,22 +211,20 @@ pub(crate) async fn user(command: User) -> Result<(), Fatal> {
             }
             if let Some(roles) = roles {
                 let roles = roles.iter().map(|role| role.trim());
-                let roles = roles.filter(|role| !role.is_empty());
-                body["roles"] = roles.collect::<Vec<_>>().into();
+                body["roles"] = roles.filter(|role| !role.is_empty()).collect();
             }
-            (target, put(path(&name), body).repeatable())
+            put(path(&name), body).repeatable()
         }
     };
     target.print(&request).await
 }
 
-/// Runs `caucus role`.
-pub(crate) async fn role(command: Role) -> Result<(), Fatal> {
+pub(crate) async fn role(Targeted(command, target): Targeted<Role>) -> Result<(), Fatal> {
     let path = |name: &str| format!("/v1/roles/{}", encoded(name));
-    let (target, request) = match command {
-        Role::List(target) => return list(target, "roles").await,
-        Role::Get { name, target } => (target, get(path(&name))),
-        Role::Delete { name, target } => (target, delete(path(&name))),
+    let request = match command {
+        Role::List => return print_list(&target, &get("/v1/roles"), "roles").await,
+        Role::Get { name } => get(path(&name)),
+        Role::Delete { name } => delete(path(&name)),
         Role::Set {
             name,
             read,
@@ -264,46 +234,35 @@ pub(crate) async fn role(command: Role) -> Result<(), Fatal> {
             compact,
             no_compact,
             limits,
-            target,
         } => {
-            let of = |access: &'static str, prefixes: Vec<String>| {
-                let prefixes = prefixes.into_iter();
-                prefixes
-                    .map(move |prefix| json!({ "access": access, "prefix": key_prefix(&prefix) }))
-            };
-            let permissions = of("read", read).chain(of("write", write));
-            let permissions = permissions.chain(of("readwrite", readwrite));
-            let duty = duty.to_possible_value();
-            let duty = duty.as_ref().map(|duty| duty.get_name());
-            let permissions: Vec<Value> = permissions.collect();
+            let mut permissions = Vec::new();
+            for (access, prefixes) in [("read", read), ("write", write), ("readwrite", readwrite)] {
+                for prefix in prefixes {
+                    permissions.push(json!({ "access": access, "prefix": key_prefix(&prefix) }));
+                }
+            }
             let mut body = json!({ "permissions": permissions, "duty": duty, "limits": limits });
             if compact || no_compact {
                 body["privileges"] = Vec::from_iter(compact.then_some("compact")).into();
             }
-            (target, put(path(&name), body).repeatable())
+            put(path(&name), body).repeatable()
         }
     };
     target.print(&request).await
 }
 
-/// Runs `caucus quota`.
-pub(crate) async fn quota(command: Quota) -> Result<(), Fatal> {
+pub(crate) async fn quota(Targeted(command, target): Targeted<Quota>) -> Result<(), Fatal> {
     let path = |prefix: &str| format!("/v1/quotas?prefix={}", encoded(key_prefix(prefix)));
-    let (target, request) = match command {
-        Quota::List(target) => (target, get("/v1/quotas")),
-        Quota::Remove { prefix, target } => (target, delete(path(&prefix))),
+    let request = match command {
+        Quota::List => get("/v1/quotas"),
+        Quota::Remove { prefix } => delete(path(&prefix)),
         Quota::Set {
             prefix,
             keys,
             bytes,
-            target,
-        } => (
-            target,
-            put(path(&prefix), json!({ "keys": keys, "bytes": bytes })).repeatable(),
-        ),
+        } => put(path(&prefix), json!({ "keys": keys, "bytes": bytes })).repeatable(),
     };
-    let mut response = target.fetch(&request).await?;
-    target.output.print(&response["quotas"].take())
+    print_list(&target, &request, "quotas").await
 }
 
 /// Parses a prefix argument. A final `*` means "all keys with this prefix", as in `caucus txn`. Other patterns are not
@@ -319,9 +278,8 @@ fn key_prefix(argument: &str) -> &str {
 }
 
 /// Prints the list field `name` of the response, one item per line.
-async fn list(target: ClientArgs, name: &str) -> Result<(), Fatal> {
-    let mut response = target.fetch(&get(format!("/v1/{name}"))).await?;
-    target.output.print(&response[name].take())
+async fn print_list(target: &ClientArgs, request: &Ask, name: &str) -> Result<(), Fatal> {
+    target.output.print(&target.fetch(request).await?[name])
 }
 
 /// Reads a password from the first line of a file, without the line ending.

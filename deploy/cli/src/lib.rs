@@ -22,6 +22,7 @@ mod request;
 pub mod run;
 mod signals;
 mod stream;
+mod targeted;
 pub mod terminal;
 pub mod txn;
 pub mod views;

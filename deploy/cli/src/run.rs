@@ -6,6 +6,7 @@
 pub use caucus_process::block_on_main_thread;
 
 use crate::fatal::Fatal;
+use crate::targeted::Targeted;
 use crate::{access, backup, cluster, compact, context, endpoints, kv, ready, recipes, txn, watch};
 
 /// The commands that read and write data.
@@ -35,16 +36,16 @@ pub enum OperatorCommand {
     Node(cluster::NodeCommand),
     /// Show and manage data groups: their leaders, replicas and replication progress.
     #[command(subcommand)]
-    Group(cluster::GroupCommand),
+    Group(Targeted<cluster::GroupCommand>),
     /// Show and move vnodes, the ranges of the ring that groups own.
     #[command(subcommand)]
-    Vnode(cluster::Vnode),
+    Vnode(Targeted<cluster::Vnode>),
     /// Show each group's share of the ring, or locate a key.
     #[command(subcommand)]
-    Ring(cluster::Ring),
+    Ring(Targeted<cluster::Ring>),
     /// Show and change routing rules: the part of a key that determines its group.
     #[command(subcommand)]
-    Route(cluster::route::Route),
+    Route(Targeted<cluster::route::Route>),
     /// Show, plan, pause or resume rebalancing between groups.
     Rebalance(cluster::rebalance::Rebalance),
     /// Split a directory over several groups, or list the split directories.
@@ -62,16 +63,16 @@ pub enum OperatorCommand {
     Context(context::Command),
     /// Enable, disable or show authentication.
     #[command(subcommand)]
-    Auth(access::Auth),
+    Auth(Targeted<access::Auth>),
     /// Show and manage users.
     #[command(subcommand)]
-    User(access::User),
+    User(Targeted<access::User>),
     /// Show and manage roles and their permissions.
     #[command(subcommand)]
-    Role(access::Role),
+    Role(Targeted<access::Role>),
     /// Show and manage quotas on key prefixes.
     #[command(subcommand)]
-    Quota(access::Quota),
+    Quota(Targeted<access::Quota>),
 }
 
 /// Runs a command that reads or writes data.
@@ -121,16 +122,11 @@ pub fn operator(command: OperatorCommand) -> Result<(), Fatal> {
 }
 
 /// Runs a subcommand of `caucus config` that reads or publishes values.
-pub fn config(command: recipes::config::Command) -> Result<(), Fatal> {
-    block_on_main_thread(recipes::config::run(command))
+pub fn config(Targeted(command, target): recipes::ConfigCommand) -> Result<(), Fatal> {
+    block_on_main_thread(recipes::config::run(command, &target))
 }
 
 /// Runs the command of any other recipe.
 pub fn recipe(command: recipes::Command) -> Result<(), Fatal> {
-    let message = String::new();
-    // The exit code is that of a child command.
-    match block_on_main_thread(recipes::run(command))? {
-        0 => Ok(()),
-        code => Err(Fatal { code, message }),
-    }
+    block_on_main_thread(recipes::run(command))
 }

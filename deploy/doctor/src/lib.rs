@@ -117,9 +117,6 @@ async fn examine(args: Args) -> Result<(), Fatal> {
     }
     match worst(&findings) {
         Severity::Ok => Ok(()),
-        Severity::Warning | Severity::Critical => Err(Fatal {
-            code: 1,
-            message: String::new(),
-        }),
+        Severity::Warning | Severity::Critical => Err(Fatal::silent(1)),
     }
 }

@@ -20,6 +20,12 @@ impl Fatal {
         }
     }
 
+    /// Returns an error that only sets the exit code.
+    pub fn silent(code: u8) -> Fatal {
+        let message = String::new();
+        Fatal { code, message }
+    }
+
     /// Returns an error for an operation that was attempted and failed.
     pub fn failed(message: impl ToString) -> Fatal {
         Fatal {

@@ -28,10 +28,7 @@ pub fn print_verbatim(bytes: &[u8]) -> Result<(), Fatal> {
     let mut out = stdout().lock();
     match out.write_all(bytes).and_then(|()| out.flush()) {
         Ok(()) => Ok(()),
-        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Err(Fatal {
-            code: 1,
-            message: String::new(),
-        }),
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Err(Fatal::silent(1)),
         Err(error) => Err(Fatal::failed(format!("standard output: {error}"))),
     }
 }

@@ -107,7 +107,6 @@ fn missing_nodes(page: &Value) -> Vec<String> {
     items(&page["missing"]).iter().map(warning).collect()
 }
 
-/// Runs `caucus events`.
 pub(crate) async fn run(args: EventsArgs) -> Result<(), Fatal> {
     let (endpoints, output) = (args.target.cluster.connect()?, args.target.output);
     let since_ms = args.since.map_or(0, |seconds| {

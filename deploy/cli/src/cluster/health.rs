@@ -55,7 +55,6 @@ impl WaitArgs {
     }
 }
 
-/// Runs `caucus cluster status`.
 pub(super) async fn status(target: &ClientArgs, wait: &WaitArgs) -> Result<(), Fatal> {
     let is_healthy = |cluster: &Value| cluster["status"] == "healthy";
     let cluster = wait.poll(target, &get("/v1/cluster"), is_healthy).await?;
@@ -74,10 +73,9 @@ pub(super) async fn status(target: &ClientArgs, wait: &WaitArgs) -> Result<(), F
             form.print(&Value::from_iter(fields))?;
         }
     }
-    exit_code(is_healthy(&cluster))
+    is_healthy(&cluster).then_some(()).ok_or(Fatal::silent(1))
 }
 
-/// Runs `caucus node safe-to-stop`.
 pub(super) async fn safe_to_stop(
     node: u32,
     reserve: Option<u32>,
@@ -103,15 +101,5 @@ pub(super) async fn safe_to_stop(
         }
         form => form.print(&verdict)?,
     }
-    exit_code(is_safe(&verdict))
-}
-
-fn exit_code(passes: bool) -> Result<(), Fatal> {
-    match passes {
-        true => Ok(()),
-        false => Err(Fatal {
-            code: 1,
-            message: String::new(),
-        }),
-    }
+    is_safe(&verdict).then_some(()).ok_or(Fatal::silent(1))
 }

@@ -25,6 +25,7 @@ use crate::endpoints::{Ask, Error};
 use crate::fatal::Fatal;
 use crate::output::OutputFormat;
 use crate::request::{delete, get, post};
+use crate::targeted::Targeted;
 use crate::terminal::{self, items, units};
 
 use self::health::WaitArgs;
@@ -147,14 +148,11 @@ pub struct NodeChangeArgs {
 #[derive(Debug, Subcommand)]
 pub enum GroupCommand {
     /// List all data groups, and on a terminal also the placement group.
-    List(ClientArgs),
+    List,
     /// Show a group, its replicas and the number of entries by which each lags behind the leader.
     Show {
         /// The group ID.
         group: u32,
-        /// The cluster and the output format.
-        #[command(flatten)]
-        target: ClientArgs,
     },
     /// Transfer the leadership of a group to another node.
     TransferLeader {
@@ -163,9 +161,6 @@ pub enum GroupCommand {
         /// The node to transfer the leadership to. By default, the most suitable other node is chosen.
         #[arg(long)]
         to: Option<u32>,
-        /// The cluster and the output format.
-        #[command(flatten)]
-        target: ClientArgs,
     },
     /// Move a replica of a group to another node.
     MoveReplica {
@@ -180,9 +175,6 @@ pub enum GroupCommand {
         /// Wait until the move is complete.
         #[arg(long)]
         wait: bool,
-        /// The cluster and the output format.
-        #[command(flatten)]
-        target: ClientArgs,
     },
     /// Rebuild a corrupt replica on its node from the other replicas.
     Rebuild(rebuild::RebuildArgs),
@@ -200,9 +192,6 @@ pub enum GroupCommand {
         /// The number of groups to add.
         #[arg(long, default_value_t = 1)]
         count: u32,
-        /// The cluster and the output format.
-        #[command(flatten)]
-        target: ClientArgs,
     },
     /// Remove a group after moving its vnodes and their keys to other groups.
     Remove {
@@ -214,9 +203,6 @@ pub enum GroupCommand {
         /// Wait until the group is removed.
         #[arg(long, conflicts_with = "undo")]
         wait: bool,
-        /// The cluster and the output format.
-        #[command(flatten)]
-        target: ClientArgs,
     },
 }
 
@@ -231,11 +217,8 @@ pub struct ReplicaArgs {
     /// Wait until the change is complete.
     #[arg(long)]
     wait: bool,
-    #[command(flatten)]
-    target: ClientArgs,
 }
 
-/// Runs `caucus cluster`.
 pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
     match (args.what, args.factor) {
         (Some(Show::Replication), Some(factor)) => set_replication(&args, factor).await,
@@ -271,7 +254,6 @@ async fn set_replication(args: &Args, factor: u32) -> Result<(), Fatal> {
     }
 }
 
-/// Runs `caucus node`.
 pub(crate) async fn node(command: NodeCommand) -> Result<(), Fatal> {
     match command {
         NodeCommand::List(target) => print_nodes(target, "/v1/nodes".to_owned()).await,
@@ -383,12 +365,11 @@ async fn wait_for(
     Ok(())
 }
 
-/// Runs `caucus group`.
-pub(crate) async fn group(command: GroupCommand) -> Result<(), Fatal> {
+pub(crate) async fn group(Targeted(command, target): Targeted<GroupCommand>) -> Result<(), Fatal> {
     match command {
-        GroupCommand::List(target) => list_groups(target).await,
-        GroupCommand::Show { group, target } => print(target, format!("/v1/groups/{group}")).await,
-        GroupCommand::TransferLeader { group, to, target } => {
+        GroupCommand::List => list_groups(target).await,
+        GroupCommand::Show { group } => print(target, format!("/v1/groups/{group}")).await,
+        GroupCommand::TransferLeader { group, to } => {
             let path = format!("/v1/groups/{group}/transfer-leader");
             let body = to.map_or_else(|| json!({}), |to| json!({ "to": to }));
             print_response(&target, &post(path, body).repeatable()).await
@@ -398,41 +379,29 @@ pub(crate) async fn group(command: GroupCommand) -> Result<(), Fatal> {
             from,
             to,
             wait,
-            target,
-        } => {
-            let wanted = json!({ "from": from, "to": to });
-            change_replicas(&target, group, &wanted, wait).await
-        }
-        GroupCommand::Add { count, target } => {
+        } => change_replicas(&target, group, &json!({ "from": from, "to": to }), wait).await,
+        GroupCommand::Add { count } => {
             // The request is not idempotent: a retry would add the groups twice.
             print_response(&target, &post("/v1/groups", json!({ "count": count }))).await
         }
-        GroupCommand::Remove {
-            group,
-            undo,
-            wait,
-            target,
-        } => {
+        GroupCommand::Remove { group, undo, wait } => {
             let how = if undo { "?undo" } else { "" };
-            let http_request = delete(format!("/v1/groups/{group}{how}"));
-            print_response(&target, &http_request.repeatable()).await?;
+            let request = delete(format!("/v1/groups/{group}{how}"));
+            print_response(&target, &request.repeatable()).await?;
             match wait {
                 true => ring::emptied(&target, group).await,
                 false => Ok(()),
             }
         }
-        GroupCommand::Rebuild(args) => rebuild::run(args).await,
-        GroupCommand::Verify(args) => verify::run(args).await,
-        GroupCommand::Recover(args) => recover::run(args).await,
-        GroupCommand::AddReplica(request) => request.change("to").await,
-        GroupCommand::RemoveReplica(request) => request.change("from").await,
-    }
-}
-
-impl ReplicaArgs {
-    async fn change(&self, what: &str) -> Result<(), Fatal> {
-        let wanted = Value::from_iter([(what.to_owned(), json!(self.on))]);
-        change_replicas(&self.target, self.group, &wanted, self.wait).await
+        GroupCommand::Rebuild(args) => rebuild::run(args, &target).await,
+        GroupCommand::Verify(args) => verify::run(args, &target).await,
+        GroupCommand::Recover(args) => recover::run(args, &target).await,
+        GroupCommand::AddReplica(ReplicaArgs { group, on, wait }) => {
+            change_replicas(&target, group, &json!({ "to": on }), wait).await
+        }
+        GroupCommand::RemoveReplica(ReplicaArgs { group, on, wait }) => {
+            change_replicas(&target, group, &json!({ "from": on }), wait).await
+        }
     }
 }
 

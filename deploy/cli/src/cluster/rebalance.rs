@@ -6,7 +6,7 @@ use clap::ValueEnum;
 use hyper::Method;
 use serde_json::Value;
 
-use super::{print, print_response, show, wait_for};
+use super::{print_response, show, wait_for};
 use crate::client_args::ClientArgs;
 use crate::endpoints::Ask;
 use crate::fatal::Fatal;
@@ -52,7 +52,6 @@ pub enum RebalanceAction {
     Abort,
 }
 
-/// Runs `caucus rebalance`.
 pub(crate) async fn rebalance(args: Rebalance) -> Result<(), Fatal> {
     let is_apply = args.what == RebalanceAction::Apply;
     if !is_apply && (args.plan.is_some() || args.wait) {
@@ -60,19 +59,17 @@ pub(crate) async fn rebalance(args: Rebalance) -> Result<(), Fatal> {
             "a plan and --wait apply only to `caucus rebalance apply`",
         ));
     }
-    let verb = match args.what {
-        RebalanceAction::Status => return print(args.target, "/v1/rebalance".to_owned()).await,
-        RebalanceAction::Plan => return print(args.target, "/v1/rebalance/plan".to_owned()).await,
-        RebalanceAction::Explain => {
-            return print(args.target, "/v1/rebalance/explain".to_owned()).await;
-        }
+    let change = |verb| Ask::new(Method::POST, format!("/v1/rebalance/{verb}")).repeatable();
+    let request = match args.what {
+        RebalanceAction::Status => get("/v1/rebalance"),
+        RebalanceAction::Plan => get("/v1/rebalance/plan"),
+        RebalanceAction::Explain => get("/v1/rebalance/explain"),
         RebalanceAction::Apply => return apply(&args).await,
-        RebalanceAction::Pause => "pause",
-        RebalanceAction::Resume => "resume",
-        RebalanceAction::Abort => "abort",
+        RebalanceAction::Pause => change("pause"),
+        RebalanceAction::Resume => change("resume"),
+        RebalanceAction::Abort => change("abort"),
     };
-    let request = Ask::new(Method::POST, format!("/v1/rebalance/{verb}"));
-    print_response(&args.target, &request.repeatable()).await
+    print_response(&args.target, &request).await
 }
 
 async fn apply(args: &Rebalance) -> Result<(), Fatal> {

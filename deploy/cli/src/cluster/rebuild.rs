@@ -24,22 +24,19 @@ pub struct RebuildArgs {
     /// Wait until the new replica is a voter.
     #[arg(long)]
     wait: bool,
-    /// The cluster and the output format.
-    #[command(flatten)]
-    target: ClientArgs,
 }
 
-pub(super) async fn run(args: RebuildArgs) -> Result<(), Fatal> {
+pub(super) async fn run(args: RebuildArgs, target: &ClientArgs) -> Result<(), Fatal> {
     let path = format!("/v1/groups/{}", args.group);
     let replica_id = |group: &Value| {
         let mut replicas = group["replicas"].as_array()?.iter();
         replicas.find(|replica| replica["node"] == args.node)?["replica"].as_u64()
     };
     // The replica's ID makes the request idempotent.
-    let old = replica_id(&args.target.fetch(&get(path.clone())).await?);
+    let old = replica_id(&target.fetch(&get(path.clone())).await?);
     let body = json!({ "node": args.node, "replica": old });
     let request = post(format!("{path}/rebuild"), body);
-    print_response(&args.target, &request.repeatable()).await?;
+    print_response(target, &request.repeatable()).await?;
     if !args.wait {
         return Ok(());
     }
@@ -48,5 +45,5 @@ pub(super) async fn run(args: RebuildArgs) -> Result<(), Fatal> {
             !group.get("change")?.is_null() || replica_id(group) == old,
         ))
     };
-    wait_for("replicas", &args.target, &path, left).await
+    wait_for("replicas", target, &path, left).await
 }

@@ -1,6 +1,5 @@
 //! `caucus group recover`: shows what a recovery may lose, asks for confirmation, and executes it.
 
-use std::io::IsTerminal;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -10,7 +9,7 @@ use crate::client_args::ClientArgs;
 use crate::fatal::Fatal;
 use crate::output::{OutputFormat, print_bytes, print_preview};
 use crate::request::{get, post};
-use crate::terminal::progress;
+use crate::terminal::{progress, prompt};
 
 /// The time that a recovery may take beyond the request timeout.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(300);
@@ -37,12 +36,9 @@ pub struct GroupRecoverArgs {
     /// Wait until the replicas of the lost nodes are replaced, as far as the remaining nodes allow.
     #[arg(long)]
     wait: bool,
-    #[command(flatten)]
-    target: ClientArgs,
 }
 
-pub(super) async fn run(args: GroupRecoverArgs) -> Result<(), Fatal> {
-    let target = &args.target;
+pub(super) async fn run(args: GroupRecoverArgs, target: &ClientArgs) -> Result<(), Fatal> {
     let request = |body: Value| post("/v1/cluster/recover", body).wait(RECOVERY_TIMEOUT);
     let plan = request(json!({ "groups": args.groups })).repeatable();
     let plan = progress::during("inspecting the replicas", target.fetch(&plan)).await?;
@@ -50,8 +46,9 @@ pub(super) async fn run(args: GroupRecoverArgs) -> Result<(), Fatal> {
         return show(&plan, target.output);
     }
     print_preview(&plan, &text(&plan))?;
-    if !args.yes {
-        confirm()?;
+    let refusal = "confirm the recovery with --yes";
+    if !args.yes && prompt("Type `yes` to continue:", refusal)? != "yes" {
+        return Err(Fatal::failed("nothing was changed"));
     }
     let before = target.fetch(&get("/v1/cluster")).await?;
     let groups: Vec<&Value> = items(&plan["groups"]).map(|it| &it["group"]).collect();
@@ -67,23 +64,6 @@ pub(super) async fn run(args: GroupRecoverArgs) -> Result<(), Fatal> {
             .map(|_| missing(it, &before, &report))
     };
     wait_for("replicas", target, "/v1/cluster", left).await
-}
-
-fn confirm() -> Result<(), Fatal> {
-    if !std::io::stdin().is_terminal() {
-        return Err(Fatal::setup(
-            "nothing was changed: confirm the recovery with --yes",
-        ));
-    }
-    eprint!("Type `yes` to continue: ");
-    let mut answer = String::new();
-    std::io::stdin()
-        .read_line(&mut answer)
-        .map_err(Fatal::failed)?;
-    match answer.trim() {
-        "yes" => Ok(()),
-        _ => Err(Fatal::failed("nothing was changed")),
-    }
 }
 
 /// Counts what the repair has yet to do: the lost nodes that still have replicas, and the voters that the groups lack

@@ -7,6 +7,7 @@ use super::{print, print_response, wait_for};
 use crate::client_args::ClientArgs;
 use crate::fatal::Fatal;
 use crate::request::{Query, post};
+use crate::targeted::Targeted;
 
 /// `caucus vnode`.
 #[derive(Debug, Subcommand)]
@@ -16,9 +17,6 @@ pub enum Vnode {
         /// The only group whose vnodes to list.
         #[arg(long)]
         group: Option<u32>,
-        /// The cluster and the output format.
-        #[command(flatten)]
-        target: ClientArgs,
     },
     /// Move vnodes and their data from one group to another.
     Move {
@@ -31,17 +29,11 @@ pub enum Vnode {
         /// Wait until the destination group owns the vnodes.
         #[arg(long)]
         wait: bool,
-        /// The cluster and the output format.
-        #[command(flatten)]
-        target: ClientArgs,
     },
     /// Show a vnode.
     Show {
         /// The vnode ID.
         vnode: u32,
-        /// The cluster and the output format.
-        #[command(flatten)]
-        target: ClientArgs,
     },
 }
 
@@ -53,25 +45,16 @@ pub enum Ring {
         /// The key whose vnode, group and nodes to show.
         #[arg(long)]
         key: Option<String>,
-        /// The cluster and the output format.
-        #[command(flatten)]
-        target: ClientArgs,
     },
 }
 
-/// Runs `caucus vnode`.
-pub(crate) async fn vnode(command: Vnode) -> Result<(), Fatal> {
+pub(crate) async fn vnode(Targeted(command, target): Targeted<Vnode>) -> Result<(), Fatal> {
     match command {
-        Vnode::List { group, target } => {
+        Vnode::List { group } => {
             let path = Query("/v1/vnodes".to_owned()).with("group", group);
             print(target, path.0).await
         }
-        Vnode::Move {
-            vnodes,
-            to,
-            wait,
-            target,
-        } => {
+        Vnode::Move { vnodes, to, wait } => {
             let request = post("/v1/vnodes/move", json!({ "vnodes": vnodes, "to": to }));
             print_response(&target, &request.repeatable()).await?;
             match wait {
@@ -79,12 +62,13 @@ pub(crate) async fn vnode(command: Vnode) -> Result<(), Fatal> {
                 false => Ok(()),
             }
         }
-        Vnode::Show { vnode, target } => print(target, format!("/v1/vnodes/{vnode}")).await,
+        Vnode::Show { vnode } => print(target, format!("/v1/vnodes/{vnode}")).await,
     }
 }
 
-/// Runs `caucus ring`.
-pub(crate) async fn ring(Ring::Show { key, target }: Ring) -> Result<(), Fatal> {
+pub(crate) async fn ring(
+    Targeted(Ring::Show { key }, target): Targeted<Ring>,
+) -> Result<(), Fatal> {
     print(target, Query("/v1/ring".to_owned()).with("key", key).0).await
 }
 

@@ -3,17 +3,17 @@
 use clap::{Subcommand, ValueEnum};
 use serde_json::json;
 
-use super::{print, print_response};
-use crate::client_args::ClientArgs;
+use super::print_response;
 use crate::fatal::Fatal;
 use crate::kv::encoded;
-use crate::request::{Query, delete, put};
+use crate::request::{Query, delete, get, put};
+use crate::targeted::Targeted;
 
 /// `caucus route`.
 #[derive(Debug, Subcommand)]
 pub enum Route {
     /// List the routing rules. A key without a rule is routed by the first two segments of its directory.
-    List(ClientArgs),
+    List,
     /// Set the routing rule of a prefix. The change must not alter the routing of any existing key.
     #[command(after_help = "Examples:
   caucus route set /jobs/ key             spread the keys of a busy directory over all groups
@@ -48,12 +48,11 @@ pub struct RouteChangeArgs {
     /// The version that the rules must have for the change to apply, as `list` shows it.
     #[arg(long)]
     if_version: Option<u64>,
-    #[command(flatten)]
-    target: ClientArgs,
 }
 
 /// The part of a key that is hashed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, serde::Serialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Rule {
     /// The first N segments of the path.
     Segments,
@@ -65,29 +64,24 @@ pub enum Rule {
     Tag,
 }
 
-/// Runs `caucus route`.
-pub(crate) async fn run(command: Route) -> Result<(), Fatal> {
-    match command {
-        Route::List(target) => print(target, "/v1/routes".to_owned()).await,
+pub(crate) async fn run(Targeted(command, target): Targeted<Route>) -> Result<(), Fatal> {
+    let request = match command {
+        Route::List => get("/v1/routes"),
         Route::Set {
             prefix,
             rule,
             segments,
             change,
         } => {
-            let word = rule.to_possible_value();
-            let word = word.as_ref().map(|word| word.get_name());
-            let mut body = json!({ "rule": word });
+            let mut body = json!({ "rule": rule });
             if let Some(segments) = segments {
                 body["segments"] = segments.into();
             }
-            let request = put(change.path(&prefix), body).repeatable();
-            print_response(&change.target, &request).await
+            put(change.path(&prefix), body)
         }
-        Route::Remove { prefix, change } => {
-            print_response(&change.target, &delete(change.path(&prefix)).repeatable()).await
-        }
-    }
+        Route::Remove { prefix, change } => delete(change.path(&prefix)),
+    };
+    print_response(&target, &request.repeatable()).await
 }
 
 impl RouteChangeArgs {

@@ -97,7 +97,6 @@ pub struct PinArgs {
     target: ClientArgs,
 }
 
-/// Runs `caucus split`.
 pub(crate) async fn split(args: SplitArgs) -> Result<(), Fatal> {
     let request = match (&args.prefix, args.auto) {
         (None, None) => return print(args.target, PATH.to_owned()).await,
@@ -117,14 +116,12 @@ pub(crate) async fn split(args: SplitArgs) -> Result<(), Fatal> {
     send(&args.target, request, awaited).await
 }
 
-/// Runs `caucus merge`.
 pub(crate) async fn merge(args: MergeArgs) -> Result<(), Fatal> {
     let request = post(PATH, action("merge", &args.prefix));
     let awaited = args.wait.then_some(args.prefix.as_str());
     send(&args.target, request, awaited).await
 }
 
-/// Runs `caucus pin`.
 pub(crate) async fn pin(args: PinArgs) -> Result<(), Fatal> {
     let verb = if args.undo { "release" } else { "pin" };
     let request = post(PATH, action(verb, &args.prefix));

@@ -19,8 +19,6 @@ const IDLE_POLLS_MAX: u32 = 20;
 pub struct VerifyArgs {
     /// The group ID; 0 for the placement group. By default, all groups are checked in turn.
     group: Option<u32>,
-    #[command(flatten)]
-    target: ClientArgs,
 }
 
 /// A row of the output.
@@ -33,11 +31,11 @@ struct VerifiedGroup {
 }
 
 /// Prints one result for each group, and fails unless all are consistent.
-pub(super) async fn run(args: VerifyArgs) -> Result<(), Fatal> {
+pub(super) async fn run(args: VerifyArgs, target: &ClientArgs) -> Result<(), Fatal> {
     let groups: Vec<u64> = match args.group {
         Some(group) => vec![group.into()],
         None => {
-            let listed = args.target.fetch(&get("/v1/groups")).await?;
+            let listed = target.fetch(&get("/v1/groups")).await?;
             let listed = listed.as_array().into_iter().flatten();
             let ids = listed.filter_map(|group| group["group"].as_u64());
             std::iter::once(0).chain(ids).collect()
@@ -47,7 +45,7 @@ pub(super) async fn run(args: VerifyArgs) -> Result<(), Fatal> {
     let mut results = Vec::new();
     for &group in &groups {
         progress.show((groups.len() - results.len()) as u64);
-        let check = verify(&args.target, group).await?;
+        let check = verify(target, group).await?;
         results.push(VerifiedGroup {
             group,
             result: check["result"].clone(),
@@ -58,7 +56,7 @@ pub(super) async fn run(args: VerifyArgs) -> Result<(), Fatal> {
     drop(progress);
     let failed = results.iter().filter(|it| it.result != "consistent");
     let failed = failed.count();
-    args.target.output.print(&results)?;
+    target.output.print(&results)?;
     match failed {
         0 => Ok(()),
         _ => Err(Fatal::failed(format!(

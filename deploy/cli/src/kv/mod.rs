@@ -44,7 +44,6 @@ pub enum Command {
     Export(export::Args),
 }
 
-/// Runs `caucus kv`.
 pub(crate) async fn run(command: Command) -> Result<(), Fatal> {
     match command {
         Command::Put(args) => verbs::put(args).await,

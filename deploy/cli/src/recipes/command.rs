@@ -1,34 +1,37 @@
 //! The commands of all recipes.
 
-use super::{elections, leases, locks, services, topics};
+use super::request::RecipeArgs;
+use super::{config, elections, leases, locks, services, topics};
 use crate::fatal::Fatal;
+use crate::targeted::Targeted;
+
+/// The subcommands of `caucus config` that read and publish values.
+pub type ConfigCommand = Targeted<config::Command, RecipeArgs>;
 
 /// The commands of the coordination recipes.
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     /// Grant, keep alive and revoke leases.
     #[command(subcommand)]
-    Lease(leases::Command),
+    Lease(Targeted<leases::Command, RecipeArgs>),
     /// Hold a lock while a command runs.
     Lock(locks::Args),
     /// Campaign in an election and run a command as the leader.
     Elect(elections::Args),
     /// Register and discover service instances.
     #[command(subcommand)]
-    Service(services::Command),
+    Service(Targeted<services::Command, RecipeArgs>),
     /// Publish and consume messages.
     #[command(subcommand)]
-    Topic(topics::Command),
+    Topic(Targeted<topics::Command, RecipeArgs>),
 }
 
-/// Runs a recipe command. The exit code is 0, or that of the child command of `lock` or `elect`.
-pub(crate) async fn run(command: Command) -> Result<u8, Fatal> {
+pub(crate) async fn run(command: Command) -> Result<(), Fatal> {
     match command {
-        Command::Lease(command) => leases::run(command).await?,
-        Command::Lock(args) => return locks::run(args).await,
-        Command::Elect(args) => return elections::run(args).await,
-        Command::Service(command) => services::run(command).await?,
-        Command::Topic(command) => topics::run(command).await?,
+        Command::Lease(Targeted(command, target)) => leases::run(command, &target).await,
+        Command::Lock(args) => locks::run(args).await,
+        Command::Elect(args) => elections::run(args).await,
+        Command::Service(Targeted(command, target)) => services::run(command, &target).await,
+        Command::Topic(Targeted(command, target)) => topics::run(command, &target).await,
     }
-    Ok(0)
 }

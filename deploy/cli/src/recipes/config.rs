@@ -26,9 +26,6 @@ pub enum Command {
         /// The version to show instead of the current one.
         #[arg(long)]
         version: Option<u64>,
-        /// The cluster and the output format.
-        #[command(flatten)]
-        target: RecipeArgs,
     },
     /// Publish a value.
     #[command(after_help = "\
@@ -52,9 +49,6 @@ Examples:
         /// The author, comment and precondition.
         #[command(flatten)]
         by: ChangeAuthorArgs,
-        /// The cluster and the output format.
-        #[command(flatten)]
-        target: RecipeArgs,
     },
     /// Delete a value. Its versions are retained.
     Delete {
@@ -63,9 +57,6 @@ Examples:
         /// The author, comment and precondition.
         #[command(flatten)]
         by: ChangeAuthorArgs,
-        /// The cluster and the output format.
-        #[command(flatten)]
-        target: RecipeArgs,
     },
     /// List all values below a path.
     List {
@@ -77,9 +68,6 @@ Examples:
         /// The path after which the listing starts.
         #[arg(long, value_name = "PATH")]
         after: Option<String>,
-        /// The cluster and the output format.
-        #[command(flatten)]
-        target: RecipeArgs,
     },
     /// Show the versions of a value, newest first.
     History {
@@ -88,9 +76,6 @@ Examples:
         /// The maximum number of versions, up to 1000 [default: 100].
         #[arg(long, value_name = "N")]
         limit: Option<u64>,
-        /// The cluster and the output format.
-        #[command(flatten)]
-        target: RecipeArgs,
     },
     /// Show the differences between two versions.
     #[command(after_help = "Example:\n  caucus config diff app/limits 3 4")]
@@ -101,9 +86,6 @@ Examples:
         from: u64,
         /// The newer version.
         to: u64,
-        /// The cluster and the output format.
-        #[command(flatten)]
-        target: RecipeArgs,
     },
     /// Roll back a value by republishing an earlier version.
     #[command(
@@ -117,9 +99,6 @@ Examples:
         /// The author, comment and precondition.
         #[command(flatten)]
         by: ChangeAuthorArgs,
-        /// The cluster and the output format.
-        #[command(flatten)]
-        target: RecipeArgs,
     },
     /// Publish several changes atomically.
     #[command(after_help = "\
@@ -129,9 +108,6 @@ Example:
         /// A JSON file, or `-` for standard input: {"author", "comment", "set": [{"path", "value"}], "delete":
         /// [{"path"}]}.
         file: PathBuf,
-        /// The cluster and the output format.
-        #[command(flatten)]
-        target: RecipeArgs,
     },
     /// Show the result of merging layers. Later layers override earlier ones.
     #[command(after_help = "Example:\n  caucus config effective app/default app/europe app/host-7")]
@@ -139,9 +115,6 @@ Example:
         /// The paths of the layers.
         #[arg(required = true)]
         layers: Vec<String>,
-        /// The cluster and the output format.
-        #[command(flatten)]
-        target: RecipeArgs,
     },
     /// Manage the JSON Schemas that published values must match.
     #[command(subcommand)]
@@ -150,9 +123,6 @@ Example:
     Watch {
         /// The path. A trailing `/` selects all values below it.
         path: String,
-        /// The cluster and the output format.
-        #[command(flatten)]
-        target: RecipeArgs,
     },
 }
 
@@ -189,37 +159,45 @@ pub(super) fn below(path: &str) -> Query {
     at(&format!("{}/", path.trim_end_matches('/')))
 }
 
-pub(crate) async fn run(command: Command) -> Result<(), Fatal> {
-    match command {
+pub(crate) async fn run(command: Command, target: &RecipeArgs) -> Result<(), Fatal> {
+    let query = match command {
+        Command::Get { path, version } => at(&path).with("version", version),
+        Command::List { path, limit, after } => {
+            below(&path).with("limit", limit).with("after", after)
+        }
+        Command::History { path, limit } => at(&path).flag("history", true).with("limit", limit),
+        Command::Diff { path, from, to } => at(&path).with("diff", Some(format!("{from}..{to}"))),
+        Command::Effective { layers } => {
+            let layers: Vec<String> = layers.iter().map(|layer| encoded(layer)).collect();
+            Query(format!("/v1/config?effective={}", layers.join(",")))
+        }
+        Command::Watch { path } => {
+            let path = at(&path).flag("watch", true);
+            return target.follow(&path.0, Some("revision")).await;
+        }
         Command::Set {
             path,
             value,
             file,
             content_type,
             by,
-            target,
         } => {
             let request = put_value(by.add(at(&path)), value, file, &content_type)?;
-            target.change(request).await
+            return target.change(request).await;
         }
-        Command::Delete { path, by, target } => target.change(delete(by.add(at(&path)).0)).await,
-        Command::Rollback {
-            path,
-            version,
-            by,
-            target,
-        } => {
+        Command::Delete { path, by } => return target.change(delete(by.add(at(&path)).0)).await,
+        Command::Rollback { path, version, by } => {
             let path = by.add(at(&path).with("rollback", Some(version)));
-            target.change(Ask::new(Method::POST, path.0)).await
+            return target.change(Ask::new(Method::POST, path.0)).await;
         }
-        Command::Publish { file, target } => {
+        Command::Publish { file } => {
             let body: Box<RawValue> = serde_json::from_str(&text::read(&file)?)
                 .map_err(|error| Fatal::setup(format!("{}: {error}", text::name(&file))))?;
-            target.change(post("/v1/config", body)).await
+            return target.change(post("/v1/config", body)).await;
         }
-        Command::Schema(command) => config_schema::run(command).await,
-        other => run_read_only(other).await,
-    }
+        Command::Schema(command) => return config_schema::run(command, target).await,
+    };
+    target.send_and_print(get(query.0)).await
 }
 
 /// Builds the request that sends a value. A text file is converted to UTF-8, and other media types are read verbatim.
@@ -250,54 +228,4 @@ fn as_typed(typed: &str) -> (Vec<u8>, &'static str) {
         },
         None => (typed.as_bytes().to_vec(), "text/plain"),
     }
-}
-
-/// Runs a read-only command.
-async fn run_read_only(command: Command) -> Result<(), Fatal> {
-    let (path, target) = match command {
-        Command::Get {
-            path,
-            version,
-            target,
-        } => (at(&path).with("version", version), target),
-        Command::List {
-            path,
-            limit,
-            after,
-            target,
-        } => {
-            let path = below(&path).with("limit", limit).with("after", after);
-            (path, target)
-        }
-        Command::History {
-            path,
-            limit,
-            target,
-        } => (at(&path).flag("history", true).with("limit", limit), target),
-        Command::Diff {
-            path,
-            from,
-            to,
-            target,
-        } => (
-            at(&path).with("diff", Some(format!("{from}..{to}"))),
-            target,
-        ),
-        Command::Effective { layers, target } => {
-            let layers: Vec<String> = layers.iter().map(|layer| encoded(layer)).collect();
-            let path = format!("/v1/config?effective={}", layers.join(","));
-            (Query(path), target)
-        }
-        Command::Watch { path, target } => {
-            let path = at(&path).flag("watch", true);
-            return target.follow(&path.0, Some("revision")).await;
-        }
-        // `run` handles these commands.
-        Command::Set { .. }
-        | Command::Delete { .. }
-        | Command::Rollback { .. }
-        | Command::Schema(_)
-        | Command::Publish { .. } => return Ok(()),
-    };
-    target.send_and_print(get(path.0)).await
 }

@@ -26,17 +26,11 @@ Examples:
         /// Set the schema without validating the current values.
         #[arg(long)]
         force: bool,
-        /// The cluster and the output format.
-        #[command(flatten)]
-        target: RecipeArgs,
     },
     /// Show the schema of a path, or else the schema of its name in all layers.
     Get {
         /// The path of the value.
         path: String,
-        /// The cluster and the output format.
-        #[command(flatten)]
-        target: RecipeArgs,
     },
     /// List the schemas below a path.
     List {
@@ -48,17 +42,11 @@ Examples:
         /// The path after which the listing starts.
         #[arg(long, value_name = "PATH")]
         after: Option<String>,
-        /// The cluster and the output format.
-        #[command(flatten)]
-        target: RecipeArgs,
     },
     /// Delete a schema. The values are unaffected.
     Delete {
         /// The path of the schema.
         path: String,
-        /// The cluster and the output format.
-        #[command(flatten)]
-        target: RecipeArgs,
     },
     /// Validate a value without publishing it. The exit code is 1 if the value violates a schema.
     #[command(after_help = "\
@@ -77,20 +65,12 @@ Examples:
         /// The media type of --file.
         #[arg(long, requires = "file", default_value = "text/plain")]
         content_type: String,
-        /// The cluster and the output format.
-        #[command(flatten)]
-        target: RecipeArgs,
     },
 }
 
-pub(super) async fn run(command: Command) -> Result<(), Fatal> {
+pub(super) async fn run(command: Command, target: &RecipeArgs) -> Result<(), Fatal> {
     match command {
-        Command::Set {
-            path,
-            file,
-            force,
-            target,
-        } => {
+        Command::Set { path, file, force } => {
             let schema: Box<RawValue> =
                 serde_json::from_str(&text::read(&file)?).map_err(|error| {
                     Fatal::setup(format!("{} is not valid JSON: {error}", text::name(&file)))
@@ -98,21 +78,16 @@ pub(super) async fn run(command: Command) -> Result<(), Fatal> {
             let query = at(&path).flag("schema", true).flag("force", force);
             target.change(put(query.0, schema)).await
         }
-        Command::Get { path, target } => {
+        Command::Get { path } => {
             let query = at(&path).flag("schema", true);
             target.send_and_print(get(query.0)).await
         }
-        Command::List {
-            path,
-            limit,
-            after,
-            target,
-        } => {
+        Command::List { path, limit, after } => {
             let query = below(&path).flag("schema", true);
             let query = query.with("limit", limit).with("after", after);
             target.send_and_print(get(query.0)).await
         }
-        Command::Delete { path, target } => {
+        Command::Delete { path } => {
             let query = at(&path).flag("schema", true);
             target.change(delete(query.0)).await
         }
@@ -121,7 +96,6 @@ pub(super) async fn run(command: Command) -> Result<(), Fatal> {
             value,
             file,
             content_type,
-            target,
         } => {
             let query = at(&path).flag("validate", true);
             let request = put_value(query, value, file, &content_type)?;

@@ -49,16 +49,14 @@ pub struct Args {
 }
 
 /// Runs `caucus elect`. The exit code is that of the command, or 1 if leadership was lost.
-pub(super) async fn run(args: Args) -> Result<u8, Fatal> {
+pub(super) async fn run(args: Args) -> Result<(), Fatal> {
     let path = format!("/v1/elections/{}", encoded(&args.name));
     if args.leader {
         let request = get(format!("{path}/leader"));
-        args.target.send_and_print(request).await?;
-        return Ok(0);
+        return args.target.send_and_print(request).await;
     }
     if args.observe {
-        args.target.follow(&format!("{path}/observe"), None).await?;
-        return Ok(0);
+        return args.target.follow(&format!("{path}/observe"), None).await;
     }
     let campaign = args.target.cluster.client()?.election(&args.name);
     let campaign = campaign

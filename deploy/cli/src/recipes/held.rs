@@ -42,31 +42,46 @@ pub(super) struct HeldResource<'a> {
 }
 
 impl HeldResource<'_> {
-    /// Runs the command. Without a command, prints the hold and waits for a stop signal.
+    /// Runs the command. Without a command, prints the hold and waits for a stop signal. Returns early if `lost`
+    /// completes.
     pub(super) async fn run(
         &self,
         command: &[String],
         target: &RecipeArgs,
-        signals: Signals,
+        mut signals: Signals,
         lost: impl Future<Output = ()>,
     ) -> Result<HoldEnd, Fatal> {
-        let HeldResource {
-            name,
-            key,
-            token,
-            lease,
-        } = self;
-        if command.is_empty() {
-            let shown = json!({"key": key, "token": token, "lease": lease});
+        tokio::pin!(lost);
+        let Some((program, arguments)) = command.split_first() else {
+            let shown = json!({"key": self.key, "token": self.token, "lease": self.lease});
             target.output.print(&shown)?;
+            return Ok(tokio::select! {
+                _ = signals.next() => HoldEnd::Done(0),
+                () = &mut lost => HoldEnd::Lost,
+            });
+        };
+        let child = start(program, arguments, self);
+        let mut child = child.map_err(|error| Fatal::setup(format!("{program}: {error}")))?;
+        loop {
+            tokio::select! {
+                ended = child.wait() => {
+                    let status = ended.map_err(|error| Fatal::failed(format!("{program}: {error}")))?;
+                    return Ok(HoldEnd::Done(code(status)));
+                }
+                () = &mut lost => {
+                    end(&mut child, Signal::TERM, &mut signals).await;
+                    return Ok(HoldEnd::Lost);
+                }
+                signal = signals.next() => {
+                    let typed = signal == Signal::INT || signal == Signal::QUIT;
+                    // A signal from the terminal has already reached the command, which may choose to keep running, as a
+                    // shell does.
+                    if !(typed && is_in_foreground()) {
+                        return Ok(HoldEnd::Done(end(&mut child, signal, &mut signals).await));
+                    }
+                }
+            }
         }
-        let variable = |what: &str| format!("CAUCUS_{name}_{what}");
-        let environment = [
-            (variable("KEY"), (*key).to_owned()),
-            (variable("TOKEN"), token.to_string()),
-            (variable("LEASE"), (*lease).to_owned()),
-        ];
-        run(command, &environment, signals, lost).await
     }
 }
 
@@ -90,15 +105,18 @@ pub(super) async fn acquire<T>(
     terminate(signal)
 }
 
-/// Releases a hold unless it is lost, and returns the exit code.
+/// Releases a hold unless it is lost, and passes on the exit code of the command.
 pub(super) async fn finish(
     end: Result<HoldEnd, Fatal>,
     if_lost: &str,
     release: impl Future<Output = Result<(), Error>>,
-) -> Result<u8, Fatal> {
+) -> Result<(), Fatal> {
     match end {
         Ok(HoldEnd::Lost) => Err(Fatal::failed(if_lost)),
-        Ok(HoldEnd::Done(code)) => Ok(release.await.map(|()| code)?),
+        Ok(HoldEnd::Done(code)) => {
+            release.await?;
+            (code == 0).then_some(()).ok_or(Fatal::silent(code))
+        }
         // The resource would otherwise stay held until its TTL expires.
         Err(error) => {
             _ = release.await;
@@ -107,54 +125,15 @@ pub(super) async fn finish(
     }
 }
 
-/// Runs the command, or waits for a stop signal if there is none. Returns early if `lost` completes.
-async fn run(
-    command: &[String],
-    environment: &[(String, String)],
-    mut signals: Signals,
-    lost: impl Future<Output = ()>,
-) -> Result<HoldEnd, Fatal> {
-    tokio::pin!(lost);
-    let Some((program, arguments)) = command.split_first() else {
-        return Ok(tokio::select! {
-            _ = signals.next() => HoldEnd::Done(0),
-            () = &mut lost => HoldEnd::Lost,
-        });
-    };
-    let child = start(program, arguments, environment);
-    let mut child = child.map_err(|error| Fatal::setup(format!("{program}: {error}")))?;
-    loop {
-        tokio::select! {
-            ended = child.wait() => {
-                let status = ended.map_err(|error| Fatal::failed(format!("{program}: {error}")))?;
-                return Ok(HoldEnd::Done(code(status)));
-            }
-            () = &mut lost => {
-                end(&mut child, Signal::TERM, &mut signals).await;
-                return Ok(HoldEnd::Lost);
-            }
-            signal = signals.next() => {
-                let typed = signal == Signal::INT || signal == Signal::QUIT;
-                // A signal from the terminal has already reached the command, which may choose to keep running, as a
-                // shell does.
-                if !(typed && is_in_foreground()) {
-                    return Ok(HoldEnd::Done(end(&mut child, signal, &mut signals).await));
-                }
-            }
-        }
-    }
-}
-
 #[allow(unsafe_code, reason = "`pre_exec` has no safe equivalent")]
-fn start(
-    program: &str,
-    arguments: &[String],
-    environment: &[(String, String)],
-) -> std::io::Result<Child> {
+fn start(program: &str, arguments: &[String], held: &HeldResource<'_>) -> std::io::Result<Child> {
+    let variable = |what: &str| format!("CAUCUS_{}_{what}", held.name);
     let mut command = Command::new(program);
     command
         .args(arguments)
-        .envs(environment.iter().cloned())
+        .env(variable("KEY"), held.key)
+        .env(variable("TOKEN"), held.token.to_string())
+        .env(variable("LEASE"), held.lease)
         .stdin(Stdio::inherit())
         .kill_on_drop(true);
     let holder = getpid();

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use caucus_sdk::encoded;
-use serde::Deserialize;
 use serde_json::value::RawValue;
 use tokio::time::{Instant, sleep};
 
@@ -24,9 +23,6 @@ pub enum Command {
     Grant {
         /// The TTL in seconds.
         ttl: u64,
-        /// The cluster and the output format.
-        #[command(flatten)]
-        target: RecipeArgs,
     },
     /// Keep a lease alive until this process is stopped, or renew it once.
     #[command(after_help = "Example:\n  caucus lease keep-alive 7 --once")]
@@ -36,17 +32,11 @@ pub enum Command {
         /// Send one keepalive and exit.
         #[arg(long)]
         once: bool,
-        /// The cluster and the output format.
-        #[command(flatten)]
-        target: RecipeArgs,
     },
     /// Show the remaining TTL and the keys of a lease.
     Show {
         /// The lease ID.
         lease: String,
-        /// The cluster and the output format.
-        #[command(flatten)]
-        target: RecipeArgs,
     },
     /// List all leases.
     List {
@@ -56,57 +46,36 @@ pub enum Command {
         /// The lease ID after which the listing starts.
         #[arg(long, value_name = "LEASE")]
         after: Option<String>,
-        /// The cluster and the output format.
-        #[command(flatten)]
-        target: RecipeArgs,
     },
     /// Revoke a lease and delete its keys.
     Revoke {
         /// The lease ID.
         lease: String,
-        /// The cluster and the output format.
-        #[command(flatten)]
-        target: RecipeArgs,
     },
 }
 
-pub(super) async fn run(command: Command) -> Result<(), Fatal> {
+pub(super) async fn run(command: Command, target: &RecipeArgs) -> Result<(), Fatal> {
     match command {
-        Command::Grant { ttl, target } => {
+        Command::Grant { ttl } => {
             let body = Object::default().with("ttl", &ttl).end();
             target.change(post("/v1/leases", body)).await
         }
-        Command::KeepAlive {
-            lease,
-            once,
-            target,
-        } => keep_alive(&lease, once, &target).await,
-        Command::Show { lease, target } => {
+        Command::KeepAlive { lease, once } => keep_alive(&lease, once, target).await,
+        Command::Show { lease } => {
             let path = format!("{}?keys", at(&lease));
             target.send_and_print(get(path)).await
         }
-        Command::List {
-            limit,
-            after,
-            target,
-        } => {
+        Command::List { limit, after } => {
             let path = Query("/v1/leases".to_owned());
             let path = path.with("limit", limit).with("after", after);
             target.send_and_print(get(path.0)).await
         }
-        Command::Revoke { lease, target } => target.send_and_print(delete(at(&lease))).await,
+        Command::Revoke { lease } => target.send_and_print(delete(at(&lease))).await,
     }
 }
 
 fn at(lease: &str) -> String {
     format!("/v1/leases/{}", encoded(lease))
-}
-
-/// The field of a keepalive response that determines when the next keepalive is due.
-#[derive(Deserialize)]
-struct KeepAliveTtl {
-    #[serde(default)]
-    ttl: u64,
 }
 
 async fn keep_alive(lease: &str, once: bool, target: &RecipeArgs) -> Result<(), Fatal> {
@@ -134,8 +103,8 @@ async fn keep_alive(lease: &str, once: bool, target: &RecipeArgs) -> Result<(), 
         if once {
             return Ok(());
         }
-        let renewal: KeepAliveTtl = serde_json::from_str(renewal.get()).map_err(Fatal::failed)?;
-        ttl = Duration::from_secs(renewal.ttl.max(1));
+        let renewal = serde_json::from_str(renewal.get()).map_err(Fatal::failed)?;
+        ttl = Duration::from_secs(endpoints.field::<u64>(&renewal, "ttl")?.max(1));
         expiry = sent + ttl;
         sleep(ttl / 3).await;
     }

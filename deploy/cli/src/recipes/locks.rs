@@ -65,16 +65,14 @@ pub struct Args {
 }
 
 /// Runs `caucus lock`. The exit code is that of the command, or 1 if the lock was lost.
-pub(super) async fn run(args: Args) -> Result<u8, Fatal> {
+pub(super) async fn run(args: Args) -> Result<(), Fatal> {
     let path = format!("/v1/locks/{}", encoded(&args.name));
     if args.show {
-        args.target.send_and_print(get(path)).await?;
-        return Ok(0);
+        return args.target.send_and_print(get(path)).await;
     }
     if let Some(lease) = &args.force {
         let path = format!("{path}/holders/{}", encoded(lease));
-        args.target.send_and_print(delete(path)).await?;
-        return Ok(0);
+        return args.target.send_and_print(delete(path)).await;
     }
     let wait = Duration::try_from_secs_f64(args.wait);
     let wait = wait.map_err(|_| Fatal::setup("--wait must be a non-negative number of seconds"))?;

@@ -6,8 +6,8 @@
 //! ```
 
 mod command;
-pub mod config;
-pub mod config_schema;
+pub(crate) mod config;
+mod config_schema;
 mod elections;
 mod held;
 mod leases;
@@ -16,5 +16,5 @@ mod request;
 mod services;
 mod topics;
 
-pub use command::Command;
 pub(crate) use command::run;
+pub use command::{Command, ConfigCommand};

@@ -22,12 +22,9 @@ pub enum Command {
         /// The tag that listed instances must have.
         #[arg(long)]
         tag: Option<String>,
-        /// The cluster and the output format.
-        #[command(flatten)]
-        target: RecipeArgs,
     },
     /// Register an instance.
-    Register(Box<Register>),
+    Register(Register),
     /// Send a heartbeat with the health status of an instance.
     #[command(after_help = "\
 Example:
@@ -43,9 +40,6 @@ Example:
         /// A note that explains the status.
         #[arg(long, default_value = "")]
         note: String,
-        /// The cluster and the output format.
-        #[command(flatten)]
-        target: RecipeArgs,
     },
     /// Deregister an instance.
     Deregister {
@@ -53,18 +47,12 @@ Example:
         service: String,
         /// The instance ID.
         id: String,
-        /// The cluster and the output format.
-        #[command(flatten)]
-        target: RecipeArgs,
     },
     /// Watch a service: print all instances now and after each change.
     #[command(after_help = "Example:\n  caucus service watch web")]
     Watch {
         /// The service name.
         service: String,
-        /// The cluster and the output format.
-        #[command(flatten)]
-        target: RecipeArgs,
     },
 }
 
@@ -107,8 +95,6 @@ pub struct Register {
     /// The interval between health checks, in seconds.
     #[arg(long, default_value_t = 10, value_name = "SECONDS")]
     interval: u64,
-    #[command(flatten)]
-    target: RecipeArgs,
 }
 
 impl Register {
@@ -139,47 +125,33 @@ fn of(service: &str, id: &str) -> String {
     format!("{}/{}", at(service), encoded(id))
 }
 
-pub(super) async fn run(command: Command) -> Result<(), Fatal> {
-    match command {
+pub(super) async fn run(command: Command, target: &RecipeArgs) -> Result<(), Fatal> {
+    let request = match command {
+        Command::List { service: None, .. } => get("/v1/services"),
         Command::List {
-            service,
+            service: Some(service),
             healthy,
             tag,
-            target,
         } => {
-            let path = match service {
-                Some(service) => Query(at(&service))
-                    .flag("healthy", healthy)
-                    .with("tag", tag),
-                None => Query("/v1/services".to_owned()),
-            };
-            target.send_and_print(get(path.0)).await
+            let path = Query(at(&service)).flag("healthy", healthy);
+            get(path.with("tag", tag).0)
         }
-        Command::Register(args) => {
-            let request = put(of(&args.service, &args.id), args.body());
-            args.target.send_and_print(request).await
-        }
+        Command::Register(args) => put(of(&args.service, &args.id), args.body()),
         Command::Heartbeat {
             service,
             id,
             status,
             note,
-            target,
         } => {
-            let path = format!("{}/heartbeat", of(&service, &id));
             let body = Object::default().with("status", &status);
             let body = body.with("note", &note).end();
-            target.send_and_print(post(path, body)).await
+            post(format!("{}/heartbeat", of(&service, &id)), body)
         }
-        Command::Deregister {
-            service,
-            id,
-            target,
-        } => target.send_and_print(delete(of(&service, &id))).await,
-        Command::Watch { service, target } => {
-            target
-                .follow(&format!("{}/watch", at(&service)), None)
-                .await
+        Command::Deregister { service, id } => delete(of(&service, &id)),
+        Command::Watch { service } => {
+            let path = format!("{}/watch", at(&service));
+            return target.follow(&path, None).await;
         }
-    }
+    };
+    target.send_and_print(request).await
 }

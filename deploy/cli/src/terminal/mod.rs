@@ -12,4 +12,4 @@ pub use caucus_process::stdout::is_active;
 pub(crate) use format::{CellFormat, Column, items, lookup, parse, plain};
 pub(crate) use screen::{Screen, Tone};
 pub use streams::print_notice;
-pub(crate) use streams::{can_redraw, say, size, stderr_is_active};
+pub(crate) use streams::{can_redraw, prompt, say, size, stderr_is_active};

@@ -1,6 +1,6 @@
 //! Detects the terminal and its capabilities, and prints single messages.
 
-use std::io::{IsTerminal as _, stderr};
+use std::io::{IsTerminal as _, stderr, stdin};
 
 use caucus_process::stdout::{is_active, is_set};
 use console::Term;
@@ -41,6 +41,17 @@ pub(crate) fn say(sentence: &str) -> Result<(), Fatal> {
         screen.line(Tone::Normal, sentence);
     }
     screen.print()
+}
+
+/// Asks a question and returns the trimmed answer. Fails with `refusal` if standard input is not a terminal.
+pub(crate) fn prompt(question: &str, refusal: &str) -> Result<String, Fatal> {
+    if !stdin().is_terminal() {
+        return Err(Fatal::setup(format!("nothing was changed: {refusal}")));
+    }
+    eprint!("{question} ");
+    let mut answer = String::new();
+    stdin().read_line(&mut answer).map_err(Fatal::failed)?;
+    Ok(answer.trim().to_owned())
 }
 
 /// Prints a line to standard error. On a terminal, control characters are escaped and the severity is colored.

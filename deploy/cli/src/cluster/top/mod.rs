@@ -54,7 +54,6 @@ pub enum TopUnit {
     Key,
 }
 
-/// Runs `caucus top`.
 pub(crate) async fn run(args: Top) -> Result<(), Fatal> {
     let by = args.by.to_possible_value();
     let by = by.as_ref().map_or("group", |by| by.get_name());

@@ -3,13 +3,12 @@
 mod pages;
 mod summary;
 
-use std::io::{self, IsTerminal as _};
-
 use self::pages::UndoRequest;
 use self::summary::UndoSummary;
 use crate::client_args::ClientArgs;
 use crate::fatal::Fatal;
 use crate::output::{OutputFormat, print_preview};
+use crate::terminal::prompt;
 
 /// Options of `caucus kv undo`.
 #[derive(Debug, clap::Args)]
@@ -63,7 +62,6 @@ pub struct UndoArgs {
     target: ClientArgs,
 }
 
-/// Runs `caucus kv undo`.
 pub(super) async fn run(args: UndoArgs) -> Result<(), Fatal> {
     let endpoints = args.target.cluster.connect()?;
     let mut request = UndoRequest {
@@ -109,16 +107,10 @@ pub(super) async fn run(args: UndoArgs) -> Result<(), Fatal> {
 }
 
 fn confirm(writes: u64) -> Result<(), Fatal> {
-    if !io::stdin().is_terminal() {
-        return Err(Fatal::setup(
-            "nothing was changed: standard input is not a terminal; pass --yes to apply the undo",
-        ));
-    }
     let keys = if writes == 1 { "key" } else { "keys" };
-    eprint!("Change {writes} {keys}? [y/N] ");
-    let mut answer = String::new();
-    io::stdin().read_line(&mut answer).map_err(Fatal::failed)?;
-    match answer.trim().to_lowercase().as_str() {
+    let refusal = "standard input is not a terminal; pass --yes to apply the undo";
+    let answer = prompt(&format!("Change {writes} {keys}? [y/N]"), refusal)?;
+    match answer.to_lowercase().as_str() {
         "y" | "yes" => Ok(()),
         _ => Err(Fatal::failed("the undo was cancelled; nothing was changed")),
     }
