@@ -50,21 +50,25 @@ impl Finding {
         }
     }
 
-    /// Returns a finding that needs action.
-    pub(super) fn warning(what: &str, why: impl Into<String>, remedy: &str) -> Finding {
+    pub(super) fn problem(
+        severity: Severity,
+        what: &str,
+        why: impl Into<String>,
+        remedy: &str,
+    ) -> Finding {
         Finding {
-            severity: Severity::Warning,
+            severity,
             remedy: Some(remedy.to_owned()),
             ..Finding::ok(what, why)
         }
     }
 
-    /// Returns a finding that needs immediate action.
+    pub(super) fn warning(what: &str, why: impl Into<String>, remedy: &str) -> Finding {
+        Finding::problem(Severity::Warning, what, why, remedy)
+    }
+
     pub(super) fn critical(what: &str, why: impl Into<String>, remedy: &str) -> Finding {
-        Finding {
-            severity: Severity::Critical,
-            ..Finding::warning(what, why, remedy)
-        }
+        Finding::problem(Severity::Critical, what, why, remedy)
     }
 }
 

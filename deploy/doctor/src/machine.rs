@@ -6,15 +6,14 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use caucus_cli::endpoints::{Ask, Cluster, SignIn, TlsArgs};
+use caucus_cli::endpoints::TlsArgs;
 use caucus_cli::fatal::Fatal;
 use caucus_server::server::MachineSettings;
-use hyper::Method;
 use rustix::fs::statvfs;
 use rustix::process::{Resource, getrlimit};
 
 use super::finding::{Finding, Severity};
-use super::samples::Samples;
+use super::nodes::scrape;
 use super::watchdog::room;
 
 const DISK: &str = "disk here";
@@ -98,10 +97,7 @@ impl LocalMachine {
         // The reserve is capped in the same way as in the storage engine.
         let reserve = self.config.reserve_bytes as f64;
         match room(free - reserve.min(all / 4.0), 0.0) {
-            Some((severity, why, remedy)) => Finding {
-                severity,
-                ..Finding::warning(SPACE, why, remedy)
-            },
+            Some((severity, why, remedy)) => Finding::problem(severity, SPACE, why, remedy),
             None => {
                 let free = free / f64::from(1 << 30);
                 Finding::ok(SPACE, format!("{free:.1} GiB are free"))
@@ -112,9 +108,11 @@ impl LocalMachine {
     /// Checks the node's open file limit or, if the node is not running, the limit that a node started from here would
     /// have.
     async fn files(&self, tls: TlsArgs) -> Finding {
-        let limit = match self.limit(tls).await {
-            Some(limit) => limit,
-            None => getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX),
+        let begun = tokio::time::Instant::now();
+        let metrics = scrape(self.endpoint(), SCRAPE_TIMEOUT_S, tls, begun).await;
+        let limit = match metrics.map(|metrics| metrics.span.now.value("process_max_fds")) {
+            Ok(Some(limit)) => limit as u64,
+            Ok(None) | Err(_) => getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX),
         };
         let wanted = self.config.files_wanted;
         match limit < wanted {
@@ -127,20 +125,6 @@ impl LocalMachine {
             ),
             false => Finding::ok(FILES, format!("the limit is {limit}")),
         }
-    }
-
-    async fn limit(&self, tls: TlsArgs) -> Option<u64> {
-        let node = Cluster {
-            endpoints: vec![self.endpoint()],
-            timeout: SCRAPE_TIMEOUT_S,
-            tls,
-            // Metrics require no authentication.
-            sign_in: SignIn::default(),
-        };
-        let request = Ask::new(Method::GET, "/metrics".to_owned());
-        let response = node.connect().ok()?.send(&request).await.ok()?;
-        let samples = Samples::read(&String::from_utf8_lossy(&response));
-        samples.value("process_max_fds").map(|limit| limit as u64)
     }
 }
 
@@ -186,10 +170,7 @@ fn speed(times: Vec<Duration>) -> Finding {
         _ => return Finding::ok(DISK, why),
     };
     let remedy = "each write waits for one or two syncs: use a faster or a dedicated disk";
-    Finding {
-        severity,
-        ..Finding::warning(DISK, why, remedy)
-    }
+    Finding::problem(severity, DISK, why, remedy)
 }
 
 fn unmeasured(what: &str, dir: &Path, error: &io::Error) -> Finding {

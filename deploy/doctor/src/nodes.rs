@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use caucus_cli::endpoints::{Ask, Cluster, SignIn};
+use caucus_cli::endpoints::{Ask, Cluster, SignIn, TlsArgs};
 use futures::future::join_all;
 use hyper::Method;
 use serde_json::Value;
@@ -31,7 +31,8 @@ pub(super) struct NodeMetrics {
     pub(super) uncertain: f64,
 }
 
-/// Scrapes each node in a `/v1/cluster` response twice, except for suspect nodes.
+/// Scrapes each node in a `/v1/cluster` response twice, except for suspect nodes. TLS is used if the configured
+/// endpoints use it.
 pub(super) async fn watch(cluster: &Value, options: &Cluster, watch: Duration) -> Vec<ScrapedNode> {
     let begun = Instant::now();
     let nodes = cluster["nodes"].as_array().into_iter().flatten();
@@ -42,9 +43,15 @@ pub(super) async fn watch(cluster: &Value, options: &Cluster, watch: Duration) -
         Some((node["node"].as_u64()?, address.to_owned()))
     });
     let nodes: Vec<(u64, String)> = nodes.collect();
+    let is_tls = options
+        .endpoints
+        .iter()
+        .any(|url| url.starts_with("https:"));
+    let scheme = if is_tls { "https" } else { "http" };
+    let timeout = options.timeout.min(SCRAPE_TIMEOUT_S);
     let scrape_all = || {
-        let addresses = nodes.iter().map(|(_, address)| address);
-        join_all(addresses.map(|address| scrape(address, options, begun)))
+        let urls = nodes.iter().map(|(_, at)| format!("{scheme}://{at}"));
+        join_all(urls.map(|url| scrape(url, timeout, options.tls.clone(), begun)))
     };
     let before = scrape_all().await;
     tokio::time::sleep(watch).await;
@@ -52,38 +59,26 @@ pub(super) async fn watch(cluster: &Value, options: &Cluster, watch: Duration) -
     let metrics = nodes.into_iter().zip(before.into_iter().zip(now));
     let metrics = metrics.map(|((number, _), (before, now))| {
         let metrics = before.and_then(|before| {
-            let now = now?;
-            Ok(NodeMetrics {
-                span: ScrapePair {
-                    before: before.samples,
-                    now: now.samples,
-                },
-                clock: now.clock,
-                uncertain: now.uncertain,
-            })
+            let mut metrics = now?;
+            metrics.span.before = before.span.now;
+            Ok(metrics)
         });
         ScrapedNode { number, metrics }
     });
     metrics.collect()
 }
 
-struct Scrape {
-    samples: Samples,
-    clock: Option<f64>,
-    uncertain: f64,
-}
-
-/// Scrapes one node. `begun` is the reference for comparing clocks. TLS is used if the configured endpoints use it.
-async fn scrape(address: &str, options: &Cluster, begun: Instant) -> Result<Scrape, String> {
-    let is_tls = |endpoint: &String| endpoint.starts_with("https:");
-    let scheme = match options.endpoints.iter().any(is_tls) {
-        true => "https",
-        false => "http",
-    };
+/// Scrapes one node once. `begun` is the reference for comparing clocks.
+pub(super) async fn scrape(
+    url: String,
+    timeout: u64,
+    tls: TlsArgs,
+    begun: Instant,
+) -> Result<NodeMetrics, String> {
     let node = Cluster {
-        endpoints: vec![format!("{scheme}://{address}")],
-        timeout: options.timeout.min(SCRAPE_TIMEOUT_S),
-        tls: options.tls.clone(),
+        endpoints: vec![url],
+        timeout,
+        tls,
         // Metrics require no authentication, and this address is not one of the given endpoints.
         sign_in: SignIn::default(),
     };
@@ -95,8 +90,11 @@ async fn scrape(address: &str, options: &Cluster, begun: Instant) -> Result<Scra
     let response = response.map_err(|error| error.to_string())?;
     let samples = Samples::read(&String::from_utf8_lossy(&response));
     let clock = samples.value("caucus_node_time_seconds");
-    Ok(Scrape {
-        samples,
+    Ok(NodeMetrics {
+        span: ScrapePair {
+            before: Samples::default(),
+            now: samples,
+        },
         clock: clock.map(|clock| clock - sent - uncertain),
         uncertain,
     })

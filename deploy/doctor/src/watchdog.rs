@@ -24,60 +24,34 @@ const DAY_S: f64 = 86_400.0;
 /// A problem: its severity, the observation and the remedy.
 type CheckProblem = (Severity, String, &'static str);
 
-/// A check that runs on each node.
-struct NodeCheck {
-    what: &'static str,
-    /// The message if no node has a problem.
-    well: &'static str,
-    problem: fn(&NodeMetrics) -> Option<CheckProblem>,
-    /// Whether the check is skipped while a node is down. Such a node is already reported, and would trigger this check
-    /// on the others.
-    needs_all: bool,
-}
+/// A check that runs on each node: its name, its message if no node has a problem, and its test.
+type NodeCheck = (
+    &'static str,
+    &'static str,
+    fn(&NodeMetrics) -> Option<CheckProblem>,
+);
 
-const CHECKS: [NodeCheck; 7] = [
-    NodeCheck {
-        what: "disks",
-        well: "all disks keep up with the writes",
-        problem: disk,
-        needs_all: false,
-    },
-    NodeCheck {
-        what: "disk space",
-        well: "all nodes have enough free space",
-        problem: space,
-        needs_all: false,
-    },
-    NodeCheck {
-        what: "open files",
-        well: "no node is near its limit",
-        problem: files,
-        needs_all: false,
-    },
-    NodeCheck {
-        what: "certificates",
-        well: "no node certificate expires soon",
-        problem: certificates,
-        needs_all: false,
-    },
-    NodeCheck {
-        what: "requests",
-        well: "no requests failed or were slow during the check",
-        problem: requests,
-        needs_all: false,
-    },
-    NodeCheck {
-        what: "leaders",
-        well: "leaders were stable during the check",
-        problem: leaders,
-        needs_all: true,
-    },
-    NodeCheck {
-        what: "network",
-        well: "all nodes respond and reach each other",
-        problem: network,
-        needs_all: true,
-    },
+const CHECKS: &[NodeCheck] = &[
+    ("disks", "all disks keep up with the writes", disk),
+    ("disk space", "all nodes have enough free space", space),
+    ("open files", "no node is near its limit", files),
+    (
+        "certificates",
+        "no node certificate expires soon",
+        certificates,
+    ),
+    (
+        "requests",
+        "no requests failed or were slow during the check",
+        requests,
+    ),
+];
+
+/// The checks that are skipped while a node is down. Such a node is already reported, and would trigger them on the
+/// others.
+const WHOLE_CLUSTER_CHECKS: &[NodeCheck] = &[
+    ("leaders", "leaders were stable during the check", leaders),
+    ("network", "all nodes respond and reach each other", network),
 ];
 
 /// Runs all checks on all nodes. `is_whole` is true if no node is known to be unresponsive.
@@ -98,17 +72,16 @@ pub(super) fn examine(nodes: &[ScrapedNode], is_whole: bool) -> Vec<Finding> {
     found.extend(super::history::examine(samples));
     let samples = metrics.iter().map(|(_, metrics)| &metrics.span.now);
     found.extend(super::conversion::examine(samples));
-    for check in CHECKS.iter().filter(|check| is_whole || !check.needs_all) {
+    let of_whole = WHOLE_CLUSTER_CHECKS.iter().filter(|_| is_whole);
+    for &(what, well, problem) in CHECKS.iter().chain(of_whole) {
         let problems = metrics.iter().filter_map(|(number, metrics)| {
-            let (severity, why, remedy) = (check.problem)(metrics)?;
-            Some(Finding {
-                severity,
-                ..Finding::warning(check.what, format!("node {number}: {why}"), remedy)
-            })
+            let (severity, why, remedy) = problem(metrics)?;
+            let why = format!("node {number}: {why}");
+            Some(Finding::problem(severity, what, why, remedy))
         });
         let problems: Vec<Finding> = problems.collect();
         match problems.is_empty() {
-            true => found.push(Finding::ok(check.what, check.well)),
+            true => found.push(Finding::ok(what, well)),
             false => found.extend(problems),
         }
     }
