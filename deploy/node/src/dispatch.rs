@@ -86,10 +86,10 @@ impl Dispatch {
         // claims to be.
         let is_member = || {
             link.hello().is_some_and(|hello| {
-                !hello.cluster_id.is_empty() && hello.cluster_id == self.peers.cluster_id()
+                !hello.cluster_id.is_empty() && hello.cluster_id == self.context.peers.cluster_id()
             })
         };
-        let is_known = || !self.peers.cluster_id().is_empty();
+        let is_known = || !self.context.peers.cluster_id().is_empty();
         match (request.register, request.greeting) {
             (Some(register), _) if is_member() => {
                 let (context, link) = (self.context.clone(), link.clone());
@@ -195,7 +195,7 @@ impl Handler for Dispatch {
         match Service::from_number(frame.service) {
             // A registered node proves that the placement group has committed entries, even if it does not hold the
             // requested replica: it may have replaced that member at its address. The empty response means "not blank".
-            Some(Service::RaftBlank) if !self.peers.cluster_id().is_empty() => {
+            Some(Service::RaftBlank) if !self.context.peers.cluster_id().is_empty() => {
                 let _ = link.send_now(frame.reply(Bytes::new()));
             }
             Some(
