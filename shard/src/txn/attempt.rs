@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use caucus_api::shard::{Answer, Commit, EarlyGrant, Part, Prepare, Problem, TxnDone, Write};
+use caucus_api::shard::{
+    Answer, Commit, EarlyGrant, Forget, Part, Prepare, Problem, RequestId, TxnDone, Write,
+};
 use caucus_api::{Failure, ReplyBody, RequestBody, WriteAction};
 use caucus_planted as planted;
 use caucus_state::txn;
@@ -205,13 +207,27 @@ impl TxnCoordinator {
             .all(|(reply, group)| matches!(reply, Ok(ReplyBody::Txn(_))) || self.is_gone(group));
         if confirmed || planted::is(planted::DECISION_FORGOTTEN_EARLY) {
             planted::at(planted::TXN_ALL_COMMITTED);
-            self.forget(attempt);
+            // The client may be waiting for the responses, but not for this step.
+            tokio::spawn(self.clone().forget(attempt));
         }
         let answers = replies.into_iter().map(|reply| match reply {
             Ok(ReplyBody::Txn(done)) if !done.forgotten => Some(done.answers),
             Ok(_) | Err(_) => None,
         });
         answers.collect()
+    }
+
+    /// Deletes the record of a decision. If that fails, recovery contacts the participants again.
+    pub(super) async fn forget(self, attempt: u64) {
+        let forget = Write {
+            id: Some(RequestId::default()),
+            action: Some(WriteAction::Forget(Forget {
+                attempt,
+                others: Vec::new(),
+            })),
+            ..Write::default()
+        };
+        _ = self.propose_step(forget, Instant::now() + END_WAIT).await;
     }
 }
 

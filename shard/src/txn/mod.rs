@@ -16,7 +16,6 @@
 mod attempt;
 mod attempt_ids;
 mod evaluate;
-mod forget;
 mod legacy;
 mod no_op_check;
 mod read_only;
@@ -39,7 +38,6 @@ use tokio::time::{Instant, timeout_at};
 
 pub(crate) use self::attempt::CONFLICT_PAUSE;
 use self::attempt_ids::AttemptIds;
-use self::forget::Forgetting;
 use crate::caller::Caller;
 use crate::failure::{blocked_by_transaction, queue_is_full, too_many_blocked};
 use crate::live_attempts::{AttemptGuard, LiveAttempts};
@@ -68,7 +66,6 @@ struct Inner {
     reads: mpsc::Sender<ReadJob>,
     maps: watch::Receiver<Option<Arc<ClusterMap>>>,
     names: AttemptIds,
-    forgetting: Forgetting,
     waiting: Arc<Semaphore>,
     driving: Arc<Semaphore>,
 }
@@ -92,7 +89,6 @@ impl TxnCoordinator {
                 reads,
                 maps,
                 names: AttemptIds::new(revisions),
-                forgetting: Forgetting::default(),
                 waiting: Arc::new(Semaphore::new(WAITING_MAX)),
                 driving: Arc::new(Semaphore::new(DRIVING_MAX)),
             }),

@@ -124,7 +124,7 @@ impl TxnCoordinator {
     async fn end_own(&self, attempt: &PreparedTxn, write: &Write, prepare: &Prepare) {
         let name = attempt.attempt;
         if attempt.revision > 0 && planted::is(planted::DECISION_DROPPED_IN_RECOVERY) {
-            self.forget_now(name, Vec::new()).await;
+            self.clone().forget(name).await;
         } else if attempt.revision > 0 {
             let (revision, path) = (attempt.revision, &attempt.path);
             self.commit_others(write, prepare, name, revision, path)
