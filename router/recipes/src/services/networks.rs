@@ -4,24 +4,14 @@ use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 use std::{fmt, io};
 
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use tokio::net::{TcpStream, lookup_host};
 
 /// An IP network in CIDR notation, or a single address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct Network {
-    address: IpAddr,
-    prefix_bits: u32,
-}
-
-/// Returns the address as an integer, aligned to the most significant bit.
-fn bits(address: IpAddr) -> u128 {
-    match address {
-        IpAddr::V4(address) => u128::from(address.to_bits()) << 96,
-        IpAddr::V6(address) => address.to_bits(),
-    }
-}
+pub struct Network(IpNet);
 
 fn is_link_local(address: IpAddr) -> bool {
     match address {
@@ -31,19 +21,10 @@ fn is_link_local(address: IpAddr) -> bool {
 }
 
 impl Network {
-    fn mask(&self) -> u128 {
-        u128::MAX.checked_shl(128 - self.prefix_bits).unwrap_or(0)
-    }
-
-    fn contains(&self, address: IpAddr) -> bool {
-        self.address.is_ipv4() == address.is_ipv4()
-            && bits(address) & self.mask() == bits(self.address)
-    }
-
     /// Whether the network lies within 169.254.0.0/16 or fe80::/10.
     fn is_link_local(&self) -> bool {
-        let bits_min = if self.address.is_ipv4() { 16 } else { 10 };
-        is_link_local(self.address) && self.prefix_bits >= bits_min
+        let bits_min = if self.0.addr().is_ipv4() { 16 } else { 10 };
+        is_link_local(self.0.addr()) && self.0.prefix_len() >= bits_min
     }
 }
 
@@ -60,21 +41,16 @@ impl FromStr for Network {
         };
         let address: IpAddr = address.parse().map_err(|_| invalid())?;
         let bits_max = if address.is_ipv4() { 32 } else { 128 };
-        let prefix_bits = prefix.map_or(Ok(bits_max), str::parse::<u32>).ok();
-        let prefix_bits = prefix_bits
-            .filter(|bits| *bits <= bits_max)
-            .ok_or_else(invalid)?;
+        let prefix_bits = prefix.map_or(Ok(bits_max), str::parse::<u8>).ok();
+        let network = prefix_bits.and_then(|bits| IpNet::new(address, bits).ok());
+        let network = network.ok_or_else(invalid)?;
         if address != address.to_canonical() {
             return Err(format!(
                 "`{text}` is an IPv4-mapped network; write it in IPv4 notation"
             ));
         }
-        let network = Network {
-            address,
-            prefix_bits,
-        };
-        match network.contains(address) {
-            true => Ok(network),
+        match network.network() == address {
+            true => Ok(Network(network)),
             false => Err(format!(
                 "`{text}` has host bits set; write the first address of the network"
             )),
@@ -92,7 +68,7 @@ impl TryFrom<String> for Network {
 
 impl fmt::Display for Network {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.address, self.prefix_bits)
+        self.0.fmt(f)
     }
 }
 
@@ -106,7 +82,9 @@ impl From<Network> for String {
 /// serve instance credentials, is allowed only by an entry that is itself link-local.
 fn permit(allowed: &[Network], address: IpAddr) -> Result<(), String> {
     let address = address.to_canonical();
-    let mut matching = allowed.iter().filter(|network| network.contains(address));
+    let mut matching = allowed
+        .iter()
+        .filter(|network| network.0.contains(&address));
     let why = match is_link_local(address) {
         true if matching.any(Network::is_link_local) => return Ok(()),
         true => "is link-local and not listed in",
