@@ -68,6 +68,7 @@ mod syncer;
 mod threads;
 mod verify;
 mod wal;
+mod worker;
 
 pub use options::Options;
 pub use stopped::StoppedStore;

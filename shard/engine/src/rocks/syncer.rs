@@ -4,29 +4,20 @@
 //! concurrently therefore cost one fsync, and a single request is not delayed.
 
 use super::store::RocksStore;
+use super::worker::{Mailbox, Worker};
 use crate::error::{Error, Result};
 use crate::{Stats, SyncDone};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::thread::JoinHandle;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// A handle to the sync thread. Dropping it serves the pending requests and joins the thread.
-pub(super) struct Syncer {
-    shared: Arc<SyncerShared>,
-    thread: Option<JoinHandle<()>>,
-}
-
-struct SyncerShared {
-    queue: Mutex<SyncQueue>,
-    wake: Condvar,
-}
+pub(super) struct Syncer(Worker<SyncQueue>);
 
 #[derive(Default)]
 struct SyncQueue {
     /// The pending callbacks in request order. The queue is bounded, because each caller waits for its own sync.
     waiting: Vec<SyncDone>,
-    closing: bool,
     requests: u64,
     syncs: u64,
     last: Duration,
@@ -35,41 +26,21 @@ struct SyncQueue {
     begun: Option<Instant>,
 }
 
-impl SyncerShared {
-    fn lock(&self) -> MutexGuard<'_, SyncQueue> {
-        // No code that can panic runs under this lock.
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 impl Syncer {
-    pub(super) fn start(store: Arc<RocksStore>) -> Result<Self> {
-        let shared = Arc::new(SyncerShared {
-            queue: Mutex::default(),
-            wake: Condvar::new(),
-        });
-        let thread = std::thread::Builder::new()
-            .name("engine-sync".to_owned())
-            .spawn({
-                let shared = Arc::clone(&shared);
-                move || run(&shared, &store)
-            })?;
-        Ok(Self {
-            shared,
-            thread: Some(thread),
-        })
+    pub(super) fn start(store: Arc<RocksStore>) -> std::io::Result<Self> {
+        Worker::start("engine-sync", "sync", move |it| run(it, &store)).map(Self)
     }
 
     pub(super) fn request(&self, done: SyncDone) {
-        let mut queue = self.shared.lock();
+        let mut queue = self.0.mailbox.lock();
         queue.requests += 1;
         queue.waiting.push(done);
         drop(queue);
-        self.shared.wake.notify_one();
+        self.0.mailbox.wake.notify_one();
     }
 
     pub(super) fn stats(&self, stats: &mut Stats) {
-        let queue = self.shared.lock();
+        let queue = self.0.mailbox.lock();
         stats.sync_requests = queue.requests;
         stats.syncs = queue.syncs;
         stats.sync_last = queue.last;
@@ -78,31 +49,23 @@ impl Syncer {
     }
 }
 
-impl Drop for Syncer {
-    fn drop(&mut self) {
-        self.shared.lock().closing = true;
-        self.shared.wake.notify_one();
-        let Some(thread) = self.thread.take() else {
-            return;
-        };
-        // A callback may own the last handle of the engine. The thread cannot join itself, and exits right after that
-        // callback.
-        if thread.thread().id() != std::thread::current().id() && thread.join().is_err() {
-            tracing::error!("the sync thread of the storage engine panicked");
+fn run(mailbox: &Mailbox<SyncQueue>, store: &RocksStore) {
+    loop {
+        let mut queue = mailbox.wait(Duration::MAX, |queue| !queue.waiting.is_empty());
+        let batch = std::mem::take(&mut queue.waiting);
+        if batch.is_empty() {
+            // The engine is closing.
+            break;
         }
-    }
-}
-
-fn run(shared: &SyncerShared, store: &RocksStore) {
-    while let Some(batch) = next(shared) {
         // Real time is intentional: it measures a real device, and no decision depends on it.
         #[allow(clippy::disallowed_methods)]
         let begun = Instant::now();
-        shared.lock().begun = Some(begun);
+        queue.begun = Some(begun);
+        drop(queue);
         let outcome = sync(store);
         {
             let took = begun.elapsed();
-            let mut queue = shared.lock();
+            let mut queue = mailbox.lock();
             queue.begun = None;
             queue.syncs += 1;
             queue.last = took;
@@ -121,23 +84,6 @@ fn run(shared: &SyncerShared, store: &RocksStore) {
     if !store.is_poisoned() {
         let _ = sync(store);
         store.note_manifest();
-    }
-}
-
-/// Waits for and returns all pending callbacks, or `None` if the engine is closing and none are pending.
-fn next(shared: &SyncerShared) -> Option<Vec<SyncDone>> {
-    let mut queue = shared.lock();
-    loop {
-        if !queue.waiting.is_empty() {
-            return Some(std::mem::take(&mut queue.waiting));
-        }
-        if queue.closing {
-            return None;
-        }
-        queue = shared
-            .wake
-            .wait(queue)
-            .unwrap_or_else(PoisonError::into_inner);
     }
 }
 

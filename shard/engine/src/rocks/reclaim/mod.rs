@@ -23,13 +23,13 @@ mod steps;
 mod tests;
 
 use super::store::RocksStore;
+use super::worker::{Mailbox, Worker};
 use crate::error::Result;
 use crate::{Op, Space, WriteBatch};
 use deletions::{Deletions, KeySpan};
 use policy::ReclaimPolicy;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 /// The interval at which the policy is consulted.
@@ -41,16 +41,10 @@ const PAUSE_FACTOR: u32 = 5;
 
 /// A handle to the reclaiming thread. Dropping it joins the thread.
 pub(super) struct Reclaim {
-    shared: Arc<ReclaimShared>,
-    thread: Option<JoinHandle<()>>,
-}
-
-struct ReclaimShared {
+    worker: Worker<ReclaimQueue>,
     store: Arc<RocksStore>,
-    queue: Mutex<ReclaimQueue>,
-    wake: Condvar,
     /// The bytes written to the write-ahead log since the last tick.
-    logged_bytes: AtomicU64,
+    logged_bytes: Arc<AtomicU64>,
 }
 
 #[derive(Default)]
@@ -60,32 +54,23 @@ struct ReclaimQueue {
     /// The spans deleted on a nearly full disk since the last tick, by space.
     urgent: [Option<KeySpan>; Space::ALL.len()],
     is_working: bool,
-    is_closing: bool,
 }
 
 impl Reclaim {
     pub(super) fn start(store: Arc<RocksStore>) -> std::io::Result<Self> {
-        let shared = Arc::new(ReclaimShared {
-            store,
-            queue: Mutex::default(),
-            wake: Condvar::new(),
-            logged_bytes: AtomicU64::new(0),
-        });
-        let thread = std::thread::Builder::new()
-            .name("engine-reclaim".to_owned())
-            .spawn({
-                let shared = Arc::clone(&shared);
-                move || shared.run()
-            })?;
+        let logged_bytes = Arc::new(AtomicU64::new(0));
+        let shared = (Arc::clone(&store), Arc::clone(&logged_bytes));
+        let run = move |mailbox: &Mailbox<ReclaimQueue>| mailbox.run(&shared.0, &shared.1);
         Ok(Self {
-            shared,
-            thread: Some(thread),
+            worker: Worker::start("engine-reclaim", "reclaiming", run)?,
+            store,
+            logged_bytes,
         })
     }
 
     /// Writes a batch to the store and records what it deletes.
     pub(super) fn write(&self, batch: &WriteBatch) -> Result<()> {
-        let ReclaimShared { store, .. } = &*self.shared;
+        let store = &*self.store;
         // Every start deletes the ranges of unused storage ids, and those are almost always empty.
         let ranges = deletions::ranges(batch);
         let ranges =
@@ -94,10 +79,10 @@ impl Reclaim {
         store.write(batch)?;
         if batch.is_logged() {
             let bytes = batch.size_bytes() as u64;
-            self.shared.logged_bytes.fetch_add(bytes, Relaxed);
+            self.logged_bytes.fetch_add(bytes, Relaxed);
         }
         if !ranges.is_empty() || Deletions::concerns(batch) {
-            self.shared.lock().deletions.add(batch, ranges);
+            self.worker.mailbox.lock().deletions.add(batch, ranges);
         }
         if store.is_low() {
             self.reclaim_urgently(batch);
@@ -107,8 +92,8 @@ impl Reclaim {
 
     /// Rewrites the whole store on the calling thread.
     pub(super) fn defragment(&self) -> Result<()> {
-        let done = defragment::run(&self.shared.store, &|pause| self.shared.wait(pause));
-        self.shared.store.refresh_space();
+        let done = defragment::run(&self.store, &|pause| self.worker.mailbox.sleep(pause));
+        self.store.refresh_space();
         done
     }
 
@@ -119,7 +104,7 @@ impl Reclaim {
                 Op::Delete { space, key } => (space, key, key),
                 Op::DeleteRange { space, start, end } => (space, start, end),
             };
-            let urgent = &mut self.shared.lock().urgent[*space as usize];
+            let urgent = &mut self.worker.mailbox.lock().urgent[*space as usize];
             let span = urgent.get_or_insert_with(|| KeySpan::new(first, last));
             span.cover(first, last);
         }
@@ -128,54 +113,40 @@ impl Reclaim {
 
 impl Drop for Reclaim {
     fn drop(&mut self) {
-        let mut queue = self.shared.lock();
-        queue.is_closing = true;
-        let is_working = queue.is_working;
-        drop(queue);
-        self.shared.wake.notify_one();
-        if is_working {
+        if self.worker.mailbox.close().is_working {
             // This is also the first step of closing the database: it flushes unlogged writes and aborts compactions.
-            self.shared.store.db().cancel_all_background_work(false);
-        }
-        let thread = self.thread.take();
-        if thread.is_some_and(|thread| thread.join().is_err()) {
-            tracing::error!("the reclaiming thread of the storage engine panicked");
+            self.store.db().cancel_all_background_work(false);
         }
     }
 }
 
-impl ReclaimShared {
-    fn lock(&self) -> MutexGuard<'_, ReclaimQueue> {
-        // No code that can panic runs under this lock.
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn run(&self) {
+impl Mailbox<ReclaimQueue> {
+    fn run(&self, store: &RocksStore, logged_bytes: &AtomicU64) {
         // Real time is intentional: it measures work on a real device.
         #[allow(clippy::disallowed_methods)]
         let started = Instant::now();
-        let store = &*self.store;
         let mut policy = ReclaimPolicy::new(store.reclaim_bytes_min());
         let mut pause = TICK;
-        while !self.wait(pause) {
+        while !self.sleep(pause) {
             let mut queue = self.lock();
             let deletions = std::mem::take(&mut queue.deletions);
             let mut urgent = std::mem::take(&mut queue.urgent);
             drop(queue);
             let now = started.elapsed();
-            policy.observe(now, deletions, self.logged_bytes.swap(0, Relaxed));
+            policy.observe(now, deletions, logged_bytes.swap(0, Relaxed));
             if store.is_low() && policy.take_low_space_sweep(now) {
                 urgent = Space::ALL.map(|_| Some(KeySpan::all()));
             }
             pause = TICK;
             if urgent.iter().any(Option::is_some) {
-                self.work(|| steps::reclaim_urgently(store, urgent));
+                self.work(store, || steps::reclaim_urgently(store, urgent));
                 pause = PAUSE_MIN.max(PAUSE_FACTOR * (started.elapsed() - now));
             }
             let now = started.elapsed();
             if steps::is_healthy(store)
                 && let Some(job) = policy.next(now, store)
-                && let Some(outcome) = self.work(|| steps::run(store, job, &|t| self.wait(t)))
+                && let Some(outcome) =
+                    self.work(store, || steps::run(store, job, &|t| self.sleep(t)))
             {
                 policy.finish(now..started.elapsed(), outcome);
             }
@@ -183,24 +154,22 @@ impl ReclaimShared {
     }
 
     /// Runs work that closing must abort, unless the engine is already closing.
-    fn work<T>(&self, work: impl FnOnce() -> T) -> Option<T> {
+    fn work<T>(&self, store: &RocksStore, work: impl FnOnce() -> T) -> Option<T> {
         let mut queue = self.lock();
-        if queue.is_closing {
+        if self.is_closing() {
             return None;
         }
         queue.is_working = true;
         drop(queue);
         let result = work();
-        self.store.refresh_space();
+        store.refresh_space();
         self.lock().is_working = false;
         Some(result)
     }
 
     /// Waits for `pause`. Returns whether the engine is closing.
-    fn wait(&self, pause: Duration) -> bool {
-        let waited = self
-            .wake
-            .wait_timeout_while(self.lock(), pause, |queue| !queue.is_closing);
-        waited.unwrap_or_else(PoisonError::into_inner).0.is_closing
+    fn sleep(&self, pause: Duration) -> bool {
+        drop(self.wait(pause, |_| false));
+        self.is_closing()
     }
 }

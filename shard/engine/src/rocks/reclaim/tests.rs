@@ -212,7 +212,7 @@ fn closing_during_forced_work_keeps_unlogged_writes() {
     delete(&engine, (0..8000).step_by(2).map(current), 4 * MIB);
     // A step may be too short to observe; the engine then closes between two steps or after the last.
     until(&engine, "the compaction starts", || {
-        let is_working = engine.reclaim.shared.lock().is_working;
+        let is_working = engine.reclaim.worker.mailbox.lock().is_working;
         let entries = entries(&engine);
         (is_working && entries < 12_000) || entries == 4000
     });
