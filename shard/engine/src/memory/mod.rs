@@ -19,7 +19,7 @@ use crate::{
     Direction, Engine, Reader, Scan, Snapshot, Space, SpaceState, Stats, SyncDone, WriteBatch,
 };
 use bytes::Bytes;
-use read::{MemoryScan, MemorySnapshot, Pin};
+use read::{MemoryScan, MemorySnapshot};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use versions::VersionedMap;
 
@@ -38,13 +38,14 @@ struct MemoryShared {
 const FLUSH_BYTES: usize = 1 << 20;
 
 /// The state protected by the lock. No callback runs while the lock is held.
+#[derive(Default)]
 struct Inner {
     map: VersionedMap,
     /// The number of the last batch that survives a crash if it is logged.
     synced: u64,
-    /// The unlogged bytes since the last flush, and their limit.
+    /// The unlogged bytes since the last flush, and their limit if it is not [`FLUSH_BYTES`].
     unflushed_bytes: usize,
-    unflushed_bytes_max: usize,
+    unflushed_bytes_max: Option<usize>,
     /// The held sync requests, each with the last batch that it covers and its callback. The mutex is never contended;
     /// it exists only because the callbacks are not `Sync`.
     waiting: Mutex<Vec<(u64, SyncDone)>>,
@@ -59,32 +60,19 @@ struct Inner {
     syncs: u64,
 }
 
-impl Default for Inner {
-    fn default() -> Inner {
-        Inner {
-            map: VersionedMap::default(),
-            synced: 0,
-            unflushed_bytes: 0,
-            unflushed_bytes_max: FLUSH_BYTES,
-            waiting: Mutex::default(),
-            held: false,
-            fail_write: None,
-            fail_sync: None,
-            fail_flush: None,
-            poison: None,
-            space: SpaceState::default(),
-            crashed: false,
-            requests: 0,
-            syncs: 0,
-        }
-    }
-}
-
 impl Inner {
     fn waiting(&mut self) -> &mut Vec<(u64, SyncDone)> {
         self.waiting
             .get_mut()
             .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns a new engine with this one's settings and the contents of `map`.
+    fn restarted(&self, map: VersionedMap) -> MemoryEngine {
+        let engine = MemoryEngine::new();
+        engine.shared.write().map = map;
+        engine.shared.write().unflushed_bytes_max = self.unflushed_bytes_max;
+        engine
     }
 
     /// Frees the versions that neither a reader nor crash recovery can need.
@@ -104,10 +92,7 @@ impl Inner {
     /// Fails if the engine has crashed or is poisoned.
     fn check_writable(&self) -> Result<()> {
         self.check_alive()?;
-        match &self.poison {
-            Some(error) => Err(error.clone()),
-            None => Ok(()),
-        }
+        self.poison.clone().map_or(Ok(()), Err)
     }
 
     /// Makes all writes durable. This includes logged batches, because RocksDB syncs closed WAL files before a table
@@ -165,28 +150,17 @@ impl MemoryEngine {
             .synced
             .saturating_add(keep_batches)
             .min(inner.map.last());
-        let map = inner.map.after_crash(kept);
-        let unflushed_bytes_max = inner.unflushed_bytes_max;
+        let restarted = inner.restarted(inner.map.after_crash(kept));
         drop(inner);
         // Dropping a callback may drop handles of this engine, so the lock must be released first.
         drop(waiting);
-        MemoryEngine {
-            shared: Arc::new(MemoryShared {
-                inner: RwLock::new(Inner {
-                    map,
-                    unflushed_bytes_max,
-                    ..Inner::default()
-                }),
-            }),
-        }
+        restarted
     }
 
     /// Like [`crash`](MemoryEngine::crash), but the disk is lost too, so the new engine is empty.
     pub fn wipe(&self) -> MemoryEngine {
-        let fresh = MemoryEngine::new();
-        fresh.flush_at(self.shared.read().unflushed_bytes_max);
         drop(self.crash());
-        fresh
+        self.shared.read().restarted(VersionedMap::default())
     }
 
     /// Flips a bit of a stored value silently, including in snapshots and after a crash. Returns false if the key has
@@ -208,7 +182,7 @@ impl MemoryEngine {
 
     /// Sets the number of unlogged bytes that triggers an automatic flush. The setting survives a crash.
     pub fn flush_at(&self, bytes: usize) {
-        self.shared.write().unflushed_bytes_max = bytes;
+        self.shared.write().unflushed_bytes_max = Some(bytes);
     }
 
     /// Returns the number of batches, logged or not, written since the last completed sync.
@@ -287,7 +261,7 @@ impl Engine for MemoryEngine {
         inner.map.apply(&batch);
         if !batch.is_logged() {
             inner.unflushed_bytes += batch.size_bytes();
-            if inner.unflushed_bytes > inner.unflushed_bytes_max {
+            if inner.unflushed_bytes > inner.unflushed_bytes_max.unwrap_or(FLUSH_BYTES) {
                 inner.flush();
             }
         }
@@ -324,8 +298,7 @@ impl Engine for MemoryEngine {
     }
 
     fn snapshot(&self) -> Arc<dyn Snapshot> {
-        let pin = Arc::new(Pin::latest(&self.shared));
-        Arc::new(MemorySnapshot { pin })
+        Arc::new(MemorySnapshot::latest(&self.shared))
     }
 
     /// Does nothing, because deleted data uses no space unless a snapshot pins it.
@@ -370,7 +343,7 @@ impl Reader for MemoryEngine {
         direction: Direction,
     ) -> Result<Box<dyn Scan + Send + 'a>> {
         self.shared.read().check_alive()?;
-        let pin = Arc::new(Pin::latest(&self.shared));
-        Ok(Box::new(MemoryScan::new(pin, space, start, end, direction)))
+        let snapshot = MemorySnapshot::latest(&self.shared);
+        Ok(MemoryScan::boxed(snapshot, space, (start, end), direction))
     }
 }

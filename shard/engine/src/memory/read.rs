@@ -5,16 +5,17 @@ use super::versions::Bounds;
 use crate::error::Result;
 use crate::{Direction, Reader, Scan, Snapshot, Space};
 use bytes::Bytes;
+use std::borrow::Borrow;
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// Keeps the versions of a view from being freed.
-pub(super) struct Pin {
+/// A view whose versions are pinned. It outlives a crash of its engine, like data that a reader had already fetched.
+pub(super) struct MemorySnapshot {
     shared: Arc<MemoryShared>,
     view: u64,
 }
 
-impl Pin {
+impl MemorySnapshot {
     /// Pins the latest view.
     pub(super) fn latest(shared: &Arc<MemoryShared>) -> Self {
         let mut inner = shared.write();
@@ -28,18 +29,12 @@ impl Pin {
     }
 }
 
-impl Drop for Pin {
+impl Drop for MemorySnapshot {
     fn drop(&mut self) {
         let mut inner = self.shared.write();
         inner.map.unpin(self.view);
         inner.collect();
     }
-}
-
-/// A snapshot, implemented as a pinned view. It outlives a crash of its engine, like data that a reader had already
-/// fetched.
-pub(super) struct MemorySnapshot {
-    pub(super) pin: Arc<Pin>,
 }
 
 impl Snapshot for MemorySnapshot {}
@@ -50,8 +45,7 @@ impl Reader for MemorySnapshot {
     }
 
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>> {
-        let inner = self.pin.shared.read();
-        inner.map.get(space, key, self.pin.view)
+        self.shared.read().map.get(space, key, self.view)
     }
 
     fn scan<'a>(
@@ -61,96 +55,71 @@ impl Reader for MemorySnapshot {
         end: &[u8],
         direction: Direction,
     ) -> Result<Box<dyn Scan + Send + 'a>> {
-        let pin = Arc::clone(&self.pin);
-        Ok(Box::new(MemoryScan::new(pin, space, start, end, direction)))
+        Ok(MemoryScan::boxed(self, space, (start, end), direction))
     }
 }
 
 /// A scan that looks up one pair at a time, so that it holds no lock between calls.
-pub(super) struct MemoryScan {
-    pin: Arc<Pin>,
+pub(super) struct MemoryScan<S> {
+    /// An owned or a borrowed snapshot.
+    snapshot: S,
     space: Space,
     start: Bytes,
     /// The exclusive end, where empty means unbounded.
     end: Bytes,
     direction: Direction,
-    position: ScanCursor,
+    /// The bound from which the next pair is looked up, in scan order.
+    cursor: Bound<Bytes>,
 }
 
-/// The position from which the next pair is looked up.
-enum ScanCursor {
-    /// At the first bound in scan order.
-    Start,
-    /// After this key.
-    Past(Bytes),
-    /// At or after this key.
-    From(Bytes),
-    /// The scan is exhausted.
-    Exhausted,
-}
-
-impl MemoryScan {
-    pub(super) fn new(
-        pin: Arc<Pin>,
+impl<S: Borrow<MemorySnapshot>> MemoryScan<S> {
+    pub(super) fn boxed(
+        snapshot: S,
         space: Space,
-        start: &[u8],
-        end: &[u8],
+        (start, end): (&[u8], &[u8]),
         direction: Direction,
-    ) -> Self {
-        Self {
-            pin,
+    ) -> Box<Self> {
+        Box::new(Self {
+            snapshot,
             space,
             start: Bytes::copy_from_slice(start),
             end: Bytes::copy_from_slice(end),
             direction,
-            position: ScanCursor::Start,
-        }
+            cursor: Bound::Unbounded,
+        })
     }
 
-    /// Returns the bounds of the remaining range.
-    fn rest(&self) -> Option<Bounds<'_>> {
+    /// Returns the bounds of the remaining range. A cursor before the scan's first bound has no effect.
+    fn rest(&self) -> Bounds<'_> {
         let start = Bound::Included(&self.start[..]);
-        let end = if self.end.is_empty() {
-            Bound::Unbounded
-        } else {
-            Bound::Excluded(&self.end[..])
+        let end = match self.end.is_empty() {
+            true => Bound::Unbounded,
+            false => Bound::Excluded(&self.end[..]),
         };
-        let within_start = |key: &Bytes| *key >= self.start;
-        let within_end = |key: &Bytes| self.end.is_empty() || *key < self.end;
-        Some(match (&self.position, self.direction) {
-            (ScanCursor::Start, _) => (start, end),
-            (ScanCursor::Past(key), Direction::Forward) => (Bound::Excluded(key), end),
-            (ScanCursor::Past(key), Direction::Reverse) => (start, Bound::Excluded(key)),
-            (ScanCursor::From(key), Direction::Forward) if within_start(key) => {
-                (Bound::Included(key), end)
-            }
-            (ScanCursor::From(key), Direction::Reverse) if within_end(key) => {
-                (start, Bound::Included(key))
-            }
-            (ScanCursor::From(_), _) => (start, end),
-            (ScanCursor::Exhausted, _) => return None,
-        })
+        let (Bound::Included(key) | Bound::Excluded(key)) = &self.cursor else {
+            return (start, end);
+        };
+        let cursor = self.cursor.as_ref().map(|key| &key[..]);
+        match self.direction {
+            Direction::Forward if *key >= self.start => (cursor, end),
+            Direction::Reverse if self.end.is_empty() || *key < self.end => (start, cursor),
+            Direction::Forward | Direction::Reverse => (start, end),
+        }
     }
 }
 
-impl Scan for MemoryScan {
+impl<S: Borrow<MemorySnapshot>> Scan for MemoryScan<S> {
     fn next(&mut self) -> Result<Option<(Bytes, Bytes)>> {
-        let pair = match self.rest() {
-            Some(bounds) => {
-                let inner = self.pin.shared.read();
-                let first = (self.space, bounds, self.direction);
-                inner.map.first(first, self.pin.view)?
-            }
-            None => None,
-        };
-        self.position = match &pair {
-            Some((key, _)) => ScanCursor::Past(key.clone()),
-            None => ScanCursor::Exhausted,
-        };
+        let snapshot: &MemorySnapshot = self.snapshot.borrow();
+        let range = (self.space, self.rest(), self.direction);
+        let pair = snapshot.shared.read().map.first(range, snapshot.view)?;
+        if let Some((key, _)) = &pair {
+            self.cursor = Bound::Excluded(key.clone());
+        }
         Ok(pair)
     }
 
     fn seek(&mut self, key: &[u8]) {
-        self.position = ScanCursor::From(Bytes::copy_from_slice(key));
+        self.cursor = Bound::Included(Bytes::copy_from_slice(key));
     }
 }

@@ -19,8 +19,7 @@ pub(super) type Bounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
 /// The versions of all keys in both spaces.
 #[derive(Default)]
 pub(super) struct VersionedMap {
-    log: BTreeMap<Bytes, Versions>,
-    state: BTreeMap<Bytes, Versions>,
+    spaces: [BTreeMap<Bytes, Versions>; Space::ALL.len()],
     /// The number of the last batch.
     last: u64,
     /// The number of the last flushed batch.
@@ -33,8 +32,8 @@ pub(super) struct VersionedMap {
     garbage: VecDeque<(u64, Space, Bytes)>,
     /// The total size of the stored keys and values.
     bytes: u64,
-    /// The keys whose reads fail with a corruption error.
-    corrupt_keys: BTreeSet<(Space, Bytes)>,
+    /// The keys whose reads fail with a corruption error, by space.
+    corrupt_keys: [BTreeSet<Bytes>; Space::ALL.len()],
 }
 
 impl VersionedMap {
@@ -64,20 +63,6 @@ impl VersionedMap {
         self.pins.values().sum()
     }
 
-    fn map(&self, space: Space) -> &BTreeMap<Bytes, Versions> {
-        match space {
-            Space::Log => &self.log,
-            Space::State => &self.state,
-        }
-    }
-
-    fn map_mut(&mut self, space: Space) -> &mut BTreeMap<Bytes, Versions> {
-        match space {
-            Space::Log => &mut self.log,
-            Space::State => &mut self.state,
-        }
-    }
-
     pub(super) fn apply(&mut self, batch: &WriteBatch) {
         self.last += 1;
         if !batch.is_logged() {
@@ -89,8 +74,7 @@ impl VersionedMap {
                 Op::Delete { space, key } => self.set(*space, key, None),
                 Op::DeleteRange { start, end, .. } if start >= end => {}
                 Op::DeleteRange { space, start, end } => {
-                    let keys: Vec<Bytes> = self
-                        .map(*space)
+                    let keys: Vec<Bytes> = self.spaces[*space as usize]
                         .range::<[u8], _>((Bound::Included(&start[..]), Bound::Excluded(&end[..])))
                         .map(|(key, _)| key.clone())
                         .collect();
@@ -103,12 +87,10 @@ impl VersionedMap {
     }
 
     fn set(&mut self, space: Space, key: &Bytes, value: Option<Bytes>) {
-        if !self.corrupt_keys.is_empty() {
-            self.corrupt_keys.remove(&(space, key.clone()));
-        }
+        self.corrupt_keys[space as usize].remove(key);
         let last = self.last;
         let value_len = value.as_ref().map_or(0, Bytes::len) as u64;
-        let map = self.map_mut(space);
+        let map = &mut self.spaces[space as usize];
         let Some(versions) = map.get_mut(key) else {
             if value.is_some() {
                 map.insert(key.clone(), vec![(last, value)]);
@@ -138,7 +120,7 @@ impl VersionedMap {
     }
 
     fn prune(&mut self, space: Space, key: &Bytes, floor: u64) {
-        let map = self.map_mut(space);
+        let map = &mut self.spaces[space as usize];
         let Some(versions) = map.get_mut(key) else {
             return;
         };
@@ -161,7 +143,11 @@ impl VersionedMap {
     /// Flips one bit in every version of a key's value. Returns false if there is no value.
     pub(super) fn rot(&mut self, space: Space, key: &[u8], bit: u64) -> bool {
         let mut has_rotted = false;
-        for (_, value) in self.map_mut(space).get_mut(key).into_iter().flatten() {
+        for (_, value) in self.spaces[space as usize]
+            .get_mut(key)
+            .into_iter()
+            .flatten()
+        {
             let Some(whole) = value.as_ref().filter(|value| !value.is_empty()) else {
                 continue;
             };
@@ -177,30 +163,24 @@ impl VersionedMap {
     /// Returns the existing key at index `number`, modulo the number of keys.
     pub(super) fn nth(&self, space: Space, number: u64) -> Option<Bytes> {
         let stored = |(key, versions)| at(versions, self.last).map(|_| key);
-        let keys = self.map(space).iter().filter_map(stored);
+        let keys = self.spaces[space as usize].iter().filter_map(stored);
         let number = number.checked_rem(keys.clone().count() as u64)?;
         keys.clone().nth(number as usize).cloned()
     }
 
     /// Makes reads of a key fail. Returns false if the key has no value.
     pub(super) fn corrupt_detectably(&mut self, space: Space, key: &[u8]) -> bool {
-        let is_stored = self
-            .map(space)
+        let is_stored = self.spaces[space as usize]
             .get(key)
             .is_some_and(|versions| at(versions, self.last).is_some());
         if is_stored {
-            self.corrupt_keys
-                .insert((space, Bytes::copy_from_slice(key)));
+            self.corrupt_keys[space as usize].insert(Bytes::copy_from_slice(key));
         }
         is_stored
     }
 
     fn check(&self, space: Space, key: &[u8]) -> Result<()> {
-        if !self.corrupt_keys.is_empty()
-            && self
-                .corrupt_keys
-                .contains(&(space, Bytes::copy_from_slice(key)))
-        {
+        if self.corrupt_keys[space as usize].contains(key) {
             return Err(Error::Corruption {
                 context: "simulated".to_owned(),
             });
@@ -223,8 +203,7 @@ impl VersionedMap {
 
     pub(super) fn get(&self, space: Space, key: &[u8], view: u64) -> Result<Option<Bytes>> {
         self.check(space, key)?;
-        Ok(self
-            .map(space)
+        Ok(self.spaces[space as usize]
             .get(key)
             .and_then(|versions| at(versions, view)))
     }
@@ -238,7 +217,7 @@ impl VersionedMap {
         if is_empty(bounds) {
             return Ok(None);
         }
-        let mut range = self.map(space).range::<[u8], _>(bounds);
+        let mut range = self.spaces[space as usize].range::<[u8], _>(bounds);
         let shown = |(key, versions): (&Bytes, &Versions)| Some((key.clone(), at(versions, view)?));
         let found = match direction {
             Direction::Forward => range.find_map(shown),
@@ -257,7 +236,7 @@ impl VersionedMap {
             stamp <= self.flushed || (stamp <= logged && !self.unlogged.contains(&stamp))
         };
         for space in Space::ALL {
-            for (key, versions) in self.map(space) {
+            for (key, versions) in &self.spaces[space as usize] {
                 let kept = versions.iter().rev().find(|(stamp, _)| is_kept(*stamp));
                 if let Some((_, Some(value))) = kept {
                     copy.set(space, key, Some(value.clone()));
