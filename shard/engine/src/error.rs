@@ -42,23 +42,18 @@ pub enum Error {
 impl Error {
     /// Returns whether the cause is a full file system, including for a failed sync.
     pub fn is_no_space(&self) -> bool {
-        match self {
-            Error::NoSpace { .. } => true,
-            Error::Poisoned(cause) => cause.is_no_space(),
-            Error::Corruption { .. } | Error::Format { .. } | Error::Io { .. } | Error::Closed => {
-                false
-            }
-        }
+        matches!(self.root_cause(), Error::NoSpace { .. })
     }
 
     /// Returns whether the stored data is corrupt.
     pub fn is_corruption(&self) -> bool {
+        matches!(self.root_cause(), Error::Corruption { .. })
+    }
+
+    fn root_cause(&self) -> &Error {
         match self {
-            Error::Corruption { .. } => true,
-            Error::Poisoned(cause) => cause.is_corruption(),
-            Error::NoSpace { .. } | Error::Format { .. } | Error::Io { .. } | Error::Closed => {
-                false
-            }
+            Error::Poisoned(cause) => cause.root_cause(),
+            error => error,
         }
     }
 

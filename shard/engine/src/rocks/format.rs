@@ -15,24 +15,6 @@ const DATABASE: &str = "db";
 /// The content of the format file. The number increases when older binaries cannot read the data.
 const CONTENT: &str = "caucus-engine 1\n";
 
-/// The result of [`prepare`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Opening {
-    /// The directory has no data. The caller creates the database and then calls [`seal`].
-    New,
-    /// The directory holds a complete engine of this format.
-    Existing,
-}
-
-impl Opening {
-    pub(super) fn is_new(self) -> bool {
-        match self {
-            Opening::New => true,
-            Opening::Existing => false,
-        }
-    }
-}
-
 /// Returns the database directory.
 pub(super) fn database(path: &Path) -> PathBuf {
     path.join(DATABASE)
@@ -43,13 +25,14 @@ pub(super) fn is_sealed(path: &Path) -> bool {
     path.join(FORMAT).exists()
 }
 
-/// Checks the directory before RocksDB opens it, and creates it if it is missing.
-pub(super) fn prepare(path: &Path) -> Result<Opening> {
+/// Checks the directory before RocksDB opens it, and creates it if it is missing. Returns whether it is new, in which
+/// case the caller creates the database and then calls [`seal`].
+pub(super) fn prepare(path: &Path) -> Result<bool> {
     fs::create_dir_all(path)?;
     match fs::read(path.join(FORMAT)) {
         Ok(content) if content == CONTENT.as_bytes() => {
             if database(path).join("CURRENT").exists() {
-                Ok(Opening::Existing)
+                Ok(false)
             } else {
                 Err(Error::Corruption {
                     context: format!("{} has lost its database", path.display()),
@@ -65,7 +48,7 @@ pub(super) fn prepare(path: &Path) -> Result<Opening> {
         }),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
             check_no_foreign_files(path)?;
-            Ok(Opening::New)
+            Ok(true)
         }
         Err(error) => Err(error.into()),
     }
@@ -97,17 +80,4 @@ pub(super) fn seal(path: &Path) -> Result<()> {
         File::open(parent)?.sync_all()?;
     }
     Ok(())
-}
-
-/// Returns the total size of the WAL files, ignoring files that are deleted concurrently.
-pub(super) fn wal_bytes(database: &Path) -> u64 {
-    let Ok(entries) = fs::read_dir(database) else {
-        return 0;
-    };
-    entries
-        .flatten()
-        .filter(|entry| entry.path().extension().is_some_and(|e| e == "log"))
-        .filter_map(|entry| entry.metadata().ok())
-        .map(|metadata| metadata.len())
-        .sum()
 }

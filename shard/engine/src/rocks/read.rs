@@ -37,7 +37,7 @@ impl Reader for RocksStore {
 }
 
 impl RocksStore {
-    fn owned(
+    pub(super) fn owned(
         &self,
         value: Result<Option<DBPinnableSlice<'_>>, rocksdb::Error>,
     ) -> Result<Option<Bytes>> {

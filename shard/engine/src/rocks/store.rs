@@ -9,8 +9,8 @@ use crate::error::{Error, Result};
 use crate::{Op, Space, SpaceState, Stats, WriteBatch};
 use bytes::Bytes;
 use rocksdb::{
-    Cache, ColumnFamily, ColumnFamilyDescriptor, CompactOptions, DB, ErrorKind, ReadOptions,
-    ReadTier, WriteOptions, properties,
+    BottommostLevelCompaction, Cache, ColumnFamily, ColumnFamilyDescriptor, CompactOptions, DB,
+    ErrorKind, ReadOptions, ReadTier, WriteOptions, properties,
 };
 use std::ffi::CStr;
 use std::path::{Path, PathBuf};
@@ -71,21 +71,21 @@ impl RocksStore {
     }
 
     pub(super) fn open_for(mode: OpenMode, path: &Path, options: &Options) -> Result<Self> {
-        let opening = format::prepare(path)?;
+        let is_new = format::prepare(path)?;
         let (_, total) = file_system(path)?;
         let options = &options.fitted(total);
         super::threads::start_background_pools(options.background_jobs);
         let cache = options.cache();
         let mut database = options.database();
-        database.create_if_missing(opening.is_new());
-        database.create_missing_column_families(opening.is_new());
+        database.create_if_missing(is_new);
+        database.create_missing_column_families(is_new);
         let families = [
             ColumnFamilyDescriptor::new(DEFAULT, options.log(&cache)),
             ColumnFamilyDescriptor::new(LOG, options.log(&cache)),
             ColumnFamilyDescriptor::new(STATE, options.state(&cache)),
         ];
         let directory = format::database(path);
-        if !opening.is_new() {
+        if !is_new {
             manifest::check(path, &directory)?;
         }
         wal::repair(&directory)?;
@@ -120,7 +120,7 @@ impl RocksStore {
         }
         store.check_blob_files()?;
         store.corruption.forget_missing_file();
-        if opening.is_new() {
+        if is_new {
             store.must_be_empty()?;
             format::seal(path)?;
         }
@@ -161,9 +161,7 @@ impl RocksStore {
     }
 
     pub(super) fn write(&self, batch: &WriteBatch) -> Result<()> {
-        if let Some(error) = self.poison.get() {
-            return Err(error.clone());
-        }
+        self.check_poison()?;
         let is_low = self.space.state() != SpaceState::Ok;
         if is_low && !batch.is_essential() {
             return Err(self.no_space("free disk space is too low"));
@@ -287,9 +285,7 @@ impl RocksStore {
     /// RocksDB preserves the order of log and state: it flushes a memtable only after syncing the WAL files that hold
     /// its writes, for both column families.
     pub(super) fn sync(&self) -> Result<()> {
-        if let Some(error) = self.poison.get() {
-            return Err(error.clone());
-        }
+        self.check_poison()?;
         let synced = self.db.flush_wal(true);
         synced.map_err(|error| self.poison(failure(error)))
     }
@@ -298,13 +294,9 @@ impl RocksStore {
     pub(super) fn flush(&self, space: Space) -> Result<()> {
         self.apply_blob_request();
         // Writes that the WAL has lost in a failed sync must not reach a table.
-        match self.poison.get() {
-            Some(error) => Err(error.clone()),
-            None => {
-                let flushed = self.db.flush_cf(self.family(space)?);
-                flushed.map_err(|error| self.write_failed(failure(error)))
-            }
-        }
+        self.check_poison()?;
+        let flushed = self.db.flush_cf(self.family(space)?);
+        flushed.map_err(|error| self.write_failed(failure(error)))
     }
 
     /// Returns the value in the tables. Before the first unlogged write, memtables are read too, because all their data
@@ -312,11 +304,10 @@ impl RocksStore {
     pub(super) fn flushed(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>> {
         let mut options = ReadOptions::default();
         options.set_read_tier(ReadTier::Persisted);
-        let value = self
-            .db
-            .get_pinned_cf_opt(self.family(space)?, key, &options);
-        let value = value.map_err(|error| self.failure(error))?;
-        Ok(value.map(|value| Bytes::copy_from_slice(&value)))
+        self.owned(
+            self.db
+                .get_pinned_cf_opt(self.family(space)?, key, &options),
+        )
     }
 
     /// Records the length of the manifest. On failure, the previous mark remains valid.
@@ -326,6 +317,10 @@ impl RocksStore {
         if let Err(error) = manifest::note(&self.path, &self.directory, &mut known) {
             tracing::warn!(%error, "failed to record the length of the manifest");
         }
+    }
+
+    fn check_poison(&self) -> Result<()> {
+        self.poison.get().cloned().map_or(Ok(()), Err)
     }
 
     /// Whether the engine must be reopened.
@@ -371,12 +366,25 @@ impl RocksStore {
             self.flush(space)?;
         }
         if self.is_small {
-            let mut options = CompactOptions::default();
-            options.set_exclusive_manual_compaction(false);
-            let family = self.family(space)?;
-            self.db
-                .compact_range_cf_opt(family, Some(first), Some(last), &options);
+            self.compact(space, (first, Some(last)), None)?;
         }
+        Ok(())
+    }
+
+    /// Compacts the tables between two keys, beside RocksDB's own compactions. `last_level` forces a rewrite of that level.
+    pub(super) fn compact(
+        &self,
+        space: Space,
+        (first, last): (&[u8], Option<&[u8]>),
+        last_level: Option<BottommostLevelCompaction>,
+    ) -> Result<()> {
+        let (family, mut options) = (self.family(space)?, CompactOptions::default());
+        options.set_exclusive_manual_compaction(false);
+        if let Some(last_level) = last_level {
+            options.set_bottommost_level_compaction(last_level);
+        }
+        self.db
+            .compact_range_cf_opt(family, Some(first), last, &options);
         Ok(())
     }
 
@@ -415,7 +423,7 @@ impl RocksStore {
             .saturating_sub(self.blob_garbage_bytes());
         stats.disk_bytes += self.blob_disk_bytes();
         stats.block_cache_bytes = self.cache.get_usage() as u64;
-        stats.wal_bytes = format::wal_bytes(&self.directory);
+        stats.wal_bytes = wal::size_bytes(&self.directory);
         stats.free_bytes = self.space.free_bytes();
         stats.reserve_bytes = self.space.reserve_bytes();
         stats.poisoned = self.poison.get().cloned();

@@ -82,6 +82,14 @@ fn cut(hole: &Hole<'_>) -> Result<()> {
     Ok(file.sync_all()?)
 }
 
+/// Returns the total size of the WAL files, ignoring files that are deleted concurrently.
+pub(super) fn size_bytes(database: &Path) -> u64 {
+    let logs = logs(database).unwrap_or_default().into_iter();
+    logs.flat_map(|(_, log)| log.metadata())
+        .map(|it| it.len())
+        .sum()
+}
+
 /// Returns the WAL files, oldest first.
 fn logs(database: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     let mut logs = Vec::new();

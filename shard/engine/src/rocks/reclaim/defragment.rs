@@ -7,7 +7,7 @@ use super::steps::{self, STEP_FACTOR, WaitFn};
 use crate::Space;
 use crate::error::{Error, Result};
 use crate::rocks::store::RocksStore;
-use rocksdb::{BottommostLevelCompaction, CompactOptions};
+use rocksdb::BottommostLevelCompaction;
 
 /// The number of times in a row that a step over blob files may stay incomplete.
 const ATTEMPTS_MAX: u32 = 10;
@@ -28,9 +28,6 @@ fn room_bytes(store: &RocksStore) -> u64 {
 }
 
 fn rewrite_tables(store: &RocksStore, space: Space) -> Result<()> {
-    let mut options = CompactOptions::default();
-    options.set_exclusive_manual_compaction(false);
-    options.set_bottommost_level_compaction(BottommostLevelCompaction::Force);
     let mut rest = Some(KeySpan::all());
     while let Some(span) = rest {
         store.refresh_space();
@@ -45,11 +42,9 @@ fn rewrite_tables(store: &RocksStore, space: Space) -> Result<()> {
                 Space::State => return Err(store.no_space(NO_ROOM)),
             }
         }
-        let (family, errors) = (store.family(space)?, store.background_errors());
-        let (first, last) = (Some(&step.first), rest.as_ref().map(|_| &step.last));
-        store
-            .db()
-            .compact_range_cf_opt(family, first, last, &options);
+        let errors = store.background_errors();
+        let bounds = (&step.first[..], rest.as_ref().map(|_| &step.last[..]));
+        store.compact(space, bounds, Some(BottommostLevelCompaction::Force))?;
         // RocksDB's C API discards the result of a compaction.
         if store.background_errors() > errors {
             store.probe()?;

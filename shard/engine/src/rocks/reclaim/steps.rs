@@ -7,12 +7,10 @@ use crate::Space;
 use crate::error::Result;
 use crate::keys::{self, state_kind};
 use crate::rocks::store::RocksStore;
-use crate::rocks::{failure, format};
+use crate::rocks::{failure, wal};
 use bytes::Bytes;
-use rocksdb::{
-    BottommostLevelCompaction, CompactOptions, DBRawIterator, ErrorKind, LiveFile, ReadOptions,
-    properties,
-};
+use rocksdb::BottommostLevelCompaction::ForceOptimized;
+use rocksdb::{DBRawIterator, ErrorKind, LiveFile, ReadOptions, properties};
 use std::time::Duration;
 
 /// The bytes that a step rewrites, as a multiple of the smallest amount that is reclaimed: 128 MiB by default.
@@ -45,7 +43,7 @@ impl Sizes for RocksStore {
     }
 
     fn wal_bytes(&self) -> u64 {
-        format::wal_bytes(self.db().path())
+        wal::size_bytes(self.db().path())
     }
 
     fn blob_step(&self) -> Option<BlobStep> {
@@ -186,20 +184,12 @@ fn compact(store: &RocksStore, space: Space, span: &KeySpan) -> Result<bool> {
     if !has_room(store, inputs.iter().map(|table| table.size as u64).sum()) {
         return Ok(false);
     }
-    let family = store.family(space)?;
-    let mut options = CompactOptions::default();
-    options.set_exclusive_manual_compaction(false);
-    let (first, last) = (Some(&span.first), Some(&span.last));
-    store
-        .db()
-        .compact_range_cf_opt(family, first, last, &options);
+    let bounds = (&span.first[..], Some(&span.last[..]));
+    store.compact(space, bounds, None)?;
     // A table that overlaps nothing below it moves down unchanged, with its tombstones.
     let has_tombstones = |table: &LiveFile| table.level == LAST_LEVEL && table.num_deletions > 0;
     if tables(store, space, span)?.iter().any(has_tombstones) {
-        options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
-        store
-            .db()
-            .compact_range_cf_opt(family, first, last, &options);
+        store.compact(space, bounds, Some(ForceOptimized))?;
     }
     Ok(true)
 }
