@@ -4,22 +4,18 @@
 //! waits for the response to the previous one, because a group may reorder concurrent requests.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use caucus_api::RequestBody;
-use caucus_api::shard::{self, Request, Write};
-use caucus_client::Pending;
-use caucus_ring::NodeId;
+use caucus_api::shard::{self, Write};
 use futures::future::join_all;
 use prost::Message;
 use tokio::time::{Instant, timeout_at};
 
-use crate::attempt::{RequestError, RouteTarget, Sent};
+use crate::attempt::{RequestError, RouteTarget, Sent, Submission};
 use crate::failure_streak::TrackedKind;
 use crate::get::read;
 use crate::retry::{AttemptError, Retry};
-use crate::route::RoutingTable;
 use crate::router::SequenceTicket;
 use crate::write::{Written, written};
 use crate::{Error, Read, Router};
@@ -28,15 +24,8 @@ use crate::{Error, Read, Router};
 struct Prepared {
     key: Bytes,
     body: RequestBody,
-    is_write: bool,
     /// The number of earlier operations on the same key in the batch.
     turn: usize,
-}
-
-/// The first attempt of an operation.
-enum First {
-    Pending(Sent, Pending),
-    Failed(Option<Sent>, AttemptError),
 }
 
 /// One operation of a batch. The router assigns the request id of a write.
@@ -100,33 +89,35 @@ impl Router {
         // The attempts are awaited sequentially. They still run concurrently, and only the awaited response wakes this
         // task.
         for (at, first) in firsts {
-            let (sent, error) = match first {
-                First::Failed(sent, error) => (sent, error),
-                First::Pending(sent, pending) => {
+            let failed = match first {
+                Err(failed) => failed,
+                Ok((sent, pending)) => {
                     let answer = timeout_at(ends, pending).await;
                     match self.judge(&sent, answer, now) {
                         Ok(reply) => {
-                            answers[at] = Some(answer_of(&ops[at], Ok(reply)));
+                            answers[at] = Some(answer_of(&ops[at], reply));
                             continue;
                         }
                         Err(error) => (Some(sent), error),
                     }
                 }
             };
-            again.push((at, sent, error));
+            again.push((at, failed));
         }
-        let retried = again.into_iter().map(|(at, sent, error)| async move {
+        let retried = again.into_iter().map(|(at, failed)| async move {
             let op = &ops[at];
-            let retry = Retry::new(op.is_write, ticket.first + at as u64);
-            let failed = Some((sent, error));
+            let retry = Retry::new(
+                matches!(op.body, RequestBody::Write(_)),
+                ticket.first + at as u64,
+            );
             let target = RouteTarget::Key(&op.key);
-            let done = self.run_target(target, &op.body, 0, retry, deadline, failed);
+            let done = self.run_target(target, &op.body, 0, retry, deadline, Some(failed));
             let reply = done.await.map_err(RequestError::of_key);
             let answer = match (&reply, &op.body) {
                 (Err(error), RequestBody::Write(encoded)) if error.is_stale_id() => {
                     self.write_with_new_id(encoded, deadline).await
                 }
-                _ => answer_of(op, reply),
+                _ => reply.and_then(|reply| answer_of(op, reply)),
             };
             (at, answer)
         });
@@ -152,64 +143,37 @@ impl Router {
         due: &[usize],
         now: Instant,
         deadline: Instant,
-    ) -> Vec<(usize, First)> {
-        let Some(table) = self.table() else {
-            let nowhere = |at: &usize| (*at, First::Failed(None, AttemptError::NoGroup));
-            return due.iter().map(nowhere).collect();
-        };
-        let mut firsts = Vec::with_capacity(due.len());
-        let mut by_node: HashMap<NodeId, Vec<(usize, Sent, Request)>> = HashMap::new();
-        for at in due {
-            match self.plan(&table, &ops[*at], now, deadline) {
-                Some((sent, request)) => {
-                    let together = by_node.entry(sent.node).or_default();
-                    together.push((*at, sent, request));
-                }
-                None => firsts.push((*at, First::Failed(None, AttemptError::NoGroup))),
-            }
-        }
-        for together in by_node.into_values() {
-            let Some((_, handle)) = together
-                .first()
-                .and_then(|(_, sent, _)| table.node(sent.node))
-            else {
+    ) -> Vec<(usize, Submission)> {
+        let table = self.table();
+        let (mut firsts, mut by_node) = (Vec::with_capacity(due.len()), HashMap::new());
+        for &at in due {
+            let route = table.as_ref().and_then(|table| {
+                let group = table.route(&ops[at].key)?;
+                Some((table, group.id(), table.pick(group, None)?))
+            });
+            let Some((table, group, (node, handle))) = route else {
+                firsts.push((at, Err((None, AttemptError::NoGroup))));
                 continue;
             };
-            let mut sents = Vec::with_capacity(together.len());
-            let requests = together.into_iter().map(|(at, sent, request)| {
-                sents.push((at, sent));
-                request
+            let no_requests = (handle, Vec::new(), Vec::new());
+            let (_, requests, attempts) = by_node.entry(node).or_insert(no_requests);
+            requests.push(self.request(table, group, &ops[at].body, 0, now, deadline));
+            let sent = Sent {
+                table: table.clone(),
+                group,
+                node,
+                kind: TrackedKind::of(&ops[at].body),
+            };
+            attempts.push((at, sent));
+        }
+        for (handle, requests, attempts) in by_node.into_values() {
+            let mut attempts = attempts.into_iter();
+            handle.submit_many(requests.into_iter(), |pending| {
+                let attempt = attempts.next();
+                firsts.extend(attempt.map(|(at, sent)| (at, sent.submitted(pending))));
             });
-            let mut submitted = Vec::with_capacity(requests.len());
-            handle.submit_many(requests, |pending| submitted.push(pending));
-            for ((at, sent), pending) in sents.into_iter().zip(submitted) {
-                let first = match pending {
-                    Ok(pending) => First::Pending(sent, pending),
-                    Err(error) => First::Failed(Some(sent), AttemptError::Call(error)),
-                };
-                firsts.push((at, first));
-            }
         }
         firsts
-    }
-
-    fn plan(
-        &self,
-        table: &Arc<RoutingTable>,
-        op: &Prepared,
-        now: Instant,
-        deadline: Instant,
-    ) -> Option<(Sent, Request)> {
-        let group = table.route(&op.key)?;
-        let (node, _) = table.pick(group, None)?;
-        let request = self.request(table, group.id(), &op.body, 0, now, deadline);
-        let sent = Sent {
-            table: table.clone(),
-            group: group.id(),
-            node,
-            kind: TrackedKind::of(&op.body),
-        };
-        Some((sent, request))
     }
 }
 
@@ -218,39 +182,32 @@ fn prepare(ops: Vec<Op>, ticket: &SequenceTicket<'_>, rules_version: u64) -> Vec
     ops.into_iter()
         .enumerate()
         .map(|(at, op)| {
-            let (key, body, is_write) = match op {
+            let (key, body) = match op {
                 Op::Write(mut write) => {
                     write.id = Some(ticket.id(at as u64));
                     write.rules_version = rules_version;
                     let encoded = write.encode_to_vec();
-                    (write.key, RequestBody::Write(encoded.into()), true)
+                    (write.key, RequestBody::Write(encoded.into()))
                 }
                 Op::Get { key } => {
                     let get = shard::Get {
                         key: key.clone(),
                         ..shard::Get::default()
                     };
-                    (key, RequestBody::Get(get), false)
+                    (key, RequestBody::Get(get))
                 }
             };
             let before = turns.entry(key.clone()).or_insert(0);
             let turn = *before;
             *before += 1;
-            Prepared {
-                key,
-                body,
-                is_write,
-                turn,
-            }
+            Prepared { key, body, turn }
         })
         .collect()
 }
 
-fn answer_of(op: &Prepared, reply: Result<shard::Reply, Error>) -> Result<OpAnswer, Error> {
-    let reply = reply?;
-    Ok(if op.is_write {
-        OpAnswer::Written(written(reply)?)
-    } else {
-        OpAnswer::Read(read(reply)?)
-    })
+fn answer_of(op: &Prepared, reply: shard::Reply) -> Result<OpAnswer, Error> {
+    match op.body {
+        RequestBody::Write(_) => written(reply).map(OpAnswer::Written),
+        _ => read(reply).map(OpAnswer::Read),
+    }
 }

@@ -6,7 +6,6 @@ use caucus_api::{ReplyBody, RequestBody};
 use caucus_ring::Revision;
 use tokio::time::Instant;
 
-use crate::attempt::RouteTarget;
 use crate::retry::Retry;
 use crate::router::unexpected_reply;
 use crate::{Error, Outcome, Read, Router};
@@ -44,9 +43,7 @@ impl Router {
             ..shard::Get::default()
         });
         let retry = Retry::new(false, key.len() as u64);
-        let reply = self
-            .run(RouteTarget::Key(&key), &body, at_least.0, retry, deadline)
-            .await?;
+        let reply = self.run(&key, &body, at_least.0, retry, deadline).await?;
         read(reply)
     }
 
@@ -88,7 +85,7 @@ impl Router {
             }
         }
         let retry = Retry::new(false, key.len() as u64);
-        let call = self.run(RouteTarget::Key(key), body, at_least.0, retry, deadline);
+        let call = self.run(key, body, at_least.0, retry, deadline);
         // This path is boxed to keep the common future small.
         Box::pin(call).await
     }
@@ -136,9 +133,7 @@ impl Router {
             limit: u32::try_from(limit).unwrap_or(u32::MAX),
         });
         let retry = Retry::new(false, key.len() as u64);
-        let reply = self
-            .run(RouteTarget::Key(&key), &body, 0, retry, deadline)
-            .await?;
+        let reply = self.run(&key, &body, 0, retry, deadline).await?;
         match reply.body {
             Some(ReplyBody::Changes(changes)) => Ok((changes, Revision(reply.revision))),
             Some(_) | None => Err(unexpected_reply(Outcome::Read)),

@@ -186,37 +186,28 @@ impl Router {
                 true => deadline,
                 false => deadline.min(Instant::now() + ATTEMPT_MAX),
             };
-            failed = match self
-                .send_to_replica(table, (group, node), body, until)
-                .await
-            {
+            let sent = self.send_to_replica(table, (group, node), body, until);
+            failed = match sent.await {
                 Ok(reply) => return Ok(reply),
-                Err(AttemptError::Failure(Failure::Moved { .. } | Failure::Rules)) => {
-                    return Err(RequestError::Stale { is_unknown: false });
-                }
                 Err(failed) => failed,
             };
-            if let AttemptError::Failure(Failure::Compacted { .. } | Failure::Invalid(_)) = failed {
-                return Err(RequestError::Failed(given_up(failed)));
-            }
-            if matches!(&failed, AttemptError::Failure(failure) if failure.is_too_many_listings()) {
-                overloaded.get_or_insert(node);
+            match &failed {
+                AttemptError::Failure(
+                    Failure::Moved { .. }
+                    | Failure::Rules
+                    | Failure::Compacted { .. }
+                    | Failure::Invalid(_),
+                ) => return Err(request_error(failed)),
+                AttemptError::Failure(failure) if failure.is_too_many_listings() => {
+                    overloaded.get_or_insert(node);
+                }
+                _ => {}
             }
         }
         // No replica had capacity within a short attempt, so the listing queues at the nearest one until its deadline.
-        if let Some(node) = overloaded {
-            failed = match self
-                .send_to_replica(table, (group, node), body, deadline)
-                .await
-            {
-                Ok(reply) => return Ok(reply),
-                Err(AttemptError::Failure(Failure::Moved { .. } | Failure::Rules)) => {
-                    return Err(RequestError::Stale { is_unknown: false });
-                }
-                Err(failed) => failed,
-            };
-        }
-        Err(RequestError::Failed(given_up(failed)))
+        let node = overloaded.ok_or_else(|| request_error(failed))?;
+        let queued = self.send_to_replica(table, (group, node), body, deadline);
+        queued.await.map_err(request_error)
     }
 
     async fn send_to_replica(
@@ -338,6 +329,15 @@ fn groups_of(table: &RoutingTable, spans: &[Span]) -> BTreeSet<GroupId> {
             .map(|(group, _)| group),
     );
     groups
+}
+
+fn request_error(failed: AttemptError) -> RequestError {
+    match failed {
+        AttemptError::Failure(Failure::Moved { .. } | Failure::Rules) => {
+            RequestError::Stale { is_unknown: false }
+        }
+        failed => RequestError::Failed(given_up(failed)),
+    }
 }
 
 /// Converts the error of the last attempt into the caller's error.

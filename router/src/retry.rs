@@ -53,7 +53,7 @@ pub(crate) enum RetryStep {
 }
 
 /// The retry state of one request.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Retry {
     is_write: bool,
     /// The jitter seed, which spreads out the retries of requests that failed together.
@@ -81,15 +81,7 @@ impl Retry {
         Retry {
             is_write,
             seed,
-            pauses: 0,
-            move_polls: 0,
-            redirects: 0,
-            timeouts: 0,
-            unknown: false,
-            seen: None,
-            is_redirected: false,
-            no_op_mode: NoOpMode::Execute,
-            may_queue: false,
+            ..Retry::default()
         }
     }
 

@@ -6,11 +6,10 @@
 mod pieces;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use bytes::Bytes;
 use caucus_api::shard::{
-    NoOpMode, Participant, Position, Prepare, RequestId, Span, Txn, TxnDone, Write,
+    NoOpMode, Participant, Position, Prepare, Reply, RequestId, Span, Txn, TxnDone, Write,
 };
 use caucus_api::txn::{always_changes, reads_only};
 use caucus_api::{ReplyBody, RequestBody, TxnOp, WriteAction};
@@ -22,7 +21,6 @@ use tokio::time::Instant;
 use crate::attempt::{RequestError, RouteTarget};
 use crate::lease_attach::{OPENINGS_MAX, is_lease_missing, is_not_open};
 use crate::retry::Retry;
-use crate::route::RoutingTable;
 use crate::router::{IDS_MAX, unexpected_reply};
 use crate::{Error, IdempotencyKey, Outcome, Router};
 
@@ -50,14 +48,6 @@ struct TxnIdentity {
     /// The minimum revision at which a read-only transaction reads.
     at_least: Revision,
     no_op_mode: NoOpMode,
-}
-
-/// The routing of a transaction under one map.
-struct TxnRoute {
-    home: GroupId,
-    is_cross_group: bool,
-    /// The encoded write.
-    write: Bytes,
 }
 
 impl Router {
@@ -204,55 +194,41 @@ impl Router {
         loop {
             let failed = match self.table() {
                 None => RequestError::Stale { is_unknown: false },
-                Some(table) => match self.txn_by(&table, txn, under, &retry, deadline).await {
-                    Ok(transacted) => return Ok(transacted),
-                    Err(failed) => {
-                        // This attempt may have been executed.
-                        under.no_op_mode = NoOpMode::Execute;
-                        failed
+                Some(table) => {
+                    let (home, is_cross_group, write) = plan(table.map(), txn, under);
+                    let (target, body) =
+                        (RouteTarget::Group(&table, home), RequestBody::Write(write));
+                    let retry = retry.clone().with_queueing(is_cross_group);
+                    let retry = retry.with_no_op_mode(under.no_op_mode);
+                    // A later attempt must not be skipped, because this one may have been executed.
+                    under.no_op_mode = NoOpMode::Execute;
+                    let sent =
+                        self.run_target(target, &body, under.at_least.0, retry, deadline, None);
+                    match sent.await {
+                        Ok(reply) => return transacted(reply),
+                        Err(failed) => failed,
                     }
-                },
+                }
             };
             self.pause_for_map(failed, &mut retry, deadline).await?;
         }
     }
+}
 
-    async fn txn_by(
-        &self,
-        table: &Arc<RoutingTable>,
-        txn: &mut Txn,
-        under: TxnIdentity,
-        retry: &Retry,
-        deadline: Instant,
-    ) -> Result<Option<Transacted>, RequestError> {
-        let plan = plan(table.map(), txn, under);
-        let body = RequestBody::Write(plan.write);
-        let target = RouteTarget::Group(table, plan.home);
-        let retry = retry.clone().with_queueing(plan.is_cross_group);
-        let sent = self.run_target(
-            target,
-            &body,
-            under.at_least.0,
-            retry.with_no_op_mode(under.no_op_mode),
-            deadline,
-            None,
-        );
-        let reply = sent.await?;
-        let revision = Revision(reply.revision);
-        match reply.body {
-            Some(ReplyBody::Txn(done)) => Ok(Some(Transacted {
-                done,
-                revision,
-                position: reply.position,
-            })),
-            Some(ReplyBody::Skipped(_)) => Ok(None),
-            Some(_) | None => Err(RequestError::Failed(unexpected_reply(Outcome::Unknown))),
-        }
+fn transacted(reply: Reply) -> Result<Option<Transacted>, Error> {
+    match reply.body {
+        Some(ReplyBody::Txn(done)) => Ok(Some(Transacted {
+            done,
+            revision: Revision(reply.revision),
+            position: reply.position,
+        })),
+        Some(ReplyBody::Skipped(_)) => Ok(None),
+        Some(_) | None => Err(unexpected_reply(Outcome::Unknown)),
     }
 }
 
-/// Fills in the vnodes of all spans and determines the participants.
-fn plan(map: &ClusterMap, txn: &mut Txn, under: TxnIdentity) -> TxnRoute {
+/// Fills in the vnodes of all spans. Returns the home group, whether other groups participate, and the encoded write.
+fn plan(map: &ClusterMap, txn: &mut Txn, under: TxnIdentity) -> (GroupId, bool, Bytes) {
     let key = smallest_key(txn);
     let home = map.home(&key);
     let shares = shares(map, txn, home);
@@ -286,11 +262,7 @@ fn plan(map: &ClusterMap, txn: &mut Txn, under: TxnIdentity) -> TxnRoute {
     {
         *txn = lent;
     }
-    TxnRoute {
-        home,
-        is_cross_group,
-        write: encoded,
-    }
+    (home, is_cross_group, encoded)
 }
 
 /// Fills in the vnodes of all spans, and returns each group's share, or `None` if `home` has all keys.

@@ -9,7 +9,6 @@ use caucus_ring::Revision;
 use prost::Message;
 use tokio::time::Instant;
 
-use crate::attempt::RouteTarget;
 use crate::lease_attach::{OPENINGS_MAX, is_not_open};
 use crate::retry::Retry;
 use crate::router::{IDS_MAX, unexpected_reply};
@@ -78,9 +77,7 @@ impl Router {
             write.fingerprint = name.fingerprint();
             let body = RequestBody::Write(write.encode_to_vec().into());
             let retry = Retry::new(true, id.sequence);
-            return self
-                .run(RouteTarget::Key(&key), &body, 0, retry, deadline)
-                .await;
+            return self.run(&key, &body, 0, retry, deadline).await;
         }
         let mut ids = 1;
         loop {
@@ -88,8 +85,7 @@ impl Router {
             write.id = Some(ticket.id(0));
             let body = RequestBody::Write(write.encode_to_vec().into());
             let retry = Retry::new(true, ticket.first).with_no_op_mode(no_op_mode);
-            let target = RouteTarget::Key(&key);
-            match self.run(target, &body, 0, retry, deadline).await {
+            match self.run(&key, &body, 0, retry, deadline).await {
                 // A long-idle router has a stale stamp. The rejection carried a newer revision, and the write can no
                 // longer be applied under its old id.
                 Err(error) if error.is_stale_id() && ids < IDS_MAX && self.newer(&ticket) => {

@@ -13,7 +13,7 @@ use caucus_planted as planted;
 use caucus_ring::{Epoch, GroupId, NodeId};
 use prost::Message;
 use tokio::time::error::Elapsed;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::failure_streak::TrackedKind;
 use crate::retry::{AttemptError, Retry, RetryStep};
@@ -61,18 +61,34 @@ pub(crate) struct Sent {
     pub(crate) kind: Option<TrackedKind>,
 }
 
+/// A failed attempt, with its destination if it had one.
+pub(crate) type FailedAttempt = (Option<Sent>, AttemptError);
+
+/// An attempt that is queued on a link, or the reason why it is not.
+pub(crate) type Submission = Result<(Sent, Pending), FailedAttempt>;
+
+impl Sent {
+    /// Combines the attempt with the result of its submission.
+    pub(crate) fn submitted(self, pending: Result<Pending, CallError>) -> Submission {
+        match pending {
+            Ok(pending) => Ok((self, pending)),
+            Err(error) => Err((Some(self), AttemptError::Call(error))),
+        }
+    }
+}
+
 impl Router {
-    /// Like [`run_target`](Self::run_target), for a target that is resolved with the latest map.
+    /// Like [`run_target`](Self::run_target), for the owner of a key.
     pub(crate) async fn run(
         &self,
-        target: RouteTarget<'_>,
+        key: &Bytes,
         body: &RequestBody,
         at_least: u64,
         retry: Retry,
         deadline: Instant,
     ) -> Result<Reply, Error> {
         let _open = self.count_as_open(1);
-        let done = self.run_target(target, body, at_least, retry, deadline, None);
+        let done = self.run_target(RouteTarget::Key(key), body, at_least, retry, deadline, None);
         done.await.map_err(RequestError::of_key)
     }
 
@@ -90,52 +106,44 @@ impl Router {
         at_least: u64,
         mut retry: Retry,
         deadline: Instant,
-        failed: Option<(Option<Sent>, AttemptError)>,
+        mut failed: Option<FailedAttempt>,
     ) -> Result<Reply, RequestError> {
         let mut body = std::borrow::Cow::Borrowed(body);
-        let mut wanted = None;
-        if let Some((sent, error)) = failed {
-            let is_rules_mismatch = is_rules_mismatch(&error);
-            let next = self.after_error(target, sent, error, &mut retry, deadline);
-            wanted = Box::pin(next).await?;
-            if is_rules_mismatch {
-                body = std::borrow::Cow::Owned(self.with_current_rules(&body));
-            }
-        }
         loop {
-            let now = Instant::now();
-            let attempt_input = (&*body, retry.no_op_mode());
-            let (sent, error) =
-                match self.submit(target, attempt_input, at_least, wanted, now, deadline) {
-                    Err(failed) => failed,
-                    Ok((sent, pending)) => {
-                        let limit = self.shared.options.attempt_timeout;
-                        let extended = match slow::is_scan(&body) || retry.may_queue() {
-                            true => Some(deadline),
-                            false => retry.extended_limit(limit).map(|it| deadline.min(now + it)),
-                        };
-                        let answer = match extended {
-                            Some(ends) => {
-                                Box::pin(self.await_slow(&sent, pending, &mut retry, ends)).await
-                            }
-                            None => timeout_at(deadline.min(now + limit), pending).await,
-                        };
-                        match self.judge(&sent, answer, now) {
-                            Ok(reply) => return Ok(reply),
-                            Err(error) => (Some(sent), error),
+            let mut wanted = None;
+            if let Some((sent, error)) = failed {
+                let is_rules_mismatch = matches!(error, AttemptError::Failure(Failure::Rules));
+                // This rare path is boxed to keep the common future small.
+                let next = self.after_error(target, sent, error, &mut retry, deadline);
+                wanted = Box::pin(next).await?;
+                if is_rules_mismatch {
+                    body = std::borrow::Cow::Owned(self.with_current_rules(&body));
+                }
+                if planted::is(planted::RETRIED_UNDER_NEW_ID) {
+                    body = std::borrow::Cow::Owned(self.renamed(&body));
+                }
+            }
+            let (now, input) = (Instant::now(), (&*body, retry.no_op_mode()));
+            failed = match self.submit(target, input, at_least, wanted, now, deadline) {
+                Err(failed) => Some(failed),
+                Ok((sent, pending)) => {
+                    let limit = self.shared.options.attempt_timeout;
+                    let extended = match slow::is_scan(&body) || retry.may_queue() {
+                        true => Some(deadline),
+                        false => retry.extended_limit(limit).map(|it| deadline.min(now + it)),
+                    };
+                    let answer = match extended {
+                        Some(ends) => {
+                            Box::pin(self.await_slow(&sent, pending, &mut retry, ends)).await
                         }
+                        None => timeout_at(deadline.min(now + limit), pending).await,
+                    };
+                    match self.judge(&sent, answer, now) {
+                        Ok(reply) => return Ok(reply),
+                        Err(error) => Some((Some(sent), error)),
                     }
-                };
-            let is_rules_mismatch = is_rules_mismatch(&error);
-            // This rare path is boxed to keep the common future small.
-            let next = self.after_error(target, sent, error, &mut retry, deadline);
-            wanted = Box::pin(next).await?;
-            if is_rules_mismatch {
-                body = std::borrow::Cow::Owned(self.with_current_rules(&body));
-            }
-            if planted::is(planted::RETRIED_UNDER_NEW_ID) {
-                body = std::borrow::Cow::Owned(self.renamed(&body));
-            }
+                }
+            };
         }
     }
 
@@ -172,20 +180,7 @@ impl Router {
     }
 
     /// Selects the group and node, and queues the request on that node's link.
-    pub(crate) fn send(
-        &self,
-        target: RouteTarget<'_>,
-        body: &RequestBody,
-        at_least: u64,
-        wanted: Option<NodeId>,
-        now: Instant,
-        deadline: Instant,
-    ) -> Result<(Sent, Pending), (Option<Sent>, AttemptError)> {
-        let attempt_input = (body, NoOpMode::Execute);
-        self.submit(target, attempt_input, at_least, wanted, now, deadline)
-    }
-
-    fn submit(
+    pub(crate) fn submit(
         &self,
         target: RouteTarget<'_>,
         (body, no_op_mode): (&RequestBody, NoOpMode),
@@ -193,7 +188,7 @@ impl Router {
         wanted: Option<NodeId>,
         now: Instant,
         deadline: Instant,
-    ) -> Result<(Sent, Pending), (Option<Sent>, AttemptError)> {
+    ) -> Submission {
         let table = match target {
             RouteTarget::Key(_) => self.table().ok_or((None, AttemptError::NoGroup))?,
             RouteTarget::Group(table, _) => table.clone(),
@@ -202,12 +197,9 @@ impl Router {
             RouteTarget::Key(key) => table.route(key),
             RouteTarget::Group(_, group) => table.group(group).filter(|group| group.can_serve()),
         };
-        let Some(group) = group else {
-            return Err((None, AttemptError::NoGroup));
-        };
-        let Some((node, handle)) = table.pick(group, wanted) else {
-            return Err((None, AttemptError::NoGroup));
-        };
+        let group = group.ok_or((None, AttemptError::NoGroup))?;
+        let picked = table.pick(group, wanted);
+        let (node, handle) = picked.ok_or((None, AttemptError::NoGroup))?;
         let mut request = self.request(&table, group.id(), body, at_least, now, deadline);
         request.set_no_op_mode(no_op_mode);
         // A read-only transaction names its revision, and needs no grant.
@@ -222,10 +214,7 @@ impl Router {
             node,
             kind,
         };
-        match submitted {
-            Ok(pending) => Ok((sent, pending)),
-            Err(error) => Err((Some(sent), AttemptError::Call(error))),
-        }
+        sent.submitted(submitted)
     }
 
     /// Lets the hop to the leader carry half of the oracle round, if the leader has invited that (protocols.md §2).
@@ -374,10 +363,7 @@ impl Router {
     /// Waits at most `pause` for a map newer than `used`. The router already subscribes to maps, so an explicit request
     /// would only delay the update.
     pub(crate) async fn await_newer(&self, used: Epoch, pause: std::time::Duration) {
-        tokio::select! {
-            () = self.shared.maps.reach(Epoch(used.0 + 1)) => {}
-            () = sleep(pause) => {}
-        }
+        _ = timeout(pause, self.shared.maps.reach(Epoch(used.0 + 1))).await;
     }
 
     /// Waits for a map of `epoch`. If the router already has one, the group is lagging, and this only backs off.
@@ -388,10 +374,7 @@ impl Router {
             return;
         }
         maps.refresh(epoch);
-        tokio::select! {
-            () = maps.reach(epoch) => {}
-            () = sleep(pause) => {}
-        }
+        _ = timeout(pause, maps.reach(epoch)).await;
     }
 }
 
@@ -407,11 +390,6 @@ fn decode_write(body: &RequestBody) -> Option<Write> {
         RequestBody::Write(encoded) => Write::decode(encoded.clone()).ok(),
         _ => None,
     }
-}
-
-/// Returns whether the group rejected the request for its routing rules version.
-fn is_rules_mismatch(error: &AttemptError) -> bool {
-    matches!(error, AttemptError::Failure(Failure::Rules))
 }
 
 /// Updates the group's leader hint from a failed attempt, and returns the node to try instead.

@@ -8,7 +8,7 @@
 use std::pin::pin;
 
 use bytes::Bytes;
-use caucus_api::shard::{List, Reply};
+use caucus_api::shard::{List, NoOpMode, Reply};
 use caucus_api::{ReplyBody, RequestBody};
 use caucus_client::{CallError, Pending};
 use caucus_ring::VnodeSet;
@@ -82,8 +82,9 @@ impl Router {
         if group.has_passed_probe(sent.node, now) {
             return true;
         }
-        let body = probe(&VnodeSet::new());
-        let Ok((to, pending)) = self.send(target, &body, 0, Some(sent.node), now, deadline) else {
+        let input = (&probe(&VnodeSet::new()), NoOpMode::Execute);
+        let Ok((to, pending)) = self.submit(target, input, 0, Some(sent.node), now, deadline)
+        else {
             return false;
         };
         let is_listed = |reply: Reply| matches!(reply.body, Some(ReplyBody::Listed(_)));

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_api::shard::{Follow, Followed, Interest, List, Replay};
+use caucus_api::shard::{Follow, Followed, Interest, List, NoOpMode, Replay};
 use caucus_api::{Failure, ReplyBody, RequestBody};
 use caucus_client::Pending;
 use caucus_ring::{GroupId, NodeId};
@@ -85,11 +85,11 @@ impl Router {
             });
         };
         follow.wait_ms = WAIT.as_millis() as u32;
-        let body = RequestBody::Follow(follow);
+        let input = (&RequestBody::Follow(follow), NoOpMode::Execute);
         let sent_at = Instant::now();
         let deadline = sent_at + RESPONSE_LIMIT;
         let target = RouteTarget::Group(&table, group);
-        match self.send(target, &body, 0, wanted, sent_at, deadline) {
+        match self.submit(target, input, 0, wanted, sent_at, deadline) {
             Ok((sent, pending)) => Ok(PendingFollow {
                 sent,
                 pending,
