@@ -9,7 +9,7 @@ use caucus_api::limits::PAGE_BYTES_MAX;
 use caucus_api::shard::{self, Filter, Item, ReadMode, Record, Reply};
 use caucus_api::{ReplyBody, RequestBody};
 use caucus_planted as planted;
-use caucus_ring::{GroupId, Revision, VnodeRanges};
+use caucus_ring::{Revision, VnodeRanges};
 use futures::future::{BoxFuture, try_join_all};
 use tokio::time::Instant;
 
@@ -80,6 +80,16 @@ pub struct Page {
     pub beside: Option<Box<Record>>,
 }
 
+/// One attempt to read a page, with one routing table.
+#[derive(Clone, Copy)]
+struct PageQuery<'a> {
+    router: &'a Router,
+    table: &'a Arc<RoutingTable>,
+    listing: &'a Listing,
+    at_least: Revision,
+    deadline: Instant,
+}
+
 impl Router {
     /// Reads one page of a range from all groups that can hold its keys.
     ///
@@ -95,43 +105,38 @@ impl Router {
         at_least: Revision,
         deadline: Instant,
     ) -> BoxFuture<'a, Result<Page, Error>> {
-        Box::pin(self.list_all(listing, at_least, deadline))
-    }
-
-    async fn list_all(
-        &self,
-        listing: &Listing,
-        at_least: Revision,
-        deadline: Instant,
-    ) -> Result<Page, Error> {
-        if let Some(revision) = listing.revision.filter(|_| !listing.near) {
-            self.check_granted(revision, deadline).await?;
-        }
-        let mut retry = Retry::new(false, listing.start.len() as u64);
-        loop {
-            let failed = match self.table() {
-                None => RequestError::Stale { is_unknown: false },
-                Some(table) => match self.list_groups(&table, listing, at_least, deadline).await {
-                    Ok(replies) => {
-                        let mut page = page(replies, listing.limit, at_least)?;
-                        page.revision = listing.revision.unwrap_or(page.revision);
-                        return Ok(page);
+        Box::pin(async move {
+            if let Some(revision) = listing.revision.filter(|_| !listing.near) {
+                self.check_granted(revision, deadline).await?;
+            }
+            let mut retry = Retry::new(false, listing.start.len() as u64);
+            loop {
+                let replies = match &self.table() {
+                    None => Err(RequestError::Stale { is_unknown: false }),
+                    Some(table) => {
+                        let query = PageQuery {
+                            router: self,
+                            table,
+                            listing,
+                            at_least,
+                            deadline,
+                        };
+                        query.list_groups().await
                     }
-                    Err(failed) => failed,
-                },
-            };
-            self.pause_for_map(failed, &mut retry, deadline).await?;
-        }
+                };
+                match replies {
+                    Ok(replies) => return page(replies, listing, at_least),
+                    Err(failed) => self.pause_for_map(failed, &mut retry, deadline).await?,
+                }
+            }
+        })
     }
+}
 
+impl PageQuery<'_> {
     /// Queries the groups of the range.
-    async fn list_groups(
-        &self,
-        table: &Arc<RoutingTable>,
-        listing: &Listing,
-        at_least: Revision,
-        deadline: Instant,
-    ) -> Result<Vec<Reply>, RequestError> {
+    async fn list_groups(self) -> Result<Vec<Reply>, RequestError> {
+        let PageQuery { table, listing, .. } = self;
         let vnodes = table.map().route_range(&listing.start, &listing.end);
         let mut groups = table.map().split_by_group(&vnodes);
         if groups.is_empty() && listing.revision.is_some() {
@@ -141,32 +146,25 @@ impl Router {
         }
         let is_snapshot =
             listing.revision.is_some() || planted::is(planted::SPLIT_LISTING_NOT_ATOMIC);
-        let limits = (at_least, deadline);
         match !is_snapshot && split::spans_ranges(&groups) {
             // This rare path is boxed to keep the common future small.
-            true => Box::pin(self.list_snapshot(table, groups, listing, limits)).await,
-            false => self.query_groups(table, groups, listing, limits).await,
+            true => Box::pin(self.list_snapshot(groups)).await,
+            false => self.query_groups(groups).await,
         }
     }
 
     /// Queries groups and returns their replies. Without a revision, each group responds at its own highest revision,
     /// which may be far below a key returned by another group. Such a response is not known to be complete up to that
     /// key's revision, so the group is queried again with that revision as the minimum.
-    async fn query_groups(
-        &self,
-        table: &Arc<RoutingTable>,
-        groups: Vec<split::GroupPart>,
-        listing: &Listing,
-        (at_least, deadline): (Revision, Instant),
-    ) -> Result<Vec<Reply>, RequestError> {
+    async fn query_groups(self, groups: Vec<split::GroupPart>) -> Result<Vec<Reply>, RequestError> {
+        let PageQuery { table, listing, .. } = self;
         let only = |(_, keys): &split::GroupPart| keys.vnodes().only();
         let shared = groups.first().and_then(only).filter(|_| groups.len() > 1);
         if listing.revision.is_some()
             && shared.is_some()
             && groups.iter().all(|part| only(part) == shared)
         {
-            return Box::pin(self.list_in_order(table, groups, listing, (at_least, deadline)))
-                .await;
+            return Box::pin(self.list_in_order(groups)).await;
         }
         let parts = groups.len();
         let is_buffered = parts > 1 && listing.revision.is_some() && !listing.count_only;
@@ -177,8 +175,8 @@ impl Router {
             if let Some(rest) = rest {
                 return Ok(rest);
             }
-            let reply = self.list_group(table, group, vnodes, parts, listing, at_least, deadline);
-            let reply = reply.await?;
+            let query = PageQuery { at_least, ..self };
+            let reply = query.list_group((group, vnodes), parts).await?;
             if let Some(ahead) = ahead {
                 ahead.keep(table.epoch(), group, &reply);
             }
@@ -187,7 +185,7 @@ impl Router {
         let first = groups
             .iter()
             .cloned()
-            .map(|group| send_request(group, at_least));
+            .map(|group| send_request(group, self.at_least));
         let mut replies = try_join_all(first).await?;
         if listing.revision.is_some() {
             return Ok(replies);
@@ -203,17 +201,13 @@ impl Router {
         Ok(replies)
     }
 
-    #[allow(clippy::too_many_arguments)]
     async fn list_group(
-        &self,
-        table: &Arc<RoutingTable>,
-        group: GroupId,
-        mut vnodes: VnodeRanges,
+        self,
+        (group, mut vnodes): split::GroupPart,
         parts: usize,
-        listing: &Listing,
-        at_least: Revision,
-        deadline: Instant,
     ) -> Result<Reply, RequestError> {
+        let (router, table, listing) = (self.router, self.table, self.listing);
+        let (at_least, deadline) = (self.at_least, self.deadline);
         // All pages name the group's whole part of a split vnode, because its page cache compares the sets.
         let split = table.map().splits().vnodes().intersection(vnodes.vnodes());
         vnodes.union_with(&table.map().owned_in(group, split));
@@ -238,20 +232,20 @@ impl Router {
             beside: listing.beside.clone(),
         });
         if listing.near {
-            return self
-                .send_to_any_replica(table, group, &body, deadline)
-                .await;
+            let near = router.send_to_any_replica(table, group, &body, deadline);
+            return near.await;
         }
         if parts == 1 && listing.revision.is_none() {
-            let local = self.read_locally((table, group), &body, listing.mode, at_least, deadline);
+            let local =
+                router.read_locally((table, group), &body, listing.mode, at_least, deadline);
             if let Some(reply) = local.await {
                 return Ok(reply);
             }
         }
         let retry = Retry::new(false, u64::from(group.0));
         let target = RouteTarget::Group(table, group);
-        self.run_target(target, &body, at_least.0, retry, deadline, None)
-            .await
+        let sent = router.run_target(target, &body, at_least.0, retry, deadline, None);
+        sent.await
     }
 }
 
@@ -264,8 +258,9 @@ fn newest_item(reply: &Reply) -> Option<u64> {
     records.map(|record| record.mod_revision).max()
 }
 
-fn page(replies: Vec<Reply>, limit: usize, at_least: Revision) -> Result<Page, Error> {
-    let revision = replies.iter().map(|reply| reply.revision).min();
+fn page(replies: Vec<Reply>, listing: &Listing, at_least: Revision) -> Result<Page, Error> {
+    let lowest = replies.iter().map(|reply| reply.revision).min();
+    let lowest = lowest.map_or(at_least, Revision);
     let mut pages = Vec::with_capacity(replies.len());
     let (mut count, mut bytes, mut hash, mut compacted) = (0, 0, 0_u64, 0);
     let mut beside = None;
@@ -282,11 +277,11 @@ fn page(replies: Vec<Reply>, limit: usize, at_least: Revision) -> Result<Page, E
             Some(_) | None => return Err(unexpected_reply(Outcome::Read)),
         }
     }
-    let merged = merge(pages, limit).ok_or_else(|| unexpected_reply(Outcome::Read))?;
+    let merged = merge(pages, listing.limit).ok_or_else(|| unexpected_reply(Outcome::Read))?;
     Ok(Page {
         items: merged.items,
         next: merged.next,
-        revision: revision.map_or(at_least, Revision),
+        revision: listing.revision.unwrap_or(lowest),
         count,
         bytes,
         hash,

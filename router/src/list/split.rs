@@ -4,18 +4,14 @@
 //! page that includes several of its groups is read at one revision. Within the directory, the ranges are in key order, so
 //! most pages need only the first group.
 
-use std::sync::Arc;
-
 use caucus_api::ReplyBody;
 use caucus_api::shard::Reply;
-use caucus_ring::{GroupId, Revision, VnodeRanges, VnodeSet};
+use caucus_ring::{GroupId, VnodeRanges, VnodeSet};
 use futures::future::try_join_all;
-use tokio::time::Instant;
 
-use super::Listing;
+use super::{Listing, PageQuery};
+use crate::Reason;
 use crate::attempt::RequestError;
-use crate::route::RoutingTable;
-use crate::{Reason, Router};
 
 /// A group, and its part of a listing.
 pub(super) type GroupPart = (GroupId, VnodeRanges);
@@ -34,27 +30,23 @@ pub(super) fn spans_ranges(groups: &[GroupPart]) -> bool {
     })
 }
 
-impl Router {
+impl PageQuery<'_> {
     /// Reads a listing without a revision at the last granted revision.
     pub(super) async fn list_snapshot(
-        &self,
-        table: &Arc<RoutingTable>,
+        self,
         groups: Vec<GroupPart>,
-        listing: &Listing,
-        (at_least, deadline): (Revision, Instant),
     ) -> Result<Vec<Reply>, RequestError> {
         loop {
-            let revision = self.granted(deadline).await.map_err(RequestError::Failed)?;
-            let snapshot = Listing {
+            let granted = self.router.granted(self.deadline).await;
+            let revision = granted.map_err(RequestError::Failed)?;
+            let listing = &Listing {
                 revision: Some(revision),
                 // The buffer serves one revision, and the next page has another.
                 read_ahead: None,
-                ..listing.clone()
+                ..self.listing.clone()
             };
-            match self
-                .query_groups(table, groups.clone(), &snapshot, (at_least, deadline))
-                .await
-            {
+            let snapshot = PageQuery { listing, ..self };
+            match snapshot.query_groups(groups.clone()).await {
                 // The client did not ask for this revision.
                 Err(RequestError::Failed(error))
                     if matches!(error.reason, Reason::Compacted { .. }) => {}
@@ -73,23 +65,13 @@ impl Router {
     /// Queries several groups that share one vnode: the group with the first keys, and then the others as far as the page
     /// needs them.
     pub(super) async fn list_in_order(
-        &self,
-        table: &Arc<RoutingTable>,
+        self,
         mut groups: Vec<GroupPart>,
-        listing: &Listing,
-        (at_least, deadline): (Revision, Instant),
     ) -> Result<Vec<Reply>, RequestError> {
+        let listing = self.listing;
         groups.sort_by(|one, other| first_key(one).cmp(first_key(other)));
-        let query = |(group, keys): &GroupPart, parts, listing| {
-            self.list_group(
-                table,
-                *group,
-                keys.clone(),
-                parts,
-                listing,
-                at_least,
-                deadline,
-            )
+        let query = |part: &GroupPart, parts, listing| {
+            PageQuery { listing, ..self }.list_group(part.clone(), parts)
         };
         let counting = Listing {
             limit: 1,
