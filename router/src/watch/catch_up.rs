@@ -1,12 +1,14 @@
 //! Catch-up: a group watch reads history on its own until it reaches its follower's position.
 
+use std::sync::Arc;
+
 use caucus_api::shard::Interest;
 use caucus_planted as planted;
 use caucus_ring::GroupId;
 use tokio::sync::{mpsc, oneshot};
 
-use super::follow::{FollowResponse, ReplayError};
-use crate::fan_out::event::{End, GroupWatchEnd, WatchUpdate};
+use crate::attempt::RequestError;
+use crate::fan_out::event::{End, Event, GroupWatchEnd, WatchUpdate};
 use crate::fan_out::group_watches::{GroupWatchId, GroupWatchSpec};
 use crate::fan_out::sender::Offered;
 use crate::fan_out::{Command, Promoted};
@@ -14,94 +16,54 @@ use crate::{Reason, Router};
 
 /// A group watch that is reading history.
 pub(super) struct CatchUp {
-    router: Router,
-    group: GroupId,
-    follower: mpsc::UnboundedSender<Command>,
-    group_watch: GroupWatchId,
-    spec: GroupWatchSpec,
+    pub(super) router: Router,
+    pub(super) group: GroupId,
+    pub(super) follower: mpsc::UnboundedSender<Command>,
+    pub(super) group_watch: GroupWatchId,
+    pub(super) spec: GroupWatchSpec,
 }
 
 impl CatchUp {
-    pub(super) fn new(
-        router: Router,
-        group: GroupId,
-        follower: mpsc::UnboundedSender<Command>,
-        group_watch: GroupWatchId,
-        spec: GroupWatchSpec,
-    ) -> CatchUp {
-        CatchUp {
-            router,
-            group,
-            follower,
-            group_watch,
-            spec,
-        }
-    }
-
-    /// Spawns the catch-up task for a new group watch.
-    pub(super) fn begin(self) {
+    /// Spawns the task that reads the events after `spec.after`. With `marks`, it first sends a progress notification for
+    /// that revision.
+    pub(super) fn spawn(self, marks: bool) {
         tokio::spawn(async move {
-            let ended = match self.refusal().await {
-                Some(end) => Some(end.into()),
-                None => self.run(self.spec.after, false).await,
+            let caught_up = tokio::select! {
+                biased;
+                caught_up = self.run(marks) => caught_up,
+                // The consumer is gone, and the group may be unavailable for a long time.
+                () = self.spec.sender.closed() => Err(lagging(self.spec.after)),
             };
-            self.ended(ended);
-        });
-    }
-
-    /// Spawns a catch-up task that resumes after revision `at`. With `marks`, it first sends a progress notification
-    /// for `at`.
-    pub(super) fn resume_from(self, at: u64, marks: bool) {
-        tokio::spawn(async move {
-            let ended = self.run(at, marks).await;
-            self.ended(ended);
-        });
-    }
-
-    fn ended(&self, end: Option<GroupWatchEnd>) {
-        if let Some(end) = end {
-            self.spec.sender.end(end);
-            let _ = self.follower.send(Command::Remove(self.group_watch));
-        }
-    }
-
-    /// Returns the reason why the watch cannot start at its revision, if any.
-    async fn refusal(&self) -> Option<End> {
-        if !self.spec.strict || planted::is(planted::COMPACTION_NOT_TOLD) {
-            return None;
-        }
-        let compacted = tokio::select! {
-            compacted = self.router.compacted(self.group) => compacted,
-            () = self.spec.sender.closed() => {
-                self.gone();
-                return None;
+            if let Err(end) = caught_up {
+                self.spec.sender.end(end);
+                // If the follower has exited, the group watch is already removed.
+                let _ = self.follower.send(Command::Remove(self.group_watch));
             }
-        };
-        match compacted {
+        });
+    }
+
+    /// Fails if the watch cannot start at its revision.
+    async fn check_start(&self) -> Result<(), End> {
+        if !self.spec.strict || planted::is(planted::COMPACTION_NOT_TOLD) {
+            return Ok(());
+        }
+        match self.router.compacted(self.group).await {
             Ok(revision) if self.spec.after + 1 < revision => {
                 planted::at(planted::WATCH_COMPACTED);
-                Some(End::Compacted { revision })
+                Err(End::Compacted { revision })
             }
-            Ok(_) => None,
-            // The following read detects the move again.
-            Err(ReplayError::Moved) => None,
-            Err(ReplayError::Failed(error)) => Some(end(error, self.spec.after)),
+            // The following read detects a move again.
+            Ok(_) | Err(RequestError::Stale { .. }) => Ok(()),
+            Err(RequestError::Failed(error)) => Err(end(error, self.spec.after)),
         }
     }
 
-    /// Reads history until the group watch is synced or its consumer is gone. Returns `Some` if the watch must end for
-    /// another reason.
-    async fn run(&self, mut at: u64, marks: bool) -> Option<GroupWatchEnd> {
+    /// Reads history until the group watch is synced or removed. Fails if the watch must end.
+    async fn run(&self, marks: bool) -> Result<(), GroupWatchEnd> {
+        self.check_start().await?;
+        let (mut at, rules) = (self.spec.after, self.spec.rules);
         if marks {
-            let mark = WatchUpdate::Events {
-                events: Vec::new(),
-                through: at,
-            };
-            match self.spec.sender.send(mark).await {
-                Offered::Taken => {}
-                Offered::Full => return Some(lagging(at)),
-                Offered::Gone => return self.gone(),
-            }
+            self.deliver(Vec::new(), (at, at)).await?;
         }
         let interest = Interest {
             span: Some(self.spec.span.clone()),
@@ -109,52 +71,36 @@ impl CatchUp {
         };
         loop {
             let (reply_sender, promoted) = oneshot::channel();
-            if self
-                .follower
-                .send(Command::Promote(self.group_watch, at, reply_sender))
-                .is_err()
-            {
-                return Some(lagging(at));
-            }
-            // A dropped sender means that the group watch was removed.
-            let through = match promoted.await.ok()? {
-                Promoted::Synced => return None,
-                Promoted::Behind(position) => position,
-                Promoted::Moved => return Some(GroupWatchEnd::moved(at + 1)),
+            let promote = Command::Promote(self.group_watch, at, reply_sender);
+            self.follower.send(promote).map_err(|_| lagging(at))?;
+            let through = match promoted.await {
+                // A dropped sender means that the group watch was removed.
+                Ok(Promoted::Synced) | Err(_) => return Ok(()),
+                Ok(Promoted::Behind(position)) => position,
+                Ok(Promoted::Moved) => return Err(GroupWatchEnd::moved(at + 1)),
             };
-            let rules = self.spec.rules;
             let read = self
                 .router
                 .replay(self.group, rules, &interest, (at, through));
-            let read = tokio::select! {
-                read = read => read,
-                // The consumer is gone, and the group may be unavailable for a long time.
-                () = self.spec.sender.closed() => return self.gone(),
-            };
-            let FollowResponse {
-                events, position, ..
-            } = match read {
-                Ok(follow_response) => follow_response,
-                Err(ReplayError::Moved) => return Some(GroupWatchEnd::moved(at + 1)),
-                Err(ReplayError::Failed(error)) => return Some(end(error, at).into()),
-            };
-            let reply_sender = WatchUpdate::Events {
-                events,
-                through: position,
-            };
-            match self.spec.sender.send(reply_sender).await {
-                Offered::Taken => at = position,
-                Offered::Full => return Some(lagging(at)),
-                Offered::Gone => return self.gone(),
-            }
+            let read = read.await.map_err(|failed| match failed {
+                RequestError::Stale { .. } => GroupWatchEnd::moved(at + 1),
+                RequestError::Failed(error) => end(error, at).into(),
+            })?;
+            self.deliver(read.events, (at, read.position)).await?;
+            at = read.position;
         }
     }
 
-    /// Removes the group watch after its consumer is gone.
-    fn gone(&self) -> Option<GroupWatchEnd> {
-        // If the follower has exited, the group watch is already removed.
-        let _ = self.follower.send(Command::Remove(self.group_watch));
-        None
+    async fn deliver(
+        &self,
+        events: Vec<Arc<Event>>,
+        (after, through): (u64, u64),
+    ) -> Result<(), GroupWatchEnd> {
+        let update = WatchUpdate::Events { events, through };
+        match self.spec.sender.send(update).await {
+            Offered::Taken => Ok(()),
+            Offered::Full | Offered::Gone => Err(lagging(after)),
+        }
     }
 }
 

@@ -52,13 +52,6 @@ pub(super) enum WatchError {
     },
 }
 
-/// The failure of a history read.
-pub(super) enum ReplayError {
-    /// The keys have moved to another group.
-    Moved,
-    Failed(Error),
-}
-
 /// The events and position in a leader's response.
 pub(super) struct FollowResponse {
     pub(super) events: Vec<Arc<Event>>,
@@ -162,7 +155,7 @@ impl Router {
         rules: u64,
         interest: &Interest,
         (after, through): (u64, u64),
-    ) -> Result<FollowResponse, ReplayError> {
+    ) -> Result<FollowResponse, RequestError> {
         let body = RequestBody::Replay(Replay {
             interests: vec![interest.clone()],
             after,
@@ -175,11 +168,11 @@ impl Router {
             Some(ReplyBody::Followed(followed)) => follow_response(followed),
             Some(_) | None => None,
         }
-        .ok_or_else(|| ReplayError::Failed(unexpected_reply(Outcome::Read)))
+        .ok_or_else(|| RequestError::Failed(unexpected_reply(Outcome::Read)))
     }
 
     /// Returns the compacted revision of a group.
-    pub(super) async fn compacted(&self, group: GroupId) -> Result<u64, ReplayError> {
+    pub(super) async fn compacted(&self, group: GroupId) -> Result<u64, RequestError> {
         // The range is empty, because only the response metadata is needed.
         let nowhere = Bytes::from_static(b"\0");
         let body = RequestBody::List(List {
@@ -193,25 +186,26 @@ impl Router {
             .await?
         {
             Some(ReplyBody::Listed(listed)) => Ok(listed.compacted),
-            Some(_) | None => Err(ReplayError::Failed(unexpected_reply(Outcome::Read))),
+            Some(_) | None => Err(RequestError::Failed(unexpected_reply(Outcome::Read))),
         }
     }
 
     /// Sends a request to a group's leader and retries transient errors indefinitely. `salt` seeds the backoff jitter.
-    /// `rules` is the routing rules version that the request is based on, if it depends on one.
+    /// `rules` is the routing rules version that the request is based on, if it depends on one. Fails as stale
+    /// if the keys have moved to another group.
     async fn retry_until_served(
         &self,
         group: GroupId,
         rules: Option<u64>,
         body: &RequestBody,
         salt: u64,
-    ) -> Result<Option<ReplyBody>, ReplayError> {
+    ) -> Result<Option<ReplyBody>, RequestError> {
         loop {
             let deadline = Instant::now() + REPLAY_TIMEOUT;
-            let no_map = || ReplayError::Failed(Error::no_map(Outcome::Read));
+            let no_map = || RequestError::Failed(Error::no_map(Outcome::Read));
             let table = self.table().ok_or_else(no_map)?;
             if rules.is_some_and(|rules| rules != table.map().rules().version()) {
-                return Err(ReplayError::Moved);
+                return Err(RequestError::Stale { is_unknown: false });
             }
             let target = RouteTarget::Group(&table, group);
             // The previous retry state ended with its deadline.
@@ -219,25 +213,15 @@ impl Router {
             let call = self.run_target(target, body, 0, retry, deadline, None);
             match call.await {
                 Ok(reply) => return Ok(reply.body),
-                Err(RequestError::Stale { .. }) => return Err(ReplayError::Moved),
-                Err(RequestError::Failed(error)) => match error.reason {
-                    Reason::Unavailable(_) | Reason::Busy(_) | Reason::Deadline => {}
-                    _ => return Err(ReplayError::Failed(error)),
-                },
+                Err(RequestError::Failed(Error {
+                    reason: Reason::Unavailable(_) | Reason::Busy(_) | Reason::Deadline,
+                    ..
+                })) => {}
+                Err(failed) => return Err(failed),
             }
         }
     }
-}
 
-fn follow_response(followed: Followed) -> Option<FollowResponse> {
-    Some(FollowResponse {
-        events: read(followed.events)?,
-        position: followed.position,
-        is_held: followed.is_held,
-    })
-}
-
-impl Router {
     fn watch_error(&self, group: GroupId, sent: Option<&Sent>, error: &AttemptError) -> WatchError {
         if self.is_gone(group) {
             return WatchError::Moved;
@@ -254,4 +238,12 @@ impl Router {
             next: next.or(other),
         }
     }
+}
+
+fn follow_response(followed: Followed) -> Option<FollowResponse> {
+    Some(FollowResponse {
+        events: read(followed.events)?,
+        position: followed.position,
+        is_held: followed.is_held,
+    })
 }

@@ -378,15 +378,20 @@ impl GroupFollower {
         for group_watch in group_watches {
             if let Some(spec) = self.group_watches.spec(*group_watch) {
                 router.shared.metrics.watch_demoted.increment(1);
-                let (group, at) = (self.group, from.max(spec.after));
-                let reading = CatchUp::new(
-                    router.clone(),
-                    group,
-                    follower.clone(),
-                    *group_watch,
-                    spec.clone(),
-                );
-                reading.resume_from(at, marks);
+                // The start revision was checked when the watch began.
+                let spec = GroupWatchSpec {
+                    after: from.max(spec.after),
+                    strict: false,
+                    ..spec.clone()
+                };
+                let catch_up = CatchUp {
+                    router: router.clone(),
+                    group: self.group,
+                    follower: follower.clone(),
+                    group_watch: *group_watch,
+                    spec,
+                };
+                catch_up.spawn(marks);
             }
         }
     }

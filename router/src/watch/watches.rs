@@ -276,7 +276,14 @@ impl Watches {
         follower
             .send(Command::Add(id, spec.clone()))
             .map_err(|_| gone())?;
-        CatchUp::new(self.router.clone(), group, follower.clone(), id, spec).begin();
+        let catch_up = CatchUp {
+            router: self.router.clone(),
+            group,
+            follower: follower.clone(),
+            group_watch: id,
+            spec,
+        };
+        catch_up.spawn(false);
         Ok(GroupWatch {
             follower,
             id,
