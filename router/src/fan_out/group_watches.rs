@@ -43,7 +43,19 @@ struct GroupWatch {
     ready: Vec<Arc<Event>>,
 }
 
+impl GroupWatch {
+    /// Offers an update to the consumer. A full queue makes the group watch unsynced.
+    fn offer(&mut self, events: Vec<Arc<Event>>, through: u64) -> Offered {
+        let through = through.max(self.spec.after);
+        let update = WatchUpdate::Events { events, through };
+        let offered = self.spec.sender.offer(update);
+        self.synced &= offered != Offered::Full;
+        offered
+    }
+}
+
 /// The watches of one span.
+#[derive(Default)]
 struct WatchedSpan {
     /// The span, without vnodes.
     span: Span,
@@ -103,9 +115,8 @@ fn vnodes(packed: &[u8]) -> VnodeRanges {
 pub(crate) struct GroupWatches {
     all: HashMap<GroupWatchId, GroupWatch>,
     interests: Interests<WatchedSpan>,
-    /// Updates not yet sent to the leader: the interest of an added or changed span, or `None` for a span that is no
-    /// longer watched.
-    unsent: HashMap<SpanKey, Option<Interest>>,
+    /// The spans, without vnodes, that were added, changed or removed since they were last sent to the leader.
+    unsent: HashSet<Span>,
     poll_intervals: PollIntervals,
 }
 
@@ -133,39 +144,26 @@ impl GroupWatches {
     /// Adds a group watch, which begins by catching up.
     pub(crate) fn add(&mut self, id: GroupWatchId, spec: GroupWatchSpec) {
         self.poll_intervals.add(spec.poll_interval);
-        let previous = spec.previous;
-        let packed = spec.span.vnodes.clone();
-        let here = || ExpectedVnodes {
-            vnodes: vnodes(&spec.span.vnodes),
-            by: 0,
-        };
-        let known = match self.interests.get_mut(&spec.span) {
-            Some(watched) => {
-                watched.group_watches.insert(id);
-                let known = watched.vnodes.entry(packed).or_insert_with(here);
-                known.by += 1;
-                let enough = known.by > 1 && (watched.previous || !previous);
-                watched.previous |= previous;
-                enough
-            }
-            None => {
-                let watched = WatchedSpan {
-                    span: Span {
-                        vnodes: Bytes::new(),
-                        ..spec.span.clone()
-                    },
-                    group_watches: HashSet::from([id]),
-                    vnodes: BTreeMap::from([(packed, ExpectedVnodes { by: 1, ..here() })]),
-                    previous,
-                    since_turn: 0,
-                };
-                self.interests.insert(&spec.span, watched);
-                false
-            }
-        };
-        if !known {
-            self.mark_unsent(&spec.span);
+        let span = without_vnodes(&spec.span);
+        if self.interests.get_mut(&span).is_none() {
+            let watched = WatchedSpan {
+                span: span.clone(),
+                ..WatchedSpan::default()
+            };
+            self.interests.insert(&span, watched);
         }
+        let watched = self.interests.get_mut(&span).expect("the span is present");
+        watched.group_watches.insert(id);
+        let known = watched.vnodes.entry(spec.span.vnodes.clone());
+        let known = known.or_insert_with_key(|packed| ExpectedVnodes {
+            vnodes: vnodes(packed),
+            by: 0,
+        });
+        known.by += 1;
+        if known.by == 1 || spec.previous && !watched.previous {
+            self.unsent.insert(span);
+        }
+        watched.previous |= spec.previous;
         let group_watch = GroupWatch {
             spec,
             synced: false,
@@ -174,31 +172,21 @@ impl GroupWatches {
         self.all.insert(id, group_watch);
     }
 
-    fn mark_unsent(&mut self, span: &Span) {
-        let watched = self.interests.get_mut(span);
-        let interest = watched.map(|watched| watched.interest());
-        self.unsent.insert(name(span), interest);
-    }
-
     pub(crate) fn remove(&mut self, id: GroupWatchId) -> Option<GroupWatchSpec> {
         let group_watch = self.all.remove(&id)?;
         self.poll_intervals.remove(group_watch.spec.poll_interval);
         let span = &group_watch.spec.span;
         if let Some(watched) = self.interests.get_mut(span) {
             watched.group_watches.remove(&id);
-            let mut is_last = false;
             if let Some(known) = watched.vnodes.get_mut(&span.vnodes) {
                 known.by -= 1;
-                is_last = known.by == 0;
-            }
-            if is_last {
-                watched.vnodes.remove(&span.vnodes);
+                if known.by == 0 {
+                    watched.vnodes.remove(&span.vnodes);
+                    self.unsent.insert(without_vnodes(span));
+                }
             }
             if watched.group_watches.is_empty() {
                 self.interests.remove(span);
-            }
-            if is_last {
-                self.mark_unsent(span);
             }
         }
         Some(group_watch.spec)
@@ -227,21 +215,23 @@ impl GroupWatches {
                 gone.extend(watched.group_watches.iter().filter(of).copied());
             }
         }
-        let gone = gone.into_iter().filter_map(|id| {
-            let is_synced = self.is_synced(id);
-            Some((self.remove(id)?, is_synced))
-        });
-        gone.collect()
+        self.take_matching(|id, _| gone.contains(&id))
     }
 
     /// Removes and returns all group watches, each with whether it was synced.
     pub(crate) fn take_all(&mut self) -> Vec<(GroupWatchSpec, bool)> {
-        let all: Vec<GroupWatchId> = self.all.keys().copied().collect();
-        let all = all.into_iter().filter_map(|id| {
-            let is_synced = self.is_synced(id);
-            Some((self.remove(id)?, is_synced))
-        });
-        all.collect()
+        self.take_matching(|_, _| true)
+    }
+
+    /// Removes and returns the group watches that match by their id and by whether they are synced.
+    fn take_matching(
+        &mut self,
+        matches: impl Fn(GroupWatchId, bool) -> bool,
+    ) -> Vec<(GroupWatchSpec, bool)> {
+        let all = self.all.iter().map(|(id, it)| (*id, it.synced));
+        let matching = Vec::from_iter(all.filter(|(id, is_synced)| matches(*id, *is_synced)));
+        let remove = |(id, is_synced)| Some((self.remove(id)?, is_synced));
+        matching.into_iter().filter_map(remove).collect()
     }
 
     pub(crate) fn spec(&self, id: GroupWatchId) -> Option<&GroupWatchSpec> {
@@ -254,10 +244,11 @@ impl GroupWatches {
         let Some(group_watch) = self.all.get(&id) else {
             return false;
         };
-        if self.unsent.contains_key(&name(&group_watch.spec.span)) {
+        let span = without_vnodes(&group_watch.spec.span);
+        if self.unsent.contains(&span) {
             return false;
         }
-        let watched = self.interests.get_mut(&group_watch.spec.span);
+        let watched = self.interests.get_mut(&span);
         watched.is_some_and(|watched| watched.since_turn <= answered + 1)
     }
 
@@ -279,23 +270,13 @@ impl GroupWatches {
     /// Takes up to `max` pending updates, to be sent in request `turn`.
     pub(crate) fn take_unsent(&mut self, max: usize, turn: u64) -> SpanUpdates {
         let mut changes = SpanUpdates::default();
-        let names: Vec<_> = self.unsent.keys().take(max).cloned().collect();
-        for key in names {
-            let span = |(start, end, range)| Span {
-                start,
-                end,
-                range,
-                ..Span::default()
-            };
-            match self.unsent.remove(&key) {
-                Some(Some(interest)) => {
-                    if let Some(watched) = self.interests.get_mut(&span(key)) {
-                        watched.since_turn = turn;
-                    }
-                    changes.add.push(interest);
+        for span in self.unsent.extract_if(|_| true).take(max) {
+            match self.interests.get_mut(&span) {
+                Some(watched) => {
+                    watched.since_turn = turn;
+                    changes.add.push(watched.interest());
                 }
-                Some(None) => changes.remove.push(span(key)),
-                None => {}
+                None => changes.remove.push(span),
             }
         }
         changes
@@ -304,8 +285,7 @@ impl GroupWatches {
     /// Marks all spans as unsent, so that the leader receives the full set.
     pub(crate) fn resend_all(&mut self) {
         let all = self.interests.iter();
-        let all = all.map(|(span, watched)| (name(&span), Some(watched.interest())));
-        self.unsent = all.collect();
+        self.unsent = all.map(|(_, watched)| watched.span.clone()).collect();
     }
 
     /// Dispatches the leader's events up to `through`. Returns the group watches whose queues are full, which become
@@ -363,17 +343,9 @@ impl GroupWatches {
                     .all(|event| event.revision > group_watch.spec.after),
                 "a watch must not repeat events that it has caught up on (protocols.md §7)"
             );
-            let through = through.max(group_watch.spec.after);
-            match group_watch
-                .spec
-                .sender
-                .offer(WatchUpdate::Events { events, through })
-            {
+            match group_watch.offer(events, through) {
                 Offered::Taken => {}
-                Offered::Full => {
-                    group_watch.synced = false;
-                    full.push(id);
-                }
+                Offered::Full => full.push(id),
                 Offered::Gone => gone.push(id),
             }
         }
@@ -387,48 +359,26 @@ impl GroupWatches {
         group_watches: &[GroupWatchId],
         through: u64,
     ) -> Vec<GroupWatchId> {
-        let mut full = Vec::new();
-        for id in group_watches {
-            let Some(group_watch) = self
-                .all
-                .get_mut(id)
-                .filter(|group_watch| group_watch.synced)
-            else {
-                continue;
-            };
-            let update = WatchUpdate::Events {
-                events: Vec::new(),
-                through: through.max(group_watch.spec.after),
-            };
-            if let Offered::Full = group_watch.spec.sender.offer(update) {
-                group_watch.synced = false;
-                full.push(*id);
-            }
-        }
-        full
+        let is_full = |id: &GroupWatchId| {
+            let synced = self.all.get_mut(id).filter(|it| it.synced);
+            synced.is_some_and(|it| it.offer(Vec::new(), through) == Offered::Full)
+        };
+        group_watches.iter().copied().filter(is_full).collect()
     }
 
     /// Ends the synced group watches, which have missed events that are now compacted.
     pub(crate) fn end_synced(&mut self, end: &End) {
-        let synced: HashSet<GroupWatchId> = self
-            .all
-            .iter()
-            .filter(|(_, group_watch)| group_watch.synced)
-            .map(|(id, _)| *id)
-            .collect();
-        for id in synced {
-            if let Some(spec) = self.remove(id) {
-                spec.sender.end(end.clone());
-            }
+        for (spec, _) in self.take_matching(|_, is_synced| is_synced) {
+            spec.sender.end(end.clone());
         }
     }
 }
 
-/// A span without its vnodes.
-type SpanKey = (Bytes, Bytes, bool);
-
-fn name(span: &Span) -> SpanKey {
-    (span.start.clone(), span.end.clone(), span.range)
+fn without_vnodes(span: &Span) -> Span {
+    Span {
+        vnodes: Bytes::new(),
+        ..span.clone()
+    }
 }
 
 #[cfg(test)]

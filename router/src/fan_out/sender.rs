@@ -144,14 +144,18 @@ impl WatchSender {
             of: self.credits.clone(),
             cost,
         };
+        self.post(update, false, Some(credit))
+    }
+
+    fn post(&self, update: WatchUpdate, has_moved: bool, credit: Option<Credit>) -> Offered {
         let message = WatchMessage {
             watch: self.watch,
             serial: self.serial,
             from: self.from,
-            has_moved: false,
+            has_moved,
             group: self.group,
             update,
-            credit: Some(credit),
+            credit,
         };
         match self.messages.send(message) {
             Ok(()) => Offered::Taken,
@@ -163,15 +167,7 @@ impl WatchSender {
     pub(crate) fn end(&self, ending: impl Into<GroupWatchEnd>) {
         let GroupWatchEnd { end, has_moved } = ending.into();
         // The send fails only if the consumer is gone.
-        let _ = self.messages.send(WatchMessage {
-            watch: self.watch,
-            serial: self.serial,
-            from: self.from,
-            has_moved,
-            group: self.group,
-            update: WatchUpdate::Ended(end),
-            credit: None,
-        });
+        self.post(WatchUpdate::Ended(end), has_moved, None);
     }
 }
 

@@ -137,7 +137,10 @@ impl GroupFollower {
                 }
                 follow_response = next(router.as_ref(), &mut self.pending_follows) => {
                     let turn = self.pending_follows.pop_front().map_or(0, |(turn, _)| turn);
-                    self.on_response(turn, follow_response);
+                    match follow_response {
+                        Ok(response) => self.on_response(turn, response),
+                        Err(error) => self.failed(error),
+                    }
                 }
                 () = sleep_until(not_before), if pauses => {}
             }
@@ -304,38 +307,30 @@ impl GroupFollower {
         }
     }
 
-    fn on_response(&mut self, turn: u64, follow_response: Result<FollowResponse, WatchError>) {
-        match follow_response {
-            Ok(follow_response) => {
-                (self.answered, self.move_pause) = (turn, MOVE_PAUSE_MIN);
-                let is_behind =
-                    follow_response.is_held || self.requested_reach > follow_response.position;
-                if !is_behind || self.position < Some(follow_response.position) {
-                    self.progress_at = Instant::now();
-                }
-                let Some(before) = self.position else {
-                    self.position = Some(follow_response.position);
-                    return;
-                };
-                let sizes = follow_response.events.iter().map(|event| event.size());
-                if sizes.sum::<usize>() >= CREDIT_BYTES {
-                    self.paced_from = None;
-                }
-                let through = follow_response.position.max(before);
-                let router = self.router.clone();
-                let vnode = |key: &[u8]| Some(router.upgrade()?.table()?.map().vnode(key));
-                let (full, gone) =
-                    self.group_watches
-                        .deliver(&follow_response.events, through, &vnode);
-                self.position = Some(through);
-                for group_watch in gone {
-                    self.group_watches.remove(group_watch);
-                }
-                self.catch_up(&full, before, false);
-                self.notify_progress();
-            }
-            Err(error) => self.failed(error),
+    fn on_response(&mut self, turn: u64, response: FollowResponse) {
+        (self.answered, self.move_pause) = (turn, MOVE_PAUSE_MIN);
+        let is_behind = response.is_held || self.requested_reach > response.position;
+        if !is_behind || self.position < Some(response.position) {
+            self.progress_at = Instant::now();
         }
+        let Some(before) = self.position else {
+            self.position = Some(response.position);
+            return;
+        };
+        let sizes = response.events.iter().map(|event| event.size());
+        if sizes.sum::<usize>() >= CREDIT_BYTES {
+            self.paced_from = None;
+        }
+        let through = response.position.max(before);
+        let vnode = |key: &[u8]| Some(self.router.upgrade()?.table()?.map().vnode(key));
+        let watches = &mut self.group_watches;
+        let (full, gone) = watches.deliver(&response.events, through, &vnode);
+        self.position = Some(through);
+        for group_watch in gone {
+            watches.remove(group_watch);
+        }
+        self.catch_up(&full, before, false);
+        self.notify_progress();
     }
 
     /// Sends a progress notification to the group watches whose requested revision has been reached.
@@ -464,9 +459,7 @@ impl GroupFollower {
             }
         }
     }
-}
 
-impl GroupFollower {
     /// Ends the group watches whose keys have moved, so that they resume in the new groups. Returns whether there were
     /// any.
     fn end_moved_watches(&mut self) -> bool {

@@ -110,15 +110,10 @@ impl Merger {
                 },
                 () = sleep_until(self.next_round_at), if self.next_round().is_some() => None,
             };
-            let stepped = match message {
-                Some(message) => self.take(message),
-                None => Ok(()),
-            };
-            let stepped = match stepped {
-                Ok(()) => self.deliver_ready().await,
-                Err(ending) => Err(ending),
-            };
-            if let Err(ending) = stepped {
+            if let Err(ending) = message.map_or(Ok(()), |message| self.take(message)) {
+                return self.sender.end(ending);
+            }
+            if let Err(ending) = self.deliver_ready().await {
                 return self.sender.end(ending);
             }
             self.request_progress();

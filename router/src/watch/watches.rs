@@ -151,10 +151,11 @@ impl Watches {
         spec: &WatchSpec,
         after: u64,
     ) -> Result<WatchSources, Error> {
-        match spans.groups.len() == 1 || spec.by_group {
-            true => self.group_watches(name, spans, spec, after),
-            false => self.merged(name, spans, spec, after),
+        if spans.groups.len() != 1 && !spec.by_group {
+            return self.merged(name, spans, spec, after);
         }
+        let group_watches = self.group_watches(name, spans, spec, after)?;
+        Ok(WatchSources::GroupWatches(group_watches))
     }
 
     /// Resumes a watch with the latest map after some of its keys have moved. `from` is the group watch that covered
@@ -186,10 +187,7 @@ impl Watches {
                 // New routing rules may place keys in vnodes that were not watched before.
                 let new = spans.with(|vnodes| vnodes.difference(&all));
                 for (spans, after) in [(again, after), (new, after.min(spans.since))] {
-                    let more = self.group_watches(name, spans, &spec, after)?;
-                    if let WatchSources::GroupWatches(more) = more {
-                        known.extend(more);
-                    }
+                    known.extend(self.group_watches(name, spans, &spec, after)?);
                 }
             }
             open => *open = self.begin(name, spans, &spec, after)?,
@@ -238,14 +236,14 @@ impl Watches {
         spans: Spans,
         spec: &WatchSpec,
         after: u64,
-    ) -> Result<WatchSources, Error> {
+    ) -> Result<Vec<GroupWatch>, Error> {
         let mut group_watches = Vec::with_capacity(spans.groups.len());
         for (group, span) in spans.groups {
             let sender = WatchSender::new(name, group.0, self.senders.clone());
             let place = (spans.rules, group, span);
             group_watches.push(self.group_watch(place, spec, (after, Duration::ZERO), sender)?);
         }
-        Ok(WatchSources::GroupWatches(group_watches))
+        Ok(group_watches)
     }
 
     /// Adds a group watch to the group's follower and starts its catch-up.
@@ -400,6 +398,11 @@ impl Watches {
             return message;
         }
     }
+
+    /// Returns the next update if one is ready.
+    pub fn try_next(&mut self) -> Option<WatchMessage> {
+        futures::FutureExt::now_or_never(self.next())
+    }
 }
 
 impl Spans {
@@ -418,13 +421,6 @@ impl Spans {
             groups: groups.collect(),
             ..*self
         }
-    }
-}
-
-impl Watches {
-    /// Returns the next update if one is ready.
-    pub fn try_next(&mut self) -> Option<WatchMessage> {
-        futures::FutureExt::now_or_never(self.next())
     }
 }
 
