@@ -15,12 +15,14 @@ pub struct Error {
 }
 
 impl Error {
+    pub(crate) fn unavailable(why: impl ToString, outcome: Outcome) -> Error {
+        let reason = Reason::Unavailable(why.to_string());
+        Error { reason, outcome }
+    }
+
     /// Returns the error for a router that has no cluster map yet.
     pub(crate) fn no_map(outcome: Outcome) -> Error {
-        Error {
-            reason: Reason::Unavailable("there is no cluster map yet".to_owned()),
-            outcome,
-        }
+        Error::unavailable("there is no cluster map yet", outcome)
     }
 
     /// Returns the error for attaching a key to a lease that does not exist.

@@ -20,6 +20,7 @@ use crate::{Error, Outcome, Reason, Router};
 const BLOCK_MAX: u64 = 1 << 20;
 /// The maximum number of concurrent block requests.
 const BLOCKS: usize = 64;
+const UNEXPECTED: &str = "unexpected response from the oracle";
 
 /// The last known state of the placement group. All fields are 0 until this node has contacted the group.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -62,8 +63,8 @@ impl Router {
         }
         match timeout_at(deadline, answer).await {
             Ok(Ok(answer)) => answer,
-            Ok(Err(_)) => Err(unavailable("the oracle request was dropped".to_owned())),
-            Err(_) => Err(unavailable("the oracle request timed out".to_owned())),
+            Ok(Err(_)) => Err(unavailable("the oracle request was dropped")),
+            Err(_) => Err(unavailable("the oracle request timed out")),
         }
     }
 
@@ -74,8 +75,7 @@ impl Router {
             skip_to: revision.0,
             ..LastGranted::default()
         });
-        let skipped = self.shared.placement.call(skip, deadline).await;
-        skipped.map_err(|error| unavailable(error.to_string()))?;
+        self.call_placement(skip, deadline).await?;
         let mut last = self.granted(deadline).await?.0;
         // The oracle of an earlier release ignores that request, and skips only in blocks.
         while last < revision.0 {
@@ -97,14 +97,11 @@ impl Router {
             count,
             ..GrantRequest::default()
         });
-        match self.shared.placement.call(question, deadline).await {
-            Ok(PlacementResponseBody::Granted(block)) => {
+        match self.call_placement(question, deadline).await? {
+            PlacementResponseBody::Granted(block) => {
                 Ok(block.first + u64::from(block.count).saturating_sub(1))
             }
-            Ok(_) => Err(unavailable(
-                "unexpected response from the oracle".to_owned(),
-            )),
-            Err(error) => Err(unavailable(error.to_string())),
+            _ => Err(unavailable(UNEXPECTED)),
         }
     }
 
@@ -142,15 +139,16 @@ impl Router {
     async fn call_oracle(&self, deadline: Instant) -> Result<OracleRevision, Error> {
         let seen = self.highest().0;
         let last = self.last_granted(deadline).await?;
-        self.note(&last);
+        let (node, term) = (last.leader, last.term);
+        self.shared.placement.observe(Leading { node, term });
+        let applied = &self.shared.granted.applied;
+        applied.fetch_max(last.applied_index, Ordering::Relaxed);
         let was_news = &self.shared.granted.was_news;
         was_news.store(last.revision > seen, Ordering::Relaxed);
         // A read at this revision then needs no check that the revision was granted.
         self.observe_revision(last.revision);
-        Ok(OracleRevision {
-            revision: Revision(last.revision),
-            term: last.term,
-        })
+        let revision = Revision(last.revision);
+        Ok(OracleRevision { revision, term })
     }
 
     /// Sends one request to the oracle, without any effect on this router's reads.
@@ -159,22 +157,10 @@ impl Router {
         deadline: Instant,
     ) -> Result<LastGrantedRevision, Error> {
         let question = PlacementRequestBody::LastGranted(LastGranted::default());
-        match self.shared.placement.call(question, deadline).await {
-            Ok(PlacementResponseBody::LastGranted(last)) => Ok(last),
-            Ok(_) => Err(unavailable(
-                "unexpected response from the oracle".to_owned(),
-            )),
-            Err(error) => Err(unavailable(error.to_string())),
+        match self.call_placement(question, deadline).await? {
+            PlacementResponseBody::LastGranted(last) => Ok(last),
+            _ => Err(unavailable(UNEXPECTED)),
         }
-    }
-
-    fn note(&self, last: &LastGrantedRevision) {
-        self.shared.placement.observe(Leading {
-            node: last.leader,
-            term: last.term,
-        });
-        let applied = &self.shared.granted.applied;
-        applied.fetch_max(last.applied_index, Ordering::Relaxed);
     }
 
     fn queue(&self) -> std::sync::MutexGuard<'_, OracleWaiters> {
@@ -183,9 +169,6 @@ impl Router {
     }
 }
 
-fn unavailable(why: String) -> Error {
-    Error {
-        reason: Reason::Unavailable(why),
-        outcome: Outcome::Read,
-    }
+fn unavailable(why: &str) -> Error {
+    Error::unavailable(why, Outcome::Read)
 }

@@ -74,17 +74,7 @@ pub enum LeaseError {
 impl Router {
     /// Grants a lease with the given id, or with a generated one if `id` is `None`. Grants with the same idempotency
     /// key create one lease. `ttl_s` ranges from 1 to [`LEASE_TTL_S_MAX`] seconds.
-    pub async fn grant(
-        &self,
-        id: Option<u64>,
-        ttl_s: u64,
-        name: Option<IdempotencyKey>,
-        deadline: Instant,
-    ) -> Result<Granted, LeaseError> {
-        self.grant_to(None, id, ttl_s, name, deadline).await
-    }
-
-    /// Like [`grant`](Self::grant), and records an owner. An owner requires [`caucus_ring::FormatLevel::Privileges`].
+    /// An owner requires [`caucus_ring::FormatLevel::Privileges`].
     pub async fn grant_to(
         &self,
         owner: Option<&str>,

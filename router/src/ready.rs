@@ -9,7 +9,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use caucus_api::placement::{HealthSummary, Report};
-use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_ring::{GroupId, VnodeSet};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
@@ -166,24 +165,17 @@ impl Router {
     ) -> Result<(), GroupId> {
         let body = slow::probe(&owned_vnode(table, group));
         let retry = Retry::new(false, u64::from(group.0));
-        let answer = self.run_target(
-            RouteTarget::Group(table, group),
-            &body,
-            0,
-            retry,
-            deadline,
-            None,
-        );
+        let target = RouteTarget::Group(table, group);
+        let answer = self.run_target(target, &body, 0, retry, deadline, None);
         answer.await.map(drop).map_err(|_| group)
     }
 
     /// The health of the cluster according to the placement leader.
     pub async fn health(&self, deadline: Instant) -> HealthSummary {
-        let request = PlacementRequestBody::Report(Report::default());
-        match self.shared.placement.call(request, deadline).await {
+        match self.reported(Report::default(), deadline).await {
             // A leader of an earlier release sends no summary.
-            Ok(PlacementResponseBody::Reported(reported)) => reported.health.unwrap_or_default(),
-            Ok(_) | Err(_) => HealthSummary::without_placement(),
+            Some(reported) => reported.health.unwrap_or_default(),
+            None => HealthSummary::without_placement(),
         }
     }
 }

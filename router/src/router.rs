@@ -20,7 +20,7 @@ use crate::retention::AutoCompaction;
 use crate::route::RoutingTable;
 use crate::session::SequenceAllocator;
 use crate::state::{Near, Opened, OracleBatcher};
-use crate::{Error, Outcome, Reason};
+use crate::{Error, Outcome};
 
 /// The maximum number of request ids tried for a write whose stamp is rejected as too old.
 pub(crate) const IDS_MAX: u32 = 4;
@@ -206,28 +206,39 @@ impl Router {
 
     /// Returns the placement leader's view of nodes and leaders, or `None` on timeout.
     pub async fn placement_report(&self, deadline: Instant) -> Option<Reported> {
-        // Node id 0 is reserved: the request reports nothing and only fetches the response.
-        let question = PlacementRequestBody::Report(Report {
-            node: 0,
+        let request = Report {
             asks_all: true,
             ..Report::default()
-        });
-        match self.shared.placement.call(question, deadline).await {
+        };
+        self.reported(request, deadline).await
+    }
+
+    /// Returns the load of all groups as reported to the placement leader, or `None` on timeout.
+    pub async fn load(&self, deadline: Instant) -> Option<Load> {
+        let request = Report {
+            asks_load: true,
+            ..Report::default()
+        };
+        self.reported(request, deadline).await?.load
+    }
+
+    /// Sends a report under the reserved node id 0, which reports nothing and only fetches the response.
+    pub(crate) async fn reported(&self, request: Report, deadline: Instant) -> Option<Reported> {
+        let request = PlacementRequestBody::Report(request);
+        match self.call_placement(request, deadline).await {
             Ok(PlacementResponseBody::Reported(reported)) => Some(*reported),
             Ok(_) | Err(_) => None,
         }
     }
 
-    /// Returns the load of all groups as reported to the placement leader, or `None` on timeout.
-    pub async fn load(&self, deadline: Instant) -> Option<Load> {
-        let question = PlacementRequestBody::Report(Report {
-            asks_load: true,
-            ..Report::default()
-        });
-        match self.shared.placement.call(question, deadline).await {
-            Ok(PlacementResponseBody::Reported(reported)) => reported.load,
-            Ok(_) | Err(_) => None,
-        }
+    /// Sends a request to the placement leader on behalf of a read.
+    pub(crate) async fn call_placement(
+        &self,
+        request: PlacementRequestBody,
+        deadline: Instant,
+    ) -> Result<PlacementResponseBody, Error> {
+        let response = self.shared.placement.call(request, deadline).await;
+        response.map_err(|error| Error::unavailable(error, Outcome::Read))
     }
 
     /// Submits an administrative operation to the placement group. A rejection is returned as `Ok`.
@@ -323,7 +334,7 @@ pub(crate) struct SequenceTicket<'a> {
 impl SequenceTicket<'_> {
     pub(crate) fn id(&self, offset: u64) -> RequestId {
         RequestId {
-            session: self.router.shared.links.progress().session(),
+            session: self.router.session_number(),
             sequence: self.first + offset,
             stamp: self.stamp,
         }
@@ -343,8 +354,5 @@ impl Drop for SequenceTicket<'_> {
 }
 
 pub(crate) fn unexpected_reply(outcome: Outcome) -> Error {
-    Error {
-        reason: Reason::Unavailable("unexpected response from a node".to_owned()),
-        outcome,
-    }
+    Error::unavailable("unexpected response from a node", outcome)
 }

@@ -20,12 +20,6 @@ pub(crate) struct SequenceAllocator {
     words: VecDeque<u64>,
 }
 
-impl Default for SequenceAllocator {
-    fn default() -> Self {
-        SequenceAllocator::new()
-    }
-}
-
 impl SequenceAllocator {
     /// Creates a session. Numbers start at 1, so that 0 can mean none.
     pub(crate) fn new() -> SequenceAllocator {

@@ -5,7 +5,7 @@ use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_ring::FormatLevel;
 use tokio::time::Instant;
 
-use crate::{Error, Outcome, Reason, Router};
+use crate::{Error, Outcome, Router};
 
 impl Router {
     /// Returns the time marks that a query selects, or `None` if the cluster's format level records no times.
@@ -19,14 +19,11 @@ impl Router {
             return Ok(None);
         }
         let request = PlacementRequestBody::Times(query);
-        let cause = match self.shared.placement.call(request, deadline).await {
-            Ok(PlacementResponseBody::Times(marks)) => return Ok(Some(marks)),
-            Ok(_) => "unexpected response from the placement leader".to_owned(),
-            Err(error) => error.to_string(),
+        let PlacementResponseBody::Times(marks) = self.call_placement(request, deadline).await?
+        else {
+            let why = "unexpected response from the placement leader";
+            return Err(Error::unavailable(why, Outcome::Read));
         };
-        Err(Error {
-            reason: Reason::Unavailable(cause),
-            outcome: Outcome::Read,
-        })
+        Ok(Some(marks))
     }
 }

@@ -1,6 +1,6 @@
 //! Request tracing: the attempts of a request, and the timings that group leaders report for them.
 
-use std::fmt::{self, Write as _};
+use std::fmt;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -152,7 +152,11 @@ impl fmt::Display for AttemptsDisplay<'_> {
             if let Some(failure) = attempt.failure {
                 write!(f, " {failure}")?;
             }
-            f.write_str(&steps(attempt))?;
+            let steps = steps_of(attempt).into_iter();
+            let steps = Vec::from_iter(steps.map(|(name, us)| format!("{name} {} ms", us / 1000)));
+            if !steps.is_empty() {
+                write!(f, " ({})", steps.join(", "))?;
+            }
         }
         Ok(())
     }
@@ -174,17 +178,4 @@ pub fn steps_of(attempt: &Attempt) -> Vec<(&'static str, u64)> {
             ("log", answered.saturating_sub(ordered)),
         ],
     }
-}
-
-fn steps(attempt: &Attempt) -> String {
-    let mut text = String::new();
-    for (number, (name, took)) in steps_of(attempt).into_iter().enumerate() {
-        let before = if number == 0 { " (" } else { ", " };
-        // Writing to a `String` cannot fail.
-        let _ = write!(text, "{before}{name} {} ms", took / 1000);
-    }
-    if !text.is_empty() {
-        text.push(')');
-    }
-    text
 }

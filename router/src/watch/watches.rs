@@ -16,7 +16,7 @@ use crate::fan_out::event::End;
 use crate::fan_out::group_watches::{GroupWatchId, GroupWatchSpec};
 use crate::fan_out::pacing;
 use crate::fan_out::sender::{WatchMessage, WatchSender};
-use crate::{Error, Outcome, Reason, Router};
+use crate::{Error, Outcome, Router};
 
 /// The watched keys and the start revision.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -267,13 +267,10 @@ impl Watches {
             sender: sender.of(id),
         };
         let follower = followers.of(&self.router, group);
-        let gone = || Error {
-            reason: Reason::Unavailable("the router is shutting down".to_owned()),
-            outcome: Outcome::Read,
-        };
+        let gone = |_| Error::unavailable("the router is shutting down", Outcome::Read);
         follower
             .send(Command::Add(id, spec.clone()))
-            .map_err(|_| gone())?;
+            .map_err(gone)?;
         let catch_up = CatchUp {
             router: self.router.clone(),
             group,

@@ -125,7 +125,7 @@ impl Lessee {
         let begun = self.begin(json!({"do": "grant", "ttl": ttl}));
         let granted = self
             .router
-            .grant(Some(self.lease), ttl, None, deadline())
+            .grant_to(None, Some(self.lease), ttl, None, deadline())
             .await;
         self.end(begun, granted.map(|_| ())) == Some(true)
     }

@@ -189,7 +189,7 @@ impl Requester {
     async fn renew(self, lease: u64) {
         while let Err(LeaseError::Store(_)) = self
             .router
-            .grant(Some(lease), TTL_S, None, deadline())
+            .grant_to(None, Some(lease), TTL_S, None, deadline())
             .await
         {
             sleep(PAUSE).await;
