@@ -67,17 +67,7 @@ impl Caller {
     pub(crate) fn here() -> (Caller, oneshot::Receiver<Reply>) {
         let (reply_sender, answer) = oneshot::channel();
         let reply = Box::new(move |reply| _ = reply_sender.send(reply));
-        let caller = Caller {
-            call: 0,
-            at_least: 0,
-            timing: None,
-            timed_from_us: 0,
-            reply,
-            gone: None,
-            read_mark: None,
-            early_grant: None,
-        };
-        (caller, answer)
+        (Caller::new(&Request::default(), reply), answer)
     }
 
     /// Replies at `revision`, or at the highest revision that the caller has seen if that is newer.

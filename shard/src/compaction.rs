@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use caucus_api::shard::Compact;
-use caucus_api::{CommandBody, Failure};
+use caucus_api::{CommandBody, Failure, ReplyBody};
 use caucus_engine::{Error, keys};
-use caucus_raft::run_blocking;
 use caucus_state::compaction::{note_removed, remove};
+use tokio::time::{Instant, timeout_at};
 
 use crate::replica::LocalReplica;
 use crate::watch;
@@ -28,89 +28,84 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Watches are advanced past the revision first. Otherwise an idle watch that has missed nothing would appear to be
 /// behind the compacted revision.
 pub(crate) async fn compact(
-    replica: &LocalReplica,
+    replica: Arc<LocalReplica>,
     term: u64,
     revision: u64,
-) -> Result<(), Failure> {
+    deadline: Instant,
+) -> Result<ReplyBody, Failure> {
     let compacted = replica.published.compacted();
     if revision <= compacted {
         return Err(Failure::Compacted {
             revision: compacted,
         });
     }
-    watch::resolve_up_to(replica, revision).await?;
-    let command = CommandBody::Compact(Compact { revision });
-    replica.propose(term, command).await.map(drop)
+    let compacting = async {
+        watch::resolve_up_to(&replica, revision).await?;
+        let command = CommandBody::Compact(Compact { revision });
+        replica.propose(term, command).await.map(drop)
+    };
+    // Safe to retry: the compacted revision only increases.
+    let late = Failure::Deadline { unknown: false };
+    timeout_at(deadline, compacting).await.or(Err(late))??;
+    Ok(ReplyBody::Outcome(Default::default()))
 }
 
-/// Removes the compacted records of one replica.
-pub(crate) struct Compaction {
-    pub(crate) replica: Arc<LocalReplica>,
-}
-
-impl Compaction {
-    /// Runs for the lifetime of the replica.
-    pub(crate) async fn run(self) {
-        let (mut noted, mut done, mut before) = (None, (0, 0), (0, 0));
-        loop {
-            let storage = self.replica.group.view().storage();
-            if noted != Some(storage) {
-                match self.note(storage).await {
-                    Ok(()) => noted = Some(storage),
-                    Err(error) => {
-                        tracing::warn!(group = self.replica.group.id(), %error, "compaction failed; will retry")
-                    }
-                }
-            }
-            tokio::time::sleep(CHECK_INTERVAL).await;
-            let now = (
-                self.replica.group.view().storage(),
-                self.replica.published.compacted(),
-            );
-            // Remove records one interval late, so that reads in progress can finish.
-            let (storage, upto) = std::mem::replace(&mut before, now);
-            if noted != Some(now.0) || storage != now.0 || upto == 0 || done == (storage, upto) {
-                continue;
-            }
-            // Granted or prepared writes may still be applied below this revision. A later pass removes the records
-            // they replace.
-            let has_all = self.replica.published.feed().position() >= upto;
-            match self.pass(storage, upto).await {
-                Ok(()) if has_all => done = (storage, upto),
-                Ok(()) => {}
-                // A full disk is temporary, and an engine failure is reported elsewhere.
+/// Removes the compacted records of one replica. Runs for the lifetime of the replica.
+pub(crate) async fn run(replica: Arc<LocalReplica>) {
+    let group = replica.group.id();
+    let (mut noted, mut done, mut before) = (None, (0, 0), (0, 0));
+    loop {
+        let storage = replica.group.view().storage();
+        if noted != Some(storage) {
+            // Record how much history a newly installed state already lacks, before any further compaction.
+            let note = replica.blocking(move |engine| note_removed(engine, storage));
+            // The work is lost only if the runtime is shutting down.
+            match note.await.unwrap_or(Ok(())) {
+                Ok(()) => noted = Some(storage),
                 Err(error) => {
-                    tracing::warn!(group = self.replica.group.id(), %error, "compaction failed; will retry")
+                    tracing::warn!(group, %error, "compaction failed; will retry")
                 }
             }
         }
-    }
-
-    /// Records how much history a newly installed state already lacks, before any further compaction.
-    async fn note(&self, storage: keys::StorageId) -> Result<(), Error> {
-        let engine = self.replica.group.view().engine().clone();
-        let note = move || note_removed(engine.as_ref(), storage);
-        let noted = run_blocking(self.replica.group.view().engine().as_ref(), note).await;
-        // The runtime is shutting down.
-        noted.unwrap_or(Ok(()))
-    }
-
-    /// Makes one pass over the changes below `upto`.
-    async fn pass(&self, storage: keys::StorageId, upto: u64) -> Result<(), Error> {
-        let mut from = 1;
-        // If the state is replaced during the pass, the remaining records are deleted with it.
-        while self.replica.group.view().storage() == storage {
-            let engine = self.replica.group.view().engine().clone();
-            let scope = Arc::clone(&self.replica.published.scope());
-            let step = move || remove(engine.as_ref(), &scope, storage, from..upto);
-            let stepped = run_blocking(self.replica.group.view().engine().as_ref(), step).await;
-            let Ok(stepped) = stepped else { return Ok(()) };
-            let (removed, next) = stepped?;
-            self.replica.meters.compacted.increment(removed);
-            let Some(next) = next else { return Ok(()) };
-            from = next;
-            tokio::time::sleep(STEP_PAUSE).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        let now = (
+            replica.group.view().storage(),
+            replica.published.compacted(),
+        );
+        // Remove records one interval late, so that reads in progress can finish.
+        let (storage, upto) = std::mem::replace(&mut before, now);
+        if noted != Some(now.0) || storage != now.0 || upto == 0 || done == (storage, upto) {
+            continue;
         }
-        Ok(())
+        // Granted or prepared writes may still be applied below this revision. A later pass removes the records
+        // they replace.
+        let has_all = replica.published.feed().position() >= upto;
+        match pass(&replica, storage, upto).await {
+            Ok(()) if has_all => done = (storage, upto),
+            Ok(()) => {}
+            // A full disk is temporary, and an engine failure is reported elsewhere.
+            Err(error) => {
+                tracing::warn!(group, %error, "compaction failed; will retry")
+            }
+        }
     }
+}
+
+/// Makes one pass over the changes below `upto`.
+async fn pass(replica: &LocalReplica, storage: keys::StorageId, upto: u64) -> Result<(), Error> {
+    let mut from = 1;
+    // If the state is replaced during the pass, the remaining records are deleted with it.
+    while replica.group.view().storage() == storage {
+        let scope = Arc::clone(&replica.published.scope());
+        let step = replica.blocking(move |engine| remove(engine, &scope, storage, from..upto));
+        let Ok(stepped) = step.await else {
+            return Ok(());
+        };
+        let (removed, next) = stepped?;
+        replica.meters.compacted.increment(removed);
+        let Some(next) = next else { return Ok(()) };
+        from = next;
+        tokio::time::sleep(STEP_PAUSE).await;
+    }
+    Ok(())
 }

@@ -7,16 +7,15 @@ use std::time::Duration;
 
 use caucus_api::shard::Convert;
 use caucus_api::{CommandBody, Failure};
-use caucus_engine::{Engine, Space, SpaceState, keys};
-use caucus_raft::run_blocking;
+use caucus_engine::{Engine, Space, keys};
 use caucus_ring::{ClusterMap, FormatLevel, GroupId};
 use caucus_state::layout;
 use metrics::Gauge;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use crate::failure::engine_failure;
-use crate::replica::LocalReplica;
+use crate::replica::{LocalReplica, await_change};
 
 /// The size of the records in one step. Replicas apply a step in a few milliseconds.
 const STEP_BYTES: usize = 1 << 20;
@@ -25,80 +24,59 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// The interval of progress messages in the log.
 const REPORT_EVERY: Duration = Duration::from_secs(10);
 
-/// The conversion task of one replica.
-pub(crate) struct Conversion {
-    pub(crate) replica: Arc<LocalReplica>,
-    pub(crate) maps: watch::Receiver<Option<Arc<ClusterMap>>>,
+/// Runs until this replica, as the leader, finds the conversion complete.
+pub(crate) async fn run(
+    replica: Arc<LocalReplica>,
+    mut maps: watch::Receiver<Option<Arc<ClusterMap>>>,
+) {
+    let group = replica.group.id();
+    let mut leadership = replica.group.watch_leadership();
+    loop {
+        let now = *leadership.borrow_and_update();
+        let is_due = maps.borrow_and_update().as_ref().is_some_and(|map| {
+            let known = map.group(GroupId(group));
+            map.pending().supports(FormatLevel::SeparateValues)
+                && known.is_some_and(|known| known.state.can_serve())
+        });
+        let mut pause = Duration::MAX;
+        if now.here && is_due {
+            match convert(&replica, now.term).await {
+                Ok(()) => return,
+                Err(failure) => tracing::debug!(group, ?failure, "data conversion paused"),
+            }
+            pause = RETRY_AFTER;
+        }
+        if !await_change(&mut maps, &mut leadership, pause).await {
+            return;
+        }
+    }
 }
 
-impl Conversion {
-    /// Runs until this replica, as the leader, finds the conversion complete.
-    pub(crate) async fn run(mut self) {
-        let group = self.replica.group.id();
-        let mut leadership = self.replica.group.watch_leadership();
-        loop {
-            let now = *leadership.borrow_and_update();
-            let is_due = self.maps.borrow_and_update().as_ref().is_some_and(|map| {
-                let known = map.group(GroupId(group));
-                map.pending().supports(FormatLevel::SeparateValues)
-                    && known.is_some_and(|known| known.state.can_serve())
-            });
-            let mut pause = Duration::MAX;
-            if now.here && is_due {
-                match self.convert(now.term).await {
-                    Ok(()) => return,
-                    Err(failure) => tracing::debug!(group, ?failure, "data conversion paused"),
-                }
-                pause = RETRY_AFTER;
+async fn convert(replica: &LocalReplica, term: u64) -> Result<(), Failure> {
+    let group = replica.group.id();
+    let mut remaining = Remaining(replica.meters.unconverted_bytes.clone(), 0);
+    let (mut report_at, mut steps) = (Instant::now() + REPORT_EVERY, 0_u64);
+    loop {
+        let begun = Instant::now();
+        let storage = replica.group.view().storage();
+        let plan = replica.blocking(move |engine| plan(engine, storage));
+        let Some((step, remaining_bytes)) = plan.await?.map_err(engine_failure)? else {
+            if steps > 1 {
+                tracing::info!(group, "data conversion complete");
             }
-            let changed = async {
-                tokio::select! {
-                    biased;
-                    changed = self.maps.changed() => changed,
-                    changed = leadership.changed() => changed,
-                }
-            };
-            if let Ok(Err(_)) = timeout(pause, changed).await {
-                return;
-            }
+            return Ok(());
+        };
+        remaining.set(remaining_bytes);
+        if begun >= report_at {
+            tracing::info!(group, remaining_bytes, "converting data to format level 7");
+            report_at = begun + REPORT_EVERY;
         }
-    }
-
-    async fn convert(&self, term: u64) -> Result<(), Failure> {
-        let group = self.replica.group.id();
-        let mut remaining = Remaining(self.replica.meters.unconverted_bytes.clone(), 0);
-        let (mut report_at, mut steps) = (Instant::now() + REPORT_EVERY, 0_u64);
-        loop {
-            let begun = Instant::now();
-            let Some((step, remaining_bytes)) = self.plan().await? else {
-                if steps > 1 {
-                    tracing::info!(group, "data conversion complete");
-                }
-                return Ok(());
-            };
-            remaining.set(remaining_bytes);
-            if begun >= report_at {
-                tracing::info!(group, remaining_bytes, "converting data to format level 7");
-                report_at = begun + REPORT_EVERY;
-            }
-            let space = self.replica.group.space();
-            if space.quorum.max(space.leader) != SpaceState::Ok {
-                return Err(Failure::NoSpace(caucus_api::FullNodes(space.short_nodes)));
-            }
-            let step = CommandBody::Convert(step);
-            self.replica.propose(term, step).await?;
-            self.replica.meters.conversion_steps.increment(1);
-            steps += 1;
-            sleep(begun.elapsed().min(RETRY_AFTER)).await;
-        }
-    }
-
-    async fn plan(&self) -> Result<Option<(Convert, u64)>, Failure> {
-        let view = self.replica.group.view();
-        let (engine, storage) = (view.engine().clone(), view.storage());
-        let plan = run_blocking(view.engine().as_ref(), move || plan(&*engine, storage)).await;
-        let plan = plan.map_err(|error| Failure::Internal(error.to_string()))?;
-        plan.map_err(engine_failure)
+        replica.check_space()?;
+        let step = CommandBody::Convert(step);
+        replica.propose(term, step).await?;
+        replica.meters.conversion_steps.increment(1);
+        steps += 1;
+        sleep(begun.elapsed().min(RETRY_AFTER)).await;
     }
 }
 

@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout_at};
 use super::expiry::KeepAliveResult;
 use super::{Lessor, all, over, step};
 use crate::caller::Caller;
-use crate::failure::{confirm_failure, engine_failure};
+use crate::failure::engine_failure;
 
 /// The maximum number of leases per request.
 const IDS_MAX: usize = 10_000;
@@ -88,7 +88,7 @@ impl Lessor {
             Call::KeepAlive(_) if planted::is(planted::KEEPALIVE_NOT_CONFIRMED) => {
                 self.parts.replica.group.leadership().term
             }
-            _ => self.confirm().await?,
+            _ => self.parts.replica.confirm().await?,
         };
         // Check again: the leases may have moved before the confirmation.
         self.check(&call, rules_version)?;
@@ -120,11 +120,6 @@ impl Lessor {
             self.check(&call, rules_version)?;
         }
         Ok(answer)
-    }
-
-    async fn confirm(&self) -> Result<u64, Failure> {
-        let confirmed = self.parts.replica.group.confirm().await;
-        Ok(confirmed.map_err(confirm_failure)?.term)
     }
 
     /// Renews a lease. Returns `None` if the lease does not exist.

@@ -30,13 +30,12 @@ use caucus_api::{CommandBody, Failure};
 use caucus_ring::{ClusterMap, GroupId, VnodeMove, VnodeSet};
 use caucus_state::MoveStep;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 pub(crate) use self::receive::MoveReceiver;
 use self::send::Sender;
 use crate::PlacementReporter;
-use crate::failure::confirm_failure;
-use crate::replica::LocalReplica;
+use crate::replica::{LocalReplica, await_change};
 use crate::txn::TxnCoordinator;
 
 /// The delay before a retry.
@@ -86,13 +85,7 @@ impl Mover {
                     RETRY_DELAY
                 }
             };
-            let changed = async {
-                tokio::select! {
-                    changed = self.maps.changed() => changed,
-                    changed = leadership.changed() => changed,
-                }
-            };
-            if let Ok(Err(_)) = timeout(pause, changed).await {
+            if !await_change(&mut self.maps, &mut leadership, pause).await {
                 return;
             }
         }
@@ -115,9 +108,7 @@ impl Mover {
         if is_caught_up && ours.clone().next().is_none() && !left.any(is_unknown) && !is_emptied {
             return Ok(());
         }
-        let confirmed = self.replica.group.confirm().await;
-        let term = confirmed.map_err(confirm_failure)?.term;
-        // All entries of earlier leaders are applied at this point.
+        let term = self.replica.confirm().await?;
         self.caught_up.store(term, Ordering::Relaxed);
         let here = self.replica.published.moves();
         for number in here.frozen.keys().copied().filter(is_unknown) {

@@ -7,13 +7,10 @@ use caucus_api::shard::move_call::Call;
 use caucus_api::shard::move_stepped::Result as Stepped;
 use caucus_api::shard::{Content, MoveCall, MoveStepped, RequestId, Take, Write};
 use caucus_api::{CommandBody, Failure, ReplyBody, WriteAction};
-use caucus_engine::SpaceState;
 use caucus_state::MoveStep;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::caller::Caller;
-use crate::failure::confirm_failure;
 use crate::replica::LocalReplica;
 use crate::txn::TxnCoordinator;
 
@@ -84,23 +81,17 @@ impl MoveReceiver {
         self: Arc<Self>,
         request: MoveCall,
         deadline: Instant,
-        caller: Caller,
-    ) {
+    ) -> Result<ReplyBody, Failure> {
         let stepped = timeout_at(deadline, self.step(request, deadline)).await;
-        match stepped.unwrap_or(Err(Failure::Deadline { unknown: true })) {
-            Ok(stepped) => {
-                let result = stepped.into();
-                caller.answer(ReplyBody::MoveStepped(MoveStepped { result }), 0);
-            }
-            Err(failure) => caller.fail(failure),
-        }
+        let stepped = stepped.unwrap_or(Err(Failure::Deadline { unknown: true }))?;
+        let result = stepped.into();
+        Ok(ReplyBody::MoveStepped(MoveStepped { result }))
     }
 
     async fn step(&self, request: MoveCall, deadline: Instant) -> Result<Stepped, Failure> {
         match request.call {
             Some(Call::Adopt(adopt)) => {
-                let confirmed = self.replica.group.confirm().await;
-                let term = confirmed.map_err(confirm_failure)?.term;
+                let term = self.replica.confirm().await?;
                 let sender = adopt.sender;
                 let adopted = self
                     .replica
@@ -124,10 +115,7 @@ impl MoveReceiver {
 
     /// Proposes a part. No leadership confirmation is needed, because only the leader can commit the entry.
     async fn propose_content(&self, mut content: Content) -> Result<Stepped, Failure> {
-        let space = self.replica.group.space();
-        if space.quorum.max(space.leader) != SpaceState::Ok {
-            return Err(Failure::NoSpace(caucus_api::FullNodes(space.short_nodes)));
-        }
+        self.replica.check_space()?;
         let (sender, part) = (content.sender, content.number);
         let is_urgent = std::mem::take(&mut content.urgent);
         self.parts.reach(sender, part).await;

@@ -11,13 +11,12 @@ use caucus_api::placement::RulesReport;
 use caucus_api::shard::Close;
 use caucus_api::{CommandBody, Failure};
 use caucus_planted as planted;
-use caucus_raft::run_blocking;
 use caucus_ring::{ClusterMap, GroupId, Rules, RulesChange, VnodeSet, wire};
 use caucus_state::rules::RelocationSearch;
 use prost::Message;
 
 use super::{Mover, no_placement};
-use crate::failure::{confirm_failure, engine_failure};
+use crate::failure::engine_failure;
 
 impl Mover {
     /// Performs this group's part of a change of the routing rules.
@@ -32,9 +31,8 @@ impl Mover {
         if change.is_none() && version.unwrap_or(0) >= map.rules().version() {
             return Ok(());
         }
-        let confirmed = self.replica.group.confirm().await;
-        let term = confirmed.map_err(confirm_failure)?.term;
-        // All entries of earlier leaders are applied at this point. Without rules, the group is not bootstrapped yet.
+        let term = self.replica.confirm().await?;
+        // Without rules, the group is not bootstrapped yet.
         let rules = known().ok_or(Failure::Moved { epoch: 0 })?;
         if rules.version() < map.rules().version() {
             let newer = wire::Rules::from(map.rules()).encode_to_vec();
@@ -96,12 +94,11 @@ impl Mover {
         others: &Rules,
     ) -> Result<Option<Bytes>, Failure> {
         let (published, view) = (&self.replica.published, self.replica.group.view());
-        let (engine, storage) = (view.engine().clone(), view.storage());
-        let snapshot = engine.snapshot();
+        let (storage, snapshot) = (view.storage(), view.engine().snapshot());
         let compacted = published.compacted();
         let vnodes = published.occupied().intersection(vnodes);
         let (rules, others) = (rules.clone(), others.clone());
-        let search = move || {
+        let found = self.replica.blocking(move |_| {
             let search = RelocationSearch {
                 reader: snapshot.as_ref(),
                 storage,
@@ -111,9 +108,7 @@ impl Mover {
                 others: &others,
             };
             search.first()
-        };
-        let found = run_blocking(engine.as_ref(), search).await;
-        let found = found.map_err(|error| Failure::Internal(error.to_string()))?;
-        found.map_err(engine_failure)
+        });
+        found.await?.map_err(engine_failure)
     }
 }

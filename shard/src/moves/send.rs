@@ -12,7 +12,6 @@ use caucus_api::shard::{Adopt, Content, Freeze, LeaseStep, MoveCall, Txn};
 use caucus_api::txn::lease_step;
 use caucus_api::{CommandBody, Failure, LeaseStepKind, ReplyBody, RequestBody, TxnOp};
 use caucus_planted as planted;
-use caucus_raft::run_blocking;
 use caucus_ring::{ClusterMap, VnodeMove};
 use caucus_state::departure::{Departure, LeaseGrantId, has_many_records, unpacked_bytes};
 use tokio::task::JoinSet;
@@ -258,9 +257,8 @@ impl<'a> Sender<'a> {
         if !self.is_busy {
             return false;
         }
-        let engine = self.mover.replica.group.view().engine();
-        let shared = engine.clone();
-        let jobs = run_blocking(engine.as_ref(), move || shared.stats().background_jobs);
+        let replica = &self.mover.replica;
+        let jobs = replica.blocking(|engine| engine.stats().background_jobs);
         jobs.await.is_ok_and(|jobs| jobs > 0)
     }
 
@@ -366,13 +364,11 @@ impl<'a> Sender<'a> {
         mut copy: Departure,
         is_gentle: bool,
     ) -> Result<(Departure, Option<Content>), Failure> {
-        let engine = self.mover.replica.group.view().engine().clone();
-        let read = move || {
-            let part = copy.read(is_gentle);
-            (copy, part)
-        };
-        let read = run_blocking(engine.as_ref(), read).await;
-        let (copy, part) = read.map_err(|error| Failure::Internal(error.to_string()))?;
+        let read = self
+            .mover
+            .replica
+            .blocking(move |_| (copy.read(is_gentle), copy));
+        let (part, copy) = read.await?;
         Ok((copy, part.map_err(engine_failure)?))
     }
 

@@ -6,13 +6,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_api::CommandBody;
-use caucus_api::shard::{Bootstrap, Command};
-use caucus_raft::Group;
+use caucus_api::shard::Bootstrap;
 use caucus_ring::{ClusterMap, GroupId, wire};
-use caucus_state::ReplicaView;
 use prost::Message;
 
 use crate::PlacementReporter;
+use crate::replica::LocalReplica;
 
 /// The delay before retrying a replica start or a report.
 pub(crate) const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -47,11 +46,11 @@ pub(crate) fn members(group: &caucus_ring::Group) -> BTreeMap<u64, u32> {
 /// it is applied. Any replica may repeat any step: all use the same members and so produce the same first entry.
 pub(crate) async fn begin(
     activations: Arc<dyn PlacementReporter>,
-    group: Group,
-    published: Arc<ReplicaView>,
+    replica: Arc<LocalReplica>,
     bootstrap: Bootstrap,
     members: BTreeMap<u64, u32>,
 ) {
+    let group = &replica.group;
     // A group's replica ids are assigned in order of preference, so the smallest goes first.
     let first = members.keys().next() == Some(&group.replica());
     let mut leadership = group.watch_leadership();
@@ -66,19 +65,12 @@ pub(crate) async fn begin(
         tracing::error!(group = group.id(), %error, "failed to initialize a group");
         return;
     }
-    let command: Bytes = Command {
-        command: Some(CommandBody::Bootstrap(bootstrap)),
-    }
-    .encode_to_vec()
-    .into();
+    let command = CommandBody::Bootstrap(bootstrap);
     loop {
         let now = *leadership.borrow_and_update();
         if now.here {
-            let begun = published.scope().routing.is_some()
-                || match group.propose(now.term, command.clone()).await {
-                    Ok(answer) => answer.await.is_ok(),
-                    Err(_) => false,
-                };
+            let begun = replica.published.scope().routing.is_some()
+                || replica.propose(now.term, command.clone()).await.is_ok();
             if begun && activations.activate(group.id()).await {
                 return;
             }

@@ -6,37 +6,39 @@ use caucus_api::{Failure, ReplyBody};
 use caucus_raft::{Group, TransferError};
 use tokio::time::Instant;
 
-use crate::caller::Caller;
-
 /// Transfers leadership to the replica on node `to`, or to the best candidate if `to` is 0. Idempotent: if `to` already
 /// leads, nothing changes.
-pub(crate) async fn transfer(group: Group, to: u32, deadline: Instant, caller: Caller) {
+pub(crate) async fn transfer(
+    group: Group,
+    to: u32,
+    deadline: Instant,
+) -> Result<ReplyBody, Failure> {
     let leadership = group.leadership();
     let own = leadership.leader.filter(|_| leadership.here);
     if to != 0 && own == Some(to) {
-        return caller.answer(transfer_reply(Refusal::None, own), 0);
+        return Ok(transfer_reply(Refusal::None, own));
     }
     let transfer_targets = group.transfer_targets();
     let mut wanted = transfer_targets
         .iter()
         .filter(|heir| to == 0 || heir.node == to);
     let Some(heir) = wanted.next() else {
-        return caller.answer(transfer_reply(Refusal::NoVoter, own), 0);
+        return Ok(transfer_reply(Refusal::NoVoter, own));
     };
     let limit = deadline.saturating_duration_since(Instant::now());
     let (refusal, leader) = match group.transfer_lead(heir.replica, limit).await {
         Ok(now) => (Refusal::None, now.leader),
         Err(TransferError::NotLeader) => {
             let leader = group.leadership().leader;
-            return caller.fail(Failure::NotLeader { leader });
+            return Err(Failure::NotLeader { leader });
         }
-        Err(TransferError::Stopped(why)) => return caller.fail(Failure::Internal(why)),
+        Err(TransferError::Stopped(why)) => return Err(Failure::Internal(why)),
         Err(TransferError::NoVoter) => (Refusal::NoVoter, own),
         Err(TransferError::InProgress) => (Refusal::InProgress, own),
         Err(TransferError::Behind) => (Refusal::Behind, own),
         Err(TransferError::Untaken) => (Refusal::Untaken, None),
     };
-    caller.answer(transfer_reply(refusal, leader), 0);
+    Ok(transfer_reply(refusal, leader))
 }
 
 fn transfer_reply(refusal: Refusal, leader: Option<u32>) -> ReplyBody {

@@ -21,10 +21,10 @@ use caucus_planted as planted;
 use caucus_raft::{Group, Members, TRANSFER_TIMEOUT};
 use caucus_ring::{ClusterMap, GroupId, ReplicaChange};
 use tokio::sync::watch;
-use tokio::time::timeout;
 
+use super::begin::members;
 use crate::PlacementReporter;
-use crate::caller::Caller;
+use crate::replica::await_change;
 
 /// The interval between checks of a change in progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -42,15 +42,9 @@ impl MembershipTarget {
     fn of(map: &ClusterMap, group: u32) -> Option<MembershipTarget> {
         let change = *map.pending().replicas.get(&GroupId(group))?;
         let record = map.group(GroupId(group))?;
-        let voters = change.voters(record);
-        let replicas = record
-            .replicas
-            .iter()
-            .map(|replica| (replica.id.0, replica.node.0));
-        Some(MembershipTarget {
-            change,
-            voters: replicas.filter(|(id, _)| voters.contains(id)).collect(),
-        })
+        let (kept, mut voters) = (change.voters(record), members(record));
+        voters.retain(|id, _| kept.contains(id));
+        Some(MembershipTarget { change, voters })
     }
 
     fn voters(&self) -> BTreeSet<u64> {
@@ -81,15 +75,8 @@ pub async fn follow_changes(
                 Duration::MAX
             }
         };
-        let changed = async {
-            tokio::select! {
-                changed = maps.changed() => changed,
-                changed = leadership.changed() => changed,
-            }
-        };
-        match timeout(pause, changed).await {
-            Ok(Ok(())) | Err(_) => {}
-            Ok(Err(_)) => return,
+        if !await_change(&mut maps, &mut leadership, pause).await {
+            return;
         }
     }
 }
@@ -130,12 +117,8 @@ async fn next(
     voters: BTreeSet<u64>,
     looks: &mut u32,
 ) -> Result<(), String> {
-    let missing = wanted
-        .voters
-        .iter()
-        .map(|(replica, node)| (*replica, *node));
-    let is_known = |id: &u64| seen.voters.contains(id) || seen.learners.contains(id);
-    let missing: BTreeMap<u64, u32> = missing.filter(|(id, _)| !is_known(id)).collect();
+    let mut missing = wanted.voters.clone();
+    missing.retain(|id, _| !seen.voters.contains(id) && !seen.learners.contains(id));
     if !missing.is_empty() {
         *looks = 0;
         let added = group.add_learners(missing, seen).await;
@@ -192,14 +175,12 @@ pub(crate) fn removes_replica_early(map: &ClusterMap, group: GroupId, replica: u
 }
 
 /// Replies whether a replica is currently a member of the group.
-pub(crate) async fn find_member(group: Group, replica: u64, caller: Caller) {
+pub(crate) async fn find_member(group: Group, replica: u64) -> Result<ReplyBody, Failure> {
     let confirmed = group.confirm().await;
     let Some(members) = group.members().filter(|_| confirmed.is_ok()) else {
         let leader = group.leadership().leader;
-        return caller.fail(Failure::NotLeader { leader });
+        return Err(Failure::NotLeader { leader });
     };
-    let found = MemberFound {
-        is_member: members.may_have(replica),
-    };
-    caller.answer(ReplyBody::MemberFound(found), 0);
+    let is_member = members.may_have(replica);
+    Ok(ReplyBody::MemberFound(MemberFound { is_member }))
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use caucus_api::placement::{Contention, HandOver, KeyLoad, Load, VnodeLoad};
 use caucus_engine::keys;
 use caucus_engine::{Space, SpaceState};
-use caucus_raft::{TRANSFER_TIMEOUT, run_blocking};
+use caucus_raft::TRANSFER_TIMEOUT;
 use caucus_ring::{FormatLevel, Vnode};
 use caucus_state::Scope;
 use caucus_state::load::SAMPLE;
@@ -154,15 +154,12 @@ impl Shard {
 /// Returns the bytes of the records, history and separately stored values in each occupied vnode that a group owns.
 async fn sizes(replica: &LocalReplica, scope: &Scope) -> BTreeMap<Vnode, VnodeLoad> {
     let owned = scope.owned.within(&replica.published.occupied());
-    let (engine, storage) = (
-        replica.group.view().engine().clone(),
-        replica.group.view().storage(),
-    );
+    let storage = replica.group.view().storage();
     let ranges = owned.iter().flat_map(|(vnode, start, end)| {
         [keys::current_between, keys::history_between].map(|of| of(storage, vnode.0, start, end))
     });
-    let (reader, ranges) = (engine.clone(), ranges.collect::<Vec<_>>());
-    let sizes = run_blocking(engine.as_ref(), move || reader.sizes(Space::State, &ranges));
+    let ranges: Vec<_> = ranges.collect();
+    let sizes = replica.blocking(move |engine| engine.sizes(Space::State, &ranges));
     let sizes = sizes.await.unwrap_or_default();
     let mut vnodes = BTreeMap::<Vnode, VnodeLoad>::new();
     for ((vnode, ..), both) in owned.iter().zip(sizes.chunks(2)) {

@@ -44,13 +44,13 @@ pub(crate) fn check_write(encoded: &Bytes, space: SpaceState) -> Result<Validate
         Some(WriteAction::Put(put)) => {
             check_key(&write.key)?;
             check_put(put)?;
-            check_space(space)?;
+            check_space(space, SpaceState::Low)?;
             (WriteKeys::Key(write.key.clone()), None)
         }
         // Deletes are accepted for longer, because they free space.
         Some(WriteAction::Delete(_)) => {
             check_key(&write.key)?;
-            check_space_to_delete(space)?;
+            check_space(space, SpaceState::Full)?;
             (WriteKeys::Key(write.key.clone()), None)
         }
         Some(WriteAction::Txn(tree)) => (check_txn(tree, space)?, None),
@@ -123,18 +123,11 @@ fn check_put(put: &Put) -> Result<(), Failure> {
     }
 }
 
-fn check_space(space: SpaceState) -> Result<(), Failure> {
-    match space {
-        SpaceState::Low | SpaceState::Full => Err(Failure::NoSpace(FullNodes::default())),
-        SpaceState::Ok => Ok(()),
-    }
-}
-
-/// A delete needs some space, because the record first moves to the history.
-fn check_space_to_delete(space: SpaceState) -> Result<(), Failure> {
-    match space {
-        SpaceState::Full => Err(Failure::NoSpace(FullNodes::default())),
-        SpaceState::Low | SpaceState::Ok => Ok(()),
+/// A delete passes `rejected_from` as `Full`. It needs some space too, because the record first moves to the history.
+fn check_space(space: SpaceState, rejected_from: SpaceState) -> Result<(), Failure> {
+    match space >= rejected_from {
+        true => Err(Failure::NoSpace(FullNodes::default())),
+        false => Ok(()),
     }
 }
 
@@ -146,9 +139,9 @@ fn check_txn(tree: &Txn, space: SpaceState) -> Result<WriteKeys, Failure> {
     );
     let has_puts = checked.map_err(Failure::Invalid)?;
     match has_puts {
-        true => check_space(space)?,
+        true => check_space(space, SpaceState::Low)?,
         false if caucus_api::txn::reads_only(tree) => {}
-        false => check_space_to_delete(space)?,
+        false => check_space(space, SpaceState::Full)?,
     }
     Ok(WriteKeys::Many(txn::read_write_set(tree)))
 }

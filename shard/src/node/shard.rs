@@ -21,8 +21,6 @@ use tokio_util::task::TaskTracker;
 
 use super::requests;
 use crate::caller::Caller;
-use crate::compaction::{self, Compaction};
-use crate::conversion::Conversion;
 use crate::failure::queue_is_full;
 use crate::lease::Lessor;
 use crate::live_attempts::LiveAttempts;
@@ -46,7 +44,7 @@ use crate::txn::TxnCoordinator;
 use crate::watch::{FollowJob, WatchServer};
 use crate::write::job::WriteJob;
 use crate::write::revisions::Revisions;
-use crate::{Options, RevisionSource};
+use crate::{Options, RevisionSource, compaction, conversion};
 
 /// The timeout for checking whether a replica is still a member of its group.
 const FIND_MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -86,9 +84,8 @@ struct Inner {
     meters: Arc<Meters>,
     scans: Arc<Scans>,
     read_cache: Arc<NodeReadCache>,
+    /// Only the task that follows the map changes this table.
     replicas: ArcSwap<HashMap<u32, Arc<ReplicaHandle>>>,
-    /// Serializes changes of `replicas`.
-    changing: Mutex<()>,
     tasks: TaskTracker,
 }
 
@@ -107,7 +104,6 @@ impl Shard {
             read_cache: NodeReadCache::new(parts.options.read_cache_bytes),
             meters,
             replicas: ArcSwap::default(),
-            changing: Mutex::new(()),
             tasks: TaskTracker::new(),
             parts,
         });
@@ -276,16 +272,16 @@ impl Shard {
         let host = &self.inner.parts.host;
         let group = host.start(record.id.0, replica, Box::new(state)).await?;
         super::resolved::restore(&group, &published);
+        let replica = self.new_replica(group, published);
         if !record.state.can_serve() {
             self.spawn(begin(
                 self.inner.parts.activations.clone(),
-                group.clone(),
-                published.clone(),
+                replica.clone(),
                 bootstrap(map, record.id),
                 members(record),
             ));
         }
-        self.start_tasks(group, published);
+        self.start_tasks(replica);
         Ok(())
     }
 
@@ -326,12 +322,11 @@ impl Shard {
         }
     }
 
-    fn start_tasks(&self, group: Group, published: Arc<ReplicaView>) {
+    fn start_tasks(&self, replica: Arc<LocalReplica>) {
         let options = &self.inner.parts.options;
         let (writes, write_queue) = mpsc::channel(options.queue_writes_max);
         let (reads, read_queue) = mpsc::channel(options.queue_reads_max);
         let (follows, follow_queue) = mpsc::channel(options.queue_reads_max);
-        let replica = self.new_replica(group, published);
         let (scans, others) = (&self.inner.scans, &self.inner.parts.others);
         let driven = Arc::new(LiveAttempts::default());
         let contention = Arc::new(ContentionTable::default());
@@ -361,10 +356,7 @@ impl Shard {
         let removed = self.inner.parts.shutdown.child_token();
         self.spawn_until(&removed, sequencer.run());
         self.spawn_until(&removed, txns.clone().recover());
-        let compaction = Compaction {
-            replica: replica.clone(),
-        };
-        self.spawn_until(&removed, compaction.run());
+        self.spawn_until(&removed, compaction::run(replica.clone()));
         self.spawn_until(&removed, watches.run(follow_queue));
         self.spawn_until(&removed, lessor.clone().run());
         self.spawn_until(&removed, reading.clone().run(read_queue));
@@ -411,38 +403,24 @@ impl Shard {
             behind: Mutex::default(),
         };
         self.spawn_until(removed, mover.run());
-        let (replica, maps) = (replica.clone(), maps.clone());
-        self.spawn_until(removed, Conversion { replica, maps }.run());
+        self.spawn_until(removed, conversion::run(replica.clone(), maps.clone()));
     }
 
     /// Makes a replica reachable by requests.
     fn add(&self, handle: ReplicaHandle) {
-        self.change(|replicas| {
-            replicas.insert(handle.replica.group.id(), Arc::new(handle));
-        });
+        let mut replicas = HashMap::clone(&self.replicas());
+        replicas.insert(handle.replica.group.id(), Arc::new(handle));
+        self.inner.replicas.store(Arc::new(replicas));
     }
 
     /// Makes a replica unreachable and stops its tasks.
     fn remove(&self, group: u32, replica: u64) {
-        self.change(|replicas| {
-            let is_it = |handle: &Arc<ReplicaHandle>| handle.replica.group.replica() == replica;
-            if replicas.get(&group).is_some_and(is_it)
-                && let Some(handle) = replicas.remove(&group)
-            {
-                handle.removed.cancel();
-            }
-        });
-    }
-
-    fn change(&self, change: impl FnOnce(&mut HashMap<u32, Arc<ReplicaHandle>>)) {
-        let _changing = self
-            .inner
-            .changing
-            .lock()
-            .expect("the mutex is not poisoned");
-        let mut replicas = HashMap::clone(&self.inner.replicas.load());
-        change(&mut replicas);
-        self.inner.replicas.store(Arc::new(replicas));
+        let mut replicas = HashMap::clone(&self.replicas());
+        let removed = replicas.remove(&group);
+        if let Some(handle) = removed.filter(|it| it.replica.group.replica() == replica) {
+            handle.removed.cancel();
+            self.inner.replicas.store(Arc::new(replicas));
+        }
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
@@ -507,44 +485,39 @@ impl Shard {
                 handle.unconfirmed(request, deadline, caller);
             }
             Some(RequestBody::Compact(ref compact)) => {
-                self.compact(handle, leadership.term, compact.revision, deadline, caller);
+                let (replica, term) = (handle.replica.clone(), leadership.term);
+                let compacting = compaction::compact(replica, term, compact.revision, deadline);
+                self.serve(caller, compacting);
             }
             Some(RequestBody::TransferLead(body)) => {
                 let group = handle.replica.group.clone();
-                self.spawn(lead::transfer(group, body.to, deadline, caller));
+                self.serve(caller, lead::transfer(group, body.to, deadline));
             }
             Some(RequestBody::FindMember(body)) => {
                 let group = handle.replica.group.clone();
-                self.spawn(find_member(group, body.replica, caller));
+                self.serve(caller, find_member(group, body.replica));
             }
             Some(RequestBody::ReadIndex(body)) => {
                 let replica = handle.replica.clone();
                 self.spawn(read::read_index(replica, body, deadline, caller));
             }
             Some(RequestBody::Move(body)) => {
-                self.spawn(handle.moves.clone().receive(body, deadline, caller));
+                self.serve(caller, handle.moves.clone().receive(body, deadline));
             }
             _ => handle.read(request, deadline, caller),
         }
     }
 
-    /// Compacts the group's history, bypassing its queues.
-    fn compact(
+    /// Serves a request in its own task, bypassing the group's queues.
+    fn serve(
         &self,
-        handle: &ReplicaHandle,
-        term: u64,
-        revision: u64,
-        deadline: Instant,
         caller: Caller,
+        response: impl Future<Output = Result<ReplyBody, Failure>> + Send + 'static,
     ) {
-        let replica = handle.replica.clone();
         self.spawn(async move {
-            let compacting = compaction::compact(&replica, term, revision);
-            match tokio::time::timeout_at(deadline, compacting).await {
-                Ok(Ok(())) => caller.answer(ReplyBody::Outcome(Default::default()), 0),
-                Ok(Err(failure)) => caller.fail(failure),
-                // Safe to retry: the compacted revision only increases.
-                Err(_) => caller.fail(Failure::Deadline { unknown: false }),
+            match response.await {
+                Ok(body) => caller.answer(body, 0),
+                Err(failure) => caller.fail(failure),
             }
         });
     }

@@ -22,7 +22,6 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{ReadJob, ReadRequest, Reads, gather};
 use crate::caller::Caller;
-use crate::failure::confirm_failure;
 use crate::replica::LocalReplica;
 use crate::replica::inflight::{InFlightWait, Settled};
 
@@ -206,7 +205,7 @@ async fn confirm(replica: &LocalReplica, request: &ReadIndex) -> Result<(), Fail
         replica: request.backing_replica,
     };
     if backing.replica == 0 || replica.group.confirm_by(backing).is_none() {
-        replica.group.confirm().await.map_err(confirm_failure)?;
+        replica.confirm().await?;
     }
     match wait.over().await {
         Settled::Yes => Ok(()),

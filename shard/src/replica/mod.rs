@@ -5,16 +5,20 @@ pub(crate) mod inflight;
 mod recent_reads;
 
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use caucus_api::shard::Command;
 use caucus_api::{CommandBody, Failure};
-use caucus_raft::{Group, Reply};
+use caucus_engine::{Engine, SpaceState};
+use caucus_raft::{Group, Leadership, Reply, run_blocking};
 use caucus_state::ReplicaView;
 use prost::Message;
+use tokio::sync::watch;
+use tokio::time::timeout;
 
 use self::idempotency_clock::IdempotencyClock;
 use self::inflight::InFlight;
-use crate::failure::propose_failure;
+use crate::failure::{confirm_failure, propose_failure};
 use crate::metrics::Meters;
 
 /// The replica of one group on this node.
@@ -30,6 +34,31 @@ pub(crate) struct LocalReplica {
 }
 
 impl LocalReplica {
+    /// Confirms the leadership with a quorum, and returns the term. All entries of earlier leaders are applied afterwards.
+    pub(crate) async fn confirm(&self) -> Result<u64, Failure> {
+        Ok(self.group.confirm().await.map_err(confirm_failure)?.term)
+    }
+
+    /// Fails unless both the leader and a quorum have disk space for bulk writes.
+    pub(crate) fn check_space(&self) -> Result<(), Failure> {
+        let space = self.group.space();
+        match space.quorum.max(space.leader) == SpaceState::Ok {
+            true => Ok(()),
+            false => Err(Failure::NoSpace(caucus_api::FullNodes(space.short_nodes))),
+        }
+    }
+
+    /// Runs work that may block on the engine. Fails if the work panicked or the runtime is shutting down.
+    pub(crate) async fn blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&dyn Engine) -> T + Send + 'static,
+    ) -> Result<T, Failure> {
+        let engine = self.group.view().engine();
+        let shared = engine.clone();
+        let done = run_blocking(engine.as_ref(), move || work(shared.as_ref())).await;
+        done.map_err(|error| Failure::Internal(error.to_string()))
+    }
+
     /// Proposes an idempotent command and waits for its result.
     pub(crate) async fn propose(&self, term: u64, command: CommandBody) -> Result<Reply, Failure> {
         self.begin(term, command).await?.await
@@ -68,4 +97,19 @@ impl LocalReplica {
         let (_, forget_before) = self.idempotency_time(leadership.term);
         names_max > 0 && names.oldest < forget_before
     }
+}
+
+/// Waits at most `limit` for a new map or leadership. Returns `false` if the replica or the node has stopped.
+pub(crate) async fn await_change<Map>(
+    maps: &mut watch::Receiver<Map>,
+    leadership: &mut watch::Receiver<Leadership>,
+    limit: Duration,
+) -> bool {
+    let changed = async {
+        tokio::select! {
+            changed = maps.changed() => changed,
+            changed = leadership.changed() => changed,
+        }
+    };
+    !matches!(timeout(limit, changed).await, Ok(Err(_)))
 }

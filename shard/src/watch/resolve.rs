@@ -8,7 +8,6 @@
 use caucus_api::Failure;
 use caucus_planted as planted;
 
-use crate::failure::confirm_failure;
 use crate::replica::LocalReplica;
 use crate::replica::inflight::Settled;
 
@@ -16,8 +15,7 @@ use crate::replica::inflight::Settled;
 pub(crate) async fn resolve_up_to(replica: &LocalReplica, revision: u64) -> Result<(), Failure> {
     let wait = replica.inflight.up_to(revision);
     if !planted::is(planted::MARK_NOT_CONFIRMED) {
-        let confirmed = replica.group.confirm().await;
-        confirmed.map_err(confirm_failure)?;
+        replica.confirm().await?;
     }
     if !planted::is(planted::MARK_PASSES_GRANTS) && wait.over().await == Settled::Lost {
         return Err(Failure::NotLeader { leader: None });
