@@ -23,6 +23,7 @@ use caucus_api::{Failure, ReplyBody, limits};
 use caucus_engine::keys;
 use caucus_planted as planted;
 use caucus_raft::{ConfirmError, run_blocking};
+use caucus_ring::Vnode;
 use caucus_state::Scope;
 use caucus_state::budget::Interrupted;
 use caucus_state::paging::Pages;
@@ -284,57 +285,57 @@ impl Reads {
             job.permit = None;
             return Some(Stopped::Locked(job, by));
         }
-        let rules_version = job.rules_version;
-        let scope = self.replica.published.scope();
-        let read = match &job.what {
-            ReadRequest::Get(get) => {
-                let when = (job.what.when(), highest);
-                self.get(get, when, rules_version, storage)
-            }
-            ReadRequest::List(list) => match self.list(list, &job, storage) {
-                Some(read) => read,
-                None => return Some(Stopped::Long(job.into_long())),
-            },
-            ReadRequest::History(history) => self.history(history, rules_version, storage),
-            ReadRequest::CheckTxn(check) => Ok((self.txn_status(check), 0)),
-            ReadRequest::Evaluate(evaluate, set) => {
-                let budget = set.has_ranges().then(|| job.budget());
-                match self.evaluate(evaluate, budget, rules_version, storage) {
-                    Some(read) => read,
-                    None => return Some(Stopped::Long(job.into_long())),
-                }
-            }
-            ReadRequest::Replay(replay) => self.replay(replay, rules_version),
-        };
-        // Check after reading: a concurrent compaction may have removed some of the data.
-        let compacted = self.replica.published.compacted();
-        match read {
-            Ok(_) if self.replica.group.view().storage() != storage => {
-                self.fail(job, Failure::NotLeader { leader: None });
-            }
-            Ok(_) if !self.is_unchanged(&scope) => self.fail(job, Failure::Moved { epoch: 0 }),
-            Ok(_) if job.what.at().is_some_and(|at| at < compacted) => {
-                self.fail(
-                    job,
-                    Failure::Compacted {
-                        revision: compacted,
-                    },
-                );
-            }
-            Ok((body, revision)) => {
+        let is_here = || self.replica.group.view().storage() == storage;
+        match self.execute(&job, highest, storage, is_here) {
+            None => return Some(Stopped::Long(job.into_long())),
+            Some(Ok((body, revision))) => {
                 self.replica.meters.read.increment(1);
                 job.charge(&body);
                 job.caller.answer_at(position, body, highest.max(revision));
             }
-            Err(failure) => self.fail(job, failure),
+            Some(Err(failure)) => self.fail(job, failure),
         }
         None
     }
 
-    /// Whether the group still owns the same vnodes. Call this after reading, because data of vnodes that moved away
-    /// may be missing.
-    fn is_unchanged(&self, scope: &Arc<Scope>) -> bool {
-        Arc::ptr_eq(scope, &self.replica.published.scope())
+    /// Returns the response and the highest revision in it, or `None` if the read exceeds the inline budget. `highest` is
+    /// the revision that was applied before the read started, and `is_here` tells whether `storage` still holds the state.
+    fn execute(
+        &self,
+        job: &ReadJob,
+        highest: u64,
+        storage: keys::StorageId,
+        is_here: impl Fn() -> bool,
+    ) -> Option<Result<(ReplyBody, u64), Failure>> {
+        let (published, rules_version) = (&self.replica.published, job.rules_version);
+        let scope = published.scope();
+        let read = match &job.what {
+            ReadRequest::Get(get) => {
+                let vnode = scope.vnode(&get.key, rules_version);
+                vnode.and_then(|vnode| self.get(get, (job.what.when(), highest), vnode, storage))
+            }
+            ReadRequest::List(list) => self.list(list, job, storage)?,
+            ReadRequest::History(history) => {
+                let vnode = scope.vnode(&history.key, rules_version);
+                vnode.and_then(|vnode| self.history(history, vnode, storage))
+            }
+            ReadRequest::CheckTxn(check) => Ok((self.txn_status(check), 0)),
+            ReadRequest::Evaluate(evaluate, set) => {
+                // A no-op check has a small limit of its own.
+                let budget = (set.has_ranges() && !evaluate.guess).then(|| job.budget());
+                self.evaluate(evaluate, budget, rules_version, storage)?
+            }
+            ReadRequest::Replay(replay) => self.replay(replay, rules_version),
+        };
+        // Check after reading: a concurrent snapshot, move or compaction may have removed some of the data.
+        let revision = published.compacted();
+        let is_compacted = job.what.at().is_some_and(|at| at < revision);
+        Some(match read {
+            Ok(_) if !is_here() => Err(Failure::NotLeader { leader: None }),
+            Ok(_) if !Arc::ptr_eq(&scope, &published.scope()) => Err(Failure::Moved { epoch: 0 }),
+            Ok(_) if is_compacted => Err(Failure::Compacted { revision }),
+            read => read,
+        })
     }
 
     fn fail(&self, job: ReadJob, failure: Failure) {
@@ -345,20 +346,13 @@ impl Reads {
         job.caller.fail(failure);
     }
 
-    /// Returns the response and the highest revision in it. `highest` is the revision that was applied before the read
-    /// started.
     fn get(
         &self,
         get: &Get,
         (mut when, highest): (ReadAt, u64),
-        rules_version: u64,
+        vnode: Vnode,
         storage: keys::StorageId,
     ) -> Result<(ReplyBody, u64), Failure> {
-        let vnode = self
-            .replica
-            .published
-            .scope()
-            .vnode(&get.key, rules_version)?;
         self.replica.published.load().read(vnode, &get.key);
         let view = self.replica.group.view();
         let (mut beside, mut found) = (None, None);
@@ -417,14 +411,9 @@ impl Reads {
     fn history(
         &self,
         history: &History,
-        rules_version: u64,
+        vnode: Vnode,
         storage: keys::StorageId,
     ) -> Result<(ReplyBody, u64), Failure> {
-        let vnode = self
-            .replica
-            .published
-            .scope()
-            .vnode(&history.key, rules_version)?;
         let compacted = self.replica.published.compacted();
         let snapshot = self.replica.group.view().engine().snapshot();
         let below = match history.below {

@@ -146,46 +146,26 @@ impl Reads {
             self.fail(job, Failure::NotLeader { leader: None });
             return None;
         }
-        let (when, version) = (job.what.when(), job.rules_version);
-        let scope = self.replica.published.scope();
-        let read = match &job.what {
-            ReadRequest::Get(get) if get.revision > 0 => self.get(get, (when, 0), version, storage),
-            ReadRequest::List(list) if list.revision > 0 => match self.list(list, &job, storage) {
-                Some(read) => read,
-                None => return Some(job.into_long()),
-            },
-            ReadRequest::Evaluate(evaluate_request, _) if evaluate_request.guess => {
-                // A no-op check has a small limit of its own.
-                match self.evaluate(evaluate_request, None, version, storage) {
-                    Some(read) => read,
-                    None => return Some(job.into_long()),
-                }
-            }
-            ReadRequest::Get(_)
-            | ReadRequest::List(_)
-            | ReadRequest::Evaluate(..)
-            | ReadRequest::History(_)
-            | ReadRequest::CheckTxn(_)
-            | ReadRequest::Replay(_) => Err(Failure::Invalid(
-                "only the leader can serve this request".to_owned(),
-            )),
-        };
-        // Check after reading: a concurrent compaction or snapshot may have removed some of the data.
-        let revision = self.replica.published.compacted();
         let at = job.what.at();
-        match read {
-            Ok(_) if !is_here() => self.fail(job, Failure::NotLeader { leader: None }),
-            Ok(_) if !self.is_unchanged(&scope) => self.fail(job, Failure::Moved { epoch: 0 }),
-            Ok(_) if at.is_some_and(|at| at < revision) => {
-                self.fail(job, Failure::Compacted { revision });
-            }
-            Ok((body, _)) => {
+        let needs_no_quorum = match &job.what {
+            ReadRequest::Get(_) | ReadRequest::List(_) => at.is_some(),
+            ReadRequest::Evaluate(evaluate, _) => evaluate.guess,
+            ReadRequest::History(_) | ReadRequest::CheckTxn(_) | ReadRequest::Replay(_) => false,
+        };
+        if !needs_no_quorum {
+            let why = "only the leader can serve this request";
+            self.fail(job, Failure::Invalid(why.to_owned()));
+            return None;
+        }
+        match self.execute(&job, 0, storage, is_here) {
+            None => return Some(job.into_long()),
+            Some(Ok((body, _))) => {
                 self.replica.meters.read.increment(1);
                 let revision = at.unwrap_or(job.caller.at_least);
                 job.charge(&body);
                 job.caller.answer_as_of(revision, None, body);
             }
-            Err(failure) => self.fail(job, failure),
+            Some(Err(failure)) => self.fail(job, failure),
         }
         None
     }
