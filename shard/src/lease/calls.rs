@@ -1,8 +1,10 @@
 //! Lease requests from routers.
 
+use std::sync::Arc;
+
 use caucus_api::shard::lease_call::Call;
 use caucus_api::shard::{Attached, AttachedKey, AttachedTo, LeaseCall, LeaseNow, Leases, Outcome};
-use caucus_api::{Failure, LeaseStepKind, ReplyBody, TxnOp, limits};
+use caucus_api::{Failure, LeaseStepKind, ReplyBody, limits};
 use caucus_planted as planted;
 use caucus_state::versions::{self, ReadAt};
 use caucus_state::{last_left, leases};
@@ -20,7 +22,7 @@ const IDS_MAX: usize = 10_000;
 impl Lessor {
     /// Handles a request in its own task.
     pub(crate) fn take(
-        &self,
+        self: &Arc<Self>,
         request: LeaseCall,
         rules_version: u64,
         deadline: Instant,
@@ -33,7 +35,7 @@ impl Lessor {
         if let Err(failure) = self.check(&call, rules_version) {
             return caller.fail(failure);
         }
-        let Ok(place) = self.parts.calls.clone().try_acquire_owned() else {
+        let Ok(place) = self.calls.clone().try_acquire_owned() else {
             return caller.fail(Failure::Busy("lease requests".to_owned()));
         };
         let this = self.clone();
@@ -46,7 +48,7 @@ impl Lessor {
                 Ok(body) => body,
                 Err(failure) => ReplyBody::Error(failure.into()),
             };
-            caller.answer(body, this.parts.replica.published.highest());
+            caller.answer(body, this.replica.published.highest());
         });
     }
 
@@ -61,14 +63,14 @@ impl Lessor {
             let why = format!("a request can name at most {IDS_MAX} leases");
             return Err(Failure::Invalid(why));
         }
-        let scope = self.parts.replica.published.scope();
+        let scope = self.replica.published.scope();
         scope.routing(rules_version)?;
         self.are_at_home(ids.iter().copied())
     }
 
     /// Fails with `Moved` if any of the leases has moved or is moving to another group.
     pub(super) fn are_at_home(&self, ids: impl IntoIterator<Item = u64>) -> Result<(), Failure> {
-        let scope = self.parts.replica.published.scope();
+        let scope = self.replica.published.scope();
         let routing = scope.routing.as_ref().ok_or(Failure::Moved { epoch: 0 })?;
         let mut vnodes = ids.into_iter().map(|id| routing.ring.lease_vnode(id));
         match vnodes.all(|vnode| scope.owned.has_leases(vnode)) {
@@ -78,7 +80,7 @@ impl Lessor {
     }
 
     async fn answer(
-        &self,
+        self: &Arc<Self>,
         call: Call,
         rules_version: u64,
         arrived: Instant,
@@ -86,9 +88,9 @@ impl Lessor {
     ) -> Result<ReplyBody, Failure> {
         let term = match &call {
             Call::KeepAlive(_) if planted::is(planted::KEEPALIVE_NOT_CONFIRMED) => {
-                self.parts.replica.group.leadership().term
+                self.replica.group.leadership().term
             }
-            _ => self.parts.replica.confirm().await?,
+            _ => self.replica.confirm().await?,
         };
         // Check again: the leases may have moved before the confirmation.
         self.check(&call, rules_version)?;
@@ -106,7 +108,7 @@ impl Lessor {
                 (shown, named.ids.len())
             }
             Call::List(_) => {
-                let all = self.parts.replica.published.leases().all();
+                let all = self.replica.published.leases().all();
                 return self.now(term, all.into_iter().map(|(id, _)| id));
             }
             Call::Revoke(id) => (self.revoke(term, *id, deadline).await?, 1),
@@ -124,20 +126,20 @@ impl Lessor {
 
     /// Renews a lease. Returns `None` if the lease does not exist.
     async fn keep_alive(
-        &self,
+        self: &Arc<Self>,
         term: u64,
         id: u64,
         arrived: Instant,
         deadline: Instant,
     ) -> Result<Option<LeaseNow>, Failure> {
-        let mut settled = self.parts.settled.subscribe();
+        let mut settled = self.settled.subscribe();
         loop {
             settled.borrow_and_update();
             let found = self.with(term, |expiry| expiry.keep_alive(id, arrived));
             match found.ok_or_else(over)? {
                 KeepAliveResult::Gone => return Ok(None),
                 KeepAliveResult::Renewed { ttl } => {
-                    self.parts.replica.meters.keepalives.increment(1);
+                    self.replica.meters.keepalives.increment(1);
                     return Ok(Some(LeaseNow {
                         id,
                         ttl_s: ttl.as_secs(),
@@ -150,9 +152,8 @@ impl Lessor {
                     let this = self.clone();
                     // Spawn the renewal, so that it completes even if the caller is cancelled.
                     let renewing = tokio::spawn(async move {
-                        let renew = TxnOp::Lease(step(LeaseStepKind::Renew, id, grant));
-                        let renew = all(vec![renew.into()]);
-                        let done = this.parts.txns.run_local_txn(renew, term, deadline).await;
+                        let renew = all(vec![step(LeaseStepKind::Renew, id, grant)]);
+                        let done = this.txns.run_local_txn(renew, term, deadline).await;
                         let applied = matches!(&done, Ok(done) if done.problem.is_none());
                         let known =
                             this.with(term, |expiry| expiry.renewed(id, grant, arrived, applied));
@@ -169,7 +170,7 @@ impl Lessor {
 
     /// Returns the current state of the leases, omitting those that do not exist.
     fn now(&self, term: u64, ids: impl Iterator<Item = u64>) -> Result<ReplyBody, Failure> {
-        let table = self.parts.replica.published.leases();
+        let table = self.replica.published.leases();
         let now = Instant::now();
         let shown = self.with(term, |expiry| {
             let now = ids.filter_map(|id| {
@@ -194,8 +195,13 @@ impl Lessor {
 
     /// Revokes a lease. Replies with an empty list if the lease does not exist, or if an interrupted revocation has already
     /// deleted its keys.
-    async fn revoke(&self, term: u64, id: u64, deadline: Instant) -> Result<ReplyBody, Failure> {
-        let mut settled = self.parts.settled.subscribe();
+    async fn revoke(
+        self: &Arc<Self>,
+        term: u64,
+        id: u64,
+        deadline: Instant,
+    ) -> Result<ReplyBody, Failure> {
+        let mut settled = self.settled.subscribe();
         let grant = loop {
             settled.borrow_and_update();
             match self
@@ -215,7 +221,7 @@ impl Lessor {
             ended
         });
         let deletion = ending.await.unwrap_or_else(|_| Err(over()))?;
-        self.parts.replica.meters.leases_revoked.increment(1);
+        self.replica.meters.leases_revoked.increment(1);
         Ok(match deletion {
             Some(revision) => ReplyBody::Outcome(Outcome {
                 revision,
@@ -229,7 +235,7 @@ impl Lessor {
     /// have seen it commit.
     async fn wait_for_attaches(&self, id: u64) {
         let lock = leases::lock_key(id);
-        let prepared = self.parts.replica.published.prepared();
+        let prepared = self.replica.published.prepared();
         while let Some(attempt) = prepared.holds_key(&lock) {
             prepared.unlocked(attempt).await;
         }
@@ -237,14 +243,14 @@ impl Lessor {
 
     fn attached(&self, request: &AttachedTo) -> Result<ReplyBody, Failure> {
         let limit = (request.limit as usize).clamp(1, limits::PAGE_KEYS_MAX);
-        let view = self.parts.replica.group.view();
+        let view = self.replica.group.view();
         let snapshot = view.engine().snapshot();
         let (reader, storage) = (snapshot.as_ref(), view.storage());
         // Read from the same snapshot as the keys: vnodes that had left by then are already in another group.
         let left = last_left(reader, storage).map_err(engine_failure)?;
         let (found, more) = leases::attached(reader, storage, request.id, &request.start, limit)
             .map_err(engine_failure)?;
-        let scope = self.parts.replica.published.scope();
+        let scope = self.replica.published.scope();
         let routing = scope.routing.as_ref().ok_or(Failure::Moved { epoch: 0 })?;
         let mut keys = Vec::with_capacity(found.len());
         for key in found {

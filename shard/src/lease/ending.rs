@@ -76,11 +76,7 @@ impl Lessor {
             if planted::fails(planted::LEASE_ENDING) {
                 return Err(over());
             }
-            let done = self
-                .parts
-                .txns
-                .run_local_txn(all(first), term, deadline)
-                .await?;
+            let done = self.txns.run_local_txn(all(first), term, deadline).await?;
             planted::at(planted::LEASE_ENDED);
             match done.problem.map(|problem| problem.kind()) {
                 None => first_step = Some(done.revision),
@@ -96,7 +92,7 @@ impl Lessor {
     }
 
     pub(super) fn lease(&self, id: u64, grant: u64) -> Option<Lease> {
-        let lease = self.parts.replica.published.leases().get(id);
+        let lease = self.replica.published.leases().get(id);
         lease.filter(|lease| lease.grant == grant)
     }
 
@@ -109,18 +105,16 @@ impl Lessor {
         others: usize,
         by_steps: bool,
     ) -> Result<Vec<Operation>, Failure> {
-        let view = self.parts.replica.group.view();
+        let view = self.replica.group.view();
         let (engine, storage) = (view.engine(), view.storage());
         let room = KEYS_MAX.saturating_sub(others);
         let attached = leases::attached(&**engine, storage, id, b"", room);
         let (keys, more) = attached.map_err(engine_failure)?;
         if by_steps || more || !lease.groups.is_empty() {
-            return Ok(vec![
-                TxnOp::Lease(step(LeaseStepKind::Begin, id, lease.grant)).into(),
-            ]);
+            return Ok(vec![step(LeaseStepKind::Begin, id, lease.grant)]);
         }
         let removes = keys.into_iter().map(|key| remove(key, id, lease.grant));
-        let drop = TxnOp::Lease(step(LeaseStepKind::Drop, id, lease.grant)).into();
+        let drop = step(LeaseStepKind::Drop, id, lease.grant);
         Ok(removes.chain([drop]).collect())
     }
 
@@ -132,7 +126,7 @@ impl Lessor {
         deadline: Instant,
     ) -> Result<LaterSteps, Failure> {
         self.close(leases, deadline).await?;
-        let txns = &self.parts.txns;
+        let txns = &self.txns;
         let (mut keys_max, mut steps) = (KEYS_MAX, LaterSteps::default());
         while !leases.is_empty() {
             let reading = leases
@@ -154,9 +148,9 @@ impl Lessor {
                 steps.removal = Some(done.revision);
             }
             if whole > 0 {
-                let ended = leases[..whole].iter().map(|(id, lease)| {
-                    TxnOp::Lease(step(LeaseStepKind::End, *id, lease.grant)).into()
-                });
+                let ended = leases[..whole]
+                    .iter()
+                    .map(|(id, lease)| step(LeaseStepKind::End, *id, lease.grant));
                 let done = txns.run_local_txn(all(ended.collect()), term, deadline);
                 let done = done.await?;
                 did(&done)?;
@@ -170,19 +164,13 @@ impl Lessor {
     /// Closes the leases in all registered groups, so that no more keys can be attached there.
     async fn close(&self, leases: &[(u64, Lease)], deadline: Instant) -> Result<(), Failure> {
         let groups = leases.iter().flat_map(|(_, lease)| lease.groups.clone());
-        let groups: BTreeSet<u32> = groups
-            .filter(|group| !self.parts.txns.is_gone(*group))
-            .collect();
+        let groups: BTreeSet<u32> = groups.filter(|group| !self.txns.is_gone(*group)).collect();
         let closing = groups.iter().map(|group| {
             let there = leases
                 .iter()
                 .filter(|(_, lease)| lease.groups.contains(group));
-            let steps = there.map(|(id, lease)| {
-                TxnOp::Lease(step(LeaseStepKind::Close, *id, lease.grant)).into()
-            });
-            self.parts
-                .txns
-                .run_txn_in(*group, all(steps.collect()), deadline)
+            let steps = there.map(|(id, lease)| step(LeaseStepKind::Close, *id, lease.grant));
+            self.txns.run_txn_in(*group, all(steps.collect()), deadline)
         });
         try_join_all(closing).await?.iter().try_for_each(did)
     }
@@ -214,7 +202,7 @@ impl Lessor {
         limit: usize,
         deadline: Instant,
     ) -> Result<(Vec<Operation>, Vec<u64>), Failure> {
-        let txns = &self.parts.txns;
+        let txns = &self.txns;
         let own = txns.this_group();
         let elsewhere = lease
             .groups

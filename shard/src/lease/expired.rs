@@ -8,7 +8,7 @@
 //! batch has too many keys, the remaining leases are ended individually.
 
 use std::collections::VecDeque;
-use std::sync::MutexGuard;
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
@@ -32,18 +32,15 @@ pub(super) struct ExpiredLeases {
 
 impl Lessor {
     fn expired(&self) -> MutexGuard<'_, ExpiredLeases> {
-        self.parts
-            .expired
-            .lock()
-            .expect("the mutex is not poisoned")
+        self.expired.lock().expect("the mutex is not poisoned")
     }
 
     /// Queues expired leases to be ended in the background.
-    pub(super) fn end_soon(&self, term: u64, leases: Vec<LeaseToEnd>) {
+    pub(super) fn end_soon(self: &Arc<Self>, term: u64, leases: Vec<LeaseToEnd>) {
         if leases.is_empty() {
             return;
         }
-        let expired = &self.parts.replica.meters.leases_expired;
+        let expired = &self.replica.meters.leases_expired;
         expired.increment(leases.len() as u64);
         {
             let mut queue = self.expired();
@@ -61,8 +58,8 @@ impl Lessor {
     }
 
     /// Ends queued leases in batches until the queue is empty.
-    async fn end_gathered(&self, term: u64) {
-        let Ok(_place) = self.parts.together.acquire().await else {
+    async fn end_gathered(self: &Arc<Self>, term: u64) {
+        let Ok(_place) = self.together.acquire().await else {
             return;
         };
         loop {
@@ -79,7 +76,7 @@ impl Lessor {
             }
             let deadline = Instant::now() + BATCH_TIMEOUT;
             if let Err(failure) = self.end(term, &some, deadline).await {
-                let group = self.parts.replica.group.id();
+                let group = self.replica.group.id();
                 tracing::debug!(
                     group,
                     ?failure,
@@ -102,14 +99,14 @@ impl Lessor {
         while self.with(term, |_| ()).is_some() {
             // Hold the permit for one attempt only, so that leases with keys in an unavailable group do not block
             // others.
-            let Ok(place) = self.parts.alone.acquire().await else {
+            let Ok(place) = self.alone.acquire().await else {
                 return;
             };
             let deadline = Instant::now() + BATCH_TIMEOUT;
             match self.end(term, &[lease], deadline).await {
                 Ok(_) => break,
                 Err(failure) => {
-                    let group = self.parts.replica.group.id();
+                    let group = self.replica.group.id();
                     tracing::debug!(
                         group,
                         id = lease.0,

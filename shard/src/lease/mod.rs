@@ -54,13 +54,8 @@ const STEP_WAIT: Duration = Duration::from_secs(10);
 /// The maximum time for which the loop sleeps.
 const IDLE: Duration = Duration::from_secs(3600);
 
-/// The leases of one group. Cheap to clone.
-#[derive(Clone)]
+/// The leases of one group.
 pub(crate) struct Lessor {
-    parts: Arc<Inner>,
-}
-
-struct Inner {
     replica: Arc<LocalReplica>,
     txns: TxnCoordinator,
     alive: Gauge,
@@ -70,39 +65,37 @@ struct Inner {
     /// Changes whenever an in-flight operation on a lease finishes.
     settled: watch::Sender<u64>,
     expired: Mutex<expired::ExpiredLeases>,
-    together: Arc<Semaphore>,
-    alone: Arc<Semaphore>,
-    checkpoints: Arc<Semaphore>,
+    together: Semaphore,
+    alone: Semaphore,
+    checkpoints: Semaphore,
     calls: Arc<Semaphore>,
 }
 
 impl Lessor {
-    pub(crate) fn new(replica: Arc<LocalReplica>, txns: TxnCoordinator) -> Lessor {
-        Lessor {
-            parts: Arc::new(Inner {
-                alive: metrics::leases(),
-                counted: AtomicUsize::new(0),
-                replica,
-                txns,
-                expiry: Mutex::default(),
-                settled: watch::channel(0).0,
-                expired: Mutex::default(),
-                together: Arc::new(Semaphore::new(ENDINGS_MAX)),
-                alone: Arc::new(Semaphore::new(ALONE_MAX)),
-                checkpoints: Arc::new(Semaphore::new(CHECKPOINTS_MAX)),
-                calls: Arc::new(Semaphore::new(CALLS_MAX)),
-            }),
-        }
+    pub(crate) fn new(replica: Arc<LocalReplica>, txns: TxnCoordinator) -> Arc<Lessor> {
+        Arc::new(Lessor {
+            alive: metrics::leases(),
+            counted: AtomicUsize::new(0),
+            replica,
+            txns,
+            expiry: Mutex::default(),
+            settled: watch::channel(0).0,
+            expired: Mutex::default(),
+            together: Semaphore::new(ENDINGS_MAX),
+            alone: Semaphore::new(ALONE_MAX),
+            checkpoints: Semaphore::new(CHECKPOINTS_MAX),
+            calls: Arc::new(Semaphore::new(CALLS_MAX)),
+        })
     }
 
     /// Runs for the lifetime of the replica, and is active while the replica leads.
-    pub(crate) async fn run(self) {
-        let mut leadership = self.parts.replica.group.watch_leadership();
+    pub(crate) async fn run(self: Arc<Self>) {
+        let mut leadership = self.replica.group.watch_leadership();
         loop {
             let now = *leadership.borrow_and_update();
             if now.here {
                 self.lead(now.term, &mut leadership).await;
-                self.parts.replica.published.leases().stop_tracking();
+                self.replica.published.leases().stop_tracking();
                 *self.lock() = None;
                 self.count(0);
                 self.settle();
@@ -118,19 +111,19 @@ impl Lessor {
     }
 
     /// Tracks the TTLs of all leases while this replica leads in `term`.
-    async fn lead(&self, term: u64, leadership: &mut watch::Receiver<Leadership>) {
+    async fn lead(self: &Arc<Self>, term: u64, leadership: &mut watch::Receiver<Leadership>) {
         let still = |now: &Leadership| now.here && now.term == term;
         // Only a confirmed leader has applied everything that earlier leaders committed.
-        while self.parts.replica.group.confirm().await.is_err() {
+        while self.replica.group.confirm().await.is_err() {
             if !still(&leadership.borrow_and_update()) {
                 return;
             }
             _ = timeout(RETRY_DELAY, leadership.changed()).await;
         }
-        let leases = self.parts.replica.published.leases().start_tracking();
+        let leases = self.replica.published.leases().start_tracking();
         *self.lock() = Some(ExpiryQueue::new(term, leases, Instant::now()));
-        let mut settled = self.parts.settled.subscribe();
-        let mut stalled = self.parts.replica.group.watch_stalled();
+        let mut settled = self.settled.subscribe();
+        let mut stalled = self.replica.group.watch_stalled();
         loop {
             settled.borrow_and_update();
             let is_stalled =
@@ -144,7 +137,7 @@ impl Lessor {
                         return;
                     }
                 }
-                () = self.parts.replica.published.leases().changed() => {}
+                () = self.replica.published.leases().changed() => {}
                 // A lease whose operation has finished may be due again.
                 _ = settled.changed() => {}
                 _ = stalled.changed() => {}
@@ -154,11 +147,11 @@ impl Lessor {
     }
 
     /// Starts all due checkpoints and expirations, and returns the next due time.
-    fn act(&self, term: u64, is_stalled: bool) -> Option<Instant> {
+    fn act(self: &Arc<Self>, term: u64, is_stalled: bool) -> Option<Instant> {
         let mut guard = self.lock();
         let expiry = guard.as_mut()?;
         let now = Instant::now();
-        expiry.apply_changes(self.parts.replica.published.leases().updates(), now);
+        expiry.apply_changes(self.replica.published.leases().updates(), now);
         expiry.set_stalled(is_stalled, now);
         let mut over = Vec::new();
         while let Some((id, due)) = expiry.next_due(now) {
@@ -177,17 +170,17 @@ impl Lessor {
 
     /// Records the remaining TTL of a lease.
     async fn checkpoint(&self, term: u64, id: u64, grant: u64, rest: Duration) {
-        let Ok(_place) = self.parts.checkpoints.acquire().await else {
+        let Ok(_place) = self.checkpoints.acquire().await else {
             return;
         };
         let rest_ms = (rest.as_millis() as u64).max(1);
         let step = LeaseStep {
             rest_ms,
-            ..step(LeaseStepKind::Checkpoint, id, grant)
+            grant,
+            ..lease_step(LeaseStepKind::Checkpoint, id)
         };
         let deadline = Instant::now() + STEP_WAIT;
         let done = self
-            .parts
             .txns
             .run_local_txn(all(vec![TxnOp::Lease(step).into()]), term, deadline)
             .await;
@@ -199,7 +192,7 @@ impl Lessor {
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<ExpiryQueue>> {
-        self.parts.expiry.lock().expect("the mutex is not poisoned")
+        self.expiry.lock().expect("the mutex is not poisoned")
     }
 
     /// Runs `work` on the expiry queue of `term`, updated with all applied changes. Returns `None` if the term has
@@ -207,28 +200,23 @@ impl Lessor {
     fn with<T>(&self, term: u64, work: impl FnOnce(&mut ExpiryQueue) -> T) -> Option<T> {
         let mut guard = self.lock();
         let expiry = guard.as_mut().filter(|expiry| expiry.term == term)?;
-        expiry.apply_changes(
-            self.parts.replica.published.leases().updates(),
-            Instant::now(),
-        );
+        expiry.apply_changes(self.replica.published.leases().updates(), Instant::now());
         Some(work(expiry))
     }
 
     fn count(&self, leases: usize) {
-        let before = self.parts.counted.swap(leases, Ordering::Relaxed);
-        self.parts.alive.increment(leases as f64 - before as f64);
+        let before = self.counted.swap(leases, Ordering::Relaxed);
+        self.alive.increment(leases as f64 - before as f64);
     }
 
     fn settle(&self) {
-        self.parts.settled.send_modify(|turn| *turn += 1);
+        self.settled.send_modify(|turn| *turn += 1);
     }
 }
 
-fn step(kind: LeaseStepKind, id: u64, grant: u64) -> LeaseStep {
-    LeaseStep {
-        grant,
-        ..lease_step(kind, id)
-    }
+fn step(kind: LeaseStepKind, id: u64, grant: u64) -> Operation {
+    let step = lease_step(kind, id);
+    TxnOp::Lease(LeaseStep { grant, ..step }).into()
 }
 
 /// Builds an unconditional transaction.

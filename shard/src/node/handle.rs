@@ -36,7 +36,7 @@ pub(crate) struct ReplicaHandle {
     pub(crate) reading: Arc<Reads>,
     pub(crate) local_reads: LocalReads,
     pub(crate) follows: mpsc::Sender<FollowJob>,
-    pub(crate) lessor: Lessor,
+    pub(crate) lessor: Arc<Lessor>,
     pub(crate) moves: Arc<MoveReceiver>,
     pub(crate) contention: Arc<ContentionTable>,
     pub(crate) size_samples: Arc<SizeSamples>,

@@ -349,10 +349,7 @@ impl Shard {
             others: others.clone(),
             driven,
         });
-        let watches = WatchServer {
-            replica: replica.clone(),
-            scans: scans.clone(),
-        };
+        let watches = WatchServer::new(replica.clone(), scans.clone());
         let removed = self.inner.parts.shutdown.child_token();
         self.spawn_until(&removed, sequencer.run());
         self.spawn_until(&removed, txns.clone().recover());

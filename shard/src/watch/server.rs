@@ -7,7 +7,6 @@ use std::time::Duration;
 use caucus_api::Failure;
 use caucus_api::shard::{Event, Follow, Followed};
 use caucus_planted as planted;
-use caucus_raft::run_blocking;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -35,27 +34,17 @@ pub(crate) struct FollowJob {
     pub(crate) follow: Follow,
 }
 
-pub(crate) struct WatchServer {
-    pub(crate) replica: Arc<LocalReplica>,
-    pub(crate) scans: Arc<Scans>,
-}
-
 /// The result of a background task.
 enum WatchTaskResult {
     Marked(Result<(), Failure>),
-    Read(HistoryReadId, Result<(Vec<Event>, u64), Failure>),
-}
-
-/// Identifies a history read by its session and sequence number.
-#[derive(Clone, Copy)]
-struct HistoryReadId {
-    watcher: u64,
-    number: u64,
+    /// A history read, with its watcher and its sequence number.
+    Read(u64, u64, Result<(Vec<Event>, u64), Failure>),
 }
 
 /// The state of the watch task.
-#[derive(Default)]
-struct State {
+pub(crate) struct WatchServer {
+    replica: Arc<LocalReplica>,
+    scans: Arc<Scans>,
     sessions: HashMap<u64, WatcherSession>,
     work: JoinSet<WatchTaskResult>,
     marking: bool,
@@ -64,32 +53,42 @@ struct State {
 }
 
 impl WatchServer {
+    pub(crate) fn new(replica: Arc<LocalReplica>, scans: Arc<Scans>) -> WatchServer {
+        WatchServer {
+            replica,
+            scans,
+            sessions: HashMap::new(),
+            work: JoinSet::new(),
+            marking: false,
+            numbers: 0,
+        }
+    }
+
     /// Runs until the queue is closed.
-    pub(crate) async fn run(self, mut queue: mpsc::Receiver<FollowJob>) {
-        let mut state = State::default();
+    pub(crate) async fn run(mut self, mut queue: mpsc::Receiver<FollowJob>) {
         let mut position = self.replica.published.feed().watch();
         let mut leadership = self.replica.group.watch_leadership();
         loop {
-            let next = state.next_answer();
+            let next = self.next_answer();
             tokio::select! {
                 job = queue.recv() => match job {
-                    Some(job) => self.take(&mut state, job),
+                    Some(job) => self.take(job),
                     None => return,
                 },
-                Ok(()) = position.changed() => self.serve_all(&mut state),
+                Ok(()) = position.changed() => self.serve_all(),
                 Ok(()) = leadership.changed() => {
                     if !leadership.borrow_and_update().here {
                         let leader = self.replica.group.leadership().leader;
-                        state.fail_all(&Failure::NotLeader { leader });
+                        self.fail_all(&Failure::NotLeader { leader });
                     }
                 }
-                Some(done) = state.work.join_next() => self.finished(&mut state, done.ok()),
-                () = tokio::time::sleep_until(next) => self.serve_all(&mut state),
+                Some(done) = self.work.join_next() => self.finished(done.ok()),
+                () = tokio::time::sleep_until(next) => self.serve_all(),
             }
         }
     }
 
-    fn take(&self, state: &mut State, job: FollowJob) {
+    fn take(&mut self, job: FollowJob) {
         let follow = &job.follow;
         let now = Instant::now();
         let waiting = PendingPoll {
@@ -105,7 +104,7 @@ impl WatchServer {
             Ok(added) => added,
             Err(failure) => return waiting.caller.fail(failure),
         };
-        let known = state.sessions.get(&follow.watcher).map(|known| known.turn);
+        let known = self.sessions.get(&follow.watcher).map(|known| known.turn);
         let in_step = match (follow.reset, known) {
             // A delayed request must not undo later ones.
             (true, Some(turn)) => turn < follow.turn,
@@ -120,14 +119,14 @@ impl WatchServer {
             });
         }
         if follow.reset {
-            if let Err(failure) = state.make_room(follow.watcher, now) {
+            if let Err(failure) = self.make_room(follow.watcher, now) {
                 return waiting.caller.fail(failure);
             }
             planted::at(planted::WATCH_RESUMING);
             let session = WatcherSession::new(follow, scope, position, now);
-            state.sessions.insert(follow.watcher, session);
+            self.sessions.insert(follow.watcher, session);
         }
-        let Some(session) = state.sessions.get_mut(&follow.watcher) else {
+        let Some(session) = self.sessions.get_mut(&follow.watcher) else {
             return;
         };
         // Complete the previous poll without events; this poll delivers them.
@@ -136,7 +135,7 @@ impl WatchServer {
         session.last_poll = now;
         session.adjust(&follow.remove, added);
         if session.interests.len() > INTERESTS_MAX {
-            state.sessions.remove(&follow.watcher);
+            self.sessions.remove(&follow.watcher);
             let what = format!("a router's watches (at most {INTERESTS_MAX} per group)");
             return waiting.caller.fail(Failure::Busy(what));
         }
@@ -145,113 +144,98 @@ impl WatchServer {
             // Do not advance until all interests have arrived.
             return session.respond(&self.replica, Vec::new());
         }
-        self.serve(state, follow.watcher, now);
-        self.mark_if_wanted(state);
+        self.serve(follow.watcher, now);
+        self.mark_if_wanted();
     }
 
-    fn serve_all(&self, state: &mut State) {
+    fn serve_all(&mut self) {
         let now = Instant::now();
-        let waiting = state.sessions.iter().filter(|(_, s)| s.waiting.is_some());
+        let waiting = self.sessions.iter().filter(|(_, s)| s.waiting.is_some());
         let watchers: Vec<u64> = waiting.map(|(watcher, _)| *watcher).collect();
         for watcher in watchers {
-            self.serve(state, watcher, now);
+            self.serve(watcher, now);
         }
     }
 
-    fn serve(&self, state: &mut State, watcher: u64, now: Instant) {
-        let Some(session) = state.sessions.get_mut(&watcher) else {
+    fn serve(&mut self, watcher: u64, now: Instant) {
+        let Some(session) = self.sessions.get_mut(&watcher) else {
             return;
         };
         match session.serve(&self.replica, now) {
             Ok(()) => return,
             Err(Unserved::Older) => {}
-            Err(Unserved::Moved) => return state.lose(watcher),
+            Err(Unserved::Moved) => return self.lose(watcher),
         }
         // The changes are no longer in memory.
         if planted::is(planted::COMPACTION_NOT_TOLD) {
             session.at = session.at.max(self.replica.published.compacted());
         }
-        state.numbers += 1;
-        let number = state.numbers;
+        self.numbers += 1;
+        let number = self.numbers;
         session.reading = Some(number);
-        self.read_history(state, HistoryReadId { watcher, number });
-    }
-
-    /// Starts reading a session's changes from the index.
-    fn read_history(&self, state: &mut State, reading: HistoryReadId) {
-        let Some(session) = state.sessions.get(&reading.watcher) else {
-            return;
-        };
         let after = session.at;
         let interests = session.interests.clone();
         let (replica, scans) = (self.replica.clone(), self.scans.clone());
         self.replica.meters.watch_past.increment(1);
-        state.work.spawn(async move {
+        self.work.spawn(async move {
             // Not paced: a router has one such read at a time, and all of its watches wait for it.
             let permit = scans.admit_short().await;
-            let engine = replica.group.view().engine().clone();
-            let read = run_blocking(engine.as_ref(), move || {
+            let reader = replica.clone();
+            let read = replica.blocking(move |_| {
                 let _permit = permit;
-                let through = replica.published.feed().position();
+                let through = reader.published.feed().position();
                 let wants = |key: &[u8], vnode| wants(&interests, key, vnode);
-                past(&replica, &wants, (after, through))
+                past(&reader, &wants, (after, through))
             });
             let stopped = |_| {
                 Err(Failure::Internal(
                     "the history read was interrupted".to_owned(),
                 ))
             };
-            WatchTaskResult::Read(reading, read.await.unwrap_or_else(stopped))
+            WatchTaskResult::Read(watcher, number, read.await.unwrap_or_else(stopped))
         });
     }
 
     /// Starts resolving the highest revision that a poll is waiting for.
-    fn mark_if_wanted(&self, state: &mut State) {
-        let waiting = state.sessions.values().filter_map(|s| s.waiting.as_ref());
+    fn mark_if_wanted(&mut self) {
+        let waiting = self.sessions.values().filter_map(|s| s.waiting.as_ref());
         let wanted = waiting.map(|waiting| waiting.reach).max().unwrap_or(0);
-        if state.marking || wanted <= self.replica.published.feed().position() {
+        if self.marking || wanted <= self.replica.published.feed().position() {
             return;
         }
-        state.marking = true;
+        self.marking = true;
         let replica = self.replica.clone();
         self.replica.meters.watch_marks.increment(1);
-        state.work.spawn(async move {
+        self.work.spawn(async move {
             let marking = resolve_up_to(&replica, wanted);
-            WatchTaskResult::Marked(match tokio::time::timeout(WAIT_MAX, marking).await {
-                Ok(marked) => marked,
-                Err(_) => Ok(()),
-            })
+            let marked = tokio::time::timeout(WAIT_MAX, marking).await;
+            WatchTaskResult::Marked(marked.unwrap_or(Ok(())))
         });
     }
 
-    fn finished(&self, state: &mut State, done: Option<WatchTaskResult>) {
+    fn finished(&mut self, done: Option<WatchTaskResult>) {
         match done {
             Some(WatchTaskResult::Marked(marked)) => {
-                state.marking = false;
+                self.marking = false;
                 match marked {
-                    Ok(()) => self.mark_if_wanted(state),
-                    Err(failure) => state.fail_reaching(&failure),
+                    Ok(()) => self.mark_if_wanted(),
+                    Err(failure) => self.fail_reaching(&failure),
                 }
             }
-            Some(WatchTaskResult::Read(reading, read)) => {
-                let watcher = reading.watcher;
-                let Some(session) = state.sessions.get_mut(&watcher) else {
+            Some(WatchTaskResult::Read(watcher, number, read)) => {
+                let Some(session) = self.sessions.get_mut(&watcher) else {
                     return;
                 };
                 // Discard the result if the session has restarted or changed its interests since the read began.
-                if session
-                    .reading
-                    .take_if(|number| *number == reading.number)
-                    .is_none()
-                {
+                if session.reading.take_if(|it| *it == number).is_none() {
                     return;
                 }
                 match read {
-                    Ok(_) if !session.is_here(&self.replica.published) => state.lose(watcher),
+                    Ok(_) if !session.is_here(&self.replica.published) => self.lose(watcher),
                     Ok((events, position)) => {
                         session.at = position;
                         match events.is_empty() {
-                            true => self.serve(state, watcher, Instant::now()),
+                            true => self.serve(watcher, Instant::now()),
                             false => session.respond(&self.replica, events),
                         }
                     }
@@ -261,9 +245,7 @@ impl WatchServer {
             None => {}
         }
     }
-}
 
-impl State {
     /// Returns the earliest deadline of any poll.
     fn next_answer(&self) -> Instant {
         let waiting = self
