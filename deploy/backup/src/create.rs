@@ -310,9 +310,8 @@ impl BackupWriter<'_> {
                 contents.revision, base.id
             ))),
             Ordering::Equal => {
-                let manifest = begin(Kind::Changes, None, &contents, self.backup_options);
-                let last = String::new();
-                let parts = PartSplitter::new(contents, None, PartialBackup { manifest, last });
+                let begun = begin(Kind::Changes, None, &contents, self.backup_options);
+                let parts = PartSplitter::new(contents, None, begun);
                 Ok(match parts.skim().await? {
                     Some(now) if now.adds_to(base.metadata) => IncrementalOutcome::OnlyMetadata,
                     Some(_) | None => IncrementalOutcome::Nothing,
@@ -336,15 +335,11 @@ impl BackupWriter<'_> {
         let mut name = BackupName::new(kind, contents.revision, &contents.cluster);
         // An existing backup is never overwritten, and the new one sorts after it.
         name.number = self.inventory.next_number(&name);
-        let manifest = Manifest {
-            id: name.to_string(),
-            ..begin(kind, after, &contents, self.backup_options)
-        };
+        let mut begun = begin(kind, after, &contents, self.backup_options);
+        begun.manifest.id = name.to_string();
         // Any parts in the folder belong to an interrupted backup that cannot be resumed.
-        self.place.sweep(&manifest.id).await?;
-        let last = String::new();
-        self.continue_backup(claim, PartialBackup { manifest, last }, contents)
-            .await
+        self.place.sweep(&begun.manifest.id).await?;
+        self.continue_backup(claim, begun, contents).await
     }
 
     async fn continue_backup(
@@ -359,13 +354,8 @@ impl BackupWriter<'_> {
         self.begun = (parts.begun.manifest.parts.len() > before).then(|| parts.begun.clone());
         written?;
         let mut manifest = parts.begun.manifest;
-        manifest.settle_format();
-        manifest.times = BackupTimes::read(self.source, &manifest).await?;
-        let name = format!("{}/{}", manifest.id, manifest::FILE);
-        let file = manifest.finish(self.backup_options.key.as_deref());
-        self.place
-            .put(&name, file.map_err(Error::internal)?)
-            .await?;
+        let file = finish(&mut manifest, self.source, self.backup_options).await?;
+        self.place.put(&manifest.path(manifest::FILE), file).await?;
         self.begun = None;
         Ok(manifest)
     }
@@ -376,7 +366,7 @@ impl BackupWriter<'_> {
         parts: &mut PartSplitter,
     ) -> Result<(), Error> {
         while let Some(mut file) = parts.next().await? {
-            let name = format!("{}/{}", parts.begun.manifest.id, file.part.file);
+            let name = parts.begun.manifest.path(&file.part.file);
             let bytes = std::mem::take(&mut file.bytes);
             self.place.put(&name, bytes).await?;
             parts.written(file);
@@ -411,8 +401,8 @@ fn begin(
     after: Option<u64>,
     contents: &Contents,
     backup_options: &BackupOptions,
-) -> Manifest {
-    Manifest {
+) -> PartialBackup {
+    let manifest = Manifest {
         id: BackupName::new(kind, contents.revision, &contents.cluster).to_string(),
         format: FORMAT,
         cluster: contents.cluster.clone(),
@@ -429,7 +419,21 @@ fn begin(
         times: None,
         parts: Vec::new(),
         mac: None,
-    }
+    };
+    let last = String::new();
+    PartialBackup { manifest, last }
+}
+
+/// Completes the manifest once all parts are written, and returns its file.
+async fn finish(
+    manifest: &mut Manifest,
+    source: &dyn BackupSource,
+    backup_options: &BackupOptions,
+) -> Result<Vec<u8>, Error> {
+    manifest.settle_format();
+    manifest.times = BackupTimes::read(source, manifest).await?;
+    let file = manifest.finish(backup_options.key.as_deref());
+    file.map_err(Error::internal)
 }
 
 /// Writes a full backup as a `tar` archive. The unpacked archive is a destination that contains this backup.
@@ -446,34 +450,27 @@ pub async fn write_tar(
         .read(SourceRequest::default())
         .await
         .map_err(refused)?;
-    let manifest = begin(Kind::Full, None, &contents, backup_options);
-    let last = String::new();
-    let mut parts = PartSplitter::new(
-        contents,
-        backup_options.key.clone(),
-        PartialBackup { manifest, last },
-    );
+    let begun = begin(Kind::Full, None, &contents, backup_options);
+    let time_ms = begun.manifest.time_ms;
+    let mut parts = PartSplitter::new(contents, backup_options.key.clone(), begun);
     let mut archive = tar::Builder::new(out);
     let output = |error: std::io::Error| Error::Output(error.to_string());
-    let mut append = |name: String, time_ms: u64, bytes: &[u8]| {
+    let mut append = |name: String, bytes: &[u8]| {
         let mut header = tar::Header::new_gnu();
         header.set_size(bytes.len() as u64);
         header.set_mode(0o600);
         header.set_mtime(time_ms / 1000);
-        archive.append_data(&mut header, name, bytes)
+        archive
+            .append_data(&mut header, name, bytes)
+            .map_err(output)
     };
     while let Some(file) = parts.next().await? {
-        let manifest = &parts.begun.manifest;
-        let name = format!("{}/{}", manifest.id, file.part.file);
-        append(name, manifest.time_ms, &file.bytes).map_err(output)?;
+        append(parts.begun.manifest.path(&file.part.file), &file.bytes)?;
         parts.written(file);
     }
     let mut manifest = parts.begun.manifest;
-    manifest.settle_format();
-    manifest.times = BackupTimes::read(source, &manifest).await?;
-    let file = manifest.finish(backup_options.key.as_deref());
-    let name = format!("{}/{}", manifest.id, manifest::FILE);
-    append(name, manifest.time_ms, &file.map_err(Error::internal)?).map_err(output)?;
+    let file = finish(&mut manifest, source, backup_options).await?;
+    append(manifest.path(manifest::FILE), &file)?;
     let mut out = archive.into_inner().map_err(output)?;
     out.flush().map_err(output)?;
     Ok(manifest)

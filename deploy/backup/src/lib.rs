@@ -137,15 +137,7 @@ pub enum Error {
         /// The limit.
         why: String,
     },
-    /// A file that a manifest lists is missing.
-    #[error("the backup {backup} is corrupt: its file {file} is missing")]
-    Missing {
-        /// The backup's ID.
-        backup: String,
-        /// The file.
-        file: String,
-    },
-    /// The content of a file differs from what was written.
+    /// A file is missing, or its content differs from what was written.
     #[error("the backup {backup} is corrupt: its file {file} {why}")]
     Corrupt {
         /// The backup's ID.
@@ -208,6 +200,14 @@ impl Error {
         Error::TooLarge {
             key: key.to_string(),
             why,
+        }
+    }
+
+    fn corrupt(backup: &str, file: &str, why: impl Into<String>) -> Error {
+        Error::Corrupt {
+            backup: backup.to_owned(),
+            file: file.to_owned(),
+            why: why.into(),
         }
     }
 

@@ -197,12 +197,9 @@ impl Manifest {
         })
     }
 
-    pub(crate) fn corrupt(&self, why: impl Into<String>) -> Error {
-        Error::Corrupt {
-            backup: self.id.clone(),
-            file: FILE.to_owned(),
-            why: why.into(),
-        }
+    /// Returns the path of one of the backup's files in its destination.
+    pub(crate) fn path(&self, file: &str) -> String {
+        format!("{}/{file}", self.id)
     }
 
     /// Whether the name agrees with the kind, the revision and the cluster.
@@ -213,11 +210,7 @@ impl Manifest {
 
     /// Parses and validates a manifest file. `backup` is the name of the folder that contains the file.
     pub(crate) fn from_file(backup: &str, file: &[u8]) -> Result<Manifest, Error> {
-        let corrupt = |why: String| Error::Corrupt {
-            backup: backup.to_owned(),
-            file: FILE.to_owned(),
-            why,
-        };
+        let corrupt = |why: String| Error::corrupt(backup, FILE, why);
         let signed: Signed<'_> = serde_json::from_slice(file)
             .map_err(|error| corrupt(format!("is not a manifest: {error}")))?;
         if sha256(signed.manifest.get().as_bytes()) != signed.sha256 {

@@ -5,7 +5,7 @@ use std::io::Read as _;
 use bytes::BytesMut;
 use caucus_api::backup::{self, Entry};
 
-use crate::manifest::{BackupPart, Manifest, sha256};
+use crate::manifest::{self, BackupPart, Manifest, sha256};
 use crate::{Error, Key};
 
 /// The target size of a part before compression. A few parts are in memory at a time.
@@ -51,30 +51,24 @@ pub(crate) fn unpack(
     bytes: Vec<u8>,
     key: Option<&Key>,
 ) -> Result<Vec<Entry>, Error> {
-    let corrupt = |why: &str| Error::Corrupt {
-        backup: of.id.clone(),
-        file: part.file.clone(),
-        why: why.to_owned(),
-    };
+    let corrupt = |why: &str| Error::corrupt(&of.id, &part.file, why);
     if bytes.len() as u64 != part.bytes {
-        return Err(corrupt(&format!(
-            "has {} bytes instead of {}",
-            bytes.len(),
-            part.bytes
-        )));
+        let why = format!("has {} bytes instead of {}", bytes.len(), part.bytes);
+        return Err(corrupt(&why));
     }
     if sha256(&bytes) != part.sha256 {
         return Err(corrupt("does not match the checksum in the manifest"));
     }
     let bytes = match key {
         Some(key) => {
-            let opened = key.open(&format!("{}/{}", of.id, part.file), bytes);
+            let opened = key.open(&of.path(&part.file), bytes);
             opened.ok_or_else(|| corrupt("cannot be decrypted"))?
         }
         None => bytes,
     };
     if bytes.starts_with(MAC_REQUIRED) && !of.has_mac() {
-        return Err(of.corrupt("was modified: its MAC is missing"));
+        let why = "was modified: its MAC is missing";
+        return Err(Error::corrupt(&of.id, manifest::FILE, why));
     }
     let mut entries = Vec::new();
     let unpacking = zstd::stream::Decoder::new(&bytes[..]).map_err(Error::internal)?;

@@ -8,7 +8,7 @@ use aws_lc_rs::digest::{Context, SHA256};
 use aws_lc_rs::{constant_time, hmac, rand};
 use data_encoding::HEXLOWER;
 
-use crate::manifest::sha256;
+use crate::manifest::{self, sha256};
 use crate::{Error, Manifest};
 
 /// The minimum length of a key file's text. A shorter text could be guessed.
@@ -116,7 +116,8 @@ impl Keyring {
         };
         match self.keys.iter().find(|key| key.mark() == mark) {
             Some(key) if backup.has_mac() && !backup.is_signed_by(key) => {
-                Err(backup.corrupt("was modified: its MAC is wrong"))
+                let why = "was modified: its MAC is wrong";
+                Err(Error::corrupt(&backup.id, manifest::FILE, why))
             }
             Some(key) => Ok(Some(key)),
             None if self.keys.is_empty() => Err(Error::NeedsKey(id())),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use caucus_api::backup::Entry;
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
 
-use crate::manifest::BackupPart;
+use crate::manifest::{self, BackupPart};
 use crate::{Destination, Error, Key, Keyring, Manifest, part};
 
 /// The number of parts that are read and unpacked concurrently while an earlier part is processed.
@@ -18,11 +18,8 @@ async fn read(
     part: &BackupPart,
     key: Option<&Arc<Key>>,
 ) -> Result<Vec<Entry>, Error> {
-    let found = place.get(&format!("{}/{}", of.id, part.file)).await?;
-    let found = found.ok_or_else(|| Error::Missing {
-        backup: of.id.clone(),
-        file: part.file.clone(),
-    })?;
+    let found = place.get(&of.path(&part.file)).await?;
+    let found = found.ok_or_else(|| Error::corrupt(&of.id, &part.file, "is missing"))?;
     let (part, key) = (part.clone(), key.cloned());
     let unpack = move || part::unpack(&of, &part, found.into(), key.as_deref());
     let unpacked = tokio::task::spawn_blocking(unpack).await;
@@ -58,10 +55,11 @@ pub(crate) fn entries<'a>(
         }
         (backup, None) => match std::mem::take(&mut count) {
             found if found == backup.entries => Ok(Vec::new()),
-            found => Err(backup.corrupt(format!(
-                "lists {} entries, but the parts contain {found}",
-                backup.entries
-            ))),
+            found => {
+                let listed = backup.entries;
+                let why = format!("lists {listed} entries, but the parts contain {found}");
+                Err(Error::corrupt(&backup.id, manifest::FILE, why))
+            }
         },
     }))
 }
