@@ -84,11 +84,11 @@ pub struct Args {
 
     /// Do not import users, roles and the authentication setting. An import with --prefix never imports them.
     #[arg(long)]
-    skip_users: bool,
+    pub(super) skip_users: bool,
 
     /// The prefix of the keys to copy.
     #[arg(long, default_value = "")]
-    prefix: String,
+    pub(super) prefix: String,
 
     /// A file that records the progress. Another run with the same file resumes the import.
     #[arg(long, value_name = "FILE")]
@@ -113,31 +113,24 @@ pub struct Args {
 
     /// Check the keys and the target, and count the keys, without writing.
     #[arg(long)]
-    dry_run: bool,
+    pub(super) dry_run: bool,
 
     /// Do not print progress to standard error.
     #[arg(short, long)]
     quiet: bool,
 
     #[command(flatten)]
-    cluster: Cluster,
+    pub(super) cluster: Cluster,
 
     /// The output format of the summary.
     #[arg(short, long, value_enum, default_value = "table")]
-    output: OutputFormat,
+    pub(super) output: OutputFormat,
 }
 
 /// Runs the import. Fails if any key could not be copied.
 pub(super) async fn run(args: Args) -> Result<(), Fatal> {
     if let Some(file) = &args.snapshot {
-        let wanted = snapshot::SnapshotImport {
-            file,
-            prefix: &args.prefix,
-            dry_run: args.dry_run,
-            skip_users: args.skip_users,
-        };
-        let imported = snapshot::run(wanted, &args.cluster).await?;
-        return args.output.print(&imported);
+        return snapshot::run(file, &args).await;
     }
     let files = client_files([&args.from_cacert, &args.from_cert, &args.from_key]);
     let mut source = EtcdStore::new(&args.from, files)?;

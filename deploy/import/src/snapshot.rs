@@ -1,23 +1,21 @@
 //! `caucus import etcd --snapshot`: restores an etcd database file into a cluster, in the same way as a backup.
 
 use std::fs::File;
-use std::io::{Read as _, Seek as _, SeekFrom};
+use std::io::{self, Read as _, Seek as _};
 use std::path::Path;
 
 use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
-use bytes::Bytes;
 use caucus_api::backup::{Deleted, Entry, Kind, Lease};
 use caucus_api::shard::{Item, Record};
 use caucus_backup::{Error, KeySelection};
 use caucus_cli::backup::Restoration;
-use caucus_cli::endpoints::Cluster;
 use caucus_cli::fatal::Fatal;
-use caucus_etcd::bolt::{BoltError, BucketIter, Database, LeaseRecord};
+use caucus_etcd::bolt::{BoltError, Database, LeaseRecord};
 use caucus_etcd::mvccpb::KeyValue;
 use prost::Message as _;
-use serde_json::Value;
 
 use super::accounts;
+use super::etcd::Args;
 
 /// The number of entries in one batch.
 const BATCH_SIZE: usize = 1000;
@@ -31,44 +29,32 @@ const ARCHIVES: [(usize, &[u8], &str); 6] = [
     (257, b"ustar", "tar"),
 ];
 
-/// The options of a snapshot import.
-pub(super) struct SnapshotImport<'a> {
-    pub(super) file: &'a Path,
-    /// The prefix of the keys to import.
-    pub(super) prefix: &'a str,
-    /// Whether to only check the file and the target, and write nothing.
-    pub(super) dry_run: bool,
-    /// Whether to leave the users and roles of the cluster unchanged.
-    pub(super) skip_users: bool,
-}
-
-/// Imports the snapshot and returns a summary.
-pub(super) async fn run(wanted: SnapshotImport<'_>, cluster: &Cluster) -> Result<Value, Fatal> {
-    let named =
-        |why: &dyn std::fmt::Display| Fatal::setup(format!("{}: {why}", wanted.file.display()));
-    let database = open(wanted.file).map_err(|why| named(&why))?;
+/// Imports the snapshot and prints a summary.
+pub(super) async fn run(file: &Path, args: &Args) -> Result<(), Fatal> {
+    let named = |why: &dyn std::fmt::Display| Fatal::setup(format!("{}: {why}", file.display()));
+    let database = open(file).map_err(|why| named(&why))?;
     let mut revision = 0;
     for entry in of(&database).map_err(|error| named(&error))? {
         revision = entry.map_err(|error| named(&error))?.0.max(revision);
     }
     let metadata = accounts::of_database(&database).map_err(|error| named(&error))?;
     let restoration = Restoration {
-        source: &wanted.file.display().to_string(),
+        source: &file.display().to_string(),
         wanted: KeySelection {
-            prefix: wanted.prefix.to_owned().into(),
+            prefix: args.prefix.clone().into(),
             ..KeySelection::default()
         },
-        known: wanted.prefix.is_empty().then_some(revision),
+        known: args.prefix.is_empty().then_some(revision),
         revision,
         backup_ms: None,
-        skip_users: wanted.skip_users,
+        skip_users: args.skip_users,
         keep_sequences: true,
         if_empty: None,
         if_occupied: "import into an empty cluster, or select other keys with --prefix",
         bytes_per_second: None,
-        dry_run: wanted.dry_run,
+        dry_run: args.dry_run,
     };
-    let done = restoration.run(cluster, async |into, target| {
+    let done = restoration.run(&args.cluster, async |into, target| {
         let broken = |error: BoltError| Error::Cluster(named(&error).message);
         let entries = of(&database).map_err(broken)?;
         let entries = entries.map(|entry| entry.map(|(_, entry)| entry).map_err(broken));
@@ -81,10 +67,10 @@ pub(super) async fn run(wanted: SnapshotImport<'_>, cluster: &Cluster) -> Result
         caucus_backup::write((futures::stream::iter(some), u64::MAX), into, target).await
     });
     let done = done.await?;
-    if !wanted.prefix.is_empty() && !metadata.users.is_empty() {
+    if !args.prefix.is_empty() && !metadata.users.is_empty() {
         accounts::warn_of_omission("--prefix imports only keys");
     }
-    Ok(done)
+    args.output.print(&done)
 }
 
 fn open(path: &Path) -> Result<Database, String> {
@@ -111,36 +97,27 @@ pub(super) fn open_file(mut file: File) -> Result<Database, String> {
             "this is a {format} file: unpack it and import the snapshot in it"
         ));
     }
-    check(&mut file)?;
+    if !is_intact(&mut file).map_err(|error| error.to_string())? {
+        return Err("the file is corrupt: checksum mismatch".to_owned());
+    }
     Database::open(file).map_err(|error| error.to_string())
 }
 
 /// Verifies the trailing checksum of a file from `etcdctl`. A member's database file has no checksum.
-fn check(file: &mut File) -> Result<(), String> {
-    let failed = |error: std::io::Error| error.to_string();
-    let length = file.metadata().map_err(failed)?.len();
-    let sum_bytes = SHA256_OUTPUT_LEN as u64;
+fn is_intact(file: &mut File) -> io::Result<bool> {
+    let (length, sum_bytes) = (file.metadata()?.len(), SHA256_OUTPUT_LEN as u64);
     if length % 512 != sum_bytes {
-        return Ok(());
+        return Ok(true);
     }
-    let mut sum = Context::new(&SHA256);
-    let mut left = length - sum_bytes;
-    let mut buffer = vec![0; 1 << 20];
-    while left > 0 {
-        let some = buffer
-            .len()
-            .min(usize::try_from(left).unwrap_or(usize::MAX));
-        file.read_exact(&mut buffer[..some]).map_err(failed)?;
-        sum.update(&buffer[..some]);
-        left -= some as u64;
+    let (mut sum, mut buffer) = (Context::new(&SHA256), vec![0; 1 << 20]);
+    let mut contents = (&*file).take(length - sum_bytes);
+    while let count @ 1.. = contents.read(&mut buffer)? {
+        sum.update(&buffer[..count]);
     }
-    let mut reply_byte = [0; SHA256_OUTPUT_LEN];
-    file.read_exact(&mut reply_byte).map_err(failed)?;
-    file.seek(SeekFrom::Start(0)).map_err(failed)?;
-    match sum.finish().as_ref() == reply_byte {
-        true => Ok(()),
-        false => Err("the file is corrupt: checksum mismatch".to_owned()),
-    }
+    let mut stored = [0; SHA256_OUTPUT_LEN];
+    file.read_exact(&mut stored)?;
+    file.rewind()?;
+    Ok(sum.finish().as_ref() == stored)
 }
 
 /// Returns the leases, followed by the changes in revision order.
@@ -160,35 +137,32 @@ fn of(
         };
         Ok((0, Entry::from(Kind::Lease(lease))))
     });
-    Ok(leases.chain(changes(keys)))
+    Ok(leases.chain(keys.filter_map(|pair| pair.and_then(change).transpose())))
 }
 
-fn changes(keys: BucketIter<'_>) -> impl Iterator<Item = Result<(u64, Entry), BoltError>> + '_ {
-    let one = |pair: Result<(Vec<u8>, Vec<u8>), BoltError>| {
-        let (at, value) = pair?;
-        let revision = at.first_chunk().map(|main| u64::from_be_bytes(*main));
-        let revision = revision.ok_or(BoltError::NoDatabase)?;
-        if value.is_empty() {
-            // An empty value is a placeholder that only advances the revision.
-            return Ok(None);
-        }
-        let pair = KeyValue::decode(&value[..]).map_err(|_| BoltError::NoDatabase)?;
-        let key: Bytes = pair.key;
-        let kind = match at.get(17) {
-            Some(b't') => Kind::Deleted(Deleted { key, revision }),
-            _ => Kind::Key(Item {
-                key,
-                record: Some(Record {
-                    create_revision: pair.create_revision as u64,
-                    mod_revision: revision,
-                    version: pair.version as u64,
-                    lease: pair.lease as u64,
-                    value: pair.value,
-                    ..Record::default()
-                }),
+/// Decodes a pair of the `key` bucket into its revision and its change.
+fn change((at, value): (Vec<u8>, Vec<u8>)) -> Result<Option<(u64, Entry)>, BoltError> {
+    let revision = at.first_chunk().map(|main| u64::from_be_bytes(*main));
+    let revision = revision.ok_or(BoltError::NoDatabase)?;
+    if value.is_empty() {
+        // An empty value is a placeholder that only advances the revision.
+        return Ok(None);
+    }
+    let pair = KeyValue::decode(&value[..]).map_err(|_| BoltError::NoDatabase)?;
+    let key = pair.key;
+    let kind = match at.get(17) {
+        Some(b't') => Kind::Deleted(Deleted { key, revision }),
+        _ => Kind::Key(Item {
+            key,
+            record: Some(Record {
+                create_revision: pair.create_revision as u64,
+                mod_revision: revision,
+                version: pair.version as u64,
+                lease: pair.lease as u64,
+                value: pair.value,
+                ..Record::default()
             }),
-        };
-        Ok(Some((revision, Entry::from(kind))))
+        }),
     };
-    keys.filter_map(move |pair| one(pair).transpose())
+    Ok(Some((revision, Entry::from(kind))))
 }
