@@ -5,7 +5,6 @@ use std::fs::File;
 use std::io::{self, Seek as _, Write as _};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -20,10 +19,8 @@ use caucus_etcd::etcdserverpb::{
 };
 use caucus_etcd::mvccpb::KeyValue;
 use caucus_tls::{ClientFiles, Connector, Stream, root_cause};
-use futures::future::BoxFuture;
 use http::Uri;
 use hyper_util::rt::TokioIo;
-use tonic::codegen::Service;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
@@ -74,7 +71,8 @@ impl EtcdStore {
             };
             let endpoint = Endpoint::from_shared(whole);
             let endpoint = endpoint.map_err(|error| Fatal::setup(format!("{url}: {error}")))?;
-            let dialer = Dialer(tls.clone().filter(|_| url.starts_with("https://")));
+            let tls = tls.clone().filter(|_| url.starts_with("https://"));
+            let dialer = tower::service_fn(move |uri: Uri| dial(tls.clone(), uri));
             Ok(endpoint.connect_with_connector_lazy(dialer))
         };
         Ok(EtcdStore {
@@ -244,28 +242,11 @@ pub(super) fn is_retryable(status: &Status) -> bool {
     )
 }
 
-/// Opens connections, over TLS if a connector is set.
-#[derive(Clone)]
-struct Dialer(Option<Arc<Connector>>);
-
-impl Service<Uri> for Dialer {
-    type Response = TokioIo<Stream>;
-    type Error = io::Error;
-    type Future = BoxFuture<'static, io::Result<TokioIo<Stream>>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, uri: Uri) -> Self::Future {
-        let tls = self.0.clone();
-        Box::pin(async move {
-            let host = uri.host().unwrap_or_default();
-            let port = uri
-                .port_u16()
-                .unwrap_or(if tls.is_some() { 443 } else { 80 });
-            let stream = Connector::dial(tls.as_deref(), &format!("{host}:{port}")).await?;
-            Ok(TokioIo::new(stream))
-        })
-    }
+/// Opens a connection, over TLS if a connector is given.
+async fn dial(tls: Option<Arc<Connector>>, uri: Uri) -> io::Result<TokioIo<Stream>> {
+    let host = uri.host().unwrap_or_default();
+    let default_port = if tls.is_some() { 443 } else { 80 };
+    let authority = format!("{host}:{}", uri.port_u16().unwrap_or(default_port));
+    let stream = Connector::dial(tls.as_deref(), &authority).await?;
+    Ok(TokioIo::new(stream))
 }
