@@ -5,7 +5,6 @@
 //! committed part counts as proof that the replica is complete.
 
 use std::collections::BTreeSet;
-use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -36,13 +35,7 @@ impl RecoveredPlacement {
         view: &StateView,
     ) -> Result<Option<Self>, Error> {
         let (mut machine, catalog) = caucus_placement::machine();
-        open(&mut machine, view, &replica)?;
-        apply_range(
-            &mut machine,
-            view,
-            &replica,
-            replica.log.applied..replica.log.end,
-        )?;
+        replay_until(&mut machine, view, &replica, replica.log.end)?;
         Ok(catalog.map().map(|map| RecoveredPlacement {
             replica,
             catalog,
@@ -75,8 +68,7 @@ impl RecoveredGroup {
     pub(crate) fn replay(replica: SurvivingReplica, view: StateView) -> Result<Self, Error> {
         let (mut state, published) = GroupState::new();
         let log = replica.log.clone();
-        open(&mut state, &view, &replica)?;
-        apply_range(&mut state, &view, &replica, log.applied..log.committed)?;
+        replay_until(&mut state, &view, &replica, log.committed)?;
         let prepared = published.prepared().all();
         let mut group = RecoveredGroup {
             committed_highest: published.highest(),
@@ -181,26 +173,19 @@ impl RecoveredGroup {
     }
 }
 
-fn open(
+/// Opens the stored state, and applies the log entries that follow it, below the index `end`.
+fn replay_until(
     machine: &mut dyn StateMachine,
     view: &StateView,
     replica: &SurvivingReplica,
+    end: u64,
 ) -> Result<(), Error> {
     machine.open(view)?;
     machine.published(Position {
         term: 0,
         index: replica.log.applied.saturating_sub(1),
     });
-    Ok(())
-}
-
-fn apply_range(
-    machine: &mut dyn StateMachine,
-    view: &StateView,
-    replica: &SurvivingReplica,
-    range: Range<u64>,
-) -> Result<(), Error> {
-    let mut commands = replica.commands(range)?;
+    let mut commands = replica.commands(replica.log.applied..end)?;
     while let Some((at, command)) = commands.next_command()? {
         apply(machine, view, at, command)?;
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use caucus_engine::Error;
-use caucus_ring::VnodeRanges;
+use caucus_ring::{ClusterMap, VnodeRanges};
 use caucus_state::VnodeHolding;
 use caucus_state::range_scan::FirstKeys;
 use caucus_state::resolved::ResolvedReplicas;
@@ -198,18 +198,12 @@ impl OfflineRecovery {
         }
         // Any other group may have taken the frozen keys and accepted writes.
         let is_known = |group: &caucus_ring::Group| self.groups.contains_key(&group.id.0);
-        match self
-            .map()
-            .is_some_and(|map| map.groups().iter().all(is_known))
-        {
-            true => (self
-                .groups
-                .values()
-                .map(|group| self.acknowledged_through(group)))
-            .min(),
-            false => None,
+        let all_known = |map: &ClusterMap| map.groups().iter().all(is_known);
+        if !self.map().is_some_and(all_known) {
+            return 0;
         }
-        .unwrap_or(0)
+        let acknowledged = |group| self.acknowledged_through(group);
+        self.groups.values().map(acknowledged).min().unwrap_or(0)
     }
 
     fn acknowledged_through(&self, group: &RecoveredGroup) -> u64 {
