@@ -33,13 +33,15 @@ pub(super) struct Keyspace {
     value_size: usize,
 }
 
+/// Distributes the keys round-robin over the directories. Under the default routing rule the directory determines the
+/// vnode, so many directories spread the load over all data groups.
+pub(super) fn keys(args: &Args) -> Vec<String> {
+    let key = |index: usize| format!("{}/{}/{index}", args.key_prefix, index % args.directories);
+    (0..args.keys).map(key).collect()
+}
+
 impl Keyspace {
-    /// Distributes the keys round-robin over the directories. Under the default routing rule the directory determines
-    /// the vnode, so many directories spread the load over all data groups.
     pub(super) fn new(args: &Args) -> Self {
-        let keys = (0..args.keys)
-            .map(|index| format!("{}/{}/{index}", args.key_prefix, index % args.directories))
-            .collect();
         let letters = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
         let mut random = SplitMix64::new(0);
         let pool = (0..POOL_BYTES + args.value_size)
@@ -47,7 +49,7 @@ impl Keyspace {
             .collect();
         Keyspace {
             prefix: format!("{}/", args.key_prefix),
-            keys,
+            keys: keys(args),
             directories: args.directories,
             pool,
             value_size: args.value_size,

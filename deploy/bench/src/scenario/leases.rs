@@ -7,14 +7,14 @@ use std::time::{Duration, Instant};
 use caucus_etcd::etcdserverpb::kv_client::KvClient;
 use caucus_etcd::etcdserverpb::lease_client::LeaseClient;
 use caucus_etcd::etcdserverpb::{
-    LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest, PutRequest, RangeRequest,
+    LeaseKeepAliveRequest, LeaseLeasesRequest, PutRequest, RangeRequest,
 };
 use futures::channel::mpsc;
 use futures::{StreamExt as _, TryStreamExt as _};
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
-use super::{PREPARING, ScenarioRun, connect, settled};
+use super::{PREPARING, SETTLE_TIMEOUT, ScenarioRun, connect, grant, settled};
 use crate::args::Args;
 use crate::driver::BenchOutcome;
 use crate::error::Error;
@@ -51,12 +51,12 @@ pub(super) async fn drive(args: &Args) -> Result<BenchOutcome, Error> {
     let memory = (super::resident(args)? - before) / args.clients as f64;
 
     // Writers run first with only the keepalives, and then during the mass expiry.
-    let load = ScenarioRun::begin(args);
+    let load = ScenarioRun::begin(args.warmup, args.duration);
     let writers = start_writers(args, &channels, &load);
     let used = load.measure(args).await?;
     writers.join_all().await;
     let calm = load.take();
-    let ending = end_at_once(args, &channels).await?;
+    let (late_s, ending) = end_at_once(args, &channels).await?;
 
     let listed = LeaseClient::new(channels[0].clone())
         .lease_leases(LeaseLeasesRequest {})
@@ -66,17 +66,14 @@ pub(super) async fn drive(args: &Args) -> Result<BenchOutcome, Error> {
     let lost = lost
         .load(Ordering::Relaxed)
         .max(args.clients.saturating_sub(alive) as u64);
-    let during = ending.tally.latency_us.value_at_quantile(0.99);
+    let p99 = |tally: &Tally| tally.latency_us.value_at_quantile(0.99) as f64;
     Ok(BenchOutcome {
         figures: vec![
             ("rss_bytes_a_lease", memory),
             ("leases_lost", lost as f64),
-            ("ended_late_s", ending.late_s),
-            (
-                "write_p99_us_before",
-                calm.latency_us.value_at_quantile(0.99) as f64,
-            ),
-            ("write_p99_us_while_ending", during as f64),
+            ("ended_late_s", late_s),
+            ("write_p99_us_before", p99(&calm)),
+            ("write_p99_us_while_ending", p99(&ending)),
         ],
         tally: calm,
         used,
@@ -90,19 +87,10 @@ async fn grant_all(
     ttl_s: u64,
     mut granted_ids: impl FnMut(usize, i64),
 ) -> Result<(), Error> {
-    let grants = (0..count)
-        .zip(channels.iter().cycle())
-        .map(|(at, channel)| {
-            let mut client = LeaseClient::new(channel.clone());
-            async move {
-                let grant = LeaseGrantRequest {
-                    ttl: ttl_s as i64,
-                    ..LeaseGrantRequest::default()
-                };
-                let granted = client.lease_grant(grant).await?;
-                Ok::<_, tonic::Status>((at, granted.into_inner().id))
-            }
-        });
+    let grants = (0..count).map(|at| async move {
+        let id = grant(&channels[at % channels.len()], ttl_s as i64).await?;
+        Ok::<_, tonic::Status>((at, id))
+    });
     let mut grants = futures::stream::iter(grants).buffer_unordered(PREPARING);
     while let Some((at, id)) = grants.try_next().await? {
         granted_ids(at, id);
@@ -174,15 +162,9 @@ async fn write(channel: Channel, number: usize, load: Arc<ScenarioRun>) {
     }
 }
 
-struct MassExpiry {
-    /// The time between the expiry of the last lease and the deletion of the last key.
-    late_s: f64,
-    /// The writes during the expiry.
-    tally: Tally,
-}
-
-/// Makes many leases with one key each expire at about the same time.
-async fn end_at_once(args: &Args, channels: &[Channel]) -> Result<MassExpiry, Error> {
+/// Makes many leases with one key each expire at about the same time. Returns the seconds between the expiry of the
+/// last lease and the deletion of the last key, and the writes during the expiry.
+async fn end_at_once(args: &Args, channels: &[Channel]) -> Result<(f64, Tally), Error> {
     let mut leases = Vec::new();
     grant_all(channels, ENDING, ENDING_TTL_S, |_, id| leases.push(id)).await?;
     let granted = Instant::now();
@@ -194,38 +176,20 @@ async fn end_at_once(args: &Args, channels: &[Channel]) -> Result<MassExpiry, Er
     // The expiry time of the last lease that was granted.
     let due = granted + Duration::from_secs(ENDING_TTL_S);
     tokio::time::sleep_until((due - Duration::from_secs(2)).into()).await;
-    let load = ScenarioRun::begin(&Args {
-        warmup: Duration::ZERO,
-        duration: super::SETTLE_TIMEOUT,
-        ..args.clone()
-    });
+    let load = ScenarioRun::begin(Duration::ZERO, SETTLE_TIMEOUT);
     let writers = start_writers(args, channels, &load);
-    let left = Arc::new(AtomicU64::new(u64::MAX));
-    let mut looks = JoinSet::new();
-    looks.spawn(count(channels[0].clone(), Arc::clone(&left)));
-    settled(|| left.load(Ordering::Relaxed) == 0).await;
-    let late_s = Instant::now().saturating_duration_since(due).as_secs_f64();
-    load.over.store(true, Ordering::Relaxed);
-    writers.join_all().await;
-    looks.shutdown().await;
-    Ok(MassExpiry {
-        late_s,
-        tally: load.take(),
-    })
-}
-
-/// Polls the number of remaining keys.
-async fn count(channel: Channel, left: Arc<AtomicU64>) {
-    let mut client = KvClient::new(channel);
-    loop {
+    let mut client = KvClient::new(channels[0].clone());
+    let is_empty = async || {
         let all = RangeRequest {
             count_only: true,
             ..prefix_range("/bench-ending/")
         };
-        if let Ok(found) = client.range(all).await {
-            let count = u64::try_from(found.into_inner().count).unwrap_or(0);
-            left.store(count, Ordering::Relaxed);
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+        let found = client.range(all).await;
+        found.is_ok_and(|found| found.get_ref().count == 0)
+    };
+    settled(POLL_INTERVAL, is_empty).await;
+    let late_s = Instant::now().saturating_duration_since(due).as_secs_f64();
+    load.over.store(true, Ordering::Relaxed);
+    writers.join_all().await;
+    Ok((late_s, load.take()))
 }

@@ -12,8 +12,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use caucus_etcd::etcdserverpb::PutRequest;
 use caucus_etcd::etcdserverpb::kv_client::KvClient;
+use caucus_etcd::etcdserverpb::lease_client::LeaseClient;
+use caucus_etcd::etcdserverpb::{LeaseGrantRequest, PutRequest};
 use futures::{StreamExt as _, TryStreamExt as _};
 use tonic::transport::{Channel, Endpoint};
 
@@ -78,11 +79,11 @@ struct ScenarioRun {
 
 impl ScenarioRun {
     /// Starts the warm-up.
-    fn begin(args: &Args) -> Arc<ScenarioRun> {
-        let from = Instant::now() + args.warmup;
+    fn begin(warmup: Duration, duration: Duration) -> Arc<ScenarioRun> {
+        let from = Instant::now() + warmup;
         Arc::new(ScenarioRun {
             from,
-            until: from + args.duration,
+            until: from + duration,
             over: AtomicBool::new(false),
             tally: Mutex::new(Tally::new()),
         })
@@ -122,12 +123,22 @@ impl ScenarioRun {
     }
 }
 
-/// Polls until the condition holds or the timeout expires.
-async fn settled(mut is_true: impl FnMut() -> bool) {
-    let deadline = Instant::now() + SETTLE_TIMEOUT;
-    while !is_true() && Instant::now() <= deadline {
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+/// Grants a lease, and returns its ID.
+async fn grant(channel: &Channel, ttl: i64) -> Result<i64, tonic::Status> {
+    let mut client = LeaseClient::new(channel.clone());
+    let granted = client.lease_grant(LeaseGrantRequest { ttl, id: 0 }).await?;
+    Ok(granted.into_inner().id)
+}
+
+/// Polls at an interval until the condition holds or the timeout expires.
+async fn settled(interval: Duration, mut is_true: impl AsyncFnMut() -> bool) {
+    let polling = async {
+        while !is_true().await {
+            tokio::time::sleep(interval).await;
+        }
+    };
+    // The figures of the report show a timeout.
+    _ = tokio::time::timeout(SETTLE_TIMEOUT, polling).await;
 }
 
 /// Returns the total resident memory of all servers, in bytes.

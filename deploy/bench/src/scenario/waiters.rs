@@ -3,14 +3,12 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use caucus_etcd::etcdserverpb::LeaseGrantRequest;
-use caucus_etcd::etcdserverpb::lease_client::LeaseClient;
 use caucus_etcd::v3lockpb::lock_client::LockClient;
 use caucus_etcd::v3lockpb::{LockRequest, UnlockRequest};
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
-use super::{ScenarioRun, connect};
+use super::{ScenarioRun, connect, grant};
 use crate::args::Args;
 use crate::driver::BenchOutcome;
 use crate::error::Error;
@@ -21,14 +19,9 @@ pub(super) async fn drive(args: &Args) -> Result<BenchOutcome, Error> {
     let channels = connect(args).await?;
     let mut leases = Vec::new();
     for (_, channel) in (0..args.clients).zip(channels.iter().cycle()) {
-        let grant = LeaseGrantRequest {
-            ttl: LEASE_TTL_S,
-            ..LeaseGrantRequest::default()
-        };
-        let granted = LeaseClient::new(channel.clone()).lease_grant(grant).await?;
-        leases.push((granted.into_inner().id, channel.clone()));
+        leases.push((grant(channel, LEASE_TTL_S).await?, channel.clone()));
     }
-    let load = ScenarioRun::begin(args);
+    let load = ScenarioRun::begin(args.warmup, args.duration);
     let mut waiters = JoinSet::new();
     for (lease, channel) in leases {
         waiters.spawn(wait(channel, lease, Arc::clone(&load)));
