@@ -11,7 +11,7 @@ use tokio::task::{JoinSet, LocalSet};
 use super::args::{Args, BenchTarget};
 use super::error::{Error, RequestFailure};
 use super::etcd_grpc::EtcdGrpc;
-use super::http::{Caucus, EtcdGateway, HttpConnection};
+use super::http::HttpConnection;
 use super::keyspace::{Keyspace, SplitMix64};
 use super::process::UsageSample;
 use super::tally::Tally;
@@ -100,8 +100,7 @@ impl LoadThread {
         let local = LocalSet::new();
         local.block_on(&runtime, async {
             match self.args.target {
-                BenchTarget::Caucus => self.load::<HttpConnection<Caucus>>().await,
-                BenchTarget::EtcdJson => self.load::<HttpConnection<EtcdGateway>>().await,
+                BenchTarget::Caucus | BenchTarget::EtcdJson => self.load::<HttpConnection>().await,
                 BenchTarget::EtcdGrpc => self.load::<EtcdGrpc>().await,
                 BenchTarget::Zookeeper => self.load::<Session>().await,
             }

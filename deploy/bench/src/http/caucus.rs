@@ -6,7 +6,6 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
-use super::connection::Dialect;
 use crate::keyspace::BenchPair;
 use crate::workload::Request;
 
@@ -17,66 +16,46 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'_')
     .remove(b'~');
 
-/// `PUT` and `GET /v1/kv/{key}`, `POST /v1/batch`.
-pub(crate) struct Caucus;
-
-impl Dialect for Caucus {
-    fn encode(host: &str, request: &Request<'_>, out: &mut Vec<u8>) {
-        let written = match request {
-            Request::Put(pair) => write!(
-                out,
-                "PUT /v1/kv/{} HTTP/1.1\r\nHost: {host}\r\nContent-Type: text/plain\r\n\
+/// Appends the complete request: headers and body.
+pub(super) fn encode(host: &str, request: &Request<'_>, out: &mut Vec<u8>) {
+    let written = match request {
+        Request::Put(pair) => write!(
+            out,
+            "PUT /v1/kv/{} HTTP/1.1\r\nHost: {host}\r\nContent-Type: text/plain\r\n\
                  Content-Length: {}\r\n\r\n{}",
-                utf8_percent_encode(pair.key, ESCAPED),
-                pair.value.len(),
-                pair.value,
-            ),
-            Request::Get(pair) => write!(
-                out,
-                "GET /v1/kv/{} HTTP/1.1\r\nHost: {host}\r\nAccept: application/json\r\n\r\n",
-                utf8_percent_encode(pair.key, ESCAPED),
-            ),
-            Request::Batch(pairs) => post(out, host, "/v1/batch", &batch_body(pairs)),
-            Request::Lock(number) => post(
-                out,
-                host,
-                &format!("/v1/locks/bench-{number}/acquire"),
-                r#"{"ttl":60}"#,
-            ),
-            Request::Publish(topic, pairs) => {
-                let path = format!("/v1/topics/bench-{topic}/messages");
-                post(out, host, &path, &publish_body(pairs))
-            }
-            // Option validation rejects these workloads.
-            Request::Txn(_) | Request::List(_) => {
-                unreachable!("transactions and listings require gRPC")
-            }
-        };
-        written.expect("writing to memory cannot fail");
-    }
-
-    fn check(request: &Request<'_>, body: &[u8]) -> bool {
-        match request {
-            Request::Put(_)
-            | Request::Txn(_)
-            | Request::List(_)
-            | Request::Lock(_)
-            | Request::Publish(..) => true,
-            // The response must be long enough to contain the value.
-            Request::Get(pair) => body.len() > pair.value.len(),
-            Request::Batch(pairs) => all_done(body, pairs.len()),
+            utf8_percent_encode(pair.key, ESCAPED),
+            pair.value.len(),
+            pair.value,
+        ),
+        Request::Get(pair) => write!(
+            out,
+            "GET /v1/kv/{} HTTP/1.1\r\nHost: {host}\r\nAccept: application/json\r\n\r\n",
+            utf8_percent_encode(pair.key, ESCAPED),
+        ),
+        Request::Batch(pairs) => post(out, host, "/v1/batch", &batch_body(pairs)),
+        Request::Lock(number) => post(
+            out,
+            host,
+            &format!("/v1/locks/bench-{number}/acquire"),
+            r#"{"ttl":60}"#,
+        ),
+        Request::Publish(topic, pairs) => {
+            let path = format!("/v1/topics/bench-{topic}/messages");
+            post(out, host, &path, &publish_body(pairs))
         }
-    }
-
-    /// Releases a lock, using the acquire response as the request body.
-    fn follow_up(host: &str, request: &Request<'_>, body: &[u8], out: &mut Vec<u8>) {
-        if let Request::Lock(number) = request {
-            let path = format!("/v1/locks/bench-{number}/release");
-            let body = String::from_utf8_lossy(body);
-            let written = post(out, host, &path, &body);
-            written.expect("writing to memory cannot fail");
+        // Option validation rejects these workloads.
+        Request::Txn(_) | Request::List(_) => {
+            unreachable!("transactions and listings require gRPC")
         }
-    }
+    };
+    written.expect("writing to memory cannot fail");
+}
+
+/// Appends the request that releases a lock, with the acquire response as its body.
+pub(super) fn release(host: &str, number: usize, acquired: &[u8], out: &mut Vec<u8>) {
+    let path = format!("/v1/locks/bench-{number}/release");
+    let written = post(out, host, &path, &String::from_utf8_lossy(acquired));
+    written.expect("writing to memory cannot fail");
 }
 
 pub(super) fn post(out: &mut Vec<u8>, host: &str, path: &str, body: &str) -> std::io::Result<()> {
@@ -89,33 +68,20 @@ pub(super) fn post(out: &mut Vec<u8>, host: &str, path: &str, body: &str) -> std
 }
 
 fn publish_body(pairs: &[BenchPair<'_>]) -> String {
-    let mut body = String::from(r#"{"messages":["#);
-    for (number, pair) in pairs.iter().enumerate() {
-        if number > 0 {
-            body.push(',');
-        }
-        body.push_str(&format!(r#"{{"value":"{}"}}"#, pair.value));
-    }
-    body.push_str("]}");
-    body
+    let message = |pair: &BenchPair<'_>| format!(r#"{{"value":"{}"}}"#, pair.value);
+    let messages: Vec<_> = pairs.iter().map(message).collect();
+    format!(r#"{{"messages":[{}]}}"#, messages.join(","))
 }
 
 /// Builds the body of a batch. Values need no JSON escaping. Keys contain the user's prefix, so `serde_json` encodes
 /// them.
 fn batch_body(pairs: &[BenchPair<'_>]) -> String {
-    let mut body = String::from(r#"{"operations":["#);
-    for (number, pair) in pairs.iter().enumerate() {
-        if number > 0 {
-            body.push(',');
-        }
+    let put = |pair: &BenchPair<'_>| {
         let key = serde_json::Value::from(pair.key);
-        body.push_str(&format!(
-            r#"{{"put":{{"key":{key},"value":"{}"}}}}"#,
-            pair.value
-        ));
-    }
-    body.push_str("]}");
-    body
+        format!(r#"{{"put":{{"key":{key},"value":"{}"}}}}"#, pair.value)
+    };
+    let puts: Vec<_> = pairs.iter().map(put).collect();
+    format!(r#"{{"operations":[{}]}}"#, puts.join(","))
 }
 
 #[derive(Deserialize)]
@@ -129,14 +95,10 @@ struct BatchResult {
 }
 
 /// Whether every operation succeeded. A batch returns status 200 even if some of its operations failed.
-fn all_done(body: &[u8], expected: usize) -> bool {
-    match serde_json::from_slice::<BatchResponseBody>(body) {
-        Ok(response) => {
-            response.results.len() == expected
-                && response.results.iter().all(|result| result.error.is_none())
-        }
-        Err(_) => false,
-    }
+pub(super) fn all_done(body: &[u8], expected: usize) -> bool {
+    serde_json::from_slice(body).is_ok_and(|BatchResponseBody { results }| {
+        results.len() == expected && results.iter().all(|result| result.error.is_none())
+    })
 }
 
 #[cfg(test)]
@@ -145,7 +107,7 @@ mod tests {
 
     fn encoded(request: &Request<'_>) -> String {
         let mut out = Vec::new();
-        Caucus::encode("h:1", request, &mut out);
+        encode("h:1", request, &mut out);
         String::from_utf8(out).expect("text")
     }
 

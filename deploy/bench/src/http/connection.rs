@@ -1,13 +1,12 @@
 //! One keep-alive connection.
 
-use std::marker::PhantomData;
-
 use caucus_tls::Stream;
 use http::HeaderValue;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::response::{Response, parse};
-use crate::args::Args;
+use super::{caucus, etcd_gateway};
+use crate::args::{Args, BenchTarget};
 use crate::dial::Dial;
 use crate::error::RequestFailure;
 use crate::target::BenchConnection;
@@ -16,31 +15,18 @@ use crate::workload::Request;
 /// The maximum number of bytes of an error response that a message includes.
 const SAMPLE_BYTES_MAX: usize = 300;
 
-/// Encodes a system's requests and validates its responses.
-pub(crate) trait Dialect: 'static {
-    /// Appends the complete request: headers and body.
-    fn encode(host: &str, request: &Request<'_>, out: &mut Vec<u8>);
-
-    /// Whether the body of a 2xx response is valid for the request.
-    fn check(request: &Request<'_>, body: &[u8]) -> bool;
-
-    /// Appends the follow-up request that completes the operation after a successful response. Most operations have
-    /// none.
-    fn follow_up(_host: &str, _request: &Request<'_>, _body: &[u8], _out: &mut Vec<u8>) {}
-}
-
 /// The connection of one client, which reconnects after a failure.
-pub(crate) struct HttpConnection<D> {
+pub(crate) struct HttpConnection {
     dial: Dial,
     /// The value of the `Host` header, followed by the `Authorization` header if there is one.
     host: String,
     stream: Option<Stream>,
     outgoing: Vec<u8>,
     incoming: Vec<u8>,
-    dialect: PhantomData<D>,
+    target: BenchTarget,
 }
 
-impl<D: Dialect> BenchConnection for HttpConnection<D> {
+impl BenchConnection for HttpConnection {
     async fn open(args: &Args, endpoint: &str) -> Result<Self, RequestFailure> {
         let dial = Dial::new(args, endpoint, "http/1.1")?;
         let mut host = dial.authority.clone();
@@ -53,13 +39,16 @@ impl<D: Dialect> BenchConnection for HttpConnection<D> {
             host,
             outgoing: Vec::new(),
             incoming: Vec::new(),
-            dialect: PhantomData,
+            target: args.target,
         })
     }
 
     async fn execute(&mut self, request: &Request<'_>) -> Result<(), RequestFailure> {
         self.outgoing.clear();
-        D::encode(&self.host, request, &mut self.outgoing);
+        match self.target == BenchTarget::EtcdJson {
+            true => etcd_gateway::encode(&self.host, request, &mut self.outgoing),
+            false => caucus::encode(&self.host, request, &mut self.outgoing),
+        }
         let mut answer = self.exchange(request, true).await;
         if answer.is_ok() && !self.outgoing.is_empty() {
             answer = self.exchange(request, false).await;
@@ -71,7 +60,7 @@ impl<D: Dialect> BenchConnection for HttpConnection<D> {
     }
 }
 
-impl<D: Dialect> HttpConnection<D> {
+impl HttpConnection {
     /// Sends the outgoing bytes and reads the response. The first exchange of an operation may prepare a follow-up.
     async fn exchange(
         &mut self,
@@ -99,9 +88,9 @@ impl<D: Dialect> HttpConnection<D> {
                 Ok(Some(response)) => response,
                 Err(malformed) => return Err(RequestFailure::Broken(malformed.0.to_owned())),
             };
-            let judged = judge::<D>(request, &response);
-            if judged.is_ok() && is_first {
-                D::follow_up(&self.host, request, &response.body, &mut self.outgoing);
+            let judged = judge(request, &response);
+            if let (Ok(()), true, Request::Lock(number)) = (&judged, is_first, request) {
+                caucus::release(&self.host, *number, &response.body, &mut self.outgoing);
             }
             let (consumed, closes) = (response.consumed, response.closes);
             self.incoming.drain(..consumed);
@@ -113,9 +102,23 @@ impl<D: Dialect> HttpConnection<D> {
     }
 }
 
-fn judge<D: Dialect>(request: &Request<'_>, response: &Response<'_>) -> Result<(), RequestFailure> {
+/// Whether the body of a 2xx response is valid for the request.
+fn is_complete(request: &Request<'_>, body: &[u8]) -> bool {
+    match request {
+        // The response must be long enough to contain the value. etcd's gateway returns status 200 for a missing key.
+        Request::Get(pair) => body.len() > pair.value.len(),
+        Request::Batch(pairs) => caucus::all_done(body, pairs.len()),
+        Request::Put(_)
+        | Request::Txn(_)
+        | Request::List(_)
+        | Request::Lock(_)
+        | Request::Publish(..) => true,
+    }
+}
+
+fn judge(request: &Request<'_>, response: &Response<'_>) -> Result<(), RequestFailure> {
     let success = (200..300).contains(&response.status);
-    if success && D::check(request, &response.body) {
+    if success && is_complete(request, &response.body) {
         return Ok(());
     }
     let sample = &response.body[..response.body.len().min(SAMPLE_BYTES_MAX)];

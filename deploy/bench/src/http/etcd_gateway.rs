@@ -1,53 +1,38 @@
 //! etcd's JSON gateway: keys and values in base64.
 
+use std::fmt::Display;
+
 use base64::display::Base64Display;
 use base64::engine::general_purpose::STANDARD;
 
 use super::caucus::post;
-use super::connection::Dialect;
 use crate::workload::Request;
 
-/// `POST /v3/kv/put` and `/v3/kv/range`.
-pub(crate) struct EtcdGateway;
-
-impl Dialect for EtcdGateway {
-    fn encode(host: &str, request: &Request<'_>, out: &mut Vec<u8>) {
-        let (path, body) = match request {
-            Request::Put(pair) => {
-                let value = Base64Display::new(pair.value.as_bytes(), &STANDARD);
-                let key = Base64Display::new(pair.key.as_bytes(), &STANDARD);
-                (
-                    "/v3/kv/put",
-                    format!(r#"{{"key":"{key}","value":"{value}"}}"#),
-                )
-            }
-            Request::Get(pair) => {
-                let key = Base64Display::new(pair.key.as_bytes(), &STANDARD);
-                ("/v3/kv/range", format!(r#"{{"key":"{key}"}}"#))
-            }
-            // Option validation rejects these workloads: the gateway has no batch of independent writes.
-            Request::Batch(_) | Request::Publish(..) => {
-                unreachable!("batches are for Caucus only")
-            }
-            Request::Txn(_) | Request::List(_) | Request::Lock(_) => {
-                unreachable!("transactions, listings and locks require gRPC")
-            }
-        };
-        post(out, host, path, &body).expect("writing to memory cannot fail");
-    }
-
-    fn check(request: &Request<'_>, body: &[u8]) -> bool {
-        match request {
-            Request::Put(_)
-            | Request::Batch(_)
-            | Request::Publish(..)
-            | Request::Txn(_)
-            | Request::List(_)
-            | Request::Lock(_) => true,
-            // A missing key returns status 200 with only the response header.
-            Request::Get(pair) => body.len() > pair.value.len(),
+/// Appends the complete request: headers and body.
+pub(super) fn encode(host: &str, request: &Request<'_>, out: &mut Vec<u8>) {
+    let (path, body) = match request {
+        Request::Put(pair) => {
+            let (key, value) = (base64(pair.key), base64(pair.value));
+            let body = format!(r#"{{"key":"{key}","value":"{value}"}}"#);
+            ("/v3/kv/put", body)
         }
-    }
+        Request::Get(pair) => {
+            let key = base64(pair.key);
+            ("/v3/kv/range", format!(r#"{{"key":"{key}"}}"#))
+        }
+        // Option validation rejects these workloads: the gateway has no batch of independent writes.
+        Request::Batch(_) | Request::Publish(..) => {
+            unreachable!("batches are for Caucus only")
+        }
+        Request::Txn(_) | Request::List(_) | Request::Lock(_) => {
+            unreachable!("transactions, listings and locks require gRPC")
+        }
+    };
+    post(out, host, path, &body).expect("writing to memory cannot fail");
+}
+
+fn base64(text: &str) -> impl Display {
+    Base64Display::new(text.as_bytes(), &STANDARD)
 }
 
 #[cfg(test)]
@@ -58,7 +43,7 @@ mod tests {
     #[test]
     fn keys_and_values_are_base64() {
         let mut out = Vec::new();
-        EtcdGateway::encode(
+        encode(
             "h:1",
             &Request::Put(BenchPair {
                 key: "foo",

@@ -8,6 +8,4 @@ mod connection;
 mod etcd_gateway;
 mod response;
 
-pub(super) use caucus::Caucus;
 pub(super) use connection::HttpConnection;
-pub(super) use etcd_gateway::EtcdGateway;
