@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use fastrand::Rng;
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::{JoinSet, LocalSet};
 
@@ -12,7 +13,7 @@ use super::args::{Args, BenchTarget};
 use super::error::{Error, RequestFailure};
 use super::etcd_grpc::EtcdGrpc;
 use super::http::HttpConnection;
-use super::keyspace::{Keyspace, SplitMix64};
+use super::keyspace::Keyspace;
 use super::process::UsageSample;
 use super::tally::Tally;
 use super::target::BenchConnection;
@@ -155,7 +156,7 @@ impl LoadThread {
             let first = self.number + local * self.args.threads();
             let step = self.args.clients;
             writers.spawn_local(async move {
-                let mut random = SplitMix64::new(first as u64);
+                let mut random = Rng::with_seed(first as u64);
                 for index in (first..keyspace.len()).step_by(step) {
                     let pair = keyspace.pair(index, &mut random);
                     with_timeout(client.lock().await.preload(pair)).await?;

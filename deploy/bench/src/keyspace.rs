@@ -1,5 +1,7 @@
 //! The keys and values of a run. They depend only on the options, so they are identical for every system.
 
+use fastrand::Rng;
+
 use super::Args;
 
 /// The number of start offsets in the value pool, large enough that successive values differ.
@@ -43,9 +45,9 @@ pub(super) fn keys(args: &Args) -> Vec<String> {
 impl Keyspace {
     pub(super) fn new(args: &Args) -> Self {
         let letters = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-        let mut random = SplitMix64::new(0);
+        let mut random = Rng::with_seed(0);
         let pool = (0..POOL_BYTES + args.value_size)
-            .map(|_| char::from(letters[random.below(letters.len())]))
+            .map(|_| char::from(letters[random.usize(..letters.len())]))
             .collect();
         Keyspace {
             prefix: format!("{}/", args.key_prefix),
@@ -62,8 +64,8 @@ impl Keyspace {
     }
 
     /// Returns the key at an index below [`Keyspace::len`], with a random value from the pool.
-    pub(super) fn pair(&self, index: usize, random: &mut SplitMix64) -> BenchPair<'_> {
-        let start = random.below(POOL_BYTES);
+    pub(super) fn pair(&self, index: usize, random: &mut Rng) -> BenchPair<'_> {
+        let start = random.usize(..POOL_BYTES);
         BenchPair {
             key: &self.keys[index],
             value: &self.pool[start..start + self.value_size],
@@ -71,16 +73,16 @@ impl Keyspace {
     }
 
     /// Returns a uniformly random key with a value.
-    pub(super) fn any_pair(&self, random: &mut SplitMix64) -> BenchPair<'_> {
-        let index = random.below(self.keys.len());
+    pub(super) fn any_pair(&self, random: &mut Rng) -> BenchPair<'_> {
+        let index = random.usize(..self.keys.len());
         self.pair(index, random)
     }
 
     /// Returns two random keys from different directories. There must be at least two directories.
-    pub(super) fn any_two(&self, random: &mut SplitMix64) -> [BenchPair<'_>; 2] {
-        let first = random.below(self.keys.len());
+    pub(super) fn any_two(&self, random: &mut Rng) -> [BenchPair<'_>; 2] {
+        let first = random.usize(..self.keys.len());
         let second = loop {
-            let index = random.below(self.keys.len());
+            let index = random.usize(..self.keys.len());
             if index % self.directories != first % self.directories {
                 break index;
             }
@@ -97,54 +99,15 @@ impl Keyspace {
     }
 }
 
-/// SplitMix64, a small, fast and deterministic random number generator.
-#[derive(Debug)]
-pub(super) struct SplitMix64 {
-    state: u64,
-}
-
-impl SplitMix64 {
-    /// Creates a generator with a distinct sequence for each seed. The seed is mixed, so that one sequence does not run
-    /// into the start of another; clients would otherwise follow each other through the same keys.
-    pub(super) fn new(seed: u64) -> Self {
-        SplitMix64 { state: mix(seed) }
-    }
-
-    /// Returns a random number below `bound`.
-    pub(super) fn below(&mut self, bound: usize) -> usize {
-        self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        // The upper half of the 128-bit product scales without division.
-        ((u128::from(mix(self.state)) * bound as u128) >> 64) as usize
-    }
-}
-
-/// SplitMix64's output function.
-fn mix(state: u64) -> u64 {
-    let mut mixed = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    mixed ^ (mixed >> 31)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn random_numbers_cover_the_range_below_the_bound() {
-        let mut random = SplitMix64::new(7);
-        let mut seen = [false; 10];
-        for _ in 0..1000 {
-            seen[random.below(10)] = true;
-        }
-        assert_eq!(seen, [true; 10]);
-    }
-
-    #[test]
     fn sequences_of_different_seeds_do_not_overlap() {
         let numbers = |seed| {
-            let mut random = SplitMix64::new(seed);
-            (0..100).map(move |_| random.below(usize::MAX))
+            let mut random = Rng::with_seed(seed);
+            (0..100).map(move |_| random.usize(..usize::MAX))
         };
         let all: std::collections::HashSet<usize> = (0..50).flat_map(numbers).collect();
         assert_eq!(all.len(), 50 * 100);
@@ -159,21 +122,11 @@ mod tests {
             pool: "x".repeat(POOL_BYTES + 1),
             value_size: 1,
         };
-        let mut random = SplitMix64::new(3);
+        let mut random = Rng::with_seed(3);
         for _ in 0..100 {
             let [one, other] = keyspace.any_two(&mut random);
             assert_ne!(one.key[..4], other.key[..4]);
         }
         assert_eq!(keyspace.listing().keys, 7);
-    }
-
-    #[test]
-    fn seeds_give_different_sequences() {
-        let draw = |seed| {
-            let mut random = SplitMix64::new(seed);
-            (0..8).map(|_| random.below(1 << 30)).collect::<Vec<_>>()
-        };
-        assert_eq!(draw(1), draw(1));
-        assert_ne!(draw(1), draw(2));
     }
 }

@@ -1,7 +1,9 @@
 //! The sequence of requests that a client sends.
 
+use fastrand::Rng;
+
 use super::args::{Args, Workload};
-use super::keyspace::{BenchListing, BenchPair, Keyspace, SplitMix64};
+use super::keyspace::{BenchListing, BenchPair, Keyspace};
 
 /// One request of one client.
 #[derive(Debug)]
@@ -40,7 +42,7 @@ impl Request<'_> {
 #[derive(Debug)]
 pub(super) struct Requests<'a> {
     keyspace: &'a Keyspace,
-    random: SplitMix64,
+    random: Rng,
     args: &'a Args,
     client: usize,
 }
@@ -50,7 +52,7 @@ impl<'a> Requests<'a> {
     pub(super) fn new(args: &'a Args, keyspace: &'a Keyspace, client: usize) -> Self {
         Requests {
             keyspace,
-            random: SplitMix64::new(1 + client as u64),
+            random: Rng::with_seed(1 + client as u64),
             args,
             client,
         }
@@ -62,7 +64,7 @@ impl<'a> Requests<'a> {
         match args.workload {
             Workload::Put => Request::Put(self.pair()),
             Workload::Get => Request::Get(self.pair()),
-            Workload::Mixed if self.random.below(100) < usize::from(args.mix) => {
+            Workload::Mixed if self.random.usize(..100) < usize::from(args.mix) => {
                 Request::Get(self.pair())
             }
             Workload::Mixed => Request::Put(self.pair()),

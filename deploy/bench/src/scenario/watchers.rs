@@ -9,6 +9,7 @@ use caucus_etcd::etcdserverpb::watch_client::WatchClient;
 use caucus_etcd::etcdserverpb::watch_request::RequestUnion;
 use caucus_etcd::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use caucus_etcd::mvccpb::Event;
+use fastrand::Rng;
 use futures::{StreamExt as _, stream};
 use tokio::task::JoinSet;
 use tonic::Streaming;
@@ -19,7 +20,7 @@ use crate::args::Args;
 use crate::driver::BenchOutcome;
 use crate::error::Error;
 use crate::etcd_grpc::put_request;
-use crate::keyspace::{self, SplitMix64};
+use crate::keyspace;
 
 /// The maximum number of undelivered events per writer and watcher of a key. A backlog throttles the writers.
 const UNDELIVERED_MAX: u64 = 2;
@@ -139,13 +140,13 @@ impl WatchedKeys {
 
     /// Writes the current time as the value until the load ends.
     async fn write(self: Arc<Self>, channel: Channel, seed: u64, backlog_max: u64, bytes: usize) {
-        let (mut client, mut random) = (KvClient::new(channel), SplitMix64::new(seed));
+        let (mut client, mut random) = (KvClient::new(channel), Rng::with_seed(seed));
         while !self.load.has_ended() {
             if self.undelivered() > backlog_max {
                 tokio::time::sleep(Duration::from_millis(1)).await;
                 continue;
             }
-            let key = self.keys[random.below(self.keys.len())].clone();
+            let key = self.keys[random.usize(..self.keys.len())].clone();
             let mut value = self.base.elapsed().as_micros().to_string();
             // The value has at least one separator, and the timestamp is never truncated.
             value.push_str(&"-".repeat(bytes.saturating_sub(value.len()).max(1)));
