@@ -14,6 +14,8 @@ use crate::{Code, xid};
 
 /// The maximum size of a message from the server, whose `jute.maxbuffer` may be far above the default.
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
+/// The free space in the buffer before each read, so that a small response takes one system call.
+const READ_BYTES_MIN: usize = 4096;
 
 /// A session on one connection. Responses must be read in request order.
 #[derive(Debug)]
@@ -224,6 +226,7 @@ impl Client {
                     return Ok(self.arrived.split_to(length).freeze());
                 }
             }
+            self.arrived.reserve(READ_BYTES_MIN);
             if self.stream.read_buf(&mut self.arrived).await? == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
