@@ -5,12 +5,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use caucus_etcd::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use caucus_etcd::etcdserverpb::{
-    CompactionRequest, CompactionResponse, Compare, DeleteRangeRequest, LeaseGrantRequest,
-    LeaseGrantResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseHeader,
-    TxnRequest, TxnResponse,
+    CompactionRequest, Compare, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse,
+    ResponseHeader, TxnRequest, TxnResponse,
 };
 use caucus_etcd::{OpRequest, OpResponse};
-use prost::Message;
 use tokio::time::{Instant, timeout_at};
 
 use super::model;
@@ -52,19 +50,15 @@ impl Client {
         Ok(Client(line))
     }
 
-    async fn call<A: Message + Default>(
-        &self,
-        path: &str,
-        request: &impl Message,
-    ) -> Result<A, RequestFailure> {
-        self.0.clone().call(&self.0.head(path)?, request).await
+    async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, RequestFailure> {
+        Ok(self.0.kv().txn(request).await?.into_inner())
     }
 
     pub(super) async fn range(
         &self,
         request: &RangeRequest,
     ) -> Result<RangeResponse, RequestFailure> {
-        self.call("/etcdserverpb.KV/Range", request).await
+        Ok(self.0.kv().range(request.clone()).await?.into_inner())
     }
 
     /// Returns the current revision, from a linearizable read of one key.
@@ -74,9 +68,8 @@ impl Client {
 
     /// Writes unconditionally, and returns the revision.
     pub(super) async fn put(&self, key: Bytes, value: Bytes) -> Result<i64, RequestFailure> {
-        let request = put_request(key, value);
-        let response = self.call("/etcdserverpb.KV/Put", &request);
-        let response: PutResponse = within(Instant::now(), SETUP_TIMEOUT, response).await?;
+        let response = async { Ok(self.0.kv().put(put_request(key, value)).await?.into_inner()) };
+        let response = within(Instant::now(), SETUP_TIMEOUT, response).await?;
         revision_of(response.header.as_ref())
     }
 
@@ -88,7 +81,7 @@ impl Client {
         change: OpRequest,
     ) -> Result<ConditionalWrite, RequestFailure> {
         let request = conditional(key, CompareResult::Equal, mod_revision, change);
-        let mut response: TxnResponse = self.call("/etcdserverpb.KV/Txn", &request).await?;
+        let mut response = self.txn(request).await?;
         if response.succeeded {
             return revision_of(response.header.as_ref()).map(ConditionalWrite::Applied);
         }
@@ -105,7 +98,7 @@ impl Client {
     /// Replaces the value of an existing key. The server does the work of [`Client::write`], but the client needs no revision.
     pub(super) async fn overwrite(&self, key: Bytes, bytes: usize) -> Result<(), RequestFailure> {
         let request = conditional(key.clone(), CompareResult::Greater, 0, put(&key, bytes, 0));
-        let response: TxnResponse = self.call("/etcdserverpb.KV/Txn", &request).await?;
+        let response = self.txn(request).await?;
         match response.succeeded {
             true => Ok(()),
             false => Err(RequestFailure::Refused(format!(
@@ -124,21 +117,13 @@ impl Client {
             success: changes.map(operation).collect(),
             ..TxnRequest::default()
         };
-        let response = self.call("/etcdserverpb.KV/Txn", &request);
-        let response: TxnResponse = within(Instant::now(), SETUP_TIMEOUT, response).await?;
+        let response = within(Instant::now(), SETUP_TIMEOUT, self.txn(request)).await?;
         revision_of(response.header.as_ref())
     }
 
     /// Grants a lease for events.
     pub(super) async fn grant(&self) -> Result<i64, RequestFailure> {
-        let request = LeaseGrantRequest {
-            ttl: EVENT_TTL_S,
-            id: 0,
-        };
-        let lease: LeaseGrantResponse = self
-            .call("/etcdserverpb.Lease/LeaseGrant", &request)
-            .await?;
-        Ok(lease.id)
+        self.0.grant(EVENT_TTL_S).await
     }
 
     pub(super) async fn compact(&self, revision: i64) -> Result<(), RequestFailure> {
@@ -146,7 +131,7 @@ impl Client {
             revision,
             physical: false,
         };
-        let _: CompactionResponse = self.call("/etcdserverpb.KV/Compact", &request).await?;
+        self.0.kv().compact(request).await?;
         Ok(())
     }
 }
