@@ -32,65 +32,35 @@ pub(crate) const MARKS: &str = "SYNCED";
 /// An error that makes a data directory unusable.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
-    /// The directory belongs to another cluster.
     #[error("data directory {dir} belongs to cluster `{found}`, not `{expected}`")]
     OtherCluster {
-        /// The directory.
         dir: PathBuf,
-        /// The cluster that the directory belongs to.
         found: String,
-        /// The cluster that this node belongs to.
         expected: String,
     },
-    /// The directory belongs to another node.
     #[error("data directory {dir} belongs to node {found}, not {expected}")]
     OtherNode {
-        /// The directory.
         dir: PathBuf,
-        /// The node that the directory belongs to.
         found: u32,
-        /// The ID of this node.
         expected: u32,
     },
-    /// The directory was created with a different storage engine.
     #[error("data directory {0} was created with a different storage.engine")]
     OtherEngine(PathBuf),
-    /// The directory was written by a newer release.
     #[error("data directory {dir} has format {found}; this release reads up to {}", FormatLevel::LATEST.number())]
-    NewerFormat {
-        /// The directory.
-        dir: PathBuf,
-        /// The format level of the directory.
-        found: u32,
-    },
-    /// Another process holds the directory's lock.
+    NewerFormat { dir: PathBuf, found: u32 },
     #[error("data directory {0} is in use by another process")]
     InUse(PathBuf),
-    /// The directory contains data but no identity.
     #[error("data directory {0} contains data but no IDENTITY file")]
     Missing(PathBuf),
-    /// The node should rejoin its cluster, but knows no other node.
     #[error(
         "the node cannot rejoin, because its configuration names no other node: run `caucus rejoin --data-dir {0} \
          --seed HOST:PORT`, or delete {0}/REJOIN to cancel"
     )]
     NoSeeds(PathBuf),
-    /// The identity file is corrupt.
     #[error("{path}: {message}")]
-    Corrupt {
-        /// The file.
-        path: PathBuf,
-        /// The defect that was found.
-        message: String,
-    },
-    /// An I/O error.
+    Corrupt { path: PathBuf, message: String },
     #[error("data directory {dir}: {cause}")]
-    System {
-        /// The directory.
-        dir: PathBuf,
-        /// The underlying I/O error.
-        cause: io::Error,
-    },
+    System { dir: PathBuf, cause: io::Error },
 }
 
 impl Error {

@@ -9,29 +9,17 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Tls {
-    /// The server certificate of the client port.
     pub(crate) cert: PathBuf,
-    /// The private key of `cert`.
     pub(crate) key: PathBuf,
-    /// The CA certificates that verify client certificates.
     pub(crate) client_ca: PathBuf,
-    /// The names allowed in client certificates.
     pub(crate) client_names: Vec<String>,
-    /// The revocation lists for client certificates.
     pub(crate) client_crl: PathBuf,
-    /// The minimum TLS version for clients.
     pub(crate) version_min: TlsVersion,
-    /// The TLS mode between nodes.
     pub(crate) peers: PeerTls,
-    /// The certificate that the node presents to its peers.
     pub(crate) peer_cert: PathBuf,
-    /// The private key of `peer_cert`.
     pub(crate) peer_key: PathBuf,
-    /// The CA certificates that verify peer certificates.
     pub(crate) peer_ca: PathBuf,
-    /// The names allowed in peer certificates.
     pub(crate) peer_names: Vec<String>,
-    /// The revocation lists for peer certificates.
     pub(crate) peer_crl: PathBuf,
 }
 
@@ -77,28 +65,15 @@ impl Tls {
         if has_cert != has_key {
             return Err("tls.cert, tls.key: set both or neither".to_owned());
         }
-        let wants = [
-            (
-                "tls.client_ca",
-                "tls.cert",
-                is_given(&self.client_ca),
-                has_cert,
-            ),
-            (
-                "tls.client_crl",
-                "tls.client_ca",
-                is_given(&self.client_crl),
-                is_given(&self.client_ca),
-            ),
-            (
-                "tls.client_names",
-                "tls.client_ca",
-                !self.client_names.is_empty(),
-                is_given(&self.client_ca),
-            ),
-        ];
-        if let Some((field, wanted, ..)) = wants.iter().find(|(_, _, has, may)| *has && !may) {
-            return Err(format!("{field}: requires {wanted}"));
+        let has_ca = is_given(&self.client_ca);
+        if has_ca && !has_cert {
+            return Err("tls.client_ca: requires tls.cert".to_owned());
+        }
+        if is_given(&self.client_crl) && !has_ca {
+            return Err("tls.client_crl: requires tls.client_ca".to_owned());
+        }
+        if !self.client_names.is_empty() && !has_ca {
+            return Err("tls.client_names: requires tls.client_ca".to_owned());
         }
         let peers = [&self.peer_cert, &self.peer_key, &self.peer_ca];
         match self.peers != PeerTls::Off && !peers.into_iter().all(|path| is_given(path)) {
