@@ -26,35 +26,19 @@ pub(super) enum StopOrder {
     Kill,
 }
 
-/// The exit of a child process.
-#[derive(Debug)]
-pub(super) struct ChildExit {
-    /// The node ID.
-    pub(super) node: u32,
-    status: Option<ExitStatus>,
-    error: Option<String>,
-}
-
-impl ChildExit {
-    /// Returns the exit code to propagate.
-    pub(super) fn code(&self) -> u8 {
-        let code = self.status.and_then(|status| status.code());
-        match code.and_then(|code| u8::try_from(code).ok()) {
-            Some(code) if code != 0 => code,
-            Some(_) | None => 1,
-        }
-    }
-
-    /// Returns the child's last error message, or else its exit status.
-    pub(super) fn reason(&self) -> String {
-        match (&self.error, self.status) {
-            (Some(error), _) => error.clone(),
-            (None, Some(status)) => match status.signal() {
-                Some(signal) => format!("signal {signal}"),
-                None => status.to_string(),
-            },
-            (None, None) => "failed to wait for the process".to_owned(),
-        }
+/// Describes the exit of a node by its last error message, or else by its status. The exit code is propagated.
+fn exit_of(node: u32, status: Option<ExitStatus>, error: Option<String>) -> Fatal {
+    let reason = error.unwrap_or_else(|| match status {
+        Some(status) => match status.signal() {
+            Some(signal) => format!("signal {signal}"),
+            None => status.to_string(),
+        },
+        None => "failed to wait for the process".to_owned(),
+    });
+    let code = status.and_then(|status| u8::try_from(status.code()?).ok());
+    Fatal {
+        code: code.filter(|code| *code != 0).unwrap_or(1),
+        message: format!("node {node} ended: {reason}"),
     }
 }
 
@@ -62,7 +46,7 @@ impl ChildExit {
 pub(super) fn start(
     place: &DevNode,
     stop: watch::Receiver<StopOrder>,
-    ended: mpsc::Sender<ChildExit>,
+    ended: mpsc::Sender<Fatal>,
 ) -> Result<u32, Fatal> {
     let program = std::env::current_exe().map_err(Fatal::failed)?;
     let mut command = Command::new(program);
@@ -87,13 +71,8 @@ pub(super) fn start(
     let node = place.id;
     tokio::spawn(async move {
         let (error, status) = tokio::join!(relay(node, errors), wait(&mut child, stop));
-        let end = ChildExit {
-            node,
-            status,
-            error,
-        };
         // The receiver is gone if this process is itself exiting.
-        let _ = ended.send(end).await;
+        let _ = ended.send(exit_of(node, status, error)).await;
     });
     Ok(pid)
 }

@@ -25,7 +25,7 @@ use tokio::sync::{mpsc, watch};
 use crate::cert;
 use crate::config::Engine;
 use crate::server::exit_with_parent;
-use child::{ChildExit, StopOrder};
+use child::StopOrder;
 use layout::DevNode;
 
 /// The interval between readiness probes.
@@ -113,7 +113,7 @@ pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
 async fn supervise(
     args: &Args,
     places: &[DevNode],
-    ends: &mut mpsc::Receiver<ChildExit>,
+    ends: &mut mpsc::Receiver<Fatal>,
 ) -> Result<(), Fatal> {
     let files = ClientFiles {
         ca: args.tls.then(|| args.data_dir.join("ca.crt")),
@@ -136,13 +136,10 @@ async fn supervise(
             }
             Some(end) = ends.recv() => {
                 if !ready {
-                    return Err(Fatal {
-                        code: end.code(),
-                        message: format!("node {} ended: {}", end.node, end.reason()),
-                    });
+                    return Err(end);
                 }
                 left -= 1;
-                eprintln!("node {} ended: {}", end.node, end.reason());
+                eprintln!("{}", end.message);
             }
         }
     }
@@ -158,7 +155,7 @@ async fn all_ready(endpoints: &Endpoints) {
 }
 
 /// Signals all nodes to stop, and kills those that exceed the timeout.
-async fn take_down(stop: watch::Sender<StopOrder>, mut ends: mpsc::Receiver<ChildExit>) {
+async fn take_down(stop: watch::Sender<StopOrder>, mut ends: mpsc::Receiver<Fatal>) {
     let all_ended = async { while ends.recv().await.is_some() {} };
     tokio::pin!(all_ended);
     stop.send_replace(StopOrder::Interrupt);
