@@ -1,6 +1,6 @@
 //! The optional DNS port.
 
-use caucus_dns::{Options, Sockets};
+use caucus_dns::Sockets;
 use caucus_frontend::Frontend;
 use caucus_node::Serving;
 use tokio_util::sync::CancellationToken;
@@ -8,31 +8,26 @@ use tokio_util::sync::CancellationToken;
 use crate::config::{NodeRole, ValidatedConfig};
 use crate::listen::{self, listen, listen_udp};
 
-/// A port that is bound but not serving yet.
-pub(super) struct Port {
-    sockets: Sockets,
-    options: Options,
-}
-
-impl Port {
-    /// Binds the port. Returns `None` if it is not configured or the node is not a router.
-    pub(super) async fn open(config: &ValidatedConfig) -> Result<Option<Port>, listen::Error> {
-        let Some(address) = config.dns().filter(|_| config.has(NodeRole::Router)) else {
-            return Ok(None);
-        };
-        Ok(Some(Port {
-            sockets: Sockets {
-                udp: listen_udp("listen.dns", address).await?,
-                tcp: listen("listen.dns", address).await?,
-            },
-            options: config.dns.options().expect("the section is validated"),
-        }))
-    }
+/// Binds the port. Returns `None` if it is not configured or the node is not a router.
+pub(super) async fn open(config: &ValidatedConfig) -> Result<Option<Sockets>, listen::Error> {
+    let Some(address) = config.dns().filter(|_| config.has(NodeRole::Router)) else {
+        return Ok(None);
+    };
+    Ok(Some(Sockets {
+        udp: listen_udp("listen.dns", address).await?,
+        tcp: listen("listen.dns", address).await?,
+    }))
 }
 
 /// Answers queries until shutdown, if the node has a DNS port.
-pub(super) async fn serve(port: Option<Port>, roles: &Serving, shutdown: &CancellationToken) {
-    if let Some(Port { sockets, options }) = port {
+pub(super) async fn serve(
+    config: &ValidatedConfig,
+    port: Option<Sockets>,
+    roles: &Serving,
+    shutdown: &CancellationToken,
+) {
+    if let Some(sockets) = port {
+        let options = config.dns.options().expect("the section is validated");
         let auth_cache = roles.auth_cache.clone();
         let frontend = Frontend::new(roles.router.clone(), auth_cache.clone(), None);
         let server = caucus_dns::serve(sockets, frontend.as_system(), auth_cache, options);

@@ -11,7 +11,6 @@ mod drain;
 mod facts;
 mod peer_tls;
 mod probe_server;
-mod probes;
 mod storage;
 pub(crate) mod supervisor;
 mod telemetry;
@@ -29,7 +28,7 @@ use caucus_engine::Engine;
 use caucus_frontend::Frontend;
 use caucus_frontend::access::AuthCache;
 use caucus_frontend::etcd::EtcdOptions;
-use caucus_frontend::http::{HttpOptions, MetricsText, ServingNode, serve};
+use caucus_frontend::http::{HttpOptions, ServingNode, serve};
 use caucus_frontend::recipes::services;
 use caucus_node::{AutoRejoin, NodeHooks, NodeParts, NodeSettings, RunningNode, Serving};
 use caucus_peer::TcpNet;
@@ -49,9 +48,7 @@ pub(crate) use self::drain::Stop;
 use self::activity::ActivityRecorder;
 use self::backups::BackupSchedule;
 use self::facts::Facts;
-use self::probe_server::{ClosedReason, ProbeServer};
-use self::probes::ProbePort;
-use self::telemetry::{MetricSources, Telemetry};
+use self::probe_server::ProbeServer;
 use crate::config::{NodeRole, PeerTls, ValidatedConfig};
 use crate::identity::{self, DataDir};
 use crate::listen::{self, listen};
@@ -59,8 +56,6 @@ use crate::rejoin::Rejoiner;
 
 /// The interval between checks for a storage failure.
 const FAILURE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The time for which clients wait for a starting node. After it, clients and probes receive an "unavailable" response.
-const STARTUP_GRACE: Duration = Duration::from_secs(3);
 /// The retry delay after the format level could not be written to the data directory.
 const LEVEL_AGAIN_AFTER: Duration = Duration::from_secs(10);
 /// The shutdown timeout, after which the process exits without waiting for the node.
@@ -69,33 +64,24 @@ const STOP_MAX: Duration = Duration::from_secs(60);
 /// An error that stops a node or prevents it from starting.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NodeError {
-    /// The data directory is unusable.
     #[error(transparent)]
     DataDir(#[from] identity::Error),
-    /// A port cannot be bound.
     #[error(transparent)]
     Listen(#[from] listen::Error),
-    /// A TLS file is unusable.
     #[error("tls: {0}")]
     Tls(#[from] caucus_tls::Error),
-    /// The audit log cannot be opened for writing.
     #[error("audit.file: {}: {error}", file.display())]
     Audit {
-        /// The configured path.
         file: std::path::PathBuf,
-        /// The underlying I/O error.
         error: std::io::Error,
     },
-    /// The storage engine cannot be opened.
     #[error("cannot open the storage: {0}")]
     Storage(#[from] caucus_engine::Error),
-    /// An error from the node itself.
     #[error(transparent)]
     RunningNode(#[from] caucus_node::Error),
     /// The storage has failed. A restart may help.
     #[error("the node has failed and must be restarted: {0}")]
     Failed(String),
-    /// The node was still stopping when the shutdown timeout expired.
     #[error("the node did not stop within the shutdown timeout of {} s", STOP_MAX.as_secs())]
     ShutdownTimeout,
     /// A system error, such as a failure to install the metrics recorder or an unknown fail point.
@@ -140,18 +126,17 @@ pub(crate) async fn run(
     let mut data_dir = DataDir::open(&config)?;
     let client_port = listen("listen.client", config.listen.client).await?;
     let peer_port = listen("listen.peer", config.listen.peer).await?;
-    let dns_port = dns::Port::open(&config).await?;
+    let dns_port = dns::open(&config).await?;
     let audit = open_audit(&config)?;
     let schedule = BackupSchedule::new(&config.backup);
     let peer_acceptor = peer_tls::acceptor(&config.tls)?;
     let acceptor = client_acceptor(&config)?;
     let zookeeper = zookeeper::Port::open(&config, &acceptor).await?;
-    let acceptors = [acceptor.acceptor().cloned(), peer_acceptor.clone()];
-    let telemetry = telemetry::install(unix_ms(), acceptors, commit).map_err(NodeError::System)?;
-    let probes = ProbePort::open(&config, telemetry.text(None), &shutdown).await?;
+    let probes = ProbeServer::new(acceptor, peer_acceptor.clone(), commit);
+    let probes = probes.map_err(NodeError::System)?;
+    probes.open_port(&config, &shutdown).await?;
     let has_started = shutdown.child_token();
-    let (text, until) = (telemetry.text(None), has_started.clone());
-    let client_port = tokio::spawn(hold_port(client_port, text, acceptor.clone(), until));
+    let client_port = tokio::spawn(probes.clone().hold(client_port, has_started.clone()));
     let engine = storage::open(&config, &data_dir)?;
     let node = RunningNode::start(NodeParts {
         settings: settings(&config, &data_dir),
@@ -176,16 +161,15 @@ pub(crate) async fn run(
         let roles = node.start_serving(number).await?;
         let identity = (number, &cluster_id[..], is_new);
         let recorder = ActivityRecorder::start(&config, identity, (&node, &roles));
-        let watched = MetricSources::new(node.host().clone(), engine, roles.router.clone());
-        let here = here(&config, number, &telemetry, (watched, &schedule));
-        probes.started(&roles.router, &here.metrics_text);
+        let here = here(&config, number, &engine, (&probes, &schedule));
+        probes.started(node.host().clone(), engine, roles.router.clone());
         has_started.cancel();
-        let ports = (client_port.await?, acceptor, audit, zookeeper);
+        let ports = (client_port.await?, probes, audit, zookeeper);
         unserved.abort();
         let closing = shutdown.child_token();
         tokio::join!(
             serve_clients(&config, &roles, ports, here, &recorder.activity, &closing),
-            dns::serve(dns_port, &roles, &closing),
+            dns::serve(&config, dns_port, &roles, &closing),
             back_up(schedule, &roles, &recorder.activity, &closing),
             recorder.run(&stop.leave, &closing),
             stop.drain_when_requested(&node, &roles.router, &closing),
@@ -239,10 +223,10 @@ fn open_audit(config: &ValidatedConfig) -> Result<Option<audit::AuditFile>, Node
     })
 }
 
-/// The client listener with its acceptor, the audit log and the ZooKeeper port.
+/// The client listener with its probes and acceptor, the audit log and the ZooKeeper port.
 type Ports = (
     TcpListener,
-    ClientAcceptor,
+    ProbeServer,
     Option<audit::AuditFile>,
     Option<zookeeper::Port>,
 );
@@ -264,16 +248,13 @@ fn client_acceptor(config: &ValidatedConfig) -> Result<ClientAcceptor, caucus_tl
 fn here(
     config: &ValidatedConfig,
     number: NodeId,
-    telemetry: &Telemetry,
-    (watched, schedule): (MetricSources, &Option<BackupSchedule>),
+    engine: &Arc<dyn Engine>,
+    (probes, schedule): (&ProbeServer, &Option<BackupSchedule>),
 ) -> ServingNode {
+    let data_dir = config.node.data_dir.clone();
     ServingNode {
-        node: Arc::new(Facts::new(
-            number,
-            watched.engine.clone(),
-            config.node.data_dir.clone(),
-        )),
-        metrics_text: telemetry.text(Some(watched)),
+        node: Arc::new(Facts::new(number, engine.clone(), data_dir)),
+        metrics_text: probes.metrics_text.clone(),
         traces: traces::traces(config, number),
         backups: schedule.as_ref().map(BackupSchedule::listing_handler),
     }
@@ -322,26 +303,6 @@ fn watch_for_failure(
     })
 }
 
-/// Holds the client port until the node has started. If the startup is slow, requests receive an "unavailable"
-/// response.
-async fn hold_port(
-    client_port: TcpListener,
-    metrics_text: MetricsText,
-    acceptor: ClientAcceptor,
-    has_started: CancellationToken,
-) -> TcpListener {
-    let grace = tokio::time::timeout(STARTUP_GRACE, has_started.cancelled());
-    if grace.await.is_ok() {
-        return client_port;
-    }
-    let porter = ProbeServer {
-        closed: ClosedReason::Starting,
-        metrics_text,
-        acceptor,
-    };
-    porter.serve_until(client_port, has_started).await
-}
-
 /// Logs a warning if the port is reachable from other machines and authentication is disabled, as soon as that is
 /// known.
 async fn warn_if_unauthenticated(address: SocketAddr, auth_cache: AuthCache) {
@@ -364,20 +325,15 @@ async fn warn_if_unauthenticated(address: SocketAddr, auth_cache: AuthCache) {
 async fn serve_clients(
     config: &ValidatedConfig,
     roles: &Serving,
-    (client_port, acceptor, audit, zookeeper): Ports,
+    (client_port, probes, audit, zookeeper): Ports,
     here: ServingNode,
     activity: &Arc<Activity>,
     shutdown: &CancellationToken,
 ) {
     let router = roles.router.clone();
     if !config.has(NodeRole::Router) {
-        let porter = ProbeServer {
-            closed: ClosedReason::NoRouter(router),
-            metrics_text: here.metrics_text,
-            acceptor,
-        };
-        porter.serve_until(client_port, shutdown.clone()).await;
-        return;
+        let serving = probes.serve_without_router(client_port, shutdown.clone());
+        return serving.await;
     }
     let (audit, log) = audit.map(|file| file.start(router.clone())).unzip();
     let sampler = tokio::spawn(router.clone().sample_revisions());
@@ -399,7 +355,7 @@ async fn serve_clients(
         body_timeout: Duration::from_millis(config.http.body_timeout_ms),
         shutdown_grace: Duration::from_millis(config.http.shutdown_timeout_ms),
         origins: config.http.origins.clone(),
-        acceptor,
+        acceptor: probes.acceptor,
         etcd: EtcdOptions {
             txn_operations_max: config.etcd.txn_operations_max,
             watch_progress_interval: Duration::from_millis(config.etcd.watch_progress_interval_ms),

@@ -55,11 +55,8 @@ pub(super) fn listener(
         return Box::new(ByteCounting::new(port));
     };
     let (taken, come) = mpsc::channel(HANDSHAKES_MAX);
-    let takes = Arc::new(PeerHandshaker {
-        acceptor,
-        takes_plain: tls.peers != PeerTls::Only,
-    });
-    tokio::spawn(accept_all(port, takes, taken));
+    let takes_plain = tls.peers != PeerTls::Only;
+    tokio::spawn(accept_all(port, acceptor, takes_plain, taken));
     Box::new(ByteCounting::new(TlsListener { come }))
 }
 
@@ -100,15 +97,11 @@ impl Listener for TlsListener {
     }
 }
 
-struct PeerHandshaker {
-    acceptor: Arc<Acceptor>,
-    takes_plain: bool,
-}
-
 /// Accepts connections until the listener is dropped. A slow handshake does not delay other connections.
 async fn accept_all(
     port: TcpListener,
-    takes: Arc<PeerHandshaker>,
+    acceptor: Arc<Acceptor>,
+    takes_plain: bool,
     taken: mpsc::Sender<io::Result<AcceptedPeer>>,
 ) {
     let permits = Arc::new(Semaphore::new(HANDSHAKES_MAX));
@@ -127,34 +120,30 @@ async fn accept_all(
                 continue;
             }
         };
-        let (takes, taken) = (takes.clone(), taken.clone());
+        let (acceptor, taken) = (acceptor.clone(), taken.clone());
         tokio::spawn(async move {
             let _permit = permit;
             let port = stream.local_addr().ok().map(|address| address.port());
-            let late = |_| {
-                Err(io::Error::other(
-                    "the peer did not complete the handshake in time",
-                ))
-            };
-            match timeout(HANDSHAKE_MAX, takes.take(stream))
-                .await
-                .unwrap_or_else(late)
-            {
+            let late = |_| io::Error::other("the peer did not complete the handshake in time");
+            let shaken = timeout(HANDSHAKE_MAX, handshake(&acceptor, takes_plain, stream)).await;
+            match shaken.map_err(late).and_then(|socket| socket) {
                 Ok(socket) => _ = taken.send(Ok((socket, from.to_string()))).await,
-                Err(error) => takes.acceptor.log_refusal("peer", Some(from), port, &error),
+                Err(error) => acceptor.log_refusal("peer", Some(from), port, &error),
             }
         });
     }
 }
 
-impl PeerHandshaker {
-    async fn take(&self, stream: TcpStream) -> io::Result<Box<dyn Socket>> {
-        set_up(&stream)?;
-        if self.takes_plain && !speaks_tls(&stream).await? {
-            return Ok(Box::new(stream));
-        }
-        Ok(Box::new(self.acceptor.accept(stream).await?))
+async fn handshake(
+    acceptor: &Acceptor,
+    takes_plain: bool,
+    stream: TcpStream,
+) -> io::Result<Box<dyn Socket>> {
+    set_up(&stream)?;
+    if takes_plain && !speaks_tls(&stream).await? {
+        return Ok(Box::new(stream));
     }
+    Ok(Box::new(acceptor.accept(stream).await?))
 }
 
 /// Detects a TLS handshake record by its content type and version. Read as a frame length, these bytes would exceed 64

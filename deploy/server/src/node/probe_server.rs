@@ -9,9 +9,11 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use caucus_engine::Engine;
 use caucus_frontend::http::{CoalescingStream, Code, MetricsText};
+use caucus_raft::Host;
 use caucus_router::{Readiness, Router};
-use caucus_tls::ClientAcceptor;
+use caucus_tls::{Acceptor, ClientAcceptor};
 use http::header::{CONTENT_TYPE, RETRY_AFTER};
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version};
 use http_body_util::{BodyExt, Full};
@@ -25,6 +27,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::telemetry::{self, MetricSources};
+use crate::config::ValidatedConfig;
+use crate::listen::{self, listen};
+
 /// The maximum number of connections. Only probes are expected here.
 const CONNECTIONS_MAX: usize = 256;
 /// The maximum number of concurrent requests of an HTTP/2 connection.
@@ -35,29 +41,78 @@ const CONNECTION_AGE_MAX: Duration = Duration::from_secs(10);
 const READY_TIMEOUT: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// The reason that the port does not serve the API.
-#[derive(Clone)]
-pub(super) enum ClosedReason {
-    /// The node has not joined its cluster yet.
-    Starting,
-    /// The node lacks the role `router`. Its internal router still provides the readiness of the groups.
-    NoRouter(Router),
-    /// The port is `listen.probes`. The router is set once the node has started.
-    ProbesOnly(Arc<OnceLock<Router>>),
-}
+const STARTING: &str = "this node is starting and has not joined its cluster yet";
+const PROBES_ONLY: &str = "this port serves only probes and metrics; use the client port";
+const NO_ROUTER: &str = "this node does not serve client requests: its node.roles lack `router`; use a node with that role";
+/// The time for which clients wait for a starting node. After it, clients and probes receive an "unavailable" response.
+const STARTUP_GRACE: Duration = Duration::from_secs(3);
 
 /// The server that responds in place of the API.
+#[derive(Clone)]
 pub(super) struct ProbeServer {
-    pub(super) closed: ClosedReason,
+    /// Set once the node has started. Even without the role `router`, its internal router provides the readiness.
+    node: Arc<OnceLock<MetricSources>>,
     pub(super) metrics_text: MetricsText,
-    /// The acceptor for client connections.
     pub(super) acceptor: ClientAcceptor,
 }
 
 impl ProbeServer {
-    /// Serves until `end` is cancelled, and then returns the listener.
-    pub(super) async fn serve_until(
+    /// Also installs the metrics recorder of the process.
+    pub(super) fn new(
+        acceptor: ClientAcceptor,
+        peer_acceptor: Option<Arc<Acceptor>>,
+        commit: &'static str,
+    ) -> Result<ProbeServer, String> {
+        let node = Arc::new(OnceLock::new());
+        let acceptors = [acceptor.acceptor().cloned(), peer_acceptor];
+        Ok(ProbeServer {
+            metrics_text: telemetry::install(node.clone(), acceptors, commit)?,
+            node,
+            acceptor,
+        })
+    }
+
+    /// Switches to the readiness and the metrics of the running node.
+    pub(super) fn started(&self, host: Arc<Host>, engine: Arc<dyn Engine>, router: Router) {
+        self.node.get_or_init(|| MetricSources {
+            host,
+            engine,
+            router,
+        });
+    }
+
+    /// Serves `listen.probes`, if it is set, over plain HTTP: its callers cannot present a client certificate.
+    pub(super) async fn open_port(
+        &self,
+        config: &ValidatedConfig,
+        shutdown: &CancellationToken,
+    ) -> Result<(), listen::Error> {
+        if let Some(address) = config.probes() {
+            let port = listen("listen.probes", address).await?;
+            let mut plain = self.clone();
+            plain.acceptor = ClientAcceptor::default();
+            tokio::spawn(plain.serve_until(PROBES_ONLY, port, shutdown.clone()));
+        }
+        Ok(())
+    }
+
+    /// Holds the client port until the node has started, and then returns it.
+    pub(super) async fn hold(self, port: TcpListener, started: CancellationToken) -> TcpListener {
+        match timeout(STARTUP_GRACE, started.cancelled()).await.is_ok() {
+            true => port,
+            false => self.serve_until(STARTING, port, started).await,
+        }
+    }
+
+    /// Serves the client port of a node that lacks the role `router`.
+    pub(super) async fn serve_without_router(self, port: TcpListener, end: CancellationToken) {
+        self.serve_until(NO_ROUTER, port, end).await;
+    }
+
+    /// Serves until `end` is cancelled, and then returns the listener. `detail` explains why the API is not served.
+    async fn serve_until(
         self,
+        detail: &'static str,
         port: TcpListener,
         end: CancellationToken,
     ) -> TcpListener {
@@ -70,7 +125,11 @@ impl ProbeServer {
             };
             match accepted {
                 Ok((stream, permit)) => {
-                    tokio::spawn(porter.clone().serve(stream, permit, end.child_token()));
+                    tokio::spawn(
+                        porter
+                            .clone()
+                            .serve(detail, stream, permit, end.child_token()),
+                    );
                 }
                 // The usual cause is a lack of file descriptors.
                 Err(error) => {
@@ -83,6 +142,7 @@ impl ProbeServer {
 
     async fn serve(
         self: Arc<Self>,
+        detail: &'static str,
         stream: TcpStream,
         _permit: OwnedSemaphorePermit,
         end: CancellationToken,
@@ -100,7 +160,7 @@ impl ProbeServer {
         let stream = CoalescingStream::new(stream, Default::default());
         let service = service_fn(move |request: Request<Incoming>| {
             let porter = self.clone();
-            async move { Ok::<_, Infallible>(porter.response(request).await) }
+            async move { Ok::<_, Infallible>(porter.response(detail, request).await) }
         });
         let connection = builder.serve_connection(TokioIo::new(stream), service);
         let mut connection = std::pin::pin!(connection);
@@ -116,7 +176,11 @@ impl ProbeServer {
         }
     }
 
-    async fn response(&self, request: Request<Incoming>) -> Response<Full<Bytes>> {
+    async fn response(
+        &self,
+        detail: &'static str,
+        request: Request<Incoming>,
+    ) -> Response<Full<Bytes>> {
         let (head, mut body) = request.into_parts();
         if head.version < Version::HTTP_2 {
             // Drain the body: closing a connection with unread data would reset it and discard the response.
@@ -135,7 +199,7 @@ impl ProbeServer {
                 None => probe(true, json!({"health": "true", "reason": ""})),
                 Some(reason) => probe(false, json!({"health": "false", "reason": reason})),
             },
-            _ => self.refusal(&head),
+            _ => refusal(detail, &head),
         }
     }
 
@@ -144,52 +208,33 @@ impl ProbeServer {
         &'a self,
         check: impl FnOnce(&'a Router, Instant) -> F,
     ) -> Option<&'static str> {
-        let router = match &self.closed {
-            ClosedReason::Starting => None,
-            ClosedReason::NoRouter(router) => Some(router),
-            ClosedReason::ProbesOnly(router) => router.get(),
+        let Some(node) = self.node.get() else {
+            return Some("the node is starting");
         };
-        match router {
-            Some(router) => check(router, Instant::now() + READY_TIMEOUT)
-                .await
-                .missing(),
-            None => Some("the node is starting"),
-        }
+        let deadline = Instant::now() + READY_TIMEOUT;
+        check(&node.router, deadline).await.missing()
     }
+}
 
-    fn refusal(&self, head: &http::request::Parts) -> Response<Full<Bytes>> {
-        let detail = match self.closed {
-            ClosedReason::Starting => "this node is starting and has not joined its cluster yet",
-            ClosedReason::ProbesOnly(_) => {
-                "this port serves only probes and metrics; use the client port"
-            }
-            ClosedReason::NoRouter(_) => {
-                "this node does not serve client requests: its node.roles lack `router`; use a node \
-                 with that role"
-            }
-        };
-        let kind = head.headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes);
-        if kind.is_some_and(|kind| kind.starts_with(b"application/grpc")) {
-            return grpc_unavailable(detail);
-        }
-        let code = Code::Unavailable;
-        let mut refusal = response(
-            code.status(),
-            "application/problem+json",
-            json!({
-                "type": format!("urn:caucus:problem:{}", code.name()),
-                "title": code.title(),
-                "status": code.status().as_u16(),
-                "detail": detail,
-                "code": code.name(),
-                "retryable": code.is_retryable(),
-                "outcome": "not_applied",
-            }),
-        );
-        let again = HeaderValue::from_static("1");
-        refusal.headers_mut().insert(RETRY_AFTER, again);
-        refusal
+fn refusal(detail: &'static str, head: &http::request::Parts) -> Response<Full<Bytes>> {
+    let kind = head.headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes);
+    if kind.is_some_and(|kind| kind.starts_with(b"application/grpc")) {
+        return grpc_unavailable(detail);
     }
+    let code = Code::Unavailable;
+    let problem = json!({
+        "type": format!("urn:caucus:problem:{}", code.name()),
+        "title": code.title(),
+        "status": code.status().as_u16(),
+        "detail": detail,
+        "code": code.name(),
+        "retryable": code.is_retryable(),
+        "outcome": "not_applied",
+    });
+    let mut refusal = response(code.status(), "application/problem+json", problem);
+    let again = HeaderValue::from_static("1");
+    refusal.headers_mut().insert(RETRY_AFTER, again);
+    refusal
 }
 
 /// Accepts a connection. The permit is acquired first, so that the limit applies before a connection uses any

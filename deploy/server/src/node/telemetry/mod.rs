@@ -12,12 +12,13 @@ pub(super) mod health;
 mod page;
 mod state;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use caucus_engine::Stats;
 use caucus_frontend::http::MetricsText;
 use caucus_metrics::Metric;
+use caucus_process::clock::unix_ms;
 use caucus_tls::Acceptor;
 use metrics::{counter, gauge};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
@@ -89,44 +90,14 @@ const COUNTS: [f64; 12] = [
 pub(super) type TlsAcceptors = [Option<Arc<Acceptor>>; 2];
 const PORTS: [&str; 2] = ["client", "peer"];
 
-/// The recorder of this process.
-pub(super) struct Telemetry {
-    recorder: PrometheusHandle,
-    acceptors: TlsAcceptors,
-    /// The start time of the process, in seconds of Unix time.
-    started_at: f64,
-}
-
-impl Telemetry {
-    /// Returns the renderer of `/metrics`. `watched` is set once the node has opened its storage.
-    pub(super) fn text(&self, watched: Option<MetricSources>) -> MetricsText {
-        let (recorder, started_at) = (self.recorder.clone(), self.started_at);
-        let acceptors = self.acceptors.clone();
-        Arc::new(move || {
-            for (port, acceptor) in PORTS.iter().zip(&acceptors) {
-                if let Some(acceptor) = acceptor {
-                    gauge!(EXPIRES, "port" => *port).set(acceptor.expires_at() as f64);
-                }
-            }
-            recorder.run_upkeep();
-            let counted = recorder.render();
-            let mut page = MetricsPage(aliases::of(&counted));
-            page.process(started_at);
-            if let Some(watched) = &watched {
-                page.node(watched, &counted);
-            }
-            counted + &page.0
-        })
-    }
-}
-
-/// Installs the recorder. Call this before any metric handle is resolved, on a runtime that lives as long as the
-/// process.
+/// Installs the recorder, and returns the renderer of `/metrics`. Call this before any metric handle is resolved, on a
+/// runtime that lives as long as the process.
 pub(super) fn install(
-    unix_ms: u64,
+    node: Arc<OnceLock<MetricSources>>,
     acceptors: TlsAcceptors,
     commit: &'static str,
-) -> Result<Telemetry, String> {
+) -> Result<MetricsText, String> {
+    let started_at = unix_ms() as f64 / 1000.0;
     let recorder = PrometheusBuilder::new()
         .set_buckets(&COUNTS)
         .and_then(|builder| {
@@ -137,11 +108,21 @@ pub(super) fn install(
     describe_all();
     gauge!(BUILD, "version" => env!("CARGO_PKG_VERSION"), "commit" => commit).set(1.0);
     tokio::spawn(keep_up(recorder.clone()));
-    Ok(Telemetry {
-        recorder,
-        acceptors,
-        started_at: unix_ms as f64 / 1000.0,
-    })
+    Ok(Arc::new(move || {
+        for (port, acceptor) in PORTS.iter().zip(&acceptors) {
+            if let Some(acceptor) = acceptor {
+                gauge!(EXPIRES, "port" => *port).set(acceptor.expires_at() as f64);
+            }
+        }
+        recorder.run_upkeep();
+        let counted = recorder.render();
+        let mut page = MetricsPage(aliases::of(&counted));
+        page.process(started_at);
+        if let Some(node) = node.get() {
+            page.node(node, &counted);
+        }
+        counted + &page.0
+    }))
 }
 
 /// Registers the unit and description of every metric, and returns all metrics.

@@ -16,22 +16,11 @@ use rustix::time::{ClockId, clock_gettime};
 use crate::config::number_after;
 use crate::node::facts::database;
 
-/// The components of a node that provide metrics once its storage is open.
-#[derive(Clone)]
+/// The components of a node that provide metrics and its readiness once it has started.
 pub(in crate::node) struct MetricSources {
     pub(in crate::node) host: Arc<Host>,
     pub(in crate::node) engine: Arc<dyn Engine>,
-    router: Router,
-}
-
-impl MetricSources {
-    pub(in crate::node) fn new(host: Arc<Host>, engine: Arc<dyn Engine>, router: Router) -> Self {
-        MetricSources {
-            host,
-            engine,
-            router,
-        }
-    }
+    pub(in crate::node) router: Router,
 }
 
 caucus_metrics::table! {
