@@ -12,16 +12,15 @@ pub(crate) type CallResult = Result<Reply, CallError>;
 /// In-flight requests by call id. An id combines a slot index with the slot's generation, so lookup needs no hashing
 /// and a stale id matches nothing.
 ///
-/// Invariant: `open` is the number of occupied slots and `bytes` is the sum of their sizes.
+/// Invariant: `free` lists the vacant slots, and `bytes` is the sum of the sizes in the others.
 #[derive(Debug, Default)]
 pub(crate) struct CallTable {
     slots: Vec<CallSlot>,
     free: Vec<u32>,
-    open: usize,
     bytes: usize,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct CallSlot {
     generation: u32,
     bytes: usize,
@@ -31,7 +30,7 @@ struct CallSlot {
 impl CallTable {
     /// Returns the number of in-flight requests.
     pub(crate) fn open(&self) -> usize {
-        self.open
+        self.slots.len() - self.free.len()
     }
 
     /// Returns the total size of in-flight requests.
@@ -42,18 +41,13 @@ impl CallTable {
     /// Registers a request and returns its call id.
     pub(crate) fn insert(&mut self, waiting: oneshot::Sender<CallResult>, bytes: usize) -> u64 {
         let index = self.free.pop().unwrap_or_else(|| {
-            self.slots.push(CallSlot {
-                generation: 0,
-                bytes: 0,
-                waiting: None,
-            });
+            self.slots.push(CallSlot::default());
             (self.slots.len() - 1) as u32
         });
         let slot = &mut self.slots[index as usize];
         slot.generation = slot.generation.wrapping_add(1);
         slot.bytes = bytes;
         slot.waiting = Some(waiting);
-        self.open += 1;
         self.bytes += bytes;
         number(index, slot.generation)
     }
@@ -66,7 +60,6 @@ impl CallTable {
             return None;
         }
         let waiting = slot.waiting.take()?;
-        self.open -= 1;
         self.bytes -= slot.bytes;
         self.free.push(index);
         Some(waiting)

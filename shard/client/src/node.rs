@@ -8,7 +8,6 @@
 //! Invariant: every request in `queue` is newer than every request sent on the link, and is in `calls` unless its
 //! caller abandoned it. When a link closes, any call that is not in the queue may have been sent.
 
-use std::collections::HashSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -106,10 +105,7 @@ impl RemoteNode {
     fn note(&self, state: &mut State, mut request: Request) -> Result<QueuedCall, CallError> {
         if let Some((until, reason)) = &state.down {
             if Instant::now() < *until {
-                return Err(CallError::Unreachable {
-                    addr: self.addr.clone(),
-                    reason: reason.clone(),
-                });
+                return Err(self.unreachable(reason.clone()));
             }
             state.down = None;
         }
@@ -119,10 +115,7 @@ impl RemoteNode {
                 true => "the node is no longer a member of the cluster",
                 false => "the node does not respond",
             };
-            return Err(CallError::Unreachable {
-                addr: self.addr.clone(),
-                reason: reason.into(),
-            });
+            return Err(self.unreachable(reason.into()));
         }
         // The queue also holds abandoned requests, so it can be longer than the call table.
         if state.calls.open() >= self.options.open_requests_max
@@ -157,6 +150,11 @@ impl RemoteNode {
         }
     }
 
+    fn unreachable(&self, reason: Arc<str>) -> CallError {
+        let addr = self.addr.clone();
+        CallError::Unreachable { addr, reason }
+    }
+
     pub(crate) fn broken(&self) -> CallError {
         CallError::Broken {
             addr: self.addr.clone(),
@@ -166,15 +164,12 @@ impl RemoteNode {
     /// Sends requests until `stop` is cancelled.
     pub(crate) async fn run(self: Arc<RemoteNode>, stop: CancellationToken) {
         stop.run_until_cancelled(self.connect_and_send()).await;
-        let everything = {
+        {
             let mut state = self.lock();
             state.stopped = true;
             state.queue = Vec::new();
-            state.calls.drain_but(&HashSet::new())
-        };
-        for waiting in everything {
-            let _ = waiting.send(Err(self.broken()));
         }
+        self.fail_sent();
     }
 
     async fn connect_and_send(self: &Arc<RemoteNode>) {
@@ -211,7 +206,7 @@ impl RemoteNode {
             // costs nothing when the process is idle.
             tokio::task::yield_now().await;
             while let Some(cancelled) = self.take(&mut requests) {
-                silence.sent();
+                silence.sent = true;
                 for frame in self.frames(&mut requests, &cancelled, &mut buffer) {
                     if link.send(frame).await.is_err() {
                         return;
@@ -230,7 +225,7 @@ impl RemoteNode {
                     }
                     // A reply to one request says nothing about the others.
                     if self.lock().calls.open() > 0 {
-                        silence.sent();
+                        silence.sent = true;
                     }
                     if silence.sent && link.send(self.ping(&mut buffer)).await.is_err() {
                         return;
@@ -314,10 +309,7 @@ impl RemoteNode {
                 .collect()
         };
         for waiting in failed {
-            let _ = waiting.send(Err(CallError::Unreachable {
-                addr: self.addr.clone(),
-                reason: reason.clone(),
-            }));
+            let _ = waiting.send(Err(self.unreachable(reason.clone())));
         }
     }
 
@@ -373,10 +365,6 @@ impl Silence {
             sent: false,
             since: Instant::now(),
         }
-    }
-
-    fn sent(&mut self) {
-        self.sent = true;
     }
 
     fn is_longer_than(&mut self, limit: std::time::Duration, frames_received: u64) -> bool {
