@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use crate::range::prefix_end;
 use crate::shard::Span;
+use crate::txn::{below, only};
 
 /// A set of keys and ranges, each with a value.
 #[derive(Debug, Clone)]
@@ -122,15 +123,9 @@ impl<T> Interests<T> {
 
     /// Iterates over all spans and their values.
     pub fn iter(&self) -> impl Iterator<Item = (Span, &T)> {
-        let keys = self.keys.iter().map(|(key, value)| {
-            let span = Span {
-                start: key.clone(),
-                ..Span::default()
-            };
-            (span, value)
-        });
+        let keys = self.keys.iter().map(|(key, value)| (only(key), value));
         let prefixes = self.prefixes.values().flatten();
-        let prefixes = prefixes.map(|(prefix, value)| (prefix_span(prefix), value));
+        let prefixes = prefixes.map(|(prefix, value)| (below(prefix), value));
         let ranges = self.ranges.iter().map(|(start, end, value)| {
             let span = Span {
                 start: start.clone(),
@@ -162,15 +157,6 @@ fn shape(span: &Span) -> SpanShape {
 fn is_prefix(start: &[u8], end: &[u8]) -> bool {
     // Some prefixes have no successor, so their ranges are unbounded.
     prefix_end(start).unwrap_or_default() == end
-}
-
-fn prefix_span(prefix: &Bytes) -> Span {
-    Span {
-        start: prefix.clone(),
-        end: prefix_end(prefix).unwrap_or_default(),
-        range: true,
-        ..Span::default()
-    }
 }
 
 #[cfg(test)]

@@ -9,8 +9,6 @@
 //! that a leadership transfer does not look like an outage.
 
 mod alarms;
-mod lost_writes;
-mod mismatch;
 mod problems;
 mod progress;
 mod redundancy;

@@ -132,6 +132,41 @@ impl<'a> View<'a> {
         })
     }
 
+    /// One problem for each node with contradicted replicas.
+    pub(super) fn lost_writes(&self) -> impl Iterator<Item = HealthProblem> {
+        self.map.nodes().iter().filter_map(|node| {
+            let (node, groups) = (node.id, self.contradicted_groups(node.id));
+            (!groups.is_empty()).then(|| HealthProblem {
+                status: Status::Degraded,
+                kind: Kind::WritesLost,
+                problem: format!(
+                    "node {node} has committed writes that the other replicas have lost ({})",
+                    listed("group", groups.iter().copied())
+                ),
+                advice: save_writes(node),
+            })
+        })
+    }
+
+    /// One problem for each group for which the node of a replica reports a mismatch.
+    pub(super) fn mismatches(&self) -> impl Iterator<Item = HealthProblem> {
+        self.groups().filter_map(|group| {
+            let reports = group.replicas.iter().filter_map(|it| self.about(it.node));
+            let found = reports.flat_map(|about| &about.mismatches);
+            let found = found.filter(|check| check.group == group.id.0);
+            let (id, check) = (group.id, found.max_by_key(|check| check.index)?);
+            Some(HealthProblem {
+                status: Status::Degraded,
+                kind: Kind::ReplicasDiffer,
+                problem: format!("the replicas of group {id} differ: {}", check.detail),
+                advice: format!(
+                    "start all of its replicas and run `caucus group verify {id}`; find out which replicas are \
+                     correct, and rebuild the others with `caucus group rebuild`, or restore a backup"
+                ),
+            })
+        })
+    }
+
     /// The advice for a silent node.
     pub(super) fn silence_advice(&self, node: NodeId, address: &str) -> String {
         let nodes = self.map.nodes().iter().rev();
@@ -155,7 +190,7 @@ impl<'a> View<'a> {
 }
 
 /// The advice for a node with writes that the other replicas have lost.
-pub(super) fn save_writes(node: NodeId) -> String {
+fn save_writes(node: NodeId) -> String {
     format!(
         "block the clients, keep the data directory of node {node}, and save its writes with `caucus recover`; the \
          disaster recovery runbook \"Lost writes\" has the steps"
