@@ -9,18 +9,13 @@
 
 mod assets;
 
-use bytes::Bytes;
 use caucus_http::reply::{self, Answer};
-use caucus_http::{Code, Problem};
-use http::header::{
-    ACCEPT, CACHE_CONTROL, CONTENT_SECURITY_POLICY, ETAG, IF_NONE_MATCH, LOCATION, REFERRER_POLICY,
-    VARY, X_CONTENT_TYPE_OPTIONS,
-};
+use caucus_http::{Code, Problem, page_file};
+use http::header::{ACCEPT, LOCATION, VARY};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
-use xxhash_rust::xxh3::xxh3_64;
 
-use self::assets::{ASSETS, Asset};
+use self::assets::ASSETS;
 
 const PATH: &str = "/console";
 /// The content security policy. It allows only same-origin scripts and styles, so keys and values cannot inject code.
@@ -65,52 +60,14 @@ pub fn answer(parts: &Parts) -> Result<Answer, Problem> {
     };
     let found = ASSETS.iter().find(|asset| asset.name == name);
     let asset = found.ok_or_else(|| Problem::new(Code::NotFound, "console file not found"))?;
-    Ok(file(asset, &parts.headers))
-}
-
-fn file(asset: &Asset, requested: &HeaderMap) -> Answer {
-    let tag = format!("\"{:016x}\"", xxh3_64(asset.bytes));
-    let mut answer = match has(requested, &tag) {
-        true => reply::empty(StatusCode::NOT_MODIFIED),
-        false => {
-            let content_type = HeaderValue::from_static(asset.content_type);
-            reply::typed(
-                StatusCode::OK,
-                content_type,
-                Bytes::from_static(asset.bytes),
-            )
-        }
-    };
-    let headers = answer.headers_mut();
-    for (name, value) in [
-        // File names stay the same across releases, so clients must always revalidate.
-        (CACHE_CONTROL, "no-cache"),
-        (CONTENT_SECURITY_POLICY, POLICY),
-        (REFERRER_POLICY, "no-referrer"),
-        (X_CONTENT_TYPE_OPTIONS, "nosniff"),
-    ] {
-        headers.insert(name, HeaderValue::from_static(value));
-    }
-    // Digits and quotes are always a valid header value.
-    if let Ok(tag) = HeaderValue::try_from(tag) {
-        headers.insert(ETAG, tag);
-    }
-    answer
-}
-
-/// Whether the client's `If-None-Match` header matches `tag`.
-fn has(requested: &HeaderMap, tag: &str) -> bool {
-    let known = requested.get_all(IF_NONE_MATCH).iter();
-    let mut known = known.filter_map(|known| known.to_str().ok());
-    known.any(|known| {
-        let mut tags = known.split(',').map(str::trim);
-        tags.any(|known| known == "*" || known.trim_start_matches("W/") == tag)
-    })
+    let headers = &parts.headers;
+    Ok(page_file(headers, asset.content_type, asset.bytes, POLICY))
 }
 
 #[cfg(test)]
 mod tests {
     use http::Request;
+    use http::header::{CONTENT_SECURITY_POLICY, ETAG, X_CONTENT_TYPE_OPTIONS};
 
     use super::*;
 

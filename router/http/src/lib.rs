@@ -51,6 +51,7 @@ mod route;
 mod serializable;
 mod services;
 mod slow;
+mod static_file;
 mod stream;
 mod times;
 pub mod traces;
@@ -66,5 +67,6 @@ pub use coalescing::CoalescingStream;
 pub use connection::{Server, ServerOptions};
 pub use hooks::{Hooks, MetricsText, Mounted, Mounts};
 pub use problem::{Code, Problem};
+pub use static_file::page_file;
 
 pub use self::metrics::describe as describe_metrics;

@@ -10,23 +10,20 @@ mod schema;
 
 use std::sync::OnceLock;
 
-use bytes::Bytes;
-use http::header::{ETAG, IF_NONE_MATCH};
-use http::{HeaderMap, HeaderValue, StatusCode};
 use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
-use xxhash_rust::xxh3::xxh3_64;
 
 pub(crate) use self::operation::{Operation, Serving, delete, get, is_name, post, put};
 pub(crate) use self::schema::{
     ObjectSchema, decimal, either, fields, integer, list, message, number, or_null, range, refer,
     text, word,
 };
-use super::reply::{self, Answer};
+use super::reply::Answer;
 use crate::call::HttpCall;
 use crate::problem::{self, Problem};
 use crate::services::operations;
+use crate::static_file::tagged;
 
 const ABOUT: &str = "Every node serves every request. Unknown query parameters are rejected. Errors are RFC 9457 problems: \
  `code` is stable and machine-readable, each status lists its possible codes, and `retryable` indicates \
@@ -34,53 +31,10 @@ const ABOUT: &str = "Every node serves every request. Unknown query parameters a
  at which the response is valid. For a streaming response (`text/event-stream` or \
  `application/x-ndjson`, selected by `Accept`), the schema describes one event or line.";
 
-/// The serialized document and its ETag.
-struct OpenapiDocument {
-    json: Bytes,
-    etag: HeaderValue,
-}
-
-/// Handles `GET /v1/openapi.json`.
 async fn document(call: HttpCall<'_>) -> Result<Answer, Problem> {
-    static DESCRIBED: OnceLock<OpenapiDocument> = OnceLock::new();
-    let OpenapiDocument { json, etag } = DESCRIBED.get_or_init(|| {
-        let json = describe().to_string();
-        let etag = etag(json.as_bytes());
-        let json = json.into();
-        OpenapiDocument { json, etag }
-    });
-    Ok(tagged(&call.parts.headers, etag, "application/json", json))
-}
-
-/// Returns the ETag of static content.
-fn etag(bytes: &[u8]) -> HeaderValue {
-    // Digits and quotes are always a valid header value.
-    HeaderValue::try_from(format!("\"{:016x}\"", xxh3_64(bytes)))
-        .unwrap_or(HeaderValue::from_static("\"\""))
-}
-
-/// Returns the content, or 304 if the client's ETag matches.
-fn tagged(
-    headers: &HeaderMap,
-    etag: &HeaderValue,
-    media_type: &'static str,
-    text: &Bytes,
-) -> Answer {
-    let known = headers.get_all(IF_NONE_MATCH).iter();
-    let mut known = known.flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
-    let is_known = known.any(|tag| {
-        let tag = tag.trim_ascii();
-        tag == b"*" || tag.strip_prefix(b"W/").unwrap_or(tag) == etag.as_bytes()
-    });
-    let mut answer = match is_known {
-        true => reply::empty(StatusCode::NOT_MODIFIED),
-        false => {
-            let media_type = HeaderValue::from_static(media_type);
-            reply::typed(StatusCode::OK, media_type, text.clone())
-        }
-    };
-    answer.headers_mut().insert(ETAG, etag.clone());
-    answer
+    static DOCUMENT: OnceLock<String> = OnceLock::new();
+    let json = DOCUMENT.get_or_init(|| describe().to_string()).as_bytes();
+    Ok(tagged(&call.parts.headers, "application/json", json))
 }
 
 #[inline]
