@@ -17,7 +17,7 @@ macro_rules! codes {
         /// A stable, machine-readable error code.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub enum Code {
-            $($(#[$doc])* $code,)*
+            $(#[doc = $title] #[doc = ""] $(#[$doc])* $code,)*
         }
 
         impl Code {
@@ -48,77 +48,54 @@ macro_rules! codes {
 }
 
 codes! {
-    /// No key was given.
     KeyEmpty "key_empty" BAD_REQUEST false "the key is empty",
     /// The key exceeds `KEY_BYTES_MAX`.
     KeyTooLong "key_too_long" BAD_REQUEST false "the key is too long",
     /// A `%` is not followed by two hexadecimal digits.
     BadPercentEncoding "bad_percent_encoding" BAD_REQUEST false "the percent-encoding is malformed",
-    /// A key in a path must be UTF-8.
     BadUtf8Key "bad_utf8_key" BAD_REQUEST false "the key in the path is not UTF-8",
-    /// The route does not have this parameter.
     UnknownQueryParameter "unknown_query_parameter" BAD_REQUEST false "unknown query parameter",
     /// A parameter or header has an invalid value.
     BadQueryValue "bad_query_value" BAD_REQUEST false "a parameter has an invalid value",
-    /// The cursor is malformed or belongs to another listing.
     InvalidCursor "invalid_cursor" BAD_REQUEST false "the cursor is not valid for this listing",
     /// The body is not valid JSON, or does not match the schema.
     MalformedJson "malformed_json" BAD_REQUEST false "the JSON is malformed",
-    /// A conditional header cannot be parsed.
     MalformedIfMatch "malformed_if_match" BAD_REQUEST false "the condition is malformed",
-    /// The body ended early.
     BodyIncomplete "body_incomplete" BAD_REQUEST false "the request body is incomplete",
     /// The name of a recipe object, user or role is invalid.
     BadName "bad_name" BAD_REQUEST false "the name is invalid",
-    /// The oracle has not granted the revision yet.
     FutureRevision "future_revision" BAD_REQUEST false "the revision has not been granted yet",
     /// The client reads a watch too slowly.
     Lagging "lagging" SERVICE_UNAVAILABLE true "the watch fell behind",
-    /// The revision has been compacted.
     Compacted "compacted" GONE false "the revision is compacted",
     /// The node has not run long enough to map an age to a revision.
     AgeUnknown "age_unknown" CONFLICT true "no revision is known to be that old",
-    /// The `Idempotency-Key` was already used for a different request.
     IdempotencyKeyReused "idempotency_key_reused" UNPROCESSABLE_ENTITY false "the idempotency key was used for a different request",
-    /// The transaction conflicts with an older one.
     Conflict "conflict" CONFLICT true "the request conflicts with an older transaction",
-    /// The request failed validation.
     InvalidRequest "invalid_request" BAD_REQUEST false "the request is invalid",
     /// An operation of a transaction cannot be applied, such as an increment of text.
     Impossible "impossible" CONFLICT false "an operation of the transaction cannot be executed",
     /// The batch exceeds `BATCH_OPERATIONS_MAX`.
     TooManyOperations "too_many_operations" BAD_REQUEST false "too many operations in one batch",
-    /// The route does not exist.
     NotFound "not_found" NOT_FOUND false "there is no such route",
-    /// The key does not exist.
     KeyNotFound "key_not_found" NOT_FOUND false "there is no such key",
     /// The lease does not exist or has expired.
     LeaseNotFound "lease_not_found" NOT_FOUND false "there is no such lease",
-    /// A lease with this ID exists.
     LeaseExists "lease_exists" CONFLICT false "the lease already exists",
     /// Another client held the lock for the caller's entire wait.
     NotAcquired "not_acquired" CONFLICT true "the lock is held by another client",
-    /// The waiter's lease expired or was revoked.
     SessionExpired "session_expired" CONFLICT false "the lease has expired or was revoked",
-    /// The name is in use by a different kind of lock.
     OtherKind "other_kind" CONFLICT false "the lock is in use as a different kind",
-    /// The candidate is not the leader.
     NotLeading "not_leading" CONFLICT false "the candidate is not the leader",
     /// The election has no candidates.
     NoLeader "no_leader" NOT_FOUND true "the election has no leader",
-    /// The parties of a double barrier have already started.
     Begun "begun" CONFLICT true "the other parties have already started",
-    /// The resource already exists.
     Exists "exists" CONFLICT false "the resource already exists",
-    /// The node does not exist.
     NodeNotFound "node_not_found" NOT_FOUND false "there is no such node",
-    /// The data group does not exist.
     GroupNotFound "group_not_found" NOT_FOUND false "there is no such group",
-    /// The vnode does not exist.
     VnodeNotFound "vnode_not_found" NOT_FOUND false "there is no such vnode",
     /// The target node has no suitable replica.
     BadTarget "bad_target" CONFLICT false "the node is not a valid target",
-    /// The node already has a replica of the group.
     ReplicaExists "replica_exists" CONFLICT false "the node already has a replica of the group",
     /// No other node could take the replicas.
     TooFewNodes "too_few_nodes" CONFLICT false "there are too few nodes",
@@ -126,89 +103,58 @@ codes! {
     NodeInUse "node_in_use" CONFLICT false "the node still has replicas",
     /// The node is not dead.
     NodeAlive "node_alive" CONFLICT false "the node is up",
-    /// Some nodes run a release that does not support the operation.
     MixedVersions "mixed_versions" CONFLICT false "some nodes run a release that does not support this operation",
     /// No other group could take the vnodes.
     LastGroup "last_group" CONFLICT false "the group is the last one with vnodes",
-    /// The same or a conflicting operation is in progress.
     InProgress "in_progress" CONFLICT true "the same or a conflicting operation is in progress",
-    /// The cluster has changed since the plan was made.
     StalePlan "stale_plan" PRECONDITION_FAILED false "the cluster has changed since the plan was made",
     /// The group has a quorum, or no replica from which it can continue.
     NotRecoverable "not_recoverable" CONFLICT false "the group cannot be recovered or needs no recovery",
-    /// A routing rule would relocate existing keys.
     PrefixNotEmpty "prefix_not_empty" CONFLICT false "the rule would move existing keys",
-    /// An operator has paused planned changes.
     Paused "paused" CONFLICT false "an operator has paused rebalancing",
-    /// The replica is missing log entries.
     ReplicaBehind "replica_behind" SERVICE_UNAVAILABLE true "the replica is lagging",
-    /// The member does not exist.
     MemberNotFound "member_not_found" NOT_FOUND false "there is no such member",
-    /// The service instance does not exist.
     InstanceNotFound "instance_not_found" NOT_FOUND false "there is no such instance",
-    /// The retention limits have removed the version.
     VersionGone "version_gone" GONE false "the version is no longer retained",
-    /// The version does not exist yet.
     NoVersion "no_version" NOT_FOUND false "the version does not exist yet",
-    /// The current version is not the expected one.
     OtherVersion "other_version" PRECONDITION_FAILED false "the current version is not the expected one",
-    /// The configuration path has no schema.
     SchemaNotFound "schema_not_found" NOT_FOUND false "there is no such schema",
-    /// The JSON Schema is malformed or unsupported.
     InvalidSchema "invalid_schema" BAD_REQUEST false "the schema is invalid",
-    /// A configuration value violates its schema.
     SchemaViolation "schema_violation" UNPROCESSABLE_ENTITY false "a value violates its schema",
     /// The validation of a configuration value is too expensive.
     ValidationLimit "validation_limit" UNPROCESSABLE_ENTITY false "the validation exceeded a limit",
-    /// Retention has removed the offset.
     OffsetGone "offset_gone" GONE false "the offset is no longer retained",
-    /// The offset does not exist yet.
     BeyondEnd "beyond_end" BAD_REQUEST false "the offset is beyond the end",
-    /// The offset is already acknowledged.
     Acknowledged "acknowledged" CONFLICT false "the offset is already acknowledged",
-    /// The consumer does not exist.
     NoConsumer "no_consumer" NOT_FOUND false "there is no such consumer",
     /// No lock holder or barrier party has this key and token.
     NotHeld "not_held" CONFLICT false "the lock or barrier entry is not held",
     /// Authentication is enabled, and the credentials are missing or invalid.
     NotSignedIn "not_signed_in" UNAUTHORIZED false "authentication is required",
-    /// The user lacks the required permission.
     PermissionDenied "permission_denied" FORBIDDEN false "permission denied",
-    /// Authentication is disabled, so no tokens are issued.
     NotGuarded "not_guarded" CONFLICT false "authentication is not enabled",
     /// The change would leave no user who can manage users and roles.
     RootNeeded "root_needed" CONFLICT false "the `root` user and role are required",
-    /// A user limit or a prefix quota was reached.
     LimitReached "limit_reached" TOO_MANY_REQUESTS true "a limit or quota was reached",
-    /// The user does not exist.
     UserNotFound "user_not_found" NOT_FOUND false "there is no such user",
-    /// The role does not exist.
     RoleNotFound "role_not_found" NOT_FOUND false "there is no such role",
     /// A browser sent a write from an origin that is not allowed.
     OtherSite "other_site" FORBIDDEN false "the cross-site request is not allowed",
-    /// The route does not support the method.
     MethodNotAllowed "method_not_allowed" METHOD_NOT_ALLOWED false "method not allowed",
-    /// The body did not arrive in time.
     BodyTimeout "body_timeout" REQUEST_TIMEOUT true "the body did not arrive in time",
-    /// The request is too old to be deduplicated.
     Expired "expired" CONFLICT false "the request is too old to be deduplicated",
-    /// The precondition failed.
     ConditionFailed "condition_failed" PRECONDITION_FAILED false "the condition failed",
     /// The value exceeds `VALUE_BYTES_MAX`.
     ValueTooLarge "value_too_large" PAYLOAD_TOO_LARGE false "the value is too large",
     /// The body exceeds `REQUEST_BYTES_MAX`.
     BodyTooLarge "body_too_large" PAYLOAD_TOO_LARGE false "the request body is too large",
-    /// The media type is invalid, or the value does not match it.
     BadContentType "bad_content_type" UNSUPPORTED_MEDIA_TYPE false "the content type is invalid or does not match the value",
     /// The group has no quorum, no leader or no reachable node.
     Unavailable "unavailable" SERVICE_UNAVAILABLE true "the key's group is unavailable",
-    /// Queues are full.
     Busy "busy" SERVICE_UNAVAILABLE true "too many requests are waiting",
     /// The deadline passed while the request was in flight.
     Deadline "deadline" GATEWAY_TIMEOUT true "deadline exceeded",
-    /// A disk is full.
     NoSpace "no_space" INSUFFICIENT_STORAGE false "no space left on a node's disk",
-    /// A client has raised an alarm that rejects the write.
     AlarmActive "alarm_active" INSUFFICIENT_STORAGE false "an active alarm rejects this write",
 }
 
