@@ -177,7 +177,9 @@ async fn get(call: &HttpCall<'_>, path_key: Option<&str>, head: bool) -> Result<
         (PreconditionResult::NotModified, Some(_)) => reply::empty(StatusCode::NOT_MODIFIED),
         (PreconditionResult::Answer, Some(record)) if raw || head => raw_record(record),
         (PreconditionResult::Answer, Some(record)) => {
-            reply::json(StatusCode::OK, record_json(&key, &record))
+            let mut out = Vec::with_capacity(key.len() + record.value.len() + 192);
+            write_record(&mut out, &key, &record);
+            reply::json(StatusCode::OK, out)
         }
     };
     let headers = answer.headers_mut();
@@ -203,12 +205,6 @@ fn raw_record(record: Record) -> Answer {
         answer.headers_mut().insert(CONTENT_SECURITY_POLICY, policy);
     }
     answer
-}
-
-fn record_json(key: &[u8], record: &Record) -> Vec<u8> {
-    let mut out = Vec::with_capacity(key.len() + record.value.len() + 192);
-    write_record(&mut out, key, record);
-    out
 }
 
 /// Writes a key and its record. Listings and batches use the same format.

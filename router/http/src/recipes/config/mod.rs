@@ -58,7 +58,9 @@ pub(crate) async fn handle(call: HttpCall<'_>) -> Result<Response<reply::Body>, 
         return schema::handle(call, &path).await.map(reply::whole);
     }
     let answer = match (call.method().as_str(), path.is_value()) {
-        ("GET", _) if call.has_param("watch") => return watch::begin(call, path).await,
+        ("GET", _) if call.has_param("watch") => {
+            return watch::begin(call, path).await.map(reply::streamed);
+        }
         ("GET" | "HEAD", false) => show::list(call, &path).await,
         ("GET" | "HEAD", true) if call.has_param("history") => show::history(call, &path).await,
         ("GET" | "HEAD", true) if call.has_param("diff") => show::diff(call, &path).await,

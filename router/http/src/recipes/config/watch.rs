@@ -6,25 +6,20 @@ use caucus_access::Frontend;
 use caucus_recipes::config::{self, ConfigChange, ConfigWatch, Path};
 use caucus_ring::Revision;
 use caucus_router::{Error, Reason};
-use http::Response;
 use tokio::time::Instant;
 
 use super::show::{write_entry, write_meta};
 use crate::call::HttpCall;
 use crate::frames::{self, Frames, MessageSource};
-
 use crate::problem::Problem;
-use crate::reply;
+use crate::reply::Streamed;
 
 pub(super) const PARAMS: &[&str] = &["timeout", "watch"];
 
 /// The maximum number of values per `state` message.
 const STATE_MAX: usize = 1000;
 
-pub(super) async fn begin(
-    call: HttpCall<'_>,
-    path: Path,
-) -> Result<Response<reply::Body>, Problem> {
+pub(super) async fn begin(call: HttpCall<'_>, path: Path) -> Result<Streamed, Problem> {
     let (_, deadline) = call.query(PARAMS)?;
     let granted = call.frontend.granted(deadline).await?;
     let last = frames::last_event_id(call.parts)?.map(Revision);
@@ -41,8 +36,7 @@ pub(super) async fn begin(
         }),
     };
     let frames = Frames::requested(call.parts);
-    let answer = frames::respond(frames, None, call.shutdown, watching);
-    Ok(reply::streamed(answer))
+    Ok(frames::respond(frames, None, call.shutdown, watching))
 }
 
 /// A stream that sends the current values in pages, then one message per publication. A client that resumes with its
