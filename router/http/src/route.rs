@@ -12,7 +12,7 @@ use crate::Mounted;
 use crate::call::{self, HttpCall};
 use crate::handler::Handled;
 use crate::key::percent_decode;
-use crate::openapi::{Operation, Serving, is_name};
+use crate::openapi::{HandlerSpec, Operation, is_name};
 use crate::problem::{Code, Problem, invalid};
 use crate::services::{Service, ServiceEntry, TrafficClass, operations};
 
@@ -201,7 +201,7 @@ impl Route {
     fn select<'a>(
         &'static self,
         parts: &'a Parts,
-    ) -> Result<(&'static Serving, [Cow<'a, str>; 2]), Problem> {
+    ) -> Result<(&'static HandlerSpec, [Cow<'a, str>; 2]), Problem> {
         let (mut path, is_view) = (parts.uri.path(), self.is_view(parts));
         if self.service == Service::Recipe || self.name == "/v1/backup" {
             path = without_slash(path);
@@ -257,11 +257,11 @@ struct DescribedPath {
     template: &'static str,
     /// The methods, as the value of an `Allow` header.
     allow: String,
-    methods: Vec<(String, Serving)>,
+    methods: Vec<(String, HandlerSpec)>,
 }
 
 impl DescribedPath {
-    fn serving(&self, method: &str) -> Option<&Serving> {
+    fn serving(&self, method: &str) -> Option<&HandlerSpec> {
         let found = self.methods.iter().find(|(name, _)| name == method);
         found.map(|(_, serving)| serving)
     }

@@ -14,7 +14,7 @@ use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
 
-pub(crate) use self::operation::{Operation, Serving, delete, get, is_name, post, put};
+pub(crate) use self::operation::{HandlerSpec, Operation, delete, get, is_name, post, put};
 pub(crate) use self::schema::{
     ObjectSchema, decimal, either, fields, integer, list, message, number, or_null, range, refer,
     text, word,

@@ -52,11 +52,11 @@ pub(crate) struct Operation {
     answers: BTreeMap<String, Value>,
     codes: Vec<Code>,
     pub(super) named: Vec<Value>,
-    pub(crate) serving: Serving,
+    pub(crate) serving: HandlerSpec,
 }
 
 /// The part of an operation that the routing table keeps.
-pub(crate) struct Serving {
+pub(crate) struct HandlerSpec {
     /// `None` if the dispatcher calls the module directly.
     pub(crate) handler: Option<BoxedHandler>,
     /// The query parameters to parse before the handler is called, or `None` to leave the query to the handler.
@@ -105,7 +105,7 @@ impl Operation {
             answers: BTreeMap::new(),
             codes: OF_ALL.to_vec(),
             named: Vec::new(),
-            serving: Serving {
+            serving: HandlerSpec {
                 handler: None,
                 query: Some(Vec::new()),
                 is_view: false,
