@@ -24,9 +24,9 @@ impl TransferGate {
     /// Closes the gate until the guard is dropped. Returns `None` if it is already closed.
     pub(crate) fn close(&self) -> Option<Closed<'_>> {
         let closes = |closed: &mut bool| !std::mem::replace(closed, true);
-        self.is_closed
-            .send_if_modified(closes)
-            .then_some(Closed(self))
+        // The guard must not exist otherwise, because dropping it would open the gate of another transfer.
+        let has_closed = self.is_closed.send_if_modified(closes);
+        has_closed.then(|| Closed(self))
     }
 }
 
@@ -35,5 +35,22 @@ pub(crate) struct Closed<'a>(&'a TransferGate);
 impl Drop for Closed<'_> {
     fn drop(&mut self) {
         self.0.is_closed.send_replace(false);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+
+    use super::*;
+
+    #[test]
+    fn a_refused_transfer_leaves_the_gate_closed() {
+        let gate = TransferGate::default();
+        let first = gate.close().unwrap();
+        assert!(gate.close().is_none());
+        assert_eq!(gate.pass().now_or_never(), None);
+        drop(first);
+        assert_eq!(gate.pass().now_or_never(), Some(()));
     }
 }
