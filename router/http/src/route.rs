@@ -206,6 +206,10 @@ impl Route {
         if self.service == Service::Recipe || self.name == "/v1/backup" {
             path = without_slash(path);
         }
+        // `/v1/locks//` names the collection, not a lock with an empty name.
+        if self.service == Service::Recipe && without_slash(path) == root(path) {
+            path = root(path);
+        }
         let method = match parts.method.as_str() {
             "HEAD" if is_view => "GET",
             method => method,

@@ -42,6 +42,7 @@ fn literal_segments_hide_ids_but_not_names() {
     for (method, uri, expected) in [
         ("GET", "/v1/members/a/watch", "a,"),
         ("PUT", "/v1/members/a/watch", "a,watch"),
+        ("GET", "/v1/locks//", ","),
         (
             "PATCH",
             "/v1/members/a/watch",
