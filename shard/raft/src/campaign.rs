@@ -32,7 +32,7 @@ use openraft::raft::TransferLeaderRequest;
 use tokio::time::Instant;
 
 use crate::log::Log;
-use crate::types::Raft;
+use crate::state::Raft;
 use crate::wire;
 
 /// The time allowed for persisting a vote, including a preceding sync. It is also how long a leader accepts proposals

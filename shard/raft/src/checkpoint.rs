@@ -6,8 +6,7 @@
 use caucus_engine::Error;
 use futures::future::{BoxFuture, ready};
 
-use crate::state::Adapter;
-use crate::stop::shut_down;
+use crate::state::{Adapter, shut_down};
 use crate::{CheckpointSink, Group};
 
 impl Group {

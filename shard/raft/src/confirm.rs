@@ -23,8 +23,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::log::Log;
 use crate::net::{LeaderChecks, Tally, majorities};
-use crate::state::StateView;
-use crate::types::{Raft, membership};
+use crate::state::{Raft, StateView, membership};
 use crate::wire::{LeaderCheck, To};
 use crate::{ConfirmError, Leadership, metrics};
 

@@ -18,9 +18,9 @@ use crate::leadership::follow_leadership;
 use crate::log::Log;
 use crate::net::{Acked, LeaderChecks};
 use crate::space::SpaceReports;
-use crate::state::{CorruptionMonitor, StateView, applied, write_in_time};
+use crate::state::{CorruptionMonitor, Raft, StateView, applied, membership, write_in_time};
 use crate::transfer_gate::TransferGate;
-use crate::types::{Member, Payload, Raft, Reply, TypeConfig, committed, membership};
+use crate::types::{Member, Payload, Reply, TypeConfig, committed};
 use crate::{Backing, ConfirmError, Confirmed, GroupSpace, Leadership, ProposeError, metrics};
 
 /// The factor by which a log may exceed its limit to retain entries for replicas that are receiving a snapshot.

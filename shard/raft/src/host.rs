@@ -32,10 +32,9 @@ use crate::quarantine::Quarantine;
 use crate::space::SpaceReports;
 use crate::stall::NodeWaits;
 use crate::state::{
-    Adapter, CorruptionMonitor, Places, StateMachine, StateView, applied, write_now,
+    Adapter, CorruptionMonitor, Places, Raft, StateMachine, StateView, applied, shut_down,
+    write_now,
 };
-use crate::stop::shut_down;
-use crate::types::Raft;
 use crate::{Contact, Group, HostError, Options, metrics, pulse};
 
 /// The interval at which logs are purged, marks are written and gauges are updated.

@@ -11,9 +11,8 @@ use tokio::sync::watch;
 
 use crate::log::Log;
 use crate::metrics;
-use crate::state::CorruptionMonitor;
-use crate::stop::shut_down;
-use crate::types::{Raft, TypeConfig};
+use crate::state::{CorruptionMonitor, Raft, shut_down};
+use crate::types::TypeConfig;
 
 /// The metrics of a follower change with every append. They are read at most this often while its leader stays the same.
 const FOLLOWER_POLL_INTERVAL: Duration = Duration::from_millis(5);

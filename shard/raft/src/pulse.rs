@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::campaign::{self, Turns};
 use crate::stall::NodeWaits;
-use crate::types::Raft;
+use crate::state::Raft;
 use crate::{Group, Options};
 
 /// Drives heartbeats and elections until `shutdown`. `each_group` visits the running replicas by reference, because

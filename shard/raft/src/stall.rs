@@ -10,12 +10,14 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use caucus_peer::Peers;
+use openraft::Raft;
+use openraft::storage::RaftStateMachine;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::Options;
 use crate::quorum_wait::QuorumWait;
-use crate::types::Raft;
+use crate::types::TypeConfig;
 
 /// A replica remembers a stall for one to two of these periods.
 const MEMORY: Duration = Duration::from_secs(5);
@@ -213,7 +215,10 @@ impl Stalls {
     }
 
     /// Returns the wait for the core's response to a ping, and sends the next ping when it is due.
-    pub(crate) fn of_core(&self, raft: &Raft) -> Option<Stall> {
+    pub(crate) fn of_core(
+        &self,
+        raft: &Raft<TypeConfig, impl RaftStateMachine<TypeConfig>>,
+    ) -> Option<Stall> {
         let (waiting, mut samples) = (self.core.since(), self.lock());
         let pinged_at = samples.pinged_at.get_or_insert_with(Instant::now);
         if waiting.is_none() && pinged_at.elapsed() >= PING_INTERVAL {

@@ -19,7 +19,7 @@ use tokio::sync::watch;
 
 use crate::net::majorities;
 use crate::stall::NodeWaits;
-use crate::types::membership;
+use crate::state::membership;
 use crate::{Group, Options, Stall, TRANSFER_TIMEOUT, TransferTarget, metrics};
 
 impl Group {

@@ -13,7 +13,7 @@ use openraft::errors::{Fatal, RaftError};
 use tokio::time::Instant;
 
 use crate::HostError;
-use crate::types::{Raft, TypeConfig};
+use crate::types::TypeConfig;
 
 /// The time for which a replica stays stopped after a panic, which limits the rate of restarts if the panic recurs.
 const RESTART_DELAY: Duration = Duration::from_secs(3);
@@ -23,13 +23,6 @@ const RESTART_DELAY: Duration = Duration::from_secs(3);
 pub(crate) struct Stop {
     cause: OnceLock<Cause>,
     stopped_at: OnceLock<Instant>,
-}
-
-/// Stops openraft's tasks of a replica.
-pub(crate) async fn shut_down(raft: &Raft, group: u32, replica: u64) {
-    if let Err(error) = raft.shutdown().await {
-        tracing::warn!(group, replica, %error, "a replica did not stop cleanly");
-    }
 }
 
 #[derive(Debug)]

@@ -2,10 +2,8 @@
 
 use std::any::Any;
 use std::fmt;
-use std::sync::Arc;
 
 use bytes::Bytes;
-use openraft::async_runtime::WatchReceiver;
 use openraft::impls::leader_id_std;
 
 /// An opaque command of the layer above, as stored in the log.
@@ -75,18 +73,6 @@ pub(crate) type Entry = openraft::impls::Entry<CommittedLeaderId, EntryPayload>;
 pub(crate) type Membership = openraft::impls::Membership<u64, Member>;
 pub(crate) type StoredMembership = openraft::StoredMembership<CommittedLeaderId, Membership>;
 pub(crate) type SnapshotMeta = openraft::storage::SnapshotMeta<CommittedLeaderId, Membership>;
-pub(crate) type Raft = openraft::Raft<TypeConfig, <TypeConfig as WithAdapter>::Adapter>;
-
-/// Names the adapter of the state machine, which is built on the types of this module.
-pub(crate) trait WithAdapter {
-    type Adapter;
-}
-
-/// Returns a replica's latest membership. The result is a clone, because a held borrow can block openraft's core.
-pub(crate) fn membership(raft: &Raft) -> Arc<StoredMembership> {
-    let metrics = raft.server_metrics();
-    metrics.borrow_watched().membership_config.clone()
-}
 
 /// Returns the leader id of a term, as used in log ids.
 pub(crate) fn committed(term: u64) -> CommittedLeaderId {

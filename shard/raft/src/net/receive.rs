@@ -20,9 +20,8 @@ use super::snapshot_in::Staging;
 use crate::campaign::LeaderContact;
 use crate::log::Log;
 use crate::quarantine::Quarantine;
-use crate::state::Places;
-use crate::stop::shut_down;
-use crate::types::{Raft, TypeConfig};
+use crate::state::{Places, Raft, shut_down};
+use crate::types::TypeConfig;
 use crate::wire;
 
 /// The inbox's handle to a replica.

@@ -17,8 +17,7 @@ use super::snapshot_out::add_to_hash;
 use super::snapshot_pace::SnapshotProgress;
 use crate::metrics;
 use crate::run_blocking::run_blocking;
-use crate::state::{Places, Staged, StateSnapshot};
-use crate::types::Raft;
+use crate::state::{Places, Raft, Staged, StateSnapshot};
 use crate::wire;
 
 /// The receiver checks the engine's backlog after this many bytes.

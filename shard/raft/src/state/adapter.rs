@@ -25,7 +25,7 @@ use super::{Places, Position, Staged, StateMachine, StateView, applied};
 use crate::log::{Log, synced};
 use crate::types::{
     CommittedLeaderId, Entry, EntryPayload, LogId, Membership, Reply, SnapshotMeta,
-    StoredMembership, TypeConfig, WithAdapter,
+    StoredMembership, TypeConfig,
 };
 use crate::{metrics, wire};
 
@@ -76,10 +76,6 @@ pub(crate) struct Adapter {
     /// The index at which a checkpoint is requested.
     checkpoint: Option<(u64, CheckpointSink)>,
     meters: metrics::Apply,
-}
-
-impl WithAdapter for TypeConfig {
-    type Adapter = Adapter;
 }
 
 impl Adapter {

@@ -14,8 +14,7 @@ use std::time::Duration;
 use futures::future::{BoxFuture, ready};
 use tokio::time::timeout;
 
-use super::{Adapter, StateView, Txn};
-use crate::types::Raft;
+use super::{Adapter, Raft, StateView, Txn};
 
 /// The maximum number of entries in one batch.
 const ENTRIES_MAX: usize = 32;

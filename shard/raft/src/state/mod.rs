@@ -4,6 +4,7 @@ mod adapter;
 pub(crate) mod applied;
 mod damage;
 mod gather;
+mod instance;
 mod machine;
 mod places;
 mod staged;
@@ -14,6 +15,7 @@ pub(crate) use adapter::{Adapter, OpenraftSnapshot, SnapshotSource, StateSnapsho
 pub use adapter::{Checkpoint, CheckpointSink};
 pub(crate) use damage::CorruptionMonitor;
 pub(crate) use gather::{write_in_time, write_now};
+pub(crate) use instance::{Raft, membership, shut_down};
 pub use machine::{Position, StateMachine};
 pub(crate) use places::{Places, ReplicaStorage};
 pub(crate) use staged::Staged;
