@@ -91,27 +91,8 @@ impl From<std::io::Error> for RequestFailure {
     }
 }
 
-/// Only the status of a transport error has a cause.
-impl From<tonic::Status> for RequestFailure {
-    fn from(status: tonic::Status) -> Self {
-        let (code, message) = (i32::from(status.code()), status.message());
-        match std::error::Error::source(&status) {
-            Some(cause) => RequestFailure::Broken(caucus_tls::root_cause(cause)),
-            None => RequestFailure::Refused(format!("status {code}: {message}")),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_transport_error_breaks_the_connection() {
-        let refused = RequestFailure::from(tonic::Status::unavailable("no leader"));
-        assert!(matches!(&refused, RequestFailure::Refused(why) if why == "status 14: no leader"));
-        let reset = tonic::Status::from_error(std::io::Error::other("reset").into());
-        let broken = RequestFailure::from(reset);
-        assert!(matches!(&broken, RequestFailure::Broken(why) if why == "reset"));
+impl From<h2::Error> for RequestFailure {
+    fn from(error: h2::Error) -> Self {
+        RequestFailure::Broken(error.to_string())
     }
 }

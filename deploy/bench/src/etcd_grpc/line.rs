@@ -1,103 +1,193 @@
-//! One HTTP/2 connection for tonic's clients.
+//! A minimal multiplexed gRPC connection: HTTP/2 with length-prefixed messages.
 //!
-//! A `tonic` channel adds a queue, a task and several layers to each call, and reconnects without a failure. Servers on
-//! the same machine would lack that CPU time, so the clients call hyper's connection directly.
+//! A `tonic` channel costs the load generator twice the CPU time, which servers on the same machine then lack. Calls
+//! therefore use HTTP/2 streams directly.
 
+use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use caucus_etcd::etcdserverpb::LeaseGrantRequest;
-use caucus_etcd::etcdserverpb::kv_client::KvClient;
-use caucus_etcd::etcdserverpb::lease_client::LeaseClient;
-use caucus_etcd::etcdserverpb::watch_client::WatchClient;
-use caucus_etcd::v3lockpb::lock_client::LockClient;
-use caucus_tls::{Stream, root_cause};
-use futures::future::BoxFuture;
-use http::header::{AUTHORIZATION, HeaderValue};
-use http::{Request, Response, Uri};
-use hyper::body::Incoming;
-use hyper::client::conn::http2::{Builder, SendRequest};
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use caucus_tls::Stream;
+use h2::RecvStream;
+use h2::client::{Builder, SendRequest};
+use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue, TE};
+use http::{Method, Request, StatusCode, Uri, Version};
+use prost::Message;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tonic::body::Body;
-use tonic::codegen::Service;
 
+use super::stream::{Incoming, Outgoing};
 use crate::dial::Dial;
 use crate::error::RequestFailure;
 
 /// The flow-control window. It exceeds any response, so the server never waits for a window update.
 const WINDOW_BYTES: u32 = 64 << 20;
 const FRAME_BYTES_MAX: u32 = 256 << 10;
+/// The length of a message prefix: one byte for the compression flag and four for the length.
+pub(super) const PREFIX_BYTES: usize = 5;
 
 /// A cloneable handle to a connection.
 #[derive(Clone)]
 pub(crate) struct GrpcConnection {
-    origin: Uri,
+    authority: String,
     authorization: Option<HeaderValue>,
-    sender: SendRequest<Body>,
+    sender: SendRequest<Bytes>,
 }
 
 impl GrpcConnection {
-    /// Opens a connection. Tasks on this thread drive it until the last handle and the last call are dropped.
+    /// Opens a connection. A task on this thread drives it until the last handle is dropped.
     pub(crate) async fn open(dial: &Dial) -> Result<GrpcConnection, RequestFailure> {
-        let stream = TokioIo::new(UnvectoredStream(dial.connect().await?));
-        let handshake = Builder::new(TokioExecutor::new())
-            .initial_stream_window_size(WINDOW_BYTES)
+        let stream = dial.connect().await?;
+        let mut builder = Builder::new();
+        builder
+            .enable_push(false)
+            .initial_window_size(WINDOW_BYTES)
             .initial_connection_window_size(WINDOW_BYTES)
-            .max_frame_size(FRAME_BYTES_MAX)
-            .handshake(stream)
-            .await;
-        let (sender, connection) =
-            handshake.map_err(|error| RequestFailure::Broken(root_cause(&error)))?;
-        // Calls in flight receive the error of the connection.
-        tokio::spawn(connection);
-        let origin = format!("http://{}", dial.authority).parse::<Uri>();
+            .max_frame_size(FRAME_BYTES_MAX);
+        let (sender, connection) = builder.handshake(UnvectoredStream(stream)).await?;
+        tokio::task::spawn_local(async move {
+            // Calls in flight receive the same error.
+            let _ = connection.await;
+        });
         Ok(GrpcConnection {
-            origin: origin.map_err(|error| RequestFailure::Broken(error.to_string()))?,
+            authority: dial.authority.clone(),
             authorization: dial.authorization.clone(),
             sender,
         })
     }
 
-    /// Returns a client without a size limit, because a page of pods is 100 MB.
-    pub(crate) fn kv(&self) -> KvClient<Self> {
-        let client = KvClient::with_origin(self.clone(), self.origin.clone());
-        client.max_decoding_message_size(usize::MAX)
+    /// Builds the request headers for a method.
+    pub(crate) fn head(&self, path: &str) -> Result<Request<()>, RequestFailure> {
+        let uri = Uri::builder()
+            .scheme("http")
+            .authority(self.authority.as_str())
+            .path_and_query(path)
+            .build();
+        let mut head = Request::new(());
+        *head.uri_mut() = uri.map_err(|error| RequestFailure::Broken(error.to_string()))?;
+        *head.method_mut() = Method::POST;
+        *head.version_mut() = Version::HTTP_2;
+        let headers = head.headers_mut();
+        headers.insert(TE, HeaderValue::from_static("trailers"));
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+        if let Some(authorization) = &self.authorization {
+            headers.insert(AUTHORIZATION, authorization.clone());
+        }
+        Ok(head)
     }
 
-    pub(crate) fn watches(&self) -> WatchClient<Self> {
-        let client = WatchClient::with_origin(self.clone(), self.origin.clone());
-        client.max_decoding_message_size(usize::MAX)
+    /// Starts a streaming call with its first request.
+    pub(crate) async fn stream(
+        &mut self,
+        head: Request<()>,
+        first: &impl Message,
+    ) -> Result<(Outgoing, Incoming), RequestFailure> {
+        poll_fn(|context| self.sender.poll_ready(context)).await?;
+        let (response, requests) = self.sender.send_request(head, false)?;
+        let mut requests = Outgoing(requests);
+        requests.send(first)?;
+        let response = response.await?;
+        if response.status() != StatusCode::OK {
+            return Err(RequestFailure::Refused(response.status().to_string()));
+        }
+        // A call that fails immediately has its status in the headers.
+        if response.headers().contains_key("grpc-status") {
+            succeeded(response.headers())?;
+        }
+        Ok((requests, Incoming::new(response.into_body())))
     }
 
-    pub(crate) fn locks(&self) -> LockClient<Self> {
-        LockClient::with_origin(self.clone(), self.origin.clone())
-    }
-
-    /// Grants a lease, and returns its ID.
-    pub(crate) async fn grant(&self, ttl: i64) -> Result<i64, RequestFailure> {
-        let mut client = LeaseClient::with_origin(self.clone(), self.origin.clone());
-        let granted = client.lease_grant(LeaseGrantRequest { ttl, id: 0 }).await?;
-        Ok(granted.get_ref().id)
+    /// Makes a unary call and waits for the complete response.
+    pub(crate) async fn call<Q, A>(
+        &mut self,
+        head: &Request<()>,
+        message: &Q,
+    ) -> Result<A, RequestFailure>
+    where
+        Q: Message,
+        A: Message + Default,
+    {
+        poll_fn(|context| self.sender.poll_ready(context)).await?;
+        let (answer, mut stream) = self.sender.send_request(head.clone(), false)?;
+        stream.send_data(framed(message), true)?;
+        let answer = answer.await?;
+        if answer.status() != StatusCode::OK {
+            return Err(RequestFailure::Refused(answer.status().to_string()));
+        }
+        let (head, mut body) = answer.into_parts();
+        let message = collect(&mut body).await?;
+        let trailers = body.trailers().await?;
+        // A trailers-only response has its status in the headers.
+        succeeded(trailers.as_ref().unwrap_or(&head.headers))?;
+        if message.len() < PREFIX_BYTES {
+            return Err(RequestFailure::Refused(
+                "the response has no message".to_owned(),
+            ));
+        }
+        let message = A::decode(message.slice(PREFIX_BYTES..));
+        message.map_err(|error| RequestFailure::Refused(error.to_string()))
     }
 }
 
-impl Service<Request<Body>> for GrpcConnection {
-    type Response = Response<Incoming>;
-    type Error = hyper::Error;
-    type Future = BoxFuture<'static, hyper::Result<Response<Incoming>>>;
+pub(super) fn framed(message: &impl Message) -> Bytes {
+    let length = message.encoded_len();
+    let mut framed = BytesMut::with_capacity(PREFIX_BYTES + length);
+    framed.put_u8(0);
+    framed.put_u32(u32::try_from(length).expect("requests are small"));
+    message
+        .encode(&mut framed)
+        .expect("the buffer has room for the message");
+    framed.freeze()
+}
 
-    /// A closed connection fails the call instead, because tonic discards the cause of an error from here.
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<hyper::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
-        if let Some(authorization) = self.authorization.clone() {
-            request.headers_mut().insert(AUTHORIZATION, authorization);
+/// Collects the whole body, without a copy if it arrives in one chunk.
+async fn collect(body: &mut RecvStream) -> Result<Bytes, RequestFailure> {
+    let mut whole = Bytes::new();
+    let mut pieces = BytesMut::new();
+    while let Some(piece) = body.data().await {
+        let piece = piece?;
+        body.flow_control().release_capacity(piece.len())?;
+        if whole.is_empty() && pieces.is_empty() {
+            whole = piece;
+            continue;
         }
-        Box::pin(self.sender.send_request(request))
+        if pieces.is_empty() {
+            pieces.reserve(length_of(&whole).max(whole.len() + piece.len()));
+            pieces.put_slice(&whole);
+        }
+        pieces.put_slice(&piece);
+    }
+    match pieces.is_empty() {
+        true => Ok(whole),
+        false => Ok(pieces.freeze()),
+    }
+}
+
+/// Returns the length of a message including its prefix, or 0 if the prefix is incomplete.
+pub(super) fn length_of(mut begin: &[u8]) -> usize {
+    if begin.len() < PREFIX_BYTES {
+        return 0;
+    }
+    begin.advance(1);
+    PREFIX_BYTES + begin.get_u32() as usize
+}
+
+pub(super) fn succeeded(headers: &HeaderMap) -> Result<(), RequestFailure> {
+    let text = |name| {
+        let value = headers.get(name).map(HeaderValue::as_bytes);
+        String::from_utf8_lossy(value.unwrap_or_default()).into_owned()
+    };
+    match headers.get("grpc-status").map(HeaderValue::as_bytes) {
+        Some(b"0") => Ok(()),
+        Some(_) => Err(RequestFailure::Refused(format!(
+            "status {}: {}",
+            text("grpc-status"),
+            text("grpc-message")
+        ))),
+        None => Err(RequestFailure::Refused(
+            "the response has no gRPC status".to_owned(),
+        )),
     }
 }
 
@@ -130,5 +220,34 @@ impl AsyncWrite for UnvectoredStream {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.0).poll_shutdown(context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_are_length_prefixed() {
+        let message = caucus_etcd::etcdserverpb::PutRequest {
+            key: Bytes::from_static(b"k"),
+            value: Bytes::from_static(b"v"),
+            ..Default::default()
+        };
+        let framed = framed(&message);
+        assert_eq!(&framed[..], b"\0\0\0\0\x06\x0a\x01k\x12\x01v");
+        assert_eq!(length_of(&framed), framed.len());
+    }
+
+    #[test]
+    fn only_status_zero_is_success() {
+        let mut headers = HeaderMap::new();
+        assert!(succeeded(&headers).is_err());
+        headers.insert("grpc-status", HeaderValue::from_static("0"));
+        assert!(succeeded(&headers).is_ok());
+        headers.insert("grpc-status", HeaderValue::from_static("14"));
+        headers.insert("grpc-message", HeaderValue::from_static("no leader"));
+        let failure = succeeded(&headers).expect_err("a failure");
+        assert_eq!(failure.message(), "status 14: no leader");
     }
 }

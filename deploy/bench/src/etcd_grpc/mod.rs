@@ -1,14 +1,23 @@
 //! The client for etcd's gRPC API. The same code and messages benchmark both etcd and Caucus.
 
 mod line;
+mod stream;
+
+use std::rc::Rc;
 
 use bytes::Bytes;
 use caucus_etcd::OpRequest;
 use caucus_etcd::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use caucus_etcd::etcdserverpb::{Compare, PutRequest, RangeRequest, RequestOp, TxnRequest};
-use caucus_etcd::v3lockpb::{LockRequest, UnlockRequest};
+use caucus_etcd::etcdserverpb::{
+    Compare, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, TxnRequest,
+    TxnResponse,
+};
+
+use caucus_etcd::etcdserverpb::{LeaseGrantRequest, LeaseGrantResponse};
+use caucus_etcd::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 
 pub(super) use self::line::GrpcConnection;
+pub(super) use self::stream::{Incoming, Outgoing};
 use super::args::Args;
 use super::dial::Dial;
 use super::error::RequestFailure;
@@ -20,34 +29,59 @@ use super::workload::Request;
 pub(super) const LEASE_TTL_S: i64 = 3600;
 
 /// A handle to a connection that several clients share.
-#[derive(Clone)]
 pub(super) struct EtcdGrpc {
     line: GrpcConnection,
-    dial: Dial,
+    heads: Rc<Heads>,
     /// The lease for this client's locks; 0 until it is granted.
     lease: i64,
     /// Whether a failure has closed the connection, so that the next call must reconnect.
     is_broken: bool,
 }
 
+/// The prebuilt request headers of each gRPC method.
+struct Heads {
+    dial: Dial,
+    put: http::Request<()>,
+    range: http::Request<()>,
+    txn: http::Request<()>,
+    grant: http::Request<()>,
+    lock: http::Request<()>,
+    unlock: http::Request<()>,
+}
+
 impl BenchConnection for EtcdGrpc {
     async fn open(args: &Args, endpoint: &str) -> Result<Self, RequestFailure> {
         let dial = Dial::new(args, endpoint, "h2")?;
-        Ok(EtcdGrpc {
-            line: GrpcConnection::open(&dial).await?,
+        let line = GrpcConnection::open(&dial).await?;
+        let heads = Heads {
             dial,
+            put: line.head("/etcdserverpb.KV/Put")?,
+            range: line.head("/etcdserverpb.KV/Range")?,
+            txn: line.head("/etcdserverpb.KV/Txn")?,
+            grant: line.head("/etcdserverpb.Lease/LeaseGrant")?,
+            lock: line.head("/v3lockpb.Lock/Lock")?,
+            unlock: line.head("/v3lockpb.Lock/Unlock")?,
+        };
+        Ok(EtcdGrpc {
+            line,
+            heads: Rc::new(heads),
             lease: 0,
             is_broken: false,
         })
     }
 
     fn share(&self) -> Option<Self> {
-        Some(self.clone())
+        Some(EtcdGrpc {
+            line: self.line.clone(),
+            heads: Rc::clone(&self.heads),
+            lease: 0,
+            is_broken: false,
+        })
     }
 
     async fn execute(&mut self, request: &Request<'_>) -> Result<(), RequestFailure> {
         if self.is_broken {
-            self.line = GrpcConnection::open(&self.dial).await?;
+            self.line = GrpcConnection::open(&self.heads.dial).await?;
             self.is_broken = false;
         }
         let done = self.call(request).await;
@@ -58,22 +92,23 @@ impl BenchConnection for EtcdGrpc {
 
 impl EtcdGrpc {
     async fn call(&mut self, request: &Request<'_>) -> Result<(), RequestFailure> {
+        let (line, heads) = (&mut self.line, &*self.heads);
         let not_found = |key: &str| RequestFailure::Refused(format!("key {key} not found"));
         match request {
             Request::Put(pair) => {
-                self.line.kv().put(put(pair)).await?;
+                let _: PutResponse = line.call(&heads.put, &put(pair)).await?;
                 Ok(())
             }
             Request::Get(pair) => {
                 let message = key_range(bytes(pair.key));
-                let response = self.line.kv().range(message).await?.into_inner();
+                let response: RangeResponse = line.call(&heads.range, &message).await?;
                 match response.kvs.first() {
                     Some(found) if !found.value.is_empty() => Ok(()),
                     Some(_) | None => Err(not_found(pair.key)),
                 }
             }
             Request::Txn(pairs) => {
-                let response = self.line.kv().txn(txn(pairs)).await?.into_inner();
+                let response: TxnResponse = line.call(&heads.txn, &txn(pairs)).await?;
                 match response.succeeded {
                     true => Ok(()),
                     false => Err(not_found(pairs[0].key)),
@@ -81,7 +116,7 @@ impl EtcdGrpc {
             }
             Request::List(listing) => {
                 let message = prefix_range(listing.prefix);
-                let response = self.line.kv().range(message).await?.into_inner();
+                let response: RangeResponse = line.call(&heads.range, &message).await?;
                 let (got, expected) = (response.kvs.len(), listing.keys);
                 match got == expected {
                     true => Ok(()),
@@ -97,16 +132,20 @@ impl EtcdGrpc {
     }
 
     async fn lock(&mut self, number: usize) -> Result<(), RequestFailure> {
+        let (line, heads) = (&mut self.line, &*self.heads);
         if self.lease == 0 {
-            self.lease = self.line.grant(LEASE_TTL_S).await?;
+            let ttl = LEASE_TTL_S;
+            let message = LeaseGrantRequest { ttl, id: 0 };
+            let granted: LeaseGrantResponse = line.call(&heads.grant, &message).await?;
+            self.lease = granted.id;
         }
         let message = LockRequest {
             name: format!("/bench-lock/{number}/l").into(),
             lease: self.lease,
         };
-        let mut locks = self.line.locks();
-        let key = locks.lock(message).await?.into_inner().key;
-        locks.unlock(UnlockRequest { key }).await?;
+        let held: LockResponse = line.call(&heads.lock, &message).await?;
+        let message = UnlockRequest { key: held.key };
+        let _: UnlockResponse = line.call(&heads.unlock, &message).await?;
         Ok(())
     }
 }

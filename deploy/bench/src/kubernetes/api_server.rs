@@ -11,10 +11,10 @@ use tokio::time::Instant;
 use super::client::{Client, SETUP_TIMEOUT, revision_of, within};
 use super::model::{BUSY_KINDS, KINDS, ObjectKind};
 use super::run::KubernetesRun;
-use super::watches::{Incoming, KindWatch};
+use super::watches::KindWatch;
 use crate::args::Args;
 use crate::error::RequestFailure;
-use crate::etcd_grpc::prefix_range;
+use crate::etcd_grpc::{Incoming, prefix_range};
 
 /// Consistent lists per second and API server.
 pub(super) const CONSISTENT_LISTS_PER_S: f64 = 5.0;

@@ -5,10 +5,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use caucus_etcd::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use caucus_etcd::etcdserverpb::{
-    CompactionRequest, Compare, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse,
-    ResponseHeader, TxnRequest, TxnResponse,
+    CompactionRequest, CompactionResponse, Compare, DeleteRangeRequest, LeaseGrantRequest,
+    LeaseGrantResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseHeader,
+    TxnRequest, TxnResponse,
 };
 use caucus_etcd::{OpRequest, OpResponse};
+use prost::Message;
 use tokio::time::{Instant, timeout_at};
 
 use super::model;
@@ -50,15 +52,19 @@ impl Client {
         Ok(Client(line))
     }
 
-    async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, RequestFailure> {
-        Ok(self.0.kv().txn(request).await?.into_inner())
+    async fn call<A: Message + Default>(
+        &self,
+        path: &str,
+        request: &impl Message,
+    ) -> Result<A, RequestFailure> {
+        self.0.clone().call(&self.0.head(path)?, request).await
     }
 
     pub(super) async fn range(
         &self,
         request: &RangeRequest,
     ) -> Result<RangeResponse, RequestFailure> {
-        Ok(self.0.kv().range(request.clone()).await?.into_inner())
+        self.call("/etcdserverpb.KV/Range", request).await
     }
 
     /// Returns the current revision, from a linearizable read of one key.
@@ -68,8 +74,9 @@ impl Client {
 
     /// Writes unconditionally, and returns the revision.
     pub(super) async fn put(&self, key: Bytes, value: Bytes) -> Result<i64, RequestFailure> {
-        let response = async { Ok(self.0.kv().put(put_request(key, value)).await?.into_inner()) };
-        let response = within(Instant::now(), SETUP_TIMEOUT, response).await?;
+        let request = put_request(key, value);
+        let response = self.call("/etcdserverpb.KV/Put", &request);
+        let response: PutResponse = within(Instant::now(), SETUP_TIMEOUT, response).await?;
         revision_of(response.header.as_ref())
     }
 
@@ -81,7 +88,7 @@ impl Client {
         change: OpRequest,
     ) -> Result<ConditionalWrite, RequestFailure> {
         let request = conditional(key, CompareResult::Equal, mod_revision, change);
-        let mut response = self.txn(request).await?;
+        let mut response: TxnResponse = self.call("/etcdserverpb.KV/Txn", &request).await?;
         if response.succeeded {
             return revision_of(response.header.as_ref()).map(ConditionalWrite::Applied);
         }
@@ -98,7 +105,7 @@ impl Client {
     /// Replaces the value of an existing key. The server does the work of [`Client::write`], but the client needs no revision.
     pub(super) async fn overwrite(&self, key: Bytes, bytes: usize) -> Result<(), RequestFailure> {
         let request = conditional(key.clone(), CompareResult::Greater, 0, put(&key, bytes, 0));
-        let response = self.txn(request).await?;
+        let response: TxnResponse = self.call("/etcdserverpb.KV/Txn", &request).await?;
         match response.succeeded {
             true => Ok(()),
             false => Err(RequestFailure::Refused(format!(
@@ -117,13 +124,21 @@ impl Client {
             success: changes.map(operation).collect(),
             ..TxnRequest::default()
         };
-        let response = within(Instant::now(), SETUP_TIMEOUT, self.txn(request)).await?;
+        let response = self.call("/etcdserverpb.KV/Txn", &request);
+        let response: TxnResponse = within(Instant::now(), SETUP_TIMEOUT, response).await?;
         revision_of(response.header.as_ref())
     }
 
     /// Grants a lease for events.
     pub(super) async fn grant(&self) -> Result<i64, RequestFailure> {
-        self.0.grant(EVENT_TTL_S).await
+        let request = LeaseGrantRequest {
+            ttl: EVENT_TTL_S,
+            id: 0,
+        };
+        let lease: LeaseGrantResponse = self
+            .call("/etcdserverpb.Lease/LeaseGrant", &request)
+            .await?;
+        Ok(lease.id)
     }
 
     pub(super) async fn compact(&self, revision: i64) -> Result<(), RequestFailure> {
@@ -131,7 +146,7 @@ impl Client {
             revision,
             physical: false,
         };
-        self.0.kv().compact(request).await?;
+        let _: CompactionResponse = self.call("/etcdserverpb.KV/Compact", &request).await?;
         Ok(())
     }
 }

@@ -16,11 +16,11 @@ use super::client::{Client, SETUP_TIMEOUT, within};
 use super::model::{KubernetesModel, ObjectKind};
 use super::report::KubernetesReport;
 use super::schedule::Schedule;
-use super::watches::{Deliveries, Incoming};
+use super::watches::Deliveries;
 use super::writes::{Objects, Write};
 use crate::args::Args;
 use crate::error::{Error, RequestFailure};
-use crate::etcd_grpc::prefix_range;
+use crate::etcd_grpc::{Incoming, prefix_range};
 use crate::process::UsageSample;
 
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(250);

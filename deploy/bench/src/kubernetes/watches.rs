@@ -10,28 +10,21 @@ use caucus_etcd::etcdserverpb::{
     WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
 use caucus_etcd::mvccpb::Event;
-use futures::channel::mpsc;
-use futures::{StreamExt as _, stream};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::client::{Client, revision_of};
 use super::schedule::Series;
 use crate::error::RequestFailure;
-use crate::etcd_grpc::prefix_range;
+use crate::etcd_grpc::{Incoming, Outgoing, prefix_range};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 /// An event that has not arrived this long after its write was due is a failure.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
-/// The maximum number of unsent progress requests of a watch.
-const REQUESTS_MAX: usize = 64;
-
-/// The responses of a watch.
-pub(super) type Incoming = tonic::Streaming<WatchResponse>;
 
 /// One watch on a dedicated stream.
 pub(super) struct KindWatch {
-    requests: RefCell<mpsc::Sender<WatchRequest>>,
+    requests: RefCell<Outgoing>,
     /// The highest revision of an event or progress notification.
     reached: watch::Sender<i64>,
 }
@@ -52,9 +45,8 @@ impl KindWatch {
             progress_notify: true,
             ..WatchCreateRequest::default()
         }));
-        let (requests, later) = mpsc::channel(REQUESTS_MAX);
-        let outgoing = stream::iter([create]).chain(later);
-        let mut responses = client.0.watches().watch(outgoing).await?.into_inner();
+        let head = client.0.head("/etcdserverpb.Watch/Watch")?;
+        let (requests, mut responses) = client.0.clone().stream(head, &create).await?;
         if !next(&mut responses).await?.created {
             return Err(RequestFailure::Refused(
                 "the watch was not created".to_owned(),
@@ -100,11 +92,7 @@ impl KindWatch {
         let progress = request(RequestUnion::ProgressRequest(WatchProgressRequest {}));
         let mut reached = self.reached.subscribe();
         while *reached.borrow() < revision {
-            // A full queue already holds progress requests.
-            let sent = self.requests.borrow_mut().try_send(progress.clone());
-            if sent.is_err_and(|error| error.is_disconnected()) {
-                return Err(RequestFailure::Broken("the stream is closed".to_owned()));
-            }
+            self.requests.borrow_mut().send(&progress)?;
             let confirmed = reached.wait_for(|&reached| reached >= revision);
             _ = timeout(PROGRESS_INTERVAL, confirmed).await;
         }
@@ -119,8 +107,7 @@ fn request(request: RequestUnion) -> WatchRequest {
 }
 
 async fn next(responses: &mut Incoming) -> Result<WatchResponse, RequestFailure> {
-    let ended = || RequestFailure::Refused("the server ended the stream".to_owned());
-    let response = responses.message().await?.ok_or_else(ended)?;
+    let response: WatchResponse = responses.next().await?;
     if response.canceled {
         return Err(RequestFailure::Refused(format!(
             "the watch was canceled (compact revision {}): {}",
