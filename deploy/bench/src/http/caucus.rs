@@ -1,6 +1,7 @@
 //! Caucus' native HTTP API.
 
-use http::header::{ACCEPT, CONTENT_TYPE, HeaderValue};
+use std::io::Write;
+
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -15,48 +16,55 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'_')
     .remove(b'~');
 
-const JSON: HeaderValue = HeaderValue::from_static("application/json");
-const TEXT: HeaderValue = HeaderValue::from_static("text/plain");
-
-/// A request without the headers of its connection, or the reason why its path is invalid.
-pub(super) type Encoded = http::Result<http::Request<String>>;
-
-pub(super) fn encode(request: &Request<'_>) -> Encoded {
-    let path = |key| format!("/v1/kv/{}", utf8_percent_encode(key, ESCAPED));
-    match request {
-        Request::Put(pair) => {
-            let head = http::Request::put(path(pair.key)).header(CONTENT_TYPE, TEXT);
-            head.body(pair.value.to_owned())
-        }
-        Request::Get(pair) => {
-            let head = http::Request::get(path(pair.key)).header(ACCEPT, JSON);
-            head.body(String::new())
-        }
-        Request::Batch(pairs) => post("/v1/batch", batch_body(pairs)),
-        Request::Lock(number) => {
-            let path = format!("/v1/locks/bench-{number}/acquire");
-            post(&path, r#"{"ttl":60}"#.to_owned())
-        }
+/// Appends the complete request: headers and body.
+pub(super) fn encode(host: &str, request: &Request<'_>, out: &mut Vec<u8>) {
+    let written = match request {
+        Request::Put(pair) => write!(
+            out,
+            "PUT /v1/kv/{} HTTP/1.1\r\nHost: {host}\r\nContent-Type: text/plain\r\n\
+                 Content-Length: {}\r\n\r\n{}",
+            utf8_percent_encode(pair.key, ESCAPED),
+            pair.value.len(),
+            pair.value,
+        ),
+        Request::Get(pair) => write!(
+            out,
+            "GET /v1/kv/{} HTTP/1.1\r\nHost: {host}\r\nAccept: application/json\r\n\r\n",
+            utf8_percent_encode(pair.key, ESCAPED),
+        ),
+        Request::Batch(pairs) => post(out, host, "/v1/batch", &batch_body(pairs)),
+        Request::Lock(number) => post(
+            out,
+            host,
+            &format!("/v1/locks/bench-{number}/acquire"),
+            r#"{"ttl":60}"#,
+        ),
         Request::Publish(topic, pairs) => {
             let path = format!("/v1/topics/bench-{topic}/messages");
-            post(&path, publish_body(pairs))
+            post(out, host, &path, &publish_body(pairs))
         }
         // Option validation rejects these workloads.
         Request::Txn(_) | Request::List(_) => {
             unreachable!("transactions and listings require gRPC")
         }
-    }
+    };
+    written.expect("writing to memory cannot fail");
 }
 
-/// Builds the request that releases a lock, with the acquire response as its body.
-pub(super) fn release(number: usize, acquired: &[u8]) -> Encoded {
+/// Appends the request that releases a lock, with the acquire response as its body.
+pub(super) fn release(host: &str, number: usize, acquired: &[u8], out: &mut Vec<u8>) {
     let path = format!("/v1/locks/bench-{number}/release");
-    post(&path, String::from_utf8_lossy(acquired).into_owned())
+    let written = post(out, host, &path, &String::from_utf8_lossy(acquired));
+    written.expect("writing to memory cannot fail");
 }
 
-pub(super) fn post(path: &str, body: String) -> Encoded {
-    let head = http::Request::post(path).header(CONTENT_TYPE, JSON);
-    head.body(body)
+pub(super) fn post(out: &mut Vec<u8>, host: &str, path: &str, body: &str) -> std::io::Result<()> {
+    write!(
+        out,
+        "POST {path} HTTP/1.1\r\nHost: {host}\r\nContent-Type: application/json\r\n\
+         Content-Length: {}\r\n\r\n{body}",
+        body.len(),
+    )
 }
 
 fn publish_body(pairs: &[BenchPair<'_>]) -> String {
@@ -97,24 +105,34 @@ pub(super) fn all_done(body: &[u8], expected: usize) -> bool {
 mod tests {
     use super::*;
 
+    fn encoded(request: &Request<'_>) -> String {
+        let mut out = Vec::new();
+        encode("h:1", request, &mut out);
+        String::from_utf8(out).expect("text")
+    }
+
     #[test]
     fn a_key_is_one_path_segment() {
         let pair = BenchPair {
             key: "/bench/1/2",
             value: "abc",
         };
-        let put = encode(&Request::Put(pair)).expect("a request");
-        assert_eq!(put.method(), "PUT");
-        assert_eq!(put.uri(), "/v1/kv/%2Fbench%2F1%2F2");
-        assert_eq!(put.body(), "abc");
-        let get = encode(&Request::Get(pair)).expect("a request");
-        assert_eq!(get.method(), "GET");
-        assert_eq!(get.uri(), put.uri());
-        assert_eq!(get.body(), "");
+        let put = encoded(&Request::Put(pair));
+        assert!(
+            put.starts_with("PUT /v1/kv/%2Fbench%2F1%2F2 HTTP/1.1\r\nHost: h:1\r\n"),
+            "{put}"
+        );
+        assert!(put.ends_with("Content-Length: 3\r\n\r\nabc"), "{put}");
+        let get = encoded(&Request::Get(pair));
+        assert!(
+            get.starts_with("GET /v1/kv/%2Fbench%2F1%2F2 HTTP/1.1\r\n"),
+            "{get}"
+        );
+        assert!(get.ends_with("\r\n\r\n"), "{get}");
     }
 
     #[test]
-    fn batch_body_is_json() {
+    fn batch_body_is_json_and_matches_content_length() {
         let pairs = vec![
             BenchPair {
                 key: "/a",
@@ -125,8 +143,15 @@ mod tests {
                 value: "2",
             },
         ];
-        let batch = encode(&Request::Batch(pairs)).expect("a request");
-        let body: serde_json::Value = serde_json::from_str(batch.body()).expect("JSON");
+        let text = encoded(&Request::Batch(pairs));
+        let (head, body) = text
+            .split_once("\r\n\r\n")
+            .expect("the request has headers and a body");
+        assert!(
+            head.ends_with(&format!("Content-Length: {}", body.len())),
+            "{head}"
+        );
+        let body: serde_json::Value = serde_json::from_str(body).expect("JSON");
         let put = |key: &str, value: &str| serde_json::json!({"put": {"key": key, "value": value}});
         assert_eq!(
             body,

@@ -1,14 +1,12 @@
-//! One keep-alive connection.
+//! One keep-alive connection. With hyper's client, the load generator needs half as much CPU time again, which lowers the
+//! throughput of servers on the same machine by a tenth.
 
-use bytes::Bytes;
-use caucus_tls::root_cause;
-use http::header::{AUTHORIZATION, CONNECTION, HOST, HeaderValue};
-use http_body_util::BodyExt as _;
-use hyper::client::conn::http1::{Builder, SendRequest};
-use hyper_util::rt::TokioIo;
+use caucus_tls::Stream;
+use http::HeaderValue;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::caucus::{self, Encoded};
-use super::etcd_gateway;
+use super::response::{Response, parse};
+use super::{caucus, etcd_gateway};
 use crate::args::{Args, BenchTarget};
 use crate::dial::Dial;
 use crate::error::RequestFailure;
@@ -17,95 +15,91 @@ use crate::workload::Request;
 
 /// The maximum number of bytes of an error response that a message includes.
 const SAMPLE_BYTES_MAX: usize = 300;
-/// The maximum size of the response headers.
-const HEAD_BYTES_MAX: usize = 16 * 1024;
-/// The maximum number of header fields.
-const HEADERS_MAX: usize = 64;
 
 /// The connection of one client, which reconnects after a failure.
 pub(crate) struct HttpConnection {
     dial: Dial,
-    host: HeaderValue,
-    sender: Option<SendRequest<String>>,
+    /// The value of the `Host` header, followed by the `Authorization` header if there is one.
+    host: String,
+    stream: Option<Stream>,
+    outgoing: Vec<u8>,
+    incoming: Vec<u8>,
     target: BenchTarget,
 }
 
 impl BenchConnection for HttpConnection {
     async fn open(args: &Args, endpoint: &str) -> Result<Self, RequestFailure> {
         let dial = Dial::new(args, endpoint, "http/1.1")?;
-        let host = HeaderValue::from_str(&dial.authority);
+        let mut host = dial.authority.clone();
+        if let Some(Ok(authorization)) = dial.authorization.as_ref().map(HeaderValue::to_str) {
+            host += &format!("\r\nAuthorization: {authorization}");
+        }
         Ok(HttpConnection {
-            sender: Some(connect(&dial).await?),
-            host: host.map_err(|error| RequestFailure::Broken(error.to_string()))?,
+            stream: Some(dial.connect().await?),
             dial,
+            host,
+            outgoing: Vec::new(),
+            incoming: Vec::new(),
             target: args.target,
         })
     }
 
     async fn execute(&mut self, request: &Request<'_>) -> Result<(), RequestFailure> {
-        let encoded = match self.target == BenchTarget::EtcdJson {
-            true => etcd_gateway::encode(request),
-            false => caucus::encode(request),
-        };
-        let body = self.exchange(request, encoded).await?;
-        if let Request::Lock(number) = request {
-            let release = caucus::release(*number, &body);
-            self.exchange(request, release).await?;
+        self.outgoing.clear();
+        match self.target == BenchTarget::EtcdJson {
+            true => etcd_gateway::encode(&self.host, request, &mut self.outgoing),
+            false => caucus::encode(&self.host, request, &mut self.outgoing),
         }
-        Ok(())
+        let mut answer = self.exchange(request, true).await;
+        if answer.is_ok() && !self.outgoing.is_empty() {
+            answer = self.exchange(request, false).await;
+        }
+        if matches!(answer, Err(RequestFailure::Broken(_))) {
+            self.stream = None;
+        }
+        answer
     }
 }
 
 impl HttpConnection {
-    /// Sends one HTTP request of an operation, and returns the body of a successful response.
+    /// Sends the outgoing bytes and reads the response. The first exchange of an operation may prepare a follow-up.
     async fn exchange(
         &mut self,
         request: &Request<'_>,
-        encoded: Encoded,
-    ) -> Result<Bytes, RequestFailure> {
-        let mut encoded = encoded.map_err(|error| RequestFailure::Refused(error.to_string()))?;
-        let headers = encoded.headers_mut();
-        headers.insert(HOST, self.host.clone());
-        if let Some(authorization) = &self.dial.authorization {
-            headers.insert(AUTHORIZATION, authorization.clone());
-        }
-        let mut sender = match self.sender.take() {
-            Some(sender) => sender,
-            None => connect(&self.dial).await?,
+        is_first: bool,
+    ) -> Result<(), RequestFailure> {
+        let stream = match &mut self.stream {
+            Some(stream) => stream,
+            closed => {
+                self.incoming.clear();
+                closed.insert(self.dial.connect().await?)
+            }
         };
-        sender.ready().await.map_err(broken)?;
-        let response = sender.send_request(encoded).await.map_err(broken)?;
-        let (head, body) = response.into_parts();
-        let body = body.collect().await.map_err(broken)?.to_bytes();
-        let is_close = |value: &HeaderValue| value.as_bytes().eq_ignore_ascii_case(b"close");
-        if !head.headers.get(CONNECTION).is_some_and(is_close) {
-            self.sender = Some(sender);
+        stream.write_all(&self.outgoing).await?;
+        stream.flush().await?;
+        self.outgoing.clear();
+        loop {
+            if stream.read_buf(&mut self.incoming).await? == 0 {
+                return Err(RequestFailure::Broken(
+                    "the server closed the connection".to_owned(),
+                ));
+            }
+            let response = match parse(&self.incoming) {
+                Ok(None) => continue,
+                Ok(Some(response)) => response,
+                Err(malformed) => return Err(RequestFailure::Broken(malformed.0.to_owned())),
+            };
+            let judged = judge(request, &response);
+            if let (Ok(()), true, Request::Lock(number)) = (&judged, is_first, request) {
+                caucus::release(&self.host, *number, &response.body, &mut self.outgoing);
+            }
+            let (consumed, closes) = (response.consumed, response.closes);
+            self.incoming.drain(..consumed);
+            if closes {
+                self.stream = None;
+            }
+            return judged;
         }
-        if head.status.is_success() && is_complete(request, &body) {
-            return Ok(body);
-        }
-        let sample = String::from_utf8_lossy(&body[..body.len().min(SAMPLE_BYTES_MAX)]);
-        let message = format!("status {}: {}", head.status.as_u16(), sample.trim_end());
-        Err(RequestFailure::Refused(message))
-    }
-}
-
-/// Opens a connection. A task on this thread drives it, and passes its errors to the request in flight.
-async fn connect(dial: &Dial) -> Result<SendRequest<String>, RequestFailure> {
-    let stream = TokioIo::new(dial.connect().await?);
-    let handshake = Builder::new()
-        .max_header_size(HEAD_BYTES_MAX)
-        .max_headers(HEADERS_MAX)
-        .handshake(stream);
-    let (sender, connection) = handshake.await.map_err(broken)?;
-    tokio::task::spawn_local(connection);
-    Ok(sender)
-}
-
-fn broken(error: hyper::Error) -> RequestFailure {
-    match error.is_closed() || error.is_canceled() || error.is_incomplete_message() {
-        true => RequestFailure::Broken("the server closed the connection".to_owned()),
-        false => RequestFailure::Broken(root_cause(&error)),
     }
 }
 
@@ -121,4 +115,18 @@ fn is_complete(request: &Request<'_>, body: &[u8]) -> bool {
         | Request::Lock(_)
         | Request::Publish(..) => true,
     }
+}
+
+fn judge(request: &Request<'_>, response: &Response<'_>) -> Result<(), RequestFailure> {
+    let success = (200..300).contains(&response.status);
+    if success && is_complete(request, &response.body) {
+        return Ok(());
+    }
+    let sample = &response.body[..response.body.len().min(SAMPLE_BYTES_MAX)];
+    let sample = String::from_utf8_lossy(sample);
+    Err(RequestFailure::Refused(format!(
+        "status {}: {}",
+        response.status,
+        sample.trim_end()
+    )))
 }

@@ -5,10 +5,11 @@ use std::fmt::Display;
 use base64::display::Base64Display;
 use base64::engine::general_purpose::STANDARD;
 
-use super::caucus::{Encoded, post};
+use super::caucus::post;
 use crate::workload::Request;
 
-pub(super) fn encode(request: &Request<'_>) -> Encoded {
+/// Appends the complete request: headers and body.
+pub(super) fn encode(host: &str, request: &Request<'_>, out: &mut Vec<u8>) {
     let (path, body) = match request {
         Request::Put(pair) => {
             let (key, value) = (base64(pair.key), base64(pair.value));
@@ -27,7 +28,7 @@ pub(super) fn encode(request: &Request<'_>) -> Encoded {
             unreachable!("transactions, listings and locks require gRPC")
         }
     };
-    post(path, body)
+    post(out, host, path, &body).expect("writing to memory cannot fail");
 }
 
 fn base64(text: &str) -> impl Display {
@@ -41,13 +42,21 @@ mod tests {
 
     #[test]
     fn keys_and_values_are_base64() {
-        let pair = BenchPair {
-            key: "foo",
-            value: "bar",
-        };
-        let put = encode(&Request::Put(pair)).expect("a request");
-        assert_eq!(put.method(), "POST");
-        assert_eq!(put.uri(), "/v3/kv/put");
-        assert_eq!(put.body(), r#"{"key":"Zm9v","value":"YmFy"}"#);
+        let mut out = Vec::new();
+        encode(
+            "h:1",
+            &Request::Put(BenchPair {
+                key: "foo",
+                value: "bar",
+            }),
+            &mut out,
+        );
+        let text = String::from_utf8(out).expect("text");
+        assert!(text.starts_with("POST /v3/kv/put HTTP/1.1\r\n"), "{text}");
+        assert!(text.contains("Content-Length: 29\r\n"), "{text}");
+        assert!(
+            text.ends_with("\r\n\r\n{\"key\":\"Zm9v\",\"value\":\"YmFy\"}"),
+            "{text}"
+        );
     }
 }
