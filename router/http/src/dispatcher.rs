@@ -276,7 +276,7 @@ impl Dispatcher {
             parts,
             payload,
             params: &params,
-            deadline: context.started + self.frontend.options().timeout,
+            deadline: Instant::now() + self.frontend.options().timeout,
             shutdown: &self.shutdown,
             views: &self.views,
         };
