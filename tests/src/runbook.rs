@@ -1,4 +1,4 @@
-//! Runs the commands of a runbook from the disaster recovery page itself.
+//! Runs the commands of a runbook from the manual itself.
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -17,11 +17,16 @@ pub struct Runbook {
 }
 
 impl Runbook {
-    /// Reads the section with this second-level heading.
+    /// Reads the section of the disaster recovery page with this second-level heading.
     pub fn section(heading: &str) -> Runbook {
-        let page = std::fs::read_to_string(sources::root().join(PAGE)).expect(PAGE);
+        Runbook::section_of(PAGE, heading)
+    }
+
+    /// Reads a section of the page at `path`.
+    pub fn section_of(path: &str, heading: &str) -> Runbook {
+        let page = std::fs::read_to_string(sources::root().join(path)).expect(path);
         let found = page.split_once(&format!("\n## {heading}\n"));
-        let (_, rest) = found.unwrap_or_else(|| panic!("{PAGE} has no section `{heading}`"));
+        let (_, rest) = found.unwrap_or_else(|| panic!("{path} has no section `{heading}`"));
         let section = rest.split("\n## ").next().unwrap_or(rest);
         let starts = section.split("```sh\n").skip(1);
         let blocks = starts.filter_map(|rest| rest.split("```").next());

@@ -1,9 +1,10 @@
-//! Disaster recovery. Each module runs a runbook of `docs/operate/disaster-recovery.md` (`caucus_tests::runbook`) on a
+//! Disaster recovery. Each module runs a runbook of the manual (`caucus_tests::runbook`) on a
 //! cluster with TLS and users (`caucus_tests::site`).
 
 mod addresses;
 mod backup_chain;
 mod corruption;
+mod credentials;
 mod divergence;
 mod group;
 mod lost_disk;
