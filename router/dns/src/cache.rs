@@ -18,13 +18,13 @@ pub(crate) type SharedCache = Arc<RwLock<Option<Cache>>>;
 /// The instances of all services whose names are valid in DNS.
 pub(crate) struct Cache {
     /// The services by lower-case name. Names that differ only in case share an entry.
-    services: HashMap<Vec<u8>, Vec<Service>>,
+    services: HashMap<Vec<u8>, Vec<CachedService>>,
     instances: usize,
     instances_max: usize,
     omitted_changes: u64,
 }
 
-struct Service {
+struct CachedService {
     name: String,
     /// The key range that the role must be permitted to read.
     keys: (Bytes, Bytes),
@@ -108,7 +108,7 @@ impl Cache {
         let mut services = self.services.remove(&label).unwrap_or_default();
         let mut service = match services.iter().position(|service| service.name == name) {
             Some(index) => services.swap_remove(index),
-            None => Service {
+            None => CachedService {
                 keys: key_range(Some(&name)),
                 name,
                 instances: HashMap::new(),
