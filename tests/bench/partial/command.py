@@ -21,7 +21,7 @@ from bench.partial.trials import Trial
 from harness import cli, machine, report
 from harness.programs import ROOT, need
 
-PAGE = ROOT / "docs/reference/benchmarks.md"
+PAGE = ROOT / "docs/operate/failures.md"
 PARTS = (*FAULTS, "all-disks", "saturation")
 STATUS_BOUND_S = RESUME_BOUND_S = 10
 # The trials of one system, by fault.
@@ -80,7 +80,7 @@ def measure(options: argparse.Namespace, directory: pathlib.Path, etcd: pathlib.
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     cli.add_selection(parser, "--parts", PARTS)
     parser.add_argument("--seconds", type=cli.positive, default=600, help="the duration of all-disks and of saturation [600]")
-    parser.add_argument("--write", action="store_true", help="update the table of the benchmarks page")
+    parser.add_argument("--write", action="store_true", help="update the table of the page on failures")
 
 
 def run(options: argparse.Namespace) -> int:
