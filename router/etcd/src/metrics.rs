@@ -53,7 +53,9 @@ macro_rules! etcd_calls {
 }
 
 etcd_calls! {
-    "etcdserverpb.KV": Range "Range" Put "Put" DeleteRange "DeleteRange" Txn "Txn" Compact "Compact",
+    "etcdserverpb.KV":
+        Range "Range" RangeStream "RangeStream" Put "Put" DeleteRange "DeleteRange" Txn "Txn"
+        Compact "Compact",
     "etcdserverpb.Cluster": MemberList "MemberList",
     "etcdserverpb.Maintenance":
         Alarm "Alarm" Status "Status" Defragment "Defragment" Hash "Hash" HashKv "HashKV",

@@ -34,12 +34,12 @@ const PIECE_BYTES: usize = check::MAX_REQUEST_BYTES;
 pub(super) type Pieces = BoxStream<RangeStreamResponse>;
 
 impl EtcdServices {
-    /// Serves `RangeStream`. Metrics count it as `Range`, with the latency to the first chunk.
+    /// Serves `RangeStream`. Metrics record the latency and the status of the first chunk.
     pub(super) async fn stream_range(&self, request: Request<RangeRequest>) -> RpcResult<Pieces> {
         let until = client_timeout(request.metadata()).map(|timeout| Instant::now() + timeout);
         let key = request.get_ref().key.clone();
         let work = self.first_piece(request.into_inner(), until);
-        self.measured_key(EtcdCall::Range, key, work).await
+        self.measured_key(EtcdCall::RangeStream, key, work).await
     }
 
     async fn first_piece(

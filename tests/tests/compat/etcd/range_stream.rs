@@ -3,6 +3,7 @@
 use caucus_etcd::etcdserverpb::kv_client::KvClient;
 use caucus_etcd::etcdserverpb::range_request::SortOrder;
 use caucus_etcd::etcdserverpb::{RangeRequest, RangeResponse};
+use caucus_tests::metrics::Scrape;
 use caucus_tests::{DevCluster, Options};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
@@ -104,6 +105,12 @@ fn merged_chunks_equal_the_range_response() {
         }
         refusals(&mut client).await;
     });
+    let scrape = Scrape::of(&mut cluster.client(2));
+    let served = |call| {
+        let labels = [("call", call), ("code", "Ok")];
+        scrape.sum("caucus_etcd_requests_total", &labels)
+    };
+    assert_eq!((served("RangeStream"), served("Range")), (6.0, 6.0));
 }
 
 async fn refusals(client: &mut KvClient<Channel>) {

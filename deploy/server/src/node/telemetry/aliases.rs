@@ -81,7 +81,11 @@ fn of_grpc(out: &mut String, name: &str, value: &str) {
     match name {
         "call" => {
             let service = grpc_service(value).unwrap_or_default();
-            plain(out, "grpc_type", "unary");
+            let kind = match value {
+                "RangeStream" => "server_stream",
+                _ => "unary",
+            };
+            plain(out, "grpc_type", kind);
             out.push(',');
             plain(out, "grpc_service", service);
             out.push(',');
@@ -163,6 +167,7 @@ mod tests {
         let text = "# HELP caucus_etcd_requests_total Calls\n\
                     # TYPE caucus_etcd_requests_total counter\n\
                     caucus_etcd_requests_total{call=\"Range\",code=\"Ok\"} 7\n\
+                    caucus_etcd_requests_total{call=\"RangeStream\",code=\"Ok\"} 2\n\
                     caucus_etcd_requests_total{call=\"LeaseGrant\",code=\"Cancelled\"} 1\n\n\
                     # TYPE caucus_http_connections gauge\n\
                     caucus_http_connections 3\n";
@@ -171,6 +176,8 @@ mod tests {
             "# TYPE grpc_server_handled_total counter",
             "grpc_server_handled_total{grpc_type=\"unary\",grpc_service=\"etcdserverpb.KV\",\
              grpc_method=\"Range\",grpc_code=\"OK\"} 7",
+            "grpc_server_handled_total{grpc_type=\"server_stream\",grpc_service=\"etcdserverpb.KV\",\
+             grpc_method=\"RangeStream\",grpc_code=\"OK\"} 2",
             "grpc_server_handled_total{grpc_type=\"unary\",grpc_service=\"etcdserverpb.Lease\",\
              grpc_method=\"LeaseGrant\",grpc_code=\"Canceled\"} 1",
         ];

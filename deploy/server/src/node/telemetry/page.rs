@@ -62,7 +62,7 @@ const LABELS: [(&str, &str); 23] = [
         "grpc_service",
         "the gRPC service, such as `etcdserverpb.KV`",
     ),
-    ("grpc_type", "`unary`"),
+    ("grpc_type", "`unary`, `server_stream`"),
     ("kind", "the [kind of problem](../operate/health.md#health)"),
     (
         "limit",
