@@ -1,13 +1,17 @@
-"""Measures the effect of rebalancing on clients.
+"""Measures the effect of rebalancing on clients. The cluster has three nodes, and stores MIB MiB of values.
 
-Three nodes with three groups store MIB MiB of values. While 64 clients overwrite other keys at half their peak rate, groups and
-a node are added and removed again. For each operation, the benchmark reports its duration, the data moved between groups, the
-clients' results and how long vnodes were frozen. It also reports the peak write throughput with 4 groups and with 12.
+The part growth adds eight groups to four, while an open loop updates small keys at half the peak rate of a second cluster that
+was created with twelve groups. The p99 covers all writes from a second before the command until a second after the last move.
+The exit code is 1 if that p99 exceeds 250 ms, if a write fails, or if the moves do not end within --limit.
+
+The part operations adds and removes groups and a node, while 64 clients overwrite keys at half the peak rate of three groups.
+For each operation, it reports the duration, the data that moved, the clients' results and how long vnodes were frozen.
 """
 
 import argparse
 import collections
 import json
+import pathlib
 import statistics
 import threading
 import time
@@ -15,9 +19,11 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from bench import load
-from harness import cli
+from bench.figures import Figure, figure_table
+from bench.pods import Store, latency_ms
+from harness import cli, machine, report
 from harness.cluster import Cluster, dev_settings, quantile_bound
-from harness.machine import MEBIBYTE, Measurement
+from harness.machine import MEBIBYTE, Measurement, note
 from harness.system import NODES
 
 CLIENTS = 64
@@ -26,6 +32,15 @@ QUIET_S = 8
 LIMIT_S = 600
 MOVED_BYTES = "caucus_shard_moved_bytes_total"
 FREEZE_SECONDS = "caucus_shard_move_still_seconds"
+GROUPS_BEFORE = 4
+GROUPS_AFTER = 12
+P99_BOUND_MS = "≤ 250"
+# The small keys of the part growth, in directories of 100.
+SMALL_PREFIX = "/small"
+SMALL_KEYS = 20_000
+SMALL_VALUE_BYTES = 256
+PEAK_S = 4
+CONTROL_S = 2
 
 
 def operate(cluster: Cluster, *words: object) -> Any:
@@ -48,11 +63,15 @@ def remove_groups(cluster: Cluster, groups: Iterable[int]) -> None:
         operate(cluster, "group", "remove", group)
 
 
+def has_moves(cluster: Cluster) -> bool:
+    """Whether moves remain, or a group is waiting for its first share. The node answers from its map, which costs little."""
+    now = cluster.request("/v1/rebalance")
+    return bool(now["moves"] or now["planned"] or any(group["vnodes"] == 0 for group in now["groups"]))
+
+
 def is_even(cluster: Cluster) -> bool:
-    """Whether no moves remain, and no group or node is waiting for its first share."""
-    plan, now = cluster.request("/v1/rebalance/plan"), operate(cluster, "rebalance")
-    is_waiting = any(group["vnodes"] == 0 for group in now["groups"])
-    return not (now["moves"] or now["planned"] or plan["replicas"] or is_waiting)
+    """Whether all vnodes and replicas are in place."""
+    return not (has_moves(cluster) or cluster.request("/v1/rebalance/plan")["replicas"])
 
 
 class Load(threading.Thread):
@@ -109,15 +128,63 @@ def peak(cluster: Cluster) -> float:
     return float(puts(cluster, "--duration", f"{QUIET_S}s", "--skip-preload")["requests_per_s"])
 
 
-def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("mib", type=cli.positive, nargs="?", default=256, metavar="MIB", help="the MiB of values [256]")
+def new_cluster(options: argparse.Namespace, directory: pathlib.Path, name: str, groups: int) -> Cluster:
+    return Cluster(name, directory, options.caucus, [*dev_settings(), f"cluster.groups={groups}", *options.set])
 
 
-def run(options: argparse.Namespace) -> int:
-    settings = [*dev_settings(), f"cluster.groups={NODES}"]
-    with cli.scratch(options) as directory, Cluster("caucus", directory, options.caucus, settings) as cluster:
-        values = options.mib * MEBIBYTE // VALUE_BYTES
-        puts(cluster, "--duration", "1s", "--keys", str(values), "--value-size", str(VALUE_BYTES), "--key-prefix", "/data")
+def store_values(cluster: Cluster, mib: int) -> None:
+    puts(cluster, "--duration", "100ms", "--warmup", 0, "--keys", mib * MEBIBYTE // VALUE_BYTES, "--value-size", VALUE_BYTES,
+         "--key-prefix", "/data")
+
+
+def store_small_keys(cluster: Cluster) -> Store:
+    """The routing rule spreads the keys over all groups."""
+    cluster.command("route", "set", f"{SMALL_PREFIX}/", "directory")
+    store = Store(cluster.binary, cluster, SMALL_KEYS, SMALL_PREFIX, SMALL_VALUE_BYTES)
+    store.run("fill", batch_size=100, clients=6)
+    return store
+
+
+def add_groups(cluster: Cluster, limit_s: int) -> float | None:
+    """Returns the seconds until the last move has ended, or None if that takes longer than the limit."""
+    begin = time.monotonic()
+    operate(cluster, "group", "add", "--count", GROUPS_AFTER - GROUPS_BEFORE)
+    while time.monotonic() < begin + limit_s:
+        time.sleep(1)
+        if not has_moves(cluster):
+            return time.monotonic() - begin
+    return None
+
+
+def growth(options: argparse.Namespace, directory: pathlib.Path) -> int:
+    with new_cluster(options, directory, "new-layout", GROUPS_AFTER) as cluster:
+        measured = store_small_keys(cluster).run("update", clients=CLIENTS, warmup=1, duration=PEAK_S)
+    rate = max(1, round(measured["requests"] / measured["duration_s"] / 2))
+    note(f"{GROUPS_AFTER} groups carry {2 * rate:,} writes per second from {CLIENTS} clients")
+    with new_cluster(options, directory, "growth", GROUPS_BEFORE) as cluster:
+        store_values(cluster, options.mib)
+        store = store_small_keys(cluster)
+        machine.settle(cluster, 5)
+        control = store.run("update", rate=rate, warmup=1, duration=CONTROL_S)
+        with store.background("update", rate=rate) as writes:
+            seconds = add_groups(cluster, options.limit)
+        moved = cluster.metric(MOVED_BYTES) / MEBIBYTE
+    figures = [
+        Figure("writes", "/s", rate),
+        Figure("p99 of writes", "ms", latency_ms(writes, "p99"), P99_BOUND_MS, baseline=latency_ms(control, "p99")),
+        Figure("median of writes", "ms", latency_ms(writes, "p50"), baseline=latency_ms(control, "p50")),
+        Figure("slowest write", "ms", latency_ms(writes, "max"), baseline=latency_ms(control, "max")),
+        Figure("failed writes", "", writes["errors"], "≤ 0"),
+        Figure("duration of the moves", "s", seconds, f"≤ {options.limit}"),
+        Figure("moved between groups", "MiB", moved)]
+    table = figure_table(figures, f"from {GROUPS_BEFORE} to {GROUPS_AFTER} groups", "before")
+    print(report.plain([[*row[:3], *row[4:]] for row in table]), end="\n\n", flush=True)
+    return int(any(figure.is_unmet() for figure in figures))
+
+
+def operations(options: argparse.Namespace, directory: pathlib.Path) -> int:
+    with new_cluster(options, directory, "operations", NODES) as cluster:
+        store_values(cluster, options.mib)
         puts(cluster, "--duration", "1s")
         rate = round(peak(cluster) / 2)
         print(f"{rate} puts per second from {CLIENTS} clients\n")
@@ -135,3 +202,18 @@ def run(options: argparse.Namespace) -> int:
         again = peak(cluster)
         print(f"\npeak puts per second: {four:.0f} in 4 groups, {twelve:.0f} in 12, {again:.0f} in 4 again")
     return 0
+
+
+PARTS = {"growth": growth, "operations": operations}
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("mib", type=cli.positive, nargs="?", default=64, metavar="MIB", help="the MiB of values [64]")
+    cli.add_selection(parser, "--parts", PARTS, ["growth"])
+    parser.add_argument("--limit", type=cli.positive, default=90, help="seconds that the part growth waits for moves [90]")
+    cli.add_settings(parser, "all nodes")
+
+
+def run(options: argparse.Namespace) -> int:
+    with cli.scratch(options) as directory:
+        return max(PARTS[part](options, directory) for part in options.parts)
