@@ -10,6 +10,7 @@
 //!  watch                   the feed of changes
 //!  write, scans            queued writes and their revisions; the scan budget
 //!  replica                 the Raft group, its published state and its in-flight writes
+//!  throttle                the share of time that foreground requests leave to background work
 //! ```
 //!
 //! A module depends only on those below it. The state machine itself is in `caucus_state`.
@@ -32,6 +33,7 @@ mod scans;
 mod sequencer;
 #[cfg(test)]
 mod tests;
+mod throttle;
 mod txn;
 mod watch;
 mod write;

@@ -23,6 +23,10 @@ caucus_metrics::table! {
     SCANS_CANCELLED = describe_counter "caucus_shard_cancelled_scans_total" in Count;
     /// Scans waiting for the node's scan budget
     SCAN_QUEUE = describe_gauge "caucus_shard_scan_queue_requests" in Count;
+    /// Share of the time granted to the latest scan or move step; 1 is full speed
+    BACKGROUND_SHARE = describe_gauge "caucus_shard_background_share_ratio" in Count;
+    /// Delayed requests that made scans and moves back off
+    BACKGROUND_BACKOFFS = describe_counter "caucus_shard_background_backoffs_total" in Count;
     /// Writes that waited for a cross-group transaction
     WRITE_LOCKED = describe_counter "caucus_shard_locked_writes_total" in Count;
     /// Cross-group transaction attempts by result, counted at the coordinator
@@ -84,6 +88,8 @@ pub(crate) struct Meters {
     pub(crate) scans_rejected: Counter,
     pub(crate) scans_cancelled: Counter,
     pub(crate) scans_waiting: Gauge,
+    pub(crate) background_share: Gauge,
+    pub(crate) background_backoffs: Counter,
     pub(crate) write_locked: Counter,
     pub(crate) committed: Counter,
     pub(crate) aborted: Counter,
@@ -124,6 +130,8 @@ impl Meters {
             scans_rejected: metrics::counter!(SCANS, "result" => "rejected"),
             scans_cancelled: metrics::counter!(SCANS_CANCELLED),
             scans_waiting: metrics::gauge!(SCAN_QUEUE),
+            background_share: metrics::gauge!(BACKGROUND_SHARE),
+            background_backoffs: metrics::counter!(BACKGROUND_BACKOFFS),
             write_locked: metrics::counter!(WRITE_LOCKED),
             committed: metrics::counter!(TXNS, "result" => "committed"),
             aborted: metrics::counter!(TXNS, "result" => "aborted"),

@@ -18,7 +18,7 @@ pub struct Options {
     pub read_cache_bytes: usize,
     /// The number of threads per scan class on a node. More threads than cores only cost memory.
     pub long_reads_max: usize,
-    /// Multiplies the scan budget that applies while the node serves writes or point reads; 0 counts as 1.
+    /// The number of cores to which the throttle's share of scans applies; 0 counts as 1.
     pub scan_cores: u32,
     /// The maximum number of in-flight log entries per group.
     pub entries_in_flight_max: usize,

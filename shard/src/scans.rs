@@ -6,26 +6,29 @@
 //!  history and replays ──▶ FIFO queue ─▶ pause if busy ─▶ threads
 //! ```
 //!
-//! Each class has its own threads, so a watch that catches up never waits for a listing. A node is *busy* while it
-//! serves writes or point reads. A scan on a busy node is charged twice its duration plus a cost per response byte, and
-//! scans wait while the charges exceed a burst allowance. The cost per byte accounts for the later work on async
-//! workers: links, the router's merge and protocol encoding.
+//! Each class has its own threads, so a watch that catches up never waits for a listing. On a busy node, a scan
+//! is charged its duration plus a cost per response byte, divided by the [throttle's](crate::throttle) share, and scans
+//! wait while the charges exceed a burst allowance. The cost per byte accounts for the later work on async workers:
+//! links, the router's merge and protocol encoding.
+//!
+//! A full page delays all requests behind it, on the CPU and on its link. While many listings wait, they therefore get
+//! short pages. The additional round trips cost no throughput then, because the queue is the bottleneck.
 
 use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hash, Hasher as _};
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use caucus_api::Failure;
+use caucus_api::shard::List;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::Options;
 use crate::metrics::Meters;
+use crate::throttle::{BUSY_WINDOW, Throttle, Urgency};
 
-/// A node is busy for this long after a write or a point read.
-const BUSY_WINDOW: Duration = Duration::from_millis(250);
 /// The maximum number of waiting scans per class.
 const WAITING_MAX: u32 = 4096;
 /// The maximum duration charged for one scan, so that a very long scan does not make the whole queue time out.
@@ -35,6 +38,13 @@ const CHARGE_MAX: Duration = Duration::from_millis(500);
 const MARGIN_MAX: Duration = Duration::from_millis(100);
 /// The maximum number of long listings whose later pages are recognized.
 const PAGED_MAX: usize = 256;
+/// From this many waiting listings on, they count as bulk work. Fewer listings, such as those of Kubernetes' API servers,
+/// must finish in time under any load.
+const CROWD_MIN: u32 = 4;
+/// A longer queue gets full pages, so that some of its requests complete before their deadlines.
+const SHORT_PAGES_WAITING_MAX: u32 = 32;
+/// The size of the keys and values in a short page.
+const SHORT_PAGE_BYTES: u32 = 512 << 10;
 
 /// The scheduling class of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,6 +62,9 @@ pub(crate) enum Class {
 /// The pacing of one class, for each core that scans may use.
 #[derive(Debug, Clone, Copy)]
 struct Rate {
+    /// The urgency of the class while at least [`CROWD_MIN`] scans wait.
+    crowd_urgency: Urgency,
+    /// The response bytes that cost one second.
     bytes_per_second: u32,
     /// The minimum time between two starts. It keeps scans from starting together before their cost is known.
     gap: Duration,
@@ -60,14 +73,16 @@ struct Rate {
 }
 
 const LISTINGS: Rate = Rate {
-    bytes_per_second: 128 << 20,
-    gap: Duration::from_millis(8),
+    crowd_urgency: Urgency::Low,
+    bytes_per_second: 256 << 20,
+    gap: Duration::from_millis(4),
     // One request may take a count and a few pages.
     burst: Duration::from_millis(150),
 };
 /// The rate limit for history scans. It must exceed any write rate, or a watch would never catch up.
 const HISTORY: Rate = Rate {
-    bytes_per_second: 512 << 20,
+    crowd_urgency: Urgency::High,
+    bytes_per_second: 1 << 30,
     gap: Duration::ZERO,
     burst: Duration::from_millis(10),
 };
@@ -77,15 +92,13 @@ pub(crate) struct Scans {
     short: Arc<Semaphore>,
     listings: Arc<ScanQueue>,
     history: Arc<ScanQueue>,
-    foreground: Arc<Foreground>,
     paged: Mutex<VecDeque<u64>>,
     /// Held during a scan for size samples, so that a node runs one at a time.
     pub(crate) sampling: tokio::sync::Mutex<()>,
 }
 
 impl Scans {
-    pub(crate) fn new(options: &Options, meters: &Arc<Meters>) -> Scans {
-        let foreground = Arc::new(Foreground::default());
+    pub(crate) fn new(options: &Options, throttle: &Arc<Throttle>, meters: &Arc<Meters>) -> Scans {
         let queue = |rate, rejection| {
             Arc::new(ScanQueue {
                 rate,
@@ -96,7 +109,7 @@ impl Scans {
                 head: tokio::sync::Mutex::new(()),
                 waiting: AtomicU32::new(0),
                 pace: Mutex::default(),
-                foreground: foreground.clone(),
+                throttle: throttle.clone(),
                 meters: meters.clone(),
             })
         };
@@ -104,22 +117,8 @@ impl Scans {
             short: Arc::new(Semaphore::new(options.long_reads_max)),
             listings: queue(LISTINGS, Failure::too_many_listings()),
             history: queue(HISTORY, Failure::Busy("history reads".to_owned())),
-            foreground,
             paged: Mutex::default(),
             sampling: tokio::sync::Mutex::default(),
-        }
-    }
-
-    /// Records a write or a point read.
-    pub(crate) fn note_foreground(&self) {
-        self.foreground.note();
-    }
-
-    /// Records the highest revision of a replica. An increase reveals writes that a follower applies.
-    pub(crate) fn note_revision(&self, revision: u64) {
-        let highest = &self.foreground.revision;
-        if highest.fetch_max(revision, Ordering::Relaxed) < revision {
-            self.foreground.note();
         }
     }
 
@@ -128,6 +127,7 @@ impl Scans {
         Permit {
             _thread: acquire(&self.short).await,
             charge: None,
+            is_short: false,
             bytes: 0,
         }
     }
@@ -164,39 +164,28 @@ pub(crate) struct Permit {
     _thread: OwnedSemaphorePermit,
     /// The queue to charge, and the start of the scan.
     charge: Option<(Arc<ScanQueue>, Instant)>,
+    /// Whether a listing should return a short page.
+    is_short: bool,
     /// The size of the response.
     pub(crate) bytes: usize,
+}
+
+impl Permit {
+    /// Returns the request for a short page, if the node requires one and the sender allows it.
+    pub(crate) fn shorten(&self, list: &List) -> Option<List> {
+        let is_longer = list.bytes_max == 0 || list.bytes_max > SHORT_PAGE_BYTES;
+        (self.is_short && list.may_shorten && is_longer).then(|| List {
+            bytes_max: SHORT_PAGE_BYTES,
+            ..list.clone()
+        })
+    }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
         if let Some((queue, start)) = &self.charge {
-            queue.charge(start.elapsed(), self.bytes);
+            queue.charge(*start, self.bytes);
         }
-    }
-}
-
-/// Detects foreground requests. Their path reads no clock and rarely writes to the shared flag.
-#[derive(Default)]
-struct Foreground {
-    is_seen: AtomicBool,
-    revision: AtomicU64,
-    busy_until: Mutex<Option<Instant>>,
-}
-
-impl Foreground {
-    fn note(&self) {
-        if !self.is_seen.load(Ordering::Relaxed) {
-            self.is_seen.store(true, Ordering::Relaxed);
-        }
-    }
-
-    fn is_busy(&self, now: Instant) -> bool {
-        let mut until = lock(&self.busy_until);
-        if self.is_seen.swap(false, Ordering::Relaxed) {
-            *until = Some(now + BUSY_WINDOW);
-        }
-        until.is_some_and(|until| now < until)
     }
 }
 
@@ -211,14 +200,14 @@ struct ScanQueue {
     head: tokio::sync::Mutex<()>,
     waiting: AtomicU32,
     pace: Mutex<ScanPace>,
-    foreground: Arc<Foreground>,
+    throttle: Arc<Throttle>,
     meters: Arc<Meters>,
 }
 
 #[derive(Default)]
 struct ScanPace {
     last_start: Option<Instant>,
-    /// The end of the pause that finished scans have incurred.
+    /// The end of the periods that finished scans occupy.
     pause_end: Option<Instant>,
     /// The moving average of the time by which one scan delays the queue.
     delay: Duration,
@@ -247,24 +236,34 @@ impl ScanQueue {
     async fn turn(self: &Arc<Self>) -> Permit {
         let _head = self.head.lock().await;
         let thread = acquire(&self.threads).await;
-        // A scan that finishes during the sleep extends the pause.
+        // A scan that finishes during the sleep extends the pause, and an idle node ends it.
         while let Some(start) = self.postponed_to(Instant::now()) {
-            sleep_until(start).await;
+            sleep_until(start.min(Instant::now() + BUSY_WINDOW)).await;
         }
         let now = Instant::now();
         lock(&self.pace).last_start = Some(now);
+        let waiting = self.waiting.load(Ordering::Relaxed);
+        let is_crowded = (CROWD_MIN..=SHORT_PAGES_WAITING_MAX).contains(&waiting);
         Permit {
             _thread: thread,
             charge: Some((self.clone(), now)),
+            is_short: is_crowded && self.share().is_some(),
             bytes: 0,
         }
     }
 
+    /// Returns the share of the time that this class may use, or `None` if the node is idle.
+    fn share(&self) -> Option<f64> {
+        let urgency = match self.waiting.load(Ordering::Relaxed) >= CROWD_MIN {
+            true => self.rate.crowd_urgency,
+            false => Urgency::High,
+        };
+        self.throttle.share(urgency)
+    }
+
     /// Returns the earliest start of the next scan, or `None` if it may start now.
     fn postponed_to(&self, now: Instant) -> Option<Instant> {
-        if !self.foreground.is_busy(now) {
-            return None;
-        }
+        self.share()?;
         let (pace, gap) = (lock(&self.pace), self.rate.gap / self.cores);
         let gap_end = pace.last_start.map(|start| start + gap);
         let pause_end = pace
@@ -273,16 +272,16 @@ impl ScanQueue {
         gap_end.max(pause_end).filter(|start| *start > now)
     }
 
-    fn charge(&self, elapsed: Duration, bytes: usize) {
-        let (now, elapsed) = (Instant::now(), elapsed.min(CHARGE_MAX));
-        let is_busy = self.foreground.is_busy(now);
+    fn charge(&self, start: Instant, bytes: usize) {
+        let (elapsed, share) = (start.elapsed().min(CHARGE_MAX), self.share());
         let mut pace = lock(&self.pace);
         let mut delay = elapsed / self.threads_max;
-        if is_busy {
+        if let Some(share) = share {
             let seconds = bytes as f64 / f64::from(self.rate.bytes_per_second);
-            let pause = (2 * elapsed + Duration::from_secs_f64(seconds)) / self.cores;
-            pace.pause_end = Some(pace.pause_end.map_or(now, |end| end.max(now)) + pause);
-            delay = delay.max(pause);
+            let period = (elapsed + Duration::from_secs_f64(seconds)).div_f64(share) / self.cores;
+            // The period includes the scan itself.
+            pace.pause_end = Some(pace.pause_end.map_or(start, |end| end.max(start)) + period);
+            delay = delay.max(period);
         }
         pace.delay = (pace.delay * 7 + delay) / 8;
     }

@@ -109,6 +109,7 @@ async fn many(
         filter: range_read.filter,
         count: !is_whole,
         count_only: request.count_only,
+        may_shorten: true,
         ..Listing::default()
     };
     let mut items = Vec::new();

@@ -145,6 +145,7 @@ impl RangeStreamReader {
             revision: Some(moment.revision()),
             near: moment.near,
             count: true,
+            may_shorten: true,
             read_ahead: Some(ReadAhead::default()),
             ..Listing::default()
         };

@@ -57,6 +57,8 @@ pub struct Listing {
     pub mode: ReadMode,
     /// A buffer for paginating at a fixed revision, without a delimiter, hash or extra key.
     pub read_ahead: Option<ReadAhead>,
+    /// Whether a busy node may end the page early, because the caller combines the pages of one revision.
+    pub may_shorten: bool,
 }
 
 /// A page of a listing.
@@ -230,6 +232,7 @@ impl PageQuery<'_> {
             count_only: listing.count_only,
             hash: listing.hash,
             beside: listing.beside.clone(),
+            may_shorten: listing.may_shorten,
         });
         if listing.near {
             let near = router.send_to_any_replica(table, group, &body, deadline);

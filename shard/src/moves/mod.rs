@@ -32,10 +32,12 @@ use caucus_state::MoveStep;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
+use self::pace::PAUSE_MAX;
 pub(crate) use self::receive::MoveReceiver;
 use self::send::Sender;
 use crate::PlacementReporter;
 use crate::replica::{LocalReplica, await_change};
+use crate::throttle::Urgency;
 use crate::txn::TxnCoordinator;
 
 /// The delay before a retry.
@@ -165,9 +167,13 @@ impl Mover {
         loop {
             let begun = Instant::now();
             let reply = self.replica.propose(term, step.clone()).await?;
-            // The deletion of moved keys is not urgent, so it takes at most half of the group's time.
+            // No client waits for the deletion of moved keys.
             let pause = match step {
-                CommandBody::LetGo(_) => STEP_PAUSE.max(begun.elapsed()),
+                CommandBody::LetGo(_) => {
+                    let throttle = &self.replica.throttle;
+                    let pause = throttle.pause_after(begun.elapsed(), Urgency::Low);
+                    pause.clamp(STEP_PAUSE, PAUSE_MAX)
+                }
                 _ => STEP_PAUSE,
             };
             match reply.take() {

@@ -9,24 +9,24 @@ const QUICK_PASS: Duration = Duration::from_millis(15);
 const QUICK_PASS_PARTS: u32 = 3;
 /// A group counts as serving writes for this long after its last one.
 const WRITES_RECENT_FOR: Duration = Duration::from_millis(100);
-/// The maximum pause between parts.
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The maximum pause between the steps of a move.
+pub(super) const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// A pass that outlasts both this time and half of the pass before it is not catching up with the writes.
 const BEHIND_AFTER: Duration = Duration::from_secs(1);
 
-/// Paces a copy while the vnodes are served. Clients write to the same disks, so the time by which a part exceeds the
-/// fastest part has delayed them too. The next part waits for that excess.
-///
-/// Small records cost CPU time instead, on the threads that also apply the clients' writes. While the source group
-/// serves writes, they are sent in small parts that take at most half of the time.
+/// Paces a copy while the vnodes are served. Within a pass, each part is followed by the pause that the throttles of the
+/// source and the destination request.
 ///
 /// A saturated group receives writes faster than such a copy sends them, so it could never be split. A copy that falls
 /// behind therefore stops pausing.
 pub(super) struct CopyPace {
+    /// The earliest start of the next part under the rate limit.
     next: Instant,
+    pause_end: Instant,
     quickest: Duration,
-    /// Whether the next part must also wait for the whole latency of the previous one.
-    pub(super) is_halved: bool,
+    /// Whether the current pass may slow down as far as bulk work does. Other passes race the writes or a compaction, so
+    /// they pause for at most half of the time.
+    is_bulk: bool,
     /// The highest revision of the source group, and the time until which the group counts as serving writes.
     writes: (u64, Instant),
     /// The start of the current pass.
@@ -41,8 +41,9 @@ impl CopyPace {
     pub(super) fn new(highest: u64, is_behind: bool) -> CopyPace {
         CopyPace {
             next: Instant::now(),
+            pause_end: Instant::now(),
             quickest: Duration::MAX,
-            is_halved: false,
+            is_bulk: false,
             writes: (highest, Instant::now()),
             pass_begun: None,
             last_pass: None,
@@ -50,7 +51,9 @@ impl CopyPace {
         }
     }
 
-    pub(super) fn begin_pass(&mut self) {
+    /// Starts a pass without the pause of the previous one, which would keep a short pass from counting as quick.
+    pub(super) fn begin_pass(&mut self, is_bulk: bool) {
+        (self.is_bulk, self.pause_end) = (is_bulk, Instant::now());
         self.pass_begun = Some(Instant::now());
     }
 
@@ -83,21 +86,20 @@ impl CopyPace {
         took <= QUICK_PASS.max(self.quickest.saturating_mul(QUICK_PASS_PARTS))
     }
 
-    /// Records the latency of a part.
-    pub(super) fn note(&mut self, took: Duration) {
+    /// Records the latency of a part, and the pause that the throttles request after it.
+    pub(super) fn note(&mut self, took: Duration, requested: Duration) {
         self.quickest = self.quickest.min(took);
-        let rest = match self.is_halved {
+        let pause = match self.is_bulk {
             _ if self.is_behind() => Duration::ZERO,
-            true => took,
-            false => took - self.quickest,
+            true => requested,
+            false => requested.min(took),
         };
-        let rest = rest.min(PAUSE_MAX);
-        self.next = self.next.max(Instant::now() + rest);
+        self.pause_end = Instant::now() + pause.min(PAUSE_MAX);
     }
 
     /// Waits until the next part may be sent, and reserves at least `least` for it.
     pub(super) async fn wait(&mut self, least: Duration) {
-        sleep_until(self.next).await;
+        sleep_until(self.next.max(self.pause_end)).await;
         self.next = Instant::now() + least;
     }
 }
@@ -110,10 +112,10 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// Returns the pause that follows a part with this latency.
+    /// Returns the pause that follows a part with this latency, if the throttles are at their floor.
     async fn pause_after(pace: &mut CopyPace, took: Duration) -> Duration {
         let begun = Instant::now();
-        pace.note(took);
+        pace.note(took, 3 * took);
         pace.wait(Duration::ZERO).await;
         begun.elapsed()
     }
@@ -122,28 +124,46 @@ mod tests {
     async fn copy_that_halves_its_passes_keeps_yielding() {
         let mut pace = CopyPace::new(0, false);
         for took in [100 * SECOND, 49 * SECOND, SECOND / 10, SECOND * 9 / 10] {
-            pace.begin_pass();
+            pace.begin_pass(false);
             advance(took).await;
             assert!(!pace.is_behind(), "{took:?}");
             assert_eq!(pace.end_pass(), took);
             advance(5 * SECOND).await;
         }
-        pace.note(SECOND / 10);
-        assert_eq!(pause_after(&mut pace, SECOND / 2).await, SECOND * 4 / 10);
+        assert_eq!(pause_after(&mut pace, SECOND / 2).await, SECOND / 2);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn bulk_pass_follows_the_throttles_up_to_the_maximum_pause() {
+        let mut pace = CopyPace::new(0, false);
+        pace.begin_pass(true);
+        assert_eq!(pause_after(&mut pace, SECOND / 10).await, SECOND * 3 / 10);
+        assert_eq!(pause_after(&mut pace, SECOND).await, PAUSE_MAX);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn new_pass_keeps_the_rate_limit_but_not_the_pause() {
+        let mut pace = CopyPace::new(0, false);
+        pace.begin_pass(true);
+        pace.wait(SECOND / 10).await;
+        pace.note(SECOND, SECOND);
+        pace.end_pass();
+        pace.begin_pass(false);
+        pace.wait(Duration::ZERO).await;
+        assert_eq!(pace.end_pass(), SECOND / 10);
     }
 
     #[tokio::test(start_paused = true)]
     async fn copy_that_falls_behind_stops_pausing() {
         let mut pace = CopyPace::new(0, false);
-        pace.note(SECOND / 10);
-        pace.begin_pass();
+        pace.begin_pass(true);
         advance(10 * SECOND).await;
         pace.end_pass();
-        pace.begin_pass();
+        pace.begin_pass(false);
         advance(5 * SECOND).await;
         assert!(pace.is_behind());
         pace.end_pass();
-        pace.begin_pass();
+        pace.begin_pass(false);
         assert!(pace.is_behind(), "the copy must not fall behind again");
         assert_eq!(pause_after(&mut pace, SECOND / 2).await, Duration::ZERO);
     }

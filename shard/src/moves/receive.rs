@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::replica::LocalReplica;
+use crate::throttle::Urgency;
 use crate::txn::TxnCoordinator;
 
 /// The number of entries by which the slowest replica may lag before the sender is throttled. Without this backpressure
@@ -82,10 +83,15 @@ impl MoveReceiver {
         request: MoveCall,
         deadline: Instant,
     ) -> Result<ReplyBody, Failure> {
+        let begun = Instant::now();
         let stepped = timeout_at(deadline, self.step(request, deadline)).await;
         let stepped = stepped.unwrap_or(Err(Failure::Deadline { unknown: true }))?;
-        let result = stepped.into();
-        Ok(ReplyBody::MoveStepped(MoveStepped { result }))
+        let throttle = &self.replica.throttle;
+        let pause = throttle.pause_after(begun.elapsed(), Urgency::Low);
+        Ok(ReplyBody::MoveStepped(MoveStepped {
+            result: stepped.into(),
+            pause_ms: u32::try_from(pause.as_millis()).unwrap_or(u32::MAX),
+        }))
     }
 
     async fn step(&self, request: MoveCall, deadline: Instant) -> Result<Stepped, Failure> {

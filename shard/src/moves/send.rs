@@ -8,18 +8,19 @@ use caucus_api::placement::move_report::Step;
 use caucus_api::placement::move_status::State;
 use caucus_api::shard::move_call::Call;
 use caucus_api::shard::move_stepped::Result as Stepped;
-use caucus_api::shard::{Adopt, Content, Freeze, LeaseStep, MoveCall, Txn};
+use caucus_api::shard::{Adopt, Content, Freeze, LeaseStep, MoveCall, MoveStepped, Txn};
 use caucus_api::txn::lease_step;
 use caucus_api::{CommandBody, Failure, LeaseStepKind, ReplyBody, RequestBody, TxnOp};
 use caucus_planted as planted;
 use caucus_ring::{ClusterMap, VnodeMove};
-use caucus_state::departure::{Departure, LeaseGrantId, has_many_records, unpacked_bytes};
+use caucus_state::departure::{Departure, LeaseGrantId, unpacked_bytes};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::pace::CopyPace;
 use super::{Mover, REQUEST_TIMEOUT, RETRY_DELAY, no_placement};
 use crate::failure::engine_failure;
+use crate::throttle::Urgency;
 use crate::txn::TxnCoordinator;
 
 /// The vnodes are frozen once a pass has copied no more than this, and more than half as much as the pass before it.
@@ -36,7 +37,7 @@ const QUIET_WAIT_MAX: Duration = Duration::from_secs(2);
 const DROP_DELAY: Duration = Duration::from_millis(100);
 /// The vnodes are also frozen after this many passes, because they change as fast as they are copied.
 const PASSES_MAX: usize = 20;
-/// The number of passes that yield to clients. Later ones run at full speed, so that the copy catches up with the writes.
+/// The number of passes that send small parts during writes. Later ones send full parts, so that the copy catches up.
 const GENTLE_PASSES: usize = 4;
 /// The maximum freeze time. A move that has not finished by then restarts.
 const FREEZE_MAX: Duration = Duration::from_millis(1500);
@@ -67,7 +68,7 @@ pub(super) struct Sender<'a> {
     /// Whether the source group served writes during the last pass before the freeze.
     is_busy: bool,
     /// The in-flight parts, which resolve to their result and latency.
-    sent: JoinSet<(Result<Stepped, Failure>, Duration)>,
+    sent: JoinSet<(Result<MoveStepped, Failure>, Duration)>,
     /// Leases whose home groups know that the destination has keys attached to them.
     registered: BTreeSet<LeaseGrantId>,
 }
@@ -216,12 +217,14 @@ impl<'a> Sender<'a> {
         let (published, view) = (&replica.published, replica.group.view());
         let mut copy = Departure::new(vnodes, routing, groups, published, view);
         self.pace = Some(CopyPace::new(published.highest(), self.was_behind()));
-        // A gentle copy may have failed because it outlasted the history, so a repeated one runs at full speed.
+        // A gentle copy may have failed because it outlasted the history, so a repeated one yields less.
         let is_repeated =
             self.mover.last_copied.swap(self.number, Ordering::Relaxed) == self.number;
         let (mut before, mut quick, mut number, mut short_since) = (usize::MAX, 0, 0, None);
         loop {
-            self.pace.iter_mut().for_each(CopyPace::begin_pass);
+            if let Some(pace) = &mut self.pace {
+                pace.begin_pass(number == 0 && !is_repeated);
+            }
             let bytes;
             (copy, bytes) = self
                 .pass(copy, number < GENTLE_PASSES && !is_repeated)
@@ -342,6 +345,7 @@ impl<'a> Sender<'a> {
                 report_at = Instant::now() + REPORT_EVERY;
             }
             let highest = self.mover.replica.published.highest();
+            self.mover.replica.throttle.note_revision(highest);
             let yields = |pace: &mut CopyPace| pace.is_serving_writes(highest) && !pace.is_behind();
             let is_gentle = may_yield && self.pace.as_mut().is_some_and(yields);
             let part;
@@ -350,11 +354,7 @@ impl<'a> Sender<'a> {
                 return Ok((copy, bytes));
             };
             bytes += unpacked_bytes(&content);
-            let is_halved = is_gentle && has_many_records(&content);
             self.send(content).await?;
-            if let Some(pace) = &mut self.pace {
-                pace.is_halved = is_halved;
-            }
         }
     }
 
@@ -407,14 +407,17 @@ impl<'a> Sender<'a> {
     /// Waits until at most `left` parts are in flight. Fails with `Conflict` if another sender drives the move, or if
     /// the destination has a new leader that lacks a part.
     async fn arrived(&mut self, left: usize) -> Result<(), Failure> {
-        while self.sent.len() > left {
-            let answered = self.sent.join_next().await;
-            let answered = answered.unwrap_or(Ok((Ok(Stepped::Done), Duration::ZERO)));
+        while self.sent.len() > left
+            && let Some(answered) = self.sent.join_next().await
+        {
             let (answer, took) = answered.map_err(|error| Failure::Internal(error.to_string()))?;
+            let answer = answer?;
+            let here = self.mover.replica.throttle.pause_after(took, Urgency::Low);
             if let Some(pace) = &mut self.pace {
-                pace.note(took);
+                let there = Duration::from_millis(answer.pause_ms.into());
+                pace.note(took, here.max(there));
             }
-            match answer? {
+            match answer.result() {
                 Stepped::Done => {}
                 Stepped::More | Stepped::Refused => return Err(Failure::Conflict),
             }
@@ -425,7 +428,8 @@ impl<'a> Sender<'a> {
     /// Sends a step to the destination. For any step except Take, `Refused` means that another sender drives the move.
     async fn call_leader(&self, call: Call) -> Result<Stepped, Failure> {
         let is_take = matches!(call, Call::Take(_));
-        match call_leader(&self.mover.txns, self.known.to.0, call).await? {
+        let answer = call_leader(&self.mover.txns, self.known.to.0, call).await?;
+        match answer.result() {
             Stepped::Refused if !is_take => Err(Failure::Conflict),
             stepped => Ok(stepped),
         }
@@ -478,13 +482,13 @@ impl<'a> Sender<'a> {
     }
 }
 
-async fn call_leader(txns: &TxnCoordinator, to: u32, call: Call) -> Result<Stepped, Failure> {
+async fn call_leader(txns: &TxnCoordinator, to: u32, call: Call) -> Result<MoveStepped, Failure> {
     let body = RequestBody::Move(MoveCall { call: Some(call) });
     match txns
         .call_group(to, body, Instant::now() + REQUEST_TIMEOUT)
         .await?
     {
-        ReplyBody::MoveStepped(stepped) => Ok(stepped.result()),
+        ReplyBody::MoveStepped(stepped) => Ok(stepped),
         _ => Err(Failure::Internal(
             "unexpected response to a move step".to_owned(),
         )),

@@ -40,6 +40,7 @@ use crate::scans::Scans;
 use crate::sequencer::adaptive_timeout::AdaptiveTimeout;
 use crate::sequencer::contention::ContentionTable;
 use crate::sequencer::{LockQueue, Sequencer, Sessions};
+use crate::throttle::{Foreground, Throttle};
 use crate::txn::TxnCoordinator;
 use crate::watch::{FollowJob, WatchServer};
 use crate::write::job::WriteJob;
@@ -82,6 +83,7 @@ struct Inner {
     revisions: Revisions,
     sessions: Arc<Sessions>,
     meters: Arc<Meters>,
+    throttle: Arc<Throttle>,
     scans: Arc<Scans>,
     read_cache: Arc<NodeReadCache>,
     /// Only the task that follows the map changes this table.
@@ -93,6 +95,7 @@ impl Shard {
     /// Starts following the cluster map and running the replicas that it assigns to this node.
     pub fn start(parts: ShardParts) -> Shard {
         let meters = Arc::new(Meters::new());
+        let throttle = Throttle::new(meters.clone());
         let inner = Arc::new(Inner {
             revisions: Revisions::start(
                 parts.revisions.clone(),
@@ -100,7 +103,8 @@ impl Shard {
                 parts.shutdown.clone(),
             ),
             sessions: Arc::new(Sessions::default()),
-            scans: Arc::new(Scans::new(&parts.options, &meters)),
+            scans: Arc::new(Scans::new(&parts.options, &throttle, &meters)),
+            throttle,
             read_cache: NodeReadCache::new(parts.options.read_cache_bytes),
             meters,
             replicas: ArcSwap::default(),
@@ -294,6 +298,7 @@ impl Shard {
             inflight: Arc::default(),
             idempotency_clock: Mutex::new(time),
             meters: self.inner.meters.clone(),
+            throttle: self.inner.throttle.clone(),
         })
     }
 
@@ -444,9 +449,6 @@ impl Shard {
         let leadership = handle.replica.group.leadership();
         let deadline = requests::deadline_of(&request);
         let no_op_mode = request.no_op_mode();
-        if let Some(RequestBody::Write(_) | RequestBody::Get(_)) = request.body {
-            self.inner.scans.note_foreground();
-        }
         match request.body {
             // Any replica can serve its hash.
             Some(RequestBody::Hash(_)) => handle.hash(caller),
@@ -522,6 +524,12 @@ impl Shard {
 
 impl Groups for Shard {
     fn submit(&self, request: Request, reply: ReplyTo) {
+        let throttle = &self.inner.throttle;
+        let reply = match request.body {
+            Some(RequestBody::Write(_)) => throttle.timed(Foreground::Write, reply),
+            Some(RequestBody::Get(_)) => throttle.timed(Foreground::PointRead, reply),
+            _ => reply,
+        };
         let caller = Caller::new(&request, reply);
         self.dispatch(request, caller);
     }

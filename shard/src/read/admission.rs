@@ -56,7 +56,8 @@ impl Reads {
     /// cancelled.
     pub(super) async fn admit(&self, mut job: ReadJob) -> Option<ReadJob> {
         let scans = &self.scans;
-        scans.note_revision(self.replica.published.highest());
+        let highest = self.replica.published.highest();
+        self.replica.throttle.note_revision(highest);
         let gone = job.caller.gone.clone().unwrap_or_default();
         let admitted = tokio::select! {
             biased;

@@ -41,6 +41,8 @@ impl Reads {
         if !is_long && list.revision > 0 && scans.is_paged(paged) {
             return None;
         }
+        let shortened = job.permit.as_ref().and_then(|it| it.shorten(list));
+        let list = shortened.as_ref().unwrap_or(list);
         let mut budget = job.budget();
         let mut listed = match self.read_page(
             (&scope, storage),

@@ -20,6 +20,7 @@ use self::idempotency_clock::IdempotencyClock;
 use self::inflight::InFlight;
 use crate::failure::{confirm_failure, propose_failure};
 use crate::metrics::Meters;
+use crate::throttle::Throttle;
 
 /// The replica of one group on this node.
 pub(crate) struct LocalReplica {
@@ -31,6 +32,8 @@ pub(crate) struct LocalReplica {
     pub(crate) idempotency_clock: Mutex<IdempotencyClock>,
     /// Shared by all groups of the node.
     pub(crate) meters: Arc<Meters>,
+    /// Shared by all groups of the node.
+    pub(crate) throttle: Arc<Throttle>,
 }
 
 impl LocalReplica {
