@@ -2,23 +2,27 @@
 
 The API server must start, list every pod, and keep its watches through a compaction and the loss of each node: every
 update arrives once and in order, and no watch cache is rebuilt. Under concurrent writes, no list may hold an object that
-is newer than the list's resourceVersion.
+is newer than the list's resourceVersion. From Kubernetes 1.37, Caucus's metrics must show that the API server used
+RangeStream, both to fill its caches and for each page of an uncached list.
 With --split, the same must hold while the pods are split over six groups and merged again, and no update may fail meanwhile.
 """
 
 import argparse
 import base64
 import concurrent.futures
+import math
 import pathlib
+import re
 import time
 import urllib.error
 import uuid
 from collections.abc import Callable
 
-from applications.kube_apiserver import PAGE_PODS, ApiServer, pod_name
+from applications import kube_release
+from applications.kube_apiserver import PAGE_PODS, PODS_PATH, ApiServer, pod_name
 from applications.kube_clients import ListCheck, Traffic
 from harness import cli, machine, programs, report
-from harness.cluster import Cluster
+from harness.cluster import Cluster, metric_sum
 from harness.machine import note
 from harness.system import NODES, REQUEST_ERRORS, Failed, tail
 
@@ -29,6 +33,9 @@ CLONES_PER_REQUEST = 64
 # Longer than two progress notifications, so that the watches of idle resources have passed the compacted revision.
 HISTORY_S = 12
 OUTAGE_S = 3
+# Kubernetes 1.37 enables the feature gate EtcdRangeStream by default.
+RANGE_STREAM_MINOR_MIN = 37
+RANGE_STREAMS = 'caucus_etcd_requests_total{call="RangeStream",code="Ok"}'
 
 
 def encoded(data: bytes) -> str:
@@ -67,12 +74,25 @@ def compact(store: Cluster, traffic: Traffic) -> None:
     raise Failed(f"revision {revision - 1} was not compacted")
 
 
-def verified_list(server: ApiServer, count: int) -> str:
+def verified_list(server: ApiServer, count: int, at: int | None = None) -> str:
     """Lists all pods, checks their names, and returns the revision of the list."""
-    names, revision = server.list_pods()
+    names, revision = server.list_pods(at)
     if names != [pod_name(index) for index in range(count)]:
         raise Failed(f"the list has {len(names):,} pods, {len(set(names)):,} of them distinct, instead of {count:,}")
     return revision
+
+
+def range_streams(store: Cluster) -> int:
+    return int(metric_sum(store.scrape(), re.escape(RANGE_STREAMS)))
+
+
+def uncached_list(server: ApiServer, count: int, revision: int, record: Callable[[str, str], None]) -> int:
+    """Lists all pods at a revision that precedes the watch cache, and returns the number of RangeStream calls."""
+    before, begin = range_streams(server.store), time.monotonic()
+    if (listed := verified_list(server, count, revision)) != str(revision):
+        raise Failed(f"the list at revision {revision} has the resourceVersion {listed}")
+    record("the same list at an older revision, which Caucus serves", f"{time.monotonic() - begin:.1f} s")
+    return range_streams(server.store) - before
 
 
 def split_and_merge(store: Cluster, traffic: Traffic, record: Callable[[str, str], None]) -> None:
@@ -95,16 +115,20 @@ def split_and_merge(store: Cluster, traffic: Traffic, record: Callable[[str, str
     record("slowest update during the split and the merge", f"{traffic.slowest_write_s:.2f} s")
 
 
-def exercise(server: ApiServer, store: Cluster, count: int, record: Callable[[str, str], None]) -> None:
-    begin = time.monotonic()
+def exercise(server: ApiServer, options: argparse.Namespace, uncached: int, record: Callable[[str, str], None]) -> int:
+    """Returns the number of RangeStream calls for a list at the revision `uncached`."""
+    store, count, begin = server.store, options.pods, time.monotonic()
     revision = verified_list(server, count)
     record(f"list of all pods through the API server, in pages of {PAGE_PODS}", f"{time.monotonic() - begin:.1f} s")
+    streams = uncached_list(server, count, uncached, record)
     before = server.initializations()
     traffic = Traffic(server, count, revision)
-    if server.options.split:
+    if options.split:
         split_and_merge(store, traffic, record)
     earlier, traffic.slowest_write_s = len(traffic.written), 0.0
     compact(store, traffic)
+    if not server.is_expired(PODS_PATH, uncached):
+        raise Failed(f"the API server still lists pods at the compacted revision {uncached}")
     note("compacted")
     # The API server does not reveal which node serves its watches, so each node is killed in turn.
     for node in range(1, NODES + 1):
@@ -122,9 +146,10 @@ def exercise(server: ApiServer, store: Cluster, count: int, record: Callable[[st
     record("watch caches that were rebuilt", f"0 of {len(before)}")
     record("peak RSS of the API server", f"{server.rss_gib_max():.1f} GiB")
     record("peak RSS of a node", f"{store.rss_bytes_max() >> 20:,} MiB")
+    return streams
 
 
-def measure(options: argparse.Namespace, directory: pathlib.Path) -> list[list[str]]:
+def measure(options: argparse.Namespace, release: kube_release.Release, directory: pathlib.Path) -> list[list[str]]:
     table = [["figure", "measured"]]
 
     def record(what: str, value: str) -> None:
@@ -133,7 +158,7 @@ def measure(options: argparse.Namespace, directory: pathlib.Path) -> list[list[s
 
     settings = [f"node.memory_bytes={2 << 30}", *([f"cluster.groups={SPLIT_GROUPS}"] if options.split else [])]
     with Cluster("caucus", directory, options.caucus, settings) as store:
-        server = ApiServer(options, directory, store)
+        server = ApiServer(release, store, options.memory_gib)
         with server:
             uid = server.create_template()
             lists = ListCheck(server).run(options.lists)
@@ -141,19 +166,28 @@ def measure(options: argparse.Namespace, directory: pathlib.Path) -> list[list[s
         if options.lists_only:
             return table
         record("stored pods", f"{options.pods:,} of {clone(store, uid, options.pods):,} bytes")
-        begin = time.monotonic()
+        # After one more write, the watch cache starts above this revision and cannot serve it.
+        uncached = store.revision()
+        store.request("/v3/kv/put", {"key": encoded(b"/marker")})
+        before, begin = range_streams(store), time.monotonic()
         with server:
             record("start of the API server, until it is ready and has cached all pods", f"{time.monotonic() - begin:.1f} s")
+            at_start = range_streams(store) - before
             try:
-                exercise(server, store, options.pods, record)
+                in_list = exercise(server, options, uncached, record)
             except (Failed, *REQUEST_ERRORS):
                 note(f"the end of the API server's log:\n{tail(server.log)}")
                 raise
+    record("`RangeStream` calls during the start; during the list at an older revision", f"{at_start:,}; {in_list:,}")
+    pages = math.ceil(options.pods / PAGE_PODS)
+    if release.minor >= RANGE_STREAM_MINOR_MIN and (not at_start or in_list < pages):
+        raise Failed(f"Kubernetes {release.version} must use RangeStream, but {RANGE_STREAMS} rose by {at_start} during "
+                     f"its start, and by {in_list} during a list of {pages} pages")
     return table
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--kube-apiserver", type=cli.executable, required=True, help="its binary; see docs/use/kubernetes.md")
+    kube_release.add_arguments(parser)
     parser.add_argument("--pods", type=cli.positive, default=150_000, help="[150000]")
     parser.add_argument("--memory-gib", type=cli.positive, default=14, help="the API server's GOMEMLIMIT [14]")
     parser.add_argument("--split", action="store_true", help="also split the pods over six groups and merge them again")
@@ -165,10 +199,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(options: argparse.Namespace) -> int:
     if options.lists_only and options.write:
         raise cli.UsageError("--write requires a whole run, without --lists-only")
-    version = programs.asked([str(options.kube_apiserver), "--version"]).strip().removeprefix("Kubernetes ")
+    release = kube_release.select(options)
     with cli.scratch(options) as directory:
-        hardware = machine.hardware(directory, {"caucus": programs.commit(), "Kubernetes": version})
-        table = measure(options, directory)
+        hardware = machine.hardware(directory, {"caucus": programs.commit(), "Kubernetes": release.version})
+        table = measure(options, release, directory)
     print(report.plain(table))
     if options.write:
         page = programs.ROOT / "docs/use/kubernetes.md"

@@ -1,22 +1,24 @@
 """A kube-apiserver process, and a client for its pods."""
 
-import argparse
+import http
 import json
-import pathlib
 import re
 import secrets
 import ssl
 import subprocess
 import time
+import urllib.error
 import urllib.request
 from collections.abc import Iterator
 from typing import Any
 
+from applications.kube_release import Release
 from harness import machine
 from harness.cluster import Cluster
 from harness.system import HOST, REQUEST_ERRORS, Failed, System, free_ports
 
 PODS_PATH = "/api/v1/namespaces/default/pods"
+CONFIG_MAPS_PATH = "/api/v1/namespaces/default/configmaps"
 # Together with their managed fields, these make a stored pod of about 10 KB.
 VARIABLES = 58
 PAGE_PODS = 500
@@ -53,12 +55,14 @@ def text_field(message: memoryview, number: int) -> str:
 
 
 class ApiServer(System):
-    """One kube-apiserver on loopback. It does not compact, because the test chooses the moment."""
+    """One kube-apiserver on loopback. It compacts only if it has an interval."""
 
-    def __init__(self, options: argparse.Namespace, directory: pathlib.Path, store: Cluster) -> None:
-        super().__init__("kube-apiserver", directory)
-        self.options = options
+    def __init__(self, release: Release, store: Cluster, memory_gib: int, compaction_interval_s: int = 0) -> None:
+        super().__init__("kube-apiserver", store.directory)
+        self.release = release
         self.store = store
+        self.memory_gib = memory_gib
+        self.compaction_interval_s = compaction_interval_s
         self.token = secrets.token_hex()
         self.log = self.directory / "server.log"
         self.directory.mkdir()
@@ -70,19 +74,21 @@ class ApiServer(System):
         port = free_ports(1)[0]
         self.endpoints = [f"{HOST}:{port}"]
         self.spawn("server", [
-            str(self.options.kube_apiserver), f"--bind-address={HOST}", f"--advertise-address={HOST}", f"--secure-port={port}",
+            str(self.release.binary), f"--bind-address={HOST}", f"--advertise-address={HOST}", f"--secure-port={port}",
             "--etcd-servers=" + ",".join(f"http://{endpoint}" for endpoint in self.store.endpoints),
-            "--etcd-compaction-interval=0", "--cert-dir=certs", "--token-auth-file=tokens.csv", "--authorization-mode=RBAC",
+            f"--etcd-compaction-interval={self.compaction_interval_s}s",
+            "--cert-dir=certs", "--token-auth-file=tokens.csv", "--authorization-mode=RBAC",
             "--service-account-key-file=accounts.key", "--service-account-signing-key-file=accounts.key",
             f"--service-account-issuer=https://{HOST}", "--service-cluster-ip-range=10.0.0.0/24",
             "--endpoint-reconciler-type=none", "--disable-admission-plugins=ServiceAccount",
-        ], {"GOMEMLIMIT": f"{self.options.memory_gib}GiB"})
+        ], {"GOMEMLIMIT": f"{self.memory_gib}GiB"})
         self.wait_until(self.is_ready, self.log, TIMEOUT_S)
 
     def is_ready(self) -> bool:
         self.check_memory()
         try:
             self.read("/readyz")
+            self.read("/api/v1/namespaces/default")
             return any('resource="pods"' in labels for labels in self.initializations())
         except REQUEST_ERRORS:
             time.sleep(0.5)
@@ -90,7 +96,7 @@ class ApiServer(System):
 
     def check_memory(self) -> None:
         """Go's limit is a soft one, so the run ends before the API server exhausts the machine."""
-        if self.processes[0].poll() is None and self.rss_gib_max() > 1.25 * self.options.memory_gib:
+        if self.processes[0].poll() is None and self.rss_gib_max() > 1.25 * self.memory_gib:
             raise Failed(f"the API server uses {self.rss_gib_max():.1f} GiB; raise --memory-gib or lower --pods")
 
     def rss_gib_max(self) -> float:
@@ -108,6 +114,16 @@ class ApiServer(System):
         with self.open(path, method, body, accept) as response:
             return bytes(response.read())
 
+    def is_expired(self, path: str, revision: int) -> bool:
+        """Whether a list at exactly this revision fails with 410 Gone."""
+        try:
+            self.read(f"{path}?limit=1&resourceVersion={revision}&resourceVersionMatch=Exact")
+        except urllib.error.HTTPError as error:
+            if error.code == http.HTTPStatus.GONE:
+                return True
+            raise
+        return False
+
     def initializations(self) -> dict[str, str]:
         """The number of times that each resource's watch cache was initialized by a list."""
         pattern = r"^apiserver_watch_cache_initializations_total\{(.*)\} (\S+)$"
@@ -118,18 +134,19 @@ class ApiServer(System):
         variables = [{"name": f"SERVICE_{number:03}_ENDPOINT", "value": f"https://{secrets.token_hex(16)}.svc.cluster.local:8443"}
                      for number in range(VARIABLES)]
         pod = {"metadata": {"name": pod_name(0)}, "spec": {"containers": [{"name": "app", "image": "app:1", "env": variables}]}}
-        self.wait_until(lambda: b'"default"' in self.read("/api/v1/namespaces"), self.log)
         return str(json.loads(self.read(PODS_PATH, "POST", pod))["metadata"]["uid"])
 
-    def list_pods(self) -> tuple[list[str], str]:
+    def list_pods(self, revision: int | None = None) -> tuple[list[str], str]:
         """The names of all pods and the revision of the list. Protobuf keeps the cost of encoding low."""
-        names, token = list[str](), ""
+        names = list[str]()
+        start = "" if revision is None else f"&resourceVersion={revision}&resourceVersionMatch=Exact"
         while True:
-            body = self.read(f"/api/v1/pods?limit={PAGE_PODS}&continue={token}", accept="application/vnd.kubernetes.protobuf")
+            body = self.read(f"/api/v1/pods?limit={PAGE_PODS}{start}", accept="application/vnd.kubernetes.protobuf")
             # Four magic bytes precede a runtime.Unknown, whose second field is the PodList.
             page = next(fields(memoryview(body)[4:], 2))
             names += [text_field(next(fields(pod, 1)), 1) for pod in fields(page, 2)]
             metadata = next(fields(page, 1))
             if not (token := text_field(metadata, 3)):
                 return names, text_field(metadata, 2)
+            start = f"&continue={token}"
             self.check_memory()

@@ -8,12 +8,11 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from applications.kube_apiserver import PODS_PATH, ApiServer, pod_name
+from applications.kube_apiserver import CONFIG_MAPS_PATH, PODS_PATH, ApiServer, pod_name
 from harness.machine import note
 from harness.system import REQUEST_ERRORS, Failed
 
 WRITE_PAUSE_S = 0.02
-CONFIG_MAPS_PATH = "/api/v1/namespaces/default/configmaps"
 SECRETS_PATH = "/api/v1/namespaces/default/secrets"
 
 
