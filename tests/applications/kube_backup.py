@@ -140,8 +140,9 @@ def check_undo(server: ApiServer, moment: Moment) -> None:
 
 
 def check_chain(store: Cluster) -> None:
+    """The API's name for an incremental backup is `changes`."""
     kinds = [backup["kind"] for backup in backups(store)]
-    if len(kinds) < 3 or kinds != ["full", *["incremental"] * (len(kinds) - 1)]:
+    if len(kinds) < 3 or kinds != ["full", *["changes"] * (len(kinds) - 1)]:
         raise Failed(f"the backups are: {', '.join(kinds)}")
 
 
