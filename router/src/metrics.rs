@@ -5,6 +5,8 @@ use metrics::{Counter, Gauge, counter, gauge};
 caucus_metrics::table! {
     /// Failed attempts of requests to data groups, by reason
     ROUTER_RETRIES_TOTAL = describe_counter "caucus_router_retries_total" in Count by "reason";
+    /// Attempts of requests for one key that went to a leader on another node
+    ROUTER_FORWARDED_TOTAL = describe_counter "caucus_router_forwarded_requests_total" in Count;
     /// Operations waiting for a data group
     ROUTER_OPEN_REQUESTS = describe_gauge "caucus_router_open_requests" in Count;
     /// Epoch of the cluster map in use
@@ -23,6 +25,7 @@ caucus_metrics::table! {
 
 /// Handles of the router's metrics.
 pub(crate) struct RouterMetrics {
+    pub(crate) forwarded: Counter,
     pub(crate) open: Gauge,
     pub(crate) epoch: Gauge,
     pub(crate) watches: Gauge,
@@ -34,6 +37,7 @@ pub(crate) struct RouterMetrics {
 impl RouterMetrics {
     pub(crate) fn new() -> RouterMetrics {
         RouterMetrics {
+            forwarded: counter!(ROUTER_FORWARDED_TOTAL),
             open: gauge!(ROUTER_OPEN_REQUESTS),
             epoch: gauge!(ROUTER_MAP_EPOCH),
             watches: gauge!(ROUTER_WATCHES),

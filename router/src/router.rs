@@ -65,7 +65,7 @@ impl std::fmt::Debug for Router {
 
 pub(crate) struct RouterShared {
     pub(crate) options: RouterOptions,
-    links: NodeLinks,
+    pub(crate) links: NodeLinks,
     pub(crate) placement: PlacementClient,
     pub(crate) granted: OracleBatcher,
     pub(crate) near: Near,

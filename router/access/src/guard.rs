@@ -433,6 +433,10 @@ unrestricted! {
     fn map() -> Option<Arc<ClusterMap>>;
     /// The last known leader of a group.
     fn leader(group: GroupId) -> Option<NodeId>;
+    /// The node that serves a key without forwarding, unless it is this one.
+    fn node_hint(key: &[u8]) -> Option<caucus_router::NodeHint>;
+    /// The ID of this node.
+    fn local_node() -> Option<NodeId>;
     /// The last known leader and term of the placement group.
     fn placement_facts() -> PlacementFacts;
     /// The number of revisions that automatic compaction keeps, if new writes alone can make it discard history.

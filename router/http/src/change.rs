@@ -78,5 +78,6 @@ async fn change(call: HttpCall<'_>, path: &str, how: &str) -> Result<Answer, Pro
     let mut answer = reply::json(StatusCode::OK, out);
     reply::set_etag(answer.headers_mut(), record.mod_revision);
     reply::set_revision(answer.headers_mut(), transacted.revision);
+    reply::set_hint(answer.headers_mut(), call.frontend.node_hint(&key));
     Ok(answer)
 }

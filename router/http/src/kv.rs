@@ -164,6 +164,7 @@ async fn get(call: &HttpCall<'_>, path_key: Option<&str>, head: bool) -> Result<
         let read = frontend.get_at(key.clone(), head, at, at_least, deadline);
         read.await?
     };
+    let hint = frontend.node_hint(&key);
     let found = read.record.as_ref().map(|record| record.mod_revision);
     let mut answer = match (condition.judge(found), read.record) {
         (PreconditionResult::Failed, _) => {
@@ -172,6 +173,7 @@ async fn get(call: &HttpCall<'_>, path_key: Option<&str>, head: bool) -> Result<
         (_, None) => {
             let mut missing = Problem::new(Code::KeyNotFound, "no such key").into_response();
             reply::set_revision(missing.headers_mut(), read.revision);
+            reply::set_hint(missing.headers_mut(), hint);
             return Ok(missing);
         }
         (PreconditionResult::NotModified, Some(_)) => reply::empty(StatusCode::NOT_MODIFIED),
@@ -185,6 +187,7 @@ async fn get(call: &HttpCall<'_>, path_key: Option<&str>, head: bool) -> Result<
     let headers = answer.headers_mut();
     reply::set_revision(headers, read.revision);
     reply::set_position(headers, read.position);
+    reply::set_hint(headers, hint);
     if let Some(found) = found {
         reply::set_etag(headers, found);
     }
@@ -240,6 +243,7 @@ async fn put(call: HttpCall<'_>, path_key: Option<&str>) -> Result<Answer, Probl
     };
     let mut answer = reply::json(status, body);
     reply::set_etag(answer.headers_mut(), written.outcome.revision);
+    reply::set_hint(answer.headers_mut(), call.frontend.node_hint(&key));
     reply::set_revision(answer.headers_mut(), written.revision);
     reply::set_position(answer.headers_mut(), written.position);
     Ok(answer)
@@ -307,11 +311,12 @@ async fn delete(call: &HttpCall<'_>, path_key: Option<&str>) -> Result<Answer, P
     let condition = condition::of_write(&call.parts.headers)?;
     let deadline = call.deadline_of(&params)?;
     let name = idempotency::name(call.parts, &[b"delete", &key], &[])?;
-    let delete = delete_of(key, condition);
+    let delete = delete_of(key.clone(), condition);
     let written = call.frontend.write(delete, name, deadline).await?;
     let mut body = Vec::with_capacity(48);
     write_deleted(&mut body, &written.outcome)?;
     let mut answer = reply::json(StatusCode::OK, body);
+    reply::set_hint(answer.headers_mut(), call.frontend.node_hint(&key));
     reply::set_revision(answer.headers_mut(), written.revision);
     reply::set_position(answer.headers_mut(), written.position);
     Ok(answer)

@@ -44,8 +44,10 @@ pub(super) fn operations() -> Vec<Operation> {
     ]
 }
 
-async fn healthz(_: HttpCall<'_>) -> Result<Answer, Problem> {
-    Ok(plain("ok\n".to_owned()))
+async fn healthz(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    let mut answer = plain("ok\n".to_owned());
+    reply::set_node(answer.headers_mut(), call.frontend.local_node());
+    Ok(answer)
 }
 
 async fn metrics(call: HttpCall<'_>) -> Result<Answer, Problem> {

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use caucus_api::shard::Position;
-use caucus_ring::Revision;
+use caucus_ring::{NodeId, Revision};
+use caucus_router::NodeHint;
 use http::header::{CONTENT_TYPE, ETAG, HeaderName};
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use http_body_util::{Either, Full};
@@ -21,6 +22,8 @@ pub(crate) type Body = Either<Full<Bytes>, axum::body::Body>;
 /// The header for the store revision at which the response is valid.
 const REVISION: HeaderName = HeaderName::from_static("caucus-revision");
 const POSITION: HeaderName = HeaderName::from_static("caucus-position");
+const HINT: HeaderName = HeaderName::from_static("caucus-hint");
+const NODE: HeaderName = HeaderName::from_static("caucus-node");
 
 pub(crate) fn json(status: StatusCode, body: Vec<u8>) -> Answer {
     typed(status, HeaderValue::from_static("application/json"), body)
@@ -95,6 +98,24 @@ pub(crate) fn set_position(headers: &mut HeaderMap, position: Option<Position>) 
     // Letters and digits are always a valid header value.
     if let Ok(text) = HeaderValue::try_from(text) {
         headers.insert(POSITION, text);
+    }
+}
+
+/// Names a better node for the request's key, as a structured dictionary.
+pub(crate) fn set_hint(headers: &mut HeaderMap, hint: Option<NodeHint>) {
+    let Some(hint) = hint else { return };
+    let (node, prefix, address) = (hint.node.0, hint.prefix_bytes, hint.address());
+    let split = if hint.is_split { ", split" } else { "" };
+    let text = format!("node={node}, prefix={prefix}, address=\"{address}\"{split}");
+    if let Ok(text) = HeaderValue::try_from(text) {
+        headers.insert(HINT, text);
+    }
+}
+
+/// Names the responding node, so that a client can match hints to its endpoints.
+pub(crate) fn set_node(headers: &mut HeaderMap, node: Option<NodeId>) {
+    if let Some(node) = node {
+        headers.insert(NODE, HeaderValue::from(node.0));
     }
 }
 

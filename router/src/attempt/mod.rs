@@ -206,6 +206,9 @@ impl Router {
         if matches!(body, RequestBody::Write(_)) && at_least == 0 && !table.is_local(node) {
             self.attach_early_grant(&mut request, group);
         }
+        if matches!(target, RouteTarget::Key(_)) && !table.is_local(node) {
+            self.shared.metrics.forwarded.increment(1);
+        }
         let submitted = handle.submit(request);
         let (group, kind) = (group.id(), TrackedKind::of(body));
         let sent = Sent {
