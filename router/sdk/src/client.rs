@@ -67,7 +67,7 @@ impl Client {
 
     /// Returns a key's record in the API's JSON form, or `None` if the key does not exist.
     pub async fn get(&self, key: &str) -> Result<Option<Value>, Error> {
-        let request = Ask::new(Method::GET, path_of(key));
+        let request = Ask::new(Method::GET, path_of(key)).for_key(key);
         let Some(record) = none_if(
             "key_not_found",
             self.endpoints.send_for_json(&request).await,
@@ -82,6 +82,7 @@ impl Client {
     /// Returns a key's value as the exact bytes that were written, or `None` if the key does not exist.
     pub async fn get_bytes(&self, key: &str) -> Result<Option<Bytes>, Error> {
         let request = Ask::new(Method::GET, format!("{}?raw=true", path_of(key)));
+        let request = request.for_key(key);
         none_if("key_not_found", self.endpoints.send(&request).await)
     }
 
@@ -99,7 +100,7 @@ impl Client {
         content_type: &str,
         value: impl Into<Bytes>,
     ) -> Result<u64, Error> {
-        let request = Ask::new(Method::PUT, path_of(key)).body(value);
+        let request = Ask::new(Method::PUT, path_of(key)).for_key(key).body(value);
         let request = request.header(CONTENT_TYPE, content_type).map_err(|bad| {
             Error::Refused(Problem {
                 code: "bad_content_type".to_owned(),
@@ -113,7 +114,8 @@ impl Client {
 
     /// Deletes a key and returns whether it existed.
     pub async fn delete(&self, key: &str) -> Result<bool, Error> {
-        let done = self.once(Ask::new(Method::DELETE, path_of(key))).await?;
+        let request = Ask::new(Method::DELETE, path_of(key)).for_key(key);
+        let done = self.once(request).await?;
         Ok(self.endpoints.field::<u64>(&done, "deleted")? > 0)
     }
 

@@ -1,9 +1,10 @@
 //! The endpoints of a cluster, any of which can serve a request.
 
 mod failover;
+mod hinted;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -13,6 +14,7 @@ use caucus_tls::{ClientFiles, config_without_roots, root_cause};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
+use hyper::http::uri::InvalidUri;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
@@ -25,6 +27,7 @@ use serde_json::value::RawValue;
 use tokio::time::timeout;
 
 use crate::address::{Address, UrlCredentials};
+use crate::hints::{HintPolicy, Hints};
 use crate::liveness::{EndpointLiveness, HttpClient};
 
 /// The maximum response size. Caucus sends no larger response.
@@ -72,6 +75,8 @@ pub struct Ask {
     body: Bytes,
     repeatable: bool,
     wait: Duration,
+    /// The key whose hint the request follows.
+    key: Option<String>,
 }
 
 impl Ask {
@@ -84,6 +89,7 @@ impl Ask {
             body: Bytes::new(),
             repeatable: false,
             wait: Duration::ZERO,
+            key: None,
         }
     }
 
@@ -103,6 +109,11 @@ impl Ask {
     #[must_use]
     pub fn wait(mut self, wait: Duration) -> Ask {
         self.wait = wait;
+        self
+    }
+
+    pub(crate) fn for_key(mut self, key: &str) -> Ask {
+        self.key = Some(key.to_owned());
         self
     }
 
@@ -210,6 +221,7 @@ pub struct Endpoints {
     client: HttpClient,
     bases: Vec<String>,
     liveness: Arc<EndpointLiveness>,
+    hints: Arc<Mutex<Hints>>,
     /// The credentials in the URLs.
     url_user: Option<UrlCredentials>,
     current: AtomicUsize,
@@ -256,6 +268,7 @@ impl Endpoints {
         };
         Ok(Endpoints {
             liveness: Arc::new(EndpointLiveness::new(client.clone(), &bases)),
+            hints: Arc::new(Mutex::new(Hints::new(&bases, HintPolicy::default()))),
             client,
             bases,
             current: AtomicUsize::new(0),
@@ -313,6 +326,7 @@ impl Endpoints {
 
     /// Fails over from endpoint `index` to the next one, unless another request has already done so.
     pub fn leave(&self, index: usize) {
+        self.suspend_hints(index);
         self.switch(index, (index + 1) % self.bases.len());
     }
 
@@ -391,8 +405,11 @@ impl Endpoints {
         }
     }
 
-    /// Sends a request and returns the response with its body unread.
-    async fn begin(&self, index: usize, http_request: &Ask) -> Result<Response<Incoming>, Error> {
+    fn http_request(
+        &self,
+        base: &str,
+        http_request: &Ask,
+    ) -> Result<Request<Full<Bytes>>, InvalidUri> {
         let mut request = Request::new(Full::new(http_request.body.clone()));
         *request.method_mut() = http_request.method.clone();
         *request.headers_mut() = http_request.headers.clone();
@@ -400,15 +417,20 @@ impl Endpoints {
             let headers = request.headers_mut();
             headers.insert(AUTHORIZATION, authorization.clone());
         }
-        let uri = format!("{}{}", self.bases[index], http_request.path).parse();
-        *request.uri_mut() = uri.map_err(|error: hyper::http::uri::InvalidUri| {
-            self.no_answer(index, error.to_string(), true)
-        })?;
+        *request.uri_mut() = format!("{base}{}", http_request.path).parse()?;
+        Ok(request)
+    }
+
+    /// Sends a request and returns the response with its body unread.
+    async fn begin(&self, index: usize, http_request: &Ask) -> Result<Response<Incoming>, Error> {
+        let request = self.http_request(&self.bases[index], http_request);
+        let request = request.map_err(|error| self.no_answer(index, error.to_string(), true))?;
         let answer = self.client.request(request).await.map_err(|error| {
             let unsent = error.is_connect();
             self.no_answer(index, root_cause(&error), unsent)
         })?;
         self.liveness.record(index);
+        self.learn_hint(index, http_request, answer.headers());
         if answer.status().is_success() {
             return Ok(answer);
         }

@@ -22,6 +22,9 @@
 //! writes that carry an idempotency key. A lease's TTL counts from when the keepalive was *sent*, so a guard reports
 //! its loss before another client can acquire the lock, provided that the clocks run at the same rate.
 //!
+//! A request for one key goes directly to the endpoint that leads the key's group, once a response has named that node.
+//! [`Endpoints::with_hints`] disables this, or allows nodes beyond the configured endpoints.
+//!
 //! Endpoints that begin with `https://` use TLS and must present a certificate that the system trusts.
 //! [`Client::with_tls`] sets other CAs and a client certificate.
 //!
@@ -34,6 +37,7 @@ mod address;
 mod client;
 mod election;
 mod endpoints;
+mod hints;
 mod hold;
 mod lease;
 mod lines;
@@ -45,6 +49,7 @@ pub use caucus_tls::{ClientFiles, Identity};
 pub use client::Client;
 pub use election::{Campaign, Leadership};
 pub use endpoints::{Ask, BadEndpoint, BadHeader, Endpoints, Error, Problem, authorization};
+pub use hints::{AddressFilter, HintPolicy, Hints};
 pub use lease::Lease;
 pub use lines::Lines;
 pub use lock::{Lock, LockRequest};

@@ -17,7 +17,7 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use tokio::time::{Instant, sleep, timeout};
 
 /// The time for which a response proves that its endpoint is alive.
-const FRESH: Duration = Duration::from_secs(1);
+pub(crate) const FRESH: Duration = Duration::from_secs(1);
 /// The interval between probes during a long wait.
 const INTERVAL: Duration = Duration::from_secs(3);
 /// The time that an endpoint has to respond before the others are probed.
@@ -26,7 +26,7 @@ const GRACE: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause after a failed probe.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-const PROBE_BYTES_MAX: usize = 4096;
+pub(crate) const PROBE_BYTES_MAX: usize = 4096;
 
 pub(crate) type HttpClient = Client<HttpsConnector<HttpConnector>, Full<Bytes>>;
 

@@ -8,6 +8,7 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 use hyper::Method;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::hinted::HintedAttempt;
 use super::{Ask, Endpoints, Error};
 
 /// The longest wait for a keepalive response before the next endpoint is tried as well.
@@ -25,7 +26,15 @@ impl Endpoints {
     /// Sends a request to the endpoint in use, and fails over to the others in turn if that one is down, frozen or
     /// unreachable. A request that was already sent is repeated only if it is a read or [repeatable](Ask::repeatable).
     pub async fn send(&self, request: &Ask) -> Result<Bytes, Error> {
-        self.send_each(|| request.clone()).await
+        let is_sent = match self.follow_hint(request).await {
+            HintedAttempt::Answered(outcome) => return outcome,
+            HintedAttempt::Unanswered { is_sent } => is_sent,
+        };
+        let mut outcome = self.send_each(|| request.clone()).await;
+        if let Err(Error::NoAnswer { unsent, .. }) = &mut outcome {
+            *unsent &= !is_sent;
+        }
+        outcome
     }
 
     /// Like [`send`](Self::send). `request` is called again after each attempt that an endpoint may still be executing.

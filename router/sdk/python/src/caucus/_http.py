@@ -3,7 +3,7 @@
 import io
 import json
 import ssl
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 import aiohttp
@@ -34,12 +34,16 @@ def _translated(context: str, is_write: bool) -> Iterator[None]:
 class Response:
     """A response whose body has not been read yet."""
 
-    def __init__(self, inner: aiohttp.ClientResponse, endpoint: int, context: str, is_write: bool) -> None:
-        self.endpoint = endpoint
+    def __init__(self, inner: aiohttp.ClientResponse, context: str, is_write: bool) -> None:
+        self.endpoint = 0
+        """The index of the configured endpoint, which the transport sets."""
         self.context = context
         self._inner = inner
         self._is_write = is_write
         self._buffer = bytearray()
+
+    def header(self, name: str) -> str:
+        return self._inner.headers.get(name, "")
 
     def close(self) -> None:
         """Closes the connection, unless it has returned to the pool at the end of the body."""
@@ -134,9 +138,12 @@ class Pool:
             )
         return self._session
 
-    async def begin(self, endpoint: int, request: Request) -> Response:
-        """Sends a request and returns the successful response, or raises the error that the server returned."""
-        context = f"{request} at {self.bases[endpoint]}"
+    async def begin(self, base: str, request: Request, learn: Callable[[str], None] | None = None) -> Response:
+        """Sends a request and returns the successful response, or raises the error that the server returned.
+
+        `learn` receives the node hint of either.
+        """
+        context = f"{request} at {base}"
 
         # aiohttp resends a PUT or a DELETE after a disconnect, and would then report a request that may have been applied
         # as a refused connection. It does not resend after an exception of another type.
@@ -149,14 +156,16 @@ class Pool:
             inner = await self._open_session().request(
                 request.method,
                 # `encoded` disables the normalization of escapes and dot segments.
-                URL(self.bases[endpoint] + request.target(), encoded=True),
+                URL(base + request.target(), encoded=True),
                 # aiohttp warns about large `bytes`, which it would write in one piece.
                 data=body if body is None or len(body) < STREAMED_BYTES_MIN else io.BytesIO(body),
                 headers=self._headers | headers,
                 allow_redirects=False,
                 middlewares=(without_retry,),
             )
-        response = Response(inner, endpoint, context, request.is_write)
+        response = Response(inner, context, request.is_write)
+        if learn and (hint := response.header("Caucus-Hint")):
+            learn(hint)
         if inner.status >= 300:
             raise await response.error()
         return response

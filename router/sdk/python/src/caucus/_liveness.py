@@ -92,7 +92,7 @@ class Liveness:
                 try:
                     with suppress(ServerError):
                         async with asyncio.timeout(PROBE_TIMEOUT):
-                            await (await self._pool.begin(endpoint, Request("GET", "/healthz"))).read()
+                            await (await self._pool.begin(self._pool.bases[endpoint], Request("GET", "/healthz"))).read()
                     self.record(endpoint)
                 except TimeoutError:
                     continue

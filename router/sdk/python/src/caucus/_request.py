@@ -23,6 +23,8 @@ class Request:
     headers: dict[str, str] = field(default_factory=dict)
     wait_until: float | None = None
     """The monotonic time until which the server may block. Each attempt sends the remaining seconds as `wait`."""
+    key: bytes | None = None
+    """The key whose hint the request follows."""
 
     def __str__(self) -> str:
         return f"{self.method} {self.path}"

@@ -5,14 +5,17 @@ import logging
 import random
 import time
 from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
+from functools import partial
 from typing import Any, TypeVar
 
 from caucus._encoding import Fields
+from caucus._hints import REQUEST_TIMEOUT, Hints, Target, number
 from caucus._http import Pool, Response
-from caucus._liveness import Liveness
+from caucus._liveness import FRESH, PROBE_TIMEOUT, Liveness
 from caucus._request import Request
 from caucus._tasks import cancel
-from caucus.errors import CaucusError, LimitError, NotFoundError, RequestTimeoutError, ServerError, TLSError
+from caucus.errors import CaucusError, LimitError, NotFoundError, RequestTimeoutError, ServerError, TLSError, TransportError
 
 T = TypeVar("T")
 log = logging.getLogger("caucus")
@@ -38,13 +41,20 @@ async def _unread(response: Response) -> Response:
     return response
 
 
+def _timed_out(request: Request, base: str, started: float, is_sent: bool) -> RequestTimeoutError:
+    error = RequestTimeoutError(f"{request} at {base} failed: no response in {time.monotonic() - started:.1f} s")
+    error.outcome = "unknown" if is_sent and request.is_write else "not_applied"
+    return error
+
+
 class Transport:
     """Sends requests to the current endpoint, and owns the background tasks of a client."""
 
-    def __init__(self, pool: Pool, timeout: float) -> None:
+    def __init__(self, pool: Pool, timeout: float, hints: Hints) -> None:
         self.pool = pool
         self.timeout = timeout
         self.liveness = Liveness(pool)
+        self._hints = hints
         self._current = 0
         self._slots = asyncio.Semaphore(CONCURRENT_REQUESTS_MAX)
         self._tasks: set[asyncio.Task[None]] = set()
@@ -65,6 +75,7 @@ class Transport:
 
     def leave(self, endpoint: int) -> None:
         """Switches to the next endpoint, unless a concurrent request has already switched."""
+        self._hints.suspend(self._hints.configured[endpoint], time.monotonic())
         if self._current == endpoint:
             self._current = (endpoint + 1) % len(self.pool.bases)
 
@@ -100,19 +111,29 @@ class Transport:
         count = len(self.pool.bases)
         failures, tls_failures, is_unknown = 0, 0, False
         while True:
-            endpoint = self._current
+            endpoint, hinted = self._current, self._hints.route(request.key)
+            if hinted is self._hints.configured[endpoint]:
+                hinted = None
             try:
+                if hinted:
+                    return await self._hinted_attempt(hinted, request, read, deadline - time.monotonic())
                 return await self._attempt(endpoint, request, read, deadline - time.monotonic())
             except CaucusError as error:
                 is_unknown = is_unknown or error.outcome == "unknown"
                 error.outcome = "unknown" if is_unknown else "not_applied"
                 if not error.transient:
                     raise
+                if hinted and (isinstance(error, TransportError) or (isinstance(error, ServerError) and error.status >= 500)):
+                    self._hints.suspend(hinted, time.monotonic())
+                    if time.monotonic() >= deadline:
+                        raise
+                    log.debug("%s; retrying at the current endpoint", error)
+                    continue
                 failures += 1
                 tls_failures = tls_failures + 1 if isinstance(error, TLSError) else 0
                 # A failover must not evade a rate limit, which each node enforces separately.
                 is_limited = isinstance(error, LimitError)
-                if not is_limited:
+                if not (is_limited or hinted):
                     self.leave(endpoint)
                 pause = max(error.retry_after, backoff(failures // count)) if is_limited or failures % count == 0 else 0
                 if tls_failures == count or time.monotonic() + pause + min(_PAUSE_MIN, self.timeout / 10) >= deadline:
@@ -132,17 +153,53 @@ class Transport:
                 if probe and request.is_write and await self.liveness.is_unresponsive(endpoint):
                     raise TimeoutError
                 is_sent = True
-                response = await self.pool.begin(endpoint, request)
+                target = self._hints.configured[endpoint]
+                response = await self.pool.begin(target.base, request, partial(self._learn, target, request))
+                response.endpoint = endpoint
                 self.liveness.record(endpoint)
                 return await read(response)
         except ServerError:
             self.liveness.record(endpoint)
             raise
         except TimeoutError:
-            waited = time.monotonic() - started
-            error = RequestTimeoutError(f"{request} at {self.pool.bases[endpoint]} failed: no response in {waited:.1f} s")
-            error.outcome = "unknown" if is_sent and request.is_write else "not_applied"
-            raise error from None
+            raise _timed_out(request, self.pool.bases[endpoint], started, is_sent) from None
+
+    async def _hinted_attempt(
+        self, target: Target, request: Request, read: Callable[[Response], Awaitable[T]], seconds: float
+    ) -> T:
+        started, is_sent = time.monotonic(), False
+        try:
+            async with asyncio.timeout(min(seconds, REQUEST_TIMEOUT, server_timeout(self.timeout) * 1.25)):
+                # As in `_attempt`, a write goes only to a node that responds.
+                if request.is_write and started - target.responded >= FRESH:
+                    await self._probe(target)
+                is_sent = True
+                response = await self.pool.begin(target.base, request, partial(self._learn, target, request))
+                target.responded = time.monotonic()
+                return await read(response)
+        except TimeoutError:
+            raise _timed_out(request, target.base, started, is_sent) from None
+
+    def _learn(self, source: Target, request: Request, hint: str) -> None:
+        if request.key is not None:
+            for target in self._hints.learn(request.key, hint, source, time.monotonic()):
+                self.spawn(self._identify(target))
+
+    async def _probe(self, target: Target) -> int | None:
+        """Returns the ID of an endpoint's node."""
+        try:
+            response = await self.pool.begin(target.base, Request("GET", "/healthz"))
+        except ServerError as error:
+            raise TransportError(str(error)) from error
+        await response.read()
+        return number(response.header("Caucus-Node"))
+
+    async def _identify(self, target: Target) -> None:
+        node = None
+        with suppress(CaucusError, TimeoutError):
+            async with asyncio.timeout(PROBE_TIMEOUT):
+                node = await self._probe(target)
+        target.node = node
 
     async def hedge(self, request: Request, ttl: float) -> float:
         """Sends a keepalive, and returns the time at which the successful attempt started.

@@ -4,6 +4,7 @@ import math
 from collections.abc import Sequence
 from typing import TypedDict, Unpack
 
+from caucus._hints import HintPolicy, Hints
 from caucus._http import Pool
 from caucus._options import FilePath, authorization, parse_endpoints, tls_context
 from caucus._transport import Transport, server_timeout
@@ -26,6 +27,11 @@ class ClientOptions(TypedDict, total=False):
     cert: FilePath | None
     """The PEM file with the client certificate for mutual TLS."""
     key: FilePath | None
+    hints: HintPolicy
+    """Whether key requests follow node hints to the configured endpoints, which is the default.
+
+    A function of a host and a port allows further addresses, which then receive the credentials.
+    """
 
 
 class AsyncClient(KeyApi, CoordinationApi, AsyncResource):
@@ -41,7 +47,8 @@ class AsyncClient(KeyApi, CoordinationApi, AsyncResource):
         tls = tls_context(options.get("ca"), options.get("cert"), options.get("key"))
         headers = authorization(options.get("user"), options.get("password"), options.get("token"))
         headers["Caucus-Timeout"] = f"{server_timeout(timeout):.3f}"
-        super().__init__(Transport(Pool(parse_endpoints(endpoints, "https" if tls else "http"), headers, tls), timeout))
+        bases = parse_endpoints(endpoints, "https" if tls else "http")
+        super().__init__(Transport(Pool(bases, headers, tls), timeout, Hints(bases, options.get("hints", True))))
         self.config = AsyncConfig(self._transport)
         self.services = AsyncServices(self._transport)
         self.topics = AsyncTopics(self._transport)

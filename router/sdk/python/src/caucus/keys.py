@@ -19,6 +19,8 @@ def key_request(method: str, key: Key, if_revision: int | None = None, **query: 
     request = (
         Request(method, "/v1/kv", query | fields) if "key64" in fields else Request(method, f"/v1/kv/{segment(key)}", query)
     )
+    # A serializable read stays at one node, whose results never go back in time.
+    request.key = None if query.get("consistency") == "serializable" else key_bytes(key)
     if if_revision is not None:
         request.headers |= {"If-Match": f'"{if_revision}"'} if if_revision else {"If-None-Match": "*"}
     return request
@@ -59,7 +61,7 @@ class KeyApi(Api):
 
     async def increment(self, key: str, by: int = 1) -> int:
         """Adds to an integer value atomically and returns the new value. A missing key counts as 0."""
-        request = Request("POST", f"/v1/kv/{segment(key)}/increment", json={"by": by})
+        request = Request("POST", f"/v1/kv/{segment(key)}/increment", json={"by": by}, key=key_bytes(key))
         return int((await self._transport.send(request.once()))["value"])
 
     def items(
