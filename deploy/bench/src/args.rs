@@ -31,6 +31,12 @@ pub struct Args {
     #[arg(long, value_delimiter = ',', required = true)]
     pub(super) endpoints: Vec<String>,
 
+    /// Send each put and get to the endpoint that leads its key's group, as the Rust and Python clients do.
+    ///
+    /// The clients of a thread share one cache of hints and a pool of connections. Requires `--target caucus`.
+    #[arg(long)]
+    pub(super) hints: bool,
+
     /// The TLS options for https endpoints.
     #[command(flatten)]
     pub(super) tls: TlsArgs,
@@ -243,6 +249,7 @@ impl Args {
         }
         self.validate_kubernetes()?;
         self.validate_pods()?;
+        self.validate_hints()?;
         let counts = [
             self.clients,
             self.keys,
@@ -295,6 +302,18 @@ impl Args {
         let threads = self.threads.unwrap_or(cores / 2);
         self.threads = Some(threads.clamp(1, connections));
         Ok(self)
+    }
+
+    fn validate_hints(&self) -> Result<(), Error> {
+        let has_keys = matches!(
+            self.workload,
+            Workload::Put | Workload::Get | Workload::Mixed
+        );
+        if self.hints && !(has_keys && self.target == BenchTarget::Caucus) {
+            let message = "--hints needs --target caucus and the put, get or mixed workload";
+            return Err(Error::Options(message.to_owned()));
+        }
+        Ok(())
     }
 
     /// Checks the options of the Kubernetes workload, which always uses gRPC.
@@ -403,6 +422,8 @@ mod tests {
         assert!(!validate("txn2 --target etcd-grpc --directories 1"));
         assert!(!validate("batch --target etcd-grpc"));
         assert!(validate("put --rate 100"));
+        assert!(validate("mixed --hints"));
+        assert!(!validate("lock --hints") && !validate("get --hints --target etcd-grpc"));
         assert!(!validate("leases --target etcd-grpc --rate 100"));
     }
 

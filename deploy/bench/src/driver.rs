@@ -12,7 +12,7 @@ use tokio::task::{JoinSet, LocalSet};
 use super::args::{Args, BenchTarget};
 use super::error::{Error, RequestFailure};
 use super::etcd_grpc::EtcdGrpc;
-use super::http::HttpConnection;
+use super::http::{HintedConnection, HttpConnection};
 use super::keyspace::Keyspace;
 use super::process::UsageSample;
 use super::tally::Tally;
@@ -101,6 +101,7 @@ impl LoadThread {
         let local = LocalSet::new();
         local.block_on(&runtime, async {
             match self.args.target {
+                BenchTarget::Caucus if self.args.hints => self.load::<HintedConnection>().await,
                 BenchTarget::Caucus | BenchTarget::EtcdJson => self.load::<HttpConnection>().await,
                 BenchTarget::EtcdGrpc => self.load::<EtcdGrpc>().await,
                 BenchTarget::Zookeeper => self.load::<Session>().await,

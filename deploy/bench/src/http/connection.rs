@@ -25,22 +25,18 @@ pub(crate) struct HttpConnection {
     outgoing: Vec<u8>,
     incoming: Vec<u8>,
     target: BenchTarget,
+    /// The headers `Caucus-Hint` and `Caucus-Node` of the last response.
+    hint: Vec<u8>,
+    node: Option<u32>,
 }
 
 impl BenchConnection for HttpConnection {
     async fn open(args: &Args, endpoint: &str) -> Result<Self, RequestFailure> {
         let dial = Dial::new(args, endpoint, "http/1.1")?;
-        let mut host = dial.authority.clone();
-        if let Some(Ok(authorization)) = dial.authorization.as_ref().map(HeaderValue::to_str) {
-            host += &format!("\r\nAuthorization: {authorization}");
-        }
         Ok(HttpConnection {
             stream: Some(dial.connect().await?),
-            dial,
-            host,
-            outgoing: Vec::new(),
-            incoming: Vec::new(),
             target: args.target,
+            ..HttpConnection::closed(dial)
         })
     }
 
@@ -50,9 +46,9 @@ impl BenchConnection for HttpConnection {
             true => etcd_gateway::encode(&self.host, request, &mut self.outgoing),
             false => caucus::encode(&self.host, request, &mut self.outgoing),
         }
-        let mut answer = self.exchange(request, true).await;
+        let mut answer = self.exchange(Some(request), true).await;
         if answer.is_ok() && !self.outgoing.is_empty() {
-            answer = self.exchange(request, false).await;
+            answer = self.exchange(Some(request), false).await;
         }
         if matches!(answer, Err(RequestFailure::Broken(_))) {
             self.stream = None;
@@ -62,12 +58,46 @@ impl BenchConnection for HttpConnection {
 }
 
 impl HttpConnection {
+    /// Creates a connection to Caucus, which the first request opens.
+    pub(super) fn closed(dial: Dial) -> HttpConnection {
+        let mut host = dial.authority.clone();
+        if let Some(Ok(authorization)) = dial.authorization.as_ref().map(HeaderValue::to_str) {
+            host += &format!("\r\nAuthorization: {authorization}");
+        }
+        HttpConnection {
+            stream: None,
+            dial,
+            host,
+            outgoing: Vec::new(),
+            incoming: Vec::new(),
+            target: BenchTarget::Caucus,
+            hint: Vec::new(),
+            node: None,
+        }
+    }
+
+    /// Returns the hint of the last response.
+    pub(super) fn hint(&self) -> Option<&str> {
+        str::from_utf8(&self.hint)
+            .ok()
+            .filter(|hint| !hint.is_empty())
+    }
+
+    /// Probes the server, and returns the ID of its node.
+    pub(super) async fn identify(&mut self) -> Option<u32> {
+        let host = &self.dial.authority;
+        self.outgoing = format!("GET /healthz HTTP/1.1\r\nHost: {host}\r\n\r\n").into_bytes();
+        self.exchange(None, false).await.ok()?;
+        self.node
+    }
+
     /// Sends the outgoing bytes and reads the response. The first exchange of an operation may prepare a follow-up.
     async fn exchange(
         &mut self,
-        request: &Request<'_>,
+        request: Option<&Request<'_>>,
         is_first: bool,
     ) -> Result<(), RequestFailure> {
+        self.hint.clear();
         let stream = match &mut self.stream {
             Some(stream) => stream,
             closed => {
@@ -89,8 +119,10 @@ impl HttpConnection {
                 Ok(Some(response)) => response,
                 Err(malformed) => return Err(RequestFailure::Broken(malformed.0.to_owned())),
             };
-            let judged = judge(request, &response);
-            if let (Ok(()), true, Request::Lock(number)) = (&judged, is_first, request) {
+            let judged = request.map_or(Ok(()), |request| judge(request, &response));
+            self.hint.extend(response.hint.unwrap_or_default());
+            self.node = response.node;
+            if let (Ok(()), true, Some(Request::Lock(number))) = (&judged, is_first, request) {
                 caucus::release(&self.host, *number, &response.body, &mut self.outgoing);
             }
             let (consumed, closes) = (response.consumed, response.closes);

@@ -6,6 +6,8 @@
 mod caucus;
 mod connection;
 mod etcd_gateway;
+mod hinted;
 mod response;
 
 pub(super) use connection::HttpConnection;
+pub(super) use hinted::HintedConnection;

@@ -6,6 +6,7 @@
 use std::borrow::Cow;
 use std::mem::MaybeUninit;
 
+use caucus_sdk::Hints;
 use httparse::{EMPTY_HEADER, ParserConfig, Status};
 
 /// The maximum size of the response headers. Longer headers count as malformed.
@@ -25,6 +26,10 @@ pub(super) struct Response<'a> {
     pub(super) consumed: usize,
     /// Whether the server closes the connection after this response.
     pub(super) closes: bool,
+    /// The value of `Caucus-Hint`.
+    pub(super) hint: Option<&'a [u8]>,
+    /// The value of `Caucus-Node`.
+    pub(super) node: Option<u32>,
 }
 
 /// The error for bytes that are not a valid HTTP/1.1 response.
@@ -66,13 +71,17 @@ pub(super) fn parse(buffer: &[u8]) -> Result<Option<Response<'_>>, Malformed> {
         body,
         consumed: head_bytes + length,
         closes: head.closes,
+        hint: head.hint,
+        node: head.node,
     }))
 }
 
-struct ParsedHead {
+struct ParsedHead<'a> {
     status: u16,
     framing: Framing,
     closes: bool,
+    hint: Option<&'a [u8]>,
+    node: Option<u32>,
 }
 
 enum Framing {
@@ -80,12 +89,12 @@ enum Framing {
     Chunked,
 }
 
-fn parse_head(head: &httparse::Response<'_, '_>) -> Result<ParsedHead, Malformed> {
+fn parse_head<'a>(head: &httparse::Response<'_, 'a>) -> Result<ParsedHead<'a>, Malformed> {
     let (Some(1), Some(status)) = (head.version, head.code) else {
         return Err(httparse::Error::Version.into());
     };
     let mut framing = None;
-    let mut closes = false;
+    let (mut closes, mut hint, mut node) = (false, None, None);
     for header in head.headers.iter() {
         let (name, value) = (header.name.as_bytes(), header.value);
         if name.eq_ignore_ascii_case(b"content-length") {
@@ -99,6 +108,10 @@ fn parse_head(head: &httparse::Response<'_, '_>) -> Result<ParsedHead, Malformed
             }
         } else if name.eq_ignore_ascii_case(b"connection") {
             closes = value.eq_ignore_ascii_case(b"close");
+        } else if name.eq_ignore_ascii_case(Hints::HINT_HEADER.as_bytes()) {
+            hint = Some(value);
+        } else if name.eq_ignore_ascii_case(Hints::NODE_HEADER.as_bytes()) {
+            node = parse_number(value).and_then(|node| node.try_into().ok());
         }
     }
     let framing = match (status, framing) {
@@ -114,6 +127,8 @@ fn parse_head(head: &httparse::Response<'_, '_>) -> Result<ParsedHead, Malformed
         status,
         framing,
         closes,
+        hint,
+        node,
     })
 }
 
@@ -172,6 +187,8 @@ mod tests {
             body: body.into(),
             consumed: bytes.len(),
             closes,
+            hint: None,
+            node: None,
         };
         assert_eq!(parse(bytes), Ok(Some(expected)));
         for end in 0..bytes.len() {
