@@ -5,11 +5,11 @@ import html
 import math
 from collections.abc import Sequence
 
-GREY, BLUE, ORANGE = "#767d86", "#2f7de1", "#c8620c"
+GREY, BLUE, ORANGE, GREEN, PURPLE = "#767d86", "#2f7de1", "#c8620c", "#23934a", "#a05bd6"
 PANEL_WIDTH, HEIGHT = 380, 320
 # The edges of the plot area within a panel.
 LEFT, RIGHT, TOP, BOTTOM = 68, 356, 56, 242
-LEGEND_STEP = 130
+LEGEND_STEP = 148
 
 
 @dataclasses.dataclass
