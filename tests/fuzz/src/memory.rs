@@ -1,4 +1,5 @@
-//! The allocator of every test binary that uses this crate. It measures the peak memory of the case on the current thread.
+//! The allocator of every test binary that uses this crate. It measures the peak memory of the case on the current thread,
+//! and the total that the thread allocates.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -16,6 +17,14 @@ struct CaseMemory {
 
 thread_local! {
     static CASE: Cell<Option<CaseMemory>> = const { Cell::new(None) };
+    static ALLOCATED_BYTES: Cell<usize> = const { Cell::new(0) };
+}
+
+/// Returns the bytes that `work` allocates on the current thread. A reallocation counts with its growth.
+pub fn allocated_bytes(work: impl FnOnce()) -> usize {
+    let before = ALLOCATED_BYTES.get();
+    work();
+    ALLOCATED_BYTES.get().wrapping_sub(before)
 }
 
 pub(crate) fn begin(seed: Option<u64>, bytes_max: usize) {
@@ -34,6 +43,8 @@ pub(crate) fn end() -> usize {
 }
 
 fn count(freed: usize, allocated: usize) {
+    let growth = allocated.saturating_sub(freed);
+    ALLOCATED_BYTES.set(ALLOCATED_BYTES.get().wrapping_add(growth));
     let Some(mut case) = CASE.take() else { return };
     let change = allocated.cast_signed() - freed.cast_signed();
     case.bytes = case.bytes.saturating_add(change);
