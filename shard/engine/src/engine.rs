@@ -123,6 +123,9 @@ pub trait Engine: Reader + Send + Sync + 'static {
     /// cheap and idempotent. The setting lasts until the engine is closed; existing blob files are always readable.
     fn enable_blob_files(&self) {}
 
+    /// Compresses new blob files until the engine closes, because the state has large records that are not compressed.
+    fn compress_blob_files(&self) {}
+
     /// Returns whether there is space for user writes. The call is cheap: the file system is queried at most every 100
     /// ms.
     fn space(&self) -> SpaceState;
@@ -155,7 +158,7 @@ pub struct Stats {
     pub table_readers_bytes: u64,
     /// The bytes that compaction still has to rewrite.
     pub pending_compaction_bytes: u64,
-    /// The number of level 0 files. A high number slows down reads and eventually writes.
+    /// The number of level 0 files of the state. A high number slows down reads and eventually writes.
     pub level0_files: u64,
     /// The number of flushes and compactions in progress.
     pub background_jobs: u64,

@@ -114,7 +114,7 @@ fn promptly_purged_entries_never_reach_a_table() {
     };
     let engine = RocksEngine::open(directory.path(), options).expect("open");
     let mut written = 0;
-    while engine.stats().level0_files == 0 {
+    while engine.stats().disk_bytes == 0 {
         put(&engine, Space::Log, written..written + 8, 16 * KIB);
         written += 8;
         // Purge often, because the capacity of a memtable depends on the number of CPUs.
@@ -125,12 +125,9 @@ fn promptly_purged_entries_never_reach_a_table() {
         }
         assert!(written < 10_000, "the memtable was never flushed");
     }
-    let (stats, all) = (engine.stats(), u64::from(written) * 16 * KIB as u64);
-    let (bytes, files) = (stats.disk_bytes, stats.level0_files);
-    assert!(
-        bytes < all / 2,
-        "{bytes} of {all} bytes are in {files} tables"
-    );
+    let all = u64::from(written) * 16 * KIB as u64;
+    let bytes = engine.stats().disk_bytes;
+    assert!(bytes < all / 2, "{bytes} of {all} bytes are in tables");
 }
 
 /// Such a scan sends a snapshot to another node.
@@ -257,6 +254,27 @@ fn blob_files_hold_large_state_records_once_enabled() {
     assert_eq!(lengths.sum::<u64>(), live, "no garbage is left");
     let read = engine.get(Space::State, &key(50)).expect("read");
     assert_eq!(read.as_deref(), Some(&value(50, 3000)[..]));
+}
+
+#[test]
+fn blob_files_are_compressed_only_on_request() {
+    let directory = tempfile::tempdir().expect("directory");
+    let engine = RocksEngine::open(directory.path(), Options::default()).expect("open");
+    let added_bytes = |number| {
+        let (before, mut batch) = (engine.stats().blob_bytes, WriteBatch::new());
+        batch.put(Space::State, key(number), vec![7; MIB]);
+        engine.write(batch).expect("write");
+        engine.flush().expect("flush");
+        engine.stats().blob_bytes - before
+    };
+    engine.enable_blob_files();
+    assert!(added_bytes(0) > MIB as u64);
+    engine.compress_blob_files();
+    assert!((1..MIB as u64 / 10).contains(&added_bytes(1)));
+    for number in 0..2 {
+        let read = engine.get(Space::State, &key(number)).expect("read");
+        assert_eq!(read.as_deref(), Some(&vec![7; MIB][..]));
+    }
 }
 
 #[test]

@@ -31,10 +31,24 @@ const HEADER_START: [u8; 13] = [0x37, 0x8f, 0x24, 0, 1, 0, 0, 0, 2, 0, 0, 0, 0];
 /// The dynamic blob settings of a store.
 #[derive(Default)]
 pub(super) struct BlobSettings {
-    is_requested: AtomicBool,
-    is_enabled: AtomicBool,
+    pub(super) files: OptionRequest,
+    pub(super) compression: OptionRequest,
     /// Held while garbage collection is on.
     collection: Mutex<()>,
+}
+
+/// An option that stays on from its first request until the engine closes.
+#[derive(Default)]
+pub(super) struct OptionRequest {
+    is_requested: AtomicBool,
+    is_applied: AtomicBool,
+}
+
+impl OptionRequest {
+    /// Requests the option. Returns whether this is the first request.
+    pub(super) fn request(&self) -> bool {
+        !self.is_requested.load(SeqCst) && !self.is_requested.swap(true, SeqCst)
+    }
 }
 
 /// A blob file that the manifest lists.
@@ -53,20 +67,22 @@ pub(super) struct Collection<'a> {
 }
 
 impl RocksStore {
-    /// Requests blob files. Returns whether this is the first request.
-    pub(super) fn request_blob_files(&self) -> bool {
-        let is_requested = &self.blobs.is_requested;
-        !is_requested.load(SeqCst) && !is_requested.swap(true, SeqCst)
-    }
-
-    /// Applies a pending request. Blocks while RocksDB writes its options file; the next call retries a failure.
+    /// Applies the pending requests. Blocks while RocksDB writes its options file; the next call retries a failure.
     pub(super) fn apply_blob_request(&self) {
-        if !self.blobs.is_requested.load(SeqCst) || self.blobs.is_enabled.load(SeqCst) {
-            return;
-        }
-        match self.set_state_options(&[("enable_blob_files", "true")]) {
-            Ok(()) => self.blobs.is_enabled.store(true, SeqCst),
-            Err(error) => tracing::warn!(%error, "cannot enable blob files; retrying"),
+        for (request, option) in [
+            (
+                &self.blobs.compression,
+                ("blob_compression_type", "kLZ4Compression"),
+            ),
+            (&self.blobs.files, ("enable_blob_files", "true")),
+        ] {
+            if !request.is_requested.load(SeqCst) || request.is_applied.load(SeqCst) {
+                continue;
+            }
+            match self.set_state_options(&[option]) {
+                Ok(()) => request.is_applied.store(true, SeqCst),
+                Err(error) => tracing::warn!(%error, "cannot configure blob files; retrying"),
+            }
         }
     }
 
@@ -134,7 +150,7 @@ impl RocksStore {
         }
         // Garbage collection would otherwise move the records back into tables.
         if !files.is_empty() {
-            self.request_blob_files();
+            self.blobs.files.request();
             self.apply_blob_request();
         }
         Ok(())

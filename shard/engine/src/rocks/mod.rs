@@ -142,7 +142,13 @@ impl Engine for RocksEngine {
     }
 
     fn enable_blob_files(&self) {
-        if self.store.request_blob_files() {
+        if self.store.blobs.files.request() {
+            self.keeper.wake();
+        }
+    }
+
+    fn compress_blob_files(&self) {
+        if self.store.blobs.compression.request() {
             self.keeper.wake();
         }
     }

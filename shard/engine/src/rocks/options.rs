@@ -66,6 +66,13 @@ const CACHE_PART_BITS_MAX: u32 = 6;
 /// The smallest record in a blob file. Records with an inline value, which is below 1 KiB, stay in the tables.
 const BLOB_BYTES_MIN: u64 = 1280;
 
+/// RocksDB compacts the log at this many tables in level 0, or at `level_bytes`, times a factor.
+const LOG_TABLES: u64 = 4;
+/// The maximum of that factor.
+const LOG_FACTOR_MAX: u64 = 6;
+/// The factor grows only while level 0 of the log stays within this fraction of the file system.
+const LOG_DISK_DIVISOR: u64 = 32;
+
 /// The file system size below which all sizes are scaled down.
 const SMALL_DISK_BYTES: u64 = 1 << 30;
 /// The smallest useful buffer size.
@@ -152,9 +159,10 @@ impl Options {
     /// deleted in ranges. There is no Bloom filter, because every lookup is for an existing entry.
     ///
     /// Many entries never reach a table, because a flush omits entries deleted while the memtable was filling; this
-    /// family therefore has larger memtables. Flushed entries are deleted soon, so they are not compressed, and
-    /// compaction waits until many files are obsolete.
-    pub(super) fn log(&self, cache: &Cache) -> rocksdb::Options {
+    /// family therefore has larger memtables. Flushed entries are deleted soon, so they are not compressed. Every
+    /// compaction rewrites all entries that the logs retain, so it waits until most tables are obsolete, as far as a
+    /// file system of `total` bytes allows.
+    pub(super) fn log(&self, cache: &Cache, total: u64) -> rocksdb::Options {
         let mut cf = self.family();
         let mut table = Self::table(cache);
         table.set_block_size(32 * KIB);
@@ -162,7 +170,13 @@ impl Options {
         // Merging two memtables per flush would have the same effect, but an awaited flush might then never start.
         cf.set_write_buffer_size(2 * self.write_buffer_bytes);
         cf.set_max_write_buffer_number(2);
-        cf.set_level_zero_file_num_compaction_trigger(8);
+        let factor = (total / LOG_DISK_DIVISOR / self.level_bytes).clamp(1, LOG_FACTOR_MAX);
+        let tables = (LOG_TABLES * factor.max(2)) as i32;
+        cf.set_max_bytes_for_level_base(factor * self.level_bytes);
+        cf.set_level_zero_file_num_compaction_trigger(tables);
+        // These limits grow with the trigger, from the defaults of 20 and 36.
+        cf.set_level_zero_slowdown_writes_trigger(tables * 5 / 2);
+        cf.set_level_zero_stop_writes_trigger(tables * 9 / 2);
         cf.set_compression_type(DBCompressionType::None);
         cf
     }
@@ -180,7 +194,8 @@ impl Options {
         // These settings take effect when blob files are enabled; see `blobs`.
         cf.set_min_blob_size(BLOB_BYTES_MIN);
         cf.set_blob_file_size(2 * self.table_bytes);
-        cf.set_blob_compression_type(DBCompressionType::Lz4);
+        // Large values are compressed before they reach the log.
+        cf.set_blob_compression_type(DBCompressionType::None);
         cf
     }
 
@@ -233,6 +248,34 @@ mod tests {
         };
         assert_eq!(none.fitted(0).reserve_bytes, 0);
     }
+
+    /// Returns the number of flushes of half of `level_bytes` after which the log is due for a compaction.
+    fn flushes_until_log_compaction(total: u64) -> usize {
+        let options = Options {
+            level_bytes: 128 * KIB as u64,
+            ..Options::default()
+        };
+        let mut log = options.log(&options.cache(), total);
+        log.create_if_missing(true);
+        log.set_disable_auto_compactions(true);
+        let directory = tempfile::tempdir().expect("directory");
+        let db = DB::open(&log, directory.path()).expect("open");
+        let is_due = |number: &usize| {
+            db.put(number.to_be_bytes(), vec![7; 64 * KIB])
+                .expect("put");
+            db.flush().expect("flush");
+            let pending = db.property_int_value(rocksdb::properties::COMPACTION_PENDING);
+            pending.expect("a number") == Some(1)
+        };
+        (1..100).find(is_due).expect("a compaction is due")
+    }
+
+    #[test]
+    fn the_log_is_compacted_less_often_on_a_large_disk() {
+        assert_eq!(flushes_until_log_compaction(4 * MIB as u64), 2);
+        assert_eq!(flushes_until_log_compaction(1 << 40), 12);
+    }
+
     /// Returns the end offset of batch `number` in a WAL file. Each fragment has a header with its length and type,
     /// followed by the data, and a batch may span several fragments.
     fn end_of_batch(log: &[u8], number: usize) -> usize {

@@ -80,8 +80,8 @@ impl RocksStore {
         database.create_if_missing(is_new);
         database.create_missing_column_families(is_new);
         let families = [
-            ColumnFamilyDescriptor::new(DEFAULT, options.log(&cache)),
-            ColumnFamilyDescriptor::new(LOG, options.log(&cache)),
+            ColumnFamilyDescriptor::new(DEFAULT, options.log(&cache, total)),
+            ColumnFamilyDescriptor::new(LOG, options.log(&cache, total)),
             ColumnFamilyDescriptor::new(STATE, options.state(&cache)),
         ];
         let directory = format::database(path);
@@ -402,13 +402,13 @@ impl RocksStore {
 
     pub(super) fn stats(&self, stats: &mut Stats) {
         let level0 = properties::num_files_at_level(0);
+        stats.level0_files = self.number(Space::State, level0.as_c_str());
         for space in Space::ALL {
             let number = |property: &CStr| self.number(space, property);
             stats.memtable_bytes += number(properties::CUR_SIZE_ALL_MEM_TABLES.as_c_str());
             stats.pending_compaction_bytes +=
                 number(properties::ESTIMATE_PENDING_COMPACTION_BYTES.as_c_str());
             stats.table_readers_bytes += number(properties::ESTIMATE_TABLE_READERS_MEM.as_c_str());
-            stats.level0_files += number(level0.as_c_str());
             stats.disk_bytes += number(properties::TOTAL_SST_FILES_SIZE.as_c_str());
             // These properties are database-wide, whichever family is queried.
             stats.background_errors = number(properties::BACKGROUND_ERRORS.as_c_str());

@@ -112,6 +112,10 @@ impl Engine for Monitored<dyn Engine> {
         self.inner.compact()
     }
 
+    fn compress_blob_files(&self) {
+        self.inner.compress_blob_files();
+    }
+
     fn enable_blob_files(&self) {
         self.inner.enable_blob_files();
     }

@@ -128,6 +128,11 @@ impl Txn {
         self.view.engine().enable_blob_files();
     }
 
+    /// Calls [`Engine::compress_blob_files`](caucus_engine::Engine::compress_blob_files).
+    pub fn compress_blob_files(&self) {
+        self.view.engine().compress_blob_files();
+    }
+
     /// Converts the changes into a batch with the last value of each key.
     pub fn into_batch(self) -> WriteBatch {
         let mut batch = WriteBatch::with_capacity(self.changes.len() + 1);

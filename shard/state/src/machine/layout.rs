@@ -100,6 +100,8 @@ impl GroupState {
         self.published.set_separates_values(true);
         txn.enable_blob_files();
         for (at, inline) in large_inline_records(txn, &range)? {
+            // Compactions move the records that are still inline to blob files, and those records are not packed.
+            txn.compress_blob_files();
             if let Some((vnode, key)) = keys::parse_current(storage, &at) {
                 txn.frees(inline.len() as u64);
                 let key = at.slice_ref(key);
