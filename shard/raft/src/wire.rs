@@ -5,7 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use caucus_engine::record::encode_record;
 use prost::Message;
+use prost::encoding::{WireType, encode_key, encode_varint};
 
 use crate::types::{
     self, EntryPayload, LeaderId, Member, Payload, SnapshotMeta, StoredMembership, committed,
@@ -56,6 +58,22 @@ pub(crate) struct WireEntry {
     pub(crate) command: Option<Bytes>,
     #[prost(message, optional, tag = "3")]
     pub(crate) membership: Option<Membership>,
+}
+
+/// The field number of [`WireEntry::command`].
+const COMMAND_TAG: u32 = 2;
+
+/// Frames an entry as a log record, and returns it with its chain value. The command is copied only once.
+pub(crate) fn log_record(entry: &types::Entry, prev_chain: u64) -> (Bytes, u64) {
+    let mut entry = WireEntry::from(entry);
+    // An entry with a command has no membership, so the command is its last field.
+    let command = entry.command.take();
+    let mut prefix = entry.encode_to_vec();
+    if let Some(command) = &command {
+        encode_key(COMMAND_TAG, WireType::LengthDelimited, &mut prefix);
+        encode_varint(command.len() as u64, &mut prefix);
+    }
+    encode_record(prev_chain, &[&prefix, &command.unwrap_or_default()])
 }
 
 /// The applied position of a state, which is stored with that state.
@@ -440,6 +458,18 @@ mod tests {
             let bytes = WireEntry::from(&entry).encode_to_vec();
             let back: types::Entry = WireEntry::decode(&bytes[..]).unwrap().into();
             assert_eq!(back, entry);
+            assert_eq!(log_record(&entry, 7), encode_record(7, &[&bytes]));
         }
+    }
+
+    #[test]
+    fn a_log_record_copies_its_command_once() {
+        const COMMAND_BYTES: usize = 1 << 20;
+        let entry = types::Entry {
+            log_id: LogId { term: 1, index: 5 }.into(),
+            payload: EntryPayload::Normal(Payload(vec![7; COMMAND_BYTES].into())),
+        };
+        let bytes = caucus_fuzz::allocated_bytes(|| _ = log_record(&entry, 7));
+        assert_eq!(bytes / COMMAND_BYTES, 1);
     }
 }

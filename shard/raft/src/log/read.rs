@@ -69,7 +69,7 @@ pub(super) fn load(place: &LogPlace, engine: &dyn Engine) -> Result<Inner, OpenE
         inner.last_chain = record.chain;
         inner.bytes.add(index, bytes as u64);
         inner.tail.push(entry, record.chain, bytes);
-        inner.tail.shrink(index);
+        inner.tail.set_written(Some(index));
     }
     // Recovered data was read from disk, so it is durable.
     inner.durable = Durable {

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock};
 
 use bytes::Bytes;
-use caucus_engine::record::{CHAIN_START, encode_record};
+use caucus_engine::record::CHAIN_START;
 use caucus_engine::{Engine, Space, SpaceState, WriteBatch, keys};
 use caucus_planted as planted;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
@@ -212,6 +212,7 @@ impl Log {
     /// Records that the state includes all changes up to `index`.
     pub(crate) fn set_applied(&self, index: u64) {
         self.applied.store(index, Ordering::Relaxed);
+        self.lock().tail.set_applied(index);
     }
 
     /// Returns the last index whose changes are visible to readers.
@@ -248,7 +249,7 @@ impl Log {
             *written = (index + 1).max(*written);
             rises
         });
-        self.lock().tail.shrink(index);
+        self.lock().tail.set_written(Some(index));
     }
 
     /// Records that `last` is durable. `truncations` is the truncation count at the time of the append: an entry that
@@ -351,8 +352,7 @@ impl Log {
         let mut batch = WriteBatch::new();
         for entry in entries {
             let id = wire::LogId::from(entry.log_id);
-            let encoded = wire::WireEntry::from(&entry).encode_to_vec();
-            let (record, chain) = encode_record(inner.last_chain, &[&encoded]);
+            let (record, chain) = wire::log_record(&entry, inner.last_chain);
             let bytes = record.len();
             batch.put(
                 Space::Log,
@@ -414,6 +414,8 @@ impl Log {
         self.queue(batch).await?.await?;
         self.written
             .send_modify(|written| *written = from.min(*written));
+        // The entries that replace the truncated ones must stay cached until they are written.
+        self.lock().tail.set_written(kept.map(|kept| kept.index));
         Ok(())
     }
 

@@ -4,12 +4,20 @@ use std::collections::VecDeque;
 
 use crate::types::Entry;
 
+/// Entries that are not applied yet may fill this multiple of the limit. Under load, a few entries of large values
+/// exceed the limit, and each would otherwise be read back from the engine.
+const UNAPPLIED_FACTOR: usize = 8;
+
 /// A run of consecutive entries that ends with the last entry of the log. Performs no I/O.
 #[derive(Debug)]
 pub(crate) struct Tail {
     entries: VecDeque<Cached>,
     bytes: usize,
     bytes_max: usize,
+    /// The last index that is in the engine.
+    written: Option<u64>,
+    /// The last index whose changes are in the state.
+    applied: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -25,6 +33,8 @@ impl Tail {
             entries: VecDeque::new(),
             bytes: 0,
             bytes_max,
+            written: None,
+            applied: None,
         }
     }
 
@@ -42,10 +52,29 @@ impl Tail {
         });
     }
 
+    pub(crate) fn set_written(&mut self, index: Option<u64>) {
+        self.written = index;
+        self.shrink();
+    }
+
+    pub(crate) fn set_applied(&mut self, index: u64) {
+        self.applied = Some(index);
+        self.shrink();
+    }
+
+    /// The size above which the entry at `index` is evicted.
+    fn limit_for(&self, index: u64) -> usize {
+        match Some(index) <= self.applied {
+            true => self.bytes_max,
+            false => self.bytes_max.saturating_mul(UNAPPLIED_FACTOR),
+        }
+    }
+
     /// Evicts the oldest entries while over the limit, but never an unwritten one.
-    pub(crate) fn shrink(&mut self, written: u64) {
-        while self.bytes > self.bytes_max
-            && self.first().is_some_and(|first| first <= written)
+    fn shrink(&mut self) {
+        while let Some(first) = self.first()
+            && self.bytes > self.limit_for(first)
+            && Some(first) <= self.written
             && let Some(old) = self.entries.pop_front()
         {
             self.bytes -= old.bytes;
@@ -139,10 +168,23 @@ mod tests {
     #[test]
     fn unwritten_entries_are_not_evicted() {
         let mut tail = tail(1..11, 300);
-        tail.shrink(4);
+        tail.set_applied(100);
+        assert_eq!(tail.first(), Some(1));
+        tail.set_written(Some(4));
         assert_eq!(tail.first(), Some(5));
-        tail.shrink(100);
+        tail.set_written(Some(100));
         assert_eq!(tail.first(), Some(8));
+    }
+
+    #[test]
+    fn unapplied_entries_are_kept_up_to_a_larger_limit() {
+        let mut tail = tail(1..21, 200);
+        tail.set_written(Some(20));
+        assert_eq!(tail.bytes, 200 * UNAPPLIED_FACTOR);
+        tail.set_applied(10);
+        assert_eq!(tail.first(), Some(11));
+        tail.set_applied(20);
+        assert_eq!(tail.first(), Some(19));
     }
 
     #[test]
