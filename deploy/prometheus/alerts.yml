@@ -57,6 +57,22 @@ groups:
         annotations:
           summary: "Scheduled backups are failing"
           runbook_url: docs/operate/monitoring.md#caucusbackupfails
+      - alert: CaucusHoldsOverridden
+        expr: max by (job) (caucus_cluster_problems{job="caucus",kind="holds_overridden"}) == 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A nearly full disk overrides history holds"
+          runbook_url: docs/operate/monitoring.md#caucusholdsoverridden
+      - alert: CaucusHoldLost
+        expr: sum by (job) (increase(caucus_history_holds_lost_total{job="caucus"}[30m])) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A history hold has expired or is broken"
+          runbook_url: docs/operate/monitoring.md#caucusholdlost
       - alert: CaucusNodeDown
         expr: up{job="caucus"} == 0
         for: 30s

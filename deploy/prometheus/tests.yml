@@ -545,6 +545,40 @@ tests:
             exp_annotations:
               summary: "Scheduled backups are failing"
               runbook_url: docs/operate/monitoring.md#caucusbackupfails
+  - interval: 15s
+    input_series:
+      - series: 'caucus_cluster_problems{job="caucus",kind="holds_overridden",instance="a:1"}'
+        values: "0x60 1x60"
+    alert_rule_test:
+      - eval_time: 14m
+        alertname: CaucusHoldsOverridden
+        exp_alerts: []
+      - eval_time: 29m
+        alertname: CaucusHoldsOverridden
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: caucus
+            exp_annotations:
+              summary: "A nearly full disk overrides history holds"
+              runbook_url: docs/operate/monitoring.md#caucusholdsoverridden
+  - interval: 15s
+    input_series:
+      - series: 'caucus_history_holds_lost_total{job="caucus",instance="a:1"}'
+        values: "0x60 1x60"
+    alert_rule_test:
+      - eval_time: 14m
+        alertname: CaucusHoldLost
+        exp_alerts: []
+      - eval_time: 29m
+        alertname: CaucusHoldLost
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: caucus
+            exp_annotations:
+              summary: "A history hold has expired or is broken"
+              runbook_url: docs/operate/monitoring.md#caucusholdlost
   # gRPC fails with HTTP status 200.
   - interval: 15s
     input_series:

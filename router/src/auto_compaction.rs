@@ -1,20 +1,27 @@
 //! Automatic compaction, and the samples of revisions that compaction by age needs.
 //!
-//! As in etcd, it is disabled unless a limit is set. Only the node that leads the placement group compacts. The other
-//! nodes sample revisions too, so that the next leader knows their age.
+//! The *collector* runs on the node that leads the placement group. It removes history up to the retention limit or, without
+//! one, up to the floor, as far as the holds allow (protocols.md §20). The other nodes sample revisions too, so that the next
+//! leader knows their age.
 //!
 //! A recovery needs the history of all groups since the loss of a quorum. Compaction therefore pauses while a group is
-//! unavailable, and for some hours after a group recovery.
+//! unavailable, and for some hours after a group recovery. A nearly full disk overrides these pauses too.
+
+mod hold_tracker;
 
 use std::collections::BTreeSet;
 use std::sync::MutexGuard;
 use std::time::Duration;
 
-use caucus_ring::{NodeId, Revision};
+use caucus_api::health::View;
+use caucus_api::holds::{HistoryHolds, HoldCommand, HoldReport};
+use caucus_planted as planted;
+use caucus_ring::Revision;
 use futures::future::BoxFuture;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
 
+use self::hold_tracker::HoldTracker;
 use crate::retention::{AutoCompaction, Retention};
 use crate::timeline::AgeLookup;
 use crate::{Error, Reason, Router};
@@ -27,14 +34,27 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const PAUSE_AFTER_RECOVERY: Duration = Duration::from_secs(4 * 3600);
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const COLLECT_INTERVAL: Duration = Duration::from_secs(1);
+const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// The maximum number of reports that wait for their reader.
+const REPORTS_MAX: usize = 64;
+
+/// The state of the collector during one leadership.
+#[derive(Default)]
+struct CollectorTerm {
+    tracker: HoldTracker,
+    /// The revision up to which all groups have removed their history.
+    done: u64,
+    disks_checked: Option<Instant>,
+}
 
 impl Router {
-    /// Compacts according to `keeps` while this node leads the placement group. A change of `lost_nodes` signals a group
-    /// recovery. Runs until the future is dropped.
+    /// Compacts according to `keeps` and the holds. `as_leader` returns the holds while this node leads the placement group.
+    /// A change of `lost_nodes` signals a group recovery. Runs until the future is dropped.
     pub fn compact_by(
         self,
         keeps: Retention,
-        own: NodeId,
+        as_leader: impl Fn() -> Option<HistoryHolds> + Send + 'static,
         mut lost_nodes: watch::Receiver<BTreeSet<u32>>,
     ) -> BoxFuture<'static, ()> {
         self.auto_compaction().keeps = keeps;
@@ -45,7 +65,11 @@ impl Router {
                         Some(Instant::now() + PAUSE_AFTER_RECOVERY);
                 }
             };
-            tokio::join!(pause_after_recoveries, self.compact_all(keeps, own));
+            tokio::join!(
+                pause_after_recoveries,
+                self.follow_retention(keeps),
+                self.collect(as_leader)
+            );
         })
     }
 
@@ -59,43 +83,158 @@ impl Router {
         state.expect("the mutex is not poisoned")
     }
 
-    async fn compact_all(&self, keeps: Retention, own: NodeId) {
-        let mut done = Revision(0);
+    /// Returns the reports of this node's collector. A second call ends the first stream.
+    pub fn hold_reports(&self) -> mpsc::Receiver<HoldReport> {
+        let (sender, receiver) = mpsc::channel(REPORTS_MAX);
+        self.auto_compaction().reports = Some(sender);
+        receiver
+    }
+
+    async fn follow_retention(&self, keeps: Retention) {
+        if !keeps.is_on() {
+            return;
+        }
         loop {
             sleep(keeps.turn()).await;
-            let deadline = Instant::now() + LIMIT;
-            let Ok(newest) = self.granted(deadline).await else {
-                continue;
-            };
-            let due = keeps.due(&self.shared.granted.timeline, Instant::now(), newest);
-            let Some(due) = due.filter(|due| *due > done) else {
-                continue;
-            };
-            if self.placement_facts().leader != u64::from(own.0) {
-                continue;
+            if let Ok(newest) = self.granted(Instant::now() + LIMIT).await {
+                let due = keeps.due(&self.shared.granted.timeline, Instant::now(), newest);
+                self.auto_compaction().due = due.unwrap_or_default();
             }
-            if let Err(group) = self
-                .probe_active_groups(Instant::now() + PROBE_TIMEOUT)
-                .await
-            {
-                tracing::warn!(%group, "compaction is paused while a group is unavailable");
-                continue;
-            }
-            // The probes can outlast the start of a recovery, so this check follows them.
-            if self.auto_compaction().is_paused(Instant::now()) {
-                continue;
-            }
-            match self.compact(due, deadline).await {
-                Ok(()) => tracing::info!(revision = due.0, "compacted"),
-                // Already compacted, manually or by the previous leader.
-                Err(error) if matches!(error.reason, Reason::Compacted { .. }) => {}
-                Err(error) => {
-                    tracing::warn!(%error, revision = due.0, "compaction failed; will retry");
-                    continue;
-                }
-            }
-            done = due;
         }
+    }
+
+    async fn collect(&self, as_leader: impl Fn() -> Option<HistoryHolds>) {
+        let mut term = CollectorTerm::default();
+        loop {
+            sleep(COLLECT_INTERVAL).await;
+            let Some(state) = as_leader() else {
+                self.report_holds(HoldReport::default());
+                term = CollectorTerm::default();
+                continue;
+            };
+            let deadline = Instant::now() + LIMIT;
+            let aged = self.age_holds(&state, &mut term.tracker, deadline).await;
+            if let Err(error) = aged.and(self.remove_due(&state, &mut term, deadline).await) {
+                tracing::warn!(%error, "compaction failed; will retry");
+            }
+        }
+    }
+
+    fn report_holds(&self, report: HoldReport) {
+        if let Some(reports) = &self.auto_compaction().reports {
+            // Metrics and events must not delay the collector.
+            _ = reports.try_send(report);
+        }
+    }
+
+    async fn age_holds(
+        &self,
+        state: &HistoryHolds,
+        tracker: &mut HoldTracker,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        self.report_holds(HoldReport {
+            holds: state.holds.len(),
+            held_revisions: state.floor.saturating_sub(state.removable),
+            events: tracker.observe(state, Instant::now()),
+        });
+        for checkpoint in tracker.checkpoints(Instant::now()) {
+            let command = HoldCommand::Checkpoint(checkpoint);
+            self.change_holds(command, deadline).await?;
+        }
+        Ok(())
+    }
+
+    /// Removes the history that neither the retention policy nor a hold needs.
+    async fn remove_due(
+        &self,
+        state: &HistoryHolds,
+        term: &mut CollectorTerm,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        let (keeps, due) = {
+            let auto = self.auto_compaction();
+            (auto.keeps, auto.due.0)
+        };
+        let hidden = state.floor.max(due);
+        let wanted = if keeps.is_on() && state.is_enabled {
+            due
+        } else {
+            hidden
+        };
+        let mut target = state.limit(wanted).max(state.removable);
+        let is_kept = state.is_enabled && target < hidden;
+        let is_forced =
+            (is_kept || state.is_overridden) && self.check_disks(term, deadline).await?;
+        if is_forced || planted::is(planted::HOLD_IGNORED) {
+            target = hidden;
+        }
+        if target <= term.done || !is_forced && !self.may_compact().await {
+            return Ok(());
+        }
+        if state.is_enabled || self.supports_holds() {
+            let command = match is_forced {
+                true => HoldCommand::Force(target),
+                false => HoldCommand::Remove(target),
+            };
+            // A hold may have been taken since `state`, so only the catalog can decide.
+            let removable = self.change_holds(command, deadline).await?.removable;
+            if !planted::is(planted::HOLD_IGNORED) {
+                target = removable;
+            }
+        }
+        match self.remove_history(Revision(target), deadline).await {
+            Ok(()) => tracing::info!(revision = target, "compacted"),
+            // Already compacted, manually or by the previous leader.
+            Err(error) if matches!(error.reason, Reason::Compacted { .. }) => {}
+            Err(error) => return Err(error),
+        }
+        term.done = target;
+        Ok(())
+    }
+
+    /// Returns whether a disk is nearly full, and records that in the catalog. Returns `false` between two checks.
+    async fn check_disks(
+        &self,
+        term: &mut CollectorTerm,
+        deadline: Instant,
+    ) -> Result<bool, Error> {
+        if term
+            .disks_checked
+            .is_some_and(|at| at.elapsed() < DISK_CHECK_INTERVAL)
+        {
+            return Ok(false);
+        }
+        term.disks_checked = Some(Instant::now());
+        let (Some(reported), Some(map)) = (self.placement_report(deadline).await, self.map())
+        else {
+            return Ok(false);
+        };
+        let is_full = !View::new(&map, Some(&reported.nodes))
+            .nearly_full_nodes()
+            .is_empty();
+        if is_full != reported.are_holds_overridden {
+            self.change_holds(HoldCommand::Override(is_full), deadline)
+                .await?;
+        }
+        Ok(is_full)
+    }
+
+    async fn may_compact(&self) -> bool {
+        let is_paused = || self.auto_compaction().is_paused(Instant::now());
+        if is_paused() {
+            return false;
+        }
+        if let Err(group) = self
+            .probe_active_groups(Instant::now() + PROBE_TIMEOUT)
+            .await
+        {
+            tracing::warn!(%group, "compaction is paused while a group is unavailable");
+            sleep(PROBE_TIMEOUT).await;
+            return false;
+        }
+        // The probes can outlast the start of a recovery.
+        !is_paused()
     }
 
     /// Takes the samples for [`Router::revision_at_age`]. Runs until the future is dropped.

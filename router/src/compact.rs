@@ -1,53 +1,196 @@
-//! Compaction: every group discards its history up to one revision.
+//! Compaction: every group discards its history up to one revision, or only hides it below its floor (protocols.md §20).
 //!
-//! Each group records its own compacted revision in its log, so an interrupted compaction may cover only some groups.
-//! Only those groups reject historical reads, and a retry completes the compaction.
+//! Each group records both revisions in its log, so an interrupted compaction may cover only some groups. Only those groups
+//! reject historical reads, and a retry completes the compaction.
 
+mod holds;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use caucus_api::holds::HoldCommand;
 use caucus_api::{RequestBody, shard};
-use caucus_ring::Revision;
+use caucus_ring::{Epoch, GroupId, Revision};
 use futures::future::join_all;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use crate::attempt::{RequestError, RouteTarget};
 use crate::retry::Retry;
 use crate::{Error, Outcome, Reason, Router};
 
+/// The time for a request about holds that a compaction can do without.
+const OPTIONAL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The progress of one compaction.
+#[derive(Default)]
+struct CompactedGroups {
+    visited: BTreeSet<GroupId>,
+    has_advanced: bool,
+    /// The error of a group that was already that far.
+    already: Option<Error>,
+}
+
+impl CompactedGroups {
+    fn result(self) -> Result<(), Error> {
+        self.already
+            .filter(|_| !self.has_advanced)
+            .map_or(Ok(()), Err)
+    }
+}
+
 impl Router {
-    /// Discards history up to a revision in all groups. Reads below that revision are then rejected. Fails with
-    /// [`Reason::Compacted`] if all groups were already compacted that far, and with
+    /// Discards history up to a revision in all groups, regardless of holds. Reads below that revision are then rejected.
+    /// Fails with [`Reason::Compacted`] if all groups were already compacted that far, and with
     /// [`Reason::FutureRevision`] if the revision was never granted.
     pub async fn compact(&self, revision: Revision, deadline: Instant) -> Result<(), Error> {
         self.check_granted(revision, deadline).await?;
+        let removed = self.remove_history(revision, deadline).await;
+        if removed.is_ok() && self.supports_holds() {
+            let soon = deadline.min(Instant::now() + OPTIONAL_TIMEOUT);
+            let force = HoldCommand::Force(revision.0);
+            // A holder also learns of the loss when it reads or renews.
+            if let Err(error) = self.change_holds(force, soon).await {
+                tracing::warn!(%error, "failed to mark the holds that a compaction has broken");
+            }
+        }
+        removed
+    }
+
+    /// Makes the history below a revision unreadable for clients, and fails like [`compact`](Self::compact) if it already
+    /// is. The history is removed once the holds allow it; at once with `is_physical`, or if holds are disabled.
+    pub async fn raise_floor(
+        &self,
+        revision: Revision,
+        is_physical: bool,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        self.check_granted(revision, deadline).await?;
+        let Some(mut epoch) = self.epoch_with_holds(deadline).await? else {
+            return self.remove_history(revision, deadline).await;
+        };
+        if is_physical {
+            let floors = self.oldest_readable(false, deadline).await?;
+            return match floors
+                .into_iter()
+                .min()
+                .filter(|floor| revision.0 <= *floor)
+            {
+                Some(floor) => Err(Error::compacted(floor)),
+                None => self.compact(revision, deadline).await,
+            };
+        }
+        let compact = shard::Compact {
+            revision: revision.0,
+            keeps_history: true,
+        };
+        let mut groups = CompactedGroups::default();
+        // A group that is added meanwhile may take keys from a group before that one has the floor.
+        loop {
+            let reached = timeout_at(deadline, self.shared.maps.reach(epoch)).await;
+            reached.map_err(|_| Error::no_map(Outcome::Unknown))?;
+            if !self.compact_groups(compact, &mut groups, deadline).await? {
+                return groups.result();
+            }
+            let record = Some(HoldCommand::RaiseFloor(revision.0));
+            epoch = self.call_holds(record, deadline).await?.1;
+        }
+    }
+
+    /// Returns the current epoch if holds are enabled.
+    async fn epoch_with_holds(&self, deadline: Instant) -> Result<Option<Epoch>, Error> {
+        let state = match self.supports_holds() {
+            true => Some(self.call_holds(None, deadline).await?),
+            // The map may be stale, but a leader of an earlier release does not know the request.
+            false => {
+                let soon = deadline.min(Instant::now() + OPTIONAL_TIMEOUT);
+                self.call_holds(None, soon).await.ok()
+            }
+        };
+        Ok(state.and_then(|(state, epoch)| state.is_enabled.then_some(epoch)))
+    }
+
+    /// Discards history up to a granted revision in all groups.
+    pub(crate) async fn remove_history(
+        &self,
+        revision: Revision,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        let compact = shard::Compact {
+            revision: revision.0,
+            keeps_history: false,
+        };
+        let mut groups = CompactedGroups::default();
+        self.compact_groups(compact, &mut groups, deadline).await?;
+        groups.result()
+    }
+
+    /// Sends a compaction to the groups that have not received it, and returns whether there were any.
+    async fn compact_groups(
+        &self,
+        compact: shard::Compact,
+        progress: &mut CompactedGroups,
+        deadline: Instant,
+    ) -> Result<bool, Error> {
         let no_map = || Error::no_map(Outcome::NotApplied);
         let table = self.table().ok_or_else(no_map)?;
-        let body = RequestBody::Compact(shard::Compact {
-            revision: revision.0,
-        });
-        let body = &body;
+        let body = &RequestBody::Compact(compact);
         let groups = table.groups().iter().filter(|group| group.can_serve());
-        let requests = groups.map(|group| {
-            let retry = Retry::new(true, u64::from(group.id().0));
-            let target = RouteTarget::Group(&table, group.id());
+        let mut groups: Vec<GroupId> = groups.map(|group| group.id()).collect();
+        groups.retain(|group| progress.visited.insert(*group));
+        let requests = groups.iter().map(|group| {
+            let retry = Retry::new(true, u64::from(group.0));
+            let target = RouteTarget::Group(&table, *group);
             self.run_target(target, body, 0, retry, deadline, None)
         });
-        let mut already = None;
-        let mut done = 0;
         for answer in join_all(requests).await {
             match answer {
-                Ok(_) => done += 1,
+                Ok(_) => progress.has_advanced = true,
                 Err(RequestError::Failed(error))
                     if matches!(error.reason, Reason::Compacted { .. }) =>
                 {
-                    already = Some(error);
+                    progress.already = Some(error);
                 }
                 Err(RequestError::Failed(error)) => return Err(error),
                 // The request addresses a group by id and names no vnodes, so the group cannot reject its map as stale.
                 Err(RequestError::Stale { .. }) => return Err(no_map()),
             }
         }
-        match already {
-            Some(error) if done == 0 => Err(error),
+        Ok(!groups.is_empty())
+    }
+
+    /// Fails with [`Reason::Compacted`] if a group has discarded the history at a revision. The floor is irrelevant.
+    pub async fn check_retained(&self, revision: Revision, deadline: Instant) -> Result<(), Error> {
+        match self
+            .oldest_readable(true, deadline)
+            .await?
+            .into_iter()
+            .max()
+        {
+            Some(oldest) if revision.0 < oldest => Err(Error::compacted(oldest)),
             Some(_) | None => Ok(()),
         }
+    }
+
+    /// Returns the floor of each group or, with `below_floor`, its compacted revision.
+    async fn oldest_readable(
+        &self,
+        below_floor: bool,
+        deadline: Instant,
+    ) -> Result<Vec<u64>, Error> {
+        let table = self.serving_table(deadline).await?;
+        let groups = table.groups().iter().filter(|group| group.can_serve());
+        let requests = groups.map(|group| self.compacted(group.id(), below_floor));
+        let answers = timeout_at(deadline, join_all(requests)).await;
+        let late = |_| Error::unavailable("a data group does not respond", Outcome::Read);
+        let mut revisions = Vec::new();
+        for answer in answers.map_err(late)? {
+            match answer {
+                Ok(revision) => revisions.push(revision),
+                // The group has been removed, and its history has moved to the others.
+                Err(RequestError::Stale { .. }) => {}
+                Err(RequestError::Failed(error)) => return Err(error),
+            }
+        }
+        Ok(revisions)
     }
 }

@@ -25,6 +25,14 @@ impl Error {
         Error::unavailable("there is no cluster map yet", outcome)
     }
 
+    /// Returns the error for a request below the oldest available revision.
+    pub(crate) fn compacted(revision: u64) -> Error {
+        Error {
+            reason: Reason::Compacted { revision },
+            outcome: Outcome::NotApplied,
+        }
+    }
+
     /// Returns the error for attaching a key to a lease that does not exist.
     pub(crate) fn lease_not_found() -> Error {
         Error {

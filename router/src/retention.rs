@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
+use caucus_api::holds::HoldReport;
 use caucus_ring::Revision;
+use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::timeline::{AgeLookup, Timeline};
@@ -62,6 +64,9 @@ impl Retention {
 pub(crate) struct AutoCompaction {
     pub(crate) keeps: Retention,
     pub(crate) paused_until: Option<Instant>,
+    /// The revision up to which the retention policy needs no history.
+    pub(crate) due: Revision,
+    pub(crate) reports: Option<mpsc::Sender<HoldReport>>,
 }
 
 impl AutoCompaction {
@@ -93,6 +98,7 @@ mod tests {
             AutoCompaction {
                 keeps,
                 paused_until,
+                ..AutoCompaction::default()
             }
             .revisions_kept(now)
         };

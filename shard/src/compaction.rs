@@ -4,6 +4,9 @@
 //! immediately. Each replica removes the older records independently, in small background steps; the removal is not
 //! part of the replicated state. The changes of the compacted revision itself are kept, with the records they replaced,
 //! because a watch may start there.
+//!
+//! The log also records the *history floor*, which is never lower. Only backups and undo read between the two
+//! (protocols.md §20).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,18 +25,19 @@ const STEP_PAUSE: Duration = Duration::from_millis(5);
 /// The interval between checks for work.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Compacts the group's history up to a revision, and returns once the entry is in the log. Fails with `Compacted` if
-/// that revision is already compacted.
+/// Compacts the group's history up to a revision or only raises its floor, and returns once the entry is in the log. Fails
+/// with `Compacted` if the group is already that far.
 ///
 /// Watches are advanced past the revision first. Otherwise an idle watch that has missed nothing would appear to be
 /// behind the compacted revision.
 pub(crate) async fn compact(
     replica: Arc<LocalReplica>,
     term: u64,
-    revision: u64,
+    compact: Compact,
     deadline: Instant,
 ) -> Result<ReplyBody, Failure> {
-    let compacted = replica.published.compacted();
+    let revision = compact.revision;
+    let compacted = replica.published.oldest_readable(!compact.keeps_history);
     if revision <= compacted {
         return Err(Failure::Compacted {
             revision: compacted,
@@ -41,7 +45,7 @@ pub(crate) async fn compact(
     }
     let compacting = async {
         watch::resolve_up_to(&replica, revision).await?;
-        let command = CommandBody::Compact(Compact { revision });
+        let command = CommandBody::Compact(compact);
         replica.propose(term, command).await.map(drop)
     };
     // Safe to retry: the compacted revision only increases.

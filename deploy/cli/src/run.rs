@@ -7,7 +7,9 @@ pub use caucus_process::block_on_main_thread;
 
 use crate::fatal::Fatal;
 use crate::targeted::Targeted;
-use crate::{access, backup, cluster, compact, context, endpoints, kv, ready, recipes, txn, watch};
+use crate::{
+    access, backup, cluster, compact, context, endpoints, hold, kv, ready, recipes, txn, watch,
+};
 
 /// The commands that read and write data.
 #[derive(Debug, clap::Subcommand)]
@@ -21,6 +23,9 @@ pub enum DataCommand {
     Txn(txn::Args),
     /// Discard history up to a revision or an age.
     Compact(compact::Args),
+    /// Show and manage holds, which keep compacted history for backups and undo.
+    #[command(subcommand)]
+    Hold(Targeted<hold::Command>),
     /// Create and manage backups.
     #[command(subcommand)]
     Backup(backup::Command),
@@ -82,6 +87,7 @@ pub fn data(command: DataCommand) -> Result<(), Fatal> {
         DataCommand::Watch(args) => block_on_main_thread(watch::run(args)),
         DataCommand::Txn(args) => block_on_main_thread(txn::run(args)),
         DataCommand::Compact(args) => block_on_main_thread(compact::run(args)),
+        DataCommand::Hold(command) => block_on_main_thread(hold::run(command)),
         DataCommand::Backup(command) => block_on_main_thread(backup::run(command)),
         DataCommand::Restore(args) => block_on_main_thread(backup::restore(args)),
     }

@@ -154,9 +154,13 @@ impl RunningNode {
         context.spawn(reporter.run());
         context.roles.0.store(Some(Arc::new(serving.clone())));
         let (keeps, router) = (context.settings.keeps, serving.router.clone());
-        if keeps.is_on() {
-            context.spawn(router.compact_by(keeps, node, self.lost_nodes()));
-        }
+        let own = context.own.clone();
+        let as_leader = move || {
+            let placement = own.now().clone()?;
+            let leads = placement.group().leadership().here;
+            leads.then(|| placement.view().catalog().holds())
+        };
+        context.spawn(router.compact_by(keeps, as_leader, self.lost_nodes()));
         Ok(serving)
     }
 

@@ -92,7 +92,9 @@ impl RecoveredGroup {
     }
 
     fn observe(&mut self, command: Command) {
-        if let Some(CommandBody::Compact(compact)) = &command.command {
+        if let Some(CommandBody::Compact(compact)) = &command.command
+            && !compact.keeps_history
+        {
             self.compacted = self.compacted.max(compact.revision);
         }
         for (revision, action) in writes(&command) {

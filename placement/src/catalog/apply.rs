@@ -7,8 +7,8 @@ use super::change::{Change, HandlerResult};
 use super::state::CatalogCluster;
 use super::{
     Catalog, CatalogOutcome, ChangedRecords, Command, CommandOutput, Refusal, ceiling, groups,
-    init, leaving, level, moves, nodes, plan, rebuilds, replicas, replication, rules, scaling,
-    splits, stops,
+    holds, init, leaving, level, moves, nodes, plan, rebuilds, replicas, replication, rules,
+    scaling, splits, stops,
 };
 
 impl Catalog {
@@ -47,6 +47,7 @@ impl Catalog {
             Command::SetReplication(factor) => self.on_cluster(|c| replication::set(c, factor)),
             Command::ReserveStop(node, time) => self.on_cluster(|c| stops::reserve(c, node, time)),
             Command::ReleaseStop(number) => self.on_cluster(|c| stops::release(c, number)),
+            Command::Holds(command) => self.on_cluster(|c| holds::apply(c, &command)),
         };
         let (answer, change) = match verdict {
             Ok((answer, change)) => (Ok(answer), change),

@@ -63,6 +63,8 @@ pub enum Command {
     ReserveStop(NodeId, u32),
     /// Ends the reservation with this number.
     ReleaseStop(u64),
+    /// Changes the history holds.
+    Holds(caucus_api::holds::HoldCommand),
 }
 
 /// The arguments of [`Command::ChangeReplicas`].

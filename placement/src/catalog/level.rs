@@ -19,6 +19,9 @@ pub(super) fn raise(cluster: &mut CatalogCluster, to: u32) -> HandlerResult {
     // The clients of an upgraded cluster may rely on directories in one group, so its operator must opt in.
     let is_new = cluster.groups.is_empty() && !cluster.pending.supports(FormatLevel::Splits);
     cluster.splits.is_auto |= is_new && to >= FormatLevel::Splits.number();
+    // Holds need more disk space, so the operator of an upgraded cluster must opt in too.
+    let is_new = cluster.groups.is_empty() && !cluster.pending.supports(FormatLevel::FourthRelease);
+    cluster.holds.is_enabled |= is_new && to >= FormatLevel::FourthRelease.number();
     let level = &mut cluster.pending.level;
     let change = Change::of_map(to > *level);
     *level = to.max(*level);

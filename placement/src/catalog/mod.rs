@@ -18,6 +18,7 @@ mod ceiling;
 mod change;
 mod command;
 mod groups;
+mod holds;
 mod init;
 mod invariants;
 mod leaving;

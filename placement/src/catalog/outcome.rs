@@ -235,6 +235,9 @@ pub enum Refusal {
     /// Another node has reserved its stop.
     #[error("node {0} has reserved its stop")]
     StopReserved(NodeId),
+    /// A history hold cannot be taken.
+    #[error(transparent)]
+    Hold(caucus_api::holds::HoldRefusal),
     /// The given node cannot be the replacement.
     #[error("node {heir} cannot replace node {node}: it {why}")]
     BadReplacement {

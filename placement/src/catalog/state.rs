@@ -58,6 +58,7 @@ pub(super) struct CatalogCluster {
     pub(super) removed: BTreeSet<NodeId>,
     /// The nodes that a group recovery has fenced, until their replicas are replaced and they are removed.
     pub(super) lost: BTreeSet<NodeId>,
+    pub(super) holds: caucus_api::holds::HistoryHolds,
 }
 
 impl CatalogCluster {

@@ -1,6 +1,7 @@
 //! Handles operator requests, and the progress reports of groups on membership changes and moves.
 
 mod accounts;
+mod holds;
 mod rebuild;
 mod routes;
 mod splits;
@@ -91,6 +92,7 @@ impl Placement {
             Operation::Plan(request) => return self.plan(request, term).await,
             Operation::SetRoute(request) => return self.set_route(request).await,
             Operation::ChangeAccounts(request) => return self.change_accounts(request).await,
+            Operation::Holds(request) => return self.holds(request).await,
             Operation::SetReplication(factor) => Command::SetReplication(*factor),
             Operation::ReserveStop(it) => Command::ReserveStop(NodeId(it.node), it.seconds),
             Operation::ReleaseStop(number) => Command::ReleaseStop(*number),
@@ -380,7 +382,9 @@ fn word(refusal: &Refusal) -> &'static str {
         | Refusal::Moving(_)
         | Refusal::OtherRules
         | Refusal::StopReserved(_) => "in_progress",
-        Refusal::Rules(_) | Refusal::Split(_) | Refusal::Factor(_) => "invalid_request",
+        Refusal::Rules(_) | Refusal::Split(_) | Refusal::Factor(_) | Refusal::Hold(_) => {
+            "invalid_request"
+        }
         Refusal::LastGroup(_) => "last_group",
         Refusal::StalePlan { .. } => "stale_plan",
         Refusal::Accounts(refusal) => refusal.word(),

@@ -131,6 +131,7 @@ impl Frontend {
                     limit: PAGE_KEYS_MAX,
                     revision: Some(revision),
                     read_ahead: Some(ReadAhead::default()),
+                    below_floor: true,
                     ..Listing::default()
                 };
                 let mut keys = KeyPager {
@@ -212,7 +213,8 @@ impl Frontend {
             start: Bytes::new(),
             end: Some(Bytes::new()),
             from: Some(Revision(after.0 + 1)),
-            strict: true,
+            // A strict watch cannot start below the floor. Any other one still fails if it would miss a change.
+            strict: false,
             previous: false,
             by_group: false,
         };
@@ -220,12 +222,18 @@ impl Frontend {
         if until > after {
             watches.open(0, &spec, deadline).await?;
             watches.reach(0, until);
-            // Wait for the first update, because compaction is reported before any event.
+            let retained = self
+                .shared
+                .router
+                .check_retained(Revision(after.0 + 1), deadline);
+            retained.await.map_err(|error| match error.reason {
+                Reason::Compacted { revision } => compacted(revision),
+                _ => error.into(),
+            })?;
             let result = timeout_at(deadline, watches.next()).await;
             match result.map(|message| message.update) {
                 Ok(WatchUpdate::Ended(WatchEnd::Compacted { revision })) => {
-                    let why = format!("the history before revision {revision} is compacted");
-                    return Err(ContentsError::Compacted(why));
+                    return Err(compacted(revision));
                 }
                 Ok(update) => first = Some(update),
                 Err(_) => return Err(ContentsError::Silent),
@@ -238,6 +246,12 @@ impl Frontend {
             until: until.0,
         })
     }
+}
+
+fn compacted(revision: u64) -> ContentsError {
+    ContentsError::Compacted(format!(
+        "the history before revision {revision} is compacted"
+    ))
 }
 
 /// The part of the backup that remains to be sent.

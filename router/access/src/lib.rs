@@ -26,6 +26,7 @@ mod execute;
 mod extensions;
 mod frontend;
 mod guard;
+mod holds;
 pub mod json;
 mod leases;
 mod limits;

@@ -80,7 +80,10 @@ impl Kv for EtcdServices {
             if revision > current {
                 return Err(Refusal::FutureRevision.into());
             }
-            let compacted = self.frontend.compact(revision, deadline).await;
+            let compacted = self
+                .frontend
+                .raise_floor(revision, request.physical, deadline)
+                .await;
             compacted.map_err(refused)?;
             Ok(CompactionResponse {
                 header: Some(self.header(current)),

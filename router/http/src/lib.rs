@@ -28,6 +28,7 @@ mod explain;
 mod frames;
 mod handler;
 mod history;
+mod holds;
 mod hooks;
 mod idempotency;
 mod idle;

@@ -8,8 +8,8 @@ use crate::recipes::{
     barriers, config, counters, elections, leases, locks, members, services, topics,
 };
 use crate::{
-    accounts, activity, backup, batch, change, compact, discovery, history, kv, listing, openapi,
-    operator, probes, quotas, times, txn, undo, watch,
+    accounts, activity, backup, batch, change, compact, discovery, history, holds, kv, listing,
+    openapi, operator, probes, quotas, times, txn, undo, watch,
 };
 
 /// How the requests of a route count in `GET /v1/traffic`.
@@ -67,6 +67,7 @@ pub(crate) fn operations() -> Vec<(ServiceEntry, Operation)> {
         (Txn, "transactions", Timed, txn::operations()),
         (Plain, "watches", Blocking, watch::operations()),
         (Plain, "compaction", Uncounted, compact::operations()),
+        (Plain, "compaction", Uncounted, holds::operations()),
         (Recipe, "barriers", Blocking, barriers::operations()),
         (Config, "config", Blocking, config::operations()),
         (Recipe, "counters", Timed, counters::operations()),

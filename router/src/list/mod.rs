@@ -59,6 +59,8 @@ pub struct Listing {
     pub read_ahead: Option<ReadAhead>,
     /// Whether a busy node may end the page early, because the caller combines the pages of one revision.
     pub may_shorten: bool,
+    /// Whether `revision` may be below the history floor. Only backups and an administrator's undo may set it.
+    pub below_floor: bool,
 }
 
 /// A page of a listing.
@@ -233,6 +235,7 @@ impl PageQuery<'_> {
             hash: listing.hash,
             beside: listing.beside.clone(),
             may_shorten: listing.may_shorten,
+            below_floor: listing.below_floor,
         });
         if listing.near {
             let near = router.send_to_any_replica(table, group, &body, deadline);

@@ -47,7 +47,7 @@ impl CatchUp {
         if !self.spec.strict || planted::is(planted::COMPACTION_NOT_TOLD) {
             return Ok(());
         }
-        match self.router.compacted(self.group).await {
+        match self.router.compacted(self.group, false).await {
             Ok(revision) if self.spec.after + 1 < revision => {
                 planted::at(planted::WATCH_COMPACTED);
                 Err(End::Compacted { revision })

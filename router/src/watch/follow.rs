@@ -171,14 +171,19 @@ impl Router {
         .ok_or_else(|| RequestError::Failed(unexpected_reply(Outcome::Read)))
     }
 
-    /// Returns the compacted revision of a group.
-    pub(super) async fn compacted(&self, group: GroupId) -> Result<u64, RequestError> {
+    /// Returns the history floor of a group or, with `below_floor`, its compacted revision.
+    pub(crate) async fn compacted(
+        &self,
+        group: GroupId,
+        below_floor: bool,
+    ) -> Result<u64, RequestError> {
         // The range is empty, because only the response metadata is needed.
         let nowhere = Bytes::from_static(b"\0");
         let body = RequestBody::List(List {
             start: nowhere.clone(),
             end: nowhere,
             limit: 1,
+            below_floor,
             ..List::default()
         });
         match self

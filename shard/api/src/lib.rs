@@ -37,6 +37,7 @@ mod failure;
 mod full_nodes;
 mod groups;
 pub mod health;
+pub mod holds;
 pub mod interests;
 pub mod limits;
 pub mod range;

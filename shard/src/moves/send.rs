@@ -313,6 +313,7 @@ impl<'a> Sender<'a> {
         let end = copy.end().map_err(engine_failure)?;
         self.send(Content {
             compacted: end.compacted,
+            history_floor: end.history_floor,
             request_floor: end.request_floor,
             complete: end.complete,
             ..last.unwrap_or_default()

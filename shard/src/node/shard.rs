@@ -485,7 +485,7 @@ impl Shard {
             }
             Some(RequestBody::Compact(ref compact)) => {
                 let (replica, term) = (handle.replica.clone(), leadership.term);
-                let compacting = compaction::compact(replica, term, compact.revision, deadline);
+                let compacting = compaction::compact(replica, term, *compact, deadline);
                 self.serve(caller, compacting);
             }
             Some(RequestBody::TransferLead(body)) => {

@@ -53,7 +53,7 @@ impl Reads {
             routing: scope.routing(rules_version)?,
             vnodes: &vnodes,
             occupied: &occupied,
-            compacted: self.replica.published.compacted(),
+            compacted: self.replica.published.history_floor(),
             cache: None,
             records: None,
             needs_response: true,

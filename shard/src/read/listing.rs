@@ -63,7 +63,7 @@ impl Reads {
             let first = own.map_or(&list.start[..], |(start, _)| start.max(&list.start));
             self.replica.published.load().read(vnode, first);
         }
-        listed.compacted = self.replica.published.compacted();
+        listed.compacted = self.replica.published.oldest_readable(list.below_floor);
         let records = listed.items.iter().filter_map(|item| item.record.as_ref());
         let records = records.chain(listed.beside.as_deref());
         let revision = records.map(|record| record.mod_revision).max();

@@ -328,7 +328,8 @@ impl Reads {
             ReadRequest::Replay(replay) => self.replay(replay, rules_version),
         };
         // Check after reading: a concurrent snapshot, move or compaction may have removed some of the data.
-        let revision = published.compacted();
+        let below_floor = matches!(&job.what, ReadRequest::List(list) if list.below_floor);
+        let revision = published.oldest_readable(below_floor);
         let is_compacted = job.what.at().is_some_and(|at| at < revision);
         Some(match read {
             Ok(_) if !is_here() => Err(Failure::NotLeader { leader: None }),
@@ -414,7 +415,7 @@ impl Reads {
         vnode: Vnode,
         storage: keys::StorageId,
     ) -> Result<(ReplyBody, u64), Failure> {
-        let compacted = self.replica.published.compacted();
+        let compacted = self.replica.published.history_floor();
         let snapshot = self.replica.group.view().engine().snapshot();
         let below = match history.below {
             0 => u64::MAX,

@@ -546,7 +546,12 @@ async fn compacted_revision_cannot_be_read() {
     let key = cluster.key(1, 0);
     let first = cluster.call(cluster.put(&key, "one")).await.revision;
     let second = cluster.call(cluster.put(&key, "two")).await.revision;
-    let compact = || cluster.request(RequestBody::Compact(Compact { revision: second }));
+    let compact = || {
+        cluster.request(RequestBody::Compact(Compact {
+            revision: second,
+            keeps_history: false,
+        }))
+    };
     let compacted = cluster.call(compact()).await;
     assert!(matches!(compacted.body, Some(ReplyBody::Outcome(_))));
     let again = failure(cluster.call(compact()).await);

@@ -283,6 +283,7 @@ async fn changes_evicted_from_memory_are_read_from_the_index() {
     assert_eq!(seen(&response), expected[1..]);
     let compact = RequestBody::Compact(Compact {
         revision: expected[1].0,
+        keeps_history: false,
     });
     cluster.call(cluster.request(compact)).await;
     // The changes of the compacted revision itself are kept, with their previous records.

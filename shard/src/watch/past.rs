@@ -44,7 +44,7 @@ pub(crate) fn past(
         planted::at(planted::WATCH_COMPACTED);
         return Err(Failure::Compacted {
             // The earliest revision at which a watch may start.
-            revision: replica.published.compacted().max(removed + 1),
+            revision: replica.published.history_floor().max(removed + 1),
         });
     }
     read.map_err(engine_failure)

@@ -87,7 +87,7 @@ fn look(
         routing,
         vnodes,
         occupied: &occupied,
-        compacted: published.compacted(),
+        compacted: published.history_floor(),
         cache: None,
         records: Some(published.records()),
         needs_response: true,

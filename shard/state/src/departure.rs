@@ -209,6 +209,7 @@ impl Departure {
         let position = record::position(&*self.moment.snapshot, self.moment.storage)?;
         Ok(Content {
             compacted: position.compacted,
+            history_floor: position.history_floor,
             request_floor: position.floor,
             complete: true,
             ..Content::default()

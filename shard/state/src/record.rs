@@ -50,6 +50,9 @@ pub(super) struct PositionRecord {
     /// The sum of [`VnodeRecord::value_bytes`].
     #[prost(uint64, tag = "4")]
     pub(super) value_bytes: u64,
+    /// The history floor if it is above `compacted`, which requires format level 12; otherwise 0.
+    #[prost(uint64, tag = "5")]
+    pub(super) history_floor: u64,
 }
 
 /// Returns the position of the state that a reader sees.
@@ -164,6 +167,9 @@ pub(super) struct Arrival {
     /// The highest compacted revision that came with the parts.
     #[prost(uint64, tag = "6")]
     pub(super) compacted: u64,
+    /// The highest history floor that came with the parts.
+    #[prost(uint64, tag = "7")]
+    pub(super) history_floor: u64,
 }
 
 /// The request ids that one log entry executed, with their outcomes.
@@ -289,8 +295,14 @@ mod tests {
             floor: 5,
             compacted: 4,
             value_bytes: 0,
+            history_floor: 0,
         };
         assert_eq!(position.encode_to_vec(), [8, 172, 2, 16, 5, 24, 4]);
+        let with_floor = PositionRecord {
+            history_floor: 9,
+            ..position
+        };
+        assert_eq!(with_floor.encode_to_vec(), [8, 172, 2, 16, 5, 24, 4, 40, 9]);
         let vnode = VnodeRecord {
             keys: 2,
             hash: vec![1, 2],

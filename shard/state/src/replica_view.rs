@@ -29,6 +29,7 @@ pub struct ReplicaView {
     /// The highest revision that the engine may show. It precedes `highest` while a write is in progress.
     visible_max: AtomicU64,
     compacted: AtomicU64,
+    history_floor: AtomicU64,
     prepared: PreparedTxns,
     leases: LeaseTable,
     names: Mutex<IdempotencyKeys>,
@@ -95,6 +96,19 @@ impl ReplicaView {
     /// below it may be incomplete.
     pub fn compacted(&self) -> u64 {
         self.compacted.load(Ordering::Acquire)
+    }
+
+    /// Returns the revision below which clients cannot read. It is at least [`compacted`](Self::compacted).
+    pub fn history_floor(&self) -> u64 {
+        self.history_floor.load(Ordering::Acquire)
+    }
+
+    /// Returns the lowest revision for a reader that may, or may not, read below the floor.
+    pub fn oldest_readable(&self, below_floor: bool) -> u64 {
+        match below_floor {
+            true => self.compacted(),
+            false => self.history_floor(),
+        }
     }
 
     /// Returns the count and time range of the retained idempotency keys.
@@ -215,8 +229,9 @@ impl ReplicaView {
         self.scope.store(Arc::new(scope));
     }
 
-    /// Publishes the compacted revision. Must be called before any record below it is removed.
-    pub(super) fn set_compacted(&self, revision: u64) {
+    /// Publishes the compacted revision and the history floor. Must be called before any record below them is removed.
+    pub(super) fn set_compacted(&self, revision: u64, floor: u64) {
+        self.history_floor.store(floor, Ordering::Release);
         self.compacted.store(revision, Ordering::Release);
     }
 

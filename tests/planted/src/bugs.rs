@@ -243,6 +243,8 @@ bugs! {
     RETRIED_UNDER_NEW_ID = "retried-under-new-id", breaks [5], seen by ["once", "replay"];
     /// A write with an unknown outcome is reported as not applied.
     UNKNOWN_TOLD_AS_FAILED = "unknown-told-as-failed", breaks [3, 5], seen by ["last", "replay"];
+    /// The collector removes history up to the floor, although a hold needs it.
+    HOLD_IGNORED = "hold-ignored", breaks [7], seen by ["holds"];
     /// A cross-group listing at one revision reads each group's latest state instead.
     LISTING_NOT_AT_REVISION = "listing-not-at-revision", breaks [7, 4], seen by ["replay", "elle"];
 }

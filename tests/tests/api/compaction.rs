@@ -1,5 +1,7 @@
 //! History: its size, and its compaction by the configured retention or by age.
 
+mod holds;
+
 use std::time::Duration;
 
 use caucus_tests::metrics::Scrape;

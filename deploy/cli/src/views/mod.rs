@@ -10,6 +10,7 @@ mod backups;
 mod cluster;
 mod config;
 mod health;
+mod holds;
 mod keys;
 mod placement;
 mod recipes;

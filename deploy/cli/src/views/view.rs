@@ -6,7 +6,7 @@ use clap::ArgMatches;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use super::{access, backups, cluster, config, health, keys, placement, recipes};
+use super::{access, backups, cluster, config, health, holds, keys, placement, recipes};
 use crate::terminal::{CellFormat, Column, Screen, Tone, items, lookup, parse, units};
 
 /// A function that presents a response.
@@ -22,6 +22,7 @@ fn find(command: &str) -> Option<Renderer> {
         cluster::VIEWS,
         config::VIEWS,
         health::VIEWS,
+        holds::VIEWS,
         keys::VIEWS,
         placement::VIEWS,
         recipes::VIEWS,

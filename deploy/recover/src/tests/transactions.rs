@@ -17,8 +17,11 @@ const KEEP_ALL: RecoveryOptions = RecoveryOptions {
 
 fn compact(disk: &mut TestDisk, revision: u64) {
     compaction::note_removed(&disk.engine, STATE).unwrap();
-    disk.append(CommandBody::Compact(Compact { revision }))
-        .purge();
+    disk.append(CommandBody::Compact(Compact {
+        revision,
+        keeps_history: false,
+    }))
+    .purge();
     compaction::remove(&disk.engine, &disk.published.scope(), STATE, 1..revision).unwrap();
 }
 
@@ -161,7 +164,10 @@ fn replica_that_missed_a_compaction_is_refused() {
     ));
     let (report, _) = recover_with(&disks, KEEP_ALL).unwrap();
     assert_eq!(report.partial_transactions_after, Some(3));
-    disks[2].append(CommandBody::Compact(Compact { revision: 80 }));
+    disks[2].append(CommandBody::Compact(Compact {
+        revision: 80,
+        keeps_history: false,
+    }));
     let (report, revisions) = recover(&disks);
     assert_eq!((report.complete_through, revisions), (80, [90, 2, 3]));
     let too_early = RecoveryOptions {

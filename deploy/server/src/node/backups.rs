@@ -15,8 +15,8 @@ use caucus_activity::events::{ClusterEvent, ClusterEventKind};
 use caucus_api::placement::{TimeMark, TimesQuery};
 use caucus_backup::listing::shown;
 use caucus_backup::{
-    BackupOptions, BackupSource, Contents, Destination, Error, Inventory, Key, Kind, SourceError,
-    SourceRequest,
+    BackupOptions, BackupSource, Contents, Created, Destination, Error, Inventory, Key, Kind,
+    SourceError, SourceRequest,
 };
 use caucus_frontend::Frontend;
 use caucus_frontend::access::ContentsError;
@@ -31,8 +31,8 @@ use metrics::{counter, gauge};
 use serde_json::json;
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
-use tokio_util::sync::CancellationToken;
 
+use super::holds::BackupHold;
 use crate::config;
 
 /// The interval between checks of whether this node is the leader.
@@ -128,21 +128,19 @@ impl BackupSchedule {
         })
     }
 
-    /// Creates backups whenever this node is the leader, until `shutdown`.
+    /// Creates backups whenever this node is the leader. Runs until the future is dropped.
     pub(super) async fn run(
         mut self,
         frontend: Frontend,
         router: &Router,
         activity: &Arc<Activity>,
-        shutdown: &CancellationToken,
     ) {
         let node = activity.settings().node;
         self.activity = Some(activity.clone());
         gauge!(INTERVAL).set(self.interval().as_secs_f64());
         counter!(FAILURES).increment(0);
         let here = LocalCluster(frontend, router.clone());
-        let work = async { tokio::join!(self.check_settings(), self.follow(&here, node)) };
-        shutdown.run_until_cancelled(work).await;
+        tokio::join!(self.check_settings(), self.follow(&here, node));
     }
 
     fn interval(&self) -> Duration {
@@ -228,10 +226,25 @@ impl BackupSchedule {
         }
     }
 
-    fn record_success(&self, is_full: bool, revision: u64) {
-        let scope = if is_full { "full" } else { "incremental" };
-        let message = format!("A scheduled {scope} backup completed at revision {revision}");
-        self.record(ClusterEventKind::BackupCompleted, message);
+    fn record_success(&self, made: &Created) {
+        for warning in &made.warnings {
+            tracing::warn!(place = self.config.to, "{warning}");
+        }
+        if let Some(backup) = made.backups.last() {
+            let (is_full, revision) = (backup.kind == Kind::Full, backup.revision);
+            let scope = if is_full { "full" } else { "incremental" };
+            let message = format!("A scheduled {scope} backup completed at revision {revision}");
+            self.record(ClusterEventKind::BackupCompleted, message);
+        }
+        let parts = made.backups.iter().flat_map(|backup| &backup.parts);
+        counter!(WRITTEN).increment(parts.map(|part| part.bytes).sum());
+    }
+
+    fn hold<'a>(&self, source: &'a LocalCluster) -> BackupHold<'a> {
+        BackupHold {
+            router: &source.1,
+            interval: self.interval(),
+        }
     }
 
     fn fail(&self, error: String) {
@@ -290,12 +303,14 @@ impl BackupSchedule {
         );
         // A backup from the future must not postpone the next one until the clock has caught up.
         let age = |time_ms: u64| Duration::from_millis(now_ms.abs_diff(time_ms));
+        let (hold, previous) = (self.hold(source), own.last().map(|last| last.revision));
         let is_first = !std::mem::replace(&mut term.has_listed, true);
         if let Some(last) = own.last().filter(|_| !term.has_started) {
             if is_first {
                 gauge!(SUCCESS).set(last.time_ms.min(now_ms) as f64 / 1000.0);
             }
             if let Some(rest) = self.interval().checked_sub(age(last.time_ms)) {
+                hold.ensure(previous).await;
                 return Ok(Some(rest));
             }
         }
@@ -308,6 +323,7 @@ impl BackupSchedule {
             return Ok(Some(self.interval()));
         }
         term.has_started = true;
+        hold.ensure(previous).await;
         let full = own.iter().rfind(|backup| backup.kind == Kind::Full);
         let full_every = Duration::from_secs(self.config.full_every_hours * 3600);
         let backup_options = BackupOptions {
@@ -327,14 +343,9 @@ impl BackupSchedule {
             made => made.map_err(|error| error.to_string())?,
         };
         term.is_postponed = false;
-        for warning in &made.warnings {
-            tracing::warn!(place = self.config.to, "{warning}");
-        }
-        if let Some(backup) = made.backups.last() {
-            self.record_success(backup.kind == Kind::Full, backup.revision);
-        }
-        let parts = made.backups.iter().flat_map(|backup| &backup.parts);
-        counter!(WRITTEN).increment(parts.map(|part| part.bytes).sum());
+        self.record_success(&made);
+        let newest = made.backups.last().map(|last| last.revision);
+        hold.advance(previous, newest).await;
         gauge!(SUCCESS).set(now_ms as f64 / 1000.0);
         if self.config.keep_days > 0 {
             let before = now_ms.saturating_sub(self.config.keep_days * 86_400_000);

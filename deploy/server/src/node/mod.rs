@@ -9,6 +9,7 @@ mod backups;
 mod dns;
 mod drain;
 mod facts;
+mod holds;
 mod peer_tls;
 mod probe_server;
 mod storage;
@@ -201,19 +202,23 @@ async fn wait_for_stop(
     }
 }
 
-/// Runs the scheduled backups whenever this node is responsible for them.
+/// Runs the scheduled backups and records the changes of holds, whenever this node is responsible for them.
 async fn back_up(
     schedule: Option<BackupSchedule>,
     roles: &Serving,
     activity: &Arc<Activity>,
     shutdown: &CancellationToken,
 ) {
-    if let Some(schedule) = schedule {
-        let frontend = Frontend::new(roles.router.clone(), roles.auth_cache.clone(), None);
-        schedule
-            .run(frontend.as_system(), &roles.router, activity, shutdown)
-            .await;
-    }
+    let router = &roles.router;
+    let backups = async {
+        let Some(schedule) = schedule else {
+            return holds::release_backup_hold(router, activity.settings().node).await;
+        };
+        let frontend = Frontend::new(router.clone(), roles.auth_cache.clone(), None);
+        schedule.run(frontend.as_system(), router, activity).await;
+    };
+    let work = async { tokio::join!(backups, holds::publish_reports(router, activity)) };
+    shutdown.run_until_cancelled(work).await;
 }
 
 fn open_audit(config: &ValidatedConfig) -> Result<Option<audit::AuditFile>, NodeError> {

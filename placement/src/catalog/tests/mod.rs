@@ -3,6 +3,7 @@
 mod alarms;
 mod auto_splits;
 mod bytes;
+mod holds;
 mod moves;
 mod privileges;
 mod random;

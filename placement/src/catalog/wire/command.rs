@@ -1,6 +1,7 @@
 //! The encoding of commands.
 
 use caucus_accounts::ChangeEnvelope;
+use caucus_api::holds::HoldRequest;
 use caucus_api::placement::{ReserveStop, TimeMark};
 use caucus_ring::{Epoch, FormatLevel, GroupId, Node, NodeId, Revision, VnodeSet, wire};
 use prost::{Message, Oneof};
@@ -18,7 +19,7 @@ use super::{ClusterSettings, DecodeError, all, storage};
 struct CommandEnvelope {
     #[prost(
         oneof = "Verb",
-        tags = "1, 2, 3, 4, 5, 6, 8, 9, 10, 11, 16, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 50, 60, 65"
+        tags = "1, 2, 3, 4, 5, 6, 8, 9, 10, 11, 16, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 50, 60, 65"
     )]
     verb: Option<Verb>,
     // Reserved: 7, 12 to 15, 17 compaction. Also reserved: 100 principal and 101 auth_version, for permission checks in
@@ -85,6 +86,8 @@ enum Verb {
     ReserveStop(ReserveStop),
     #[prost(uint64, tag = "31")]
     ReleaseStop(u64),
+    #[prost(message, tag = "32")]
+    Holds(HoldRequest),
     #[prost(message, tag = "50")]
     Recover(caucus_api::recovery::CatalogRecovery),
 }
@@ -284,6 +287,9 @@ impl Command {
                 seconds: *seconds,
             }),
             Command::ReleaseStop(number) => Verb::ReleaseStop(*number),
+            Command::Holds(command) => Verb::Holds(HoldRequest {
+                command: Some(command.clone()),
+            }),
         };
         CommandEnvelope { verb: Some(verb) }.encode_to_vec()
     }
@@ -346,6 +352,9 @@ impl Command {
             Verb::SetReplication(factor) => Command::SetReplication(factor),
             Verb::ReserveStop(stop) => Command::ReserveStop(NodeId(stop.node), stop.seconds),
             Verb::ReleaseStop(number) => Command::ReleaseStop(number),
+            Verb::Holds(HoldRequest { command }) => {
+                Command::Holds(command.ok_or(DecodeError::Missing("the hold command"))?)
+            }
         })
     }
 }

@@ -1,5 +1,6 @@
 //! The encoding of the whole catalog, for storage and snapshots. The ceiling is stored separately.
 
+use caucus_api::holds::HistoryHolds;
 use caucus_ring::{Epoch, Group, GroupId, Node, NodeId, PendingChanges, ReplicaId, Revision, wire};
 use prost::Message;
 
@@ -67,6 +68,9 @@ struct State {
     resizing: Vec<u32>,
     #[prost(message, optional, tag = "27")]
     stop: Option<wire::WireStop>,
+    /// Absent below format level 12.
+    #[prost(message, optional, tag = "28")]
+    holds: Option<HistoryHolds>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -131,6 +135,7 @@ impl From<&CatalogCluster> for State {
             is_paused: cluster.pending.is_paused,
             resizing: wire::ids(&cluster.pending.resizing),
             stop: cluster.pending.stop.map(Into::into),
+            holds: Some(cluster.holds.clone()).filter(|it| *it != HistoryHolds::default()),
             planned: wire::planned(&cluster.pending.planned),
             splits: wire::splits(&cluster.splits),
             group_ratio: cluster.group_ratio,
@@ -178,6 +183,7 @@ impl TryFrom<State> for CatalogCluster {
             next_change: state.last_change.saturating_add(1),
             removed: state.removed.into_iter().map(NodeId).collect(),
             lost: state.lost.into_iter().map(NodeId).collect(),
+            holds: state.holds.unwrap_or_default(),
         })
     }
 }

@@ -43,7 +43,8 @@ kinds! {
     "split": DirectorySplit "directory_split" DirectoryMerged "directory_merged",
     "backup":
         BackupCompleted "backup_completed" BackupFailed "backup_failed" RestoreStarted "restore_started"
-        RestoreFinished "restore_finished" RestoreAbandoned "restore_abandoned",
+        RestoreFinished "restore_finished" RestoreAbandoned "restore_abandoned" HoldChanged "hold_changed"
+        HoldLost "hold_lost",
     "cluster":
         FormatUpgraded "format_upgraded" RebalancingPaused "rebalancing_paused" RebalancingResumed "rebalancing_resumed"
         GroupRecovered "group_recovered",
@@ -105,6 +106,7 @@ impl ClusterEvent {
                 ClusterEventKind::NodeDown
                     | ClusterEventKind::BackupFailed
                     | ClusterEventKind::RestoreAbandoned
+                    | ClusterEventKind::HoldLost
                     | ClusterEventKind::GroupRecovered
             ),
             message: message.as_ref().chars().take(MESSAGE_CHARS_MAX).collect(),

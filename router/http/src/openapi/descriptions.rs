@@ -210,7 +210,9 @@ pub(super) fn field(name: &str) -> Option<&'static str> {
         "earliest_time" => {
             "in a history, the start of the span that ends at `time`, if the exact second is unknown"
         }
+        "floor" => "the revision below which clients get `compacted`",
         "found_revision" => "the current revision of the key, or 0 if it does not exist",
+        "held_revision" => "the oldest revision that the hold keeps",
         "joined" => "a number that uniquely identifies this membership",
         "key64" => "the key in base64, if it is not UTF-8",
         "lag" => "the number of unacknowledged messages",
@@ -219,6 +221,7 @@ pub(super) fn field(name: &str) -> Option<&'static str> {
         "next" => "the offset of the next message",
         "note" => "an explanation of the status",
         "rest" => "the remaining TTL in seconds",
+        "oldest_revision" => "the revision below which history is removed",
         "outcome" => "the outcome of a write: `unknown` if it may have been applied",
         "range_moves" => "the key ranges of split directories that have yet to reach their group",
         "resume" => "the revision from which to resume the watch without missing events",

@@ -62,7 +62,12 @@ impl ObservedCluster {
     pub(super) fn view(&self) -> View<'_> {
         let reports = self.reported.as_ref().map(|reported| &*reported.nodes);
         let view = View::new(&self.map, reports).with_alarms(&self.alarms);
+        let is_overridden = self
+            .reported
+            .as_ref()
+            .is_some_and(|it| it.are_holds_overridden);
         view.with_unfinished_restores(self.unfinished_restores)
+            .with_overridden_holds(is_overridden)
     }
 
     /// Returns the placement leader's record of a node, or `None` if the release does not report it.

@@ -125,6 +125,7 @@ impl Comparison {
             end: end.clone(),
             limit: self.limit,
             revision: Some(revision),
+            below_floor: frontend.may_undo_below_floor(),
             ..Listing::default()
         };
         let page = frontend.list(&listing, Revision(0), deadline).await;

@@ -9,6 +9,7 @@
 //! that a leadership transfer does not look like an outage.
 
 mod alarms;
+mod holds;
 mod problems;
 mod progress;
 mod redundancy;
@@ -117,6 +118,8 @@ kinds! {
     AuditFailing "audit_failing",
     /// The last scheduled backup failed.
     BackupFailing "backup_failing",
+    /// A nearly full disk overrides the history holds.
+    HoldsOverridden "holds_overridden",
     /// A restore or an import is running, or was interrupted.
     RestoreUnfinished "restore_unfinished",
     /// Nodes run different releases.

@@ -37,6 +37,7 @@ impl View<'_> {
         found.extend(self.alarm());
         found.extend(self.mismatches());
         found.extend(self.unfinished_restore());
+        found.extend(self.overridden_holds());
         found.extend(self.lost_writes());
         found.extend(self.mixed_releases());
         found.sort_by_key(|problem| (Reverse(problem.status), problem.kind));

@@ -45,6 +45,7 @@ pub struct View<'a> {
     pub(super) has_reports: bool,
     pub(super) alarms: &'a [Alarm],
     pub(super) unfinished_restores: usize,
+    pub(super) are_holds_overridden: bool,
     nodes: BTreeMap<u32, &'a NodeReport>,
     /// The replicas of reporting nodes, by group and replica id.
     replicas: BTreeMap<(u32, u64), &'a ReplicaReport>,
@@ -67,6 +68,7 @@ impl<'a> View<'a> {
             has_reports: reports.is_some(),
             alarms: &[],
             unfinished_restores: 0,
+            are_holds_overridden: false,
             nodes: nodes.iter().map(|seen| (seen.node, seen)).collect(),
             replicas: replicas.map(|r| ((r.group, r.replica), r)).collect(),
             cut_off: BTreeSet::new(),

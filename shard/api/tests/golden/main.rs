@@ -143,7 +143,13 @@ fn log_commands() {
         (CommandBody::Bootstrap(bootstrap), BOOTSTRAP),
         (CommandBody::Batch(batch), BATCH),
         (CommandBody::Batch(timed), TIMED_BATCH),
-        (CommandBody::Compact(Compact { revision: 300 }), COMPACT),
+        (
+            CommandBody::Compact(Compact {
+                revision: 300,
+                keeps_history: false,
+            }),
+            COMPACT,
+        ),
     ] {
         let command = Command {
             command: Some(command),

@@ -66,7 +66,9 @@ pub struct GroupState {
     highest: u64,
     /// The compacted revision. Records replaced up to it are not retained.
     compacted: u64,
-    /// Whether `compacted` has increased since it was last written.
+    /// The revision below which clients cannot read; at least `compacted`.
+    history_floor: u64,
+    /// Whether `compacted` or the floor has increased since it was last written.
     compacts: bool,
     /// Whether the scope must be published with the next position.
     rescoped: bool,
@@ -98,6 +100,14 @@ impl GroupState {
         GroupState::with_view(ReplicaView::with_cache(cache))
     }
 
+    /// Raises and publishes the compacted revision and the history floor.
+    fn raise_compacted(&mut self, compacted: u64, floor: u64) {
+        self.compacted = self.compacted.max(compacted);
+        self.history_floor = self.history_floor.max(floor).max(self.compacted);
+        self.published
+            .set_compacted(self.compacted, self.history_floor);
+    }
+
     fn with_view(view: ReplicaView) -> (GroupState, Arc<ReplicaView>) {
         let published = Arc::new(view);
         let state = GroupState {
@@ -116,6 +126,7 @@ impl GroupState {
             time: 0,
             highest: 0,
             compacted: 0,
+            history_floor: 0,
             compacts: false,
             rescoped: false,
             round_end: 0,
@@ -399,8 +410,8 @@ impl StateMachine for GroupState {
         };
         let position = record::position(&**state.engine(), storage)?;
         self.highest = position.highest;
-        self.compacted = position.compacted;
-        self.published.set_compacted(position.compacted);
+        (self.compacted, self.history_floor) = (0, 0);
+        self.raise_compacted(position.compacted, position.history_floor);
         self.vnodes = Ownership::load(state)?;
         self.load_layout(state)?;
         self.cache = WriteCache::default();
@@ -458,9 +469,13 @@ impl StateMachine for GroupState {
                 })
             }
             Some(CommandBody::Compact(compact)) => {
-                self.compacted = self.compacted.max(compact.revision);
+                let removed = if compact.keeps_history {
+                    0
+                } else {
+                    compact.revision
+                };
+                self.raise_compacted(removed, compact.revision);
                 self.compacts = true;
-                self.published.set_compacted(self.compacted);
                 Ok(Reply::none())
             }
             Some(CommandBody::Adopt(adopt)) => Ok(Reply::new(self.adopt(txn, &adopt)?)),
@@ -491,6 +506,10 @@ impl StateMachine for GroupState {
             floor: self.dedup.floor(),
             compacted: self.compacted,
             value_bytes: self.vnodes.total_value_bytes(),
+            history_floor: match self.history_floor > self.compacted {
+                true => self.history_floor,
+                false => 0,
+            },
         };
         txn.put(
             keys::meta(txn.storage(), META_POSITION),

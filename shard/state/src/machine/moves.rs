@@ -164,6 +164,7 @@ impl GroupState {
         arrival.next = content.number + 1;
         arrival.is_complete = content.complete;
         arrival.compacted = arrival.compacted.max(content.compacted);
+        arrival.history_floor = arrival.history_floor.max(content.history_floor);
         let vnodes = VnodeRanges::from_packed(&arrival.vnodes).unwrap_or_default();
         self.store_arrivals(txn);
         let Some(routing) = self.routing.clone() else {
@@ -296,8 +297,7 @@ impl GroupState {
         if !planted::is(planted::TAKE_WITHOUT_NEW_REVISION) {
             self.highest = revision;
         }
-        self.compacted = self.compacted.max(arrival.compacted);
-        self.published.set_compacted(self.compacted);
+        self.raise_compacted(arrival.compacted, arrival.history_floor);
         changes::import_removed(txn, self.compacted)?;
         // The in-memory change feed lacks the changes of the new vnodes.
         self.retaken = !planted::is(planted::RING_KEPT_AT_TAKE);

@@ -245,7 +245,7 @@ impl GroupState {
             routing,
             vnodes,
             occupied,
-            compacted: self.compacted,
+            compacted: self.history_floor,
             cache: Some(&self.cache),
             records: None,
             needs_response: self.needs_response,

@@ -173,7 +173,10 @@ impl HistoryFixture {
             HistoryAction::Compact(index) => {
                 let revisions: Vec<u64> = self.states.keys().copied().collect();
                 let upto = *index.get(&revisions);
-                self.apply(CommandBody::Compact(Compact { revision: upto }));
+                self.apply(CommandBody::Compact(Compact {
+                    revision: upto,
+                    keeps_history: false,
+                }));
                 self.compacted = self.compacted.max(upto);
                 self.collect_garbage();
             }
@@ -414,7 +417,10 @@ fn compaction_is_written_promptly_on_followers() {
     let (mut state, _) = GroupState::new();
     let view = StateView::new(Arc::new(MemoryEngine::new()), 1);
     let mut txn = caucus_raft::Txn::new(view);
-    let compact = command(CommandBody::Compact(Compact { revision: 5 }));
+    let compact = command(CommandBody::Compact(Compact {
+        revision: 5,
+        keeps_history: false,
+    }));
     let at = Position { term: 1, index: 1 };
     assert!(!state.is_followed());
     state.apply(&mut txn, at, compact, false).unwrap();

@@ -303,7 +303,10 @@ impl GeneratedHistory {
     pub(super) fn extend(&mut self, act: &LogAction) {
         match act {
             LogAction::Idle => {
-                let nothing = CommandBody::Compact(Compact { revision: 0 });
+                let nothing = CommandBody::Compact(Compact {
+                    revision: 0,
+                    keeps_history: false,
+                });
                 self.push(command(nothing), None);
             }
             LogAction::Bootstrap => self.push(bootstrap(), None),
@@ -316,7 +319,13 @@ impl GeneratedHistory {
             LogAction::Compact(back) => {
                 let revision = self.model.highest.saturating_sub(u64::from(*back));
                 self.model.compact(revision);
-                self.push(command(CommandBody::Compact(Compact { revision })), None);
+                self.push(
+                    command(CommandBody::Compact(Compact {
+                        revision,
+                        keeps_history: false,
+                    })),
+                    None,
+                );
             }
             LogAction::Elsewhere(pick) => {
                 let revision = self.grant();

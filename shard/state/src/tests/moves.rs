@@ -329,6 +329,32 @@ fn has_all(to: &mut MoveGroup, (first, second): (&Bytes, &Bytes), outcome: Outco
     );
 }
 
+#[test]
+fn the_history_floor_keeps_versions_and_survives_a_move_and_a_restart() {
+    let (mut from, mut to) = (MoveGroup::new(1, 0..8), MoveGroup::new(2, 8..16));
+    let (moved, key) = (VnodeSet::single(Vnode(3)), key(3, 0));
+    for (sequence, value) in [(1, "first"), (2, "second"), (3, "third")] {
+        from.done(10 * sequence, &put(sequence, &key, value, 0));
+    }
+    for (revision, keeps_history) in [(30, true), (20, true), (5, false)] {
+        from.step::<()>(CommandBody::Compact(Compact {
+            revision,
+            keeps_history,
+        }));
+    }
+    assert_eq!(to.moves(adopt(&moved, 1)), MoveStep::Done);
+    let mut reading = begin(&from, &moved);
+    let part = send_pass(&mut reading, &mut to, 1, 0);
+    let end = reading.end().unwrap();
+    assert_eq!(send(&mut to, 1, part, end), MoveStep::Done);
+    let mut to = to.restart();
+    assert_eq!(to.write(40, &take()), WriteVerdict::Stepped);
+    let to = to.restart();
+    let published = &to.rig.published;
+    assert_eq!((published.compacted(), published.history_floor()), (5, 30));
+    assert_eq!(to.value(&key, 10), Some(Bytes::from("first")));
+}
+
 /// Otherwise a watch that starts among the missing changes would silently skip them.
 #[test]
 fn changes_compacted_by_the_destination_count_as_removed() {
@@ -337,7 +363,10 @@ fn changes_compacted_by_the_destination_count_as_removed() {
     for (sequence, value) in [(1, "first"), (2, "second"), (3, "third")] {
         from.done(10 * sequence, &put(sequence, &key, value, 0));
     }
-    to.step::<()>(CommandBody::Compact(Compact { revision: 20 }));
+    to.step::<()>(CommandBody::Compact(Compact {
+        revision: 20,
+        keeps_history: false,
+    }));
     assert_eq!(to.moves(adopt(&moved, 1)), MoveStep::Done);
     let mut reading = begin(&from, &moved);
     let part = send_pass(&mut reading, &mut to, 1, 0);

@@ -161,7 +161,10 @@ impl PodStore {
 
     /// Discards and removes the history below a revision.
     pub(super) fn compact(&mut self, revision: u64) {
-        let compact = CommandBody::Compact(Compact { revision });
+        let compact = CommandBody::Compact(Compact {
+            revision,
+            keeps_history: false,
+        });
         self.side.step::<()>(compact);
         let (view, scope) = (self.side.rig.view(), self.side.rig.published.scope());
         let mut from = Some(1);

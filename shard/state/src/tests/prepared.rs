@@ -333,7 +333,10 @@ fn compaction_does_not_prevent_a_prepared_commit() {
     scenario.history.model.compact(revision);
     let compact = TestLogEntry {
         index: 100,
-        command: command(CommandBody::Compact(Compact { revision })),
+        command: command(CommandBody::Compact(Compact {
+            revision,
+            keeps_history: false,
+        })),
     };
     scenario.rig().round(&[compact]);
     let commit = Commit {

@@ -73,7 +73,7 @@ pub struct LocalStore<'a> {
     pub vnodes: &'a VnodeRanges,
     /// The vnodes that may hold data.
     pub occupied: &'a VnodeSet,
-    /// The compacted revision. Records replaced up to it are not retained.
+    /// The history floor, below which a transaction cannot read.
     pub compacted: u64,
     /// The write cache, consistent with `reader`; `None` outside the state machine.
     pub cache: Option<&'a WriteCache>,

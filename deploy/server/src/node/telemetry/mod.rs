@@ -126,7 +126,7 @@ pub(super) fn install(
 }
 
 /// Registers the unit and description of every metric, and returns all metrics.
-fn describe_all() -> [&'static [Metric]; 14] {
+fn describe_all() -> [&'static [Metric]; 15] {
     [
         caucus_frontend::metrics::describe(),
         caucus_frontend::zookeeper::describe_metrics(),
@@ -141,6 +141,7 @@ fn describe_all() -> [&'static [Metric]; 14] {
         health::describe(),
         super::traffic::describe(),
         super::backups::describe(),
+        super::holds::describe(),
         state::describe(),
     ]
 }

@@ -1,0 +1,25 @@
+//! History holds. `caucus_api::holds` has their rules.
+
+use caucus_api::holds::{HistoryHolds, HoldCommand};
+use caucus_ring::FormatLevel;
+
+use super::change::{Change, HandlerResult};
+use super::state::CatalogCluster;
+use super::{Catalog, CommandOutput, Refusal, level};
+
+impl Catalog {
+    /// Returns the history holds.
+    pub fn holds(&self) -> HistoryHolds {
+        let cluster = self.cluster.as_ref();
+        cluster.map(|it| it.holds.clone()).unwrap_or_default()
+    }
+}
+
+pub(super) fn apply(cluster: &mut CatalogCluster, command: &HoldCommand) -> HandlerResult {
+    level::needs(cluster, FormatLevel::FourthRelease)?;
+    let change = match cluster.holds.apply(command).map_err(Refusal::Hold)? {
+        true => Change::Hidden,
+        false => Change::Nothing,
+    };
+    Ok((CommandOutput::Done, change))
+}

@@ -1,0 +1,42 @@
+//! Queries and changes the history holds.
+
+use bytes::Bytes;
+use caucus_api::holds::{HoldRefusal, HoldRequest};
+use caucus_api::placement::OperationResult;
+use caucus_ring::FormatLevel;
+use prost::Message;
+
+use super::OperatorResult;
+use crate::catalog::{Command, Refusal};
+use crate::responses::invalid;
+use crate::service::Placement;
+
+impl Placement {
+    /// Returns the holds after a command. A hold below the removable revision is refused with `compacted` and the holds.
+    pub(super) async fn holds(&self, request: &Bytes) -> OperatorResult {
+        let mut refusal = String::new();
+        if !request.is_empty() {
+            let decoded = HoldRequest::decode(request.clone()).ok();
+            let command = decoded.and_then(|it| it.command);
+            let command = command.ok_or_else(|| invalid("unknown change to the holds"))?;
+            self.require(FormatLevel::FourthRelease)?;
+            // The leader is confirmed, so a command without an effect needs no log entry.
+            let answer = match self.view.catalog().holds().apply(&command) {
+                Ok(true) => self.try_propose(&Command::Holds(command)).await?.map(drop),
+                unchanged => unchanged.map(drop).map_err(Refusal::Hold),
+            };
+            match answer {
+                Err(Refusal::Hold(HoldRefusal::Removed(_))) => refusal.push_str("compacted"),
+                answer => answer?,
+            }
+        }
+        let catalog = self.view.catalog();
+        Ok(OperationResult {
+            level: catalog.pending().level,
+            epoch: catalog.epoch().0,
+            holds: catalog.holds().encode_to_vec().into(),
+            refusal,
+            ..OperationResult::default()
+        })
+    }
+}

@@ -1,0 +1,69 @@
+//! Requests about history holds, which the catalog stores (protocols.md §20).
+
+use caucus_api::holds::{HistoryHolds, HoldCommand, HoldRequest};
+use caucus_api::placement::operate::Operation;
+use caucus_ring::{Epoch, FormatLevel, Revision};
+use prost::Message;
+use tokio::time::Instant;
+
+use crate::router::unexpected_reply;
+use crate::{Error, Outcome, Reason, Router};
+
+impl Router {
+    /// Whether the cluster's format level has holds, according to this router's map.
+    pub fn supports_holds(&self) -> bool {
+        let map = self.map();
+        map.is_some_and(|map| map.pending().supports(FormatLevel::FourthRelease))
+    }
+
+    /// Returns the current holds. They are disabled below format level 12.
+    pub async fn holds(&self, deadline: Instant) -> Result<HistoryHolds, Error> {
+        self.serving_table(deadline).await?;
+        match self.supports_holds() {
+            true => Ok(self.call_holds(None, deadline).await?.0),
+            false => Ok(HistoryHolds::default()),
+        }
+    }
+
+    /// Executes a command, and returns the resulting holds. A new hold fails with [`Reason::Compacted`] if its history is
+    /// gone, with [`Reason::FutureRevision`], or with [`Reason::Invalid`] if it exceeds a limit.
+    pub async fn change_holds(
+        &self,
+        command: HoldCommand,
+        deadline: Instant,
+    ) -> Result<HistoryHolds, Error> {
+        if let HoldCommand::Take(hold) = &command {
+            let revision = Revision(hold.revision);
+            self.check_granted(revision, deadline).await?;
+            // The catalog does not know of every physical compaction.
+            self.check_retained(revision, deadline).await?;
+        }
+        Ok(self.call_holds(Some(command), deadline).await?.0)
+    }
+
+    /// Sends a command or a query. Also returns the catalog's epoch.
+    pub(crate) async fn call_holds(
+        &self,
+        command: Option<HoldCommand>,
+        deadline: Instant,
+    ) -> Result<(HistoryHolds, Epoch), Error> {
+        let outcome = match command {
+            Some(_) => Outcome::Unknown,
+            None => Outcome::Read,
+        };
+        let request = HoldRequest { command }.encode_to_vec();
+        let result = self
+            .operate(Operation::Holds(request.into()), deadline)
+            .await;
+        let result = result.map_err(|error| Error::unavailable(error, outcome))?;
+        let state = HistoryHolds::decode(result.holds).map_err(|_| unexpected_reply(outcome))?;
+        match result.refusal.as_str() {
+            "" => Ok((state, Epoch(result.epoch))),
+            "compacted" => Err(Error::compacted(state.removable)),
+            _ => Err(Error {
+                reason: Reason::Invalid(result.detail),
+                outcome: Outcome::NotApplied,
+            }),
+        }
+    }
+}
