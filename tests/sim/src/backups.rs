@@ -11,7 +11,7 @@ use caucus_api::shard::Record;
 use caucus_backup::{KeySelection, RestoreTarget};
 use caucus_history::history::Type;
 use caucus_ring::Revision;
-use caucus_router::{Listing, Router};
+use caucus_router::{Error, Listing, Router};
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _};
 use serde_json::json;
@@ -42,7 +42,7 @@ pub(crate) async fn save(scene: Arc<Scene>, router: Router, mut random: fastrand
         return;
     };
     let revision = random.u64(saved.first..=saved.last);
-    if let Some(there) = listed(&router, revision).await {
+    if let Ok(there) = listed(&router, revision).await {
         let restored = restored(&saved, revision).await;
         assert!(
             restored == there,
@@ -96,21 +96,22 @@ async fn add(frontend: &Frontend, before: Option<Saved>) -> Option<Saved> {
     panic!("the backup stream has no end marker");
 }
 
-/// Lists all keys at a revision. Returns `None` if the revision is compacted or the cluster is unavailable.
-async fn listed(router: &Router, revision: u64) -> Option<KeySnapshot> {
+/// Lists all keys at a revision, which may be below the floor.
+pub(crate) async fn listed(router: &Router, revision: u64) -> Result<KeySnapshot, Error> {
     let mut keys = KeySnapshot::new();
     let mut listing = Listing {
         limit: PAGE_KEYS_MAX,
         revision: Some(Revision(revision)),
+        below_floor: true,
         ..Listing::default()
     };
     loop {
-        let page = router.list(&listing, Revision(0), deadline()).await.ok()?;
+        let page = router.list(&listing, Revision(0), deadline()).await?;
         let items = page.items.into_iter();
         keys.extend(items.filter_map(|item| Some((item.key, item.record?))));
         match page.next {
             Some(next) => listing.start = next,
-            None => return Some(keys),
+            None => return Ok(keys),
         }
     }
 }

@@ -62,6 +62,8 @@ pub(crate) enum SimFaultKind {
     SetRule,
     /// An incremental backup is taken and compared with the store.
     BackUp,
+    /// A history hold is taken, a client raises the floor above it, and both are checked.
+    Hold,
     /// The oracle's node reaches other nodes more slowly than clients, and nodes have writers too.
     SlowLinks,
     /// The oracle transfers leadership, and keeps offering early grants until it learns of its successor. Nodes have
@@ -116,7 +118,7 @@ impl SimFaultKind {
     ];
 
     /// The faults that a basic plan lacks. One run in the given number has each of them.
-    pub(crate) const EXTENDED: [(SimFaultKind, u8); 13] = [
+    pub(crate) const EXTENDED: [(SimFaultKind, u8); 14] = [
         (SimFaultKind::Split, 2),
         (SimFaultKind::SetRule, 3),
         (SimFaultKind::BackUp, 3),
@@ -131,6 +133,7 @@ impl SimFaultKind {
         (SimFaultKind::HungDisk, 3),
         (SimFaultKind::ClosedPort, 3),
         (SimFaultKind::StuckApply, 3),
+        (SimFaultKind::Hold, 3),
     ];
 
     pub(crate) fn all() -> impl Iterator<Item = SimFaultKind> {
@@ -149,6 +152,7 @@ impl SimFaultKind {
             SimFaultKind::Split,
             SimFaultKind::SetRule,
             SimFaultKind::BackUp,
+            SimFaultKind::Hold,
         ];
         requests.contains(&self)
     }
@@ -193,6 +197,7 @@ impl SimFaultKind {
             SimFaultKind::Split => "split",
             SimFaultKind::SetRule => "set-rule",
             SimFaultKind::BackUp => "back-up",
+            SimFaultKind::Hold => "hold",
             SimFaultKind::SlowLinks => "slow-links",
             SimFaultKind::StaleOracle => "stale-oracle",
             SimFaultKind::DuplicateSteps => "duplicate-steps",

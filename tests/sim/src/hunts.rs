@@ -45,6 +45,7 @@ const NEEDS: &[(Bug, SimFaultKind)] = &[
     (planted::TOLD_BEFORE_DECIDED, SimFaultKind::NoMajority),
     (planted::KEEPALIVE_NOT_CONFIRMED, SimFaultKind::Deposed),
     (planted::GRANTED_ABOVE_CEILING, SimFaultKind::YoungLeader),
+    (planted::HOLD_IGNORED, SimFaultKind::Hold),
 ];
 
 /// The bugs that no simulation has exposed, each with the test that covers it instead.

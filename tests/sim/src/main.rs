@@ -18,6 +18,7 @@ mod duplicates;
 mod entropy;
 mod faults;
 mod group_recovery;
+mod holds;
 mod host;
 mod hunts;
 mod judge;

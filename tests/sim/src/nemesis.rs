@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use caucus_engine::{Error, Space, SpaceState};
@@ -13,6 +14,7 @@ use serde_json::json;
 use crate::backups;
 use crate::contention::contend;
 use crate::faults::SimFaultKind;
+use crate::holds::hold;
 use crate::moves::{move_replica, move_vnodes};
 use crate::rules::set_rule;
 use crate::scene::deadline;
@@ -252,6 +254,7 @@ impl Nemesis {
             Contention => contend(world, host, random.fork()),
             SetRule => set_rule(world, host, random.fork()),
             BackUp => back_up(world, host, random.fork()),
+            Hold => hold(world, host, random.fork()),
             Wipe => world.hosts[host].wipe(),
             Rot | LostVotes | YoungLeader | Deposed | NoMajority | OracleMinority
             | DelayedStepDown | SlowLinks | StaleOracle | DuplicateSteps | RecoverGroup => {
@@ -331,7 +334,8 @@ fn end(world: &mut SimWorld, fault: &Active, random: &mut fastrand::Rng) {
             }
             CutOneWay | CutPair | Isolate | DelayedStepDown | SlowLinks | StaleOracle
             | DuplicateSteps | Contention | OracleMinority | Storm | Reset | TransferLeadership
-            | Compact | MoveReplica | MoveVnodes | Split | SetRule | RecoverGroup | BackUp => {}
+            | Compact | MoveReplica | MoveVnodes | Split | SetRule | RecoverGroup | BackUp
+            | Hold => {}
         }
     }
     restore_network(world, fault.kind);
@@ -474,8 +478,10 @@ fn compact(world: &SimWorld, host: HostId, kept: u64) {
     let Some(alive) = world.hosts[host].alive() else {
         return;
     };
+    let scene = world.scene.clone();
     world.hosts[host].spawn(async move {
         let upto = alive.router.highest().0.saturating_sub(kept);
+        scene.discarded.fetch_max(upto, Ordering::Relaxed);
         if upto > 0 {
             // The request is rejected if another compaction has gone further.
             drop(alive.router.compact(Revision(upto), deadline()).await);

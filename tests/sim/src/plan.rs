@@ -167,6 +167,7 @@ impl SimPlan {
                 SimFaultKind::Wipe,
                 SimFaultKind::Rot,
                 SimFaultKind::BackUp,
+                SimFaultKind::Hold,
                 SimFaultKind::Contention,
                 SimFaultKind::OfflineRecover,
                 // These two run writers on the nodes, but a recovery requires that the lost nodes have no clients.

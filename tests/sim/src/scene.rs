@@ -35,6 +35,10 @@ pub(crate) struct Scene {
     /// Each writer that a split has started holds a clone.
     pub(crate) split_writers: Arc<()>,
     pub(crate) contention: ContentionBursts,
+    /// The highest floor that a compaction has acknowledged.
+    pub(crate) floor: AtomicU64,
+    /// The highest revision of any physical compaction that has started.
+    pub(crate) discarded: AtomicU64,
 }
 
 impl Scene {
@@ -50,6 +54,8 @@ impl Scene {
             ledger: crate::ledger::Ledger::default(),
             split_writers: Arc::default(),
             contention: ContentionBursts::default(),
+            floor: AtomicU64::new(0),
+            discarded: AtomicU64::new(0),
         })
     }
 }

@@ -88,6 +88,7 @@ fn simulated_seeds_pass_with_oracle_minorities_new_rules_and_backups() {
         "oracle-minority",
         "set-rule,slow-disk",
         "back-up",
+        "hold,back-up",
         "offline-recover",
     ] {
         let (holds, output) = sim(&[&seeds[..], &["--with", faults]].concat());
@@ -125,6 +126,19 @@ fn simulated_seeds_pass_with_a_group_recovery() {
     let seeds = ["--from", FIRST, "--seeds", "12", "--length", "20"];
     let (holds, output) = sim(&[&seeds[..], &["--with", "recover-group"]].concat());
     assert!(holds && output.contains("recover-group"), "{output}");
+}
+
+#[test]
+fn removal_of_held_history_is_found() {
+    let (is_found, output) = sim(&[
+        "--planted",
+        "hold-ignored",
+        "--seeds",
+        "12",
+        "--length",
+        "30",
+    ]);
+    assert!(is_found, "{output}");
 }
 
 #[test]
