@@ -135,6 +135,11 @@ impl Shard {
     }
 
     #[cfg(test)]
+    pub(crate) fn published(&self, group: u32) -> Arc<caucus_state::ReplicaView> {
+        self.replicas()[&group].replica.published.clone()
+    }
+
+    #[cfg(test)]
     pub(crate) fn prepared(&self, group: u32) -> Vec<Arc<caucus_api::shard::PreparedTxn>> {
         let replicas = self.inner.replicas.load();
         replicas

@@ -6,9 +6,10 @@ use caucus_api::shard::{
 };
 use caucus_api::{Failure, ReplyBody, RequestBody, WriteAction};
 use caucus_engine::{Space, WriteBatch, keys};
+use caucus_state::feed::Since;
 use prost::Message;
 
-use super::support::{TestShardCluster, failure, outcome, without_oracle_timeout};
+use super::support::{TestShardCluster, failure, outcome, until, without_oracle_timeout};
 use super::transactions::place;
 
 /// A router that watches group 1.
@@ -120,6 +121,36 @@ async fn poll_waits_for_a_watched_change() {
         seen(&response),
         [(two, text("two"), text("one")), (gone, None, text("two"))]
     );
+    cluster.end().await;
+}
+
+#[tokio::test]
+async fn large_values_reach_a_watcher_that_arrives_after_their_writes() {
+    let cluster = TestShardCluster::one().await;
+    let published = cluster.nodes[&1].shard.published(1);
+    until("the conversion", || published.separates_values()).await;
+    until("the watch task", || !published.feed().is_watched()).await;
+    let key = cluster.key(1, 0);
+    let [one, two, three] = ["1", "2", "3"].map(|digit| &*digit.repeat(2000).leak());
+    let put = async |value| outcome(cluster.call(cluster.put(&key, value)).await).revision;
+    let (first, second) = (put(one).await, put(two).await);
+    assert_eq!(published.feed().since(first), Since::Older);
+
+    let mut watcher = MockWatchRouter::new();
+    let resume = watcher.next(Follow {
+        reset: true,
+        after: first,
+        add: vec![key_interest(&key)],
+        ..Follow::default()
+    });
+    let response = followed(cluster.call(cluster.request(resume)).await);
+    assert_eq!(seen(&response), [(second, text(two), text(one))]);
+
+    let third = put(three).await;
+    assert_ne!(published.feed().since(second), Since::Older);
+    let next = watcher.next(Follow::default());
+    let response = followed(cluster.call(cluster.request(next)).await);
+    assert_eq!(seen(&response), [(third, text(three), text(two))]);
     cluster.end().await;
 }
 

@@ -69,6 +69,8 @@ impl WatchServer {
         let mut position = self.replica.published.feed().watch();
         let mut leadership = self.replica.group.watch_leadership();
         loop {
+            let feed = self.replica.published.feed();
+            feed.set_watched(!self.sessions.is_empty());
             let next = self.next_answer();
             tokio::select! {
                 job = queue.recv() => match job {

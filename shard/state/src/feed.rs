@@ -11,8 +11,12 @@
 //! value when the oldest undecided Prepare was applied (protocols.md §7). It follows from the log alone, so any replica
 //! may report it, even a deposed leader. The leader can advance the position further with a confirmation round
 //! (`watch/resolve.rs`).
+//!
+//! Only watchers need the large values of a change. A replica without watchers, such as a follower, neither reads nor
+//! copies them. Its feed drops those changes, and a watcher that arrives later finds them through the change index.
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
@@ -20,7 +24,9 @@ use caucus_planted as planted;
 use caucus_ring::Vnode;
 use tokio::sync::watch;
 
-/// One change of a key.
+use crate::values::is_head;
+
+/// One change of a key. While the feed has no watchers, a head stands for each record with a separately stored value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FeedChange {
     /// The revision of the change.
@@ -43,6 +49,11 @@ impl FeedChange {
         let size = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
         128 + self.key.len() + size(&self.record) + size(&self.previous)
     }
+
+    fn lacks_values(&self) -> bool {
+        let mut records = self.record.iter().chain(&self.previous);
+        records.any(|record| is_head(record))
+    }
 }
 
 /// The capacity of the ring, in bytes.
@@ -55,6 +66,7 @@ const HELD_BYTES_MAX: usize = 4 << 20;
 pub struct Feed {
     inner: Mutex<Inner>,
     position: watch::Sender<u64>,
+    is_watched: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -86,6 +98,7 @@ impl Default for Feed {
         Feed {
             inner: Mutex::default(),
             position: watch::channel(0).0,
+            is_watched: AtomicBool::new(true),
         }
     }
 }
@@ -104,6 +117,16 @@ impl Feed {
     pub fn is_holding(&self) -> bool {
         let inner = self.lock();
         !inner.held.is_empty() || inner.lost.is_some()
+    }
+
+    /// Declares whether the feed has watchers. The setting affects only the cost of writes and watches.
+    pub fn set_watched(&self, is_watched: bool) {
+        self.is_watched.store(is_watched, Ordering::Relaxed);
+    }
+
+    /// Whether new changes should include their separately stored values.
+    pub fn is_watched(&self) -> bool {
+        self.is_watched.load(Ordering::Relaxed)
     }
 
     /// Subscribes to increases of the position.
@@ -129,16 +152,18 @@ impl Feed {
     /// Adds the changes of an apply round. Must be called after they have reached the engine.
     pub fn push(&self, changes: impl Iterator<Item = FeedChange>, resolved: u64) {
         let mut inner = self.lock();
+        let mut lacks_values = false;
         for change in changes {
             // Unit tests apply logs that no leader would produce.
             planted::check_invariant!(
                 cfg!(test) || planted::any() || change.revision > inner.position,
                 "no change may arrive at or below the resolved revision (protocols.md §7)"
             );
+            lacks_values |= change.lacks_values();
             inner.held_bytes += change.size();
             inner.held.push(Arc::new(change));
         }
-        if inner.held_bytes > HELD_BYTES_MAX {
+        if lacks_values || inner.held_bytes > HELD_BYTES_MAX {
             inner.lose();
         }
         let position = inner.advance(resolved);
@@ -256,7 +281,7 @@ mod tests {
             revision,
             key: Bytes::from_static(b"k"),
             vnode: Vnode(0),
-            record: Some(vec![0; size].into()),
+            record: Some(vec![7; size].into()),
             previous: None,
             event_order: 0,
         }

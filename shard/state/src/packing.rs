@@ -24,15 +24,19 @@ const HEADER_BYTES: usize = 1 + 4;
 
 /// Packs a value. The result is at most one header longer than the value.
 pub(crate) fn pack(value: &[u8]) -> Bytes {
-    let compressed = block::compress(value);
-    let (codec, data) = match compressed.len() < value.len() {
-        true => (LZ4, &compressed[..]),
-        false => (RAW, value),
+    let mut packed = vec![0; HEADER_BYTES + block::get_maximum_output_size(value.len())];
+    let (mut header, data) = packed.split_at_mut(HEADER_BYTES);
+    let (codec, bytes) = match block::compress_into(value, data) {
+        Ok(bytes) if bytes < value.len() => (LZ4, bytes),
+        Ok(_) | Err(_) => {
+            data[..value.len()].copy_from_slice(value);
+            (RAW, value.len())
+        }
     };
-    let mut packed = Vec::with_capacity(HEADER_BYTES + data.len());
-    packed.put_u8(codec);
-    packed.put_u32(value.len() as u32);
-    packed.put_slice(data);
+    header.put_u8(codec);
+    header.put_u32(value.len() as u32);
+    packed.truncate(HEADER_BYTES + bytes);
+    packed.shrink_to_fit();
     packed.into()
 }
 

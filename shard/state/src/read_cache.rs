@@ -204,7 +204,7 @@ impl ReadCache {
         Successors(known.collect())
     }
 
-    /// Finishes an engine write and caches the new records.
+    /// Finishes an engine write and caches the new records. A head does not decode as a record, and is not cached.
     pub(super) fn end(&self, successors: Successors) {
         for (key, stored) in successors.0 {
             if let Ok(record) = stored.map(record::decode).transpose()

@@ -240,12 +240,18 @@ pub fn decode(bytes: Bytes) -> Result<Record, caucus_engine::Error> {
 
 /// Returns the contribution of one live record to its vnode's hash.
 pub fn hash(key: &[u8], record: &[u8]) -> u128 {
-    let parts = [&(key.len() as u32).to_le_bytes(), key, record];
     // Copying a small record costs less than setting up a streaming hasher.
     if key.len() + record.len() <= COPIED_BYTES_MAX {
-        return xxh3_128(&parts.concat());
+        return xxh3_128(&[&(key.len() as u32).to_le_bytes(), key, record].concat());
     }
+    hash_parts(key, &[record])
+}
+
+/// Like [`hash`], for a record that is the concatenation of the parts.
+pub(super) fn hash_parts(key: &[u8], parts: &[&[u8]]) -> u128 {
     let mut hash = Xxh3::new();
+    hash.update(&(key.len() as u32).to_le_bytes());
+    hash.update(key);
     parts.iter().for_each(|part| hash.update(part));
     hash.digest128()
 }

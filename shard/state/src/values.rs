@@ -16,7 +16,9 @@ use caucus_api::shard::Record;
 use caucus_engine::{Error, Reader, Space, keys};
 use caucus_ring::Vnode;
 use prost::Message;
-use prost::encoding::{WireType, decode_key, decode_varint};
+use prost::encoding::{
+    WireType, decode_key, decode_varint, encode_key, encode_varint, encoded_len_varint, key_len,
+};
 
 use super::packing;
 use super::record::{self, corrupt};
@@ -70,6 +72,27 @@ pub fn head(record: &Record, packed_bytes: usize, hash: u128) -> Bytes {
     head.put_u128(hash);
     bare.encode_raw(&mut head);
     head.into()
+}
+
+/// Returns the [`record::hash`] of a record with a non-empty value, without copying that value.
+pub(crate) fn hash_in_place(key: &[u8], record: &Record) -> u128 {
+    let mut bare = record.clone();
+    let value = std::mem::take(&mut bare.value);
+    let encoded = bare.encode_to_vec();
+    // Fields are encoded in the order of their tags, and these precede the value.
+    let leading = Record {
+        create_revision: bare.create_revision,
+        mod_revision: bare.mod_revision,
+        version: bare.version,
+        lease: bare.lease,
+        content_type: bare.content_type,
+        ..Record::default()
+    };
+    let (before, after) = encoded.split_at(leading.encoded_len());
+    let mut prefix = Vec::new();
+    encode_key(VALUE_TAG, WireType::LengthDelimited, &mut prefix);
+    encode_varint(value.len() as u64, &mut prefix);
+    record::hash_parts(key, &[before, &prefix, &value, after])
 }
 
 /// A decoded stored form.
@@ -180,6 +203,15 @@ pub fn encoded(
     Ok(record.encode_to_vec().into())
 }
 
+/// Returns the length of [`encoded`] without reading the value.
+pub(crate) fn encoded_len(stored: &[u8]) -> Result<usize, Error> {
+    let (value, record) = parse(stored)?;
+    let field = |value: ValueRef| {
+        key_len(VALUE_TAG) + encoded_len_varint(value.bytes.into()) + value.bytes as usize
+    };
+    Ok(record.len() + value.map_or(0, field))
+}
+
 /// The fields that a count needs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Summary {
@@ -245,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn a_summary_reads_both_forms_of_a_record_with_every_field() {
+    fn both_forms_of_a_record_with_every_field_have_the_same_summary_length_and_hash() {
         let record = Record {
             create_revision: 1,
             mod_revision: 300,
@@ -265,5 +297,8 @@ mod tests {
         assert_eq!(summary(&inline), Ok(expected));
         assert_eq!(summary(&head(&record, 30, 0)), Ok(expected));
         assert!(summary(&inline[..100]).is_err());
+        assert_eq!(encoded_len(&inline), Ok(inline.len()));
+        assert_eq!(encoded_len(&head(&record, 30, 0)), Ok(inline.len()));
+        assert_eq!(hash_in_place(b"k", &record), record::hash(b"k", &inline));
     }
 }

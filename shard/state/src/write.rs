@@ -179,29 +179,41 @@ impl Effects<'_> {
             Some(old) => old.stored,
             None => None,
         };
+        let is_watched = self.published.feed().is_watched();
         let mut previous = None;
         if let Some(stored) = stored {
             let storage = self.txn.storage();
             let past = keys::history(storage, vnode.0, key, revision);
             // Watchers get the whole record. The history gets the stored form, so a separate value is not written again.
-            let whole = values::encoded(self.txn, storage, (vnode, key), stored.clone())?;
-            *self.replaced += past.len() + whole.len();
-            self.txn.holds(whole.len().saturating_sub(stored.len()));
+            let published = match is_watched {
+                true => values::encoded(self.txn, storage, (vnode, key), stored.clone())?,
+                false => stored.clone(),
+            };
+            // The count is part of the replicated logic, so it must not depend on the watchers.
+            *self.replaced += past.len() + values::encoded_len(&stored)?;
+            self.txn.holds(published.len().saturating_sub(stored.len()));
             self.txn.put(past, stored);
-            previous = Some(whole);
+            previous = Some(published);
         }
-        let encoded = new.map(|new| Bytes::from(new.encode_to_vec()));
+        let new = new.map(|new| {
+            if is_watched || !self.separates(new) {
+                let encoded = Bytes::from(new.encode_to_vec());
+                return (encoded.clone(), self.store((vnode, key), new, encoded));
+            }
+            let hash = values::hash_in_place(key, new);
+            let (head, stored) = self.store_separately((vnode, key), new, hash);
+            (stored.clone(), (head, stored))
+        });
+        let (record, new) = new.unzip();
         self.changes.push(FeedChange {
             revision,
             // Copy, because the slice would pin the much larger request buffer.
             key: Bytes::copy_from_slice(key),
             vnode,
-            record: encoded.clone(),
+            record,
             previous,
             event_order,
         });
-        let new = new.zip(encoded);
-        let new = new.map(|(new, encoded)| self.store((vnode, key), new, encoded));
         self.set_current((vnode, key, at), old_head, new);
         Ok(())
     }
@@ -209,14 +221,31 @@ impl Effects<'_> {
     /// Returns the stored form of a whole record, and writes its value if the layout keeps that separately.
     fn store(&mut self, (vnode, key): (Vnode, &[u8]), new: &Record, encoded: Bytes) -> NewRecord {
         let hash = record::hash(key, &encoded);
-        if new.value.len() < SEPARATE_BYTES_MIN || !self.published.separates_values() {
+        if !self.separates(new) {
             return (head(new, hash, 0), encoded);
         }
+        let (head, stored) = self.store_separately((vnode, key), new, hash);
+        let packed_bytes = head.packed_bytes as usize;
+        self.txn.holds(encoded.len().saturating_sub(packed_bytes));
+        (head, stored)
+    }
+
+    /// Whether the layout keeps the value of a record separately.
+    fn separates(&self, record: &Record) -> bool {
+        record.value.len() >= SEPARATE_BYTES_MIN && self.published.separates_values()
+    }
+
+    /// Writes the value of a record, and returns its head.
+    fn store_separately(
+        &mut self,
+        (vnode, key): (Vnode, &[u8]),
+        new: &Record,
+        hash: u128,
+    ) -> NewRecord {
         let packed = self.packed.packed(&new.value);
         let stored = values::head(new, packed.len(), hash);
         let head = head(new, hash, packed.len() as u32);
         let at = keys::value(self.txn.storage(), vnode.0, key, new.mod_revision);
-        self.txn.holds(encoded.len().saturating_sub(packed.len()));
         self.txn.put(at, packed);
         (head, stored)
     }

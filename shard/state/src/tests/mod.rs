@@ -6,6 +6,7 @@
 mod cases;
 mod check;
 mod conversion;
+mod copies;
 mod counting;
 mod event_order;
 mod faults;
