@@ -345,7 +345,7 @@ impl Frontend {
     ) -> Result<OperationResult, PlacementError> {
         let duty = match &operation {
             Operation::Forecast(_) | Operation::Explain(_) => ClusterPrivilege::Status,
-            Operation::ChangeAccounts(_) => ClusterPrivilege::Admin,
+            Operation::ChangeAccounts(_) | Operation::Holds(_) => ClusterPrivilege::Admin,
             _ => ClusterPrivilege::Rebalance,
         };
         let about = || format!("{operation:?}");

@@ -35,7 +35,7 @@ const PARTS: [(&str, &[&str]); 16] = [
     ),
     ("Storage", &["caucus_engine_", "caucus_consistency_"]),
     ("Other nodes", &["caucus_peer_"]),
-    ("Backups", &["caucus_backup_"]),
+    ("Backups", &["caucus_backup_", "caucus_history_"]),
     (
         "The node",
         &["caucus_build_", "caucus_node_", "caucus_tls_", "process_"],
