@@ -321,8 +321,10 @@ impl Args {
         let refuse = |message: &str| Err(Error::Options(message.to_owned()));
         let options = &self.kubernetes;
         if self.workload != Workload::Kubernetes {
-            return match options.nodes.is_some() || options.force {
-                true => refuse("--nodes and --force apply only to the kubernetes workload"),
+            return match options.nodes.is_some() || options.force || options.fail_fast {
+                true => {
+                    refuse("--nodes, --force and --fail-fast apply only to the kubernetes workload")
+                }
                 false => Ok(()),
             };
         }

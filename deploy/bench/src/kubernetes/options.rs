@@ -29,6 +29,12 @@ pub(crate) struct Options {
     #[arg(long)]
     pub(crate) force: bool,
 
+    /// End the kubernetes workload early once an objective can no longer hold.
+    ///
+    /// The workload still waits for the start of the additional API server.
+    #[arg(long)]
+    pub(crate) fail_fast: bool,
+
     /// The operation to measure. Required by the pods workload.
     #[arg(long, value_enum)]
     pub(crate) operation: Option<PodOperation>,

@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use serde::Serialize;
 
+use super::api_server::CONSISTENT_LISTS_PER_S;
 use super::model::KubernetesModel;
 use super::run::KubernetesRun;
+use super::schedule::Series;
 use crate::process::UsageSample;
 use crate::report::{Latency, milliseconds};
 use crate::tally::Tally;
@@ -16,6 +18,39 @@ enum ObjectiveVerdict {
     Held,
     Missed,
     NotMeasured,
+}
+
+/// Returns each objective's name, p99 limit in milliseconds and series, and its number of samples per second.
+fn objectives(run: &KubernetesRun) -> [(&'static str, Option<u64>, &Series, f64); 6] {
+    let (schedule, writes) = (&run.schedule, run.model.writes_per_s());
+    let api_servers = run.model.api_servers as f64;
+    let (events, lists) = (writes * api_servers, CONSISTENT_LISTS_PER_S * api_servers);
+    [
+        ("writes", Some(100), &schedule.writes, writes),
+        ("watch_lag", Some(1_000), &schedule.watch_lag, events),
+        ("progress", Some(100), &schedule.progress, lists),
+        ("pod_list", Some(30_000), &schedule.pod_list, 0.0),
+        ("api_server_start", None, &schedule.api_server_start, 0.0),
+        ("compactions", None, &schedule.compactions, 0.0),
+    ]
+}
+
+/// Whether an objective is missed even if all remaining requests of `--duration` succeed at once.
+pub(super) fn must_fail(run: &KubernetesRun) -> bool {
+    // The additional second covers rounding, and a timer that ends the window late.
+    let seconds = run.args.duration.as_secs_f64() + 1.0;
+    objectives(run).iter().any(|(_, limit, series, per_s)| {
+        cannot_hold(*limit, &series.tally.borrow(), (per_s * seconds) as u64)
+    })
+}
+
+/// Whether a series has a failure, or more slow samples than the p99 of `samples_max` samples allows.
+fn cannot_hold(p99_limit_ms: Option<u64>, tally: &Tally, samples_max: u64) -> bool {
+    let is_slow = |us: u64| p99_limit_ms.is_some_and(|limit| us > limit * 1000);
+    let slow = tally.latency_us.iter_recorded();
+    let slow = slow.filter(|bucket| is_slow(bucket.value_iterated_to()));
+    let slow: u64 = slow.map(|bucket| bucket.count_at_value()).sum();
+    tally.errors > 0 || slow > samples_max.max(tally.requests) / 100
 }
 
 /// One measurement and its verdict.
@@ -100,6 +135,8 @@ pub(crate) struct KubernetesReport {
     /// The CPU time of the processes in `--pids`.
     server_cpu_s: Option<f64>,
     server_rss_bytes_max: Option<u64>,
+    /// The CPU time of everything but those processes and the load generator, which disturbs the measurement.
+    others_cpu_s: f64,
 }
 
 impl KubernetesReport {
@@ -109,15 +146,8 @@ impl KubernetesReport {
         used: &UsageSample,
     ) -> KubernetesReport {
         let schedule = &run.schedule;
-        let objectives = [
-            ("writes", Some(100), &schedule.writes),
-            ("watch_lag", Some(1_000), &schedule.watch_lag),
-            ("progress", Some(100), &schedule.progress),
-            ("pod_list", Some(30_000), &schedule.pod_list),
-            ("api_server_start", None, &schedule.api_server_start),
-            ("compactions", None, &schedule.compactions),
-        ]
-        .map(|(name, limit, series)| Objective::new(name, limit, &series.tally.borrow()));
+        let objectives = objectives(run)
+            .map(|(name, limit, series, _)| Objective::new(name, limit, &series.tally.borrow()));
         let servers = used.servers.iter();
         let cpu_s = servers.clone().map(|usage| usage.cpu_seconds);
         KubernetesReport {
@@ -136,6 +166,7 @@ impl KubernetesReport {
             load_cpu_s: used.own_cpu_seconds,
             server_cpu_s: cpu_s.reduce(|sum, seconds| sum + seconds),
             server_rss_bytes_max: servers.map(|usage| usage.rss_bytes_max).max(),
+            others_cpu_s: used.other_cpu_seconds(),
         }
     }
 
@@ -192,6 +223,22 @@ impl KubernetesReport {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_objective_is_given_up_only_if_the_full_run_would_miss_it() {
+        for (samples, slow) in [(1, 0), (1, 1), (900, 9), (900, 10), (999, 9), (999, 10)] {
+            let mut tally = Tally::new();
+            (0..slow).for_each(|_| tally.record_success(1, Duration::from_millis(101)));
+            let is_given_up = cannot_hold(Some(100), &tally, samples);
+            assert!(!cannot_hold(None, &tally, samples));
+            (slow..samples).for_each(|_| tally.record_success(1, Duration::from_millis(99)));
+            let verdict = Objective::new("writes", Some(100), &tally).verdict;
+            let is_missed = verdict == ObjectiveVerdict::Missed;
+            assert_eq!(is_given_up, is_missed, "{slow} of {samples}");
+            tally.record_failure("timed out", true);
+            assert!(cannot_hold(None, &tally, samples));
+        }
+    }
 
     #[test]
     fn an_objective_needs_samples_within_the_limit_and_no_failure() {

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::api_server::{self, ApiServer, CONSISTENT_LISTS_PER_S};
 use super::client::{Client, SETUP_TIMEOUT, within};
 use super::model::{KubernetesModel, ObjectKind};
-use super::report::KubernetesReport;
+use super::report::{KubernetesReport, must_fail};
 use super::schedule::Schedule;
 use super::watches::Deliveries;
 use super::writes::{Objects, Write};
@@ -24,6 +24,7 @@ use crate::etcd_grpc::{Incoming, prefix_range};
 use crate::process::UsageSample;
 
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(250);
+const VERDICT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The state that the tasks of a run share. All tasks run on one thread.
 pub(super) struct KubernetesRun {
@@ -209,7 +210,7 @@ async fn measure(run: &Rc<KubernetesRun>) -> Result<(Duration, UsageSample), Err
         let due = Instant::now();
         let started = api_server::start(run, due).await;
         schedule.api_server_start.record(due, started);
-        sleep_until(from + duration).await;
+        finish_window(run, from + duration).await;
         schedule.end();
         (from.elapsed(), UsageSample::take(&run.args.pids))
     };
@@ -220,6 +221,13 @@ async fn measure(run: &Rc<KubernetesRun>) -> Result<(Duration, UsageSample), Err
     };
     let ((measured, after), ()) = tokio::join!(window, compactions);
     Ok((measured, after?.since(&before?)))
+}
+
+/// Waits for the end of the window. The API server has started, so nothing extends the window any more.
+async fn finish_window(run: &KubernetesRun, end: Instant) {
+    while Instant::now() < end && !(run.args.kubernetes.fail_fast && must_fail(run)) {
+        sleep_until(end.min(Instant::now() + VERDICT_INTERVAL)).await;
+    }
 }
 
 /// Compacts periodically, each time up to the revision recorded in the previous round. The first compaction is due

@@ -95,6 +95,7 @@ fn invalid_kubernetes_options_fail_before_connecting() {
         ("pods --operation fill --first-key 10000", "below --keys"),
         ("pods --operation fill --rate 5", "not support --rate"),
         ("put --nodes 1", "only to the kubernetes workload"),
+        ("put --fail-fast", "only to the kubernetes workload"),
     ] {
         run(&format!("bench {options} --endpoints 127.0.0.1:1")).fails(1, &[message]);
     }
