@@ -1,5 +1,6 @@
 """Describes the machine and measures the resource usage of processes."""
 
+import collections
 import contextlib
 import ctypes
 import datetime
@@ -86,6 +87,17 @@ def settle(system: System, limit_s: float = 30) -> float:
 
 def total_cpu_seconds(system: System) -> float:
     return sum(map(cpu_seconds, system.pids()))
+
+
+def thread_switches(system: System) -> collections.Counter[str]:
+    """The context switches of each live thread, voluntary or not."""
+    switches = collections.Counter[str]()
+    for pid in system.pids():
+        for status in pathlib.Path(f"/proc/{pid}/task").glob("*/status"):
+            with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+                lines = status.read_text().splitlines()
+                switches[status.parent.name] = sum(int(line.split()[1]) for line in lines if "ctxt_switches:" in line)
+    return switches
 
 
 def written_bytes(system: System) -> int:

@@ -1,15 +1,17 @@
 """Compares Caucus with etcd and ZooKeeper, on one machine, in one run.
 
 The benchmark builds or fetches missing binaries, starts each system as three nodes with synced logs, and applies the same load
-to each in turn with `caucus bench`. It prints the measurements and the targets that were reached. The parts large, kubernetes
-and baseline run only on request. --phases selects the phases that follow the fill in the part large.
+to each in turn with `caucus bench`. It prints the measurements and the targets that were reached. The parts everyday, large,
+kubernetes and baseline run only on request. --phases selects the phases that follow the fill in the part large.
+
+The part kubernetes saves each trial in --json, and continues the trials in --known. With --baseline, it includes that binary.
 """
 
 import argparse
 import pathlib
 import sys
 
-from bench.compare import capacity, large, parts, protocols, tables, targets
+from bench.compare import capacity, everyday, large, parts, protocols, tables, targets
 from bench.compare.comparison import Comparison
 from bench.figures import Figure, figure_table
 from harness import cli, programs, report
@@ -17,13 +19,24 @@ from harness import cli, programs, report
 WITHOUT_BINARY = "the default is a build of the shipped binary, which takes half an hour"
 PARTS = {
     "protocols": protocols.protocols, "10kb": parts.values_10kb, "scenarios": parts.scenarios, "memory": parts.memory,
-    "groups": parts.groups, "profiles": parts.cpu_profiles, "large": parts.large_store, "kubernetes": parts.kubernetes,
-    "baseline": parts.baseline}
+    "groups": parts.groups, "profiles": parts.cpu_profiles, "everyday": everyday.everyday, "large": parts.large_store,
+    "kubernetes": parts.kubernetes, "baseline": parts.baseline}
 DEFAULT_PARTS = ["protocols", "10kb", "scenarios", "memory", "groups", "profiles"]
-SYSTEMS = ["etcd", "zookeeper", "caucus"]
+SYSTEMS = ["etcd", "zookeeper", "caucus", "baseline"]
 # Throughput varies by about 7 % between runs.
 BASELINE_BOUND = "≥ 0.93"
 PAGE = programs.ROOT / "docs/reference/benchmarks.md"
+
+
+def first_sizes(text: str) -> dict[str, int]:
+    """The argparse type of --kubernetes-nodes."""
+    sizes = dict(capacity.FIRST_NODES)
+    for item in text.split(","):
+        name, _, nodes = item.rpartition("=")
+        if name and name not in sizes:
+            raise argparse.ArgumentTypeError(f"unknown system {name!r}; choose from {', '.join(sizes)}")
+        sizes |= dict.fromkeys([name] if name else sizes, cli.positive(nodes))
+    return sizes
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -37,20 +50,26 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--duration", type=float, default=4, help="seconds measured [4]")
     parser.add_argument("--warmup", type=float, default=1, help="seconds of warm-up [1]")
     parser.add_argument("--idle", type=float, default=20, help="seconds to observe idle nodes [20]")
-    parser.add_argument("--rounds", type=int, default=3, help="rounds per system; the median is reported [3]")
+    parser.add_argument("--rounds", type=cli.positive, default=3,
+                        help="rounds per system, whose median is reported, and trials of a Kubernetes size [3]")
     parser.add_argument("--clients", type=int, default=256)
     parser.add_argument("--list-clients", type=int, default=16, help="concurrent clients that list all keys")
     parser.add_argument("--keys", type=int, default=10_000)
     parser.add_argument("--value-size", type=int, default=256)
     parser.add_argument("--grpc-connections", type=int, default=12, help="connections shared by the gRPC clients")
-    parser.add_argument("--kubernetes-nodes", type=int, default=500, help="cluster size of the first trial [500]")
-    parser.add_argument("--kubernetes-precision", type=float, default=1.2, help="factor at which the search ends [1.2]")
+    parser.add_argument("--kubernetes-nodes", type=first_sizes, default=capacity.FIRST_NODES, metavar="[SYSTEM=]NODES,...",
+                        help="cluster size of the first trial; too high a guess costs less than too low a one "
+                        f"[{','.join(f'{name}={nodes}' for name, nodes in capacity.FIRST_NODES.items())}]")
+    parser.add_argument("--kubernetes-precision", type=float, default=1.15, help="factor between two sizes [1.15]")
     parser.add_argument("--kubernetes-nodes-max", type=int, default=capacity.NODES_MAX, help="largest size to try")
-    parser.add_argument("--kubernetes-duration", type=float, default=20, help="seconds measured in each trial [20]")
+    parser.add_argument("--kubernetes-duration", type=float, default=capacity.DURATION_S,
+                        help="seconds measured in each trial [%(default)s]")
     parser.add_argument("--pods", type=int, default=large.PODS, help="number of pods in the part large [%(default)s]")
     cli.add_selection(parser, "--phases", large.PHASES)
-    cli.add_settings(parser, "Caucus's nodes in the parts large and kubernetes")
-    parser.add_argument("--baseline", type=cli.executable, metavar="OLD", help="the older binary of the part baseline")
+    cli.add_settings(parser, "Caucus's nodes in the parts everyday, large and kubernetes")
+    parser.add_argument("--baseline", type=cli.executable, metavar="OLD",
+                        help="an older binary for the parts baseline and kubernetes")
+    parser.add_argument("--baseline-name", default="an older Caucus", metavar="NAME", help="its name in the tables")
     parser.add_argument("--json", type=pathlib.Path, help="file for the results [DATA_DIR/compare.json]")
     parser.add_argument("--known", type=pathlib.Path, help="results of an earlier run, for the parts not measured now")
     parser.add_argument("--write", action="store_true", help="update the tables of these parts in the documentation")
@@ -58,14 +77,21 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def resolve(options: argparse.Namespace) -> None:
     """Validates the options, and sets those that depend on others."""
-    if not all(1 <= nodes <= capacity.NODES_MAX for nodes in (options.kubernetes_nodes, options.kubernetes_nodes_max)):
+    sizes = [*options.kubernetes_nodes.values(), options.kubernetes_nodes_max]
+    if not all(1 <= nodes <= capacity.NODES_MAX for nodes in sizes):
         raise cli.UsageError(f"--kubernetes-nodes and --kubernetes-nodes-max must be between 1 and {capacity.NODES_MAX}")
-    if min(options.kubernetes_duration, options.kubernetes_precision, options.pods) < 1:
-        raise cli.UsageError("--kubernetes-duration, --kubernetes-precision and --pods must be at least 1")
+    if min(options.kubernetes_duration, options.pods) < 1 or options.kubernetes_precision < 1.01:
+        raise cli.UsageError("--kubernetes-duration and --pods must be at least 1, and --kubernetes-precision at least 1.01")
+    is_brief = options.kubernetes_duration < capacity.DURATION_S or options.rounds < capacity.REPETITIONS
+    if options.write and "kubernetes" in options.parts and (is_brief or options.set):
+        raise cli.UsageError(f"--write requires default settings in the part kubernetes, and at least {capacity.REPETITIONS} "
+                             f"trials of {capacity.DURATION_S} s")
     if "restore" in options.phases and "backup" not in options.phases:
         raise cli.UsageError("the phase restore requires the phase backup")
-    if ("baseline" in options.parts) != bool(options.baseline):
-        raise cli.UsageError("the part baseline and the option --baseline require each other")
+    if "baseline" in [*options.parts, *(options.only or [])] and not options.baseline:
+        raise cli.UsageError("the part baseline and --only baseline require --baseline")
+    if options.baseline and not {"baseline", "kubernetes"} & set(options.parts):
+        raise cli.UsageError("--baseline applies only to the parts baseline and kubernetes")
     if options.write and (options.only or options.check or options.workloads):
         raise cli.UsageError("--write requires all systems and all workloads")
     options.only = options.only or SYSTEMS
@@ -100,16 +126,23 @@ def finish(options: argparse.Namespace, comparison: Comparison) -> int:
     older = [Figure(f"{workload}, {options.value_size} B", "/s", rate(f"current/{workload}"), BASELINE_BOUND, True,
                     rate(f"baseline/{workload}")) for workload in parts.BASELINE_WORKLOADS]
     for part, figures, baseline, method in (
+            ("everyday", targets.everyday_figures(results), "etcd", f"Each turn measured {options.duration:g} s."),
             ("large", tables.large_figures(results), "baseline", f"The stores held {options.pods:,} pods."),
-            ("kubernetes", capacity.figures(results), "etcd", f"Each trial measured {options.kubernetes_duration:g} s."),
+            ("kubernetes", targets.kubernetes_figures(results), "baseline",
+             f"A size had to pass {options.rounds} trials of {options.kubernetes_duration:g} s."),
             ("baseline", older, "older binary", "")):
         if part not in options.parts:
             continue
         table = figure_table(figures, baseline=baseline)
-        print(report.plain(table), end="\n\n")
+        published = [row[:4] for row in table]
+        if part == "kubernetes":
+            published = capacity.table(results)
+            print(report.plain(published), end="\n\n")
+        if figures:
+            print(report.plain(table), end="\n\n")
         if options.write and method:
             introduction = f"{report.conditions(comparison.description, options.set)} {method}"
-            report.write_section(PAGE, part, introduction, report.markdown([row[:4] for row in table]))
+            report.write_section(PAGE, part, introduction, report.markdown(published))
         if any(figure.is_unmet() and (options.write or figure.judged() is not None) for figure in figures):
             code = 1
     for label, measured in results.items():

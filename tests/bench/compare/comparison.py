@@ -21,6 +21,8 @@ BENCH_MARGIN_S = 300
 SETTLE_S = 2
 # The time that contending clients need to form a queue.
 QUEUE_S = 5
+# The server's defaults for the settings that `Cluster` changes.
+DEFAULT_SETTINGS = ["balance.auto=true", "node.memory_bytes=0"]
 
 
 @dataclasses.dataclass
@@ -57,6 +59,8 @@ class Comparison:
             "clients": options.clients, "keys": options.keys, "value_bytes": options.value_size,
             "duration_s": options.duration, "warmup_s": options.warmup, "rounds": options.rounds,
             "grpc_connections": options.grpc_connections, "list_clients": options.list_clients}
+        if options.baseline:
+            self.programs["baseline"] = options.baseline
 
     def find(self, name: str, program: Callable[[], pathlib.Path]) -> None:
         """Locates a program. A smoke test skips an unavailable one; a full comparison fails."""
@@ -90,6 +94,13 @@ class Comparison:
         """Returns a cluster with the settings and the listeners of `caucus dev`, without starting it."""
         return Cluster(name, self.directory, binary or self.binary, [*dev_settings(), *settings],
                        protocols=["zookeeper", "dns"])
+
+    def with_defaults(self, part: str, name: str) -> System:
+        """Returns `etcd`, `caucus` or `baseline` without starting it. Only etcd's quota and `--set` are not defaults."""
+        folder = self.directory / part
+        if name == "etcd":
+            return Etcd(name, folder, self.programs[name], quota_bytes=Etcd.LARGE_QUOTA_BYTES)
+        return Cluster(name, folder, self.programs[name], [*DEFAULT_SETTINGS, *self.options.set])
 
     def started(self, system: System) -> System:
         note(f"starting {system.name}")

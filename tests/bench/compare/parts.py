@@ -1,6 +1,7 @@
 """The parts other than `protocols`. Each starts its own nodes."""
 
 import contextlib
+import hashlib
 import shutil
 import time
 from collections.abc import Sequence
@@ -10,7 +11,6 @@ from bench.compare import capacity, large, targets
 from bench.compare.comparison import SETTLE_S, Comparison, Contender
 from bench.competitors import Etcd
 from harness import machine
-from harness.cluster import Cluster
 from harness.machine import Measurement, note
 
 CLIENTS_A_GROUP = 16
@@ -61,24 +61,42 @@ def large_store(comparison: Comparison) -> None:
     phases.run(comparison.programs.get("etcd"))
 
 
+def kubernetes_search(comparison: Comparison, name: str) -> tuple[capacity.Search, Measurement]:
+    """Returns a search and its conditions. It continues the trials of `--known` if those had the same conditions."""
+    options = comparison.options
+    with comparison.programs[name].open("rb") as program:
+        conditions = {"sha256": hashlib.file_digest(program, "sha256").hexdigest(), "duration_s": options.kubernetes_duration,
+                      "settings": [] if name == "etcd" else options.set}
+    known = comparison.results.pop(f"kubernetes/{name}", {"conditions": conditions, "trials": []})
+    if known["conditions"] != conditions:
+        note(f"kubernetes/{name}: discarding the known trials, which had another binary, duration or settings")
+        known["trials"] = []
+    sizes = capacity.ladder(options.kubernetes_precision, options.kubernetes_nodes_max)
+    return capacity.Search(sizes, options.kubernetes_nodes[name], options.rounds, known["trials"]), conditions
+
+
 def kubernetes(comparison: Comparison) -> None:
     """Finds each system's largest Kubernetes cluster. The systems take turns, and each trial has new nodes."""
     options = comparison.options
-    searches = {label: capacity.Search(options.kubernetes_nodes, options.kubernetes_nodes_max, options.kubernetes_precision)
-                for _, label in comparison.pair("kubernetes")}
-    while any(search.next_size() for search in searches.values()):
-        for paired, label in comparison.pair("kubernetes", etcd_quota=Etcd.LARGE_QUOTA_BYTES):
-            if not (nodes := searches[label].next_size()):
-                continue
-            # Servers with their default threads, as for etcd. In the other parts, the nodes divide the cores.
-            is_caucus = isinstance(paired, Cluster)
-            system = Cluster("caucus", comparison.directory, comparison.binary, options.set) if is_caucus else paired
-            with comparison.started(system):
-                measured = capacity.trial(comparison.binary, system, nodes, options.kubernetes_duration, KUBERNETES_WARMUP_S)
+    titles = {"caucus": "Caucus", "baseline": options.baseline_name, "etcd": "etcd"}
+    searches = {name: kubernetes_search(comparison, name) for name in titles
+                if name in options.only and name in comparison.programs}
+
+    def save() -> None:
+        for name, (search, conditions) in searches.items():
+            comparison.results[f"kubernetes/{name}"] = {"name": titles[name], "conditions": conditions, **search.result()}
+        comparison.save()
+
+    save()
+    while turns := [(name, search, nodes) for name, (search, _) in searches.items() if (nodes := search.next_size())]:
+        for name, search, nodes in turns:
+            with comparison.started(comparison.with_defaults("kubernetes", name)) as system:
+                measured = capacity.trial(comparison.binary, system, nodes, options.kubernetes_duration, KUBERNETES_WARMUP_S,
+                                          ["--fail-fast"])
             shutil.rmtree(system.directory)
-            note(f"{label}/kubernetes, {nodes:,} nodes: {capacity.outcome(measured)}{capacity.details(measured)}")
-            searches[label].record(measured)
-            comparison.record(f"{label}/kubernetes", searches[label].result())
+            note(f"kubernetes/{name}, {nodes:,} nodes: {capacity.outcome(measured)}{capacity.details(measured)}")
+            search.trials.append(measured)
+            save()
 
 
 def scenarios(comparison: Comparison) -> None:

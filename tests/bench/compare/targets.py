@@ -8,7 +8,7 @@ missed.
 from collections.abc import Callable
 from typing import Any
 
-from bench.figures import Results, Row, ratio
+from bench.figures import Figure, Results, Row, ratio
 from harness.machine import MEBIBYTE
 from harness.system import NODES
 
@@ -22,6 +22,8 @@ MEMORY_GROUPS = 6
 GRPC_WORKLOADS = ["put", "get", "txn", "txn2", "list", "lock"]
 LARGE_WORKLOADS = ["put", "get", "txn"]
 LARGE_VALUE_BYTES = 10_000
+EVERYDAY_PUTS_PER_S = 200
+EVERYDAY_VALUES = {256: "256 B", LARGE_VALUE_BYTES: "10 KB"}
 
 # The gRPC scenarios that go beyond single requests. Each name maps to the workload, the client count and the options.
 SCENARIOS: dict[str, tuple[str, int, list[str]]] = {
@@ -149,3 +151,27 @@ def group_rows(field: Callable[..., float | None]) -> list[Row]:
         Row(f"CPU per put, {MANY_GROUPS} groups vs. {FEW_GROUPS}, 16 clients per group", busy, 1.15, False, "{:.2f} ×"),
         Row("an idle replica: % of a core", ratio(a_replica("cpu_percent"), NODES), 0.01, False, "{:.3f}"),
         Row("an idle replica: MiB", ratio(a_replica("rss_bytes_a_node"), MEBIBYTE), 2, False, "{:.2f}")]
+
+
+def everyday_figures(results: Results) -> list[Figure]:
+    """The part `everyday`, relative to etcd."""
+
+    def to_etcd(what: str, case: object, name: str, unit: str, bound: str = "") -> Figure:
+        ours, theirs = (results.get(f"everyday/{system}/{case}", {}).get(name) for system in ("caucus", "etcd"))
+        return Figure(what, unit, ours, bound, True, theirs)
+
+    table = []
+    for size, words in EVERYDAY_VALUES.items():
+        table += [to_etcd(f"CPU per put, {words}", size, "cpu_us", "µs", "≤ 0.7"),
+                  to_etcd(f"thread switches per put, {words}", size, "switches", ""),
+                  to_etcd(f"median latency, {words}", size, "p50_ms", "ms", "≤ 1")]
+    return [*table, to_etcd("saturated puts, 10 KB", "saturated", "puts_per_s", "/s", "≥ 1.4")]
+
+
+def kubernetes_figures(results: Results) -> list[Figure]:
+    """The part `kubernetes`. The bound for the older binary applies to 633ed463."""
+    search = results.get("kubernetes/caucus", {})
+    # A complete search in which no size held misses the bounds.
+    ours = search.get("nodes_held") or (0 if "nodes_max" in search else None)
+    return [Figure(f"largest cluster, relative to {found['name']}", "nodes", ours, bound, True, found.get("nodes_max"))
+            for name, bound in (("etcd", "≥ 1.5"), ("baseline", "≥ 1.3")) if (found := results.get(f"kubernetes/{name}"))]

@@ -1,0 +1,82 @@
+"""The part `everyday` of `compare`: puts that share their log entry with no other, and saturated puts of large values."""
+
+import contextlib
+import shutil
+import statistics
+import time
+
+from bench import load
+from bench.compare import targets
+from bench.compare.comparison import BENCH_MARGIN_S, Comparison, Contender
+from harness import machine
+from harness.machine import Measurement, note
+from harness.system import Failed, System
+
+CLIENTS = 64
+# The servers are sampled this long after the load generator has started, so the samples exclude its connection setup.
+LEAD_S = 0.5
+# The CPU per put assumes the requested rate. A turn that achieves less than this share of it is an error.
+RATE_SHARE_MIN = 0.9
+SETTLE_LIMIT_S = 10
+
+
+def paced_turn(comparison: Comparison, system: System, value_bytes: int) -> Measurement:
+    """Samples the CPU clocks and the thread switches of all nodes during a constant load."""
+    options, rate = comparison.options, targets.EVERYDAY_PUTS_PER_S
+    arguments = ["put", "--target", "etcd-grpc", "--rate", rate, "--clients", CLIENTS, "--keys", options.keys,
+                 "--connections", options.grpc_connections, "--value-size", value_bytes, "--skip-preload",
+                 "--warmup", f"{LEAD_S * 1000:.0f}ms", "--duration", f"{options.duration * 1000:.0f}ms"]
+    with load.started(comparison.binary, system.endpoints, *arguments) as process:
+        time.sleep(LEAD_S)
+        switches, cpu_s, begin = machine.thread_switches(system), machine.total_cpu_seconds(system), time.monotonic()
+        time.sleep(options.duration)
+        cpu_s, puts = machine.total_cpu_seconds(system) - cpu_s, rate * (time.monotonic() - begin)
+        switches = machine.thread_switches(system) - switches
+        measured = load.result(process, BENCH_MARGIN_S)
+    if measured["first_error"] or measured["requests_per_s"] < RATE_SHARE_MIN * rate:
+        raise Failed(f"{system.name} served {measured['requests_per_s']:.0f} of {rate} puts per second; "
+                     f"first error: {measured['first_error']}")
+    return {"cpu_us": 1e6 * cpu_s / puts, "switches": switches.total() / puts, "p50_ms": measured["latency_us"]["p50"] / 1000}
+
+
+def paced(comparison: Comparison, systems: list[System], value_bytes: int) -> None:
+    """The CPU and the switches are means, because a median would hide the turn that contains a flush."""
+    turns = [[paced_turn(comparison, system, value_bytes) for system in systems]
+             for _ in range(2 * comparison.options.rounds - 1)]
+    for system, own in zip(systems, zip(*turns, strict=True), strict=True):
+        measured = {name: statistics.mean(turn[name] for turn in own) for name in ("cpu_us", "switches")}
+        measured["p50_ms"] = statistics.median(turn["p50_ms"] for turn in own)
+        label = f"everyday/{system.name}/{value_bytes}"
+        note(f"{label}: {measured['cpu_us']:,.0f} µs of CPU and {measured['switches']:.0f} thread switches per put, "
+             f"median {measured['p50_ms']:.2f} ms")
+        comparison.record(label, {**measured, "turns": own})
+
+
+def saturated(comparison: Comparison, systems: list[System]) -> None:
+    """A system finishes its flushes and compactions before the other system's turn."""
+    rates: dict[str, list[float]] = {system.name: [] for system in systems}
+    for system in systems * comparison.options.rounds:
+        more = ["--value-size", str(targets.LARGE_VALUE_BYTES), "--skip-preload"]
+        measured = comparison.one(Contender(system, system.name, "etcd-grpc", ["put"]), "put", more)
+        if measured["errors"]:
+            note(f"  {system.name}: {measured['errors']} errors, the first: {measured['first_error']}")
+        rates[system.name].append(measured["operations_per_s"])
+        machine.settle(system, SETTLE_LIMIT_S)
+    for name, own in rates.items():
+        note(f"everyday/{name}/saturated: {', '.join(f'{rate:,.0f}' for rate in own)} puts per second")
+        comparison.record(f"everyday/{name}/saturated", {"puts_per_s": statistics.median(own), "turns": own})
+
+
+def everyday(comparison: Comparison) -> None:
+    """Both systems run with default settings, and receive the load in alternating turns."""
+    with contextlib.ExitStack() as running:
+        systems = [running.enter_context(comparison.started(comparison.with_defaults("everyday", name)))
+                   for name in ("etcd", "caucus") if name in comparison.options.only]
+        for system in systems:
+            load.run(comparison.binary, system.endpoints, "put", "--target", "etcd-grpc", "--keys", comparison.options.keys,
+                     "--warmup", 0, "--duration", "500ms", timeout_s=BENCH_MARGIN_S)
+            machine.settle(system, SETTLE_LIMIT_S)
+        for value_bytes in targets.EVERYDAY_VALUES:
+            paced(comparison, systems, value_bytes)
+        saturated(comparison, systems)
+    shutil.rmtree(comparison.directory / "everyday", ignore_errors=True)
