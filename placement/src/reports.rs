@@ -113,7 +113,7 @@ impl Reports {
             health: self.summary(&catalog, liveness, now),
             rejoin: self.should_rejoin(report, &catalog, liveness, now),
             is_removed: catalog.has_removed(node),
-            are_holds_overridden: report.asks_all && catalog.holds().is_overridden,
+            are_holds_overridden: report.asks_all && self.view.holds().is_overridden,
         }
     }
 
@@ -135,7 +135,7 @@ impl Reports {
             let accounts = self.view.accounts();
             let view = View::new(&map, Some(&nodes)).with_alarms(accounts.alarms());
             let view = view.with_unfinished_restores(accounts.restores().unfinished.len());
-            let view = view.with_overridden_holds(catalog.holds().is_overridden);
+            let view = view.with_overridden_holds(self.view.holds().is_overridden);
             *last = Some((now, view.summary()));
         }
         last.as_ref().map(|(_, summary)| summary.clone())

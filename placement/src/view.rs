@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use caucus_accounts::Accounts;
+use caucus_api::holds::HistoryHolds;
 use caucus_raft::Position;
 use caucus_ring::{ClusterMap, Epoch, Revision};
 use tokio::sync::watch;
@@ -37,6 +38,7 @@ pub struct CatalogView {
 struct State {
     catalog: Arc<Catalog>,
     applied: AppliedCeiling,
+    holds: HistoryHolds,
     /// The encoding of the newest map, cached on first use.
     encoded: Option<(Epoch, Bytes)>,
 }
@@ -50,6 +52,7 @@ impl CatalogView {
                     at: Position { term: 0, index: 0 },
                     ceiling: Revision(0),
                 },
+                holds: HistoryHolds::default(),
                 encoded: None,
             }),
             map: watch::channel(None).0,
@@ -58,10 +61,15 @@ impl CatalogView {
         }
     }
 
-    /// Returns the catalog as of the last epoch change. Its ceiling and accounts may be stale;
-    /// [`CatalogView::applied`] and [`CatalogView::accounts`] have the current ones.
+    /// Returns the catalog as of the last epoch change. Its ceiling, accounts and holds may be stale;
+    /// [`CatalogView::applied`], [`CatalogView::accounts`] and [`CatalogView::holds`] have the current ones.
     pub fn catalog(&self) -> Arc<Catalog> {
         self.lock().catalog.clone()
+    }
+
+    /// Returns the history holds.
+    pub fn holds(&self) -> HistoryHolds {
+        self.lock().holds.clone()
     }
 
     /// Returns the users and roles.
@@ -122,6 +130,9 @@ impl CatalogView {
                 at,
                 ceiling: catalog.ceiling(),
             };
+            if let Some(holds) = catalog.holds().filter(|holds| **holds != state.holds) {
+                state.holds = holds.clone();
+            }
             state.catalog.epoch()
         };
         if catalog.epoch() <= epoch {

@@ -158,7 +158,7 @@ impl RunningNode {
         let as_leader = move || {
             let placement = own.now().clone()?;
             let leads = placement.group().leadership().here;
-            leads.then(|| placement.view().catalog().holds())
+            leads.then(|| placement.view().holds())
         };
         context.spawn(router.compact_by(keeps, as_leader, self.lost_nodes()));
         Ok(serving)

@@ -8,10 +8,9 @@ use super::state::CatalogCluster;
 use super::{Catalog, CommandOutput, Refusal, level};
 
 impl Catalog {
-    /// Returns the history holds.
-    pub fn holds(&self) -> HistoryHolds {
-        let cluster = self.cluster.as_ref();
-        cluster.map(|it| it.holds.clone()).unwrap_or_default()
+    /// Returns the history holds, or `None` before the cluster is initialized.
+    pub fn holds(&self) -> Option<&HistoryHolds> {
+        self.cluster.as_ref().map(|cluster| &cluster.holds)
     }
 }
 

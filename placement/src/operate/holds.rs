@@ -21,7 +21,7 @@ impl Placement {
             let command = command.ok_or_else(|| invalid("unknown change to the holds"))?;
             self.require(FormatLevel::FourthRelease)?;
             // The leader is confirmed, so a command without an effect needs no log entry.
-            let answer = match self.view.catalog().holds().apply(&command) {
+            let answer = match self.view.holds().apply(&command) {
                 Ok(true) => self.try_propose(&Command::Holds(command)).await?.map(drop),
                 unchanged => unchanged.map(drop).map_err(Refusal::Hold),
             };
@@ -34,7 +34,7 @@ impl Placement {
         Ok(OperationResult {
             level: catalog.pending().level,
             epoch: catalog.epoch().0,
-            holds: catalog.holds().encode_to_vec().into(),
+            holds: self.view.holds().encode_to_vec().into(),
             refusal,
             ..OperationResult::default()
         })

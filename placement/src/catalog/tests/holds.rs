@@ -12,10 +12,10 @@ const LEVEL: u32 = FormatLevel::FourthRelease.number();
 fn a_new_cluster_has_holds_until_they_are_disabled() {
     let mut catalog = registered();
     apply(&mut catalog, Command::RaiseLevel(LEVEL));
-    assert!(catalog.holds().is_enabled);
+    assert!(catalog.holds().unwrap().is_enabled);
     apply(&mut catalog, Command::Holds(HoldCommand::Enable(false)));
     apply(&mut catalog, Command::RaiseLevel(LEVEL));
-    assert!(!catalog.holds().is_enabled);
+    assert!(!catalog.holds().unwrap().is_enabled);
 }
 
 #[test]
@@ -36,7 +36,7 @@ fn an_upgraded_cluster_stores_holds_only_after_the_operator_enables_them() {
     assert_eq!(refused, Err(Refusal::Level { needed, level }));
 
     apply(&mut catalog, Command::RaiseLevel(LEVEL));
-    assert_eq!(catalog.holds(), HistoryHolds::default());
+    assert_eq!(catalog.holds(), Some(&HistoryHolds::default()));
     let refused = apply(&mut catalog, take.clone()).answer;
     assert_eq!(refused, Err(Refusal::Hold(HoldRefusal::Disabled)));
 
