@@ -1,7 +1,6 @@
 """Node hints: the cache, and the requests that a real cluster forwards."""
 
 import contextlib
-import json
 import logging
 import re
 import urllib.request
@@ -11,7 +10,7 @@ import pytest
 
 from caucus import Client
 from caucus._hints import DISCOVERED_MAX, PROBE_INTERVAL, Hints
-from cluster import HOST, TIMEOUT, Cluster, eventually
+from cluster import HOST, TIMEOUT, Cluster, eventually, run
 
 KEYS = [f"/hints/{number}/key" for number in range(16)]
 
@@ -24,7 +23,15 @@ def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 @pytest.fixture
 def cluster(nodes: Cluster) -> Cluster:
+    """The second and the third node lead one group each."""
+
+    def transfer(group: int) -> None:
+        command = ["group", "transfer-leader", str(group), "--to", str(group + 1), "--endpoints", nodes.endpoints[0]]
+        eventually(lambda: run(*command).returncode == 0)
+
     nodes.heal()
+    transfer(1)
+    transfer(2)
     return nodes
 
 
@@ -46,21 +53,8 @@ def forwarded(cluster: Cluster, client: Client) -> int:
     return total() - before
 
 
-def leaders(cluster: Cluster) -> set[int]:
-    """Returns the indexes of the nodes that lead a data group."""
-    groups = json.loads(fetch(f"{cluster.endpoints[0]}/v1/cluster"))["groups"]
-    return {group["leader"] - 1 for group in groups if group["id"] and group.get("leader")}
-
-
-def follower_first(cluster: Cluster) -> list[str]:
-    """Returns the endpoints, beginning with one that leads neither of the two groups."""
-    eventually(lambda: leaders(cluster))
-    leading = leaders(cluster)
-    return [cluster.endpoints[node] for node in sorted(range(3), key=leading.__contains__)]
-
-
 def test_hints_lead_only_to_configured_or_allowed_endpoints(cluster: Cluster) -> None:
-    endpoints = follower_first(cluster)
+    endpoints = cluster.endpoints
     with (
         Client([endpoint.replace(HOST, "localhost") for endpoint in endpoints], timeout=TIMEOUT) as respelled,
         Client(endpoints[0], timeout=TIMEOUT, hints=lambda host, _: host == HOST) as allowing,
@@ -80,13 +74,12 @@ def test_hints_lead_only_to_configured_or_allowed_endpoints(cluster: Cluster) ->
 def test_a_failed_node_is_tried_once(
     cluster: Cluster, fail: Callable[[Cluster, int], None], caplog: pytest.LogCaptureFixture
 ) -> None:
-    with Client(follower_first(cluster), timeout=TIMEOUT) as client:
+    with Client(cluster.endpoints, timeout=TIMEOUT) as client:
         eventually(lambda: forwarded(cluster, client) == 0)
-        failed = min(leaders(cluster))
-        fail(cluster, failed)
+        fail(cluster, 2)
         with caplog.at_level(logging.DEBUG, "caucus"):
             assert [client.increment(key) for key in KEYS * 2] == [1] * len(KEYS) + [2] * len(KEYS)
-        assert caplog.text.count(f" at {cluster.endpoints[failed]} failed") <= 1
+        assert caplog.text.count(f" at {cluster.endpoints[2]} failed") <= 1
 
 
 def identified(allow: Callable[[str, int], bool] = lambda *_: False) -> Hints:
