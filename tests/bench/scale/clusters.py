@@ -25,8 +25,9 @@ VALUE_BYTES = 256
 BENCH_MARGIN_S = 120
 # The load generator opens its connections within this time.
 CONNECT_S = 0.2
-# With hints, the warm-up also teaches the load generator the node of each directory.
-WARMUP_S = {"grpc": 0.3, "http": 0.3, "hints": 1.5}
+WARMUP_S = 0.3
+# After five random requests per directory, the load generator lacks the hints of less than 1 % of the directories.
+LEARNING_REQUESTS = 5 * DIRECTORIES
 # Under quotas, the queues need this much longer to fill.
 THROTTLED_WARMUP_S = 0.5
 TARGETS = {"grpc": ("--target", "etcd-grpc"), "http": (), "hints": ("--hints",)}
@@ -57,6 +58,7 @@ class Clusters:
         self.quotas = running.enter_context(Quotas()) if has_quotas else None
         self.systems: dict[str, list[System]] = {}
         self.serving: dict[str, list[str]] = {}
+        self.learning_s: dict[tuple[str, str], float] = {}
 
     def start(self, name: str) -> None:
         layout = LAYOUTS[name]
@@ -108,9 +110,19 @@ class Clusters:
         leaders = [node for node, page in enumerate(pages) if metric_sum(page, IS_LEADER)]
         return leaders, sum(metric_sum(page, ORACLE_REQUESTS) for page in pages)
 
+    def warmup_s(self, name: str, series: Series) -> float:
+        """With hints, the warm-up lasts until the load generator knows the nodes, at the rate of a short load without hints."""
+        if series.client != "hints":
+            return WARMUP_S
+        if (name, series.workload) not in self.learning_s:
+            words = arguments(series.workload, "http", len(self.serving[name]), WARMUP_S, 0.7)
+            measured = load.run(self.binary, self.serving[name], *words, "--skip-preload", timeout_s=BENCH_MARGIN_S)
+            self.learning_s[name, series.workload] = LEARNING_REQUESTS / measured["operations_per_s"]
+        return max(WARMUP_S, self.learning_s[name, series.workload])
+
     def turn(self, name: str, series: Series, seconds: int) -> Turn:
         quotas = self.quotas if series.method == "quota" else None
-        warmup_s, throttled_s = WARMUP_S[series.client], THROTTLED_WARMUP_S if quotas else 0
+        warmup_s, throttled_s = self.warmup_s(name, series), THROTTLED_WARMUP_S if quotas else 0
         words = arguments(series.workload, series.client, len(self.serving[name]), warmup_s + throttled_s, seconds)
         # A scrape costs CPU time, so both scrapes are outside the load.
         _, requests_before = self.oracles(name)
