@@ -2,11 +2,12 @@
 
 use bytes::Bytes;
 use caucus_api::shard::{
-    Compact, Follow, Followed, Interest, Record, Replay, Reply, Request, Span, Txn,
+    Command, Compact, Follow, Followed, Interest, Record, Replay, Reply, Request, Span, Txn,
 };
-use caucus_api::{Failure, ReplyBody, RequestBody, WriteAction};
+use caucus_api::{CommandBody, Failure, ReplyBody, RequestBody, WriteAction};
 use caucus_engine::{Space, WriteBatch, keys};
 use caucus_state::feed::Since;
+use caucus_state::layout;
 use prost::Message;
 
 use super::support::{TestShardCluster, failure, outcome, until, without_oracle_timeout};
@@ -124,11 +125,23 @@ async fn poll_waits_for_a_watched_change() {
     cluster.end().await;
 }
 
+/// Converts group 1, which the test map never lets its leader do.
+async fn separate_values(cluster: &TestShardCluster) {
+    let group = cluster.group(1, cluster.leader(1).await);
+    let view = group.view();
+    let step = layout::next_step(&**view.engine(), view.storage(), usize::MAX).unwrap();
+    let command = Command {
+        command: step.map(CommandBody::Convert),
+    };
+    let proposed = group.propose(group.leadership().term, command.encode_to_vec().into());
+    proposed.await.unwrap().await.unwrap();
+}
+
 #[tokio::test]
 async fn large_values_reach_a_watcher_that_arrives_after_their_writes() {
     let cluster = TestShardCluster::one().await;
     let published = cluster.nodes[&1].shard.published(1);
-    until("the conversion", || published.separates_values()).await;
+    separate_values(&cluster).await;
     until("the watch task", || !published.feed().is_watched()).await;
     let key = cluster.key(1, 0);
     let [one, two, three] = ["1", "2", "3"].map(|digit| &*digit.repeat(2000).leak());
