@@ -22,8 +22,15 @@ pub(crate) struct HoldTracker {
 impl HoldTracker {
     /// Records the current holds, and returns their changes since the last call.
     pub(crate) fn observe(&mut self, state: &HistoryHolds, now: Instant) -> Vec<HoldEvent> {
-        let before = self.seen.replace(state.clone());
-        let events = before.map(|before| self.changes(&before, state, now));
+        let before = self.seen.replace(state.clone()).unwrap_or_else(|| {
+            // The previous leader may not have reported a broken hold.
+            let mut intact = state.clone();
+            for hold in &mut intact.holds {
+                hold.is_broken = false;
+            }
+            intact
+        });
+        let events = self.changes(&before, state, now);
         let end = |hold: &HistoryHold| {
             let end = self.ends.get(&hold.serial).copied();
             (
@@ -32,7 +39,7 @@ impl HoldTracker {
             )
         };
         self.ends = state.holds.iter().map(end).collect();
-        events.unwrap_or_default()
+        events
     }
 
     /// Returns the checkpoints that are due.

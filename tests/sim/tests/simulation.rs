@@ -136,7 +136,7 @@ fn removal_of_held_history_is_found() {
         "--seeds",
         "12",
         "--length",
-        "30",
+        "20",
     ]);
     assert!(is_found, "{output}");
 }
