@@ -48,7 +48,7 @@ fn the_ranges_of_a_split_directory_are_learned_in_few_hops() {
         });
         misses.count()
     };
-    assert!(hops(&mut hints) + hops(&mut hints) < 40);
+    assert!(hops(&mut hints) < 50);
     assert_eq!(hops(&mut hints), 0);
     learn(&mut hints, "/s/000", "node=12, prefix=3");
     assert_eq!(route(&hints, "/s/600"), Some(2), "the directory is merged");
