@@ -93,10 +93,10 @@ def kubernetes(comparison: Comparison) -> None:
             with comparison.started(comparison.with_defaults("kubernetes", name)) as system:
                 measured = capacity.trial(comparison.binary, system, nodes, options.kubernetes_duration, KUBERNETES_WARMUP_S,
                                           ["--fail-fast"])
-            shutil.rmtree(system.directory)
-            note(f"kubernetes/{name}, {nodes:,} nodes: {capacity.outcome(measured)}{capacity.details(measured)}")
             search.trials.append(measured)
             save()
+            shutil.rmtree(system.directory)
+            note(f"kubernetes/{name}, {nodes:,} nodes: {capacity.outcome(measured)}{capacity.details(measured)}")
 
 
 def scenarios(comparison: Comparison) -> None:

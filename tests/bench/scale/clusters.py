@@ -157,6 +157,7 @@ def arguments(workload: str, client: str, nodes: int, warmup_s: float, seconds: 
 
 
 def measure(options: argparse.Namespace) -> Results:
+    """Saves the report after each round, so that a failure loses only the current round."""
     if options.profile:
         programs.need("perf", "required for --profile; the Debian package is linux-perf")
     # With hints, each client can have a connection to each node.
@@ -177,9 +178,11 @@ def measure(options: argparse.Namespace) -> Results:
             for number in range(1, rounds[series.method] + 1):
                 note(f"{series.title()}, method {series.method}: round {number} of {rounds[series.method]}")
                 results.turns += [clusters.turn(name, series, options.seconds) for name in names]
+                results.save(options.report)
         if options.profile:
             note("profiling")
             results.profiled = [clusters.profile(name, Series("cpu", workload, options.clients[0]), options.seconds)
                                 for workload in options.workloads for name in (SMALL, LARGE) if name in options.layouts]
+            results.save(options.report)
         note("stopping the clusters")
     return results

@@ -21,9 +21,7 @@ gRPC gets.
 """
 
 import argparse
-import dataclasses
 import itertools
-import json
 import pathlib
 
 from bench.scale.clusters import measure
@@ -57,7 +55,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--quota-rounds", type=cli.positive, default=1, help="the same for the method quota [1]")
     parser.add_argument("--seconds", type=cli.positive, default=2, help="the measured duration of a turn [2]")
     parser.add_argument("--profile", action="store_true", help="also profile the first client on 3 and 12 nodes with perf")
-    parser.add_argument("--report", type=pathlib.Path, metavar="FILE", help="save the results as JSON")
+    parser.add_argument("--report", type=pathlib.Path, metavar="FILE", help="file for the results [DATA_DIR/scale.json]")
     parser.add_argument("--known", type=pathlib.Path, metavar="FILE", help="use a saved report instead of measuring")
     parser.add_argument("--write", action="store_true", help="update the table and the chart in the documentation")
 
@@ -75,9 +73,10 @@ def run(options: argparse.Namespace) -> int:
     if options.write:
         selected = itertools.starmap(Series, itertools.product(options.methods, options.workloads, options.clients))
         require_writable(known.layouts() if known else options.layouts, known.series() if known else list(selected))
+    if known and options.report:
+        known.save(options.report)
+    options.report = options.report or options.data_dir / "scale.json"
     results = known or measure(options)
-    if options.report:
-        options.report.write_text(json.dumps(dataclasses.asdict(results), indent=1) + "\n", "utf-8")
     tables = (details(results), *published(results), profile_table(results.profiled))
     print(conditions(results), *(report.plain(lines) for lines in tables if lines), sep="\n\n", end="\n\n")
     if options.write:

@@ -103,6 +103,9 @@ class Results:
     turns: list[Turn]
     profiled: list[Turn]
 
+    def save(self, file: pathlib.Path) -> None:
+        file.write_text(json.dumps(dataclasses.asdict(self), indent=1) + "\n", "utf-8")
+
     def rounds(self, layout: str, series: Series) -> list[Turn]:
         return [turn for turn in self.turns if (turn.layout, turn.series) == (layout, series)]
 
