@@ -25,7 +25,7 @@ def summary(results: Results, method: str) -> list[list[str]]:
     """One row per load, with the capacity of each layout."""
     def cells(series: Series) -> list[str]:
         capacities = [results.capacity(name, series) for name in results.layouts()]
-        return [series.title(), *(f"{round(one, -2):,.0f}" if one else "-" for one in capacities),
+        return [series.title(), *(f"{round(one, -2 if one >= 10_000 else -1):,.0f}" if one else "-" for one in capacities),
                 times(results.ratio(LARGE, series)), times(results.growth(series))]
 
     lines = [cells(series) for series in results.series() if series.method == method]
