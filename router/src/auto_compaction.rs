@@ -5,7 +5,8 @@
 //! leader knows their age.
 //!
 //! A recovery needs the history of all groups since the loss of a quorum. Compaction therefore pauses while a group is
-//! unavailable, and for some hours after a group recovery. A nearly full disk overrides these pauses too.
+//! unavailable, and for some hours after a group recovery. If history below the floor waits for removal, a nearly full
+//! disk overrides the pause after a recovery too.
 
 mod hold_tracker;
 
@@ -152,9 +153,9 @@ impl Router {
         term: &mut CollectorTerm,
         deadline: Instant,
     ) -> Result<(), Error> {
-        let (keeps, due) = {
+        let (keeps, due, is_paused) = {
             let auto = self.auto_compaction();
-            (auto.keeps, auto.due.0)
+            (auto.keeps, auto.due.0, auto.is_paused(Instant::now()))
         };
         let hidden = state.floor.max(due);
         let wanted = if keeps.is_on() && state.is_enabled {
@@ -163,7 +164,9 @@ impl Router {
             hidden
         };
         let mut target = state.limit(wanted).max(state.removable);
-        let is_kept = state.is_enabled && target < hidden;
+        // The pause after a recovery keeps the history below the floor as a hold does.
+        let is_postponed = is_paused && state.removable < state.floor;
+        let is_kept = state.is_enabled && (target < hidden || is_postponed);
         let is_forced =
             (is_kept || state.is_overridden) && self.check_disks(term, deadline).await?;
         if is_forced || planted::is(planted::HOLD_IGNORED) {
