@@ -165,7 +165,10 @@ fn holds_expire_and_yield_to_physical_compactions() {
         };
         assert_eq!(compacted.status, 200);
         assert!(!is_retained(&mut client, held));
-        assert_eq!(holds(&mut client)["holds"][0]["broken"], true);
+        // The compaction waits only briefly for the catalog.
+        wait_until("the hold to break", LIMIT, || {
+            holds(&mut client)["holds"][0]["broken"] == true
+        });
     }
     await_event(&mut client, "hold_lost", "The hold a is broken");
 
@@ -260,4 +263,42 @@ fn a_backup_schedule_has_a_hold_until_it_is_removed() {
     let mut client = cluster.client(1);
     await_removal(&mut client, first);
     assert_eq!(holds(&mut client)["holds"], json!([]));
+}
+
+/// The shortest schedule has an interval of a minute, so a manual backup stands in for the second one.
+#[test]
+fn the_backup_hold_survives_a_leader_change_and_stays_one_backup_behind() {
+    let cluster = DevCluster::prepare(Options::nodes(3).set("backup.every_minutes=1"));
+    let folder = cluster.dir().join("saved").display().to_string();
+    let mut cluster = cluster.with(&format!("backup.to={folder}"));
+    cluster.up();
+    let (endpoints, mut client) = (cluster.endpoints(), cluster.client(1));
+    let backups = || run(&["backup", "list", &folder, "-o", "json"]).json();
+    await_event(&mut client, "backup_completed", "A scheduled full backup");
+    let (first, floor) = (put(&mut client, 1), put(&mut client, 2));
+    assert_eq!(etcd_compact(&mut client, floor, false).status, 200);
+    for node in [1, 2] {
+        let command = format!("group transfer-leader 0 --to {node}");
+        wait_until(&command, LIMIT, || {
+            run_at(&endpoints, &command[..]).code == Some(0)
+        });
+    }
+    assert_eq!(holds(&mut client)["holds"][0]["name"], "scheduled-backups");
+    assert!(is_retained(&mut client, first));
+
+    run_at(&endpoints, &["backup", "create", &folder]).succeeds();
+    let second = backups()[1]["revision"].as_u64().expect("a number");
+    put(&mut client, 3);
+    let floor = put(&mut client, 4);
+    assert_eq!(etcd_compact(&mut client, floor, false).status, 200);
+    wait_until("the hold to advance", 2 * LIMIT, || {
+        holds(&mut client)["holds"][0]["held_revision"] == second
+    });
+    let chain = backups();
+    assert!(
+        chain[1]["kind"] == "changes" && chain[2]["kind"] == "changes",
+        "{chain}"
+    );
+    await_removal(&mut client, first);
+    assert!(is_retained(&mut client, second));
 }
