@@ -142,7 +142,8 @@ impl Confirmer {
 
     async fn round(&self) -> Result<Confirmed, ConfirmError> {
         let led = *self.leadership.borrow();
-        if self.leadership.has_changed().is_err() {
+        // A replica is marked as stopped before it gives up its leadership.
+        if self.log.stop.has_stopped() || self.leadership.has_changed().is_err() {
             return Err(ConfirmError::Stopped("shut down".to_owned()));
         }
         if !led.here || !self.log.supports_leader(led.term, self.replica) {
