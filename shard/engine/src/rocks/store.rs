@@ -44,6 +44,8 @@ pub(super) struct RocksStore {
     space: SpaceGuard,
     /// Whether the disk is small enough for forced compactions when space is low; see `reclaim`.
     is_small: bool,
+    /// Whether a lack of space has made RocksDB compact the log early, until the next restart.
+    compacts_log_early: AtomicBool,
     /// The target size of a table.
     table_bytes: u64,
     /// The bytes that flushes may have to write before writes are stalled.
@@ -103,6 +105,7 @@ impl RocksStore {
             poison: OnceLock::new(),
             space: SpaceGuard::new(path, options.reserve_bytes)?,
             is_small: options.compaction_bytes_max.is_some(),
+            compacts_log_early: AtomicBool::new(false),
             table_bytes: options.table_bytes,
             memtables_bytes: MEMTABLES_MAX * options.write_buffer_bytes as u64,
             errors_recovered: AtomicU64::new(0),
@@ -361,6 +364,12 @@ impl RocksStore {
 
     /// Reclaims as much space as possible from the deletes between two keys.
     pub(super) fn reclaim(&self, space: Space, first: &[u8], last: &[u8]) -> Result<()> {
+        if !self.is_small && !self.compacts_log_early.load(Relaxed) {
+            // A node that rejects writes would not reach the usual trigger, and would keep the purged entries.
+            let trigger = [("level0_file_num_compaction_trigger", "4")];
+            let changed = self.db.set_options_cf(self.family(Space::Log)?, &trigger);
+            self.compacts_log_early.store(changed.is_ok(), Relaxed);
+        }
         // Both spaces are flushed, because they share the WAL.
         for space in Space::ALL {
             self.flush(space)?;
@@ -429,5 +438,28 @@ impl RocksStore {
         stats.poisoned = self.poison.get().cloned();
         stats.low_space = self.space() != SpaceState::Ok;
         stats.corruption = self.corruption.known();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lack_of_space_frees_the_purged_log() {
+        let directory = tempfile::tempdir().expect("directory");
+        let store = RocksStore::open(directory.path(), &Options::default()).expect("open");
+        let log = store.family(Space::Log).expect("the log");
+        for number in 1..=4 {
+            let value = vec![number; 100_000];
+            store.db.put_cf(log, [number], value).expect("put");
+            store.flush(Space::Log).expect("flush");
+        }
+        store.db.delete_range_cf(log, [0], [9]).expect("delete");
+        store.reclaim(Space::Log, &[0], &[9]).expect("reclaim");
+        let compacted = store.db.wait_for_compact(&Default::default());
+        compacted.expect("compaction");
+        let bytes = store.number(Space::Log, properties::LIVE_SST_FILES_SIZE.as_c_str());
+        assert!(bytes < 100_000, "{bytes}");
     }
 }

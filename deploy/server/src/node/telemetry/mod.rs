@@ -63,7 +63,7 @@ caucus_metrics::table! {
     RESERVE = describe_gauge "caucus_engine_reserve_bytes" in Bytes;
     /// Memory used by indexes and filters outside the block cache
     TABLE_READERS = describe_gauge "caucus_engine_table_readers_bytes" in Bytes;
-    /// Files in level 0; a high number slows down reads, and eventually writes
+    /// Files in level 0 of the state; a high number slows down reads, and eventually writes
     LEVEL0_FILES = describe_gauge "caucus_engine_level0_files" in Count;
     /// Open engine snapshots, which pin overwritten data
     SNAPSHOTS = describe_gauge "caucus_engine_snapshots" in Count;
