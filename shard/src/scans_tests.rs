@@ -32,6 +32,7 @@ fn apply_write(scans: &Scans) {
 async fn time_after_delays(class: Class, clients: usize) -> Duration {
     let scans = scans();
     let throttle = &scans.listings.throttle;
+    drop(throttle.timed(Foreground::Write, Box::new(drop)));
     for _ in 0..2 {
         throttle.share(Urgency::Low);
         let _write = throttle.timed(Foreground::Write, Box::new(drop));
@@ -90,11 +91,11 @@ async fn listings_on_a_busy_node_share_the_rate_limit_fairly() {
 async fn a_scan_without_output_is_charged_its_duration() {
     let (scans, start) = (scans(), Instant::now());
     let permit = scans.admit(Class::Listing, start + LONG).await.unwrap();
-    sleep(Duration::from_millis(200)).await;
+    sleep(Duration::from_millis(400)).await;
     apply_write(&scans);
     drop(permit);
     scans.admit(Class::Listing, start + LONG).await.unwrap();
-    assert_eq!(start.elapsed(), Duration::from_millis(400) - LISTINGS.burst);
+    assert_eq!(start.elapsed(), Duration::from_millis(600) - LISTINGS.burst);
 }
 
 #[tokio::test(start_paused = true)]
@@ -122,11 +123,11 @@ async fn a_pause_ends_when_the_node_becomes_idle() {
 
 #[tokio::test(start_paused = true)]
 async fn delayed_writes_slow_down_only_a_crowd_of_listings() {
-    // 128 MiB at 128 MiB/s, at 64 MiB/s and at 512 MiB/s, less the burst and the last page.
+    // 128 MiB at 171 MiB/s, at 64 MiB/s and at 683 MiB/s, less the burst and the last page.
     for (class, clients, expected_ms) in [
-        (Class::Listing, 1, 800..850),
+        (Class::Listing, 1, 550..600),
         (Class::Listing, 32, 1600..1800),
-        (Class::History, 32, 220..250),
+        (Class::History, 32, 160..190),
     ] {
         let took = time_after_delays(class, clients).await.as_millis();
         assert!(expected_ms.contains(&took), "{class:?} {clients}: {took}");

@@ -45,7 +45,7 @@ impl Urgency {
     fn share_min(self) -> f64 {
         match self {
             Urgency::Low => 0.25,
-            Urgency::High => 0.5,
+            Urgency::High => 2.0 / 3.0,
         }
     }
 }
@@ -118,7 +118,8 @@ impl ShareController {
             Foreground::Write => &mut self.writes,
             Foreground::PointRead => &mut self.point_reads,
         };
-        if !is_recent(self.last_background, BACKGROUND_WINDOW, now) {
+        // Background work may never pause, so the first request counts in any case.
+        if usual.0.is_none() || !is_recent(self.last_background, BACKGROUND_WINDOW, now) {
             usual.add(latency);
             return false;
         }

@@ -1,4 +1,4 @@
-//! Throttles the background work of a node according to the measured latency of its foreground requests.
+//! Admission control for the background work of a node, which follows the measured latency of its foreground requests.
 //!
 //! ```text
 //!  writes and point reads ─ latency ─▶ controller ─ share of time ─▶ listings, history reads and moves

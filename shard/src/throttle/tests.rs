@@ -61,7 +61,7 @@ fn delayed_requests_cut_the_share_to_its_floor_until_they_recover() {
     assert_eq!(node.run(Foreground::Write, 11, |_| 50.0), 0.25);
     // Lasting delays neither starve the work nor become the usual latency.
     assert_eq!(node.run(Foreground::Write, 60_000, |_| 50.0), 0.25);
-    assert_eq!(node.share(Urgency::High), 0.5);
+    assert_eq!(node.share(Urgency::High), 2.0 / 3.0);
     assert_eq!(node.run(Foreground::Write, 400, |_| 2.0), 1.0);
 }
 
@@ -75,6 +75,12 @@ fn the_share_settles_below_the_point_at_which_delays_start() {
     }
     // About one request in a hundred is delayed.
     assert!((80..140).contains(&node.backoffs), "{}", node.backoffs);
+}
+
+#[test]
+fn work_that_never_pauses_is_judged_by_the_first_request() {
+    let mut node = ModelledNode::with_usual_ms(1);
+    assert_eq!(node.run(Foreground::PointRead, 300, |_| 50.0), 1.0);
 }
 
 #[test]
@@ -113,12 +119,12 @@ async fn only_a_busy_node_pauses_background_work() {
     assert_eq!(pause(), Duration::ZERO);
     let stalled = request(&throttle);
     advance(4 * BUSY_WINDOW).await;
-    assert_eq!(pause(), 10 * MS, "an open request keeps the node busy");
+    assert_eq!(pause(), 5 * MS, "an open request keeps the node busy");
     stalled(Reply::default());
     advance(BUSY_WINDOW).await;
     assert_eq!(pause(), Duration::ZERO);
     throttle.note_revision(7);
-    assert_eq!(pause(), 10 * MS, "a follower applies writes");
+    assert_eq!(pause(), 5 * MS, "a follower applies writes");
     advance(BUSY_WINDOW).await;
     throttle.note_revision(7);
     assert_eq!(pause(), Duration::ZERO);
@@ -128,6 +134,7 @@ async fn only_a_busy_node_pauses_background_work() {
 async fn a_request_without_a_reply_does_not_end_the_sampling() {
     let throttle = Throttle::new(Arc::new(Meters::new()));
     assert_eq!(throttle.share(Urgency::Low), None);
+    drop(request(&throttle));
     for expected in [0.35, 0.25] {
         let abandoned = request(&throttle);
         advance(200 * MS).await;
