@@ -28,7 +28,7 @@ use crate::static_file::tagged;
 const ABOUT: &str = "Every node serves every request. Unknown query parameters are rejected. Errors are RFC 9457 problems: \
  `code` is stable and machine-readable, each status lists its possible codes, and `retryable` indicates \
  whether the same request may succeed later. The `Caucus-Revision` response header is the store revision \
- at which the response is valid. For a streaming response (`text/event-stream` or \
+ at which the response is valid. `Caucus-Hint` names the node that serves a key without forwarding. For a streaming response (`text/event-stream` or \
  `application/x-ndjson`, selected by `Accept`), the schema describes one event or line.";
 
 async fn document(call: HttpCall<'_>) -> Result<Answer, Problem> {

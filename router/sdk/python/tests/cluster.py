@@ -66,6 +66,7 @@ class Cluster:
             f'[node]\nid = {node + 1}\ndata_dir = "n{node}"\nthreads = 1\n'
             f'[listen]\nclient = "{HOST}:{self._base + node}"\npeer = "{peers[node]}"\n'
             f"[cluster]\ngroups = 2\nreplication = {size}\ninitial_nodes = {size}\ninitial_placement = [{founders}]\n"
+            "[balance]\nauto = false\n"
             f"[tls]\n{tls}"
         )
 
