@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# rustc-wrapper.sh RUSTC ARGUMENT...: compiles the workspace's test binaries with less optimization than its libraries.
+# rustc-wrapper.sh RUSTC ARGUMENT...: compiles the workspace's crates with direct calls, and its test binaries with less
+# optimization than its libraries.
 #
 # Cargo gives a crate's tests the settings of its library. Unit tests would therefore repeat the most expensive part of the
 # build, and a profile of their own would compile every library again.
@@ -13,4 +14,8 @@ if [[ " $* " == *" --test "* ]]; then
     *) level=(-C opt-level=0) ;;
     esac
 fi
-exec "$@" "${level[@]}"
+# With full RELRO, rustc calls the functions of other crates through the global offset table, which is slow with cold caches.
+# The linker's option restores full RELRO for the program.
+calls=()
+[[ $OSTYPE != linux* ]] || calls=(-C relro-level=partial -C link-arg=-Wl,-z,now)
+exec "$@" "${level[@]}" "${calls[@]}"
