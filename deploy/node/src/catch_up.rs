@@ -75,7 +75,6 @@ impl CatchUp<'_> {
             return false;
         };
         let target = *self.targets.entry(voter.id.0).or_insert(commit);
-        replica.expedite_commit(target);
         replica.progress().applied >= target
     }
 }

@@ -152,6 +152,10 @@ impl RevisionSource for PlacementProxy {
         })
     }
 
+    fn is_local(&self) -> bool {
+        (self.own.now().as_ref()).is_some_and(|own| own.group().leadership().here)
+    }
+
     fn offer_early_grant(&self) -> Option<EarlyGrant> {
         self.own.now().as_ref()?.offer_early_grant(true)
     }

@@ -1,8 +1,8 @@
 //! Coalesces the small writes of a connection into one system call.
 //!
 //! The HTTP/2 library writes each frame immediately, so many small responses would cost one system call each. This
-//! wrapper buffers them until the connection flushes. On HTTP/2 a flush also yields once, so that other ready tasks can
-//! add their responses to the same packet.
+//! wrapper buffers them until the connection flushes. On a busy HTTP/2 connection a flush also yields once, so that other
+//! ready tasks can add their responses to the same packet.
 //!
 //! `h2` queues a response for every request, even if the client reads nothing. An unauthenticated HTTP/2 client is
 //! therefore not read while its socket is full.
@@ -12,6 +12,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use caucus_access::ConnectionBudget;
+use caucus_client::Batching;
 use caucus_tls::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
@@ -30,8 +31,9 @@ pub struct CoalescingStream {
     buffer: Vec<u8>,
     /// The number of buffered bytes that are already written.
     written: usize,
-    /// Whether this flush has yielded to other tasks, which may have HTTP/2 responses for the same connection.
-    yielded: bool,
+    /// The length of the buffer when this flush yielded to other tasks, which may have responses for the same connection.
+    yielded_at: Option<usize>,
+    batching: Batching,
 }
 
 impl CoalescingStream {
@@ -44,7 +46,8 @@ impl CoalescingStream {
             is_full: false,
             buffer: Vec::new(),
             written: 0,
-            yielded: false,
+            yielded_at: None,
+            batching: Batching::default(),
         }
     }
 
@@ -71,9 +74,13 @@ impl CoalescingStream {
             }
             self.written += count;
         }
+        if !self.buffer.is_empty() {
+            let has_grown = self.yielded_at.is_some_and(|at| at < self.buffer.len());
+            self.batching.record(1 + usize::from(has_grown));
+        }
         self.buffer.clear();
         self.written = 0;
-        self.yielded = false;
+        self.yielded_at = None;
         Poll::Ready(Ok(()))
     }
 }
@@ -111,9 +118,9 @@ impl AsyncWrite for CoalescingStream {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let waits = self.written == 0 && !self.buffer.is_empty() && !self.yielded;
-        if waits && self.reader.is_http2() {
-            self.yielded = true;
+        let waits = self.written == 0 && !self.buffer.is_empty() && self.yielded_at.is_none();
+        if waits && self.reader.is_http2() && self.batching.should_yield() {
+            self.yielded_at = Some(self.buffer.len());
             context.waker().wake_by_ref();
             return Poll::Pending;
         }

@@ -287,7 +287,10 @@ impl Router {
         }
         if let Some(group) = sent.table.group(sent.group) {
             group.answered(sent.node, self.age_ms(now));
-            if let Some(mark) = reply.read_mark.take() {
+            // A write to a local leader has no hop, so its mark would stay until another node leads.
+            if let Some(mark) = reply.read_mark.take()
+                && !sent.table.is_local(sent.node)
+            {
                 group.keep_read_mark(*mark);
             }
         }

@@ -52,6 +52,7 @@ mod progress;
 
 pub use auth_cache::{AccountsSource, AuthCache, AuthSnapshot};
 pub use caucus_api::placement::Leading;
+pub use caucus_peer::Batching;
 pub use error::{CallError, PlacementError};
 pub use links::{NodeHandle, NodeLinks, Pending};
 pub use maps::Maps;

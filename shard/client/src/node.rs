@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::{Bytes, BytesMut};
 use caucus_api::shard::{Replies, Request};
-use caucus_peer::{Frame, Handler, Link, Peer, Service};
+use caucus_peer::{Batching, Frame, Handler, Link, Peer, Service};
 use prost::Message;
 use prost::encoding::{message, uint64};
 use tokio::sync::{Notify, oneshot};
@@ -201,11 +201,11 @@ impl RemoteNode {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut requests = Vec::new();
         let mut buffer = BytesMut::new();
+        let mut batching = Batching::default();
         loop {
-            // Yield so that runnable tasks can queue their requests first. This makes frames larger under load and
-            // costs nothing when the process is idle.
-            tokio::task::yield_now().await;
+            batching.collect().await;
             while let Some(cancelled) = self.take(&mut requests) {
+                batching.record(requests.len());
                 silence.sent = true;
                 for frame in self.frames(&mut requests, &cancelled, &mut buffer) {
                     if link.send(frame).await.is_err() {

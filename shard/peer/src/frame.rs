@@ -111,10 +111,14 @@ impl Frame {
     /// Appends the frame to `out`.
     pub fn encode(&self, out: &mut BytesMut) {
         out.reserve(HEADER_BYTES + self.body.len());
+        self.encode_header(out);
+        out.put_slice(&self.body);
+    }
+
+    pub(crate) fn encode_header(&self, out: &mut BytesMut) {
         out.put_u32_le((1 + 8 + self.body.len()) as u32);
         out.put_u8(self.service);
         out.put_u64_le(self.id);
-        out.put_slice(&self.body);
     }
 
     /// Returns the size of the encoded frame that has this header.

@@ -44,6 +44,7 @@
 //! Invariants: the frames of a link arrive in queue order; queues, frames and connection attempts are bounded; a link
 //! that loses a frame is closed.
 
+mod batching;
 mod dialer;
 mod error;
 mod fence;
@@ -59,6 +60,7 @@ mod peers;
 mod relay;
 mod server;
 
+pub use batching::Batching;
 pub use dialer::PeersOptions;
 pub use error::{CallError, Gone};
 pub use fence::Fence;

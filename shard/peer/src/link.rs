@@ -4,15 +4,15 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use bytes::BytesMut;
-use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
+use bytes::{Buf, BytesMut};
+use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::frame::HELLO_BYTES_MAX;
 use crate::overdue::Overdue;
-use crate::{FRAME_BYTES_MAX, Frame, Gone, Hello, Socket};
+use crate::{Batching, FRAME_BYTES_MAX, Frame, Gone, Hello, Socket};
 
 /// The maximum number of frames in the send queue of a link.
 const QUEUE_FRAMES_MAX: usize = 8192;
@@ -20,6 +20,10 @@ const QUEUE_FRAMES_MAX: usize = 8192;
 const WRITE_FRAMES_MAX: usize = 512;
 /// The maximum capacity of the write buffer that is kept between writes.
 const WRITE_BUFFER_KEPT_BYTES: usize = 1 << 20;
+/// The size from which a body costs less in a system call of its own than in a copy.
+const UNBUFFERED_BYTES_MIN: usize = 64 << 10;
+/// The space for a read that does not continue a large frame.
+const READ_BYTES_MIN: usize = 16 << 10;
 /// The time in which a caller must send its hello.
 pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -159,29 +163,48 @@ async fn write_frames(
 ) {
     let mut frames = Vec::with_capacity(WRITE_FRAMES_MAX);
     let mut out = BytesMut::new();
+    let mut batching = Batching::default();
     while queue.recv_many(&mut frames, WRITE_FRAMES_MAX).await > 0 {
-        // Yield so that runnable tasks can add their frames to this write.
-        tokio::task::yield_now().await;
+        batching.collect().await;
         while frames.len() < WRITE_FRAMES_MAX
             && let Ok(frame) = queue.try_recv()
         {
             frames.push(frame);
         }
-        for frame in frames.drain(..) {
-            frame.encode(&mut out);
-        }
+        batching.record(frames.len());
         if let Some(response) = &response {
             response.expect();
         }
-        if let Err(error) = socket.write_all(&out).await {
+        if let Err(error) = write_batch(&mut socket, &mut frames, &mut out).await {
             tracing::debug!(%error, "failed to write to a peer link");
             return;
         }
         if out.capacity() > WRITE_BUFFER_KEPT_BYTES {
             out = BytesMut::new();
         }
+    }
+}
+
+/// Writes the frames through the buffer `out`, which large bodies bypass.
+async fn write_batch(
+    socket: &mut (impl AsyncWrite + Unpin),
+    frames: &mut Vec<Frame>,
+    out: &mut BytesMut,
+) -> std::io::Result<()> {
+    for frame in frames.drain(..) {
+        if frame.body.len() < UNBUFFERED_BYTES_MIN {
+            frame.encode(out);
+            continue;
+        }
+        frame.encode_header(out);
+        let mut both = Buf::chain(&out[..], frame.body);
+        socket.write_all_buf(&mut both).await?;
         out.clear();
     }
+    socket.write_all(out).await?;
+    out.clear();
+    // TLS may keep the end of a write while the socket is full.
+    socket.flush().await
 }
 
 async fn read_frames(
@@ -226,7 +249,10 @@ async fn read_frames(
                 return;
             }
         }
-        buffer.reserve(16 << 10);
+        // `decode` reserves the rest of a large frame. A further reservation would copy that frame.
+        if buffer.len() < READ_BYTES_MIN {
+            buffer.reserve(READ_BYTES_MIN);
+        }
         let read = socket.read_buf(&mut buffer);
         let read = match hello_deadline {
             Some(deadline) => timeout_at(deadline, read).await,
@@ -246,6 +272,17 @@ async fn read_frames(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn large_bodies_keep_their_order_and_bypass_the_buffer() {
+        let frame = |bytes: usize| Frame::new(crate::Service::Shard, 1, vec![7; bytes].into());
+        let mut frames = Vec::from([10, 1 << 20, UNBUFFERED_BYTES_MIN, 0, 20].map(frame));
+        let (mut expected, mut out, mut socket) = (BytesMut::new(), BytesMut::new(), Vec::new());
+        frames.iter().for_each(|frame| frame.encode(&mut expected));
+        let written = write_batch(&mut socket, &mut frames, &mut out).await;
+        assert!(written.is_ok() && socket == expected);
+        assert!(out.is_empty() && out.capacity() < 1024);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_caller_without_a_hello_is_disconnected() {

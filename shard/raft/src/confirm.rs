@@ -192,7 +192,6 @@ impl Confirmer {
         let mut metrics = self.raft.metrics();
         let applied = async {
             loop {
-                // openraft's applied index is not used, because those entries may not be in the engine yet.
                 if self.view.term() >= term {
                     return Ok(());
                 }

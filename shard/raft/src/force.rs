@@ -143,7 +143,6 @@ impl Group {
             if let Some(reason) = self.progress().stopped {
                 return Err(ForceError::Stopped(reason));
             }
-            self.expedite_commit(end);
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())

@@ -18,7 +18,7 @@ use crate::leadership::follow_leadership;
 use crate::log::Log;
 use crate::net::{Acked, LeaderChecks};
 use crate::space::SpaceReports;
-use crate::state::{CorruptionMonitor, Raft, StateView, applied, membership, write_in_time};
+use crate::state::{CorruptionMonitor, Raft, StateView, applied, membership};
 use crate::transfer_gate::TransferGate;
 use crate::types::{Member, Payload, Reply, TypeConfig, committed};
 use crate::{Backing, ConfirmError, Confirmed, GroupSpace, Leadership, ProposeError, metrics};
@@ -71,7 +71,6 @@ impl Group {
         let leaders = Arc::default();
         let changes = (meters.clone(), Arc::clone(&leaders));
         let leadership = follow_leadership(log.clone(), raft.clone(), damage, changes);
-        tokio::spawn(write_in_time(raft.clone(), view.clone()));
         Group {
             id,
             replica,
@@ -123,15 +122,9 @@ impl Group {
         &self.view
     }
 
-    /// Signals that a reader is waiting for the entry at `index`. Followers otherwise delay state writes briefly to
-    /// form larger batches.
-    pub fn expedite_commit(&self, index: u64) {
-        self.view.expedite_commit(index);
-    }
-
-    /// Makes the leader send its commit index to the followers now, instead of with the next entries.
-    pub fn announce_commit(&self) {
-        self.acked.commit_wanted.notify_waiters();
+    /// Makes the leader send its commit index now, because a follower is waiting for the applied entry at `index`.
+    pub fn announce_commit(&self, index: u64) {
+        self.log.announce_commit(index);
     }
 
     /// Sets the initial members of a new group. Call this on one replica; on other replicas, or a second time, it does
@@ -249,7 +242,6 @@ impl Group {
         Progress {
             last: metrics.last_log_index.unwrap_or(0),
             committed: metrics.local_committed.map_or(0, |id| id.index),
-            // openraft's applied index is not used, because those entries may not be in the engine yet.
             applied: self.log.applied(),
             stopped: fatal.map(|fatal| self.log.stop.reason(fatal)),
         }

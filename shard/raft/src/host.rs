@@ -33,7 +33,6 @@ use crate::space::SpaceReports;
 use crate::stall::NodeWaits;
 use crate::state::{
     Adapter, CorruptionMonitor, Places, Raft, StateMachine, StateView, applied, shut_down,
-    write_now,
 };
 use crate::{Contact, Group, HostError, Options, metrics, pulse};
 
@@ -304,9 +303,6 @@ impl Host {
         let ended = self.lock().remove(&(group, replica));
         self.inbox.remove(group, replica);
         if let Some(ended) = &ended {
-            if !ended.log.stop.has_stopped() {
-                write_now(ended.raft()).await;
-            }
             shut_down(ended.raft(), group, replica).await;
         }
         ended

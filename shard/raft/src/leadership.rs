@@ -8,14 +8,15 @@ use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
 use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
 
 use crate::log::Log;
 use crate::metrics;
 use crate::state::{CorruptionMonitor, Raft, shut_down};
 use crate::types::TypeConfig;
 
-/// The metrics of a follower change with every append. They are read at most this often while its leader stays the same.
-const FOLLOWER_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// The metrics of a follower change with every append. They are read at most this often while its vote stays the same.
+const FOLLOWER_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// One replica's view of its group's leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -54,14 +55,17 @@ pub(crate) fn follow_leadership(
 ) -> watch::Receiver<Leadership> {
     let (group, replica) = (log.place.group, log.place.replica);
     let mut server = raft.server_metrics();
+    let mut vote = raft.watch_vote_progress();
     let mut abandoned_term = log.stalls.abandoned_term.subscribe();
     let (sender, receiver) = watch::channel(Leadership::default());
     tokio::spawn(async move {
+        let mut last_read = Instant::now();
         loop {
-            let now = leadership(
-                &server.borrow_watched(),
-                *abandoned_term.borrow_and_update(),
-            );
+            let (now, known_vote) = {
+                let server = server.borrow_watched();
+                let now = leadership(&server, *abandoned_term.borrow_and_update());
+                (now, Some(server.vote))
+            };
             let has_changed = sender.send_if_modified(|old| {
                 if now.leader.is_some() && (now.leader, now.term) != (old.leader, old.term) {
                     meters.leader_changes.increment(1);
@@ -69,11 +73,18 @@ pub(crate) fn follow_leadership(
                 }
                 std::mem::replace(old, now) != now
             });
-            if !has_changed && !now.here && now.leader.is_some() {
-                tokio::time::sleep(FOLLOWER_POLL_INTERVAL).await;
-            }
+            let due = std::mem::replace(&mut last_read, Instant::now()) + FOLLOWER_POLL_INTERVAL;
+            let is_settled = !has_changed && !now.here && now.leader.is_some();
+            let changed = async {
+                if is_settled && due > last_read {
+                    // The wait also ends when the replica stops.
+                    let voted = vote.wait_until(|vote| *vote != known_vote);
+                    _ = timeout_at(last_read + FOLLOWER_POLL_INTERVAL, voted).await;
+                }
+                server.changed().await
+            };
             tokio::select! {
-                changed = server.changed() => if changed.is_err() {
+                changed = changed => if changed.is_err() {
                     break;
                 },
                 _ = abandoned_term.changed() => {}

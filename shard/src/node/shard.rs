@@ -328,6 +328,7 @@ impl Shard {
             sessions: self.inner.sessions.clone(),
             options: options.clone(),
             oracle_timeout: AdaptiveTimeout::new(options.oracle_timeout),
+            batching: Default::default(),
             last_revision: 0,
         }
     }

@@ -176,7 +176,7 @@ pub(crate) async fn read_index(
     count_reads(&replica, &request);
     let position = replica.published.position();
     if position.index > request.applied {
-        replica.group.announce_commit();
+        replica.group.announce_commit(position.index);
     }
     caller.answer_at(Some(position), ReplyBody::Outcome(Outcome::default()), 0);
 }

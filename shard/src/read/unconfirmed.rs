@@ -79,12 +79,16 @@ impl Reads {
             let reached = this.reach(resolve.revision, deadline).await;
             // Load the revision first, so that the log position in the reply covers it.
             let revision = this.replica.published.feed().position();
-            let position = Some(this.replica.published.position());
+            let position = this.replica.published.position();
+            if resolve.revision > 0 && this.replica.group.leadership().here {
+                // A follower may be waiting for that position.
+                this.replica.group.announce_commit(position.index);
+            }
             let body = match reached {
                 Ok(()) => ReplyBody::Outcome(Default::default()),
                 Err(failure) => ReplyBody::Error(failure.into()),
             };
-            caller.answer_as_of(revision, position, body);
+            caller.answer_as_of(revision, Some(position), body);
         });
     }
 
@@ -123,7 +127,6 @@ impl Reads {
         if published.position().index >= index {
             return Ok(());
         }
-        self.replica.group.expedite_commit(index);
         let mut position = published.feed().watch();
         while published.position().index < index {
             if Instant::now() >= deadline {

@@ -5,8 +5,9 @@
 //!  transaction   read mark ─▶ Prepare ─▶ yes (the participant's half) ─▶ the coordinator's half ─▶ propose Settle
 //! ```
 //!
-//! One of the two nodes must be the oracle's. Only entries with a single write take part, and only if the oracle is distant:
-//! a busy group shares each oracle round among many writes, and would overtake most early grants.
+//! One of the two nodes must be the oracle's. Only entries with a single write take part: a busy group shares each oracle
+//! round among many writes, and would overtake most early grants. A failed early grant wastes a revision, unless the leader
+//! is on the oracle's node. Other leaders therefore invite early grants only if the oracle is distant.
 
 use std::sync::Arc;
 
@@ -42,11 +43,13 @@ impl Sequencer {
     /// Returns the invitation for the caller of an entry's only write.
     pub(super) fn invitation(&self, term: u64, jobs: &[WriteJob]) -> Option<Invitation> {
         let [job] = jobs else { return None };
+        let (source, is_distant) = (&self.revisions.source, self.revisions.is_oracle_distant());
         match job.step {
-            _ if !self.revisions.is_oracle_distant() => None,
-            None => Some(Invitation::ReadMark(self.replica.clone(), term)),
-            Some(Step::Join { .. }) => Some(Invitation::EarlyGrant(self.revisions.source.clone())),
-            Some(_) => None,
+            None if is_distant || source.is_local() => {
+                Some(Invitation::ReadMark(self.replica.clone(), term))
+            }
+            Some(Step::Join { .. }) if is_distant => Some(Invitation::EarlyGrant(source.clone())),
+            None | Some(_) => None,
         }
     }
 

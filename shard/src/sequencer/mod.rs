@@ -35,6 +35,7 @@ use caucus_api::range::prefix_end;
 use caucus_api::shard::{Batch, Command, SessionProgress};
 use caucus_api::{CommandBody, Failure, znode};
 use caucus_engine::SpaceState;
+use caucus_peer::Batching;
 use caucus_ring::FormatLevel;
 use caucus_state::packing::pack_write;
 use caucus_state::txn::ReadWriteSet;
@@ -104,6 +105,7 @@ pub(crate) struct Sequencer {
     pub(crate) sessions: Arc<Sessions>,
     pub(crate) options: Options,
     pub(crate) oracle_timeout: AdaptiveTimeout,
+    pub(crate) batching: Batching,
     /// The highest revision that this task has assigned.
     pub(crate) last_revision: u64,
 }
@@ -125,6 +127,7 @@ impl Sequencer {
             };
             let gathered = Gathered::new(first, &mut jobs, &mut ready);
             self.gather(&slots, gathered, follows_cleanup).await;
+            self.batching.record(jobs.len());
             fail_late(&mut jobs, || Failure::Deadline { unknown: false });
             let leadership = self.replica.group.leadership();
             if !leadership.here {
@@ -176,8 +179,7 @@ impl Sequencer {
         let others = self.options.entries_in_flight_max.saturating_sub(1) as u32;
         let mut alone = follows_cleanup;
         loop {
-            // Yield so that runnable tasks can add their writes to this batch.
-            tokio::task::yield_now().await;
+            self.batching.collect().await;
             self.locks.release(gathered.ready);
             while !gathered.is_full(&self.options)
                 && let Some(job) =

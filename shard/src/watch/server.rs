@@ -77,7 +77,7 @@ impl WatchServer {
                     Some(job) => self.take(job),
                     None => return,
                 },
-                Ok(()) = position.changed() => self.serve_all(),
+                Ok(()) = position.changed(), if !self.sessions.is_empty() => self.serve_all(),
                 Ok(()) = leadership.changed() => {
                     if !leadership.borrow_and_update().here {
                         let leader = self.replica.group.leadership().leader;

@@ -28,6 +28,11 @@ pub trait RevisionSource: Send + Sync + 'static {
     /// block is granted only after a quorum round that began after this call.
     fn request_revisions(&self, count: u32) -> BoxFuture<'static, Option<u64>>;
 
+    /// Whether the oracle runs on this node.
+    fn is_local(&self) -> bool {
+        false
+    }
+
     /// Returns this node's half of an oracle round, for a write that another node will sequence. A node without a
     /// placement replica has none.
     fn offer_early_grant(&self) -> Option<EarlyGrant> {

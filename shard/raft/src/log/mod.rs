@@ -22,7 +22,7 @@ pub(crate) use mark::{CONTRADICTED, DIVERGED, Mark, Marks};
 pub(crate) use needed::{Needed, Sending};
 pub(crate) use read::OpenError;
 pub(crate) use store::{
-    Log, LogHandle, LogPlace, META_PURGED, META_VOTE, MILESTONE_BYTES_MAX, Purged,
+    Log, LogHandle, LogPlace, META_PURGED, META_VOTE, MILESTONE_BYTES_MAX, Outgoing, Purged,
 };
 #[cfg(test)]
 pub(crate) use writer::stopped;

@@ -51,8 +51,7 @@ pub(crate) struct Log {
     marks: Arc<Marks>,
     /// All entries before this index are in the engine, and no entry from this index on is applied.
     written: watch::Sender<u64>,
-    /// The last appended index, written or not.
-    pub(crate) appended: watch::Sender<u64>,
+    pub(crate) outgoing: watch::Sender<Outgoing>,
     /// The entries retained for snapshot transfers.
     pub(crate) needed: Arc<Needed>,
     /// The last index whose changes are in the state.
@@ -66,6 +65,15 @@ pub(crate) struct Log {
     /// Whether the replica has stopped, and why.
     pub(crate) stop: Stop,
     pub(crate) stalls: Stalls,
+}
+
+/// What a leader sends to its followers without a delay.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Outgoing {
+    /// The last appended index, written or not.
+    pub(crate) appended: u64,
+    /// The last committed index for which a follower is waiting.
+    pub(crate) announced: u64,
 }
 
 #[derive(Debug)]
@@ -169,7 +177,10 @@ impl Log {
             writer,
             marks,
             written: watch::Sender::new(written),
-            appended: watch::Sender::new(appended),
+            outgoing: watch::Sender::new(Outgoing {
+                appended,
+                announced: 0,
+            }),
             needed: Arc::default(),
             applied: AtomicU64::new(0),
             committed: mark.map_or(0, |mark| mark.committed),
@@ -198,12 +209,6 @@ impl Log {
         self.lock().promised.map(|vote| vote.term)
     }
 
-    /// Returns whether this replica last voted for itself, and so may be the leader.
-    pub(crate) fn votes_for_itself(&self) -> bool {
-        let promised = self.lock().promised;
-        promised.is_some_and(|vote| vote.replica == self.place.replica)
-    }
-
     /// Returns whether the log has never had an entry other than the initial membership. See `net::blank`.
     pub(crate) fn is_blank(&self) -> bool {
         self.lock().last.is_none_or(|last| last.index == 0)
@@ -218,6 +223,15 @@ impl Log {
     /// Returns the last index whose changes are visible to readers.
     pub(crate) fn applied(&self) -> u64 {
         self.applied.load(Ordering::Relaxed)
+    }
+
+    /// Makes a leader tell its followers now that the entry at `index` is committed.
+    pub(crate) fn announce_commit(&self, index: u64) {
+        self.outgoing.send_if_modified(|it| {
+            let rises = index > it.announced;
+            it.announced = it.announced.max(index);
+            rises
+        });
     }
 
     /// Whether the entry at `index` is in the engine.
@@ -540,13 +554,15 @@ impl RaftLogStorage<TypeConfig> for LogHandle {
             callback.io_completed(Ok(()));
             return Ok(());
         };
-        self.0.appended.send_replace(last.index);
         let append = LogOpKind::Append {
             last,
             truncations,
             done: callback,
         };
-        self.0.push(batch, append).await
+        self.0.push(batch, append).await?;
+        // The task that is woken last runs first, and the followers' writes take longer than the local one.
+        self.0.outgoing.send_modify(|it| it.appended = last.index);
+        Ok(())
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 use caucus_engine::{Engine, WriteBatch};
+use caucus_peer::Batching;
 use caucus_planted as planted;
 use openraft::storage::IOFlushed;
 use tokio::sync::{mpsc, oneshot};
@@ -81,14 +82,15 @@ pub(crate) async fn synced(engine: &dyn Engine) -> Result<(), caucus_engine::Err
 async fn run(engine: Arc<dyn Engine>, mut queue: mpsc::Receiver<LogOp>, wait: Arc<WaitClock>) {
     let meters = metrics::LogWriter::new();
     let mut ops = Vec::with_capacity(BATCH_OPS_MAX);
+    let mut batching = Batching::default();
     while queue.recv_many(&mut ops, BATCH_OPS_MAX).await > 0 {
-        // Yield so that other ready tasks can add to this batch.
-        tokio::task::yield_now().await;
+        batching.collect().await;
         while ops.len() < BATCH_OPS_MAX
             && let Ok(op) = queue.try_recv()
         {
             ops.push(op);
         }
+        batching.record(ops.len());
         refuse_broken(&mut ops);
         if ops.is_empty() {
             continue;

@@ -19,8 +19,6 @@ use crate::types::TypeConfig;
 #[derive(Debug, Default)]
 pub(crate) struct Acked {
     followers: Mutex<HashMap<u64, FollowerAcks>>,
-    /// Signals that a follower is waiting for the commit index.
-    pub(crate) commit_wanted: tokio::sync::Notify,
 }
 
 #[derive(Debug, Default)]

@@ -4,6 +4,7 @@ mod acked;
 mod admission;
 mod ballot;
 mod blank;
+mod commit_pace;
 mod read_index;
 mod receive;
 mod send;

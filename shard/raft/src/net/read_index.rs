@@ -17,12 +17,12 @@
 //! or acknowledged.
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use ::metrics::Histogram;
 use bytes::Bytes;
-use caucus_peer::{Peers, Service};
+use caucus_peer::{Batching, Peers, Service};
 use prost::Message;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -53,6 +53,10 @@ impl NodeChecks {
             round_trip: metrics::peer(node),
         })
     }
+
+    fn lock(&self) -> MutexGuard<'_, CheckQueue> {
+        self.state.lock().expect("the mutex is not poisoned")
+    }
 }
 
 /// The queued checks. Each group has one check at a time, so the number of replicas bounds the queue.
@@ -60,6 +64,7 @@ impl NodeChecks {
 struct CheckQueue {
     in_flight: bool,
     waiting: Vec<QueuedCheck>,
+    batching: Batching,
 }
 
 struct QueuedCheck {
@@ -88,7 +93,7 @@ impl LeaderChecks {
             let checks = nodes.entry(node).or_insert_with(|| NodeChecks::to(node));
             checks.clone()
         };
-        let mut state = checks.state.lock().expect("the mutex is not poisoned");
+        let mut state = checks.lock();
         state.waiting.push(QueuedCheck { check, tally });
         if !state.in_flight {
             state.in_flight = true;
@@ -98,15 +103,17 @@ impl LeaderChecks {
 
     async fn serve(self: Arc<Self>, node: u32, checks: Arc<NodeChecks>) {
         loop {
-            // Yield so that other ready tasks can add their checks.
-            tokio::task::yield_now().await;
+            let batching = checks.lock().batching;
+            batching.collect().await;
             let questions = {
-                let mut state = checks.state.lock().expect("the mutex is not poisoned");
+                let mut state = checks.lock();
                 if state.waiting.is_empty() {
                     state.in_flight = false;
                     return;
                 }
-                std::mem::take(&mut state.waiting)
+                let questions = std::mem::take(&mut state.waiting);
+                state.batching.record(questions.len());
+                questions
             };
             let request = questions.iter().map(|question| question.check);
             let begun = Instant::now();

@@ -7,9 +7,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use caucus_peer::{CallError, Lane, Peer, Peers, Service};
 use caucus_planted as planted;
-use futures::StreamExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, ready};
 use futures::stream::{BoxStream, FuturesUnordered, Stream};
+use futures::{FutureExt, StreamExt};
 use openraft::RaftNetworkFactory;
 use openraft::errors::{NetworkError, RPCError, Unreachable};
 use openraft::network::{
@@ -22,6 +22,7 @@ use openraft::raft::{
 use prost::Message;
 use tokio::time::Instant;
 
+use super::commit_pace::paced;
 use super::{Acked, Directory};
 use crate::log::{Log, Needed};
 use crate::space::SpaceReports;
@@ -34,10 +35,6 @@ pub(super) const APPENDS_IN_FLIGHT_MAX: usize = 64;
 /// interval, because a follower may be busy with its disk and may first have to persist a new leader's vote. A broken
 /// link is detected separately.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(6);
-
-/// The maximum time to wait for new entries after an append. A request without entries would only carry the commit
-/// index, which the next append carries anyway. A follower that waits for it to serve a read ends the delay.
-const COMMIT_DELAY: Duration = Duration::from_millis(10);
 
 /// Creates the [`Dialer`]s of one group.
 #[derive(Clone)]
@@ -228,30 +225,6 @@ fn append_result(
     }
 }
 
-/// Delays the requests of one openraft append stream by up to [`COMMIT_DELAY`].
-fn delayed<S>(input: S, factory: &DialerFactory) -> impl Stream<Item = S::Item> + Send + use<S>
-where
-    S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
-{
-    let (appended, acked) = (factory.log.appended.subscribe(), factory.acked.clone());
-    // `sent` is the last entry of the last request, if it had entries.
-    let state = (input, appended, acked, None::<u64>);
-    futures::stream::unfold(state, |(mut input, mut appended, acked, sent)| async move {
-        if let Some(sent) = sent {
-            let more = appended.wait_for(|last| *last > sent);
-            // On a timeout or a closed log, openraft decides what to send next.
-            tokio::select! {
-                biased;
-                _ = tokio::time::timeout(COMMIT_DELAY, more) => {}
-                () = acked.commit_wanted.notified() => {}
-            }
-        }
-        let request = input.next().await?;
-        let sent = request.entries.last().map(|entry| entry.log_id.index);
-        Some((request, (input, appended, acked, sent)))
-    })
-}
-
 type Appended<'s> = BoxStream<'s, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>;
 
 /// Queues a request now, and again after each `interval` without a response. Returns the first response.
@@ -320,10 +293,10 @@ impl NetStreamAppend<TypeConfig> for Dialer {
             };
             // Each request is queued when it is taken from `input`, so requests arrive in order. Only the responses are
             // awaited concurrently.
-            let requests = delayed(input, &self.factory);
+            let requests = paced(input, self.factory.log.outgoing.subscribe());
             let (acked, space) = (self.factory.acked.clone(), self.factory.space.clone());
             let needed = self.factory.log.needed.clone();
-            let answers = requests.map(move |rpc| {
+            let answers = requests.map(move |(rpc, origin)| {
                 let last = rpc.entries.last().map(|entry| entry.log_id);
                 let (term, heartbeat_sent) =
                     (rpc.vote.leader_id.term, interval.map(|_| Instant::now()));
@@ -334,7 +307,7 @@ impl NetStreamAppend<TypeConfig> for Dialer {
                     request_repeatedly((&peer, &lane), service, body, interval).map_err(rpc_error)
                 });
                 let (peer, acked, space) = (peer.clone(), acked.clone(), space.clone());
-                async move {
+                let answer = async move {
                     if planted::is(planted::ACKED_BEFORE_QUORUM) && last.is_some() {
                         return Ok(Ok(last));
                     }
@@ -353,11 +326,11 @@ impl NetStreamAppend<TypeConfig> for Dialer {
                         true => Err(unavailable()),
                         false => Ok(answer),
                     }
-                }
+                };
+                answer.map(move |answer| origin.for_openraft(answer))
             });
-            Ok(until_failure(
-                answers.buffered(APPENDS_IN_FLIGHT_MAX).boxed(),
-            ))
+            let answers = answers.buffered(APPENDS_IN_FLIGHT_MAX);
+            Ok(until_failure(answers.filter_map(ready).boxed()))
         })
     }
 }

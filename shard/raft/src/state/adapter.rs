@@ -19,9 +19,8 @@ use openraft::RaftSnapshotBuilder;
 use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
 use tokio::time::Instant;
 
-use super::gather::Gathered;
 use super::places::ReplicaStorage;
-use super::{Places, Position, Staged, StateMachine, StateView, applied};
+use super::{Places, Position, Staged, StateMachine, StateView, Txn, applied};
 use crate::log::{Log, synced};
 use crate::types::{
     CommittedLeaderId, Entry, EntryPayload, LogId, Membership, Reply, SnapshotMeta,
@@ -31,6 +30,9 @@ use crate::{metrics, wire};
 
 /// The maximum number of entries in one apply round.
 const ROUND_ENTRIES_MAX: usize = 256;
+/// The number of entries, and the size of their changes, at which an engine batch is full.
+const BATCH_ENTRIES_MAX: usize = 32;
+const BATCH_BYTES_MAX: usize = 4 << 20;
 
 pub(crate) type OpenraftSnapshot = Snapshot<CommittedLeaderId, Membership, StateSnapshot>;
 
@@ -63,6 +65,18 @@ pub struct Checkpoint {
 /// Receives a checkpoint, or `None` if the replica has already applied a later entry. The call happens between two
 /// entries, so whatever the state machine has published belongs to the checkpoint. The function must not block.
 pub type CheckpointSink = Box<dyn FnOnce(Option<Checkpoint>) + Send + Sync>;
+
+/// The changes of an apply round that are not in the engine yet.
+struct Gathered {
+    txn: Txn,
+    entries: usize,
+}
+
+impl Gathered {
+    fn is_full(&self) -> bool {
+        self.entries >= BATCH_ENTRIES_MAX || self.txn.bytes() >= BATCH_BYTES_MAX
+    }
+}
 
 /// Adapts one replica's state machine to openraft.
 pub(crate) struct Adapter {
@@ -166,14 +180,11 @@ impl Adapter {
             tokio::time::sleep(std::time::Duration::from_millis(100)).await;
         }
         if !self.log.is_written(last) {
-            // Write the buffered changes before waiting for the disk.
-            self.write()?;
             self.log.wait_written(last).await?;
         }
         if let Some(error) = self.log.broken() {
             return Err(io::Error::other(error.clone()));
         }
-        let had_gathered = self.gathered.is_some();
         let mut replies = Vec::new();
         let mut items = items.into_iter().peekable();
         while let Some((entry, responder)) = items.next() {
@@ -181,7 +192,7 @@ impl Adapter {
             replies.extend(responder.map(|responder| (responder, reply)));
             self.serve_checkpoint()?;
             let is_full = self.gathered.as_ref().is_some_and(Gathered::is_full);
-            if !is_full && (items.peek().is_some() || self.may_gather(replies.is_empty())) {
+            if !is_full && items.peek().is_some() {
                 continue;
             }
             self.write()?;
@@ -190,21 +201,12 @@ impl Adapter {
                 responder.send(reply);
             }
         }
-        if self.gathered.is_some() && !had_gathered {
-            self.view.gathering().notify_one();
-        }
         Ok(())
-    }
-
-    /// Returns whether the applied changes may stay buffered, because no proposer or reader is waiting for them.
-    fn may_gather(&self, is_answered: bool) -> bool {
-        let is_awaited = self.view.awaited() > self.log.applied();
-        is_answered && !is_awaited && !self.machine.is_followed() && !self.log.votes_for_itself()
     }
 
     /// Writes the buffered changes. After an error, no more entries are applied, because they would follow a gap, and
     /// no snapshot is served, because the state lacks changes that `applied` includes.
-    pub(super) fn write(&mut self) -> io::Result<()> {
+    fn write(&mut self) -> io::Result<()> {
         if let Some(error) = self.log.broken() {
             return Err(io::Error::other(error.clone()));
         }
@@ -220,6 +222,7 @@ impl Adapter {
 
     fn write_gathered(&mut self, gathered: Gathered) -> Result<(), caucus_engine::Error> {
         let Gathered { mut txn, entries } = gathered;
+        let is_followed = self.machine.is_followed();
         self.machine.finish(&mut txn)?;
         let mut batch = txn.into_batch();
         applied::put(&mut batch, self.view.storage(), &self.applied);
@@ -238,6 +241,9 @@ impl Adapter {
         self.log.unless_wiped(|| engine.write(batch))?;
         self.meters.round(entries, bytes, begun.elapsed());
         self.publish();
+        if is_followed {
+            self.log.announce_commit(self.log.applied());
+        }
         Ok(())
     }
 
@@ -253,9 +259,10 @@ impl Adapter {
                     .is_none_or(|last| last.index + 1 == id.index),
             "entries must be applied in index order, without gaps (protocols.md §9)"
         );
-        let gathered = self
-            .gathered
-            .get_or_insert_with(|| Gathered::new(&self.view));
+        let gathered = self.gathered.get_or_insert_with(|| Gathered {
+            txn: Txn::new(self.view.clone()),
+            entries: 0,
+        });
         gathered.entries += 1;
         self.applied.last = Some(id);
         match entry.payload {
@@ -273,8 +280,6 @@ impl Adapter {
     }
 
     async fn install(&mut self, staged: Staged) -> Result<(), caucus_engine::Error> {
-        // The buffered changes belong to the old state, which is being replaced.
-        self.gathered = None;
         self.checkpoint = None;
         let storage = staged.keep();
         let (group, replica) = (self.log.place.group, self.log.place.replica);

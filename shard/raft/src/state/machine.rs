@@ -34,8 +34,8 @@ pub trait StateMachine: Send + Sync + 'static {
     /// Called when all changes up to `at` are in the engine and may be exposed to readers.
     fn published(&mut self, at: Position);
 
-    /// Returns whether followers, too, must promptly write the changes since the last [`StateMachine::finish`].
-    /// Otherwise they may buffer the changes briefly before publishing them.
+    /// Returns whether followers, too, must promptly apply the entries since the last [`StateMachine::finish`].
+    /// Otherwise the leader may tell them of the commit a little later.
     fn is_followed(&self) -> bool {
         false
     }

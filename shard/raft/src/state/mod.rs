@@ -3,7 +3,6 @@
 mod adapter;
 pub(crate) mod applied;
 mod damage;
-mod gather;
 mod instance;
 mod machine;
 mod places;
@@ -14,7 +13,6 @@ mod view;
 pub(crate) use adapter::{Adapter, OpenraftSnapshot, SnapshotSource, StateSnapshot};
 pub use adapter::{Checkpoint, CheckpointSink};
 pub(crate) use damage::CorruptionMonitor;
-pub(crate) use gather::{write_in_time, write_now};
 pub(crate) use instance::{Raft, membership, shut_down};
 pub use machine::{Position, StateMachine};
 pub(crate) use places::{Places, ReplicaStorage};

@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use caucus_engine::{Direction, Engine, Error, Scan, Space, keys};
-use tokio::sync::Notify;
 
 /// The state of one replica as written to the engine. Cheap to clone.
 #[derive(Clone)]
@@ -21,12 +20,6 @@ struct StateViewShared {
     storage: AtomicU32,
     /// The term of the last entry whose changes are in the engine.
     term: AtomicU64,
-    /// Notified when changes start to be buffered; see [`super::gather`].
-    gathering: Notify,
-    /// The highest index that a reader is waiting for.
-    awaited: AtomicU64,
-    /// Notified when a reader starts to wait.
-    awaiting: Notify,
 }
 
 impl StateView {
@@ -61,24 +54,6 @@ impl StateView {
 
     pub(super) fn set_term(&self, term: u64) {
         self.shared.term.store(term, Ordering::Release);
-    }
-
-    pub(super) fn gathering(&self) -> &Notify {
-        &self.shared.gathering
-    }
-
-    /// Signals that a reader is waiting for the entry at `index`, so that its changes are written without buffering.
-    pub(crate) fn expedite_commit(&self, index: u64) {
-        self.shared.awaited.fetch_max(index, Ordering::AcqRel);
-        self.shared.awaiting.notify_one();
-    }
-
-    pub(super) fn awaited(&self) -> u64 {
-        self.shared.awaited.load(Ordering::Acquire)
-    }
-
-    pub(super) fn awaiting(&self) -> &Notify {
-        &self.shared.awaiting
     }
 
     /// Returns the underlying engine.

@@ -72,7 +72,7 @@ async fn log_retains_entries_that_the_state_has_not_flushed() {
     cluster.end().await;
 }
 
-/// Followers buffer state writes, but a confirmed leader has written them all.
+/// Followers apply entries late, but a confirmed leader has applied them all.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_leader_has_all_acknowledged_writes_in_its_engine() {
     let (cluster, mut leader) = RaftTestCluster::three().await;

@@ -1,6 +1,7 @@
 //! Tests of the components that openraft drives, and of whole groups over loopback sockets.
 
 mod apply_ahead;
+mod apply_rounds;
 mod bytes;
 mod checkpoints;
 mod cluster;
@@ -11,7 +12,6 @@ mod crash;
 mod damage;
 mod disk;
 mod flushes;
-mod gather;
 mod members;
 mod places;
 mod read_index;

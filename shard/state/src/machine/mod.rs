@@ -492,7 +492,7 @@ impl StateMachine for GroupState {
         }
     }
 
-    /// Whether followers must write this round promptly. Each replica removes compacted records independently, so its
+    /// Whether followers must apply this round promptly. Each replica removes compacted records independently, so its
     /// state must record the compaction first.
     fn is_followed(&self) -> bool {
         self.compacts || self.rescoped

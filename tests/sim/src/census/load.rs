@@ -27,6 +27,8 @@ const CANDIDATES_PER_GROUP: usize = 128;
 const VALUE: &[u8] = &[b'v'; 100];
 /// The pause after an error. Without it, an immediate error would keep simulated time from advancing.
 const ERROR_PAUSE: Duration = Duration::from_millis(10);
+/// The pause after each request of [`CensusPhase::SinglePuts`]. Three nodes then serve about 200 puts per second.
+const SINGLE_PUT_PAUSE: Duration = Duration::from_millis(20);
 
 /// A workload whose traffic is measured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -35,6 +37,8 @@ pub(crate) enum CensusPhase {
     Idle,
     /// Puts through every node, spread evenly over the groups
     Puts,
+    /// Puts at such a low rate that each has a log entry of its own
+    SinglePuts,
     /// Strictly serializable gets, as in etcd's API
     Gets,
     /// Puts, and one watch over all groups on every node
@@ -114,6 +118,9 @@ impl PhaseLoad {
             };
             if is_ok {
                 self.lock().operations += 1;
+                if self.phase == CensusPhase::SinglePuts {
+                    sleep(SINGLE_PUT_PAUSE).await;
+                }
             } else {
                 self.lock().errors += 1;
                 sleep(ERROR_PAUSE).await;

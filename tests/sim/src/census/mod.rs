@@ -68,7 +68,8 @@ fn measure_all(options: &CensusOptions) -> Result<Value, String> {
     for phase in CensusPhase::value_variants() {
         if options.phases.is_empty() || options.phases.contains(phase) {
             let measured = measure(&mut cluster, *phase, options)?;
-            phases.insert(format!("{phase:?}").to_lowercase(), measured);
+            let name = phase.to_possible_value().expect("no phase is hidden");
+            phases.insert(name.get_name().to_owned(), measured);
         }
     }
     let (_, map) = cluster.oracle()?;

@@ -1,4 +1,4 @@
-//! Tests of state write buffering on followers.
+//! Tests of apply rounds.
 
 use std::io;
 use std::ops::RangeInclusive;
@@ -14,16 +14,15 @@ use super::support::{LogFixture, Tape, Taped, entry};
 use crate::state::{Adapter, StateView};
 
 /// A follower's state machine, with no proposer waiting for replies.
-struct BufferingFollower {
+struct ApplyingFollower {
     adapter: Adapter,
     engine: MemoryEngine,
-    view: StateView,
     taped: watch::Receiver<Taped>,
     _rig: LogFixture,
 }
 
-impl BufferingFollower {
-    fn new() -> BufferingFollower {
+impl ApplyingFollower {
+    fn new() -> ApplyingFollower {
         let engine = MemoryEngine::new();
         let rig = LogFixture::memory(&engine);
         let log = rig.log(1).0;
@@ -32,10 +31,9 @@ impl BufferingFollower {
         let view = StateView::new(Arc::new(engine.clone()), place.state);
         let (tape, taped) = Tape::new();
         let places = rig.places.clone();
-        BufferingFollower {
-            adapter: Adapter::open(Box::new(tape), view.clone(), log, places).unwrap(),
+        ApplyingFollower {
+            adapter: Adapter::open(Box::new(tape), view, log, places).unwrap(),
             engine,
-            view,
             taped,
             _rig: rig,
         }
@@ -49,23 +47,14 @@ impl BufferingFollower {
     }
 }
 
-#[tokio::test]
-async fn awaited_entries_are_not_buffered() {
-    let mut follower = BufferingFollower::new();
-    assert_eq!(follower.apply(1..=3).await.unwrap(), 0);
-    follower.view.expedite_commit(5);
-    assert_eq!(follower.apply(4..=4).await.unwrap(), 4);
-    assert_eq!(follower.apply(5..=5).await.unwrap(), 5);
-    assert_eq!(follower.apply(6..=6).await.unwrap(), 5);
-}
-
 /// The state machine applied the entries but the engine rejected the write, so a snapshot would claim a later position
 /// than its data.
 #[tokio::test]
 async fn failed_state_write_prevents_snapshots_and_applies() {
-    let mut follower = BufferingFollower::new();
-    follower.apply(1..=3).await.unwrap();
+    let mut follower = ApplyingFollower::new();
+    assert_eq!(follower.apply(1..=2).await.unwrap(), 2);
     follower.engine.fail_next_write(Error::Closed);
+    assert!(follower.apply(3..=3).await.is_err());
     for _ in 0..2 {
         assert!(follower.adapter.get_current_snapshot().await.is_err());
     }
