@@ -364,18 +364,17 @@ impl RocksStore {
 
     /// Reclaims as much space as possible from the deletes between two keys.
     pub(super) fn reclaim(&self, space: Space, first: &[u8], last: &[u8]) -> Result<()> {
-        if !self.is_small && !self.compacts_log_early.load(Relaxed) {
-            // A node that rejects writes would not reach the usual trigger, and would keep the purged entries.
-            let trigger = [("level0_file_num_compaction_trigger", "4")];
-            let changed = self.db.set_options_cf(self.family(Space::Log)?, &trigger);
-            self.compacts_log_early.store(changed.is_ok(), Relaxed);
-        }
         // Both spaces are flushed, because they share the WAL.
         for space in Space::ALL {
             self.flush(space)?;
         }
         if self.is_small {
             self.compact(space, (first, Some(last)), None)?;
+        } else if !self.compacts_log_early.load(Relaxed) {
+            // A node that rejects writes would not reach the usual trigger, and would keep the purged entries.
+            let trigger = [("level0_file_num_compaction_trigger", "4")];
+            let changed = self.db.set_options_cf(self.family(Space::Log)?, &trigger);
+            self.compacts_log_early.store(changed.is_ok(), Relaxed);
         }
         Ok(())
     }
