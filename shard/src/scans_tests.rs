@@ -80,8 +80,9 @@ async fn listings_on_a_busy_node_share_the_rate_limit_fairly() {
         }
     };
     join_all((0..8).map(client)).await;
-    // 256 MiB at 128 MiB/s, less the burst.
-    assert!((1800..1950).contains(&start.elapsed().as_millis()));
+    // 256 MiB at 128 MiB/s, less the burst. The first and the last pages have no crowd, and thus a larger share.
+    let took = start.elapsed().as_millis();
+    assert!((1720..1850).contains(&took), "{took}");
     for round in lock(&order).chunks(8) {
         assert_eq!(round, [0, 1, 2, 3, 4, 5, 6, 7]);
     }
