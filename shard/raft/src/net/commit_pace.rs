@@ -2,20 +2,22 @@
 //!
 //! A follower applies entries when it learns that they are committed, and most of that cost is per round and not per
 //! entry. The stream therefore repeats its previous commit index until enough entries have accumulated, or until
-//! [`COMMIT_DELAY`] has passed. A lower commit index is always safe. A follower that needs an entry sooner, such as for
-//! a read, asks the leader anyway, which then announces the commit (`Log::announce_commit`).
+//! [`COMMIT_DELAY`] has passed. The index then travels with the next entries, and alone only after a pause of that length.
+//!
+//! A lower commit index is always safe. A follower that needs an entry sooner, such as for a read, asks the leader
+//! anyway, which then announces the commit (`Log::announce_commit`).
 
 use std::time::Duration;
 
 use futures::{FutureExt, Stream, StreamExt};
 use openraft::raft::AppendEntriesRequest;
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout};
 
 use crate::log::Outgoing;
 use crate::types::{Entry, EntryPayload, LogId, TypeConfig, Vote};
 
-/// The maximum time for which a stream withholds the commit of an entry.
+/// The time for which a stream collects the entries of a round, and for which it waits for further entries.
 const COMMIT_DELAY: Duration = Duration::from_millis(50);
 /// The number of entries, and the size of their commands, that a follower should apply in one round.
 const ROUND_ENTRIES: usize = 32;
@@ -86,7 +88,7 @@ impl<S: Stream<Item = Append> + Unpin> CommitPace<S> {
         };
         let more =
             (self.outgoing).wait_for(|it| it.appended > round.last.index || it.announced > told);
-        let more = timeout_at(round.due, more).await;
+        let more = timeout(COMMIT_DELAY, more).await;
         let is_due = !more.is_ok_and(|more| more.is_ok_and(|it| it.announced <= told));
         let request = match self.input.next().now_or_never() {
             Some(request) => request,
@@ -208,13 +210,17 @@ mod tests {
         assert_eq!(told, [0, 32, 64]);
         assert_eq!(stream.append(66, ROUND_BYTES), 64);
         assert_eq!(stream.append(67, 10), 66);
-        advance(COMMIT_DELAY).await;
-        assert_eq!(stream.append(68, 10), 67);
+        advance(COMMIT_DELAY * 3 / 5).await;
+        assert_eq!(stream.append(68, 10), 66);
+        assert_eq!(stream.ready(), None);
+        advance(COMMIT_DELAY * 3 / 5).await;
+        assert_eq!(stream.ready(), None);
+        assert_eq!(stream.append(69, 10), 68);
 
-        stream.queue(Vec::new(), 68);
+        stream.queue(Vec::new(), 69);
         assert_eq!(stream.ready(), None);
         advance(COMMIT_DELAY).await;
-        assert_eq!(stream.ready(), Some((68, true)));
+        assert_eq!(stream.ready(), Some((69, true)));
     }
 
     #[tokio::test(start_paused = true)]
