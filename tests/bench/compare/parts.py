@@ -91,8 +91,10 @@ def kubernetes(comparison: Comparison) -> None:
     while turns := [(name, search, nodes) for name, (search, _) in searches.items() if (nodes := search.next_size())]:
         for name, search, nodes in turns:
             with comparison.started(comparison.with_defaults("kubernetes", name)) as system:
-                measured = capacity.trial(comparison.binary, system, nodes, options.kubernetes_duration, KUBERNETES_WARMUP_S,
-                                          ["--fail-fast"])
+                # A baseline runs its own load generator, because a newer one also checks for the bugs that were fixed since.
+                generator = comparison.programs[name] if name == "baseline" else comparison.binary
+                more = [] if name == "baseline" else ["--fail-fast"]
+                measured = capacity.trial(generator, system, nodes, options.kubernetes_duration, KUBERNETES_WARMUP_S, more)
             search.trials.append(measured)
             save()
             shutil.rmtree(system.directory)
