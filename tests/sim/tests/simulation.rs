@@ -212,19 +212,19 @@ fn watch_traffic_per_node_stays_flat_from_12_to_24_nodes() {
     }
 }
 
-/// A put needs an append and its response for each follower. Two thirds of the puts need a hop to their leader, and two
-/// thirds a request to the oracle. Of the others, only those of the oracle's own router need a leadership confirmation.
+/// A put needs an append and its response for each follower. Two thirds of the puts need a hop to their leader, and at
+/// most two thirds a request to the oracle. A leader on the oracle's node needs a confirmation only without an early grant.
 #[test]
 fn a_single_put_sends_only_the_frames_that_the_protocol_needs() {
     let phase = census("3", "single-puts", "5000")["single-puts"].take();
     let puts_per_second = phase["operations"].as_f64().expect("a count") / 5.0;
     assert!(puts_per_second > 150.0 && phase["errors"] == 0, "{phase}");
     for (kind, frames_max) in [
-        ("raft_append", 4.3),
+        ("raft_append", 4.2),
         ("shard", 1.5),
-        ("placement_grant", 1.4),
-        ("raft_read_index", 0.8),
-        ("total", 8.3),
+        ("placement_grant", 1.1),
+        ("raft_read_index", 0.7),
+        ("total", 7.5),
     ] {
         let sent = |nodes: &str| phase[nodes][kind]["frames_sent"].as_f64().expect("a rate");
         let frames = (sent("oracle") + 2.0 * sent("others_mean")) / puts_per_second;
