@@ -12,6 +12,7 @@ from bench.compare.comparison import SETTLE_S, Comparison, Contender
 from bench.competitors import Etcd
 from harness import machine
 from harness.machine import Measurement, note
+from harness.system import tail
 
 CLIENTS_A_GROUP = 16
 # The number of keys with which a node's memory is measured.
@@ -97,6 +98,9 @@ def kubernetes(comparison: Comparison) -> None:
                 measured = capacity.trial(generator, system, nodes, options.kubernetes_duration, KUBERNETES_WARMUP_S, more)
             search.trials.append(measured)
             save()
+            if "error" in measured:
+                for log in sorted(system.directory.glob("*.log")):
+                    note(f"{log.name}:\n{tail(log)}")
             shutil.rmtree(system.directory)
             note(f"kubernetes/{name}, {nodes:,} nodes: {capacity.outcome(measured)}{capacity.details(measured)}")
 
