@@ -68,7 +68,7 @@ def interruption(release: Release, _: argparse.Namespace) -> None:
         release.upgrade("--set", f"replicaCount={count}", "--timeout", "1s", error="pre-upgrade")
         release.wait("the hook to remove the nodes", lambda: len(release.caucus("node", "list")) == count)
         time.sleep(OUTAGE_S)
-        release.check_writes("pods of removed nodes keep running")
+        release.check_writes("the pods of removed nodes remain")
 
     install = ("install", "caucus", CHART, "--set", "replicaCount=6")
     release.run("helm", *install)

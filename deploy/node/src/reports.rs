@@ -221,6 +221,7 @@ impl Reporter {
     async fn follow(&self, reported: Reported) {
         self.serving.auth_cache.observe(reported.accounts);
         if reported.is_removed {
+            self.serving.router.leave();
             self.context.removed.cancel();
         }
         if let (true, Some(rejoin)) = (reported.rejoin, &self.context.hooks.rejoin) {

@@ -27,6 +27,8 @@ use crate::{ActivityChannel, Error, NodeParts, Serving, placement, topology};
 
 /// The maximum number of inbound links from other nodes.
 const PEER_LINKS_MAX: usize = 4096;
+/// The time for which a removed node still serves while it is not ready. The chart's readiness probe needs 4 s to fail.
+const REMOVAL_NOTICE: Duration = Duration::from_secs(10);
 
 /// A node whose peer port is open. Its placement replica runs, if it has one.
 pub struct RunningNode {
@@ -97,16 +99,21 @@ impl RunningNode {
         self.context.peers.fence().subscribe()
     }
 
-    /// Completes once a group recovery has declared this node lost, or an operator has removed it. The caller must then stop
-    /// the node.
+    /// Completes once a group recovery has declared this node lost, or an operator has removed it and load balancers have had
+    /// time to notice. The caller must then stop the node.
     pub fn fenced(&self) -> BoxFuture<'static, Error> {
         let (fence, removed) = (self.context.fence.clone(), self.context.removed.clone());
         Box::pin(async move {
             let reason = "it was removed from the cluster, and can return only under a new ID";
+            let noticed = async {
+                removed.cancelled().await;
+                tracing::warn!(delay = ?REMOVAL_NOTICE, "this node was removed from the cluster, and will exit");
+                tokio::time::sleep(REMOVAL_NOTICE).await;
+            };
             tokio::select! {
                 biased;
                 refusal = fence.fenced() => refusal,
-                () = removed.cancelled() => Error::Refused(reason.to_owned()),
+                () = noticed => Error::Refused(reason.to_owned()),
             }
         })
     }

@@ -105,6 +105,11 @@ fn a_removed_node_exits_and_cannot_return(cluster: &mut DevCluster) {
         (&json!(0), &json!("draining"))
     );
     at(cluster, "node remove 5").succeeds();
+    // The node serves until load balancers have dropped it.
+    wait_until("the removed node to become unready", LIMIT, || {
+        cluster.client(5).get("/readyz").status == 503
+    });
+    kv::put(&mut cluster.client(5), "/late", &json!(5));
     wait_until("the removed node to exit with its reason", LIMIT, || {
         let reason = "node 5 ended: the cluster refuses this node: it was removed";
         cluster.dev().stderr().contains(reason)
