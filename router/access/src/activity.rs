@@ -13,6 +13,11 @@ use tokio::time::Instant;
 
 use crate::{AuthAction, Frontend, unavailable};
 
+/// Returns the minimum duration of a successful attempt that the breakdown of a slow request lists.
+pub fn attempt_threshold(slow_threshold: Duration) -> Duration {
+    slow_threshold / 20
+}
+
 /// The timing of a completed or cancelled request.
 #[derive(Clone, Copy)]
 pub struct RequestTiming<'a> {
@@ -61,6 +66,12 @@ impl Frontend {
             .is_some_and(|activity| activity.is_slow(took))
     }
 
+    /// Starts the trace that explains a request if it is slow. Returns `None` if slow requests are not recorded.
+    pub fn begin_trace(&self, begun: Instant) -> Option<Arc<Trace>> {
+        let slow = self.shared.activity.get()?.slow_threshold();
+        (!slow.is_zero()).then(|| Trace::begin(begun, attempt_threshold(slow)))
+    }
+
     /// Records a request if it is slow without its intentional waits. `describe` supplies the operation, the result and the
     /// key.
     #[cold]
@@ -86,7 +97,11 @@ impl Frontend {
             request.user = self.user_name().map(str::to_owned);
             if let Some(trace) = timing.trace {
                 let is_complete = !timing.may_block && !timing.is_cancelled;
-                request.detail += &trace.breakdown(is_complete.then_some(took));
+                let breakdown = trace.breakdown(is_complete.then_some(took));
+                if !request.detail.is_empty() && !breakdown.is_empty() {
+                    request.detail += "; ";
+                }
+                request.detail += &breakdown;
             }
             request
         });

@@ -55,7 +55,7 @@ use caucus_tls::LogBudget;
 use tokio::time::{Instant, sleep};
 
 pub use self::accounts::{AccountChangeError, AccountSelector};
-pub use self::activity::RequestTiming;
+pub use self::activity::{RequestTiming, attempt_threshold};
 pub use self::audit::Audit;
 pub use self::auth_action::AuthAction;
 pub use self::budget::{BudgetReservation, ConnectionBudget, RequestCharge};

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use caucus_access::attempt_threshold;
 pub use caucus_router::steps_of;
 use caucus_router::{Attempt, Trace};
 use http::{HeaderMap, StatusCode};
@@ -14,8 +15,6 @@ use tokio::time::Instant;
 
 /// The maximum number of slow requests logged per second. A leaderless group causes many similar ones.
 const LOGGED_MAX: u64 = 10;
-/// The slow request log lists only attempts that took at least `1 / PARTS` of the slow threshold.
-const PARTS: u32 = 20;
 
 /// Options for the slow request log and tracing.
 #[derive(Clone, Default)]
@@ -132,7 +131,7 @@ impl RequestTracer {
         let least = match is_sampled {
             true => Duration::ZERO,
             false if slow.is_zero() => return None,
-            false => *slow / PARTS,
+            false => attempt_threshold(*slow),
         };
         Some(RequestTrace {
             trace: Trace::begin(started, least),

@@ -9,17 +9,18 @@ use caucus_access::{Frontend, Peer};
 use caucus_tls::Stream;
 use caucus_zookeeper::jute::{Input, Jute, Malformed, frame};
 use caucus_zookeeper::{Code, ReplyHeader, Request, SYNC_CONNECTED, WatcherEvent, ZkResponse, xid};
-use futures::future::{BoxFuture, OptionFuture};
+use futures::future::OptionFuture;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::client::{Client, FinishedZkBatch, ZkBatchResult};
+use super::client::{Client, ZkBatchResult};
 use super::disconnect::Disconnector;
 use super::failure::ZkFailure;
 use super::handshake::greet;
 use super::keepalive::SessionRegistration;
 use super::pipeline::{self, PipelinedRequest};
+use super::slow::RunningZkBatch;
 use super::statistics::{ConnectionStats, LastResponse, StatsEntry};
 use super::tree::ZnodeTree;
 use super::watches::{Notification, WatchSubscriber};
@@ -45,11 +46,7 @@ struct ZkConnection {
     /// The highest revision that the client has seen.
     seen: u64,
     notifications: mpsc::Receiver<Notification>,
-    run: Option<BoxFuture<'static, FinishedZkBatch>>,
-    /// The start time of the current batch.
-    begun: Instant,
-    /// The operation code of the current batch's first request.
-    first_kind: i32,
+    run: Option<RunningZkBatch>,
 }
 
 /// Serves a client until either side closes the connection or `cut` is cancelled.
@@ -104,8 +101,6 @@ pub(super) async fn serve_client(
         seen,
         notifications,
         run: None,
-        begun: Instant::now(),
-        first_kind: 0,
     };
     let ended = tokio::select! {
         ended = talk.serve_requests() => ended,
@@ -117,8 +112,8 @@ pub(super) async fn serve_client(
     if let Err(failure) = ended {
         failure.log_disconnect(from, "");
     }
-    if talk.run.is_some() {
-        super::slow::record_abandoned(&talk.client, talk.first_kind, talk.begun.elapsed());
+    if let Some(run) = &talk.run {
+        run.record_abandoned();
     }
     tree.lane.table().leave(number);
     talk.wire.end().await;
@@ -144,20 +139,14 @@ impl ZkConnection {
                     self.place.release();
                 }
                 self.queue_bytes -= run.requests().iter().map(|it| it.bytes).sum::<usize>();
-                self.first_kind = run.requests()[0].request.kind();
-                self.run = Some(self.client.clone().run(run, self.seen));
-                self.begun = Instant::now();
+                self.run = Some(RunningZkBatch::start(self.client.clone(), run, self.seen));
             }
             // Everything that is ready is sent in one write.
             let has_room = self.has_room();
             tokio::select! {
                 biased;
-                Some(ran) = OptionFuture::from(self.run.as_mut()) => {
+                Some((ran, took)) = OptionFuture::from(self.run.as_mut().map(RunningZkBatch::finish)) => {
                     self.run = None;
-                    let took = self.begun.elapsed();
-                    if self.client.frontend.is_slow(took) {
-                        super::slow::record(&self.client, &ran, took);
-                    }
                     if !self.write_all(ran.1?, took).await? {
                         return self.flush(session_timeout).await;
                     }

@@ -1,60 +1,103 @@
-//! Records slow batches of requests.
+//! Times and traces batches of requests, and records the slow ones.
 
+use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use caucus_access::RequestTiming;
 use caucus_activity::ClientProtocol;
 use caucus_activity::slow::SlowRequest;
 use caucus_api::znode;
+use caucus_router::Trace;
 use caucus_zookeeper::{Code, Request};
+use futures::future::BoxFuture;
+use tokio::time::Instant;
 
 use super::client::{Client, FinishedZkBatch, ZkBatchResult};
+use super::pipeline::ZkBatch;
 
 /// The error that ZooKeeper clients report for a request without a response.
 const CONNECTION_LOSS: &str = "ConnectionLoss";
 
-/// Records a batch under its first request, because all of its requests complete together.
-#[cold]
-pub(super) fn record(client: &Client, (batch, result): &FinishedZkBatch, took: Duration) {
-    let requests = batch.requests();
-    let key = |path: &str| znode::key(&client.tree.root, path.as_bytes()).into();
-    let code = |result: &ZkBatchResult| result.replies.first()?.answer.as_ref().err().copied();
-    submit(client, took, || SlowRequest {
-        operation: Request::name(requests[0].request.kind()).to_owned(),
-        result: match result {
-            Ok(result) => format!("{:?}", code(result).unwrap_or(Code::Ok)),
-            Err(_) => CONNECTION_LOSS.to_owned(),
-        },
-        failed: result.is_err(),
-        key: path(&requests[0].request).map(key).unwrap_or_default(),
-        detail: match requests.len() {
-            1 => String::new(),
-            count => format!("first of {count} pipelined requests"),
-        },
-        ..SlowRequest::default()
-    });
+/// A batch in progress.
+pub(super) struct RunningZkBatch {
+    client: Arc<Client>,
+    /// The operation code of the first request.
+    first_kind: i32,
+    begun: Instant,
+    trace: Option<Arc<Trace>>,
+    work: BoxFuture<'static, FinishedZkBatch>,
 }
 
-/// Records a batch that was still running when its connection closed, if it was slow.
-pub(super) fn record_abandoned(client: &Client, kind: i32, took: Duration) {
-    submit(client, took, || SlowRequest {
-        operation: Request::name(kind).to_owned(),
-        result: CONNECTION_LOSS.to_owned(),
-        failed: true,
-        ..SlowRequest::default()
-    });
-}
+impl RunningZkBatch {
+    /// Starts a batch. `seen` is the highest revision that the client has seen.
+    pub(super) fn start(client: Arc<Client>, batch: ZkBatch, seen: u64) -> RunningZkBatch {
+        let (first_kind, begun) = (batch.requests()[0].request.kind(), Instant::now());
+        RunningZkBatch {
+            first_kind,
+            begun,
+            trace: client.frontend.begin_trace(begun),
+            work: client.clone().run(batch, seen),
+            client,
+        }
+    }
 
-fn submit(client: &Client, took: Duration, describe: impl FnOnce() -> SlowRequest) {
-    let timing = RequestTiming {
-        took,
-        may_block: false,
-        is_cancelled: false,
-        trace: None,
-    };
-    client
-        .frontend
-        .record_slow(ClientProtocol::ZooKeeper, timing, describe);
+    /// Executes the batch, and returns it with its latency. After a cancellation, another call continues the batch.
+    pub(super) async fn finish(&mut self) -> (FinishedZkBatch, Duration) {
+        let work = Pin::new(&mut self.work);
+        let finished = match &self.trace {
+            Some(trace) => trace.watch(work).await,
+            None => work.await,
+        };
+        let took = self.begun.elapsed();
+        if self.client.frontend.is_slow(took) {
+            self.record(&finished, took);
+        }
+        (finished, took)
+    }
+
+    /// Records a batch under its first request, because all of its requests complete together.
+    #[cold]
+    fn record(&self, (batch, result): &FinishedZkBatch, took: Duration) {
+        let requests = batch.requests();
+        let key = |path: &str| znode::key(&self.client.tree.root, path.as_bytes()).into();
+        let code = |result: &ZkBatchResult| result.replies.first()?.answer.as_ref().err().copied();
+        self.submit(took, false, || SlowRequest {
+            operation: Request::name(self.first_kind).to_owned(),
+            result: match result {
+                Ok(result) => format!("{:?}", code(result).unwrap_or(Code::Ok)),
+                Err(_) => CONNECTION_LOSS.to_owned(),
+            },
+            failed: result.is_err(),
+            key: path(&requests[0].request).map(key).unwrap_or_default(),
+            detail: match requests.len() {
+                1 => String::new(),
+                count => format!("first of {count} pipelined requests"),
+            },
+            ..SlowRequest::default()
+        });
+    }
+
+    /// Records a batch that was still running when its connection closed, if it was slow.
+    pub(super) fn record_abandoned(&self) {
+        self.submit(self.begun.elapsed(), true, || SlowRequest {
+            operation: Request::name(self.first_kind).to_owned(),
+            result: CONNECTION_LOSS.to_owned(),
+            failed: true,
+            ..SlowRequest::default()
+        });
+    }
+
+    fn submit(&self, took: Duration, is_cancelled: bool, describe: impl FnOnce() -> SlowRequest) {
+        let timing = RequestTiming {
+            took,
+            may_block: false,
+            is_cancelled,
+            trace: self.trace.as_deref(),
+        };
+        let frontend = &self.client.frontend;
+        frontend.record_slow(ClientProtocol::ZooKeeper, timing, describe);
+    }
 }
 
 fn path(request: &Request) -> Option<&str> {

@@ -139,6 +139,9 @@ fn slow_requests_and_missing_nodes_are_reported_without_a_quorum() {
             "{request}"
         );
         assert!(!request.to_string().contains("secret"), "{request}");
+        let detail = request["detail"].as_str().unwrap_or_default();
+        let is_explained = detail.contains(" at node ") || detail.contains("backoff");
+        assert!(is_explained || protocol != "zookeeper", "{request}");
     }
     wait_until("the event of the resumed node", LIMIT, || {
         !rows(&cluster, 1, "/v1/events?kind=node_up&node=2", "events").is_empty()
