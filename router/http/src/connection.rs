@@ -194,13 +194,17 @@ fn log_end(from: SocketAddr, ended: Result<(), Box<dyn Error + Send + Sync>>) {
     let Err(error) = ended else {
         return;
     };
-    let first: &(dyn Error + 'static) = &*error;
+    match explain(&*error) {
+        (reason, true) => log_routine_disconnect(PROTOCOL, from, &reason),
+        (reason, false) => log_disconnect(PROTOCOL, from, &reason),
+    }
+}
+
+/// Returns the text of an error and its causes, and whether the error is routine.
+fn explain(first: &(dyn Error + 'static)) -> (String, bool) {
     let causes = Vec::from_iter(std::iter::successors(Some(first), |&cause| cause.source()));
     let reason = Vec::from_iter(causes.iter().map(ToString::to_string)).join(": ");
-    match causes.into_iter().any(is_routine) {
-        true => log_routine_disconnect(PROTOCOL, from, &reason),
-        false => log_disconnect(PROTOCOL, from, &reason),
-    }
+    (reason, causes.into_iter().any(is_routine))
 }
 
 /// Whether an error means that the client has left, or that it was idle.
@@ -211,4 +215,45 @@ fn is_routine(error: &(dyn Error + 'static)) -> bool {
     }
     let error = error.downcast_ref::<io::Error>();
     error.is_some_and(is_closed_by_client)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+
+    use tokio::io::{AsyncWriteExt as _, duplex};
+
+    use super::*;
+
+    /// Explains the end of a connection whose client sends these bytes and then nothing.
+    async fn end_after(sent: &[u8]) -> (String, bool) {
+        let limit = Duration::from_millis(10);
+        let mut server = builder(&ServerOptions {
+            header_read_timeout: limit,
+            body_timeout: limit,
+            streams_max: 1,
+            shutdown_grace: limit,
+            origins: Vec::new(),
+        });
+        server.http2().keep_alive_timeout(limit);
+        let (mut client, stream) = duplex(4096);
+        client.write_all(sent).await.unwrap();
+        let service = service_fn(|_: Request<Incoming>| pending::<io::Result<Response<String>>>());
+        let ended = server.serve_connection(TokioIo::new(stream), service).await;
+        let error = ended.unwrap_err();
+        explain(&*error)
+    }
+
+    #[tokio::test]
+    async fn an_unanswered_ping_is_a_failure_and_an_idle_timeout_is_not() {
+        let preface: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+        let settings: &[u8] = b"\0\0\0\x04\0\0\0\0\0";
+        // `GET http://a/` on stream 1.
+        let headers: &[u8] = b"\0\0\x06\x01\x05\0\0\0\x01\x82\x86\x84\x01\x01a";
+        let (reason, is_routine) = end_after(&[preface, settings, headers].concat()).await;
+        assert!(reason.contains("keep-alive timed out"), "{reason}");
+        assert!(!is_routine);
+        let (reason, is_routine) = end_after(b"GET / HTTP/1.1\r\nho").await;
+        assert!(is_routine, "{reason}");
+    }
 }

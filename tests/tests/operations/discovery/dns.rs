@@ -53,7 +53,7 @@ fn dig_and_a_forwarding_resolver_find_healthy_instances() {
         protocol_features(dig),
         through_dnsmasq(cluster, dig),
         health_changes(cluster, dig),
-        malformed_packets(dig),
+        malformed_packets(cluster, dig),
         connection_limit(dig),
         cache_limit(cluster, dig),
         role_permissions(cluster, dig),
@@ -151,7 +151,7 @@ fn connect(dig: &Dig, bytes: &[u8]) -> TcpStream {
     stream
 }
 
-fn malformed_packets(dig: &Dig) {
+fn malformed_packets(cluster: &DevCluster, dig: &Dig) {
     let mut random = Random::new(1);
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     for length in (0..64).chain([4096, 9000]) {
@@ -160,6 +160,9 @@ fn malformed_packets(dig: &Dig) {
     }
     for frame in [&b"\0\0"[..], b"\xff\xff", b"\0\x03abc"] {
         assert_eq!(connect(dig, frame).read(&mut [0]).unwrap(), 0);
+    }
+    for reason in ["the message is not a query", "a query declares 65535 bytes"] {
+        wait_until(reason, LIMIT, || cluster.log_output(1).contains(reason));
     }
     dig.assert_output(WEB, &["192.0.2.1"]);
 }

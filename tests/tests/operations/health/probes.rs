@@ -1,5 +1,7 @@
 //! Readiness describes the node's own state, and a kubelet can read it whatever the client port requires.
 
+use std::net::TcpStream;
+
 use caucus_tests::http::Client;
 use caucus_tests::metrics::Scrape;
 use caucus_tests::ports::zookeeper_address;
@@ -77,12 +79,15 @@ fn zookeeper_failures_are_counted(cluster: &DevCluster) {
 #[test]
 fn probe_port_is_plaintext_with_mutual_tls() {
     let address = format!("127.0.0.1:{}", ports::free_base(1) + 5);
-    let mut options = Options::nodes(1).set(&format!("listen.probes={address}"));
+    let mut options = Options::nodes(1)
+        .set(&format!("listen.probes={address}"))
+        .set("http.header_timeout_ms=2000");
     options.args.push("--tls".to_owned());
     let cluster = DevCluster::prepare(options);
     let authority = cluster.node_dir(1).with_file_name("ca.crt");
     let mut cluster = cluster.with(&format!("tls.client_ca={}", authority.display()));
     cluster.up();
+    let _silent = TcpStream::connect(cluster.address(1)).expect("failed to connect to the node");
     let probe = |path| status(&mut Client::new(&address), path);
     for path in ["/livez", "/healthz", "/readyz", "/health"] {
         wait_until(path, LIMIT, || probe(path) == Some(200));
@@ -92,6 +97,8 @@ fn probe_port_is_plaintext_with_mutual_tls() {
     assert_eq!(probe("/v1/kv/key"), Some(503));
     assert_eq!(probe("/v1/cluster"), Some(503));
     assert_ne!(status(&mut cluster.client(1), "/readyz"), Some(200));
+    let reason = "the TLS handshake timed out";
+    wait_until(reason, LIMIT, || cluster.log_output(1).contains(reason));
 }
 
 #[test]
