@@ -19,6 +19,7 @@ const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 /// The delay before re-entering a queue after losing the position in it.
 const PLACE_PAUSE: Duration = Duration::from_millis(100);
 /// The size limit of a request body. A node closes the connection during a much longer body, which loses its error.
+/// The value repeats `caucus_api::limits::REQUEST_BYTES_MAX`, because the SDK depends on none of the server's messages.
 const REQUEST_BYTES_MAX: usize = 3 << 19;
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
