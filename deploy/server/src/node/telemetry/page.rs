@@ -67,7 +67,8 @@ const LABELS: [(&str, &str); 24] = [
     ("kind", "the [kind of problem](../operate/health.md#health)"),
     (
         "limit",
-        "the exceeded limit: `requests`, `watches`, `leases`, `keys`, `bytes`",
+        "the exceeded limit: `requests`, `watches`, `leases`, `keys`, `bytes`, `connection_requests`, \
+         `connection_responses`, `connection_watches`",
     ),
     ("method", "`GET`, `PUT`, `POST`, `DELETE`, `HEAD`, `other`"),
     ("node", "the ID of a peer node"),
