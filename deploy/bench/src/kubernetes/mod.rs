@@ -1,7 +1,7 @@
 //! `caucus bench kubernetes`: the load that a Kubernetes cluster puts on its store, over etcd's gRPC API.
 //!
 //! The load is an open loop: every request has a scheduled time, is sent regardless of earlier responses, and has its
-//! latency measured from that time. `docs/reference/benchmarks.md` describes the model.
+//! latency measured from that time. `tests/bench/README.md` describes the model.
 //!
 //! Invariant: an objective holds only if it has at least one sample and no failure.
 
