@@ -67,6 +67,7 @@ fn locks_watches_and_writes_survive_a_frozen_node() {
         assert_eq!(first.wait(LIMIT), Some(0), "{}", first.stderr());
         await_output(&waiter, "token");
         frozen.await;
+        assert!(lock.lease().is_alive());
 
         process::send(cluster.pid(1), Signal::CONT);
         cluster.await_ready(1);
@@ -172,6 +173,12 @@ fn sent_write_is_retried_only_with_an_idempotency_key() {
         assert!(matches!(frozen.writes()[..], [Some(_)]));
         assert_eq!(frozen.writes(), healthy.writes());
     };
+    let lease = async {
+        let (client, frozen, healthy) = mocks(10 * LIMIT).await;
+        client.lease(TTL).await.expect("a failover");
+        assert!(matches!(frozen.writes()[..], [Some(_)]));
+        assert_eq!(frozen.writes(), healthy.writes());
+    };
     // With the same key, the frozen node would release the lock when it resumes.
     let lock = async {
         let (client, frozen, healthy) = mocks(10 * LIMIT).await;
@@ -187,7 +194,7 @@ fn sent_write_is_retried_only_with_an_idempotency_key() {
         assert_eq!(mock.probes.load(Ordering::SeqCst), 0);
     };
     block_on(async {
-        let all = async { tokio::join!(without_key, with_key, lock, single_endpoint) };
+        let all = async { tokio::join!(without_key, with_key, lease, lock, single_endpoint) };
         timeout(LIMIT, all)
             .await
             .expect("no request waits for its timeout");
