@@ -41,11 +41,15 @@ pub(super) fn read(path: &Path) -> Result<String, Fatal> {
         let mut references = Vec::new();
         let mut ids = Vec::new();
         find_references(&mut schema, false, &mut references, &mut ids);
+        let mut paths = HashMap::new();
         for reference in references {
             let (address, fragment) = reference
                 .split_once('#')
                 .unwrap_or((reference.as_str(), ""));
-            let Some(path) = files[at].locate(address, &ids) else {
+            let located = paths
+                .entry(address.to_owned())
+                .or_insert_with(|| files[at].locate(address, &ids));
+            let Some(path) = located.clone() else {
                 continue;
             };
             let index = *indexes.entry(identity(&path)).or_insert(files.len());
@@ -54,6 +58,7 @@ pub(super) fn read(path: &Path) -> Result<String, Fatal> {
                 let (name, referrer) = (path.display(), text::name(&files[at].path));
                 crate::notice!("including {name}, to which {referrer} refers");
                 let file = SchemaFile::read(&path, index, &files[0].draft)?;
+                file.check_uri(&files)?;
                 files.push(file);
             }
             *reference = format!("{}#{fragment}", files[index].uri);
@@ -111,9 +116,24 @@ impl SchemaFile {
         })
     }
 
+    /// Refuses a URI that a different file declares too, because the references to both would lead to one of them.
+    fn check_uri(&self, others: &[SchemaFile]) -> Result<(), Fatal> {
+        let conflicts = |other: &&SchemaFile| other.uri == self.uri && other.text != self.text;
+        match others.iter().find(conflicts) {
+            None => Ok(()),
+            Some(other) => Err(Fatal::setup(format!(
+                "{} and {} both declare the identifier `{}`; change or remove one `{}`",
+                text::name(&other.path),
+                text::name(&self.path),
+                self.uri,
+                id_keyword(&self.draft),
+            ))),
+        }
+    }
+
     /// Returns the local file that an address names, unless a subschema of this file has that URI.
     fn locate(&self, address: &str, ids: &[String]) -> Option<PathBuf> {
-        let name = address.trim_start_matches("./");
+        let name = address.trim_start_matches("./").trim_start_matches('/');
         let is_declared = |id: &String| {
             id.strip_suffix(name)
                 .is_some_and(|rest| rest.is_empty() || rest.ends_with('/'))
@@ -132,8 +152,23 @@ impl SchemaFile {
         let relative = percent_decode_str(local.or(sibling).unwrap_or(address))
             .decode_utf8()
             .ok()?;
-        let path = self.path.parent()?.join(&*relative);
-        (path.is_file() && !text::is_stdin(&path)).then_some(path)
+        let directory = self.path.parent()?;
+        let existing = |file: &str| {
+            Some(directory.join(file)).filter(|path| path.is_file() && !text::is_stdin(path))
+        };
+        // An identifier often omits the extension or names another host, so a similar file counts if it declares the address.
+        existing(&relative).or_else(|| {
+            let last = relative.rsplit('/').next()?;
+            let similar = [
+                format!("{relative}.json"),
+                last.to_owned(),
+                format!("{last}.json"),
+            ];
+            similar.iter().find_map(|file| {
+                let file = SchemaFile::read(&existing(file)?, 0, &self.draft).ok()?;
+                is_declared(&file.uri).then_some(file.path)
+            })
+        })
     }
 }
 

@@ -22,6 +22,7 @@ fn schemas_are_enforced() {
         the_largest_publication(client),
         external_references(&cluster),
         bundled_files(&cluster),
+        identifiers_of_bundled_files(&cluster),
         concurrent_changes(&cluster),
         restore_and_permissions(&cluster),
         publisher_needs_no_permission_on_schemas(),
@@ -257,6 +258,36 @@ fn bundled_files(cluster: &DevCluster) {
         1,
         &["describes an object", "--content-type application/json"],
     );
+}
+
+/// A file resolves the URI that it declares, and no other file may declare that URI.
+fn identifiers_of_bundled_files(cluster: &DevCluster) {
+    let dir = cluster.dir().join("identifiers");
+    std::fs::create_dir_all(&dir).expect("the directory is writable");
+    let write = |name: &str, schema: Value| {
+        std::fs::write(dir.join(name), schema.to_string()).expect("the directory is writable")
+    };
+    let write_part = |name: &str, id: &str| write(name, json!({"$id": id, "maximum": 10}));
+    let (root, remote) = ("https://example.com/v1/app", "https://example.org/c.json");
+    let properties = json!({"a": {"$ref": "a"}, "b": {"$ref": "/v1/b"}, "c": {"$ref": remote}, "d": {"$ref": "d.json"}});
+    write("app.json", json!({"$id": root, "properties": properties}));
+    write_part("a.json", "https://example.com/v1/a");
+    write_part("b.json", "https://example.com/v1/b");
+    write_part("c.json", "https://example.net/c.json");
+    write_part("d.json", root);
+    let run = |command: &str| run_at(&cluster.endpoints(), command);
+    let set = format!("config schema set ids/app {}/app.json", dir.display());
+    run(&set).assert_stderr(2, &["d.json both declare the identifier", root]);
+    write_part("d.json", "d.json");
+    run(&set).assert_stderr(1, &["`#/properties/c/$ref`", "another document"]);
+    write_part("c.json", remote);
+    run(&set).succeeds();
+
+    run(r#"config set ids/app {"a":10,"b":10,"c":10,"d":10}"#).succeeds();
+    for name in ["a", "b", "c", "d"] {
+        let publish = format!(r#"config set ids/app {{"{name}":11}}"#);
+        run(&publish).fails(1, &["maximum of 10"]);
+    }
 }
 
 /// Of a schema and a value that violates it, exactly one commits.
