@@ -7,7 +7,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use caucus_recipes::services::Instance;
-use caucus_recipes::services::discovery::{DnsHost, is_dns_name};
+use caucus_recipes::services::discovery::{DnsHost, TAGS_MAX, is_dns_name};
 use hickory_server::proto::rr::Name;
 
 use crate::names::host_name;
@@ -50,7 +50,8 @@ impl Endpoint {
             DnsHost::Address(address) => InstanceHost::Address(address),
             DnsHost::Name(name) => InstanceHost::Name(Arc::new(host_name(name)?)),
         };
-        let tags = instance.tags.iter().filter(|tag| is_dns_name(tag));
+        let tags = instance.tags.iter().take(TAGS_MAX);
+        let tags = tags.filter(|tag| is_dns_name(tag));
         Some(Endpoint {
             host,
             port: instance.port,

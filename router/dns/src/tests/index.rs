@@ -53,6 +53,18 @@ fn a_query_reads_only_as_much_as_its_response_can_hold() {
     }
 }
 
+/// A direct write to the key bypasses the limit of a registration.
+#[test]
+fn an_instance_has_at_most_64_indexed_tags() {
+    let server = Server::new(1);
+    let tags = Vec::from_iter((1..=1000).map(|number| format!("t{number}")));
+    let tags = Vec::from_iter(tags.iter().map(String::as_str));
+    server.register("web/one", "10.0.0.1", 80, &tags);
+    for (name, answers) in [("web", 1), ("t64.web", 1), ("t65.web", 0)] {
+        assert_eq!(work(&server, name, A).1, answers, "{name}");
+    }
+}
+
 #[test]
 fn truncated_responses_spread_evenly_over_the_instances() {
     fastrand::seed(1);

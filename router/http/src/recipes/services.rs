@@ -2,7 +2,7 @@
 
 use caucus_recipes::Written;
 use caucus_recipes::services::check::is_checkable;
-use caucus_recipes::services::discovery::warnings;
+use caucus_recipes::services::discovery::{TAGS_MAX, warnings};
 use caucus_recipes::services::{
     self, Error, Health, Instance, InstanceCheck, Probe, Registered, ServiceWatch, Status,
 };
@@ -21,8 +21,7 @@ use crate::reply::{self, Answer, Streamed};
 
 /// The default TTL in seconds.
 const TTL_S_DEFAULT: i64 = 30;
-/// The maximum number of tags. The next constant limits the length of a tag, an address or a note.
-const TAGS_MAX: usize = 64;
+/// The maximum length of a tag, an address or a note.
 const TEXT_BYTES_MAX: usize = 1024;
 /// The maximum check interval in seconds.
 const INTERVAL_S_MAX: u64 = 3600;

@@ -6,6 +6,8 @@ use std::net::{IpAddr, Ipv6Addr};
 use super::Instance;
 use super::check::{host, is_checkable};
 
+/// The maximum number of tags of an instance. DNS ignores further tags, which only a direct write to the key can store.
+pub const TAGS_MAX: usize = 64;
 /// The number of characters of a tag that a warning quotes.
 const QUOTED_CHARS_MAX: usize = 40;
 
