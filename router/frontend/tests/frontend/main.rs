@@ -11,4 +11,5 @@ mod listings;
 mod malformed;
 mod operators;
 mod redirects;
+mod schemas;
 mod support;

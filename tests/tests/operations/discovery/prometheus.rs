@@ -113,6 +113,15 @@ fn permissions(cluster: &DevCluster) {
         })
     };
     assert_eq!(statuses(), [200, 403, 403, 403]);
+    // Every read requires permission, so the request for one of 1,100 instances reads no more than these three keys.
+    let keys = ["i", "h", "w"].map(|part| format!("--read /@service/large/{part}/0-99"));
+    as_root(cluster, &format!("role set scraper {}", keys.join(" ")));
+    for (path, status) in [("large/0-99", 200), ("large/0-9", 403), ("large", 403)] {
+        let headers = [("authorization", &authorization[..])];
+        let target = format!("/v1/services/{path}");
+        let response = cluster.client(1).request("GET", &target, &headers, b"");
+        assert_eq!(response.unwrap().status, status, "{path}");
+    }
     as_root(cluster, "role set scraper --read /@service/ --duty status");
     assert_eq!(statuses(), [200; 4]);
 }
