@@ -2,11 +2,13 @@
 
 use std::fs;
 use std::io::Write as _;
+use std::net::IpAddr;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use caucus_process::fatal::Fatal;
+use caucus_tls::{Identity, names_issuer};
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose,
@@ -49,10 +51,25 @@ pub struct Args {
 /// Generates the certificates and prints their paths.
 pub fn run(args: &Args) -> Result<(), Fatal> {
     let valid = Duration::days(i64::from(args.days));
-    make(&args.dir, &args.host, &args.client, valid)?;
+    make(&args.dir, &host_names(&args.host)?, &args.client, valid)?;
     let dir = args.dir.display();
     println!("{dir}/ca.crt {dir}/node.crt {dir}/node.key {dir}/client.crt {dir}/client.key");
     Ok(())
+}
+
+/// Checks the values of `--host`. A name with a port or a scheme would never match a host.
+fn host_names(given: &[String]) -> Result<Vec<String>, Fatal> {
+    let checked = |host: &String| {
+        let name = host.trim_matches(['[', ']']);
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-._*".contains(c);
+        match name.parse::<IpAddr>().is_ok() || name.chars().all(is_allowed) {
+            true => Ok(name.to_owned()),
+            false => Err(Fatal::setup(format!(
+                "--host: `{host}` is not a host name or an IP address; omit any scheme and port"
+            ))),
+        }
+    };
+    caucus_process::listed(given).iter().map(checked).collect()
 }
 
 /// Returns a node configuration with TLS on both ports, using the certificates in a directory.
@@ -110,9 +127,7 @@ pub(crate) fn make(
 fn ca_issuer(dir: &Path, now: OffsetDateTime) -> Result<Issuer<'static, KeyPair>, Fatal> {
     let (cert, key) = (dir.join("ca.crt"), dir.join("ca.key"));
     if cert.exists() || key.exists() {
-        let read = caucus_process::text::read;
-        let pair = KeyPair::from_pem(&read(&key)?).map_err(|error| failed(&key, error))?;
-        return Issuer::from_ca_cert_pem(&read(&cert)?, pair).map_err(|error| failed(&cert, error));
+        return existing_issuer(&Identity { cert, key });
     }
     let until = now + Duration::days(CA_VALIDITY_DAYS);
     let mut params = signed("Caucus laboratory", Vec::new(), (now, until))?;
@@ -123,6 +138,22 @@ fn ca_issuer(dir: &Path, now: OffsetDateTime) -> Result<Issuer<'static, KeyPair>
     write_atomically(&key, &pair.serialize_pem(), true)?;
     write_atomically(&cert, &made.pem(), false)?;
     Ok(Issuer::new(params, pair))
+}
+
+fn existing_issuer(files: &Identity) -> Result<Issuer<'static, KeyPair>, Fatal> {
+    let (cert, key) = files.read_ca().map_err(Fatal::setup)?;
+    let pair = KeyPair::try_from(&key).map_err(|error| failed(&files.key, error))?;
+    let issuer = Issuer::from_ca_cert_der(&cert, pair);
+    let issuer = issuer.map_err(|error| failed(&files.cert, error))?;
+    // rcgen keeps one value of each attribute of the CA's name.
+    let sample = CertificateParams::default().signed_by(issuer.key(), &issuer);
+    match names_issuer(sample.map_err(Fatal::failed)?.der(), &cert) {
+        true => Ok(issuer),
+        false => Err(failed(
+            &files.cert,
+            "a CA whose subject repeats an attribute, such as DC or OU, is not supported; sign with `openssl x509 -req`",
+        )),
+    }
 }
 
 fn signed(
@@ -170,4 +201,63 @@ fn write_atomically(file: &Path, text: &str, is_secret: bool) -> Result<(), Fata
 
 fn failed(file: &Path, error: impl std::fmt::Display) -> Fatal {
     Fatal::setup(format!("{}: {error}", file.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn generate(dir: &Path) -> Result<(), String> {
+        make(dir, &[], "client", Duration::DAY).map_err(|fatal| fatal.message)
+    }
+
+    #[test]
+    fn hosts_are_trimmed_and_have_no_port() {
+        let names = |list: &str| host_names(&Vec::from_iter(list.split(',').map(str::to_owned)));
+        assert_eq!(
+            names("a.example, *.b,[::2],10.0.0.1,").unwrap(),
+            ["a.example", "*.b", "::2", "10.0.0.1"]
+        );
+        for host in ["10.0.0.1:7400", "[::2]:7400", "https://a", "a b"] {
+            assert!(names(host).unwrap_err().message.contains(host), "{host}");
+        }
+    }
+
+    #[test]
+    fn an_existing_ca_is_the_certificate_of_its_key() {
+        let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let [ours, other] = dirs.each_ref().map(|dir| {
+            generate(dir.path()).unwrap();
+            fs::read(dir.path().join("ca.crt")).unwrap()
+        });
+        let dir = dirs[0].path();
+        let files = Identity {
+            cert: dir.join("ca.crt"),
+            key: dir.join("ca.key"),
+        };
+        let (cert, key) = files.read_ca().unwrap();
+        fs::write(&files.key, key.secret_der()).unwrap();
+        for saved in [cert.to_vec(), [other.clone(), ours].concat()] {
+            fs::write(&files.cert, saved).unwrap();
+            assert_eq!(files.read_ca().unwrap().0, cert);
+            assert_eq!(generate(dir), Ok(()));
+        }
+        fs::write(&files.cert, other).unwrap();
+        assert!(generate(dir).unwrap_err().contains("does not match"));
+    }
+
+    #[test]
+    fn a_ca_with_a_repeated_attribute_is_rejected() {
+        let (dir, pair) = (tempfile::tempdir().unwrap(), KeyPair::generate().unwrap());
+        let mut params = CertificateParams::default();
+        // The custom type is another common name.
+        let repeated = DnType::CustomDnType(vec![2, 5, 4, 3]);
+        params.distinguished_name.push(DnType::CommonName, "one");
+        params.distinguished_name.push(repeated, "two");
+        let cert = params.self_signed(&pair).unwrap();
+        fs::write(dir.path().join("ca.crt"), cert.pem()).unwrap();
+        fs::write(dir.path().join("ca.key"), pair.serialize_pem()).unwrap();
+        let error = generate(dir.path()).unwrap_err();
+        assert!(error.contains("repeats an attribute"), "{error}");
+    }
 }

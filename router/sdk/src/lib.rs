@@ -47,7 +47,7 @@ mod liveness;
 mod lock;
 mod watch;
 
-pub use caucus_tls::{ClientFiles, Identity};
+pub use caucus_tls::{ClientFiles, Identity, PemSection};
 pub use client::Client;
 pub use election::{Campaign, Leadership};
 pub use endpoints::{Ask, BadEndpoint, BadHeader, Endpoints, Error, Problem, authorization};

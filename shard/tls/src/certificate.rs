@@ -33,6 +33,22 @@ pub(crate) fn expires_at(cert: &CertificateDer<'_>) -> io::Result<i64> {
     Ok(cert.validity().not_after.timestamp())
 }
 
+/// Whether a certificate has this `SubjectPublicKeyInfo`, in DER.
+pub(crate) fn has_public_key(cert: &CertificateDer<'_>, public_key: &[u8]) -> bool {
+    X509Certificate::from_der(cert).is_ok_and(|(_, cert)| cert.public_key().raw == public_key)
+}
+
+/// Whether the issuer of a certificate is the CA's subject, byte for byte, as verification requires.
+pub fn names_issuer(cert: &CertificateDer<'_>, ca: &CertificateDer<'_>) -> bool {
+    match (
+        X509Certificate::from_der(cert),
+        X509Certificate::from_der(ca),
+    ) {
+        (Ok((_, cert)), Ok((_, ca))) => cert.issuer().as_raw() == ca.subject().as_raw(),
+        _ => false,
+    }
+}
+
 /// Describes the validity period of a chain's leaf, if it does not include this Unix second.
 pub(crate) fn date_fault(chain: &[CertificateDer<'_>], now_s: i64) -> Option<String> {
     let certs = chain

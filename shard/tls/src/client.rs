@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustls::client::Resumption;
-use rustls::pki_types::ServerName;
+use rustls::pki_types::{PrivateKeyDer, ServerName};
 use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, ConfigBuilder, RootCertStore, WantsVerifier};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use crate::files::{FileLoader, from_disk, provider};
+use crate::files::{FileLoader, certificates, from_disk, provider};
 use crate::reload::Reloading;
 use crate::{Error, Identity, Stream, verifier};
 
@@ -28,7 +28,38 @@ pub struct ClientFiles {
     pub identity: Option<Identity>,
 }
 
+/// The label of a PEM section, and its contents in DER.
+pub type PemSection = (&'static str, Vec<u8>);
+
 impl ClientFiles {
+    /// Reads the CA certificates, the client certificates and the key, for a [`ClientPem`] of another process.
+    pub fn sections(&self) -> Result<[Vec<PemSection>; 3], Error> {
+        let certs = |file: &Path| -> Result<Vec<PemSection>, Error> {
+            let found = certificates(file, &from_disk)?;
+            Ok(found
+                .iter()
+                .map(|der| ("CERTIFICATE", der.to_vec()))
+                .collect())
+        };
+        let ca = self
+            .ca
+            .as_deref()
+            .map(certs)
+            .transpose()?
+            .unwrap_or_default();
+        let Some(identity) = &self.identity else {
+            return Ok([ca, Vec::new(), Vec::new()]);
+        };
+        let chain = certs(&identity.cert)?;
+        let key = identity.private_key(&from_disk)?;
+        let label = match &key {
+            PrivateKeyDer::Pkcs1(_) => "RSA PRIVATE KEY",
+            PrivateKeyDer::Sec1(_) => "EC PRIVATE KEY",
+            _ => "PRIVATE KEY",
+        };
+        Ok([ca, chain, vec![(label, key.secret_der().to_vec())]])
+    }
+
     /// Builds a configuration from the current files. An error names the invalid file.
     pub fn config(&self) -> Result<ClientConfig, Error> {
         self.config_from(&from_disk)

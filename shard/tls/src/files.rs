@@ -22,7 +22,8 @@ impl Error {
     pub(crate) fn of(file: &Path, why: impl std::fmt::Display) -> Error {
         let name = file.to_string_lossy();
         // A secret that was given in place of its file name must not be repeated.
-        match name.contains(PEM_BEGINS) || name.contains('\n') {
+        let is_pem = name.contains(PEM_BEGINS) || name.starts_with(PEM_IN_BASE64);
+        match is_pem || name.contains('\n') {
             true => Error(
                 "a TLS setting contains PEM data; save the data to a file and give the file name"
                     .to_owned(),
@@ -50,6 +51,8 @@ pub(crate) fn from_disk(file: &Path) -> io::Result<Vec<u8>> {
 }
 
 const PEM_BEGINS: &str = "-----BEGIN";
+/// The start of a PEM file that is encoded again, as in a Kubernetes Secret or a kubeconfig.
+const PEM_IN_BASE64: &str = "LS0tLS1CRUdJT";
 const INVALID_KEY: &str = "the private key is corrupt or of an unsupported type; supported are RSA of 2048 bits or more, ECDSA (P-256, P-384, P-521) and Ed25519";
 const CONTAINER: &str = "the file is a PKCS#7 or PKCS#12 container; `openssl pkcs7 -print_certs` or `openssl pkcs12 -nodes` converts it to PEM";
 /// The start of the content types in both containers, 1.2.840.113549.1.7.
@@ -100,13 +103,7 @@ impl Identity {
     /// Loads the certificate chain and key from the current files.
     pub(crate) fn read(&self, load: FileLoader<'_>) -> Result<CertifiedKey, Error> {
         let certs = certificates(&self.cert, load)?;
-        let text = read(&self.key, load)?;
-        let key = match is_der(&text) {
-            true => PrivateKeyDer::try_from(text).map_err(|_| Error::of(&self.key, INVALID_KEY))?,
-            false => {
-                PrivateKeyDer::from_pem_slice(&text).map_err(|why| self.no_key(&text, &why))?
-            }
-        };
+        let key = self.private_key(load)?;
         // The leaf certificate should come first, but some files have another order.
         let mut invalid = None;
         for first in 0..certs.len() {
@@ -127,13 +124,39 @@ impl Identity {
             );
             return Err(Error::of(&self.cert, why));
         }
-        Err(Error::of(
+        Err(self.mismatch())
+    }
+
+    /// Loads a CA for signing: the key, and the certificate that belongs to it, which may have any X.509 version.
+    pub fn read_ca(&self) -> Result<(CertificateDer<'static>, PrivateKeyDer<'static>), Error> {
+        let certs = certificates(&self.cert, &from_disk)?;
+        let key = self.private_key(&from_disk)?;
+        let signer = provider().key_provider.load_private_key(key.clone_key());
+        let signer = signer.map_err(|_| Error::of(&self.key, INVALID_KEY))?;
+        let public_key = signer.public_key().map_or_else(Vec::new, |it| it.to_vec());
+        let cert = certs
+            .into_iter()
+            .find(|cert| certificate::has_public_key(cert, &public_key));
+        Ok((cert.ok_or_else(|| self.mismatch())?, key))
+    }
+
+    pub(crate) fn private_key(
+        &self,
+        load: FileLoader<'_>,
+    ) -> Result<PrivateKeyDer<'static>, Error> {
+        let text = read(&self.key, load)?;
+        match is_der(&text) {
+            true => PrivateKeyDer::try_from(text).map_err(|_| Error::of(&self.key, INVALID_KEY)),
+            false => PrivateKeyDer::from_pem_slice(&text).map_err(|why| self.no_key(&text, &why)),
+        }
+    }
+
+    fn mismatch(&self) -> Error {
+        let cert = self.cert.display();
+        Error::of(
             &self.key,
-            format!(
-                "this key does not match the certificate in {}",
-                self.cert.display()
-            ),
-        ))
+            format!("this key does not match the certificate in {cert}"),
+        )
     }
 
     fn no_key(&self, text: &[u8], why: &pem::Error) -> Error {
@@ -156,6 +179,10 @@ fn read(file: &Path, load: FileLoader<'_>) -> Result<Vec<u8>, Error> {
     // PEM is ASCII, so this removes byte-order marks and decodes UTF-16, also in files that were concatenated.
     let ascii = bytes.iter().filter(|byte| (1..0x80).contains(*byte));
     let ascii: String = ascii.map(|byte| char::from(*byte)).collect();
+    if ascii.starts_with(PEM_IN_BASE64) {
+        let why = "the file is PEM in base64; `base64 -d FILE` decodes it";
+        return Err(Error::of(file, why));
+    }
     if !ascii.contains(PEM_BEGINS) {
         return match is_der(&bytes) && contains(&bytes[..bytes.len().min(32)], PKCS7_CONTENT_OID) {
             true => Err(Error::of(file, CONTAINER)),

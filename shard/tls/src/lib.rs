@@ -22,7 +22,8 @@ mod subject;
 mod tests;
 mod verifier;
 
-pub use client::{ClientFiles, ClientPem, Connector, config_without_roots};
+pub use certificate::names_issuer;
+pub use client::{ClientFiles, ClientPem, Connector, PemSection, config_without_roots};
 pub use client_port::{ClientAcceptor, Stream};
 pub use explain::{explain, root_cause};
 pub use files::{Error, Identity};

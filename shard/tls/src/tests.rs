@@ -352,3 +352,39 @@ fn a_future_certificate_differs_from_an_expired_one() {
     assert!(check(2030).is_ok());
     assert!(check(2101).unwrap_err().to_string().contains("has expired"));
 }
+
+#[test]
+fn der_and_combined_files_yield_the_same_sections() {
+    let ca = TestCa::new();
+    let identity = ca.sign("ann", 2100);
+    let sections = |cert: &Path, key: &Path| {
+        let identity = Identity {
+            cert: cert.to_owned(),
+            key: key.to_owned(),
+        };
+        ca.client(Some(identity)).sections().unwrap()
+    };
+    let clean = sections(&identity.cert, &identity.key);
+    assert_eq!(
+        clean.each_ref().map(|it| (it.len(), it[0].0)),
+        [(1, "CERTIFICATE"), (1, "CERTIFICATE"), (1, "PRIVATE KEY")]
+    );
+    let combined = ca.path("combined");
+    let parts = [&identity.key, &identity.cert].map(|file| fs::read(file).unwrap());
+    fs::write(&combined, parts.concat()).unwrap();
+    assert_eq!(sections(&combined, &combined), clean);
+    fs::write(&identity.cert, &clean[1][0].1).unwrap();
+    fs::write(&identity.key, &clean[2][0].1).unwrap();
+    assert_eq!(sections(&identity.cert, &identity.key), clean);
+}
+
+#[test]
+fn pem_in_base64_is_named_and_never_quoted() {
+    let encoded = "LS0tLS1CRUdJTiBQUklWQVRFIEtFWS0tLS0tCg==";
+    let error = |name: &str| {
+        let read = crate::files::certificates(Path::new(name), &|_| Ok(encoded.into()));
+        read.unwrap_err().to_string()
+    };
+    assert!(error("ca").contains("`base64 -d FILE`"));
+    assert!(!error(encoded).contains(encoded));
+}

@@ -19,7 +19,8 @@ fn invalid_source_options_fail_before_any_request() {
     let cluster = DevCluster::start(Options::nodes(1));
     let (address, dir) = (cluster.address(1), cluster.dir().display().to_string());
     std::fs::write(format!("{dir}/text"), "secret").expect("the directory is writable");
-    std::fs::write(format!("{dir}/large"), vec![b'a'; 65 << 10])
+    let section = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
+    std::fs::write(format!("{dir}/large"), section.repeat(2000))
         .expect("the directory is writable");
     for (args, expected) in [
         (String::new(), "--from"),
@@ -32,7 +33,7 @@ fn invalid_source_options_fail_before_any_request() {
         ),
         (
             format!("--from {address} --from-cacert {dir}/text"),
-            "not in PEM format",
+            "text: no certificate found",
         ),
         (
             format!("--from {address} --from-cacert {dir}/large"),

@@ -1,10 +1,11 @@
 //! `caucus follow etcd` and `caucus follow caucus`.
 
-use std::fs::File;
-use std::io::{IsTerminal as _, Read as _, stdin};
-use std::path::Path;
+use std::io::{IsTerminal as _, stdin};
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use caucus_sdk::PemSection;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
@@ -12,9 +13,9 @@ use super::{POLL_INTERVAL, SERVER_WAIT, status_request};
 use crate::client_args::ClientArgs;
 use crate::endpoints::{Endpoints, SourceTlsArgs, listed, variable};
 use crate::fatal::Fatal;
+use crate::notice;
 use crate::request::post;
 use crate::terminal::{plain, progress};
-use crate::{notice, text};
 
 /// The server's limit for a PEM file.
 const PEM_BYTES_MAX: usize = 64 << 10;
@@ -51,17 +52,24 @@ pub(super) async fn run(
     target: &ClientArgs,
 ) -> Result<(), Fatal> {
     let files = args.tls.files();
-    let identity = files.identity.as_ref();
-    let has_tls = files.ca.is_some() || identity.is_some();
+    let has_tls = files.ca.is_some() || files.identity.is_some();
     let mut body =
         json!({ "kind": kind, "endpoints": urls(&args.from, has_tls)?, "discard": args.discard });
-    for (field, file) in [
-        ("ca", files.ca.as_ref()),
-        ("certificate", identity.map(|it| &it.cert)),
-        ("key", identity.map(|it| &it.key)),
-    ] {
-        if let Some(file) = file {
-            body[field] = read_pem(file)?.into();
+    let sections = files.sections().map_err(Fatal::setup)?;
+    let fields = [
+        ("ca", "--from-cacert"),
+        ("certificate", "--from-cert"),
+        ("key", "--from-key"),
+    ];
+    for ((field, option), sections) in fields.into_iter().zip(sections) {
+        let text = pem(&sections);
+        if text.len() > PEM_BYTES_MAX {
+            return Err(Fatal::setup(format!(
+                "{option}: the file needs more than 64 KiB as PEM"
+            )));
+        }
+        if !text.is_empty() {
+            body[field] = text.into();
         }
     }
     let user = args.from_user.as_deref().map(credentials).transpose()?;
@@ -101,20 +109,18 @@ fn urls(given: &[String], has_tls: bool) -> Result<Vec<String>, Fatal> {
     given.iter().map(complete).collect()
 }
 
-fn read_pem(file: &Path) -> Result<String, Fatal> {
-    let invalid = |why: &str| Fatal::setup(format!("{}: {why}", file.display()));
-    let mut bytes = Vec::new();
-    let read =
-        File::open(file).and_then(|it| it.take(PEM_BYTES_MAX as u64 + 1).read_to_end(&mut bytes));
-    if read.map_err(|error| invalid(&error.to_string()))? > PEM_BYTES_MAX {
-        return Err(invalid("the file is larger than 64 KiB"));
+/// Encodes sections as PEM, the only format that the server accepts.
+fn pem(sections: &[PemSection]) -> String {
+    let mut text = String::new();
+    for (label, der) in sections {
+        text.extend(["-----BEGIN ", *label, "-----\n"]);
+        for line in der.chunks(48) {
+            STANDARD.encode_string(line, &mut text);
+            text.push('\n');
+        }
+        text.extend(["-----END ", *label, "-----\n"]);
     }
-    match text::decode(&bytes) {
-        Ok(pem) if pem.contains("-----BEGIN ") => Ok(pem.into_owned()),
-        Ok(_) | Err(_) => Err(invalid(
-            "the file is not in PEM format; `openssl x509 -inform der` and `openssl pkey -inform der` convert DER",
-        )),
-    }
+    text
 }
 
 fn credentials(given: &str) -> Result<(String, String), Fatal> {
@@ -179,6 +185,16 @@ async fn await_copy(mut endpoints: Endpoints, mut user: SourceUser) -> Result<Va
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn sections_are_encoded_in_lines_of_64_characters() {
+        let line = "A".repeat(64);
+        let one = format!("-----BEGIN X-----\n{line}\nAA==\n-----END X-----\n");
+        assert_eq!(
+            pem(&[("X", vec![0; 49]), ("X", vec![0; 49])]),
+            one.repeat(2)
+        );
+    }
 
     #[test]
     fn tls_options_imply_https() {
