@@ -309,6 +309,9 @@ async fn print_list(target: &ClientArgs, request: &Ask, name: &str) -> Result<()
 pub(crate) fn first_line(file: &str) -> Result<String, Fatal> {
     let text = text::read(Path::new(file))?;
     let line = text.split(['\r', '\n']).next().unwrap_or_default();
+    if line.trim() != line {
+        notice!("warning: the password begins or ends with whitespace, which is part of it");
+    }
     match line.is_empty() {
         true => Err(Fatal::setup(format!("{file}: the first line is empty"))),
         false => Ok(line.to_owned()),

@@ -184,9 +184,14 @@ async fn sign_in(args: &Args, source: &mut EtcdStore) -> Result<(), Fatal> {
     let Some(credentials) = args.from_user.as_deref().filter(|text| !text.is_empty()) else {
         return Ok(());
     };
-    let malformed = || Fatal::setup("--from-user: expected USER:PASSWORD");
-    let (name, password) = credentials.split_once(':').ok_or_else(malformed)?;
+    let (name, password) = split_credentials(credentials)?;
     source.sign_in(name, password).await
+}
+
+/// Splits `USER:PASSWORD`. A secret that comes from a file usually ends with a newline.
+fn split_credentials(given: &str) -> Result<(&str, &str), Fatal> {
+    let parts = given.trim_end_matches(['\r', '\n']).split_once(':');
+    parts.ok_or_else(|| Fatal::setup("--from-user: expected USER:PASSWORD"))
 }
 
 /// Imports users, roles and the authentication setting before any key. A dry run only checks them. Returns the token
@@ -453,4 +458,14 @@ impl ImportProgress {
 /// Without the header's revision, each page would be read at a different one.
 fn no_header() -> Fatal {
     Fatal::failed("the source has sent a response without a header")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_final_newline_is_not_part_of_the_password() {
+        assert_eq!(split_credentials("ann:a:b \r\n").unwrap(), ("ann", "a:b "));
+    }
 }

@@ -107,6 +107,20 @@ pub fn read_bytes(file: &Path) -> Result<Vec<u8>, Fatal> {
     read.map_err(|error| Fatal::setup(format!("{}: {error}", name(file))))
 }
 
+/// Names a character on a 1-based line that looks like syntax but is not, as in text that was copied from a web page.
+pub fn lookalike(text: &str, line: usize) -> Option<&'static str> {
+    let line = text.lines().nth(line.checked_sub(1)?)?;
+    line.chars().find_map(|character| match character {
+        '\u{a0}' | '\u{200b}' | '\u{202f}' | '\u{3000}' | '\u{feff}' => {
+            Some("the line has a non-ASCII space; replace it with a plain one")
+        }
+        '\u{2018}' | '\u{2019}' | '\u{201c}'..='\u{201e}' => {
+            Some("the line has typographic quotes; replace them with plain ones")
+        }
+        _ => None,
+    })
+}
+
 /// Whether the path denotes standard input.
 pub fn is_stdin(file: &Path) -> bool {
     file.as_os_str() == "-"

@@ -65,6 +65,11 @@ fn etcdctl_habits_work_or_are_rejected(cluster: &DevCluster) {
     assert_eq!(shown(cluster, "user list"), json!([]));
     at(cluster, "user set system:api --allow-colon").succeeds();
     at(cluster, "user set system:api --roles root").succeeds();
+    let endpoints = cluster.endpoints();
+    let mut set = command(&format!(
+        "user set ann --new-password-from - --endpoints {endpoints}"
+    ));
+    feed(&mut set, b"secret \r\n").assert_stderr(0, &["ends with whitespace"]);
 
     let lock = command(&format!("lock list --endpoints {}", cluster.endpoints()));
     let holder = ChildProcess::start(lock, cluster.dir(), "lock");

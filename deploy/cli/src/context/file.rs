@@ -58,6 +58,20 @@ fn file_error(path: &Path, reason: impl std::fmt::Display) -> Fatal {
     Fatal::setup(format!("{}: {reason}", path.display()))
 }
 
+/// Describes an invalid file. Only the message of a syntax error is shown, because any other could quote a password.
+fn fault(text: &str, error: &toml::de::Error) -> String {
+    let before = text.bytes().take(error.span().map_or(0, |span| span.start));
+    let line = before.filter(|byte| *byte == b'\n').count() + 1;
+    let Err(syntax) = toml::de::DeTable::parse(text) else {
+        return format!(
+            "line {line} is invalid: a context is a TOML table with the list `endpoints` and the optional strings \
+             `cacert`, `cert`, `key`, `user` and `password`"
+        );
+    };
+    let hint = text::lookalike(text, line).map_or(String::new(), |it| format!("; {it}"));
+    format!("line {line} is invalid: {}{hint}", syntax.message())
+}
+
 impl ContextFile {
     /// Reads the user's contexts.
     pub(super) fn load() -> Result<ContextFile, Fatal> {
@@ -89,14 +103,7 @@ impl ContextFile {
             ));
         }
         let text = text::read(path)?;
-        // The parser's own message could quote a password.
-        let file = toml::from_str(&text).map_err(|error| {
-            let before = text.bytes().take(error.span().map_or(0, |span| span.start));
-            let line = before.filter(|byte| *byte == b'\n').count() + 1;
-            let expected = "a context is a TOML table with the list `endpoints` and the optional strings `cacert`, `cert`, \
-                            `key`, `user` and `password`";
-            file_error(path, format!("line {line} is invalid: {expected}"))
-        })?;
+        let file = toml::from_str(&text).map_err(|error| file_error(path, fault(&text, &error)))?;
         Ok((file, text))
     }
 
@@ -154,4 +161,28 @@ fn replace(path: &Path, text: &str) -> io::Result<()> {
         .and_then(|()| file.sync_all())
         .and_then(|()| fs::rename(&temporary, path))
         .inspect_err(|_| drop(fs::remove_file(&temporary)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_name_their_cause_but_no_value() {
+        for (line, cause) in [
+            ("password = secret", "must be quoted"),
+            ("password =\u{a0}'secret'", "non-ASCII space"),
+            ("password = \u{201c}secret\u{201d}", "typographic quotes"),
+            ("endpoints = 'secret'", "the list `endpoints`"),
+        ] {
+            let text = format!("[contexts.a]\n{line}\n");
+            let error = toml::from_str::<ContextFile>(&text).err().expect(line);
+            let message = fault(&text, &error);
+            assert!(message.starts_with("line 2 "), "{message}");
+            assert!(
+                message.contains(cause) && !message.contains("secret"),
+                "{message}"
+            );
+        }
+    }
 }

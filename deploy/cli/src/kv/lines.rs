@@ -115,6 +115,13 @@ fn no_object(text: &str, error: &serde_json::Error) -> String {
     if text.starts_with('[') {
         return "each line must be an object, not a list: `jq -c '.[]' FILE` converts a list to lines".to_owned();
     }
+    if text.contains("}\r") {
+        return "the lines end with a carriage return alone: save the file with LF or CRLF line endings".to_owned();
+    }
+    if error.is_syntax() && !text.starts_with('{') {
+        return "each line must be a JSON object; comments and other text are not allowed"
+            .to_owned();
+    }
     match error.is_eof() {
         true => "the object does not end on this line: `jq -c . FILE` puts each object on one line"
             .to_owned(),
@@ -239,6 +246,8 @@ mod tests {
             ("{\"key\":\"a\"", "does not end on this line"),
             ("[1]", "not a list"),
             ("7", "map"),
+            ("# keys", "comments"),
+            ("{}\r{}", "carriage return"),
             ("{\"value\":1}", "`key`"),
             ("{\"key\":1,\"value\":1}", "string"),
             ("{\"key\":\"a\"}", "`value64`"),

@@ -226,7 +226,10 @@ fn syntax_message(error: &toml::de::Error, text: &str) -> String {
         .span()
         .map(|span| text[..span.start.min(text.len())].matches('\n').count() + 1);
     match line {
-        Some(line) => format!("line {line}: {}", one_line(error.message())),
+        Some(line) => {
+            let hint = text::lookalike(text, line).map_or(String::new(), |it| format!("; {it}"));
+            format!("line {line}: {}{hint}", one_line(error.message()))
+        }
         None => one_line(error.message()),
     }
 }
@@ -324,6 +327,9 @@ mod tests {
         std::fs::write(&path, "[node]\nid = = 1\n").unwrap();
         let text = message(Layers::reference().file(&path));
         assert!(text.contains("line 2") && !text.contains('\n'), "{text}");
+        std::fs::write(&path, "[node]\nid =\u{a0}1\n").unwrap();
+        let text = message(Layers::reference().file(&path));
+        assert!(text.contains("non-ASCII space"), "{text}");
     }
 
     #[test]
