@@ -150,18 +150,23 @@ impl fmt::Display for TimeArgument {
 
 /// Parses the formats of `date`, Git, Go and SQL. A zone name other than UTC is ambiguous, and is never interpreted.
 fn calendar_time(text: &str) -> Option<OffsetDateTime> {
-    let words = text.split_whitespace().map(|word| match word {
-        "UTC" | "utc" | "GMT" | "Z" => "+0000",
-        word => word,
-    });
+    let words = normalized_words(text)?;
     let is_offset = |word: &str| word.starts_with(['+', '-']);
-    match words.collect::<Vec<_>>()[..] {
+    let words: Vec<&str> = words.iter().map(String::as_str).collect();
+    match words[..] {
         [_, month, day, clock, zone, year]
         | [_, month, day, clock, year, zone]
         | [.., day, month, year, clock, zone]
             if is_offset(zone) && clock.contains(':') =>
         {
-            OffsetDateTime::parse(&format!("{day} {month} {year} {clock} {zone}"), &Rfc2822).ok()
+            // The locale decides whether the day precedes the month.
+            let date = match month.starts_with(char::is_numeric) {
+                true => format!("{month} {day} {year}"),
+                false => format!("{day} {month} {year}"),
+            };
+            // `date` prints `+08` for a zone without a name.
+            let minutes = if zone.len() == 3 { "00" } else { "" };
+            OffsetDateTime::parse(&format!("{date} {clock} {zone}{minutes}"), &Rfc2822).ok()
         }
         [date, clock, zone] if is_offset(zone) => iso_time(format!("{date}T{clock}{zone}")),
         [date, clock, zone, name]
@@ -174,6 +179,25 @@ fn calendar_time(text: &str) -> Option<OffsetDateTime> {
         [time] => iso_time(time.to_owned()),
         _ => None,
     }
+}
+
+/// Splits a time into words, with UTC as an offset and with a 24-hour clock.
+fn normalized_words(text: &str) -> Option<Vec<String>> {
+    let mut words: Vec<String> = Vec::new();
+    for word in text.split_whitespace() {
+        match word {
+            "UTC" | "utc" | "GMT" | "Z" => words.push("+0000".to_owned()),
+            "AM" | "am" | "PM" | "pm" => {
+                let clock = words.pop()?;
+                let (hour, rest) = clock.split_once(':')?;
+                let hour = hour.parse::<u8>().ok().filter(|it| (1..=12).contains(it))?;
+                let hour = hour % 12 + if word.starts_with(['P', 'p']) { 12 } else { 0 };
+                words.push(format!("{hour:02}:{rest}"));
+            }
+            word => words.push(word.to_owned()),
+        }
+    }
+    Some(words)
 }
 
 fn iso_time(text: String) -> Option<OffsetDateTime> {
@@ -251,6 +275,11 @@ mod tests {
             "Tue, 29 Dec 2026 10:29:00 +0800",
             "Tue Dec 29 02:29:00 UTC 2026",
             "Tue Dec 29 10:29:00 2026 +0800",
+            "Tue Dec 29 02:29:00 AM UTC 2026",
+            "Mon 28 Dec 2026 09:29:00 PM -0500",
+            "Tue Dec 29 12:29:00 PM +10 2026",
+            "Tue Dec 29 12:29:00 AM -02 2026",
+            "Tue 29 Dec 02:29:00 UTC 2026",
             "@1798511340",
             "10m ago",
         ] {
@@ -271,6 +300,7 @@ mod tests {
             "2026-12-29 10:29:00 CST",
             "Tue, 29 Dec 2026 10:29:00 CST",
             "01/02/2026 10:29 UTC",
+            "Tue Dec 29 14:29:00 AM UTC 2026",
             "2026-12-29 10:29 UTC +8",
             "1798511340",
             "@1798511340000",
