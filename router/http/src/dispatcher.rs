@@ -238,6 +238,9 @@ impl Dispatcher {
         let answered = self.handle(context, &parts, &mut payload).await;
         let usable = payload.drain().await;
         let answer = answered.unwrap_or_else(|mut problem| {
+            if problem.code.is_validation_error() && context.route.is_recipe_write(&parts.method) {
+                problem = problem.of_write();
+            }
             problem.closes |= !usable;
             whole(problem.into_response())
         });

@@ -160,6 +160,13 @@ codes! {
     AlarmActive "alarm_active" INSUFFICIENT_STORAGE false "an active alarm rejects this write",
 }
 
+impl Code {
+    /// Whether the code reports an invalid path, query or body. A fetch can report `BeyondEnd` after its write.
+    pub(crate) fn is_validation_error(self) -> bool {
+        matches!(self.status().as_u16(), 400 | 408 | 413 | 415) && self != Code::BeyondEnd
+    }
+}
+
 /// The error of a rejected or failed request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {

@@ -185,6 +185,12 @@ impl Route {
                     .is_none_or(|it| it.serving("GET").is_some())
     }
 
+    /// Whether a request is a write of a recipe. Its handler validates the whole request before it writes, unlike a restore.
+    pub(crate) fn is_recipe_write(&self, method: &Method) -> bool {
+        matches!(self.service, Service::Recipe | Service::Config)
+            && [Method::PUT, Method::POST, Method::DELETE].contains(method)
+    }
+
     /// Returns the template that matches a path. A literal segment takes precedence over a parameter, but it hides a name
     /// only for its own methods: a member may be called `watch`.
     fn endpoint(&self, path: &str, method: &str) -> Option<&DescribedPath> {

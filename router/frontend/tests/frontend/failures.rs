@@ -77,6 +77,43 @@ async fn final_failures_report_their_outcome() {
 }
 
 #[tokio::test]
+async fn invalid_writes_of_recipes_are_not_applied() {
+    let server = FrontendServer::open().await;
+    let mut client = server.client().await;
+    for (method, path, body, code) in [
+        ("POST", "/v1/leases", "{", "malformed_json"),
+        ("POST", "/v1/locks/%00/acquire", "{}", "bad_name"),
+        (
+            "POST",
+            "/v1/locks/a/acquire",
+            r#"{"wait":-1}"#,
+            "invalid_request",
+        ),
+        ("PUT", "/v1/services/a/b", "{}", "malformed_json"),
+        (
+            "POST",
+            "/v1/counters/a/add?x",
+            "{}",
+            "unknown_query_parameter",
+        ),
+        ("PUT", "/v1/config/a/b?schema", "{", "malformed_json"),
+        ("DELETE", "/v1/config/a/?schema", "", "invalid_request"),
+    ] {
+        let problem = client
+            .send(method, path, &[], body)
+            .await
+            .is_problem(400, code);
+        assert_eq!(problem["outcome"], "not_applied", "{method} {path}");
+    }
+    assert!(server.groups.ids().is_empty());
+    let problem = client
+        .get("/v1/locks/%00")
+        .await
+        .is_problem(400, "bad_name");
+    assert!(problem.get("outcome").is_none(), "reads have no outcome");
+}
+
+#[tokio::test]
 async fn unanswered_requests_fail_at_the_deadline() {
     let server = FrontendServer::open().await;
     let mut client = server.client().await;
