@@ -82,8 +82,8 @@ codes! {
     /// The lease does not exist or has expired.
     LeaseNotFound "lease_not_found" NOT_FOUND false "there is no such lease",
     LeaseExists "lease_exists" CONFLICT false "the lease already exists",
-    /// Another client held the lock for the caller's entire wait.
-    NotAcquired "not_acquired" CONFLICT true "the lock is held by another client",
+    /// Other clients held the lock or the leadership, or the barrier stayed closed.
+    NotAcquired "not_acquired" CONFLICT true "the wait timed out",
     SessionExpired "session_expired" CONFLICT false "the lease has expired or was revoked",
     OtherKind "other_kind" CONFLICT false "the lock is in use as a different kind",
     NotLeading "not_leading" CONFLICT false "the candidate is not the leader",

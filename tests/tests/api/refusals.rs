@@ -99,6 +99,7 @@ fn a_departure_is_not_reported_as_not_applied(cluster: &DevCluster, client: &mut
     let late = client.post("/v1/barriers/b/leave", &leave);
     assert_eq!(late.problem_code(), "not_acquired");
     assert_eq!(late.json()["outcome"], "unknown");
+    assert_eq!(late.json()["title"], "the wait timed out");
     assert_eq!(client.get("/v1/barriers/b").done()["parties"], 1);
 }
 
