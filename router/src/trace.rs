@@ -41,6 +41,7 @@ struct TraceLog {
     unrecorded: (u32, Duration),
     /// The start of the first attempt or backoff, and the end of the last.
     span: Option<(Instant, Instant)>,
+    call: Option<&'static str>,
 }
 
 impl TraceLog {
@@ -106,6 +107,16 @@ impl Trace {
     /// Returns the trace of the request that the current task is serving.
     pub fn current() -> Option<Arc<Trace>> {
         TRACE.try_with(Arc::clone).ok()
+    }
+
+    /// Names the call of a slow request whose route serves several calls.
+    pub fn set_call(&self, call: &'static str) {
+        self.lock().call = Some(call);
+    }
+
+    /// Returns the name from [`Trace::set_call`].
+    pub fn call(&self) -> Option<&'static str> {
+        self.lock().call
     }
 
     /// Returns the attempts recorded so far.

@@ -162,6 +162,9 @@ impl Measured<'_> {
     #[cold]
     fn record_slow(&self, took: Duration) {
         let trace = Trace::current();
+        if let Some(trace) = &trace {
+            trace.set_call(self.call.name());
+        }
         let timing = RequestTiming {
             took,
             may_block: self.call.may_block(),

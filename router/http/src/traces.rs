@@ -151,9 +151,9 @@ impl RequestTracer {
         let (method, route) = name;
         let (trace, slow) = (&request_trace.trace, self.traces.slow);
         if !slow.is_zero() && took >= slow && trace.in_groups() >= slow && self.may_log() {
-            let groups = trace.breakdown(Some(took));
+            let (call, groups) = (trace.call(), trace.breakdown(Some(took)));
             let (took_ms, status) = (took.as_millis() as u64, status.as_u16());
-            tracing::warn!(%method, route, status, took_ms, groups, "a slow request");
+            tracing::warn!(%method, route, call, status, took_ms, groups, "a slow request");
         }
         if let Some(sink) = self
             .traces
