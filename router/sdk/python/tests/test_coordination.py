@@ -29,7 +29,7 @@ def test_closing_a_lease_deletes_its_keys(client: Client) -> None:
 def test_a_lock_excludes_others_and_fences_its_former_holder(client: Client) -> None:
     with ThreadPoolExecutor() as pool:
         with client.lock("mutex", owner="first") as first:
-            for wait in (0, 0.1):
+            for wait in (-1, 0, 0.1):
                 with pytest.raises(caucus.NotAcquiredError):
                     client.lock("mutex", wait=wait)
             waiter = pool.submit(client.lock, "mutex", wait=TIMEOUT)

@@ -45,6 +45,8 @@ class CoordinationApi(Api):
     ) -> AsyncLock:
         """Acquires a lock. Raises `NotAcquiredError` after `wait` seconds; the default is to wait without a limit.
 
+        A negative `wait`, such as the remainder of a past deadline, counts as 0.
+
         The lock stays unavailable for `delay` seconds after its holder has stopped sending keepalives and `ttl` has passed.
         """
         body = present(kind=kind, permits=permits, owner=owner)
