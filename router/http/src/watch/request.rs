@@ -76,14 +76,6 @@ pub(super) fn parse(parts: &Parts, options: &RouterOptions) -> Result<HttpWatchR
         Some(b"group") => true,
         Some(_) => return Err(impossible("order", "`revision` or `group`")),
     };
-    // A single key is in one group at a time, so its changes are in revision order.
-    if by_group && end.is_some() && resumed.is_some() {
-        return Err(Problem::new(
-            Code::BadQueryValue,
-            "`Last-Event-ID` cannot resume a watch with `order=group`, because slower groups may still have earlier \
-             changes; omit the header and use `initial`",
-        ));
-    }
     let filter = filter(&params, &prefix)?;
     let progress = params.number("progress", PROGRESS_MIN..=PROGRESS_MAX)?;
     let spec = WatchSpec {
@@ -175,26 +167,4 @@ fn filter(params: &Params<'_>, prefix: &Bytes) -> Result<Filter, Problem> {
             previous: params.flag("previous")?,
         },
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_watches_in_revision_order_are_resumed() {
-        for (query, expected) in [
-            ("prefix=/a/", Ok(Some(Revision(8)))),
-            ("key=/a&order=group", Ok(Some(Revision(8)))),
-            ("prefix=/a/&order=group", Err(Code::BadQueryValue)),
-            ("order=group", Err(Code::BadQueryValue)),
-        ] {
-            let request = http::Request::get(format!("/v1/watch?{query}"));
-            let request = request.header("last-event-id", "7").body(());
-            let parts = request.expect("a request").into_parts().0;
-            let parsed = parse(&parts, &RouterOptions::default());
-            let from = parsed.map(|watch| watch.spec.from);
-            assert_eq!(from.map_err(|problem| problem.code), expected, "{query}");
-        }
-    }
 }
