@@ -92,6 +92,14 @@ pub(crate) fn age(text: &str) -> Result<u64, &'static str> {
     }
 }
 
+/// Like [`age`], but a plain number is a number of whole days.
+pub(crate) fn age_or_days(text: &str) -> Result<u64, &'static str> {
+    match text.trim().parse::<u64>() {
+        Ok(days) => Ok(days.saturating_mul(86_400)),
+        Err(_) => age(text),
+    }
+}
+
 /// Parses a time, or an [`age`] that counts back from now, as Unix milliseconds.
 pub(crate) fn since_ms(text: &str) -> Result<u64, String> {
     match (age(text), TimeArgument::parse(text)) {
@@ -250,6 +258,7 @@ mod tests {
         for printed in [0, 59, 3599, 5400, 90_000] {
             assert_eq!(age(&units::duration(printed)), Ok(printed));
         }
+        assert_eq!(["7", "7d", "168h"].map(age_or_days), [Ok(604_800); 3]);
         assert_eq!(duration(&u64::MAX.to_string()), Ok(FOREVER));
         assert_eq!(seconds(&u64::MAX.to_string()), Ok(u64::MAX));
         assert!(

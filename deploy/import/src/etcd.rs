@@ -41,7 +41,7 @@ const LINE_EVERY: Duration = Duration::from_secs(5);
 /// Options of `caucus import etcd`.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Leases are not copied: leased keys are copied without their lease and counted, or skipped with \
+    after_help = "With --from, leased keys are copied without their lease and counted, or skipped with \
  --skip-leased.\n\nExample:\n  caucus import etcd --from http://10.0.0.1:2379 --prefix /registry/ \
  --resume copy.state\n  caucus import etcd --snapshot backup.db"
 )]

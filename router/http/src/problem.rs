@@ -241,6 +241,12 @@ impl Problem {
         }
     }
 
+    /// Replaces the detail with a more specific one.
+    pub(crate) fn with_detail(self, detail: &'static str) -> Problem {
+        let detail = detail.into();
+        Problem { detail, ..self }
+    }
+
     /// Marks the problem as the error of a write. The outcome defaults to `NotApplied`.
     pub(crate) fn of_write(mut self) -> Problem {
         self.outcome.get_or_insert(Outcome::NotApplied);

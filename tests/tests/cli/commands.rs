@@ -44,6 +44,7 @@ fn cli_puts_gets_and_deletes_keys() {
     at(&cluster, "kv del /config/limit").succeeds();
     at(&cluster, "kv get /config/limit").fails(1, &["key_not_found"]);
     at(&cluster, &["kv", "get", ""]).fails(1, &["key_empty"]);
+    at(&cluster, "config set solo 1").fails(1, &["`namespace/name`"]);
     etcdctl_habits_work_or_are_rejected(&cluster);
     oversized_input_names_the_limit(&cluster);
     carriage_returns_end_lines(&cluster);

@@ -93,8 +93,9 @@ pub struct DeleteArgs {
     /// The names of the backups, as `list` shows them. Incremental backups that build on them can no longer be restored.
     #[arg(required_unless_present_any = ["older_than", "all"])]
     backups: Vec<String>,
-    /// Delete the backups that no restore to the last DAYS days needs. Each cluster keeps its newest full backup.
-    #[arg(long, value_name = "DAYS", conflicts_with = "backups")]
+    /// Delete the backups that no restore within this duration needs; a plain number counts days. Each cluster keeps its
+    /// newest full backup.
+    #[arg(long, value_name = "DURATION", conflicts_with = "backups", value_parser = crate::times::age_or_days)]
     older_than: Option<u64>,
     /// Delete all backups of --cluster.
     #[arg(long, requires = "cluster", conflicts_with_all = ["backups", "older_than"])]
@@ -220,8 +221,8 @@ async fn delete(args: DeleteArgs) -> Result<(), Fatal> {
             None => inventory.backups(),
         };
         let selected = match args.older_than {
-            Some(days) => {
-                let before = unix_ms().saturating_sub(days.saturating_mul(86_400_000));
+            Some(seconds) => {
+                let before = unix_ms().saturating_sub(seconds.saturating_mul(1000));
                 caucus_backup::expired(backups, before)
             }
             None => backups.iter().collect(),

@@ -146,10 +146,9 @@ fn slow_requests_and_missing_nodes_are_reported_without_a_quorum() {
     wait_until("the event of the resumed node", LIMIT, || {
         !rows(&cluster, 1, "/v1/events?kind=node_up&node=2", "events").is_empty()
     });
-    for line in cluster.log_output(1).lines() {
-        let is_etcd = line.contains("a slow request") && line.contains("/v3");
-        assert!(!is_etcd || line.contains("Put"), "{line}");
-    }
+    wait_until("the log line that names the etcd call", LIMIT, || {
+        cluster.log_output(1).contains(r#"call="Put""#)
+    });
     cluster.revive(3);
     permissions_hide_keys_and_users(&mut cluster);
 }

@@ -70,7 +70,10 @@ pub(crate) async fn handle(call: HttpCall<'_>) -> Result<Response<reply::Body>, 
         ("DELETE", true) => change::delete(call, path).await,
         ("POST", true) => change::rollback(call, path).await,
         (_, true) => Err(Problem::method_not_allowed("GET, HEAD, PUT, DELETE, POST")),
-        (_, false) => Err(Problem::method_not_allowed("GET, HEAD")),
+        (_, false) => Err(Problem::method_not_allowed("GET, HEAD").with_detail(
+            "this path is a namespace or a prefix, which supports only GET and HEAD; the path of a value has the \
+             form `namespace/name`",
+        )),
     };
     answer.map(reply::whole)
 }
