@@ -27,6 +27,13 @@ fn is_withdrawn(state: &FollowState, ticket: &Ticket) -> bool {
 impl Follower {
     /// Stops all writes for a standby's promotion, and returns the last revision.
     pub async fn demote(&self, ticket: &Ticket) -> Result<u64, FollowError> {
+        // Nodes learn of the first version of the accounts only from their next report. With a change of its own, that
+        // delay precedes the pause of writes.
+        self.update(|state| {
+            state.is_complete |= state.phase() == Phase::Primary;
+            Ok(())
+        })
+        .await?;
         self.update(|state| match state.phase() {
             _ if is_successor(state, ticket) => Ok(()),
             _ if is_withdrawn(state, ticket) || ticket.promotions <= state.promotions => {

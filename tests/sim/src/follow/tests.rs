@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use bytes::Bytes;
 use caucus_api::placement::MoveVnodes;
 use caucus_api::placement::operate::Operation;
-use caucus_follow::{FollowError, Follower, Phase, SourceOptions};
+use caucus_follow::{FollowError, FollowState, Follower, Phase, SourceOptions, Ticket};
 use caucus_ring::GroupId;
 
 use super::link::SimSource;
@@ -168,6 +168,23 @@ fn a_new_cluster_follows_a_new_source_after_a_restart() {
     case.await_copy();
     case.write(&Bytes::new());
     case.await_copy();
+}
+
+/// The first change of the accounts reaches the nodes up to a second late, so it must not stop the writes.
+#[test]
+fn a_primary_without_users_changes_its_accounts_before_it_is_demoted() {
+    let ticket = Ticket {
+        follower: 7,
+        attempt: 1,
+        promotions: 1,
+        ..Ticket::default()
+    };
+    let phases = FollowCase::new().call(|follower| async move {
+        let changed = follower.wait_for(|state| *state != FollowState::default());
+        let (first, demoted) = tokio::join!(changed, follower.demote(&ticket));
+        demoted.map(|_| [first.phase(), follower.state().phase()])
+    });
+    assert_eq!(phases, Ok([Phase::Primary, Phase::Demoted]));
 }
 
 /// A move takes a revision. The cluster is still behind the source, but its oracle has reserved revisions beyond it.
