@@ -68,7 +68,7 @@ impl Frontend {
 
     /// Starts the trace that explains a request if it is slow. Returns `None` if slow requests are not recorded.
     pub fn begin_trace(&self, begun: Instant) -> Option<Arc<Trace>> {
-        let slow = self.shared.activity.get()?.slow_threshold();
+        let slow = self.shared.activity.get()?.settings().slow_threshold;
         (!slow.is_zero()).then(|| Trace::begin(begun, attempt_threshold(slow)))
     }
 

@@ -148,11 +148,6 @@ impl Activity {
         took >= self.settings.slow_threshold && !self.settings.slow_threshold.is_zero()
     }
 
-    /// Returns the latency from which a request is slow, or zero if slow requests are not recorded.
-    pub fn slow_threshold(&self) -> Duration {
-        self.settings.slow_threshold
-    }
-
     /// Counts a slow request, and records it within the rate limit.
     pub fn record_slow(&self, protocol: ClientProtocol, describe: impl FnOnce() -> SlowRequest) {
         metrics::counter!(SLOW_REQUESTS, "protocol" => protocol.name()).increment(1);
