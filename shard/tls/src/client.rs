@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use crate::files::{FileLoader, certificates, from_disk, provider};
+use crate::files::{FileLoader, certificates, from_disk, from_small_file, provider};
 use crate::reload::Reloading;
 use crate::{Error, Identity, Stream, verifier};
 
@@ -35,7 +35,7 @@ impl ClientFiles {
     /// Reads the CA certificates, the client certificates and the key, for a [`ClientPem`] of another process.
     pub fn sections(&self) -> Result<[Vec<PemSection>; 3], Error> {
         let certs = |file: &Path| -> Result<Vec<PemSection>, Error> {
-            let found = certificates(file, &from_disk)?;
+            let found = certificates(file, &from_small_file)?;
             Ok(found
                 .iter()
                 .map(|der| ("CERTIFICATE", der.to_vec()))
@@ -51,7 +51,7 @@ impl ClientFiles {
             return Ok([ca, Vec::new(), Vec::new()]);
         };
         let chain = certs(&identity.cert)?;
-        let key = identity.private_key(&from_disk)?;
+        let key = identity.private_key(&from_small_file)?;
         let label = match &key {
             PrivateKeyDer::Pkcs1(_) => "RSA PRIVATE KEY",
             PrivateKeyDer::Sec1(_) => "EC PRIVATE KEY",

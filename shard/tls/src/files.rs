@@ -50,6 +50,17 @@ pub(crate) fn from_disk(file: &Path) -> io::Result<Vec<u8>> {
     fs::read(file)
 }
 
+/// The [`FileLoader`] for files whose contents go into a request.
+pub(crate) fn from_small_file(file: &Path) -> io::Result<Vec<u8>> {
+    const BYTES_MAX: usize = 64 << 10;
+    let mut bytes = Vec::new();
+    let mut start = io::Read::take(fs::File::open(file)?, BYTES_MAX as u64 + 1);
+    match io::Read::read_to_end(&mut start, &mut bytes)? > BYTES_MAX {
+        true => Err(io::Error::other("the file is larger than 64 KiB")),
+        false => Ok(bytes),
+    }
+}
+
 const PEM_BEGINS: &str = "-----BEGIN";
 /// The start of a PEM file that is encoded again, as in a Kubernetes Secret or a kubeconfig.
 const PEM_IN_BASE64: &str = "LS0tLS1CRUdJT";

@@ -36,6 +36,10 @@ fn invalid_source_options_fail_before_any_request() {
             "text: no certificate found",
         ),
         (
+            format!("--from {address} --from-cacert /dev/zero"),
+            "larger than 64 KiB",
+        ),
+        (
             format!("--from {address} --from-cacert {dir}/large"),
             "64 KiB",
         ),
