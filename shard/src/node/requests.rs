@@ -62,15 +62,16 @@ pub(crate) fn check_write(encoded: &Bytes, space: SpaceState) -> Result<Validate
             (check_txn(tree, space)?, Some(check_prepare(prepare)?))
         }
         // These steps finish transactions that are already in the state.
-        Some(WriteAction::Commit(commit)) => {
+        Some(WriteAction::Commit(_)) => {
             planted::at(planted::TXN_PARTICIPANT_COMMITTING);
-            (WriteKeys::Nothing, Some(end(commit.attempt, true)))
+            (WriteKeys::Nothing, Some(Step::continuing(&write)))
         }
-        Some(WriteAction::Abort(abort)) => (WriteKeys::Nothing, Some(end(abort.attempt, false))),
-        Some(WriteAction::Forget(_)) => (WriteKeys::Nothing, Some(Step::Forget)),
-        Some(WriteAction::Decide(_) | WriteAction::Take(_)) => {
-            (WriteKeys::Nothing, Some(Step::Follow))
-        }
+        Some(
+            WriteAction::Abort(_)
+            | WriteAction::Forget(_)
+            | WriteAction::Decide(_)
+            | WriteAction::Take(_),
+        ) => (WriteKeys::Nothing, Some(Step::continuing(&write))),
         // Only the coordinator's leader creates Settle.
         Some(WriteAction::Settle(_)) | None => return Err(invalid("unknown write action")),
     };
@@ -83,10 +84,6 @@ pub(crate) fn check_write(encoded: &Bytes, space: SpaceState) -> Result<Validate
         is_guess: matches!(&write.action, Some(WriteAction::Prepare(prepare)) if prepare.guess),
         write,
     })
-}
-
-fn end(attempt: u64, commits: bool) -> Step {
-    Step::End { attempt, commits }
 }
 
 /// Whether a write can skip the log. One with an idempotency key cannot, because its outcome must be recorded.

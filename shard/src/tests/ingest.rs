@@ -9,13 +9,14 @@ use caucus_api::shard::{
     Ingest, Lease, LeaseCall, LeaseIds, LeaseNow, LeaseUpdates, MovedLease, Record, Reply, Request,
     SourceChange, StagedChanges, Txn, Unit,
 };
-use caucus_api::{Failure, IngestStep, ReplyBody, RequestBody};
+use caucus_api::{Failure, IngestStep, ReplyBody, RequestBody, WriteAction};
 use caucus_ring::GroupId;
+use futures::future::{join_all, join3};
 use tokio::time::{Instant, sleep};
 
 use super::oracle::OracleMode;
 use super::support::{TestShardCluster, failure, until, value, within};
-use super::transactions::place;
+use super::transactions::{done, is, place, text};
 
 /// Sends a step of driver 1 to group 1.
 async fn ingest(cluster: &TestShardCluster, number: u64, frontier: u64, step: Option<IngestStep>) {
@@ -171,9 +172,46 @@ async fn a_deposed_group_fails_its_waiting_writes_and_aborts_its_transactions() 
     let write = cluster.send(1, cluster.put_of(2, &other, "lost"));
 
     let begins = [1, 2].map(|group| begin_in(&cluster, group, frontier));
-    within("Begin in both groups", futures::future::join_all(begins)).await;
+    within("Begin in both groups", join_all(begins)).await;
     assert_eq!(failure(write.reply().await), crate::failure::following());
     cluster.wait_for_transactions().await;
     assert_eq!(cluster.read_of(2, &locked).await, None);
     cluster.end().await;
+}
+
+/// A crash or a lost message leaves a participant prepared, and the oracle grants nothing before its recovery starts.
+#[tokio::test]
+async fn a_deposed_group_recovers_its_transactions_without_revisions() {
+    for is_decided in [false, true] {
+        let mut cluster = TestShardCluster::one().await;
+        let (home, locked) = (cluster.key(1, 0), cluster.key(2, 0));
+        let txn = Txn {
+            then: vec![place(&home, "new"), place(&locked, "new")],
+            ..Txn::default()
+        };
+        let ends = |it: &WriteAction| matches!(it, WriteAction::Commit(_) | WriteAction::Abort(_));
+        cluster.reach.gate(move |_, body| !is(body, ends));
+        cluster.oracle.set(OracleMode::Hold);
+        let transaction = cluster.send(1, cluster.over_both(&home, txn));
+        let attempt_id = within("the attempt ID", cluster.oracle_requests.recv()).await;
+        let frontier = attempt_id.unwrap().grant() + 100;
+        let mut decision = within("the commit revision", cluster.oracle_requests.recv()).await;
+        cluster.oracle.set(OracleMode::Refuse);
+        if let Some(decision) = decision.take_if(|_| is_decided) {
+            decision.grant();
+            assert!(done(transaction.reply().await).problem.is_none());
+        }
+
+        let [first, second] = [1, 2].map(|group| begin_in(&cluster, group, frontier));
+        let refusal = async {
+            let coordinator = cluster.nodes[&1].shard.published(1);
+            until("the coordinator's Begin", || coordinator.is_following()).await;
+            drop(decision);
+        };
+        within("Begin in both groups", join3(first, second, refusal)).await;
+        let expected = text("new").filter(|_| is_decided);
+        assert_eq!(cluster.read_of(1, &home).await, expected);
+        assert_eq!(cluster.read_of(2, &locked).await, expected);
+        cluster.end().await;
+    }
 }

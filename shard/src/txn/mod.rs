@@ -148,11 +148,7 @@ impl TxnCoordinator {
         write: Write,
         deadline: Instant,
     ) -> Result<ReplyBody, Failure> {
-        let step = match &write.action {
-            Some(WriteAction::Forget(_)) => Step::Forget,
-            Some(_) | None => Step::Follow,
-        };
-        let (encoded, step) = (write.encode_to_vec().into(), Some(step));
+        let (encoded, step) = (write.encode_to_vec().into(), Some(Step::continuing(&write)));
         self.propose(encoded, WriteKeys::Nothing, step, None, None, deadline)
             .await
     }

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_api::shard::{EarlyGrant, ReadMark};
+use caucus_api::WriteAction;
+use caucus_api::shard::{EarlyGrant, ReadMark, Write};
 use caucus_state::WriteKeys;
 use tokio::time::Instant;
 
@@ -112,4 +113,17 @@ pub(crate) enum Step {
     Forget,
     /// Any other step.
     Follow,
+}
+
+impl Step {
+    /// Classifies a step that continues work which is already in the state, whether it comes from a request or from recovery.
+    pub(crate) fn continuing(write: &Write) -> Step {
+        let end = |attempt, commits| Step::End { attempt, commits };
+        match &write.action {
+            Some(WriteAction::Commit(commit)) => end(commit.attempt, true),
+            Some(WriteAction::Abort(abort)) => end(abort.attempt, false),
+            Some(WriteAction::Forget(_)) => Step::Forget,
+            Some(_) | None => Step::Follow,
+        }
+    }
 }
