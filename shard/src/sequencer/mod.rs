@@ -211,9 +211,7 @@ impl Sequencer {
         if !jobs.iter().any(WriteJob::needs_revision)
             && self.txns.supports(FormatLevel::UnnumberedSteps)
         {
-            jobs.iter_mut().for_each(|job| job.caller.ordered(now));
-            let granted = (NO_REVISION, self.replica.inflight.open(touched(&jobs)));
-            return self.propose(term, jobs, granted, Some(slot)).await;
+            return self.propose_unnumbered(term, jobs, Some(slot)).await;
         }
         let granted = match self.use_early_grant(term, &mut jobs) {
             Some(granted) => Some(granted),
@@ -232,6 +230,14 @@ impl Sequencer {
             jobs = Box::pin(self.let_commits_overtake(term, jobs)).await;
         }
         self.propose(term, jobs, granted, Some(slot)).await;
+    }
+
+    /// Proposes an entry of steps that need no revision.
+    async fn propose_unnumbered(&mut self, term: u64, mut jobs: Vec<WriteJob>, slot: Option<Slot>) {
+        let now = Instant::now();
+        jobs.iter_mut().for_each(|job| job.caller.ordered(now));
+        let granted = (NO_REVISION, self.replica.inflight.open(touched(&jobs)));
+        self.propose(term, jobs, granted, slot).await;
     }
 
     /// Proposes an entry with its granted revisions. `slot` is its in-flight slot.
@@ -349,6 +355,13 @@ impl Sequencer {
             }
             if !leads {
                 return None;
+            }
+            // Reads wait for the locks that these steps release, so the steps must not wait for the oracle to return.
+            if jobs.iter().any(WriteJob::is_cleanup)
+                && self.txns.supports(FormatLevel::UnnumberedSteps)
+            {
+                let steps = jobs.extract_if(.., |job| job.is_cleanup()).collect();
+                self.propose_unnumbered(term, steps, None).await;
             }
             if self.replica.published.is_following() {
                 jobs.drain(..)

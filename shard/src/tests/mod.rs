@@ -10,6 +10,7 @@ mod limits;
 mod lock_queue;
 mod no_op;
 mod oracle;
+mod oracle_outage;
 mod order;
 mod other_groups;
 mod reads;
