@@ -45,18 +45,21 @@ pub struct Identity {
 /// Returns the contents that a file name stands for.
 pub(crate) type FileLoader<'a> = &'a dyn Fn(&Path) -> io::Result<Vec<u8>>;
 
-/// The [`FileLoader`] for real files.
+/// The [`FileLoader`] for real files. The limit leaves room for the revocation lists of a public CA.
 pub(crate) fn from_disk(file: &Path) -> io::Result<Vec<u8>> {
-    fs::read(file)
+    read_at_most(file, 256 << 20, "256 MiB")
 }
 
 /// The [`FileLoader`] for files whose contents go into a request.
 pub(crate) fn from_small_file(file: &Path) -> io::Result<Vec<u8>> {
-    const BYTES_MAX: usize = 64 << 10;
+    read_at_most(file, 64 << 10, "64 KiB")
+}
+
+fn read_at_most(file: &Path, bytes_max: usize, limit: &str) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    let mut start = io::Read::take(fs::File::open(file)?, BYTES_MAX as u64 + 1);
-    match io::Read::read_to_end(&mut start, &mut bytes)? > BYTES_MAX {
-        true => Err(io::Error::other("the file is larger than 64 KiB")),
+    let mut start = io::Read::take(fs::File::open(file)?, bytes_max as u64 + 1);
+    match io::Read::read_to_end(&mut start, &mut bytes)? > bytes_max {
+        true => Err(io::Error::other(format!("the file is larger than {limit}"))),
         false => Ok(bytes),
     }
 }

@@ -339,6 +339,16 @@ fn all_certificates_of_a_concatenated_file_are_read() {
 }
 
 #[test]
+fn an_endless_file_is_refused() {
+    let files = ClientFiles {
+        ca: Some("/dev/zero".into()),
+        ..ClientFiles::default()
+    };
+    let error = files.config().unwrap_err().to_string();
+    assert_eq!(error, "/dev/zero: the file is larger than 256 MiB");
+}
+
+#[test]
 fn a_future_certificate_differs_from_an_expired_one() {
     let ca = TestCa::new();
     let identity = ca.sign("ann", 2100);
