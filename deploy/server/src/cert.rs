@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use caucus_process::fatal::Fatal;
-use caucus_tls::{Identity, names_issuer};
+use caucus_tls::{Identity, is_ca, names_issuer};
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose,
@@ -142,6 +142,13 @@ fn ca_issuer(dir: &Path, now: OffsetDateTime) -> Result<Issuer<'static, KeyPair>
 
 fn existing_issuer(files: &Identity) -> Result<Issuer<'static, KeyPair>, Fatal> {
     let (cert, key) = files.read_ca().map_err(Fatal::setup)?;
+    // Caucus trusts any certificate that it is given as a CA, so the result may still serve its purpose.
+    if !is_ca(&cert) {
+        eprintln!(
+            "warning: {} is not marked as a CA (basicConstraints CA:TRUE); other TLS clients may reject the certificates that it signs",
+            files.cert.display()
+        );
+    }
     let pair = KeyPair::try_from(&key).map_err(|error| failed(&files.key, error))?;
     let issuer = Issuer::from_ca_cert_der(&cert, pair);
     let issuer = issuer.map_err(|error| failed(&files.cert, error))?;

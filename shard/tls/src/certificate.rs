@@ -3,7 +3,7 @@
 use std::io;
 
 use rustls::pki_types::CertificateDer;
-use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
+use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate, X509Version};
 
 /// Returns the common names and DNS names of a certificate.
 pub(crate) fn of(cert: &CertificateDer<'_>) -> io::Result<Vec<String>> {
@@ -47,6 +47,12 @@ pub fn names_issuer(cert: &CertificateDer<'_>, ca: &CertificateDer<'_>) -> bool 
         (Ok((_, cert)), Ok((_, ca))) => cert.issuer().as_raw() == ca.subject().as_raw(),
         _ => false,
     }
+}
+
+/// Whether a certificate may sign others: its basic constraints say so, or it predates them.
+pub fn is_ca(cert: &CertificateDer<'_>) -> bool {
+    X509Certificate::from_der(cert)
+        .is_ok_and(|(_, cert)| cert.is_ca() || cert.version() == X509Version::V1)
 }
 
 /// Describes the validity period of a chain's leaf, if it does not include this Unix second.

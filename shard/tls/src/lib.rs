@@ -22,7 +22,7 @@ mod subject;
 mod tests;
 mod verifier;
 
-pub use certificate::names_issuer;
+pub use certificate::{is_ca, names_issuer};
 pub use client::{ClientFiles, ClientPem, Connector, PemSection, config_without_roots};
 pub use client_port::{ClientAcceptor, Stream};
 pub use explain::{explain, root_cause};

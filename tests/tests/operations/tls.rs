@@ -222,3 +222,16 @@ fn new_certificates(cluster: &DevCluster, files: &Files<'_>) {
         );
     });
 }
+
+#[test]
+fn a_signer_that_is_not_a_ca_gets_a_warning() {
+    let dir = tempfile::tempdir().expect("failed to create a directory");
+    let files = Files(dir.path());
+    let generate = || run(&["cert", "--dir", &files.path("")][..]);
+    generate().succeeds();
+    assert_eq!(generate().stderr, "");
+    for (leaf, ca) in [("node.crt", "ca.crt"), ("node.key", "ca.key")] {
+        std::fs::rename(files.path(leaf), files.path(ca)).expect("failed to rename a file");
+    }
+    generate().assert_stderr(0, &["ca.crt is not marked as a CA"]);
+}
