@@ -67,3 +67,14 @@ def test_an_unambiguous_value_of_another_type_keeps_its_meaning(client: Any) -> 
     with client.services.register("lenient", 17, HOST, "80", tags=iter(["blue"])), client.lock("lenient", wait=False):
         (instance,) = client.services.instances("lenient", healthy=None)
     assert (instance.id, instance.port, instance.tags) == ("17", 80, ["blue"])
+
+
+@pytest.mark.parametrize("value", [{1: 2, "1": 3}, [({"a": {"true": 0, True: 1}},)], {None: 0, "null": 1}, {"0.5": 0, 0.5: 1}])
+def test_keys_that_collide_in_json_are_rejected(client: Client, value: object) -> None:
+    client.put("/colliding", {1: 2, "2": 3})
+    for write in (lambda: client.put("/colliding", value), lambda: client.transact(then=[txn.put("/colliding", value)])):
+        with pytest.raises(ValueError, match="are the same name in JSON"):
+            write()
+    stored = client.get("/colliding")
+    assert stored is not None
+    assert stored.value == {"1": 2, "2": 3}

@@ -16,7 +16,23 @@ _BINARY_TYPES = (bytes, bytearray, memoryview)
 
 
 def dump(value: object) -> bytes:
-    return json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
+    text = json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":"))
+    _check_names(value)
+    return text.encode()
+
+
+def _check_names(value: object) -> None:
+    """Rejects a dict whose keys collide as JSON names, such as `1` and `"1"`. The value must have no cycle."""
+    pending = [value]
+    while pending:
+        item = pending.pop()
+        if isinstance(item, dict):
+            pending.extend(item.values())
+            for key in item:
+                if not isinstance(key, str) and (name := json.dumps(key)) in item:
+                    raise ValueError(f"the keys {key!r} and {name!r} of a dict are the same name in JSON")
+        elif isinstance(item, (list, tuple)):
+            pending.extend(item)
 
 
 def present(**fields: object) -> Fields:
