@@ -107,15 +107,20 @@ async fn apply(args: &Rebalance) -> Result<(), Fatal> {
 }
 
 fn read(file: &Path) -> Result<Value, Fatal> {
-    let text = text::read(file)?;
-    let plan: Option<Value> = serde_json::from_str(&text).ok();
-    let plan = plan.filter(|plan| plan["steps"].is_array());
-    plan.ok_or_else(|| {
-        let file = file.display();
+    parse(&text::read(file)?).map_err(|why| {
+        let file = text::name(file);
         Fatal::setup(format!(
-            "{file}: not a plan from `caucus rebalance plan -o json`"
+            "{file}: not a plan from `caucus rebalance plan -o json`: {why}"
         ))
     })
+}
+
+fn parse(text: &str) -> Result<Value, String> {
+    let plan: Value = serde_json::from_str(text).map_err(|error| error.to_string())?;
+    match plan["steps"].is_array() {
+        true => Ok(plan),
+        false => Err("the list `steps` is missing".to_owned()),
+    }
 }
 
 /// Inverts a plan, keeping only the vnodes that have reached their destination. `vnodes` lists the current owners.
@@ -146,6 +151,17 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn an_invalid_plan_is_refused_with_its_cause() {
+        assert_eq!(parse(r#"{"steps": []}"#), Ok(json!({"steps": []})));
+        let refusal = |text| parse(text).unwrap_err();
+        assert_eq!(
+            refusal("{\"steps\": [],\n}"),
+            "trailing comma at line 2 column 1"
+        );
+        assert_eq!(refusal("[]"), "the list `steps` is missing");
+    }
 
     #[test]
     fn undo_reverses_only_completed_moves() {
