@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/anishathalye/porcupine"
+	"go.etcd.io/etcd/tests/v3/robustness/model"
 	"go.etcd.io/etcd/tests/v3/robustness/report"
 )
 
@@ -57,6 +58,23 @@ func narrow(reports []report.ClientReport, causes []*porcupine.Operation) {
 			}
 		}
 		narrowAfter(op, previous)
+	}
+}
+
+// dropFailedRevocations removes the failed lease revocations that cause no rank. The model would keep a state with and one
+// without each such lease to the end, which multiplies the cost of the search.
+//
+// The removal cannot hide a violation, because a failed request may have had no effect.
+func dropFailedRevocations(reports []report.ClientReport, causes []*porcupine.Operation) {
+	for i, client := range reports {
+		var kept []porcupine.Operation
+		for j := range client.KeyValue {
+			op := &client.KeyValue[j]
+			if requestOf(op).Type != model.LeaseRevoke || responseOf(op).Error == "" || slices.Contains(causes, op) {
+				kept = append(kept, *op)
+			}
+		}
+		reports[i].KeyValue = kept
 	}
 }
 
