@@ -155,10 +155,10 @@ impl LedgerState {
             let missing = write.keys.iter().filter(|key| !stored.contains_key(*key));
             let missing: Vec<&String> = missing.collect();
             lost += u64::from(!missing.is_empty() && write.acknowledged.is_some());
-            if missing
-                .iter()
-                .any(|key| !self.may_lose(index, key, revision))
-            {
+            let may_lose = |key: &String| self.may_lose(index, key, revision);
+            // The group of the smallest key decides. If it has lost the decision, participants without a Commit abort.
+            let is_aborted = found.is_none() && write.keys.iter().min().is_some_and(may_lose);
+            if !is_aborted && !missing.iter().copied().all(may_lose) {
                 wrong.push(format!(
                     "{name} lacks {missing:?}, which no report declared"
                 ));
