@@ -232,7 +232,7 @@ bugs! {
     /// Fencing tokens wrap around after a while.
     TOKEN_RESTARTS = "token-restarts", breaks [10], seen by ["locks", "replay"];
 
-    // ---- Offline recovery (deploy/recover) ----
+    // ---- Offline recovery (deploy/caucus/recover) ----
 
     /// Offline recovery keeps a cross-group transaction although the surviving replica of a participant lacks it.
     HALF_TRANSACTION_RECOVERED = "half-transaction-recovered", breaks [4], seen by ["recovery"];

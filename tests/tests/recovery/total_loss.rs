@@ -8,7 +8,7 @@ use caucus_tests::wait::{LIMIT, wait_until};
 use caucus_tests::{DevCluster, Options, sources};
 use serde_json::{Value, json};
 
-/// The key of the backups in `deploy/backup/testdata`.
+/// The key of the backups in `deploy/caucus/backup/testdata`.
 const BACKUP_KEY: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
 
 const SINGLE_NODE: &str = "cluster.replication = 1";
@@ -223,7 +223,7 @@ fn released_formats_remain_compatible() {
     let cluster = DevCluster::start(Options::nodes(1));
     let key = cluster.dir().join("backup.key");
     std::fs::write(&key, BACKUP_KEY).expect("failed to write the key file");
-    let folder = sources::root().join("deploy/backup/testdata/format-1");
+    let folder = sources::root().join("deploy/caucus/backup/testdata/format-1");
     let restore = format!("restore {} --key-file {}", folder.display(), key.display());
     let lacks = [
         "no users, roles, quotas or routing rules",

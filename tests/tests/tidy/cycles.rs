@@ -10,14 +10,14 @@ use caucus_tests::sources;
 use crate::assert_none;
 
 const CORE_CRATES: &[&str] = &[
-    "placement/accounts/src/",
-    "placement/ring/src/",
+    "shard/foundation/accounts/src/",
+    "shard/foundation/ring/src/",
     "placement/src/",
     "router/src/",
-    "shard/api/src/",
-    "shard/client/src/",
+    "shard/foundation/api/src/",
+    "router/client/src/",
     "shard/engine/src/",
-    "shard/peer/src/",
+    "shard/foundation/peer/src/",
     "shard/raft/src/",
     "shard/src/",
     "shard/state/src/",

@@ -36,7 +36,7 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     // HTTP/2 defines the term.
     ("router/http/src/wire/", "authority"),
     // The common name in generated certificates, which clients may depend on.
-    ("deploy/server/src/cert.rs", "laboratory"),
+    ("deploy/caucus/server/src/cert.rs", "laboratory"),
 ];
 
 /// The directories whose files are checked in full: the console, the reference configuration, alerts and dashboards.

@@ -54,8 +54,11 @@ fn requests(file: &str, before: &str) -> Vec<String> {
 #[test]
 fn every_peer_request_is_documented() {
     let documented = documented();
-    let mut all = requests("shard/api/proto/shard.proto", "shard.");
-    all.extend(requests("shard/api/proto/placement.proto", "placement."));
+    let mut all = requests("shard/foundation/api/proto/shard.proto", "shard.");
+    all.extend(requests(
+        "shard/foundation/api/proto/placement.proto",
+        "placement.",
+    ));
     let services = (0..=u8::MAX).filter_map(caucus_peer::Service::from_number);
     all.extend(services.map(|service| format!("{service:?}")));
     assert!(all.len() > 30, "{all:?}");

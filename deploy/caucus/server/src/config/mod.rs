@@ -35,7 +35,7 @@ pub(crate) use memory::{MemoryPlan, memory_share, number_after};
 pub(crate) use tls::{PeerTls, Tls};
 
 /// The commented reference file.
-pub(crate) const REFERENCE: &str = include_str!("../../../config/caucus.toml");
+pub(crate) const REFERENCE: &str = include_str!("../../../../config/caucus.toml");
 
 /// All settings of a node, in the structure of the configuration file.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

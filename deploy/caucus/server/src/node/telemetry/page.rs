@@ -172,7 +172,7 @@ fn page() -> String {
 
 #[test]
 fn the_page_of_metrics_matches_the_code() {
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/metrics.md");
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs/reference/metrics.md");
     let page = page();
     if std::env::var_os("WRITE_PAGES").is_some() {
         std::fs::write(&file, &page).expect("failed to write the page");
