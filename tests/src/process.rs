@@ -16,7 +16,7 @@ use crate::wait::{LIMIT, wait_for, wait_until};
 pub fn caucus() -> PathBuf {
     match std::env::var_os(caucus_planted::VARIABLE) {
         Some(_) => planted(),
-        None => shipped(),
+        None => regular(),
     }
 }
 
@@ -26,7 +26,7 @@ pub fn planted() -> PathBuf {
 }
 
 /// Returns the binary that cannot select a bug or a fail point.
-pub fn shipped() -> PathBuf {
+pub fn regular() -> PathBuf {
     program("caucus")
 }
 

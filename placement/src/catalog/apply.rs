@@ -97,7 +97,7 @@ impl Catalog {
             level::needs(cluster, FormatLevel::Zxids)?;
         }
         if change.records_restore() {
-            level::needs(cluster, FormatLevel::FourthRelease)?;
+            level::needs(cluster, FormatLevel::HoldsAndFollowing)?;
         }
         let format = match cluster.pending.supports(FormatLevel::Privileges) {
             true => RoleFormat::WithPrivileges,

@@ -23,7 +23,7 @@ impl Catalog {
 
     pub(super) fn follow(&mut self, envelope: FollowEnvelope) -> HandlerResult {
         let cluster = self.cluster.as_ref().ok_or(Refusal::NotInitialized)?;
-        level::needs(cluster, FormatLevel::FourthRelease)?;
+        level::needs(cluster, FormatLevel::HoldsAndFollowing)?;
         let known = self.accounts.following();
         let is_driver = known.is_active && known.driver == envelope.driver;
         match envelope.command {

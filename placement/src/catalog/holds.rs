@@ -15,7 +15,7 @@ impl Catalog {
 }
 
 pub(super) fn apply(cluster: &mut CatalogCluster, command: &HoldCommand) -> HandlerResult {
-    level::needs(cluster, FormatLevel::FourthRelease)?;
+    level::needs(cluster, FormatLevel::HoldsAndFollowing)?;
     let change = match cluster.holds.apply(command).map_err(Refusal::Hold)? {
         true => Change::Hidden,
         false => Change::Nothing,

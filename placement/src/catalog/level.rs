@@ -20,8 +20,9 @@ pub(super) fn raise(cluster: &mut CatalogCluster, to: u32) -> HandlerResult {
     let is_new = cluster.groups.is_empty() && !cluster.pending.supports(FormatLevel::Splits);
     cluster.splits.is_auto |= is_new && to >= FormatLevel::Splits.number();
     // Holds need more disk space, so the operator of an upgraded cluster must opt in too.
-    let is_new = cluster.groups.is_empty() && !cluster.pending.supports(FormatLevel::FourthRelease);
-    cluster.holds.is_enabled |= is_new && to >= FormatLevel::FourthRelease.number();
+    let is_new =
+        cluster.groups.is_empty() && !cluster.pending.supports(FormatLevel::HoldsAndFollowing);
+    cluster.holds.is_enabled |= is_new && to >= FormatLevel::HoldsAndFollowing.number();
     let level = &mut cluster.pending.level;
     let change = Change::of_map(to > *level);
     *level = to.max(*level);

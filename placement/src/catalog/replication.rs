@@ -12,7 +12,7 @@ use super::state::CatalogCluster;
 use super::{CommandOutput, REPLICAS_PER_GROUP_MAX, Refusal, level};
 
 pub(super) fn set(cluster: &mut CatalogCluster, factor: u32) -> HandlerResult {
-    level::needs(cluster, FormatLevel::FourthRelease)?;
+    level::needs(cluster, FormatLevel::HoldsAndFollowing)?;
     if !(1..=REPLICAS_PER_GROUP_MAX).contains(&factor) {
         return Err(Refusal::Factor(factor));
     }

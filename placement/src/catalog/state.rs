@@ -117,7 +117,7 @@ impl CatalogCluster {
             return nodes.min(factor);
         }
         // All replicas of the catalog must agree, including those of earlier releases.
-        let size = match self.pending.supports(FormatLevel::FourthRelease) {
+        let size = match self.pending.supports(FormatLevel::HoldsAndFollowing) {
             true => PLACEMENT_REPLICAS.max(factor),
             false => PLACEMENT_REPLICAS,
         };
@@ -296,7 +296,7 @@ impl Catalog {
                 next_replica: cluster.next_replica,
                 next_group: cluster.next_group,
                 replication: Some(cluster.settings.replication)
-                    .filter(|_| cluster.pending.supports(FormatLevel::FourthRelease)),
+                    .filter(|_| cluster.pending.supports(FormatLevel::HoldsAndFollowing)),
                 rules,
                 ..cluster.pending.clone()
             },

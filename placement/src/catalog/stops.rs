@@ -8,7 +8,7 @@ use super::state::CatalogCluster;
 use super::{CommandOutput, Refusal, level};
 
 pub(super) fn reserve(cluster: &mut CatalogCluster, node: NodeId, seconds: u32) -> HandlerResult {
-    level::needs(cluster, FormatLevel::FourthRelease)?;
+    level::needs(cluster, FormatLevel::HoldsAndFollowing)?;
     let (min, max) = STOP_RESERVATION_SECONDS.into_inner();
     bounds(
         "the seconds of a reservation",

@@ -24,7 +24,7 @@ impl Placement {
         let envelope = FollowEnvelope::decode(request.clone()).ok();
         let envelope = envelope.filter(|envelope| envelope.command.is_some());
         let envelope = envelope.ok_or_else(|| invalid("unknown command of a follower"))?;
-        self.require(FormatLevel::FourthRelease)?;
+        self.require(FormatLevel::HoldsAndFollowing)?;
         let output = self.try_propose(&Command::Follow(envelope)).await??;
         // The oracle records the time of a new frontier when it reads it.
         self.oracle.unconfirmed_last();

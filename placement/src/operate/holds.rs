@@ -19,7 +19,7 @@ impl Placement {
             let decoded = HoldRequest::decode(request.clone()).ok();
             let command = decoded.and_then(|it| it.command);
             let command = command.ok_or_else(|| invalid("unknown change to the holds"))?;
-            self.require(FormatLevel::FourthRelease)?;
+            self.require(FormatLevel::HoldsAndFollowing)?;
             // The leader is confirmed, so a command without an effect needs no log entry.
             let answer = match self.view.holds().apply(&command) {
                 Ok(true) => self.try_propose(&Command::Holds(command)).await?.map(drop),

@@ -102,7 +102,7 @@ impl Placement {
         if let Command::SetReplication(_) | Command::ReserveStop(..) | Command::ReleaseStop(_) =
             command
         {
-            self.require(FormatLevel::FourthRelease)?;
+            self.require(FormatLevel::HoldsAndFollowing)?;
         }
         let result = self.done(Some(command)).await?;
         match operation {
@@ -209,9 +209,9 @@ impl Placement {
             Err(error) => error,
         };
         let code = match error {
-            TransferError::NotLeader | TransferError::Untaken | TransferError::Stopped(_) => {
-                "unavailable"
-            }
+            TransferError::NotLeader
+            | TransferError::TargetNotElected
+            | TransferError::Stopped(_) => "unavailable",
             TransferError::NoVoter => "bad_target",
             TransferError::InProgress => "in_progress",
             TransferError::Behind => "replica_behind",

@@ -40,7 +40,7 @@ pub(crate) struct Passwords {
     waiting: Arc<Semaphore>,
     /// Verified passwords, as an HMAC under the cluster's secret, with their password version. The cache saves a hash
     /// per request for clients that always send a password.
-    right: Mutex<HashMap<[u8; 32], u64>>,
+    verified: Mutex<HashMap<[u8; 32], u64>>,
 }
 
 impl Default for Passwords {
@@ -48,7 +48,7 @@ impl Default for Passwords {
         Passwords {
             turns: Arc::new(Semaphore::new(CONCURRENCY_MAX)),
             waiting: Arc::new(Semaphore::new(WAITING_MAX)),
-            right: Mutex::default(),
+            verified: Mutex::default(),
         }
     }
 }
@@ -77,21 +77,21 @@ impl Passwords {
         let user = accounts.user(name).filter(|user| !user.password.is_empty());
         let since = user.map(|user| user.since);
         let mark = mark(accounts, name, password);
-        if since.is_some() && self.right().get(&mark) == since.as_ref() {
+        if since.is_some() && self.verified().get(&mark) == since.as_ref() {
             return Ok(since);
         }
         let hash = user.map_or(DUMMY_HASH, |user| &user.password).to_owned();
         let password = password.to_owned();
-        let is_right = self.compute(move || verify(&hash, &password));
-        if !is_right.await? {
+        let is_correct = self.compute(move || verify(&hash, &password));
+        if !is_correct.await? {
             return Ok(None);
         }
         if let Some(since) = since {
-            let mut right = self.right();
-            if right.len() >= REMEMBERED_MAX {
-                right.clear();
+            let mut verified = self.verified();
+            if verified.len() >= REMEMBERED_MAX {
+                verified.clear();
             }
-            right.insert(mark, since);
+            verified.insert(mark, since);
         }
         Ok(since)
     }
@@ -127,8 +127,8 @@ impl Passwords {
         done.await.map_err(|_| HashQueueFull)
     }
 
-    fn right(&self) -> std::sync::MutexGuard<'_, HashMap<[u8; 32], u64>> {
-        self.right.lock().expect("the mutex is not poisoned")
+    fn verified(&self) -> std::sync::MutexGuard<'_, HashMap<[u8; 32], u64>> {
+        self.verified.lock().expect("the mutex is not poisoned")
     }
 }
 

@@ -229,7 +229,7 @@ impl EtcdServices {
         }
         self.learn_term(call_deadlines.next()).await?;
         let mut txn = tree::txn(&request);
-        if self.frontend.supports(FormatLevel::FourthRelease) {
+        if self.frontend.supports(FormatLevel::HoldsAndFollowing) {
             tree::order_events(&mut txn, &mut 0);
         }
         let transacted = self

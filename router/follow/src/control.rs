@@ -28,7 +28,7 @@ impl Follower {
     /// has followed a store or was deposed replaces its data with a new copy.
     pub async fn start(&self, options: SourceOptions, discards: bool) -> Result<(), FollowError> {
         let map = self.current_map().await?;
-        if !map.pending().supports(FormatLevel::FourthRelease) {
+        if !map.pending().supports(FormatLevel::HoldsAndFollowing) {
             return refused("follower mode needs format level 12: run `caucus cluster upgrade`");
         }
         let frontier = self.frontier().await?;

@@ -118,7 +118,7 @@ async fn release(call: HttpCall<'_>, name: &str) -> Result<Value, Problem> {
 
 async fn change(call: HttpCall<'_>, command: HoldCommand) -> Result<HistoryHolds, Problem> {
     let (frontend, deadline) = (call.frontend, call.deadline);
-    if !frontend.supports(FormatLevel::FourthRelease) {
+    if !frontend.supports(FormatLevel::HoldsAndFollowing) {
         // A denial takes precedence. `change_holds` checks the privilege on the other path.
         require(frontend, ClusterPrivilege::Admin, deadline).await?;
         let why = "history holds require format level 12; see `caucus cluster upgrade`";

@@ -143,7 +143,7 @@ fn standby_id(call: &HttpCall<'_>) -> Result<u64, Problem> {
 async fn admit(frontend: &Frontend, deadline: Instant) -> Result<&Follower, Problem> {
     require(frontend, ClusterPrivilege::Admin, deadline).await?;
     let map = frontend.map().ok_or_else(no_map)?;
-    if !map.pending().supports(FormatLevel::FourthRelease) {
+    if !map.pending().supports(FormatLevel::HoldsAndFollowing) {
         let why =
             "a standby requires format level 12 in its source: run `caucus cluster upgrade` there";
         return Err(Problem::new(Code::MixedVersions, why));

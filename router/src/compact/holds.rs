@@ -13,7 +13,7 @@ impl Router {
     /// Whether the cluster's format level has holds, according to this router's map.
     pub fn supports_holds(&self) -> bool {
         let map = self.map();
-        map.is_some_and(|map| map.pending().supports(FormatLevel::FourthRelease))
+        map.is_some_and(|map| map.pending().supports(FormatLevel::HoldsAndFollowing))
     }
 
     /// Returns the current holds. They are disabled below format level 12.

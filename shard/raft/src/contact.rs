@@ -6,7 +6,7 @@ use std::time::Duration;
 use openraft::async_runtime::WatchReceiver;
 
 use crate::Group;
-use crate::members::NEARLY_ENTRIES;
+use crate::members::CAUGHT_UP_LAG_ENTRIES_MAX;
 
 /// A replica's contact with the rest of its group.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -60,7 +60,9 @@ impl Group {
             if !responds && !is_new {
                 contact.silent.push(id);
             }
-            if !responds || matched.is_none_or(|matched| matched.index + NEARLY_ENTRIES < last) {
+            if !responds
+                || matched.is_none_or(|matched| matched.index + CAUGHT_UP_LAG_ENTRIES_MAX < last)
+            {
                 contact.out_of_sync.push(id);
             }
         }

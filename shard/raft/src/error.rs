@@ -51,7 +51,7 @@ pub enum TransferError {
     Behind,
     /// The group has no leader yet, and recovers through an election.
     #[error("the target replica did not become the leader in time")]
-    Untaken,
+    TargetNotElected,
     /// This replica has stopped.
     #[error("the replica has stopped: {0}")]
     Stopped(String),

@@ -22,7 +22,7 @@ use crate::types::{LogId, Member, TypeConfig, committed};
 use crate::{ConfirmError, Group, ProposeError};
 
 /// The lag up to which a voter counts as caught up, because that many entries may be in flight.
-pub(crate) const NEARLY_ENTRIES: u64 = 1000;
+pub(crate) const CAUGHT_UP_LAG_ENTRIES_MAX: u64 = 1000;
 /// The time without a response after which a replica may be down.
 const RESPONSIVE_WITHIN: Duration = Duration::from_secs(2);
 
@@ -89,7 +89,7 @@ impl Group {
             .and_then(|all| *all.get(&replica)?);
         let last = metrics.last_log_index.unwrap_or(0);
         self.is_responsive(&metrics, replica)
-            && matched.is_some_and(|matched| matched.index + NEARLY_ENTRIES >= last)
+            && matched.is_some_and(|matched| matched.index + CAUGHT_UP_LAG_ENTRIES_MAX >= last)
     }
 
     /// Returns the lag in entries of the slowest recently responsive follower, or 0 if this replica is not the leader.

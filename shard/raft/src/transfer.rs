@@ -20,7 +20,7 @@ use futures::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::members::NEARLY_ENTRIES;
+use crate::members::CAUGHT_UP_LAG_ENTRIES_MAX;
 use crate::{Group, Leadership, TransferError, metrics};
 
 /// The usual time limit for the election that completes a transfer.
@@ -73,7 +73,9 @@ impl Group {
         transfer_targets.sort_by_key(|transfer_target| {
             (
                 !transfer_target.is_responsive,
-                transfer_target.behind.saturating_sub(NEARLY_ENTRIES),
+                transfer_target
+                    .behind
+                    .saturating_sub(CAUGHT_UP_LAG_ENTRIES_MAX),
                 transfer_target.space,
             )
         });
@@ -84,7 +86,7 @@ impl Group {
     ///
     /// # Errors
     ///
-    /// After any error except [`TransferError::Untaken`], this replica remains the leader. `limit` covers only the
+    /// After any error except [`TransferError::TargetNotElected`], this replica remains the leader. `limit` covers only the
     /// vote; before it, the group pauses for at most 50 ms.
     pub fn transfer_lead(
         &self,
@@ -125,7 +127,7 @@ impl Group {
         match timeout(limit, another).await {
             Ok(Ok(now)) => Ok(*now),
             Ok(Err(_)) => Err(TransferError::Stopped("shut down".to_owned())),
-            Err(_) => Err(TransferError::Untaken),
+            Err(_) => Err(TransferError::TargetNotElected),
         }
     }
 

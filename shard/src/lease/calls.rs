@@ -35,7 +35,7 @@ impl Lessor {
         if let Err(failure) = self.check(&call, rules_version) {
             return caller.fail(failure);
         }
-        let Ok(place) = self.calls.clone().try_acquire_owned() else {
+        let Ok(permit) = self.calls.clone().try_acquire_owned() else {
             return caller.fail(Failure::Busy("lease requests".to_owned()));
         };
         let this = self.clone();

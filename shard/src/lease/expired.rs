@@ -59,7 +59,7 @@ impl Lessor {
 
     /// Ends queued leases in batches until the queue is empty.
     async fn end_gathered(self: &Arc<Self>, term: u64) {
-        let Ok(_place) = self.together.acquire().await else {
+        let Ok(_permit) = self.batch_permits.acquire().await else {
             return;
         };
         loop {
@@ -99,7 +99,7 @@ impl Lessor {
         while self.with(term, |_| ()).is_some() {
             // Hold the permit for one attempt only, so that leases with keys in an unavailable group do not block
             // others.
-            let Ok(place) = self.alone.acquire().await else {
+            let Ok(permit) = self.single_permits.acquire().await else {
                 return;
             };
             let deadline = Instant::now() + BATCH_TIMEOUT;
@@ -115,7 +115,7 @@ impl Lessor {
                     );
                 }
             }
-            drop(place);
+            drop(permit);
             sleep(again).await;
             again = (2 * again).min(STEP_WAIT);
         }

@@ -42,7 +42,7 @@ use crate::txn::TxnCoordinator;
 /// The maximum number of concurrent expiry batches per group. The limit lets other writes through.
 const ENDINGS_MAX: usize = 1;
 /// The maximum number of leases per group that are revoked individually at a time.
-const ALONE_MAX: usize = 64;
+const SINGLE_ENDINGS_MAX: usize = 64;
 /// The maximum number of concurrent checkpoints per group.
 const CHECKPOINTS_MAX: usize = 256;
 /// The maximum number of concurrent requests from routers.
@@ -65,8 +65,8 @@ pub(crate) struct Lessor {
     /// Changes whenever an in-flight operation on a lease finishes.
     settled: watch::Sender<u64>,
     expired: Mutex<expired::ExpiredLeases>,
-    together: Semaphore,
-    alone: Semaphore,
+    batch_permits: Semaphore,
+    single_permits: Semaphore,
     checkpoints: Semaphore,
     calls: Arc<Semaphore>,
 }
@@ -81,8 +81,8 @@ impl Lessor {
             expiry: Mutex::default(),
             settled: watch::channel(0).0,
             expired: Mutex::default(),
-            together: Semaphore::new(ENDINGS_MAX),
-            alone: Semaphore::new(ALONE_MAX),
+            batch_permits: Semaphore::new(ENDINGS_MAX),
+            single_permits: Semaphore::new(SINGLE_ENDINGS_MAX),
             checkpoints: Semaphore::new(CHECKPOINTS_MAX),
             calls: Arc::new(Semaphore::new(CALLS_MAX)),
         })
@@ -179,7 +179,7 @@ impl Lessor {
 
     /// Records the remaining TTL of a lease.
     async fn checkpoint(&self, term: u64, id: u64, grant: u64, rest: Duration) {
-        let Ok(_place) = self.checkpoints.acquire().await else {
+        let Ok(_permit) = self.checkpoints.acquire().await else {
             return;
         };
         let rest_ms = (rest.as_millis() as u64).max(1);

@@ -36,7 +36,7 @@ pub(crate) async fn transfer(
         Err(TransferError::NoVoter) => (Refusal::NoVoter, own),
         Err(TransferError::InProgress) => (Refusal::InProgress, own),
         Err(TransferError::Behind) => (Refusal::Behind, own),
-        Err(TransferError::Untaken) => (Refusal::Untaken, None),
+        Err(TransferError::TargetNotElected) => (Refusal::TargetNotElected, None),
     };
     Ok(transfer_reply(refusal, leader))
 }

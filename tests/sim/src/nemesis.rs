@@ -461,7 +461,7 @@ fn start_transfer(
 async fn transfer(group: &caucus_raft::Group, to: u64, nodes: &[Arc<Host>]) {
     let last = group.progress().last;
     let handed = group.transfer_lead(to, VOTES_WITHIN).await;
-    if !matches!(handed, Ok(_) | Err(TransferError::Untaken)) {
+    if !matches!(handed, Ok(_) | Err(TransferError::TargetNotElected)) {
         return;
     }
     let heir = nodes.iter().find_map(|node| node.group(group.id(), to));

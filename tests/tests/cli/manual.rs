@@ -74,7 +74,7 @@ fn tutorial_commands_print_the_documented_output() {
 
     let cluster = DevCluster::start(Options::nodes(3));
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let binary = process::shipped();
+    let binary = process::regular();
     let binaries = binary.parent().expect("the binary is in a directory");
     let inherited = std::env::var("PATH").expect("PATH is set");
     let path = format!("{}:{inherited}", binaries.display());

@@ -19,7 +19,7 @@ fn contains(bytes: &[u8], text: &str) -> bool {
 /// Only a name selects a bug or a fail point.
 #[test]
 fn release_binary_has_no_planted_bug() {
-    let binary = std::fs::read(process::shipped()).expect("failed to read the release binary");
+    let binary = std::fs::read(process::regular()).expect("failed to read the release binary");
     assert!(
         contains(&binary, IN_ANY_BINARY),
         "the control string was not found in the binary"
@@ -35,7 +35,7 @@ fn only_the_planted_binary_reads_the_variables() {
         let mut command = process::command_of(&binary, &[], &["--version"]);
         process::finish(command.env(caucus_planted::VARIABLE, "no-such-bug"))
     };
-    run(process::shipped()).succeeds();
+    run(process::regular()).succeeds();
     run(process::planted()).fails(2, &["there is no bug `no-such-bug`"]);
 }
 

@@ -16,7 +16,7 @@ pub(crate) async fn follow(
     loop {
         let map = maps.borrow_and_update().clone();
         if let Some(map) =
-            map.filter(|map| map.pending().level >= FormatLevel::FourthRelease.number())
+            map.filter(|map| map.pending().level >= FormatLevel::HoldsAndFollowing.number())
         {
             peers.set_topology(topology(node, &map));
         }

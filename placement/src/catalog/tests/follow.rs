@@ -12,7 +12,7 @@ use prost::Message;
 use super::{grouped, vnodes};
 use crate::catalog::{Catalog, Command, Refusal, SetRules, SplitCommand};
 
-const LEVEL: u32 = FormatLevel::FourthRelease.number();
+const LEVEL: u32 = FormatLevel::HoldsAndFollowing.number();
 
 fn run(catalog: &mut Catalog, command: Command) -> Result<(), Refusal> {
     let before = catalog.clone();

@@ -6,7 +6,7 @@ use caucus_ring::FormatLevel;
 use super::{apply, grouped, registered};
 use crate::catalog::{Command, Refusal};
 
-const LEVEL: u32 = FormatLevel::FourthRelease.number();
+const LEVEL: u32 = FormatLevel::HoldsAndFollowing.number();
 
 #[test]
 fn a_new_cluster_has_holds_until_they_are_disabled() {

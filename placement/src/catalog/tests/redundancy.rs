@@ -5,7 +5,7 @@ use caucus_ring::{FormatLevel, GroupId, NodeId};
 use super::{apply, grouped, register};
 use crate::catalog::{Catalog, Command, CommandOutput, Refusal, RegisterNode};
 
-const LEVEL: u32 = FormatLevel::FourthRelease.number();
+const LEVEL: u32 = FormatLevel::HoldsAndFollowing.number();
 
 fn start(node: u8) -> Command {
     Command::RegisterNode(RegisterNode {

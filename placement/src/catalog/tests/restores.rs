@@ -16,7 +16,7 @@ fn level_12_adds_the_record_of_restores_to_stored_accounts() {
             replaces_history: true,
         }))
     };
-    let needed = FormatLevel::FourthRelease.number();
+    let needed = FormatLevel::HoldsAndFollowing.number();
     let (mut catalog, level) = (registered(), needed - 1);
     assert!(catalog.apply(Command::RaiseLevel(level)).answer.is_ok());
     let offset = change(AccountsChange::RaiseSequenceOffset(7));

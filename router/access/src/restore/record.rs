@@ -67,7 +67,7 @@ impl Frontend {
     async fn allow_restore_record(&self, deadline: Instant) -> Result<(), AccountChangeError> {
         self.require(ClusterPrivilege::Admin, deadline).await?;
         // A placement replica of an older release could not decode the log entry.
-        if self.supports(FormatLevel::FourthRelease) {
+        if self.supports(FormatLevel::HoldsAndFollowing) {
             return Ok(());
         }
         let why = "the record of restores requires format level 12; see `caucus cluster upgrade`";

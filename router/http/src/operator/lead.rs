@@ -79,7 +79,7 @@ fn described(group: u32, to: u32, reported: LeadTransfer) -> Result<Answer, Prob
             Code::ReplicaBehind,
             format!("the target replica of group {group} is lagging; retry when it has caught up"),
         ),
-        Refusal::Untaken => (
+        Refusal::TargetNotElected => (
             Code::Unavailable,
             format!("group {group} has no leader yet: an election is in progress"),
         ),

@@ -34,12 +34,12 @@ pub enum FormatLevel {
     UnnumberedSteps = 11,
     /// The formats of release 0.4.0. The cluster records restores and imports, has history holds, and can follow
     /// another store.
-    FourthRelease = 12,
+    HoldsAndFollowing = 12,
 }
 
 impl FormatLevel {
     /// The highest level that this release supports.
-    pub const LATEST: FormatLevel = FormatLevel::FourthRelease;
+    pub const LATEST: FormatLevel = FormatLevel::HoldsAndFollowing;
 
     /// The number that represents the level on disk and on the wire.
     pub const fn number(self) -> u32 {

@@ -9,7 +9,7 @@ mod supervisor;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use caucus_tests::process::{finish, run, shipped};
+use caucus_tests::process::{finish, regular, run};
 use caucus_tests::{report_skip, sources};
 
 fn deployed(path: &str) -> PathBuf {
@@ -62,7 +62,7 @@ fn shell_completion_and_man_pages_are_generated() {
     let complete = "source <(\"$0\" completions bash); COMP_WORDS=(caucus kv hi) COMP_CWORD=2; \
                     _caucus caucus hi kv; echo \"${COMPREPLY[@]}\"";
     let mut bash = Command::new("bash");
-    let completed = finish(bash.args(["-c", complete]).arg(shipped())).succeeds();
+    let completed = finish(bash.args(["-c", complete]).arg(regular())).succeeds();
     assert_eq!(completed.trim(), "history");
     let dir = tempfile::tempdir().expect("failed to create a temporary directory");
     run(&["man", plain(dir.path())]).succeeds();

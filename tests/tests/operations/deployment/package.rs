@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use caucus_tests::http::Client;
-use caucus_tests::process::{ChildProcess, command_of, finish, run, shipped};
+use caucus_tests::process::{ChildProcess, command_of, finish, regular, run};
 use caucus_tests::wait::{LIMIT, wait_until};
 use caucus_tests::{kv, ports};
 use rustix::process::Signal;
@@ -48,7 +48,7 @@ impl ScratchRoot {
         let dir = self.dir.path();
         let slim = dir.join("caucus");
         let mut strip = Command::new("strip");
-        finish(strip.arg("-o").args([&slim, &shipped()])).succeeds();
+        finish(strip.arg("-o").args([&slim, &regular()])).succeeds();
         let mut assemble = Command::new(deployed("local/lib/assemble.sh"));
         // The release compression would take most of a minute.
         assemble.env("DPKG_DEB_COMPRESSOR_TYPE", "none");

@@ -4,7 +4,7 @@ use std::os::unix::net::UnixDatagram;
 use std::process::Command;
 
 use caucus_tests::ports;
-use caucus_tests::process::{ChildProcess, command, finish, shipped};
+use caucus_tests::process::{ChildProcess, command, finish, regular};
 use caucus_tests::wait::LIMIT;
 use rustix::process::Signal;
 use tempfile::TempDir;
@@ -98,7 +98,7 @@ fn unit_file_passes_systemd_verification() {
     let dir = tempfile::tempdir().expect("failed to create a temporary directory");
     let unit = text(&deployed("systemd/caucus.service"));
     // The verification requires the binary to exist.
-    let unit = unit.replace("=/usr/bin/caucus ", &format!("={} ", shipped().display()));
+    let unit = unit.replace("=/usr/bin/caucus ", &format!("={} ", regular().display()));
     let file = dir.path().join("caucus.service");
     std::fs::write(&file, unit).expect("failed to write the unit file");
     let mut verify = Command::new("systemd-analyze");

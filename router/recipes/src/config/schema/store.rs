@@ -185,7 +185,7 @@ pub async fn set(
     loop {
         // The read comes first, so that a user without permission cannot occupy the validator.
         let old = expected_revision(frontend, &key, expect, deadline).await?;
-        let admission = match frontend.supports(FormatLevel::FourthRelease) {
+        let admission = match frontend.supports(FormatLevel::HoldsAndFollowing) {
             true => Admission::New,
             false => Admission::Portable,
         };
