@@ -93,8 +93,8 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ),
     ("caucus-process", "backup sdk"),
     // The server and the client commands do not depend on each other. Only `doctor` needs both.
-    ("caucus-cli", "api backup process schema sdk"),
-    ("caucus-doctor", "cli server"),
+    ("caucus-cli", "api backup metrics process schema sdk"),
+    ("caucus-doctor", "cli metrics server"),
     ("caucus-bench", "cli etcd sdk tls zookeeper"),
     (
         "caucus-import",
@@ -115,7 +115,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("caucus", "bench cli doctor import planted recover server"),
     (
         "caucus-tests",
-        "api client engine etcd history peer placement power planted raft ring router sdk shard tls zookeeper",
+        "api client engine etcd history metrics peer placement power planted raft ring router sdk shard tls zookeeper",
     ),
 ];
 
