@@ -147,7 +147,11 @@ async fn undecodable_replies_close_the_link() {
 #[tokio::test]
 async fn request_to_an_unreachable_node_is_unsent() {
     let server = Server::start().await;
-    let links = links(LinksOptions::default());
+    let links = links(LinksOptions {
+        // The backoff must outlast any scheduling delay between the two requests.
+        retry_after: Duration::from_secs(3600),
+        ..LinksOptions::default()
+    });
     let node = node(&links, &server);
     server.stop().await;
     let error = node.submit(get("a")).unwrap().await.unwrap_err();

@@ -64,7 +64,8 @@ async fn write_that_expires_in_the_queue_is_not_applied() {
     cluster.end().await;
 }
 
-#[tokio::test]
+// On a real clock, the write could expire before its first oracle request.
+#[tokio::test(start_paused = true)]
 async fn without_revisions_writes_fail_definitely_and_reads_continue() {
     let cluster = TestShardCluster::start(1, short_oracle_timeout()).await;
     let key = cluster.key(1, 0);
@@ -115,7 +116,8 @@ async fn each_write_in_a_batch_has_its_own_deadline() {
     cluster.end().await;
 }
 
-#[tokio::test]
+// On a real clock, the write could expire before it is proposed.
+#[tokio::test(start_paused = true)]
 async fn proposed_write_that_times_out_has_an_unknown_outcome() {
     // The second entry does not wait for the first.
     let options = Options {
@@ -185,7 +187,8 @@ async fn late_grant_is_discarded() {
 }
 
 /// After a timeout the next oracle request gets more time, so a distant oracle still works.
-#[tokio::test]
+// On a real clock, the timeout and the sleep could end together, and the first grant would win.
+#[tokio::test(start_paused = true)]
 async fn timeout_grows_for_a_slow_oracle() {
     let mut cluster = TestShardCluster::start(1, short_oracle_timeout()).await;
     let key = cluster.key(1, 0);

@@ -290,7 +290,8 @@ async fn happens_at_one_revision(level: u32) {
     cluster.end().await;
 }
 
-#[tokio::test]
+// On a real clock, the recovery of the participant could commit before the assertions.
+#[tokio::test(start_paused = true)]
 async fn requests_wait_for_the_end_of_a_prepared_transaction() {
     let cluster = TestShardCluster::one().await;
     let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));

@@ -232,7 +232,8 @@ async fn idle_group_advances_its_resolved_revision() {
     cluster.end().await;
 }
 
-#[tokio::test]
+// On a real clock, the recovery of the participant could commit before the assertions.
+#[tokio::test(start_paused = true)]
 async fn prepared_transaction_holds_back_later_changes() {
     let cluster = TestShardCluster::one().await;
     let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));

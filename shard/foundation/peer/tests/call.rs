@@ -43,7 +43,8 @@ fn peers(connect: Duration) -> (Arc<Peers>, mpsc::UnboundedReceiver<DuplexStream
     )
 }
 
-#[tokio::test]
+// On a real clock, a scheduling delay would count toward the measured time.
+#[tokio::test(start_paused = true)]
 async fn connecting_and_waiting_share_one_timeout() {
     let limit = Duration::from_millis(1600);
     let (peers, mut ends) = peers(limit * 3 / 4);
