@@ -89,6 +89,7 @@ async fn writes_across_a_leader_change_are_applied_once() {
     let mut sent = Vec::new();
     let next = before % 3 + 1;
     let (group, to) = (cluster.group(1, before), cluster.group(1, next).replica());
+    let term = group.leadership().term;
     for (n, (_, put)) in all.iter().enumerate() {
         sent.push(cluster.send(before, put.clone()));
         if n == 30 {
@@ -109,8 +110,10 @@ async fn writes_across_a_leader_change_are_applied_once() {
             }
         }
     }
+    // The replies may precede the election, during which a second transfer would be lost.
+    until("the next term", || group.leadership().term > term).await;
     // The transfer may have failed while the candidate lagged.
-    if cluster.leader(1).await == before {
+    if confirmed_leader(&cluster).await == before {
         elect(&cluster, next).await;
     }
     let leader = confirmed_leader(&cluster).await;
@@ -237,6 +240,16 @@ async fn group_recovers_its_state_after_a_crash() {
     cluster.end().await;
 }
 
+/// Waits until both followers have acknowledged the whole log of group 1. A transfer waits only briefly for that.
+async fn wait_for_followers(cluster: &TestShardCluster) {
+    let leader = cluster.group(1, confirmed_leader(cluster).await);
+    until("the acknowledgements of both followers", || {
+        let targets = leader.transfer_targets();
+        targets.len() == 2 && targets.iter().all(|target| target.behind == 0)
+    })
+    .await;
+}
+
 async fn transfer(cluster: &TestShardCluster, from: u32, to: u32) -> (Refusal, u32) {
     let request = cluster.request(RequestBody::TransferLead(TransferLead { to }));
     match cluster.send(from, request).reply().await.body {
@@ -260,15 +273,13 @@ async fn operator_transfers_leadership_to_another_node() {
         transfer(&cluster, leader, leader).await,
         (Refusal::None, leader)
     );
-    until("the target has caught up", || {
-        cluster.group(1, next).progress().last == cluster.group(1, leader).progress().last
-    })
-    .await;
+    wait_for_followers(&cluster).await;
     assert_eq!(
         transfer(&cluster, leader, next).await,
         (Refusal::None, next)
     );
     assert_eq!(cluster.leader(1).await, next);
+    wait_for_followers(&cluster).await;
     // Transfer to the best candidate, which is never the current leader.
     let (refusal, last) = transfer(&cluster, next, 0).await;
     assert!(
