@@ -1,5 +1,5 @@
 //! Transactions: `POST /v1/txn`. The `then` operations are executed if all compares succeed, and the `else` operations
-//! otherwise. They are applied atomically at one revision.
+//! otherwise. They are applied atomically at one revision, except for a lone prefix deletion that exceeds the limits.
 
 use bytes::Bytes;
 use caucus_api::limits::TXN_OPERATIONS_MAX;

@@ -30,7 +30,7 @@ pub struct Client {
     names: Arc<IdempotencyKeyGenerator>,
 }
 
-/// Generates idempotency keys, so that a retried request is executed only once.
+/// Generates idempotency keys, so that one cluster executes a retried request only once.
 #[derive(Debug)]
 struct IdempotencyKeyGenerator {
     /// The random id of this client.
@@ -154,7 +154,7 @@ impl Client {
         Watch::new(self.clone(), prefix, from)
     }
 
-    /// Sends a request with a new idempotency key, so that it is executed once even if it is retried.
+    /// Sends a request with a new idempotency key, so that one cluster executes it once even if it is retried.
     pub async fn once(&self, request: Ask) -> Result<Value, Error> {
         self.endpoints.send_for_json(&self.named(request)).await
     }

@@ -121,7 +121,8 @@ def details(measured: Measurement) -> str:
 
 def table(results: Results) -> list[list[str]]:
     """Returns one row per system, with the size that held and the size that failed."""
-    lines = [["system", "nodes that held", "Caucus to it", "highest p99 of writes", "nodes that failed", "reason"]]
+    lines = [["system", "most Kubernetes nodes that passed", "ratio of Caucus to this system", "highest p99 of writes",
+              "fewest Kubernetes nodes that failed", "reason"]]
     ours = results.get("kubernetes/caucus", {}).get("nodes_held")
     for label in FIRST_NODES:
         if not (found := results.get(f"kubernetes/{label}")):

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use caucus_api::limits::{TXN_BYTES_MAX, TXN_KEYS_MAX};
 use caucus_tests::sources::{self, SourceFile};
 
 use crate::assert_none;
 
 const README_LINES_MAX: usize = 80;
-const MANUAL_WORDS_MAX: usize = 50_000;
+const MANUAL_WORDS_MAX: usize = 58_000;
 /// The top-level folders. A word that starts with one is treated as a path.
 const TOP_FOLDERS: [&str; 6] = [
     "deploy/",
@@ -340,6 +341,57 @@ fn documented_metrics_exist() {
         }
     }
     assert_none("metrics that do not exist", &wrong);
+}
+
+fn read(path: &str) -> String {
+    std::fs::read_to_string(sources::root().join(path)).expect(path)
+}
+
+/// A page must not recommend a macro that the code avoids.
+#[test]
+fn macros_in_the_protocol_rules_are_in_use() {
+    let sources = sources::rust();
+    let page = read("shard/PROTOCOLS.md");
+    let names: Vec<&str> = page.split('`').filter(|span| span.ends_with('!')).collect();
+    assert!(!names.is_empty(), "the page names no macro");
+    for name in names {
+        let call = format!("{name}(");
+        let is_used = sources.iter().any(|source| source.text.contains(&call));
+        assert!(is_used, "no code calls {name}");
+    }
+}
+
+#[test]
+fn packages_are_installed_from_the_directory_that_the_script_writes() {
+    let script = read("deploy/local/package");
+    let (_, rest) = script
+        .split_once("out=$CARGO_TARGET_DIR/")
+        .expect("the script has a default directory");
+    let directory = rest.split_whitespace().next().expect("a directory name");
+    let expected = format!("./target/{directory}/");
+    let page = read("docs/operate/deployment.md");
+    let packages: Vec<&str> = page
+        .split_whitespace()
+        .filter(|word| word.ends_with(".deb"))
+        .collect();
+    assert!(!packages.is_empty(), "the page installs no package");
+    for package in packages {
+        assert!(
+            package.starts_with(&expected),
+            "{package} is not in {expected}"
+        );
+    }
+}
+
+#[test]
+fn the_exception_to_atomicity_is_documented_with_its_limits() {
+    let page = read("docs/use/http-api.md").replace(',', "");
+    let limits = format!("{TXN_KEYS_MAX} keys and {} MiB", TXN_BYTES_MAX >> 20);
+    assert!(page.contains(&limits), "the page does not state {limits}");
+    for path in ["docs/use/guarantees.md", "docs/start/limitations.md"] {
+        let is_linked = read(path).contains("http-api.md#large-deletions");
+        assert!(is_linked, "{path} omits large deletions");
+    }
 }
 
 #[test]

@@ -43,7 +43,7 @@ pub struct Args {
     #[arg(long)]
     check: bool,
 
-    /// An idempotency key. The transaction is executed once, however often it is sent with this key.
+    /// An idempotency key. One cluster executes the transaction once, however often it is sent with this key.
     #[arg(long, value_name = "NAME")]
     idempotency_key: Option<String>,
 

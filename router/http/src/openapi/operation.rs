@@ -247,7 +247,7 @@ impl Operation {
 
     /// Adds the `Idempotency-Key` header.
     pub(crate) fn named(self) -> Operation {
-        let description = "a unique key for this request, so that retries are executed only once";
+        let description = "a unique key for this request, so that one cluster executes it once";
         self.header("Idempotency-Key", description)
             .fails(&[Code::IdempotencyKeyReused])
     }
