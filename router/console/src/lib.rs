@@ -1,4 +1,4 @@
-//! The web console: static files embedded in the binary. The console uses only the public API, so this module only
+//! The web console: static files embedded in the binary. The console uses only the public API, so this crate only
 //! serves the files.
 //!
 //! | route | |
