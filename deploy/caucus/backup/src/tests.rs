@@ -9,8 +9,8 @@ mod selection;
 mod throughput;
 mod times;
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::{Bytes, BytesMut};
@@ -164,11 +164,14 @@ impl RestoreTarget for Restoring {
     }
 }
 
-static NOW_MS: AtomicU64 = AtomicU64::new(1_000_000);
+thread_local! {
+    /// Each test has its own clock, because calls from other tests would expire its claims.
+    static NOW_MS: Cell<u64> = const { Cell::new(1_000_000) };
+}
 
 /// A fake clock that advances by one second on each call.
 fn now_ms() -> u64 {
-    NOW_MS.fetch_add(1000, Ordering::Relaxed)
+    NOW_MS.replace(NOW_MS.get() + 1000)
 }
 
 fn backup_options(full: bool, key: Option<&Arc<Key>>) -> BackupOptions {
