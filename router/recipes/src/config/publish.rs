@@ -18,7 +18,7 @@ use super::schema::Schemas;
 use super::stored::{Meta, Request, VersionPolicy};
 use super::turns::PathLocks;
 use super::{Error, read};
-use crate::stored::encode;
+use crate::stored::{encode, malformed};
 
 /// The maximum number of old versions that one publication removes per path, and of expired idempotency records per
 /// namespace. It exceeds the one version added, so a lowered limit is eventually reached.
@@ -347,6 +347,10 @@ fn check(
         let path = path.to_string();
         return Err(Error::OtherVersion { path, found });
     }
+    // The highest version has no successor.
+    if before.version() == u64::MAX {
+        return Err(Error::Store(malformed("the metadata of a version")));
+    }
     let removes = match (edit, &before.back) {
         (Edit::Set(..), _) => false,
         (Edit::Delete, _) => true,
@@ -422,14 +426,16 @@ fn trim(
         let too_old = policy
             .age_seconds_max
             .is_some_and(|age| time_ms.saturating_sub(replaced) > age.saturating_mul(1000));
-        let too_many = old.version + policy.versions_max <= version;
+        let too_many = version
+            .checked_sub(old.version)
+            .is_some_and(|newer| newer >= policy.versions_max);
         if !too_many && !too_old {
             break;
         }
         steps = steps
             .remove(&path.version("h/", old.version))
             .remove(&path.version("m/", old.version));
-        oldest = old.version + 1;
+        oldest = old.version.saturating_add(1);
     }
     (steps, oldest)
 }

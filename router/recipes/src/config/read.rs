@@ -127,8 +127,8 @@ pub async fn history(
     let newest = newest.ok_or_else(|| Error::NotFound(path.to_string()))?;
     // Retained versions are contiguous, so the start of the page can be computed.
     let end = match before {
-        0 => newest.version + 1,
-        before => before.min(newest.version + 1),
+        0 => newest.version.saturating_add(1),
+        before => before.min(newest.version.saturating_add(1)),
     };
     let start = newest.oldest.max(end.saturating_sub(limit as u64)).min(end);
     let steps = TxnBuilder::new().range(RangeRead {

@@ -56,7 +56,8 @@ impl Batch {
     /// Returns the messages at or after `offset`, in a batch that starts at `first`.
     pub(super) fn from(self, first: u64, offset: u64) -> impl Iterator<Item = StoredMessage> {
         let time_ms = self.time_ms;
-        let numbered = (first..).zip(self.messages);
+        // A restored key can name any offset, and readers need the offset after each message.
+        let numbered = (first..u64::MAX).zip(self.messages);
         numbered
             .filter(move |(at, _)| *at >= offset)
             .map(move |(offset, message)| StoredMessage {
@@ -70,6 +71,16 @@ impl Batch {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_delivered_offset_has_a_successor() {
+        let batch = Batch {
+            messages: vec![Message::default(); 3],
+            ..Batch::default()
+        };
+        let offsets = batch.from(u64::MAX - 1, 0).map(|stored| stored.offset);
+        assert_eq!(Vec::from_iter(offsets), [u64::MAX - 1]);
+    }
 
     #[test]
     fn the_batch_encoding_is_stable() {

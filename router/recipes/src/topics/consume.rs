@@ -160,7 +160,7 @@ pub async fn fetch(
         let until_ms = now_ms.saturating_add(visible.as_millis() as u64);
         if let Some(taken) = consumer.take(member, count, until_ms, now_ms, next)? {
             if write(frontend, topic, name, &consumer, revision, deadline()).await? {
-                let limit = (taken.to - taken.from) as usize;
+                let limit = taken.to.saturating_sub(taken.from) as usize;
                 let from = StartOffset::Offset(taken.from);
                 let paged = page(
                     frontend,
@@ -226,6 +226,23 @@ mod tests {
         taken
             .expect("the range limit is not reached")
             .map(|taken| (taken.from, taken.to, taken.times))
+    }
+
+    #[test]
+    fn pending_count_saturates_for_any_stored_ranges() {
+        let range = |from, to| FetchedRange {
+            from,
+            to,
+            done: false,
+            member: String::new(),
+            until_ms: 0,
+            times: 1,
+        };
+        let consumer = Consumer {
+            ranges: vec![range(2, 1), range(0, u64::MAX), range(0, 1)],
+            ..shared()
+        };
+        assert_eq!(consumer.pending(), u64::MAX);
     }
 
     #[test]

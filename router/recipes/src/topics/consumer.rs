@@ -57,7 +57,9 @@ impl Consumer {
     /// Returns the number of fetched but unacknowledged messages.
     pub fn pending(&self) -> u64 {
         let pending = self.ranges.iter().filter(|taken| !taken.done);
-        pending.map(|taken| taken.to - taken.from).sum()
+        pending
+            .map(|taken| taken.to.saturating_sub(taken.from))
+            .fold(0, u64::saturating_add)
     }
 
     fn skip_to(&mut self, first: u64) {

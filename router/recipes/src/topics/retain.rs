@@ -167,14 +167,14 @@ pub(super) async fn trim(frontend: &Frontend, topic: &str, deadline: Instant) ->
         let (item, next) = (&pair[0], &pair[1]);
         let time_ms = published_ms(topic, item)?;
         after.first_time_ms = time_ms;
-        let total = status.bytes + removed.bytes;
+        let total = status.bytes.saturating_add(removed.bytes);
         let policy = &status.policy;
         let is_enough = after.bytes - removed.bytes >= REMOVED_BYTES_MAX;
         if is_enough || !policy.is_exceeded(status.next, total, now_ms, &after) {
             break;
         }
         steps = steps.remove(&item.key);
-        after.bytes += size(item);
+        after.bytes = after.bytes.saturating_add(size(item));
         after.first = offset_of(topic, &next.key).unwrap_or(after.first);
         after.first_time_ms = published_ms(topic, next)?;
     }

@@ -71,7 +71,7 @@ async fn read(
     deadline: Instant,
 ) -> Result<(Vec<StoredMessage>, bool), Error> {
     // The batch that contains the offset starts fewer than `MESSAGES_MAX` offsets earlier.
-    let begins = (offset + 1).saturating_sub(MESSAGES_MAX as u64);
+    let begins = offset.saturating_sub(MESSAGES_MAX as u64 - 1);
     let mut listing = Listing {
         start: messages_at(topic, begins),
         end: prefix_end(&inside(topic, "m/")).unwrap_or_default(),
