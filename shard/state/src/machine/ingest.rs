@@ -215,7 +215,13 @@ impl GroupState {
         let last = staged.changes.last().map_or(0, |change| change.revision);
         self.highest = self.highest.max(last);
         let applied = &self.changes[changed_before..];
-        changes::index(txn, first..last + 1, applied, Vec::new(), false)
+        changes::index(
+            txn,
+            first..last.saturating_add(1),
+            applied,
+            Vec::new(),
+            false,
+        )
     }
 
     fn begin_following(&mut self, txn: &mut Txn, routing: &Routing) {
@@ -259,7 +265,7 @@ impl GroupState {
     fn discard_history(&mut self, txn: &mut Txn, revision: u64) -> Result<(), Error> {
         self.raise_compacted(revision, revision);
         self.compacts = true;
-        changes::import_removed(txn, revision + 1)
+        changes::import_removed(txn, revision.saturating_add(1))
     }
 
     fn load_copied(
@@ -297,7 +303,7 @@ fn drop_replaced_twin(
     (vnode, key): (Vnode, &[u8]),
     mod_revision: u64,
 ) -> Result<(), Error> {
-    let start = keys::history(txn.storage(), vnode.0, key, mod_revision + 1);
+    let start = keys::history(txn.storage(), vnode.0, key, mod_revision.saturating_add(1));
     let end = keys::history_range(txn.storage(), vnode.0, key).end;
     for (at, stored) in some(txn, &(start..end), 1)? {
         if StoredRecord::decode(vnode, stored)?.record.mod_revision == mod_revision {

@@ -14,6 +14,7 @@ mod generators;
 mod harness;
 mod historical_reads;
 mod history;
+mod imported_znodes;
 mod ingest;
 mod journal;
 mod malformed;

@@ -151,7 +151,10 @@ impl ZnodeFixture {
     }
 
     /// Returns the created paths, or the index of the rejected step and the reason.
-    fn run(&mut self, steps: Vec<ZnodeStep>) -> Result<Vec<String>, (u32, ZnodeRefusal)> {
+    pub(super) fn run(
+        &mut self,
+        steps: Vec<ZnodeStep>,
+    ) -> Result<Vec<String>, (u32, ZnodeRefusal)> {
         let done = self.done(steps);
         match done.refusal() {
             ZnodeRefusal::None => {

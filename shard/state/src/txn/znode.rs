@@ -322,7 +322,7 @@ impl ZnodeExecutor<'_, '_> {
     ) -> Result<ZnodeDone, ZnodeStepError> {
         let record = Record {
             mod_revision: self.view.revision,
-            version: old.version + 1,
+            version: old.version.saturating_add(1),
             znode: Some(znode.into()),
             ..old
         };
@@ -346,7 +346,7 @@ impl ZnodeExecutor<'_, '_> {
         {
             directory.acl = step.acl.clone();
             record.mod_revision = self.view.revision;
-            record.version += 1;
+            record.version = record.version.saturating_add(1);
             self.set(key, Some(record));
         }
         let znode = Znode {
@@ -438,7 +438,7 @@ fn new(revision: u64) -> Record {
 }
 
 /// Clears the lease of an imported record and replaces its revisions, because they belong to another store. The step may
-/// keep the zxids.
+/// keep the zxids. All other fields can have any value, so arithmetic on them must saturate or wrap.
 fn imported(record: Record, step: &ZnodeStep, revision: u64) -> Record {
     let zxid = |own: u64| if step.keeps_zxids { own } else { revision };
     let mut record = Record {
@@ -484,7 +484,7 @@ fn counted(old: Option<Record>, directory: Directory, is_new: bool, revision: u6
     let directory = Directory {
         created: directory.created.wrapping_add(u32::from(is_new)),
         children: match is_new {
-            true => directory.children + 1,
+            true => directory.children.saturating_add(1),
             false => directory.children.saturating_sub(1),
         },
         child_revision: revision,
@@ -497,7 +497,7 @@ fn counted(old: Option<Record>, directory: Directory, is_new: bool, revision: u6
             created => created,
         },
         mod_revision: revision,
-        version: old.version + 1,
+        version: old.version.saturating_add(1),
         directory: Some(directory.into()),
         ..Record::default()
     }

@@ -1,0 +1,79 @@
+//! A restore can store any numbers in the records of a znode, and all later log entries must still apply.
+
+use caucus_api::shard::{Directory, Record, Znode, ZnodeStep};
+use caucus_api::{ZnodeKind, ZnodeRefusal, ZnodeStepKind, znode};
+
+use super::znodes::{ZnodeFixture, create, delete, step};
+
+/// Returns a restarted replica in which `/a` has an ephemeral child, and the maximum of every counter and time.
+fn tree_at_the_limits() -> ZnodeFixture {
+    let mut tree = ZnodeFixture::new();
+    let ephemeral = ZnodeStep {
+        is_ephemeral: true,
+        ..create("/a/e")
+    };
+    tree.run(vec![create("/a"), ephemeral]).unwrap();
+    let node = Znode {
+        version: i32::MAX,
+        acl_version: i32::MAX,
+        created_ms: u64::MAX,
+        modified_ms: u64::MAX,
+        ttl_ms: u64::MAX,
+        kind: ZnodeKind::Ttl as i32,
+        ..Znode::default()
+    };
+    let directory = Directory {
+        created: u32::MAX,
+        children: u32::MAX,
+        ..Directory::default()
+    };
+    let import = |path: &str, znode, directory| ZnodeStep {
+        record: Some(Record {
+            version: u64::MAX,
+            znode,
+            directory,
+            ..Record::default()
+        }),
+        ..step(ZnodeStepKind::Import, path)
+    };
+    let steps = vec![
+        import("a", Some(Box::new(node)), None),
+        import("a/", None, Some(Box::new(directory))),
+    ];
+    tree.run(steps).unwrap();
+    tree.rig = tree.rig.restart();
+    tree
+}
+
+/// Returns the metadata of `/a`, and asserts that both of its records have the highest version.
+fn metadata(tree: &ZnodeFixture) -> (Znode, Directory) {
+    let mut records = tree.records();
+    let node = records.remove(&znode::key(&tree.root, b"/a")).unwrap();
+    let below = records
+        .remove(&znode::directory(&tree.root, b"/a"))
+        .unwrap();
+    assert_eq!((node.version, below.version), (u64::MAX, u64::MAX));
+    (*node.znode.unwrap(), *below.directory.unwrap())
+}
+
+#[test]
+fn znode_with_the_highest_versions_accepts_updates() {
+    let mut tree = tree_at_the_limits();
+    let expired = tree.run(vec![step(ZnodeStepKind::Expire, "/a")]);
+    assert_eq!(expired, Err((0, ZnodeRefusal::NotEmpty)));
+    tree.run(vec![step(ZnodeStepKind::Set, "/a")]).unwrap();
+    tree.run(vec![step(ZnodeStepKind::SetAcl, "/a")]).unwrap();
+    let (node, _) = metadata(&tree);
+    assert_eq!((node.version, node.acl_version), (i32::MIN, i32::MIN));
+}
+
+#[test]
+fn znode_with_the_highest_counts_gains_and_loses_children() {
+    let mut tree = tree_at_the_limits();
+    tree.run(vec![create("/a/b")]).unwrap();
+    let (_, directory) = metadata(&tree);
+    assert_eq!((directory.created, directory.children), (0, u32::MAX));
+    tree.run(vec![delete("/a/b")]).unwrap();
+    tree.end();
+    assert_eq!(metadata(&tree).1.children, u32::MAX - 2);
+}
