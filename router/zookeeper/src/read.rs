@@ -391,12 +391,9 @@ fn collect(
             continue;
         }
         let name = item.key.slice(prefix.len()..);
-        // A child that has children appears twice, and a name that starts with a zero byte is internal.
-        let name = match name.strip_suffix(b"/") {
-            Some(name) => Bytes::copy_from_slice(name),
-            None => name,
-        };
-        if name.first() != Some(&0) && names.last() != Some(&name) {
+        // A folded prefix stands for the descendants of a child, which has its own key. A name that starts with a zero
+        // byte is internal.
+        if !name.ends_with(b"/") && name.first() != Some(&0) {
             names.push(name);
         }
     }
