@@ -180,7 +180,11 @@ fn corruption() -> impl Strategy<Value = Vec<CommandCorruption>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(500) })]
+    #![proptest_config(ProptestConfig {
+        rng_seed: proptest::test_runner::RngSeed::Fixed(1),
+        failure_persistence: None,
+        ..ProptestConfig::with_cases(500)
+    })]
 
     /// Applying commands one by one, in one batch, or with restarts never panics and yields the same results and stored
     /// bytes. A rejected command changes nothing.

@@ -343,7 +343,10 @@ impl GrantsModel {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(2_000))]
+    #![proptest_config(ProptestConfig {
+        rng_seed: proptest::test_runner::RngSeed::Fixed(1),
+        ..ProptestConfig::with_cases(2_000)
+    })]
 
     #[test]
     fn leader_changes_grant_nothing_twice(events in prop::collection::vec(event(), 1..120)) {

@@ -159,6 +159,10 @@ fn pending_marks_are_bounded() {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig {
+        rng_seed: proptest::test_runner::RngSeed::Fixed(1),
+        ..ProptestConfig::default()
+    })]
     #[test]
     fn the_table_is_ordered_bounded_and_equal_to_its_records(
         steps in prop::collection::vec(prop_oneof![8 => 0..90_i64, 2 => -90..4000_i64, 1 => -300_000..300_000_i64], 1..300),

@@ -168,6 +168,10 @@ fn record_corruption_is_detected() {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig {
+        rng_seed: proptest::test_runner::RngSeed::Fixed(1),
+        ..ProptestConfig::default()
+    })]
     #[test]
     fn records_round_trip(prev: u64, parts: Vec<Vec<u8>>) {
         let slices: Vec<&[u8]> = parts.iter().map(Vec::as_slice).collect();

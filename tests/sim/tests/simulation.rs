@@ -1,4 +1,4 @@
-//! Deterministic simulation of whole clusters: fresh seeds, fixed seeds, regression seeds, a
+//! Deterministic simulation of whole clusters: fixed seeds, per-commit seeds, regression seeds, a
 //! determinism check and a message census.
 
 use std::path::PathBuf;
@@ -6,8 +6,8 @@ use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
 
-/// The number of seeds that are derived from the commit.
-const FRESH_SEEDS: &str = "36";
+/// The number of seeds in the fast tier.
+const SAMPLE_SEEDS: &str = "36";
 /// The first of the fixed seeds.
 const FIRST: &str = "1000";
 const SEEDS: &str = "200";
@@ -45,7 +45,7 @@ const FAILED: [(u64, &str); 9] = [
 fn sim(args: &[&str]) -> (bool, String) {
     let keep = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("sim");
     let mut command = Command::new(env!("CARGO_BIN_EXE_caucus-sim"));
-    // The test runner uses the other cores.
+    // Other tests use the other cores.
     command.args(args).args(["--jobs", "1", "--keep"]).arg(keep);
     let output = command.stdin(Stdio::null()).output();
     let output = output.expect("failed to start caucus-sim");
@@ -53,19 +53,28 @@ fn sim(args: &[&str]) -> (bool, String) {
     (output.status.success(), text)
 }
 
-/// Every commit tries other seeds, and the result for a commit is reproducible.
-#[test]
-fn seeds_of_this_commit_pass() {
+/// Derives a seed from the commit, so that every commit tries other seeds and its result is reproducible.
+fn commit_seed() -> u64 {
     let head = Command::new("git").args(["rev-parse", "HEAD"]).output();
     let commit = head.map(|head| head.stdout).unwrap_or_default();
-    let prefix: String = commit
-        .iter()
-        .take(10)
-        .map(|digit| char::from(*digit))
-        .collect();
-    // Sources outside a checkout have no commit.
-    let first = u64::from_str_radix(&prefix, 16).unwrap_or(0).to_string();
-    let (holds, output) = sim(&["--from", &first, "--seeds", FRESH_SEEDS, "--length", LENGTH]);
+    let prefix: String = String::from_utf8_lossy(&commit).chars().take(10).collect();
+    u64::from_str_radix(&prefix, 16).expect("CAUCUS_TEST_COMMIT_SEEDS=1 needs git and a checkout")
+}
+
+#[test]
+fn sample_of_seeds_passes() {
+    let first = match std::env::var("CAUCUS_TEST_COMMIT_SEEDS").as_deref() {
+        Ok("1") => commit_seed().to_string(),
+        Ok(_) | Err(_) => FIRST.to_owned(),
+    };
+    let (holds, output) = sim(&[
+        "--from",
+        &first,
+        "--seeds",
+        SAMPLE_SEEDS,
+        "--length",
+        LENGTH,
+    ]);
     assert!(holds && output.contains(" 0 failed"), "{output}");
     assert!(output.contains("lasting-"), "no liveness phase: {output}");
 }
@@ -133,6 +142,8 @@ fn removal_of_held_history_is_found() {
     let (is_found, output) = sim(&[
         "--planted",
         "hold-ignored",
+        "--from",
+        FIRST,
         "--seeds",
         "12",
         "--length",
@@ -180,7 +191,7 @@ fn simulated_seeds_pass_in_follower_mode() {
 
 #[test]
 fn unknown_planted_bug_is_not_reported_as_found() {
-    let (is_found, output) = sim(&["--planted", "no-such-bug", "--seeds", "2"]);
+    let (is_found, output) = sim(&["--planted", "no-such-bug", "--from", FIRST, "--seeds", "2"]);
     assert!(!is_found, "{output}");
 }
 

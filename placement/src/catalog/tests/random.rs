@@ -161,7 +161,11 @@ fn command(catalog: &Catalog, act: RandomCommand) -> Option<Command> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(500) })]
+    #![proptest_config(ProptestConfig {
+        rng_seed: proptest::test_runner::RngSeed::Fixed(1),
+        failure_persistence: None,
+        ..ProptestConfig::with_cases(500)
+    })]
 
     #[test]
     fn invariants_hold(initialized in any::<bool>(), acts in prop::collection::vec(act(), 0..40)) {

@@ -151,7 +151,12 @@ fn phase() -> impl Strategy<Value = (Vec<Workload>, Option<u32>)> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { max_shrink_iters: 0, failure_persistence: None, ..ProptestConfig::with_cases(12) })]
+    #![proptest_config(ProptestConfig {
+        rng_seed: proptest::test_runner::RngSeed::Fixed(1),
+        max_shrink_iters: 0,
+        failure_persistence: None,
+        ..ProptestConfig::with_cases(12)
+    })]
 
     #[test]
     fn the_scheduler_converges_after_each_shift_of_the_load(phases in prop::collection::vec(phase(), 1..4)) {

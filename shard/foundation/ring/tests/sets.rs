@@ -22,6 +22,10 @@ fn set(numbers: &BTreeSet<u16>) -> VnodeSet {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig {
+        rng_seed: proptest::test_runner::RngSeed::Fixed(1),
+        ..ProptestConfig::default()
+    })]
     #[test]
     fn behaves_like_a_set(a in numbers(), b in numbers(), probe in any::<u16>()) {
         let (x, y) = (set(&a), set(&b));

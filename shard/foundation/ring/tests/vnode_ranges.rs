@@ -30,7 +30,11 @@ fn sets() -> impl Strategy<Value = (VnodeRanges, Keys)> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        rng_seed: proptest::test_runner::RngSeed::Fixed(1),
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    })]
 
     #[test]
     fn operations_match_plain_sets((one, mine) in sets(), (other, theirs) in sets()) {

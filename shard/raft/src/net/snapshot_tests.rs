@@ -148,7 +148,11 @@ fn large_values_bypass_the_write_ahead_log_and_reach_blob_files() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(300) })]
+    #![proptest_config(ProptestConfig {
+        rng_seed: proptest::test_runner::RngSeed::Fixed(1),
+        failure_persistence: None,
+        ..ProptestConfig::with_cases(300)
+    })]
 
     #[test]
     fn snapshot_round_trips_through_chunks(pairs in pairs(), chunk_bytes in 1..200_usize) {

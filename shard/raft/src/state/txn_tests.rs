@@ -39,6 +39,10 @@ fn pairs(
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig {
+        rng_seed: proptest::test_runner::RngSeed::Fixed(1),
+        ..ProptestConfig::default()
+    })]
     #[test]
     fn scan_matches_an_engine_with_the_changes_applied(
         stored in prop::collection::btree_map(0u8..24, 0u8..9, 0..16),

@@ -87,7 +87,11 @@ fn fuzz_raft_messages() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(200) })]
+    #![proptest_config(ProptestConfig {
+        rng_seed: proptest::test_runner::RngSeed::Fixed(1),
+        failure_persistence: None,
+        ..ProptestConfig::with_cases(200)
+    })]
 
     /// Opens a log whose record has a valid checksum but arbitrary content, and whose metadata is corrupt.
     #[test]

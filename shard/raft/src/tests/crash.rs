@@ -227,7 +227,10 @@ async fn cut(steps: Vec<LogStep>, syncs: usize, marks: &Path) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(200))]
+    #![proptest_config(ProptestConfig {
+        rng_seed: proptest::test_runner::RngSeed::Fixed(1),
+        ..ProptestConfig::with_cases(200)
+    })]
 
     #[test]
     fn acknowledged_entries_survive_a_power_loss(

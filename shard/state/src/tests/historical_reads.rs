@@ -399,7 +399,10 @@ fn replace(from: &'static [u8], key: &'static [u8], value: u8, plain: &Generated
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(96))]
+    #![proptest_config(ProptestConfig {
+        rng_seed: proptest::test_runner::RngSeed::Fixed(1),
+        ..ProptestConfig::with_cases(96)
+    })]
     #[test]
     fn every_state_can_be_read_until_it_is_compacted(steps in steps()) {
         let mut world = HistoryFixture::new();

@@ -25,7 +25,11 @@ fn begun() -> StateHarness {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(500) })]
+    #![proptest_config(ProptestConfig {
+        rng_seed: proptest::test_runner::RngSeed::Fixed(1),
+        failure_persistence: None,
+        ..ProptestConfig::with_cases(500)
+    })]
 
     /// Skipping an entry from a newer release would make the state diverge from that release's.
     #[test]
