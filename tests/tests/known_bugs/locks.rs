@@ -3,9 +3,10 @@
 
 use caucus_history::Recorder;
 use caucus_history::history::Type;
+use caucus_tests::wait::{LIMIT, wait_for};
 use serde_json::{Value, json};
 
-use crate::gateway::{EtcdGatewayClient, encode, number};
+use crate::gateway::{EtcdGatewayClient, encode, number, range};
 use crate::members::Members;
 use crate::scene::{failing_checkers, judge, turn};
 
@@ -99,11 +100,24 @@ fn lock_is_granted_to_a_waiter_whose_lease_expired() {
         return;
     };
     let recorder = Recorder::new();
-    // The waiter's lease expires well before the holder's.
-    for (member, ttl_s) in [(0, 4 * SHORT_S), (1, SHORT_S)] {
-        let mut gateway = EtcdGatewayClient::new(&members.address(member));
-        lock(&recorder, &mut gateway, ttl_s);
-    }
+    let mut gateway = EtcdGatewayClient::new(&members.address(0));
+    let mut waiter = EtcdGatewayClient::new(&members.address(1));
+    lock(&recorder, &mut gateway, LONG_S);
+    std::thread::scope(|scope| {
+        scope.spawn(|| lock(&recorder, &mut waiter, LONG_S));
+        let mut queue = wait_for("the waiter's key", LIMIT, || {
+            let found = gateway.must("kv/range", &range(NAME));
+            found["kvs"]
+                .as_array()
+                .filter(|keys| keys.len() == 2)
+                .cloned()
+        });
+        queue.sort_by_key(|key| number(&key["create_revision"]));
+        // etcd expires a lease by revoking it. Explicit revocations end the waiter's lease first, at any load.
+        for key in queue.iter().rev() {
+            gateway.must("lease/revoke", &json!({"ID": key["lease"]}));
+        }
+    });
     let found = judge("etcd lock without lease", &recorder.history());
     assert_eq!(failing_checkers(&found), ["locks"]);
 }
