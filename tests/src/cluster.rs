@@ -29,6 +29,7 @@ const CLUSTERS_MAX: usize = 2;
 static PERMITS: Mutex<Permits> = Mutex::new(Permits {
     holders: Vec::new(),
     waiters: Vec::new(),
+    exclusive: None,
 });
 static PERMIT_RELEASED: Condvar = Condvar::new();
 
@@ -36,6 +37,8 @@ static PERMIT_RELEASED: Condvar = Condvar::new();
 struct Permits {
     holders: Vec<ThreadId>,
     waiters: Vec<ThreadId>,
+    /// The thread that holds the [`ExclusivePermit`].
+    exclusive: Option<ThreadId>,
 }
 
 impl Permits {
@@ -45,6 +48,9 @@ impl Permits {
 
     /// Some tests need two clusters. If every holder waits for another permit, one exceeds the limit to end the deadlock.
     fn admit(&self, thread: ThreadId) -> bool {
+        if let Some(owner) = self.exclusive {
+            return owner == thread;
+        }
         let is_deadlocked = self.holders.iter().all(|id| self.waiters.contains(id));
         self.holders.len() < CLUSTERS_MAX || (is_deadlocked && self.holders.contains(&thread))
     }
@@ -74,6 +80,29 @@ impl Drop for ClusterPermit {
         if let Some(index) = permits.holders.iter().position(|id| *id == self.0) {
             permits.holders.swap_remove(index);
         }
+        PERMIT_RELEASED.notify_all();
+    }
+}
+
+/// Keeps the other threads of a test binary from starting clusters, for a test that needs most of a core.
+#[derive(Debug)]
+pub struct ExclusivePermit(());
+
+impl ExclusivePermit {
+    /// Blocks until no cluster runs. The caller must not have a cluster yet.
+    pub fn take() -> ExclusivePermit {
+        let permits = PERMIT_RELEASED.wait_while(Permits::lock(), |permits| {
+            permits.exclusive.is_some() || !permits.holders.is_empty()
+        });
+        let mut permits = permits.unwrap_or_else(PoisonError::into_inner);
+        permits.exclusive = Some(std::thread::current().id());
+        ExclusivePermit(())
+    }
+}
+
+impl Drop for ExclusivePermit {
+    fn drop(&mut self) {
+        Permits::lock().exclusive = None;
         PERMIT_RELEASED.notify_all();
     }
 }

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `cluster` | starts `caucus dev`, kills and restarts nodes, and shuts the cluster down |
 //! | `process` | a child process: output, termination and exit code |
+//! | `programs` | checks that external programs are installed |
 //! | `ports` | finds unused ports |
 //! | `corruption` | corrupts a block of an SST file |
 //! | `disk` | small file systems that fill up quickly |
@@ -42,6 +43,7 @@ pub mod metrics;
 pub mod packages;
 pub mod ports;
 pub mod process;
+pub mod programs;
 pub mod replicas;
 pub mod runbook;
 pub mod servers;

@@ -30,7 +30,7 @@ pub enum Sync {
 }
 
 impl Strace {
-    /// Whether `strace` is installed and permitted to trace.
+    /// Whether `strace` is installed and permitted to trace its own children.
     pub fn is_available() -> bool {
         let tried = Command::new("strace")
             .args(["-o", "/dev/null", "true"])
@@ -39,6 +39,29 @@ impl Strace {
             .stderr(Stdio::null())
             .status();
         tried.is_ok_and(|status| status.success())
+    }
+
+    /// Whether `strace` is installed and may attach to a running process. Yama's `ptrace_scope` can restrict a tracer to
+    /// its own children.
+    pub fn can_attach() -> bool {
+        let target = Command::new("cat").stdin(Stdio::piped()).spawn();
+        let mut target = target.expect("failed to start cat");
+        let tracer = Command::new("strace")
+            .args(["-o", "/dev/null", "-p", &target.id().to_string()])
+            .stderr(Stdio::null())
+            .spawn();
+        let is_attached = tracer.is_ok_and(|mut tracer| {
+            wait_until("strace to attach or exit", LIMIT, || {
+                is_traced(target.id()) || matches!(tracer.try_wait(), Ok(Some(_)))
+            });
+            let is_attached = is_traced(target.id());
+            let _ = tracer.kill();
+            let _ = tracer.wait();
+            is_attached
+        });
+        let _ = target.kill();
+        let _ = target.wait();
+        is_attached
     }
 
     /// Injects a fault into a process's fsync calls. The fault is active when this function returns. Injections are

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use caucus_tests::process::{self, ChildProcess};
-use caucus_tests::{DevCluster, Options, sources};
+use caucus_tests::{DevCluster, Options, programs, report_skip, sources};
 
 const COMMAND_LIMIT: Duration = Duration::from_secs(60);
 /// In expected output, matches any text within a line. On a line of its own, it matches any number of lines.
@@ -68,6 +68,9 @@ fn wildcards_match_text_and_lines() {
 
 #[test]
 fn tutorial_commands_print_the_documented_output() {
+    if let Err(why) = programs::require(&["curl"]) {
+        return report_skip(&why);
+    }
     let tutorial = page("docs/start/tutorial.md");
     let commands = commands(&tutorial);
     assert!(commands.len() > 10, "only {commands:?}");

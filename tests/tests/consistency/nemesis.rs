@@ -100,8 +100,8 @@ impl NemesisFault {
     /// Checks that this host supports the fault. The error names the missing prerequisite.
     pub(super) fn is_possible(self, servers: &Servers) -> Result<(), &'static str> {
         match self {
-            NemesisFault::SlowSync | NemesisFault::FailSync if !Strace::is_available() => {
-                Err("strace is not installed")
+            NemesisFault::SlowSync | NemesisFault::FailSync if !Strace::can_attach() => {
+                Err("strace is not installed or not permitted to trace processes")
             }
             NemesisFault::ClockOff | NemesisFault::ClockRate
                 if caucus_tests::servers::libfaketime().is_none() =>

@@ -59,7 +59,7 @@ fn all_nodes_serve_while_the_link_between_the_oracle_and_a_leader_is_cut() {
 
 #[test]
 fn a_leader_whose_disk_hangs_steps_aside() {
-    if !Strace::is_available() {
+    if !Strace::can_attach() {
         return report_skip("strace is not installed or not permitted to trace processes");
     }
     let servers = start();

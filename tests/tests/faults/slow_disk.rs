@@ -23,7 +23,7 @@ fn refused(cluster: &DevCluster, nodes: &[u32]) -> f64 {
 
 #[test]
 fn cluster_with_two_slow_disks_of_three_stays_available() {
-    if !Strace::is_available() {
+    if !Strace::can_attach() {
         return report_skip("strace is not installed or not permitted to trace processes");
     }
     let mut cluster = DevCluster::start(Options::nodes(3));

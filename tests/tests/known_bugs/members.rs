@@ -3,7 +3,7 @@
 use caucus_tests::http::Client;
 use caucus_tests::wait::{LIMIT, wait_for};
 use caucus_tests::wires::Wires;
-use caucus_tests::{ports, process::ChildProcess, report_skip};
+use caucus_tests::{ports, process::ChildProcess, programs, report_skip};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -44,8 +44,8 @@ pub(super) struct Members {
 impl Members {
     /// Starts the members and waits until all are ready. Reports a skip and returns `None` if etcd is not installed.
     pub(super) fn start(options: &[&str]) -> Option<Members> {
-        if Command::new(ETCD).arg("--version").output().is_err() {
-            report_skip("etcd is not installed");
+        if let Err(why) = programs::require(&[ETCD]) {
+            report_skip(&why);
             return None;
         }
         let base = ports::free_base(COUNT as u32);

@@ -8,9 +8,9 @@ use std::time::Duration;
 use caucus_tests::http::Client;
 use caucus_tests::kv::encoded;
 use caucus_tests::load::WriteLoad;
-use caucus_tests::process::{ChildProcess, Finished, feed, finish, run};
+use caucus_tests::process::{ChildProcess, feed, finish, run};
 use caucus_tests::wait::wait_until;
-use caucus_tests::{DevCluster, Options, ports, report_skip};
+use caucus_tests::{DevCluster, Options, ports, programs, report_skip};
 use serde_json::{Value, json};
 
 const LIMIT: Duration = Duration::from_secs(60);
@@ -27,23 +27,10 @@ fn deployed(name: &str) -> PathBuf {
         .join(name)
 }
 
-pub(crate) fn is_available(program: &str) -> bool {
-    let is_available = finish_if_there(program).is_some();
-    if !is_available {
-        report_skip(&format!("{program} is not installed"));
-    }
-    is_available
-}
-
-fn finish_if_there(program: &str) -> Option<Finished> {
-    let output = Command::new(program).arg("--version").output().ok()?;
-    Some(output.into())
-}
-
 #[test]
 fn each_alert_fires_only_when_expected() {
-    if !is_available("promtool") {
-        return;
+    if let Err(why) = programs::require(&["promtool"]) {
+        return report_skip(&why);
     }
     for words in ["check config prometheus.yml", "test rules tests.yml"] {
         let mut promtool = Command::new("promtool");
@@ -181,8 +168,8 @@ fn requests_of_other_protocols(cluster: &DevCluster) {
 
 #[test]
 fn prometheus_finds_all_queried_metrics_and_alerts_on_node_failure() {
-    if !is_available("prometheus") {
-        return;
+    if let Err(why) = programs::require(&["prometheus", "promtool"]) {
+        return report_skip(&why);
     }
     let cluster = DevCluster::prepare(Options::nodes(3));
     let backups = cluster.dir().join("backups");

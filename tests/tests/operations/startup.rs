@@ -10,7 +10,7 @@ use std::time::Duration;
 use caucus_tests::http::Client;
 use caucus_tests::process::{ChildProcess, command, feed, finish, is_alive, run, wrapped_command};
 use caucus_tests::wait::{LIMIT, wait_until};
-use caucus_tests::{DevCluster, Options, kv, ports};
+use caucus_tests::{DevCluster, Options, kv, ports, programs, report_skip};
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -399,6 +399,9 @@ fn dev_prints_ready_once_and_stops_its_nodes_on_exit() {
 
 #[test]
 fn dev_starts_quietly_and_its_hints_work() {
+    if let Err(why) = programs::require(&["curl"]) {
+        return report_skip(&why);
+    }
     let dir = tempfile::tempdir().expect("failed to create a temporary directory");
     for (name, options) in [("plain", &[][..]), ("it's TLS", &["--tls"])] {
         let mut dev = command(&format!("dev --nodes 1 --port {}", ports::free_base(1)));

@@ -7,7 +7,7 @@ use std::time::Duration;
 use caucus_tests::http::Client;
 use caucus_tests::process::{Finished, finish, run};
 use caucus_tests::wait::LIMIT;
-use caucus_tests::{DevCluster, Options, report_skip};
+use caucus_tests::{DevCluster, Options, programs, report_skip};
 use caucus_tls::{ClientFiles, Connector, Identity};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -127,8 +127,8 @@ fn renewed_under_load(endpoints: &str, files: &Files<'_>) {
 
 fn through_etcdctl(endpoints: &str, files: &Files<'_>) {
     const ETCDCTL: &str = "/usr/bin/etcdctl";
-    if !Path::new(ETCDCTL).exists() {
-        return report_skip("etcdctl is not installed");
+    if let Err(why) = programs::require(&[ETCDCTL]) {
+        return report_skip(&why);
     }
     let etcdctl = |args: &[&str]| {
         let mut command = Command::new(ETCDCTL);

@@ -7,6 +7,7 @@ use base64::prelude::BASE64_STANDARD;
 use caucus_tests::process::{self, Finished};
 use caucus_tests::site::Site;
 use caucus_tests::wait::{LIMIT, Stopwatch, wait_until};
+use caucus_tests::{programs, report_skip};
 use serde_json::{Value, json};
 
 /// The number of directories, enough to span all groups.
@@ -85,6 +86,9 @@ fn serves_reads_to_permitted_users(site: &Site, node: u32) {
 
 #[test]
 fn restarted_nodes_serve_serializable_reads_with_the_last_known_accounts() {
+    if let Err(why) = programs::require(&["curl"]) {
+        return report_skip(&why);
+    }
     let settings = "cluster.groups = 3\nbalance.auto = false\nhttp.request_timeout_ms = 2500\n\
                     balance.suspect_after_seconds = 3";
     let mut site = Site::start(3, settings);

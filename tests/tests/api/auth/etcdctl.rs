@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use caucus_tests::process::{Finished, finish};
-use caucus_tests::{DevCluster, Options, report_skip};
+use caucus_tests::{DevCluster, Options, programs, report_skip};
 
 const ETCDCTL: &str = "/usr/bin/etcdctl";
 const ROOT: &str = "root:secret";
@@ -47,8 +47,8 @@ impl Etcdctl {
 
 #[test]
 fn etcdctl_auth_commands_work() {
-    if !Path::new(ETCDCTL).exists() {
-        return report_skip("etcdctl is not installed");
+    if let Err(why) = programs::require(&[ETCDCTL]) {
+        return report_skip(&why);
     }
     let mut options = Options::nodes(3);
     options.args.push("--tls".to_owned());

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use caucus_tests::process::{command, finish, run};
 use caucus_tests::wait::{LIMIT, wait_until};
-use caucus_tests::{DevCluster, Options};
+use caucus_tests::{DevCluster, Options, programs, report_skip};
 
 const SECRET: &str = "MIGHhunter2";
 
@@ -93,6 +93,9 @@ fn tutorial_files(dir: &Path) {
 
 #[test]
 fn tutorial_certificates_work_and_refusals_are_explained() {
+    if let Err(why) = programs::require(&["openssl"]) {
+        return report_skip(&why);
+    }
     let dir = tempfile::tempdir().expect("a directory");
     tutorial_files(dir.path());
     let path = |name: &str| dir.path().join(name).display().to_string();

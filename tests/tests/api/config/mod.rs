@@ -4,6 +4,7 @@ mod requests;
 mod schemas;
 mod streams;
 
+use caucus_tests::cluster::ExclusivePermit;
 use caucus_tests::http::Client;
 use caucus_tests::json::{assert_fields, count, fields};
 use caucus_tests::wait::{LIMIT, wait_until};
@@ -12,6 +13,7 @@ use serde_json::{Value, json};
 
 #[test]
 fn configuration_is_versioned() {
+    let _exclusive = ExclusivePermit::take();
     let cluster = DevCluster::start(Options::nodes(3));
     let mut client = cluster.client(1);
     caucus_tests::parts!(

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use caucus_tests::process::{self, ChildProcess, Finished, run_at};
 use caucus_tests::wait::{LIMIT, wait_until};
-use caucus_tests::{DevCluster, Options, ports};
+use caucus_tests::{DevCluster, Options, ports, programs, report_skip};
 
 use crate::etcd::real_etcd;
 use crate::etcd::tool::ETCDCTL;
@@ -62,6 +62,9 @@ fn restore_etcd(dir: &Path, snapshot: &str) -> (ChildProcess, String) {
 
 #[test]
 fn users_survive_an_import_and_a_rollback() {
+    if let Err(why) = programs::require(&[ETCDCTL]) {
+        return report_skip(&why);
+    }
     let Some(etcd) = real_etcd() else { return };
     let dir = tempfile::tempdir().expect("a folder");
     let [from_etcd, from_caucus] =

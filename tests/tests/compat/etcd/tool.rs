@@ -1,6 +1,5 @@
 //! Debian's `etcdctl` against Caucus.
 
-use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -8,7 +7,7 @@ use caucus_tests::http::Client;
 use caucus_tests::process::ChildProcess;
 use caucus_tests::stream::ResponseLines;
 use caucus_tests::wait::wait_until;
-use caucus_tests::{DevCluster, Options, report_skip};
+use caucus_tests::{DevCluster, Options, programs, report_skip};
 use serde_json::{Value, json};
 
 pub(super) const ETCDCTL: &str = "/usr/bin/etcdctl";
@@ -43,8 +42,8 @@ pub(super) fn etcdctl(endpoints: &str, args: &[&str], input: &str) -> String {
 
 /// Starts a cluster and returns it with its endpoints, or `None` if etcdctl is not installed.
 pub(super) fn started() -> Option<(DevCluster, String)> {
-    if !Path::new(ETCDCTL).exists() {
-        report_skip("etcdctl is not installed");
+    if let Err(why) = programs::require(&[ETCDCTL]) {
+        report_skip(&why);
         return None;
     }
     let cluster = DevCluster::start(Options::nodes(3));

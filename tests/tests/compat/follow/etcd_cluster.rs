@@ -3,28 +3,29 @@
 use std::ffi::OsString;
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use caucus_tests::http::Client;
 use caucus_tests::process::{self, ChildProcess, Finished};
 use caucus_tests::wait::{LIMIT, wait_for, wait_until};
-use caucus_tests::{ports, report_skip};
+use caucus_tests::{ports, programs, report_skip};
 use tempfile::TempDir;
 
 use super::store::EtcdApi;
 
 const VARIABLE: &str = "CAUCUS_TEST_ETCD";
 
-/// Returns the etcd binary. Reports a skip if none is selected or installed.
+/// Returns the etcd binary. Reports a skip if none is selected or installed, or if `etcdctl` is missing.
 pub(super) fn etcd_program() -> Option<PathBuf> {
-    if let Some(selected) = std::env::var_os(VARIABLE) {
-        return Some(selected.into());
-    }
-    if Command::new("etcd").arg("--version").output().is_err() {
-        report_skip("etcd is not installed");
+    let selected = std::env::var_os(VARIABLE);
+    let needed: &[&str] = match selected {
+        Some(_) => &["etcdctl"],
+        None => &["etcd", "etcdctl"],
+    };
+    if let Err(why) = programs::require(needed) {
+        report_skip(&why);
         return None;
     }
-    Some("etcd".into())
+    Some(selected.map_or_else(|| "etcd".into(), PathBuf::from))
 }
 
 /// Starts a cluster without TLS.

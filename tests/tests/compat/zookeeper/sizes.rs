@@ -1,5 +1,6 @@
 //! Znodes and transactions beyond the limits of the other protocols.
 
+use caucus_tests::cluster::ExclusivePermit;
 use caucus_tests::process::run_at;
 use caucus_tests::{DevCluster, Options};
 use caucus_zookeeper::client::Client;
@@ -24,6 +25,7 @@ async fn check_data(cluster: &DevCluster, node: u32, path: &str, expected: &[u8]
 
 #[test]
 fn large_znodes_are_stored_backed_up_and_deleted_in_one_multi() {
+    let _exclusive = ExclusivePermit::take();
     let folder = tempfile::tempdir().expect("a folder");
     let folder = folder.path().join("backups").display().to_string();
     let options = |nodes| Options::nodes(nodes).set("zookeeper.frame_bytes_max=10485759");

@@ -4,9 +4,10 @@
 use std::process::Command;
 
 use caucus_tests::process::{command, finish};
+use caucus_tests::{programs, report_skip};
 use serde_json::Value;
 
-use super::{are_installed, deployed, plain, text};
+use super::{deployed, plain, text};
 
 fn read(path: &str) -> Value {
     let read = serde_saphyr::from_str(&text(&deployed(path)));
@@ -66,11 +67,12 @@ fn compose_mounts_existing_files() {
         }
     }
     assert!(brought > 5, "{brought}");
-    if are_installed(&["promtool"]) {
-        let mut promtool = Command::new("promtool");
-        promtool.args(["check", "config", plain(&dir.path().join("prometheus.yml"))]);
-        finish(&mut promtool).succeeds();
+    if let Err(why) = programs::require(&["promtool"]) {
+        return report_skip(&why);
     }
+    let mut promtool = Command::new("promtool");
+    promtool.args(["check", "config", plain(&dir.path().join("prometheus.yml"))]);
+    finish(&mut promtool).succeeds();
 }
 
 /// Returns the value of an environment variable in a pod, with references to earlier variables expanded.

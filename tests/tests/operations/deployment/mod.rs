@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use caucus_tests::process::{finish, regular, run};
-use caucus_tests::{report_skip, sources};
+use caucus_tests::sources;
 
 fn deployed(path: &str) -> PathBuf {
     sources::root().join("deploy").join(path)
@@ -22,16 +22,6 @@ fn text(path: &Path) -> String {
 
 fn plain(path: &Path) -> &str {
     path.to_str().expect("the path is valid UTF-8")
-}
-
-/// Whether all programs are installed. Reports a skip otherwise.
-fn are_installed(programs: &[&str]) -> bool {
-    let is_missing = |name: &&&str| Command::new(name).arg("--version").output().is_err();
-    let missing = programs.iter().find(is_missing);
-    if let Some(name) = missing {
-        report_skip(&format!("{name} is not installed"));
-    }
-    missing.is_none()
 }
 
 /// Returns the configuration of a single-node cluster, or of the first of three nodes.

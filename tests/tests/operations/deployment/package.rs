@@ -6,12 +6,12 @@ use std::process::Command;
 use caucus_tests::http::Client;
 use caucus_tests::process::{ChildProcess, command_of, finish, regular, run};
 use caucus_tests::wait::{LIMIT, wait_until};
-use caucus_tests::{kv, ports};
+use caucus_tests::{kv, ports, programs, report_skip};
 use rustix::process::Signal;
 use serde_json::json;
 use tempfile::TempDir;
 
-use super::{are_installed, config, deployed, is_ready, plain, text};
+use super::{config, deployed, is_ready, plain, text};
 
 /// The dpkg flags for a scratch root, which cannot run programs, has no other packages and need not belong to root.
 const DPKG: &str =
@@ -111,8 +111,8 @@ fn uncommented(example: &str) -> String {
 
 #[test]
 fn the_package_keeps_configuration_and_data() {
-    if !are_installed(&["dpkg", "dpkg-shlibdeps", "systemd-sysusers", "strip"]) {
-        return;
+    if let Err(why) = programs::require(&["dpkg", "dpkg-shlibdeps", "systemd-sysusers", "strip"]) {
+        return report_skip(&why);
     }
     let machine = ScratchRoot::new();
     let (old, new) = machine.packages();

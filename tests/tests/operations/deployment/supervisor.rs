@@ -3,13 +3,13 @@
 use std::os::unix::net::UnixDatagram;
 use std::process::Command;
 
-use caucus_tests::ports;
 use caucus_tests::process::{ChildProcess, command, finish, regular};
 use caucus_tests::wait::LIMIT;
+use caucus_tests::{ports, programs, report_skip};
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use super::{are_installed, config, deployed, is_ready, plain, text};
+use super::{config, deployed, is_ready, plain, text};
 
 /// A node and the socket on which systemd would receive its notifications.
 struct Notifying {
@@ -92,8 +92,8 @@ fn node_without_peers_is_live_but_not_ready() {
 
 #[test]
 fn unit_file_passes_systemd_verification() {
-    if !are_installed(&["systemd-analyze"]) {
-        return;
+    if let Err(why) = programs::require(&["systemd-analyze"]) {
+        return report_skip(&why);
     }
     let dir = tempfile::tempdir().expect("failed to create a temporary directory");
     let unit = text(&deployed("systemd/caucus.service"));

@@ -8,12 +8,11 @@ use caucus_tests::metrics::Scrape;
 use caucus_tests::process::ChildProcess;
 use caucus_tests::random::Random;
 use caucus_tests::wait::{LIMIT, Stopwatch, wait_until};
-use caucus_tests::{DevCluster, Options, parts, ports, report_skip};
+use caucus_tests::{DevCluster, Options, parts, ports, programs, report_skip};
 use serde_json::json;
 
 use super::dig::Dig;
 use super::{as_root, enable_auth, register, set_status};
-use crate::monitoring::is_available;
 
 const WEB: &str = "web.service.corp.internal";
 const LARGE: &str = "large.service.corp.internal";
@@ -110,8 +109,8 @@ fn through_dnsmasq(cluster: &DevCluster, upstream: &Dig) {
     // Debian's PATH omits /usr/sbin for unprivileged users.
     let installed = Some("/usr/sbin/dnsmasq").filter(|path| std::path::Path::new(path).exists());
     let program = installed.unwrap_or("dnsmasq");
-    if !is_available(program) {
-        return;
+    if let Err(why) = programs::require(&[program]) {
+        return report_skip(&why);
     }
     let port = ports::free_base(1);
     let arguments = format!(

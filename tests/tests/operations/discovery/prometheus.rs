@@ -5,11 +5,11 @@ use std::net::SocketAddr;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use caucus_tests::json::{count, fields};
 use caucus_tests::wait::{LIMIT, wait_until};
-use caucus_tests::{DevCluster, Options, parts};
+use caucus_tests::{DevCluster, Options, parts, programs, report_skip};
 use serde_json::{Value, json};
 
 use super::{as_root, enable_auth, register};
-use crate::monitoring::{Prometheus, is_available};
+use crate::monitoring::Prometheus;
 
 const ROUTE: &str = "/v1/discovery/prometheus";
 
@@ -128,8 +128,8 @@ fn permissions(cluster: &DevCluster) {
 
 /// Both jobs select only the node of this test as their target.
 fn real_prometheus(cluster: &DevCluster) {
-    if !is_available("prometheus") {
-        return;
+    if let Err(why) = programs::require(&["prometheus"]) {
+        return report_skip(&why);
     }
     let jobs = ["service=web", "source=nodes"].map(|query| {
         json!({

@@ -1,13 +1,12 @@
 //! One cluster goes through every failure state. In each, all health surfaces agree with the outcome of real writes.
 
 use std::fs;
-use std::process::Command;
 use std::time::Duration;
 
 use caucus_tests::corruption::{corrupt_value, incompressible};
 use caucus_tests::servers::{NodeClock, Servers};
 use caucus_tests::wait::{LIMIT, Stopwatch, pause};
-use caucus_tests::{kv, report_skip};
+use caucus_tests::{kv, programs, report_skip};
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -211,8 +210,8 @@ fn await_ok(what: &str, limit: Duration, mut check: impl FnMut() -> Result<(), S
 }
 
 fn go_through(states: &[State], needs_disks: bool) {
-    if Command::new("promtool").arg("--version").output().is_err() {
-        return report_skip("promtool is not installed");
+    if let Err(why) = programs::require(&["promtool"]) {
+        return report_skip(&why);
     }
     // Without automatic repair, a corrupt store lasts until every surface has shown it.
     let settings = format!(

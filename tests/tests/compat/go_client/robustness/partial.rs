@@ -42,7 +42,7 @@ fn etcd_validators_accept_histories_under_partial_failures() {
         Ok(program) => program,
         Err(why) => return report_skip(why),
     };
-    if !Strace::is_available() {
+    if !Strace::can_attach() {
         return report_skip("strace is not installed or not permitted to trace processes");
     }
     for traffic in ["etcd", "kubernetes"] {
