@@ -1,6 +1,8 @@
-//! A parser for the Prometheus text format of `/metrics`.
+//! A scrape of a node's `/metrics`.
 
 use std::collections::{BTreeMap, BTreeSet};
+
+use caucus_metrics::text::ScrapeLine;
 
 use crate::http::Client;
 
@@ -40,19 +42,23 @@ impl Scrape {
     }
 
     fn take(&mut self, line: &str) {
-        if let Some(rest) = line.strip_prefix("# TYPE ") {
-            let (name, kind) = rest
-                .split_once(' ')
-                .expect("a TYPE line has a name and a type");
-            self.kinds.insert(name.to_owned(), kind.to_owned());
-        } else if let Some(rest) = line.strip_prefix("# HELP ") {
-            let (name, _) = rest
-                .split_once(' ')
-                .expect("a HELP line has a name and a text");
-            self.helped.insert(name.to_owned());
-        } else {
-            let sample = sample(line).unwrap_or_else(|| panic!("not a sample: {line}"));
-            self.samples.push(sample);
+        match ScrapeLine::parse(line) {
+            Some(ScrapeLine::Type(name, kind)) => {
+                self.kinds.insert(name.to_owned(), kind.to_owned());
+            }
+            Some(ScrapeLine::Help(name, text)) => {
+                assert!(!text.is_empty(), "{name} has no help text");
+                self.helped.insert(name.to_owned());
+            }
+            Some(ScrapeLine::Sample(sample)) => self.samples.push(Sample {
+                name: sample.name.to_owned(),
+                labels: sample
+                    .labels()
+                    .map(|(name, value)| (name.to_owned(), value.into_owned()))
+                    .collect(),
+                value: sample.value,
+            }),
+            Some(ScrapeLine::Comment) | None => panic!("not a sample: {line}"),
         }
     }
 
@@ -73,40 +79,5 @@ impl Scrape {
     /// Returns the sum of the matching samples.
     pub fn sum(&self, name: &str, labels: &[(&str, &str)]) -> f64 {
         self.find(name, labels).map(|sample| sample.value).sum()
-    }
-}
-
-/// Parses a sample. Label values must not contain escapes, commas or braces other than `{key}`; lines that do are not
-/// supported.
-fn sample(line: &str) -> Option<Sample> {
-    let (series, value) = line.rsplit_once(' ')?;
-    let (name, labels) = match series.split_once('{') {
-        Some((name, labels)) => (name, labels.strip_suffix('}')?),
-        None => (series, ""),
-    };
-    let pairs = labels.split(',').filter(|pair| !pair.is_empty());
-    let pair = |pair: &str| {
-        let (name, value) = pair.split_once('=')?;
-        let value = value.strip_prefix('"')?.strip_suffix('"')?;
-        Some((name.to_owned(), value.to_owned()))
-    };
-    Some(Sample {
-        name: name.to_owned(),
-        labels: pairs.map(pair).collect::<Option<_>>()?,
-        value: value.parse().ok()?,
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn samples_are_parsed() {
-        let found = sample("a_total{route=\"/v1/kv/{key}\",code=\"200\"} 3").unwrap();
-        assert_eq!((found.name.as_str(), found.value), ("a_total", 3.0));
-        assert_eq!(found.labels["route"], "/v1/kv/{key}");
-        assert_eq!(sample("b 1e-3").unwrap().value, 0.001);
-        assert_eq!(sample("c{x} 1"), None);
     }
 }

@@ -410,10 +410,8 @@ impl Servers {
         let mut client = self.client(node);
         client.set_response_timeout(Duration::from_secs(5));
         let metrics = client.request("GET", "/metrics", &[], b"").ok()?.text();
-        let line = metrics
-            .lines()
-            .find_map(|line| line.strip_prefix("caucus_raft_stopped_replicas "));
-        line?.parse().ok()
+        let stopped = caucus_metrics::text::sum(&metrics, "caucus_raft_stopped_replicas", &[])?;
+        Some(stopped as u64)
     }
 
     /// Returns a node's response to etcd's `Status` call.

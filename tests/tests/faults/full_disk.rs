@@ -178,8 +178,7 @@ fn remove_ballast(cluster: &DevCluster, node: u32) {
 /// Returns the value of an unlabelled metric of a node.
 fn metric(cluster: &DevCluster, node: u32, name: &str) -> Option<f64> {
     let page = cluster.client(node).get("/metrics").text();
-    let mut lines = page.lines();
-    lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
+    caucus_metrics::text::sum(&page, name, &[])
 }
 
 fn await_metric(cluster: &DevCluster, node: u32, name: &str, value: f64) {

@@ -102,10 +102,8 @@ fn change_the_leader(recorder: &Recorder, members: &Members) {
     wait_until("the leader to start revoking leases", LIMIT, || {
         let metrics = old_one.request("GET", "/metrics", &[], b"");
         let text = metrics.expect("metrics").text();
-        let pending = text
-            .lines()
-            .find_map(|line| line.strip_prefix("etcd_server_proposals_pending "));
-        pending.is_some_and(|pending| pending.parse::<u32>().is_ok_and(|n| n >= REVOKED_AT_ONCE))
+        let pending = caucus_metrics::text::sum(&text, "etcd_server_proposals_pending", &[]);
+        pending.is_some_and(|pending| pending >= f64::from(REVOKED_AT_ONCE))
     });
     members.pause(old);
     others.iter().for_each(|other| members.proceed(*other));

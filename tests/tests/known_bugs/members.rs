@@ -148,10 +148,8 @@ impl Members {
         let metrics = metrics
             .expect("failed to fetch the member's metrics")
             .text();
-        let mut sending = metrics
-            .lines()
-            .filter(|line| line.starts_with("etcd_network_snapshot_send_inflights_total{"));
-        sending.any(|line| !line.ends_with(" 0"))
+        let name = "etcd_network_snapshot_send_inflights_total";
+        caucus_metrics::text::sum(&metrics, name, &[]).is_some_and(|sending| sending > 0.0)
     }
 
     /// Returns the leader as reported by a member.

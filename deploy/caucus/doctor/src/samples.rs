@@ -13,17 +13,12 @@ struct Sample {
 pub(super) struct Samples(Vec<Sample>);
 
 impl Samples {
-    /// Parses the Prometheus text format, and skips lines without a numeric value.
+    /// Parses the Prometheus text format, and skips malformed lines.
     pub(super) fn read(text: &str) -> Samples {
-        let lines = text.lines().filter(|line| !line.starts_with('#'));
-        let samples = lines.filter_map(|line| {
-            let (series, value) = line.rsplit_once(' ')?;
-            let (name, labels) = series.split_once('{').unwrap_or((series, ""));
-            Some(Sample {
-                name: name.to_owned(),
-                labels: labels.trim_end_matches('}').to_owned(),
-                value: value.parse().ok()?,
-            })
+        let samples = caucus_metrics::text::samples(text).map(|sample| Sample {
+            name: sample.name.to_owned(),
+            labels: sample.label_text.to_owned(),
+            value: sample.value,
         });
         Samples(samples.collect())
     }

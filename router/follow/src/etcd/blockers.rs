@@ -6,6 +6,7 @@ use std::time::Duration;
 use caucus_etcd::etcdserverpb::{
     AlarmType, Member, MemberListRequest, MemberListResponse, StatusRequest, StatusResponse,
 };
+use caucus_metrics::text::sum;
 use futures::future::join_all;
 use tokio::time::sleep;
 
@@ -187,25 +188,16 @@ impl MemberMetrics {
     }
 
     fn parse(text: &str) -> Option<MemberMetrics> {
-        let sum = |name: &str, label: &str| {
-            let matching = text.lines().filter(|line| {
-                line.strip_prefix(name)
-                    .is_some_and(|rest| rest.starts_with(['{', ' ']))
-                    && line.contains(label)
-            });
-            let values = matching.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
-            values.reduce(|sum, value| sum + value)
+        let open = |label: &str, value: &str| {
+            let count = |name: &str| sum(text, name, &[(label, value)]).unwrap_or(0.0);
+            (count("grpc_server_started_total") - count("grpc_server_handled_total")).max(0.0)
+                as u64
         };
-        let open = |label: &str| {
-            let started = sum("grpc_server_started_total", label).unwrap_or(0.0);
-            (started - sum("grpc_server_handled_total", label).unwrap_or(0.0)).max(0.0) as u64
-        };
-        sum("grpc_server_started_total", "")?;
+        sum(text, "grpc_server_started_total", &[])?;
         Some(MemberMetrics {
-            watches: open(r#"grpc_service="etcdserverpb.Watch""#)
-                + open(r#"grpc_method="Observe""#),
-            keepalives: open(r#"grpc_method="LeaseKeepAlive""#),
-            quota_bytes: sum("etcd_server_quota_backend_bytes", "").unwrap_or(0.0) as i64,
+            watches: open("grpc_service", "etcdserverpb.Watch") + open("grpc_method", "Observe"),
+            keepalives: open("grpc_method", "LeaseKeepAlive"),
+            quota_bytes: sum(text, "etcd_server_quota_backend_bytes", &[]).unwrap_or(0.0) as i64,
         })
     }
 }

@@ -1,4 +1,4 @@
-//! Declares the metrics of a crate as a table.
+//! Declares the metrics of a crate as a table. The module [`text`] parses scraped metrics.
 //!
 //! ```
 //! caucus_metrics::table! {
@@ -10,6 +10,8 @@
 //! assert_eq!(metrics[0].labels, ["result"]);
 //! metrics::counter!(WRITES, "result" => "done").increment(1);
 //! ```
+
+pub mod text;
 
 #[doc(hidden)]
 pub use metrics;

@@ -167,16 +167,10 @@ impl EtcdCluster {
         EtcdApi::at(&self.address(member))
     }
 
-    /// Returns the sum of a metric's series that contain `label`, on the first member.
-    pub(super) fn count(&self, metric: &str, label: &str) -> u64 {
+    /// Returns the sum of a metric's series that have all of `labels`, on the first member.
+    pub(super) fn count(&self, metric: &str, labels: &[(&str, &str)]) -> u64 {
         let page = Client::new(&self.address(0)).get("/metrics").text();
-        let is_wanted = |line: &&str| line.starts_with(metric) && line.contains(label);
-        let value = |line: &str| line.rsplit(' ').next()?.parse::<f64>().ok();
-        let sum = page
-            .lines()
-            .filter(is_wanted)
-            .filter_map(value)
-            .reduce(|sum, value| sum + value);
+        let sum = caucus_metrics::text::sum(&page, metric, labels);
         sum.expect("etcd has the metric") as u64
     }
 

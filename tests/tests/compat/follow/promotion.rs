@@ -112,7 +112,12 @@ fn a_promotion_reads_few_ttls_and_shortens_no_lease() {
     }
     let empty = source.grant(600);
     let cluster = follower_of(&etcd, 1);
-    let reads = || etcd.count("grpc_server_handled_total", "LeaseTimeToLive");
+    let reads = || {
+        etcd.count(
+            "grpc_server_handled_total",
+            &[("grpc_method", "LeaseTimeToLive")],
+        )
+    };
     wait_until("the TTLs to be copied", LIMIT, || {
         reads() > OLD_LEASES as u64
     });

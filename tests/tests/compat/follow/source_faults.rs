@@ -81,7 +81,7 @@ fn a_large_backlog_is_copied_instead_of_watched() {
     while source.put(&marker, "behind") < first + 51_000 {
         process::run(&format!("{load} {}", etcd.address(0))).succeeds();
     }
-    let events = || etcd.count("etcd_debugging_mvcc_events_total", "");
+    let events = || etcd.count("etcd_debugging_mvcc_events_total", &[]);
     let before = events();
     cluster.up();
     await_same_keys(&source, &copy);

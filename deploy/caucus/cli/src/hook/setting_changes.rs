@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use caucus_metrics::text::sum;
 use caucus_sdk::ClientFiles;
 
 use crate::endpoints::connect;
@@ -46,11 +47,7 @@ impl RestrictedSettings {
     }
 
     fn compare(&self, metrics: &str) -> Result<(), Fatal> {
-        let value = |series: &str| {
-            let mut samples = metrics.lines().filter_map(|line| line.rsplit_once(' '));
-            let (_, value) = samples.find(|(name, _)| *name == series)?;
-            value.parse::<usize>().ok()
-        };
+        let value = |name: &str| sum(metrics, name, &[]).map(|value| value as usize);
         let replication = value("caucus_node_initial_replication");
         if let Some(fixed) = replication.filter(|fixed| *fixed != self.replication) {
             return Err(Fatal::failed(format!(
@@ -58,8 +55,9 @@ impl RestrictedSettings {
             )));
         }
         // A release before 0.4.0 reveals only whether it has a peer certificate.
-        let certificate = "caucus_tls_certificate_expires_seconds{port=\"peer\"}";
-        let mode = value("caucus_tls_peer_mode").or((!metrics.contains(certificate)).then_some(0));
+        let expires = "caucus_tls_certificate_expires_seconds";
+        let certificate = sum(metrics, expires, &[("port", "peer")]);
+        let mode = value("caucus_tls_peer_mode").or(certificate.is_none().then_some(0));
         let mut modes = PEER_MODES.iter();
         let new = modes.position(|name| *name == self.peer_tls);
         match mode.zip(new) {

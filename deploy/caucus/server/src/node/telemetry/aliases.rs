@@ -5,12 +5,13 @@
 use std::fmt::Write as _;
 
 use caucus_frontend::metrics::{self as frontend, grpc_service};
+use caucus_metrics::text::{ScrapeLine, TextSample};
 
 /// A metric family and its alias.
 pub(super) struct Alias {
     pub(super) family: &'static str,
     pub(super) name: &'static str,
-    /// Writes one label.
+    /// Writes one label, whose value is already escaped.
     pub(super) label: fn(&mut String, &str, &str),
 }
 
@@ -104,25 +105,29 @@ fn of_grpc(out: &mut String, name: &str, value: &str) {
     }
 }
 
-/// Renders the aliases of the families in `text`. Label values must contain neither commas nor quotes.
+/// Renders the aliases of the families in `text`.
 pub(super) fn of(text: &str) -> String {
     let mut out = String::new();
     let mut current: Option<&Alias> = None;
     let mut help = "";
+    // The samples of families without an alias need no parsing.
     for line in text.lines() {
-        if let Some(rest) = line.strip_prefix("# HELP ") {
-            help = rest.split_once(' ').map_or("", |(_, help)| help);
-        } else if let Some((family, kind)) = line
-            .strip_prefix("# TYPE ")
-            .and_then(|rest| rest.split_once(' '))
-        {
-            current = ALIASES.iter().find(|alias| alias.family == family);
-            if let Some(Alias { name, .. }) = current {
-                let kind = type_of(name, kind);
-                let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} {kind}");
+        if current.is_none() && !line.starts_with('#') {
+            continue;
+        }
+        match (ScrapeLine::parse(line), current) {
+            (Some(ScrapeLine::Help(_, meaning)), _) => help = meaning,
+            (Some(ScrapeLine::Type(family, kind)), _) => {
+                current = ALIASES.iter().find(|alias| alias.family == family);
+                if let Some(Alias { name, .. }) = current {
+                    let kind = type_of(name, kind);
+                    let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} {kind}");
+                }
             }
-        } else if let Some(alias) = current {
-            sample(&mut out, alias, line);
+            (Some(ScrapeLine::Sample(sample)), Some(alias)) => {
+                write_sample(&mut out, alias, sample)
+            }
+            _ => {}
         }
     }
     out
@@ -137,25 +142,20 @@ pub(super) fn type_of<'a>(name: &str, kind: &'a str) -> &'a str {
     }
 }
 
-fn sample(out: &mut String, alias: &Alias, line: &str) {
-    let Some((series, value)) = line.rsplit_once(' ') else {
-        return;
-    };
-    let (name, labels) = series.split_once('{').unwrap_or((series, ""));
+fn write_sample(out: &mut String, alias: &Alias, sample: TextSample<'_>) {
     // `_bucket`, `_sum` and `_count` of histograms.
-    let part = name.strip_prefix(alias.family).unwrap_or_default();
+    let part = sample.name.strip_prefix(alias.family).unwrap_or_default();
     let _ = write!(out, "{}{part}", alias.name);
-    let labels = labels.strip_suffix('}').unwrap_or_default().split(',');
     let mut before = '{';
-    for (name, value) in labels.filter_map(|label| label.split_once('=')) {
+    for (name, value) in sample.escaped_labels() {
         out.push(before);
         before = ',';
-        (alias.label)(out, name, value.trim_matches('"'));
+        (alias.label)(out, name, value);
     }
     if before == ',' {
         out.push('}');
     }
-    let _ = writeln!(out, " {value}");
+    let _ = writeln!(out, " {}", sample.value_text);
 }
 
 #[cfg(test)]
