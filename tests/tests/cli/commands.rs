@@ -60,12 +60,6 @@ fn etcdctl_habits_work_or_are_rejected(cluster: &DevCluster) {
     );
     at(cluster, "kv delete /neg").succeeds();
 
-    let refused = at(cluster, "user set bob:secret --roles root");
-    refused.fails(2, &["--new-password-from"]);
-    assert!(!refused.stderr.contains("secret"), "{refused:?}");
-    assert_eq!(shown(cluster, "user list"), json!([]));
-    at(cluster, "user set system:api --allow-colon").succeeds();
-    at(cluster, "user set system:api --roles root").succeeds();
     let endpoints = cluster.endpoints();
     let mut set = command(&format!(
         "user set ann --new-password-from - --endpoints {endpoints}"
@@ -80,6 +74,28 @@ fn etcdctl_habits_work_or_are_rejected(cluster: &DevCluster) {
         at(cluster, "lock --list").json(),
         json!({"locks": ["list"]})
     );
+}
+
+#[test]
+fn user_names_may_contain_colons() {
+    let cluster = DevCluster::start(Options::nodes(1));
+    let warned = at(&cluster, "user set system:node:one --roles root");
+    warned.assert_stderr(0, &["warning: ", "--new-password-from"]);
+    assert!(!warned.stderr.contains("node:one"), "{warned:?}");
+    let quiet = at(&cluster, "user set system:api --allow-colon");
+    quiet.assert_stderr(0, &[]);
+    assert!(!quiet.stderr.contains("warning"), "{quiet:?}");
+    // The console sends this request.
+    let headers = [("Content-Type", "application/json")];
+    let created = cluster
+        .client(1)
+        .request("PUT", "/v1/users/system%3Aweb", &headers, b"{}");
+    assert_eq!(created.expect("the node responds").status / 100, 2);
+    for name in ["system:node:one", "system:api", "system:web"] {
+        let user = at(&cluster, &format!("user get {name} -o json")).json();
+        assert_eq!(user["name"], name);
+        at(&cluster, &format!("user delete {name}")).succeeds();
+    }
 }
 
 fn carriage_returns_end_lines(cluster: &DevCluster) {

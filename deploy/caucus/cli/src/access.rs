@@ -12,7 +12,6 @@ use crate::kv::encoded;
 use crate::notice;
 use crate::request::{delete, get, put};
 use crate::targeted::Targeted;
-use crate::terminal::items;
 use crate::text;
 
 /// `caucus auth`.
@@ -67,7 +66,7 @@ pub enum User {
         /// this option disables SASL for the user.
         #[arg(long, requires = "password_source")]
         sasl: bool,
-        /// Allow a colon in the name of a new user, such as the common name `system:apiserver`.
+        /// Suppress the warning about a colon in the name, as in the common name `system:apiserver`.
         #[arg(long)]
         allow_colon: bool,
     },
@@ -204,7 +203,11 @@ pub(crate) async fn user(Targeted(command, target): Targeted<User>) -> Result<()
             allow_colon,
         } => {
             if name.contains(':') && !allow_colon {
-                require_existing(&name, &target).await?;
+                // The warning omits the name, which may be etcdctl's `NAME:PASSWORD`.
+                notice!(
+                    "warning: the text after the colon is part of the user name, not a password; set a password with \
+                     --new-password-from, or pass --allow-colon to suppress this warning"
+                );
             }
             let password = match new_password_from {
                 Some(file) => Some(first_line(&file)?),
@@ -225,21 +228,6 @@ pub(crate) async fn user(Targeted(command, target): Targeted<User>) -> Result<()
         }
     };
     target.print(&request).await
-}
-
-/// Rejects etcdctl's `NAME:PASSWORD`, unless a user has that name. The argument is neither sent nor printed.
-async fn require_existing(name: &str, target: &ClientArgs) -> Result<(), Fatal> {
-    let listed = target.fetch(&get("/v1/users")).await?;
-    match items(&listed["users"])
-        .iter()
-        .any(|user| user["name"] == name)
-    {
-        true => Ok(()),
-        false => Err(Fatal::setup(
-            "the user name contains a colon: set a password with `caucus user set NAME --new-password-from FILE`, or \
-             pass --allow-colon if the colon belongs to the name",
-        )),
-    }
 }
 
 pub(crate) async fn role(Targeted(command, target): Targeted<Role>) -> Result<(), Fatal> {
