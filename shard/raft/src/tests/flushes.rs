@@ -82,8 +82,7 @@ async fn new_leader_has_all_acknowledged_writes_in_its_engine() {
         let next = leader % 3 + 1;
         let group = &cluster.nodes[&next].group;
         until("the next leader to catch up", || {
-            let last = cluster.nodes[&leader].group.progress().last;
-            group.progress().last == last
+            group.log.last() == cluster.nodes[&leader].group.log.last()
         })
         .await;
         cluster.transfer(leader, next).await;

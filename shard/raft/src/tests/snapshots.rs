@@ -101,7 +101,7 @@ async fn a_new_replica(engines: [Arc<dyn Engine>; 3]) {
     trim(&cluster, 1).await;
     trim(&cluster, 2).await;
     cluster.start(3, three.clone()).await.unwrap();
-    let first = cluster.nodes[&3].group.view().storage();
+    let first = cluster.nodes[&3].initial_storage;
     cluster.propose(leader, commands("b", 100, 10)).await;
     let state = cluster.agree(1100).await;
     let storage = cluster.nodes[&3].group.view().storage();

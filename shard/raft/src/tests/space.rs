@@ -25,6 +25,8 @@ async fn a_leader_short_of_space_transfers_its_leadership_while_a_quorum_has_roo
     let group = &cluster.nodes[&next].group;
     until("the report", || group.space().short_nodes == [low]).await;
     assert_eq!(group.space().quorum, SpaceState::Ok);
+    // The old leader alone completes the quorum, and a voter that has not responded yet ranks below it.
+    cluster.await_responsive(next).await;
     let last = group
         .transfer_targets()
         .pop()

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use caucus_peer::{Hello, Peers, TcpNet};
 
-use super::support::{Tape, until, within};
+use super::support::{Tape, until, until_some, within};
 use super::support_cluster::{GROUP, RaftTestCluster, commands, replica};
 use crate::StallCause;
 use crate::stall::NodeWaits;
@@ -24,8 +24,7 @@ async fn a_leader_whose_disk_hangs_is_replaced() {
             .iter()
             .find(|(_, it)| it.group.leadership().here && it.group.leadership().term > term)
     };
-    until("a successor", || successor().is_some()).await;
-    let (next, node) = successor().expect("the successor leads");
+    let (next, node) = until_some("a successor", successor).await;
     assert!(!group.leadership().here && group.confirm().await.is_err());
     let stall = group.stall_within(Duration::MAX).expect("a stall");
     assert_eq!(stall.cause, StallCause::Disk);

@@ -24,6 +24,8 @@ use crate::wire::LogId;
 
 /// A timeout longer than any test step takes on a busy machine.
 pub(super) const TEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// The pause between two checks of a condition.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 // openraft's suite requires this.
 impl fmt::Debug for Reply {
@@ -42,12 +44,20 @@ pub(super) async fn within<F: Future>(what: &str, future: F) -> F::Output {
 
 /// Polls until `holds` is true, for conditions that have no notification.
 pub(super) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
+    until_some(what, || holds().then_some(())).await;
+}
+
+/// Polls until `observe` has a value, and returns it. A second observation could find a different state.
+pub(super) async fn until_some<T>(what: &str, mut observe: impl FnMut() -> Option<T>) -> T {
     within(what, async {
-        while !holds() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
+        loop {
+            if let Some(value) = observe() {
+                return value;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     })
-    .await;
+    .await
 }
 
 /// Lets the tasks of a single-threaded runtime run until they block.

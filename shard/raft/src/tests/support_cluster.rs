@@ -6,17 +6,18 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use caucus_engine::Engine;
 use caucus_engine::memory::MemoryEngine;
+use caucus_engine::{Engine, keys};
 use caucus_peer::{
     Frame, Handler, Hello, Link, Peers, PeersOptions, ServerOptions, Service, TcpNet, serve,
 };
+use openraft::async_runtime::WatchReceiver;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use super::support::{TEST_TIMEOUT, Tape, Taped, until, within};
+use super::support::{POLL_INTERVAL, TEST_TIMEOUT, Tape, Taped, until, until_some, within};
 use crate::{Directory, Group, Host, HostError, HostParts, Inbox, Options};
 
 pub(super) const GROUP: u32 = 1;
@@ -57,6 +58,8 @@ pub(super) struct RaftTestNode {
     pub(super) host: Arc<Host>,
     pub(super) group: Group,
     pub(super) taped: watch::Receiver<Taped>,
+    /// The storage id of the state before the node received its first message.
+    pub(super) initial_storage: keys::StorageId,
     peers: Arc<Peers>,
     shutdown: CancellationToken,
     serving: JoinHandle<()>,
@@ -106,7 +109,7 @@ impl RaftTestCluster {
         }
     }
 
-    /// Starts three in-memory nodes and waits for a leader.
+    /// Starts three in-memory nodes, and waits until the group has a leader and is idle.
     pub(super) async fn three() -> (RaftTestCluster, u32) {
         let (cluster, leader, _) = RaftTestCluster::three_with_engines().await;
         (cluster, leader)
@@ -121,6 +124,8 @@ impl RaftTestCluster {
         }
         cluster.initialize().await;
         let leader = cluster.leader().await;
+        cluster.agree(0).await;
+        cluster.await_responsive(leader).await;
         (cluster, leader, engines)
     }
 
@@ -173,6 +178,7 @@ impl RaftTestCluster {
         let serving = serve(listener, options, inbox.clone(), shutdown.clone());
         self.addrs.0.lock().unwrap().insert(node, addr);
         let started = RaftTestNode {
+            initial_storage: group.view().storage(),
             engine,
             host,
             group,
@@ -222,7 +228,7 @@ impl RaftTestCluster {
         }
     }
 
-    /// Waits until the running nodes agree on a leader, and returns it.
+    /// Waits until the running nodes agree on a leader, and returns it. A minority may not have responded to it yet.
     pub(super) async fn leader(&self) -> u32 {
         let agreed = || {
             let all = self
@@ -235,14 +241,41 @@ impl RaftTestCluster {
                 |seen: &crate::Leadership| (seen.term, seen.leader) == (led.term, Some(leader));
             all.iter().all(|(_, seen)| same(seen)).then_some(leader)
         };
-        until("an election", || agreed().is_some()).await;
-        let leader =
-            agreed().unwrap_or_else(|| panic!("leadership changed immediately after the election"));
-        // A new leader accepts no command until a quorum has acknowledged it.
+        within("a leader with a quorum", async {
+            loop {
+                // A new leader accepts no command until a quorum has acknowledged it.
+                if let Some(leader) = agreed()
+                    && self.nodes[&leader].group.confirm().await.is_ok()
+                {
+                    return leader;
+                }
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        })
+        .await
+    }
+
+    /// Waits until the leader considers all running replicas responsive and caught up.
+    pub(super) async fn await_responsive(&self, leader: u32) {
         let group = &self.nodes[&leader].group;
-        let confirmed = async { while group.confirm().await.is_err() {} };
-        within("the leader's first quorum", confirmed).await;
-        leader
+        until("responses from all running replicas", || {
+            self.nodes.keys().all(|node| group.keeps_up(replica(*node)))
+        })
+        .await;
+    }
+
+    /// Whether all running replicas have acknowledged the leader's whole log. A follower's `group` always passes.
+    fn is_acknowledged(&self, group: &Group) -> bool {
+        let last = group.log.last().map(|last| last.index);
+        let metrics = group.raft().metrics();
+        let metrics = metrics.borrow_watched();
+        let Some(replication) = &metrics.replication else {
+            return true;
+        };
+        self.nodes
+            .keys()
+            .filter_map(|node| replication.get(&replica(*node)).copied())
+            .all(|matched| matched.map(|matched| matched.index) >= last)
     }
 
     /// Proposes the commands concurrently, and returns the numbers in their replies.
@@ -263,18 +296,23 @@ impl RaftTestCluster {
     }
 
     /// Waits until all running nodes have applied `count` commands, and checks that their states match.
+    ///
+    /// A replica may apply an entry before it syncs and acknowledges it. The wait includes both steps, so that a fault
+    /// that the test injects next affects only later entries.
     pub(super) async fn agree(&self, count: u64) -> Taped {
-        let all = || -> Vec<Taped> {
-            let all = self.nodes.values().map(|node| *node.taped.borrow());
-            all.collect()
-        };
-        until("applied everywhere", || {
-            let all = all();
-            all.iter()
-                .all(|taped| taped.count >= count && taped.index == all[0].index)
+        let nodes = || self.nodes.values();
+        let all = until_some("applied everywhere", || {
+            let all: Vec<Taped> = nodes().map(|node| *node.taped.borrow()).collect();
+            let is_applied = all
+                .iter()
+                .all(|taped| taped.count >= count && taped.index == all[0].index);
+            is_applied.then_some(all)
         })
         .await;
-        let all = all();
+        until("acknowledged everywhere", || {
+            nodes().all(|node| self.is_acknowledged(&node.group))
+        })
+        .await;
         assert!(all.iter().all(|taped| *taped == all[0]), "{all:?}");
         assert_eq!(all[0].count, count);
         all[0]

@@ -64,6 +64,7 @@ async fn transfer_to_a_lagging_voter_is_rejected() {
     let away = leader % 3 + 1;
     cluster.stop(away).await;
     cluster.propose(leader, commands("a", 2000, 1)).await;
+    cluster.await_responsive(leader).await;
     let group = &cluster.nodes[&leader].group;
     let term = group.leadership().term;
     let transfer_targets: Vec<u64> = group
