@@ -70,6 +70,18 @@ pub(super) fn peers(node: u32) -> Arc<Peers> {
     Peers::new(Arc::new(TcpNet::default()), hello, PeersOptions::default())
 }
 
+/// A busy machine may delay heartbeats for longer than the default timeouts allow. A single voter needs no heartbeats.
+fn raft_options(voters: usize) -> Options {
+    if voters == 1 {
+        return Options::default();
+    }
+    Options {
+        election_timeout_ms_min: 2000,
+        election_timeout_ms_max: 2400,
+        ..Options::default()
+    }
+}
+
 /// Starts a placement group with one node per engine. Node ids start at 1.
 pub(super) async fn start(
     engines: &[MemoryEngine],
@@ -106,7 +118,7 @@ impl PlacementTestNode {
             engine: Arc::new(engine.clone()),
             peers: peers.clone(),
             directory: Arc::new(Addresses(addrs.clone())),
-            options: Options::default(),
+            options: raft_options(addrs.len()),
             marks: None,
         })
         .unwrap();
@@ -167,29 +179,26 @@ impl PlacementTestNode {
     }
 }
 
-/// Waits for a leader and returns its node id.
+/// Waits for a leader that all members know and have responded to, and returns its node id.
 pub(super) async fn leader(members: &BTreeMap<u32, PlacementTestNode>) -> u32 {
-    let waiting = members.iter().map(|(node, member)| {
-        let (node, mut leadership) = (*node, member.group.watch_leadership());
-        tokio::spawn(async move {
-            leadership
-                .wait_for(|leadership| leadership.here)
-                .await
-                .ok()?;
-            Some(node)
-        })
-    });
-    let mut waiting: tokio::task::JoinSet<_> = waiting.fold(Default::default(), |mut set, task| {
-        set.spawn(task);
-        set
-    });
-    let first = tokio::time::timeout(LIMIT, waiting.join_next()).await;
-    first
-        .expect("timed out waiting for a leader")
-        .unwrap()
-        .unwrap()
-        .unwrap()
-        .expect("a leader")
+    let leads_all = |node: &u32| {
+        let group = &members[node].group;
+        let led = group.leadership();
+        let follows = |member: &PlacementTestNode| {
+            let seen = member.group.leadership();
+            (seen.term, seen.leader) == (led.term, Some(*node))
+                && group.keeps_up(member.group.replica())
+        };
+        led.here && members.values().all(follows)
+    };
+    let deadline = Instant::now() + LIMIT;
+    loop {
+        if let Some(node) = members.keys().copied().find(leads_all) {
+            return node;
+        }
+        assert!(Instant::now() < deadline, "timed out waiting for a leader");
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
 }
 
 pub(super) fn client(members: &BTreeMap<u32, PlacementTestNode>) -> PlacementClient {

@@ -9,7 +9,7 @@ use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_client::PlacementClient;
 use caucus_engine::memory::MemoryEngine;
 use caucus_ring::{FormatLevel, Revision};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{Semaphore, oneshot, watch};
 
 use super::cluster::{
     LIMIT, PlacementTestNode, call_placement, client, leader, map_at, register, replica, start,
@@ -122,14 +122,16 @@ async fn early_grant_needs_two_voters_in_the_oracles_term() {
     }
 }
 
-/// Requests blocks sequentially and returns them in order.
+/// Requests blocks sequentially and returns them in order. Each request consumes a permit.
 async fn request_blocks(
     client: PlacementClient,
     count: u32,
     granted: Arc<watch::Sender<u32>>,
+    permits: Arc<Semaphore>,
 ) -> Vec<(u64, u64)> {
     let mut blocks = Vec::new();
     for _ in 0..ROUNDS {
+        permits.acquire().await.unwrap().forget();
         let first = block(&client, count).await;
         blocks.push((first, first + u64::from(count) - 1));
         granted.send_modify(|granted| *granted += 1);
@@ -143,9 +145,12 @@ async fn grants_increase_across_leader_changes() {
     let mut members = start(&engines, 3).await;
     let (granted, mut progress) = watch::channel(0);
     let granted = Arc::new(granted);
+    // The permits reserve requests for each leader, however late this thread is scheduled.
+    let permits = Arc::new(Semaphore::new(ROUNDS as usize * 3 / 2));
     let requesters: Vec<_> = [1, 7, 30_000]
         .into_iter()
-        .map(|count| tokio::spawn(request_blocks(client(&members), count, granted.clone())))
+        .map(|count| request_blocks(client(&members), count, granted.clone(), permits.clone()))
+        .map(tokio::spawn)
         .collect();
 
     // Stop the leader midway. The quorum needs two of three nodes, so the next leader stays up and transfers leadership
@@ -157,11 +162,13 @@ async fn grants_increase_across_leader_changes() {
     let leading = leader(&members).await;
     members.remove(&leading).unwrap().stop().await;
     let at = *progress.borrow() + ROUNDS / 2;
+    permits.add_permits(ROUNDS as usize);
     progress.wait_for(|granted| *granted >= at).await.unwrap();
     let leading = leader(&members).await;
     let other = *members.keys().find(|id| **id != leading).unwrap();
     let transfer = members[&leading].group.start_transfer(replica(other)).await;
     transfer.unwrap();
+    permits.add_permits(ROUNDS as usize / 2);
 
     let mut all = Vec::new();
     for requester in requesters {
