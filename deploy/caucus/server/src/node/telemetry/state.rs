@@ -196,12 +196,10 @@ impl MetricsPage {
 
 /// Sums `caucus_raft_proposals_total` over all results except `applied`.
 fn failed_proposals(counted: &str) -> u64 {
-    let results = counted.lines().filter_map(|line| {
-        let result = line.strip_prefix("caucus_raft_proposals_total{result=\"")?;
-        let (result, count) = result.split_once("\"} ")?;
-        (result != "applied").then(|| count.parse::<u64>().ok())?
-    });
-    results.sum()
+    let name = "caucus_raft_proposals_total";
+    let all = caucus_metrics::text::sum(counted, name, &[]);
+    let applied = caucus_metrics::text::sum(counted, name, &[("result", "applied")]);
+    (all.unwrap_or(0.0) - applied.unwrap_or(0.0)) as u64
 }
 
 #[cfg(test)]
