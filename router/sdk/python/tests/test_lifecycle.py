@@ -37,7 +37,6 @@ def test_both_forms_have_the_same_methods(name: str) -> None:
         ("127.0.0.1/v1", {}, "is not http"),
         ("http://ann:secret@127.0.0.1", {}, "must not contain credentials"),
         ("127.0.0.1", {"user": "ann"}, "password"),
-        ("127.0.0.1", {"user": "ann:secret", "password": ""}, "colon"),
         ("127.0.0.1", {"token": "Bearer secret"}, "one word"),
         ("127.0.0.1", {"ca": "missing.crt"}, "missing.crt"),
         ("127.0.0.1", {"timeout": 0}, "timeout"),
@@ -47,6 +46,11 @@ def test_invalid_arguments_fail_early(endpoints: str, options: dict[str, Any], m
     with pytest.raises(ValueError, match=message) as failed:
         Client(endpoints, **options)
     assert "secret" not in str(failed.value)
+
+
+def test_a_colon_in_the_user_name_causes_a_warning(node: Cluster, caplog: pytest.LogCaptureFixture) -> None:
+    with Client(node.endpoints, user="ann:secret", password=""):
+        assert "colon" in caplog.text and "secret" not in caplog.text
 
 
 def test_closing_a_client_wakes_blocked_threads(client: Client, node: Cluster) -> None:

@@ -1,6 +1,7 @@
 """Validates the endpoints, the credentials and the TLS files of a client."""
 
 import base64
+import logging
 import os
 import re
 import ssl
@@ -41,7 +42,7 @@ def authorization(user: str | None, password: str | None, token: str | None) -> 
     if (user is None) != (password is None) or (user is not None and token is not None):
         raise ValueError("pass either `user` and `password`, or `token`")
     if user is not None and ":" in user:
-        raise ValueError("`user` must not contain a colon; pass the password as `password`")
+        logging.getLogger("caucus").warning("`user` contains a colon, so the server reads the rest as part of the password")
     if user is not None:
         return {"Authorization": "Basic " + base64.b64encode(key_bytes(f"{user}:{password}")).decode()}
     if token is not None and not re.fullmatch(r"\s*[!-~]+\s*", token):
