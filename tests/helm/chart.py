@@ -11,6 +11,8 @@ import tomllib
 from collections.abc import Iterator
 from typing import Any
 
+from helm.images import check_pinned_images
+
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 CHART = ROOT / "deploy/helm/caucus"
 VALUES = sorted((ROOT / "tests/helm/values").glob("*.yaml"))
@@ -188,7 +190,7 @@ def main() -> int:
         return 0
     with tempfile.TemporaryDirectory() as directory:
         errors = [*check_plain_manifests(), *check_valid(helm, options.validator, pathlib.Path(directory))]
-    errors += [*check_settings(helm), *check_empty(helm)]
+    errors += [*check_settings(helm), *check_empty(helm), *check_pinned_images(lambda values: render(helm, values))]
     for error in errors:
         print(f"chart: {error}", file=sys.stderr)
     return 1 if errors else 0

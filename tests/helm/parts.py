@@ -127,7 +127,10 @@ def adoption(release: Release, options: argparse.Namespace) -> None:
     release.run("helm", "install", "caucus", CHART, "--take-ownership", *client_side, "--set", "rollout.minReadySeconds=1")
     release.settle("adoption by Helm", 3)
     if options.previous_caucus:
-        release.refuse("unrecognized subcommand", "--set", f"image.tag={PREVIOUS_TAG}")
+        release.upgrade("--set", f"image.tag={PREVIOUS_TAG}")
+        release.settle("a pinned earlier image", 3)
+        release.upgrade("--set", "image.tag=")
+        release.settle("the chart's own image", 3)
     pods = f"*.caucus-nodes.{kubelet.namespace}.svc"
     kubelet.issue("client", [pods, f"caucus.{kubelet.namespace}.svc"])
     kubelet.issue("peer", [pods])

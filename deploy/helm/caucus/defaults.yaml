@@ -4,6 +4,7 @@ clusterDomain: cluster.local
 image:
   repository: caucus
   tag: ""
+  legacyFallback: true
   pullPolicy: IfNotPresent
   pullSecrets: []
 replicaCount: 3

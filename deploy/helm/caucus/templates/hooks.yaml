@@ -1,6 +1,7 @@
 {{- include "caucus.normalize" . -}}
 {{- $name := include "caucus.name" . -}}
 {{- $secrets := pick (include "caucus.secrets" . | fromYaml) "client-tls" "auth" -}}
+{{- $previous := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "spec" "replicas" 0 | int -}}
 {{- $jobs := dict "pre-upgrade" "pre-install,pre-upgrade,pre-rollback" -}}
 {{- if .Values.auth.enabled }}{{ $_ := set $jobs "enable-auth" "post-install,post-upgrade,post-rollback" }}{{ end -}}
 {{- range $job, $events := $jobs }}
@@ -39,14 +40,18 @@ spec:
       containers:
         - name: {{ $job }}
           {{- include "caucus.container" . | nindent 10 }}
-          # An image before 0.4.0 lacks this command, so the upgrade fails before it changes anything.
+          {{- if include "caucus.mayBeLegacy" . }}
+          {{- $variables := dict "STATEFULSET" $name "REPLICAS" (int .Values.replicaCount) "PREVIOUS_REPLICAS" $previous }}
+          {{- $_ := set $variables "CHECK_QUORUM" .Values.rollout.checkQuorum }}
+          command: {{ include "caucus.fallbackCommand" (list . $job $variables) }}
+          {{- end }}
           args:
             - hook
             - {{ $job }}
             {{- if eq $job "pre-upgrade" }}
             - --statefulset={{ $name }}
             - --replicas={{ int .Values.replicaCount }}
-            - --previous-replicas={{ lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "spec" "replicas" 0 | int }}
+            - --previous-replicas={{ $previous }}
             - --probes={{ include "caucus.initialProbes" . }}
             {{- if not .Values.rollout.checkQuorum }}
             - --skip-quorum-check
