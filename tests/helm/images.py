@@ -30,7 +30,8 @@ CALLS = (
     ("hook pre-stop --quorum-wait=3600s --timeout=5s", "node safe-to-stop 7 --timeout 5"),
     ("hook enable-auth", "auth status -o json"),
     ("hook pre-upgrade --statefulset=c --replicas=3 --previous-replicas=0",
-     "config check;node list -o json;node drain 7;node drain 7 --wait;node safe-to-stop 3 --wait --wait-timeout 20;node remove 7"),
+     "config check;node list -o json;node drain 7;node drain 7 --wait;"
+     "node safe-to-stop 3 --wait --wait-timeout 20;node remove 7"),
 )
 
 
@@ -52,7 +53,8 @@ def calls(command: list[str], hook_status: int) -> str:
             (directory / file).chmod(0o755)
         variables = {"PATH": f"{name}:{os.environ['PATH']}", "HOOK_STATUS": str(hook_status), "POD_INDEX": "4",
                      "CAUCUS_NODE_DATA_DIR": name, "CAUCUS_PASSWORD": "secret", "CAUCUS_LISTEN_CLIENT": "[::]:7400"}
-        done = subprocess.run(command, cwd=name, env=variables, input="", capture_output=True, text=True, timeout=60, check=False)
+        done = subprocess.run(command, cwd=name, env=variables, input="", capture_output=True, text=True,
+                              timeout=60, check=False)
         if done.returncode:
             return f"exit code {done.returncode}: {done.stderr}"
         return ";".join(re.sub(r" --probes=\S+", "", (directory / "calls").read_text()).splitlines())
