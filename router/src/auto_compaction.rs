@@ -18,7 +18,6 @@ use caucus_api::health::View;
 use caucus_api::holds::{HistoryHolds, HoldCommand, HoldReport};
 use caucus_planted as planted;
 use caucus_ring::Revision;
-use futures::future::BoxFuture;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
 
@@ -57,9 +56,9 @@ impl Router {
         keeps: Retention,
         as_leader: impl Fn() -> Option<HistoryHolds> + Send + 'static,
         mut lost_nodes: watch::Receiver<BTreeSet<u32>>,
-    ) -> BoxFuture<'static, ()> {
+    ) -> impl Future<Output = ()> + Send {
         self.auto_compaction().keeps = keeps;
-        Box::pin(async move {
+        async move {
             let pause_after_recoveries = async {
                 while lost_nodes.changed().await.is_ok() {
                     self.auto_compaction().paused_until =
@@ -71,7 +70,7 @@ impl Router {
                 self.follow_retention(keeps),
                 self.collect(as_leader)
             );
-        })
+        }
     }
 
     /// Returns the number of revisions that automatic compaction keeps, if new writes alone can make it discard history.

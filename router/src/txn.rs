@@ -14,7 +14,6 @@ use caucus_api::shard::{
 use caucus_api::txn::{always_changes, reads_only};
 use caucus_api::{ReplyBody, RequestBody, TxnOp, WriteAction};
 use caucus_ring::{ClusterMap, GroupId, Revision, Vnode, VnodeRanges, VnodeSet, lease_key};
-use futures::future::BoxFuture;
 use prost::Message;
 use tokio::time::Instant;
 
@@ -57,30 +56,26 @@ impl Router {
     ///
     /// If a transaction has no idempotency key and only deletes a range that exceeds the transaction limits, the range
     /// is deleted in chunks.
-    ///
-    /// The future is boxed so that it is compiled in this crate rather than in each calling crate.
-    pub fn txn(
+    pub async fn txn(
         &self,
         txn: Txn,
         name: Option<IdempotencyKey>,
         deadline: Instant,
-    ) -> BoxFuture<'_, Result<Transacted, Error>> {
-        Box::pin(async move {
-            let next = || deadline;
-            self.txn_as(txn, name, NoOpMode::Execute, &next).await
-        })
+    ) -> Result<Transacted, Error> {
+        let next = || deadline;
+        self.txn_as(txn, name, NoOpMode::Execute, &next).await
     }
 
     /// Like [`txn`](Self::txn), but a single-group transaction that changes nothing gets no revision of its own and is
     /// served at the last granted revision. `no_op_mode` selects how a no-op is detected first. `next` returns the
     /// deadline for the transaction, or for each chunk of a large deletion.
-    pub fn txn_unless_no_op<'a>(
-        &'a self,
+    pub async fn txn_unless_no_op(
+        &self,
         txn: Txn,
         no_op_mode: NoOpMode,
-        next: DeadlineFn<'a>,
-    ) -> BoxFuture<'a, Result<Transacted, Error>> {
-        Box::pin(self.txn_as(txn, None, no_op_mode, next))
+        next: DeadlineFn<'_>,
+    ) -> Result<Transacted, Error> {
+        self.txn_as(txn, None, no_op_mode, next).await
     }
 
     async fn txn_as(

@@ -51,16 +51,11 @@ const WAIT_MAX: Duration = Duration::from_secs(24 * 3600);
 /// All etcd services, ready to serve requests.
 pub struct Mount {
     etcd: Arc<EtcdServices>,
-    /// Serves the services that few requests use.
-    call_cold: fn(Arc<EtcdServices>, Request<SizeLimit<Incoming>>) -> unary::Called,
     gateway: TowerToHyperService<axum::Router>,
 }
 
 impl Mount {
     /// Builds the services. `router` is the node's anonymous handle, and `shutdown` ends open streams.
-    ///
-    /// The function is inline, so that the gateway and the cold services are compiled in the caller's unoptimized crate.
-    #[inline]
     pub fn new(
         frontend: Frontend,
         node: Arc<dyn NodeFacts>,
@@ -80,7 +75,6 @@ impl Mount {
         let gateway = gateway::router(etcd.clone()).merge(probes::router(etcd.clone()));
         Mount {
             etcd,
-            call_cold,
             gateway: TowerToHyperService::new(gateway),
         }
     }
@@ -138,7 +132,19 @@ impl Mount {
             "etcdserverpb.Lease" => LeaseServer::from_arc(etcd)
                 .max_encoding_message_size(usize::MAX)
                 .call(request),
-            _ => return (self.call_cold)(etcd, request),
+            "v3lockpb.Lock" => LockServer::from_arc(etcd).call(request),
+            "v3electionpb.Election" => ElectionServer::from_arc(etcd).call(request),
+            "etcdserverpb.Cluster" => ClusterServer::from_arc(etcd).call(request),
+            "etcdserverpb.Maintenance" => MaintenanceServer::from_arc(etcd).call(request),
+            "etcdserverpb.Auth" => AuthServer::from_arc(etcd).call(request),
+            "grpc.health.v1.Health" => {
+                HealthServer::new(Serving(etcd.shutdown.clone())).call(request)
+            }
+            unknown => {
+                let unknown: String = unknown.chars().take(64).collect();
+                let status = Status::unimplemented(format!("unknown service {unknown}"));
+                return Box::pin(ready(status.into_http()));
+            }
         })
     }
 
@@ -236,23 +242,6 @@ fn fast_path(path: &str) -> Option<FastPath> {
         "/v3lockpb.Lock/Lock" => call!(Lock::lock, None),
         "/v3lockpb.Lock/Unlock" => call!(Lock::unlock, None),
         _ => return None,
-    })
-}
-
-#[inline]
-fn call_cold(etcd: Arc<EtcdServices>, request: Request<SizeLimit<Incoming>>) -> unary::Called {
-    boxed(match service(&request) {
-        "v3lockpb.Lock" => LockServer::from_arc(etcd).call(request),
-        "v3electionpb.Election" => ElectionServer::from_arc(etcd).call(request),
-        "etcdserverpb.Cluster" => ClusterServer::from_arc(etcd).call(request),
-        "etcdserverpb.Maintenance" => MaintenanceServer::from_arc(etcd).call(request),
-        "etcdserverpb.Auth" => AuthServer::from_arc(etcd).call(request),
-        "grpc.health.v1.Health" => HealthServer::new(Serving(etcd.shutdown.clone())).call(request),
-        unknown => {
-            let unknown: String = unknown.chars().take(64).collect();
-            let status = Status::unimplemented(format!("unknown service {unknown}"));
-            return Box::pin(ready(status.into_http()));
-        }
     })
 }
 

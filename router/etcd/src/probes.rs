@@ -62,7 +62,6 @@ pub(super) fn is_one(uri: &Uri) -> bool {
     }
 }
 
-#[inline]
 pub(super) fn router(etcd: Arc<EtcdServices>) -> Router {
     Router::new()
         .route("/version", get(version))

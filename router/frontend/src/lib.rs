@@ -24,8 +24,7 @@
 //! This crate contains the listeners, the TLS handshakes and the dispatch by protocol. The protocols are in
 //! `caucus-http`, `caucus-etcd-server` and `caucus-zookeeper-server`, which do not depend on each other.
 //!
-//! This crate deliberately holds no durable state. It does little for each request, so only release artifacts optimize it,
-//! and the protocols' rarely used handlers are instantiated here.
+//! This crate deliberately holds no durable state.
 
 mod dispatch;
 pub mod metrics;
@@ -41,5 +40,5 @@ pub mod http {
     pub use caucus_access::BackupSelection;
     pub use caucus_http::{Backups, CoalescingStream, Code, MetricsText, Problem, traces};
 
-    pub use crate::serve::{HttpOptions, ServingNode, serve};
+    pub use crate::serve::{HttpOptions, ServingNode, start};
 }

@@ -10,11 +10,11 @@ use caucus_etcd_server::{EtcdOptions, Mount, NodeFacts};
 use caucus_http::traces::Traces;
 use caucus_http::{Backups, Hooks, MetricsText, Server, ServerOptions};
 use caucus_tls::{ClientAcceptor, Stream};
-use futures::future::BoxFuture;
 use metrics::gauge;
 use rustix::net::sockopt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -77,17 +77,15 @@ impl Default for HttpOptions {
     }
 }
 
-/// Serves until `shutdown` is cancelled, and returns when the last connection has closed.
-///
-/// The future is boxed so that the API is compiled once, in this crate, rather than in every caller.
-pub fn serve(
+/// Starts a task that serves until `shutdown` is cancelled, and ends when the last connection has closed.
+pub fn start(
     listener: TcpListener,
     frontend: Frontend,
     options: HttpOptions,
     here: ServingNode,
     shutdown: CancellationToken,
-) -> BoxFuture<'static, ()> {
-    Box::pin(accept_all(listener, frontend, options, here, shutdown))
+) -> JoinHandle<()> {
+    tokio::spawn(accept_all(listener, frontend, options, here, shutdown))
 }
 
 async fn accept_all(

@@ -9,25 +9,23 @@ pub use caucus_zookeeper_server::{
     FOUR_LETTER_COMMANDS, HAS_KERBEROS, KerberosOptions, Options, check_keytab, describe_metrics,
 };
 use caucus_zookeeper_server::{GREETING_MAX, Server};
-use futures::future::BoxFuture;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
+use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::serve::{accept, enter};
 
-/// Serves until `shutdown` is cancelled, and returns when the last connection has closed.
-///
-/// The future is boxed so that it is compiled in this crate and not in each calling crate.
-pub fn serve(
+/// Starts a task that serves until `shutdown` is cancelled, and ends when the last connection has closed.
+pub fn start(
     listener: TcpListener,
     frontend: Frontend,
     options: Options,
     shutdown: CancellationToken,
-) -> BoxFuture<'static, ()> {
-    Box::pin(accept_all(listener, frontend, options, shutdown))
+) -> JoinHandle<()> {
+    tokio::spawn(accept_all(listener, frontend, options, shutdown))
 }
 
 async fn accept_all(
@@ -39,9 +37,7 @@ async fn accept_all(
     let permits = Arc::new(Semaphore::new(options.connections_max));
     let server = Server::new(frontend, options);
     let tasks = TaskTracker::new();
-    for task in server.background_tasks(&shutdown) {
-        tasks.spawn(task);
-    }
+    server.spawn_background_tasks(&tasks, &shutdown);
     loop {
         let accepted = tokio::select! {
             () = shutdown.cancelled() => break,

@@ -80,7 +80,6 @@ pub(super) fn operations() -> Vec<Operation> {
     ]
 }
 
-#[inline]
 pub(super) fn restore_operations() -> Vec<Operation> {
     let begin = "Prepares an empty store for a restore";
     let restore = "Applies the puts and deletes of a backup";

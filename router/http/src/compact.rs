@@ -24,7 +24,6 @@ struct CompactBody {
     keep_seconds: Option<u64>,
 }
 
-#[inline]
 pub(super) fn operations() -> Vec<Operation> {
     let summary = "Discards history up to a revision or an age";
     vec![

@@ -12,7 +12,6 @@ use caucus_access::{
     ConnectionBudget, Frontend, Peer, is_closed_by_client, log_disconnect, log_routine_disconnect,
 };
 use caucus_tls::Stream;
-use futures::future::BoxFuture;
 use http::header::CONNECTION;
 use http::{HeaderValue, Request, Response, Version};
 use hyper::body::Incoming;
@@ -58,9 +57,6 @@ pub struct Server {
 
 impl Server {
     /// Creates a server. `router` is the node's anonymous handle, and `shutdown` ends open streams.
-    ///
-    /// The function is inline, so that the administrative handlers are compiled in the caller's unoptimized crate.
-    #[inline]
     pub fn new(
         frontend: Frontend,
         hooks: Hooks,
@@ -76,19 +72,15 @@ impl Server {
 
     /// Serves a connection until it ends. The first token of `ends` starts a graceful shutdown; a connection that has not sent
     /// a request yet waits for the second token too.
-    ///
-    /// The future is boxed, so that the protocol is compiled in this crate and not in the caller's.
-    pub fn serve_connection(
+    pub async fn serve_connection(
         &self,
         stream: Stream,
         peer: Peer,
         ends: (CancellationToken, CancellationToken),
-    ) -> BoxFuture<'_, ()> {
+    ) {
         let (dispatcher, builder, options) =
             (self.dispatcher.clone(), &self.builder, &self.options);
-        Box::pin(serve_connection(
-            stream, peer, dispatcher, builder, options, ends,
-        ))
+        serve_connection(stream, peer, dispatcher, builder, options, ends).await;
     }
 }
 

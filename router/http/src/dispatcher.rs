@@ -48,7 +48,6 @@ pub(super) struct Dispatcher {
 }
 
 impl Dispatcher {
-    #[inline]
     pub(super) fn new(
         frontend: Frontend,
         here: Hooks,

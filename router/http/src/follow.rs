@@ -33,7 +33,6 @@ struct PromotionBody {
     ignore_clients: Option<bool>,
 }
 
-#[inline]
 pub(super) fn operations() -> Vec<Operation> {
     let difference = fields().key();
     let difference = difference.has(

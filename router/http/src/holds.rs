@@ -32,7 +32,6 @@ struct HoldBody {
     ttl: Option<u32>,
 }
 
-#[inline]
 pub(super) fn operations() -> Vec<Operation> {
     let hold = fields().texts("name").numbers("held_revision ttl rest");
     let hold = hold.booleans("broken").named("HistoryHold");

@@ -24,7 +24,6 @@ struct Wanted {
     bytes: Option<u64>,
 }
 
-#[inline]
 pub(super) fn operations() -> Vec<Operation> {
     let used = fields().numbers("keys bytes").named("Used");
     let quota = fields().key_names("prefix").numbers("keys? bytes?");

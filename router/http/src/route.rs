@@ -58,7 +58,6 @@ const FIXED_ROUTES: usize = 6;
 pub(crate) struct RoutingTable(BTreeMap<&'static str, Route>);
 
 impl RoutingTable {
-    #[inline]
     pub(crate) fn get() -> &'static RoutingTable {
         static TABLE: OnceLock<RoutingTable> = OnceLock::new();
         TABLE.get_or_init(|| RoutingTable::of(operations()))

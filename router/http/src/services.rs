@@ -49,10 +49,6 @@ pub(crate) enum Service {
 pub(crate) type ServiceEntry = (Service, &'static str, TrafficClass);
 
 /// Returns all operations.
-///
-/// This function and those that declare administrative operations are inline. The administrative handlers are then compiled
-/// in the unoptimized crate that creates the server, which shortens the build.
-#[inline]
 pub(crate) fn operations() -> Vec<(ServiceEntry, Operation)> {
     use Service::{Batch, Config, Key, Listing, Operator, Plain, Recipe, Txn};
     use TrafficClass::{Blocking, Timed, Uncounted};

@@ -21,7 +21,6 @@ use crate::operator::no_map;
 use crate::problem::{Code, Problem, invalid};
 use crate::reply::{self, Answer};
 
-#[inline]
 pub(super) fn operations() -> Vec<Operation> {
     let codes = &[
         Code::NotSignedIn,
@@ -34,7 +33,6 @@ pub(super) fn operations() -> Vec<Operation> {
     all.map(|it| it.query(TIMEOUT).fails(codes)).collect()
 }
 
-#[inline]
 fn read_operations() -> Vec<Operation> {
     let read = |id, path, summary, media_type| {
         openapi::get(id, path, summary)
@@ -89,7 +87,6 @@ fn read_operations() -> Vec<Operation> {
     ]
 }
 
-#[inline]
 fn write_operations() -> Vec<Operation> {
     let step = |id, path, summary| {
         openapi::post(id, path, summary)

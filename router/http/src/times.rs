@@ -19,7 +19,6 @@ use super::reply::{self, Answer};
 /// The longest wait for optional times, so that a history stays readable while the placement group has no quorum.
 const OPTIONAL_WAIT_MAX: Duration = Duration::from_secs(2);
 
-#[inline]
 pub(super) fn operations() -> Vec<Operation> {
     let mark = fields()
         .numbers("revision since_s until_s")

@@ -10,7 +10,7 @@ use caucus_api::shard::{self, Filter, Item, ReadMode, Record, Reply};
 use caucus_api::{ReplyBody, RequestBody};
 use caucus_planted as planted;
 use caucus_ring::{Revision, VnodeRanges};
-use futures::future::{BoxFuture, try_join_all};
+use futures::future::try_join_all;
 use tokio::time::Instant;
 
 use crate::attempt::{RequestError, RouteTarget};
@@ -101,39 +101,35 @@ impl Router {
     /// the lowest of theirs, so a client that resumes from it misses no change. It is never below `at_least`, or below
     /// the revisions of the keys that the groups returned in the first round. If the listing has a revision, all groups
     /// are read at that revision. A page always shows a snapshot of each directory, even of a split one.
-    ///
-    /// The future is boxed so that it is compiled in this crate rather than in each calling crate.
-    pub fn list<'a>(
-        &'a self,
-        listing: &'a Listing,
+    pub async fn list(
+        &self,
+        listing: &Listing,
         at_least: Revision,
         deadline: Instant,
-    ) -> BoxFuture<'a, Result<Page, Error>> {
-        Box::pin(async move {
-            if let Some(revision) = listing.revision.filter(|_| !listing.near) {
-                self.check_granted(revision, deadline).await?;
-            }
-            let mut retry = Retry::new(false, listing.start.len() as u64);
-            loop {
-                let replies = match &self.table() {
-                    None => Err(RequestError::Stale { is_unknown: false }),
-                    Some(table) => {
-                        let query = PageQuery {
-                            router: self,
-                            table,
-                            listing,
-                            at_least,
-                            deadline,
-                        };
-                        query.list_groups().await
-                    }
-                };
-                match replies {
-                    Ok(replies) => return page(replies, listing, at_least),
-                    Err(failed) => self.pause_for_map(failed, &mut retry, deadline).await?,
+    ) -> Result<Page, Error> {
+        if let Some(revision) = listing.revision.filter(|_| !listing.near) {
+            self.check_granted(revision, deadline).await?;
+        }
+        let mut retry = Retry::new(false, listing.start.len() as u64);
+        loop {
+            let replies = match &self.table() {
+                None => Err(RequestError::Stale { is_unknown: false }),
+                Some(table) => {
+                    let query = PageQuery {
+                        router: self,
+                        table,
+                        listing,
+                        at_least,
+                        deadline,
+                    };
+                    query.list_groups().await
                 }
+            };
+            match replies {
+                Ok(replies) => return page(replies, listing, at_least),
+                Err(failed) => self.pause_for_map(failed, &mut retry, deadline).await?,
             }
-        })
+        }
     }
 }
 

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use caucus_access::{Frontend, Peer};
 use caucus_tls::{ClientAcceptor, Stream};
-use futures::future::BoxFuture;
 use metrics::Gauge;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
 use super::kerberos::KerberosOptions;
 use super::tree::ZnodeTree;
@@ -55,8 +55,6 @@ pub struct Options {
 }
 
 /// The ZooKeeper server of a node. Clones are cheap.
-///
-/// The futures are boxed, so that the protocol is compiled in this crate and not in the caller's.
 #[derive(Clone)]
 pub struct Server(Arc<ZnodeTree>);
 
@@ -76,33 +74,19 @@ impl Server {
         &self.0.meters.connections
     }
 
-    /// The tasks that renew sessions and remove expired znodes until `shutdown`. The caller spawns them.
-    pub fn background_tasks(&self, shutdown: &CancellationToken) -> [BoxFuture<'static, ()>; 2] {
-        let (keeping, clearing) = (self.0.clone(), self.0.clone());
-        let (stop_keeping, stop_clearing) = (shutdown.clone(), shutdown.clone());
-        [
-            Box::pin(async move {
-                stop_keeping.run_until_cancelled(keeping.keep_alive()).await;
-            }),
-            Box::pin(async move {
-                let removing = due::remove_all(&clearing);
-                stop_clearing.run_until_cancelled(removing).await;
-            }),
-        ]
+    /// Spawns the tasks that renew sessions and remove expired znodes until `shutdown`.
+    pub fn spawn_background_tasks(&self, tasks: &TaskTracker, shutdown: &CancellationToken) {
+        let (tree, end) = (self.0.clone(), shutdown.clone());
+        tasks.spawn(async move { end.run_until_cancelled(tree.keep_alive()).await });
+        let (tree, end) = (self.0.clone(), shutdown.clone());
+        tasks.spawn(async move { end.run_until_cancelled(due::remove_all(&tree)).await });
     }
 
     /// Authenticates a client and serves its connection until the connection ends or `cut` is cancelled.
-    pub fn serve_connection(
-        &self,
-        stream: Stream,
-        peer: Peer,
-        cut: CancellationToken,
-    ) -> BoxFuture<'_, ()> {
+    pub async fn serve_connection(&self, stream: Stream, peer: Peer, cut: CancellationToken) {
         let tree = &self.0;
-        Box::pin(async move {
-            let visitor = tree.frontend.admit(&Default::default(), &peer).await;
-            let visitor = visitor.unwrap_or_else(|| tree.frontend.clone());
-            connection::serve_client(stream, peer, visitor, tree, (GREETING_MAX, cut)).await;
-        })
+        let visitor = tree.frontend.admit(&Default::default(), &peer).await;
+        let visitor = visitor.unwrap_or_else(|| tree.frontend.clone());
+        connection::serve_client(stream, peer, visitor, tree, (GREETING_MAX, cut)).await;
     }
 }

@@ -12,12 +12,10 @@ use crate::{CheckpointSink, Group};
 impl Group {
     /// Passes the state at `index` to `sink` once this replica has applied that entry. The sink is dropped instead if the
     /// replica stops, installs a snapshot, or receives another request first.
-    pub fn checkpoint(&self, index: u64, sink: CheckpointSink) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            let request = request(index, sink);
-            // An error means that the replica has stopped.
-            _ = self.raft().external_state_machine_request(request).await;
-        })
+    pub async fn checkpoint(&self, index: u64, sink: CheckpointSink) {
+        let request = request(index, sink);
+        // An error means that the replica has stopped.
+        _ = self.raft().external_state_machine_request(request).await;
     }
 
     /// Whether the replica has stopped because its state is corrupt, or is not that of its group. It must not serve reads either.

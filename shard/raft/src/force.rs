@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::AppendEntriesRequest;
 
@@ -63,43 +62,39 @@ impl Group {
 
     /// Commits and applies the whole log in a term above `term_min`. The membership stays, so the group remains without
     /// a leader, and its state can be inspected. `membership_index` is that of the caller's [`LogEnd`].
-    pub fn force_commit(
+    pub async fn force_commit(
         &self,
         term_min: u64,
         membership_index: u64,
-    ) -> BoxFuture<'_, Result<(), ForceError>> {
-        Box::pin(async move {
-            match self.log_end().last.term {
-                // The first entry of a log must be a membership.
-                0 => Ok(()),
-                _ => {
-                    let blank = vec![EntryPayload::Blank];
-                    self.force(term_min, membership_index, blank).await
-                }
+    ) -> Result<(), ForceError> {
+        match self.log_end().last.term {
+            // The first entry of a log must be a membership.
+            0 => Ok(()),
+            _ => {
+                let blank = vec![EntryPayload::Blank];
+                self.force(term_min, membership_index, blank).await
             }
-        })
+        }
     }
 
     /// Like [`Group::force_commit`], and then commits `commands` and makes this replica on `node` the only member. The
     /// commands are applied before the replica can lead. A repeated call has no effect.
-    pub fn force_sole_voter(
+    pub async fn force_sole_voter(
         &self,
         node: u32,
         (term_min, membership_index): (u64, u64),
         commands: Vec<Bytes>,
-    ) -> BoxFuture<'_, Result<(), ForceError>> {
-        Box::pin(async move {
-            if self.log_end().voters == [BTreeMap::from([(self.replica(), node)])] {
-                return Ok(());
-            }
-            let voters = vec![BTreeSet::from([self.replica()])];
-            let nodes = BTreeMap::from([(self.replica(), Member { node })]);
-            let alone = Membership::new(voters, nodes).expect("the voter has a node");
-            let commands = commands.into_iter().map(Payload).map(EntryPayload::Normal);
-            let payloads = commands.chain([EntryPayload::Membership(alone)]);
-            self.force(term_min, membership_index, payloads.collect())
-                .await
-        })
+    ) -> Result<(), ForceError> {
+        if self.log_end().voters == [BTreeMap::from([(self.replica(), node)])] {
+            return Ok(());
+        }
+        let voters = vec![BTreeSet::from([self.replica()])];
+        let nodes = BTreeMap::from([(self.replica(), Member { node })]);
+        let alone = Membership::new(voters, nodes).expect("the voter has a node");
+        let commands = commands.into_iter().map(Payload).map(EntryPayload::Normal);
+        let payloads = commands.chain([EntryPayload::Membership(alone)]);
+        self.force(term_min, membership_index, payloads.collect())
+            .await
     }
 
     async fn force(

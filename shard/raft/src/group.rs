@@ -6,7 +6,6 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use caucus_engine::SpaceState;
-use futures::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, Fatal, ForwardReason, InitializeError, RaftError};
 use openraft::impls::ProgressResponder;
@@ -129,14 +128,7 @@ impl Group {
 
     /// Sets the initial members of a new group. Call this on one replica; on other replicas, or a second time, it does
     /// nothing.
-    pub fn initialize(
-        &self,
-        members: BTreeMap<u64, u32>,
-    ) -> BoxFuture<'_, Result<(), ProposeError>> {
-        Box::pin(self.name_members(members))
-    }
-
-    async fn name_members(&self, members: BTreeMap<u64, u32>) -> Result<(), ProposeError> {
+    pub async fn initialize(&self, members: BTreeMap<u64, u32>) -> Result<(), ProposeError> {
         let members: BTreeMap<u64, Member> = members
             .into_iter()
             .map(|(replica, node)| (replica, Member { node }))

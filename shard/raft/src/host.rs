@@ -171,8 +171,8 @@ impl Host {
 
     /// Starts a replica with its stored data, if any.
     ///
-    /// This and the crate's other infrequently called futures are boxed. Otherwise each calling crate would compile all
-    /// of openraft again.
+    /// The future contains openraft's core. Its type is erased so that the production binary has one copy of that code,
+    /// which the data groups and the placement group share.
     pub fn start(
         &self,
         group: u32,
@@ -281,21 +281,17 @@ impl Host {
     }
 
     /// Durably quarantines a replica whose state at `index` differs from that of a quorum.
-    pub fn quarantine_diverged<'a>(&'a self, group: &'a Group, index: u64) -> BoxFuture<'a, ()> {
-        Box::pin(async move {
-            // Stop first, because a running replica may lower its mark.
-            group.stop_diverged(index).await;
-            let missing = Some(DIVERGED);
-            self.quarantined.note(group.id(), group.replica(), missing);
-            self.write_marks(vec![group.clone()]).await;
-        })
+    pub async fn quarantine_diverged(&self, group: &Group, index: u64) {
+        // Stop first, because a running replica may lower its mark.
+        group.stop_diverged(index).await;
+        let missing = Some(DIVERGED);
+        self.quarantined.note(group.id(), group.replica(), missing);
+        self.write_marks(vec![group.clone()]).await;
     }
 
     /// Stops a replica and keeps its data.
-    pub fn stop(&self, group: u32, replica: u64) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            self.end(group, replica).await;
-        })
+    pub async fn stop(&self, group: u32, replica: u64) {
+        self.end(group, replica).await;
     }
 
     /// Stops a replica and returns it, if it was running.
@@ -329,24 +325,18 @@ impl Host {
 
     /// Transfers all leaderships to other nodes, the lowest group id last, and stops campaigning. Returns the number of
     /// groups that this node still leads at the deadline.
-    pub fn transfer_all_leaderships(&self, deadline: Instant) -> BoxFuture<'_, usize> {
-        Box::pin(async move {
-            let groups = self.groups();
-            groups.iter().for_each(Group::stop_campaigning);
-            let mut kept = 0;
-            for group in groups.iter().rev().filter(|group| group.leadership().here) {
-                kept += usize::from(!group.resign_leadership(deadline).await);
-            }
-            kept
-        })
+    pub async fn transfer_all_leaderships(&self, deadline: Instant) -> usize {
+        let groups = self.groups();
+        groups.iter().for_each(Group::stop_campaigning);
+        let mut kept = 0;
+        for group in groups.iter().rev().filter(|group| group.leadership().here) {
+            kept += usize::from(!group.resign_leadership(deadline).await);
+        }
+        kept
     }
 
     /// Stops all replicas and makes their writes durable.
-    pub fn shutdown(&self) -> BoxFuture<'_, ()> {
-        Box::pin(self.stop_all())
-    }
-
-    async fn stop_all(&self) {
+    pub async fn shutdown(&self) {
         self.shutdown.cancel();
         let running: Vec<_> = self.lock().keys().copied().collect();
         for (group, replica) in running {

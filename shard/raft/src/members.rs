@@ -11,7 +11,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::impls::ChangeMembers;
@@ -114,14 +113,15 @@ impl Group {
     /// # Errors
     ///
     /// Fails like [`Group::set_voters`].
-    pub fn add_learners(
+    pub async fn add_learners(
         &self,
         replicas: BTreeMap<u64, u32>,
         seen: &Members,
-    ) -> BoxFuture<'_, Result<(), ProposeError>> {
+    ) -> Result<(), ProposeError> {
         let nodes = replicas.into_iter();
         let nodes = nodes.map(|(replica, node)| (replica, Member { node }));
         self.change(ChangeMembers::AddNodes(nodes.collect()), seen)
+            .await
     }
 
     /// Removes learners.
@@ -129,12 +129,13 @@ impl Group {
     /// # Errors
     ///
     /// Fails like [`Group::set_voters`].
-    pub fn drop_learners(
+    pub async fn drop_learners(
         &self,
         replicas: BTreeSet<u64>,
         seen: &Members,
-    ) -> BoxFuture<'_, Result<(), ProposeError>> {
+    ) -> Result<(), ProposeError> {
         self.change(ChangeMembers::RemoveNodes(replicas), seen)
+            .await
     }
 
     /// Replaces the set of voters. All new voters must already be members, and former voters leave the group.
@@ -143,44 +144,43 @@ impl Group {
     ///
     /// Nothing is changed if the membership differs from `seen` or this replica is not a leader that has committed an
     /// entry of its term. After any other error, the change may be partially done, and a retry completes it.
-    pub fn set_voters(
+    pub async fn set_voters(
         &self,
         voters: BTreeSet<u64>,
         seen: &Members,
-    ) -> BoxFuture<'_, Result<(), ProposeError>> {
+    ) -> Result<(), ProposeError> {
         self.change(ChangeMembers::ReplaceAllVoters(voters), seen)
+            .await
     }
 
-    fn change(
+    async fn change(
         &self,
         change: ChangeMembers<u64, Member>,
         seen: &Members,
-    ) -> BoxFuture<'_, Result<(), ProposeError>> {
+    ) -> Result<(), ProposeError> {
         let unchanged = Precondition::<TypeConfig>::LastMembershipLogId {
             last_membership_log_id: seen.entry,
         };
-        Box::pin(async move {
-            // openraft does not wait for an entry of the leader's term. A confirmation does.
-            let confirmed = self.confirm().await.map_err(|error| match error {
-                ConfirmError::NotLeader { leader } => ProposeError::NotLeader { leader },
-                ConfirmError::NoQuorum => ProposeError::NotLeader { leader: None },
-                ConfirmError::Stopped(reason) => ProposeError::Stopped(reason),
-            })?;
-            let same_term = Precondition::CommittedLeaderId {
-                committed_leader_id: committed(confirmed.term),
-            };
-            let conditions = [same_term, unchanged];
-            let changed = self.raft().change_membership_if(change, false, conditions);
-            match changed.await {
-                Ok(_) => Ok(()),
-                Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => {
-                    Err(ProposeError::NotLeader {
-                        leader: forward.leader_node.map(|member| member.node),
-                    })
-                }
-                Err(RaftError::APIError(_)) => Err(ProposeError::Unknown),
-                Err(RaftError::Fatal(fatal)) => Err(self.stopped(&fatal)),
+        // openraft does not wait for an entry of the leader's term. A confirmation does.
+        let confirmed = self.confirm().await.map_err(|error| match error {
+            ConfirmError::NotLeader { leader } => ProposeError::NotLeader { leader },
+            ConfirmError::NoQuorum => ProposeError::NotLeader { leader: None },
+            ConfirmError::Stopped(reason) => ProposeError::Stopped(reason),
+        })?;
+        let same_term = Precondition::CommittedLeaderId {
+            committed_leader_id: committed(confirmed.term),
+        };
+        let conditions = [same_term, unchanged];
+        let changed = self.raft().change_membership_if(change, false, conditions);
+        match changed.await {
+            Ok(_) => Ok(()),
+            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => {
+                Err(ProposeError::NotLeader {
+                    leader: forward.leader_node.map(|member| member.node),
+                })
             }
-        })
+            Err(RaftError::APIError(_)) => Err(ProposeError::Unknown),
+            Err(RaftError::Fatal(fatal)) => Err(self.stopped(&fatal)),
+        }
     }
 }

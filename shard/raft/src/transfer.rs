@@ -16,7 +16,6 @@ use std::time::Duration;
 
 use caucus_engine::SpaceState;
 use caucus_planted as planted;
-use futures::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -88,17 +87,15 @@ impl Group {
     ///
     /// After any error except [`TransferError::TargetNotElected`], this replica remains the leader. `limit` covers only the
     /// vote; before it, the group pauses for at most 50 ms.
-    pub fn transfer_lead(
+    pub async fn transfer_lead(
         &self,
         to: u64,
         limit: Duration,
-    ) -> BoxFuture<'_, Result<Leadership, TransferError>> {
-        Box::pin(async move {
-            let begun = Instant::now();
-            let handed = self.transfer_to(to, limit).await;
-            metrics::transfer(begun.elapsed(), handed.is_ok());
-            handed
-        })
+    ) -> Result<Leadership, TransferError> {
+        let begun = Instant::now();
+        let handed = self.transfer_to(to, limit).await;
+        metrics::transfer(begun.elapsed(), handed.is_ok());
+        handed
     }
 
     async fn transfer_to(&self, to: u64, limit: Duration) -> Result<Leadership, TransferError> {

@@ -1,7 +1,4 @@
 //! The blocking entry points of the commands.
-//!
-//! An `async fn` is compiled in the crate that polls it. These functions keep that code out of the binary's crate, which is
-//! rebuilt after every change.
 
 pub use caucus_process::block_on_main_thread;
 

@@ -13,7 +13,6 @@ use caucus_raft::Host;
 use caucus_ring::NodeId;
 use caucus_router::Router;
 use caucus_shard::{Server, Shard, ShardParts};
-use futures::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -45,19 +44,17 @@ impl RunningNode {
     ///
     /// The stored state is unusable, or the system provides no random bytes. [`Error::Refused`] as for
     /// [`RunningNode::register`].
-    pub fn start(parts: NodeParts) -> BoxFuture<'static, Result<RunningNode, Error>> {
-        Box::pin(async move {
-            let (context, listener) = NodeContext::open(parts)?;
-            let node = RunningNode {
-                dispatch: Arc::new(Dispatch::new(&context)),
-                context,
-                provisional: Provisional::default(),
-            };
-            node.open_port(listener).await?;
-            let own = placement_replica::start_first(&node.context).await?;
-            node.context.own.set(own);
-            Ok(node)
-        })
+    pub async fn start(parts: NodeParts) -> Result<RunningNode, Error> {
+        let (context, listener) = NodeContext::open(parts)?;
+        let node = RunningNode {
+            dispatch: Arc::new(Dispatch::new(&context)),
+            context,
+            provisional: Provisional::default(),
+        };
+        node.open_port(listener).await?;
+        let own = placement_replica::start_first(&node.context).await?;
+        node.context.own.set(own);
+        Ok(node)
     }
 
     /// Serves the peer port, and announces this node's address.
@@ -84,14 +81,12 @@ impl RunningNode {
     /// # Errors
     ///
     /// [`Error::Refused`], for example if the node ID is registered with a different storage ID.
-    pub fn register(&self) -> BoxFuture<'_, Result<(NodeId, Bytes), Error>> {
-        Box::pin(async {
-            tokio::select! {
-                biased;
-                refusal = self.fenced() => Err(refusal),
-                registered = self.context.registration.register() => registered,
-            }
-        })
+    pub async fn register(&self) -> Result<(NodeId, Bytes), Error> {
+        tokio::select! {
+            biased;
+            refusal = self.fenced() => Err(refusal),
+            registered = self.context.registration.register() => registered,
+        }
     }
 
     /// Subscribes to the nodes that group recoveries have declared lost.
@@ -101,9 +96,9 @@ impl RunningNode {
 
     /// Completes once a group recovery has declared this node lost, or an operator has removed it and load balancers have had
     /// time to notice. The caller must then stop the node.
-    pub fn fenced(&self) -> BoxFuture<'static, Error> {
+    pub fn fenced(&self) -> impl Future<Output = Error> + Send + use<> {
         let (fence, removed) = (self.context.fence.clone(), self.context.removed.clone());
-        Box::pin(async move {
+        async move {
             let reason = "it was removed from the cluster, and can return only under a new ID";
             let noticed = async {
                 removed.cancelled().await;
@@ -115,7 +110,7 @@ impl RunningNode {
                 refusal = fence.fenced() => refusal,
                 () = noticed => Error::Refused(reason.to_owned()),
             }
-        })
+        }
     }
 
     /// Starts the roles of the node.
@@ -173,29 +168,29 @@ impl RunningNode {
 
     /// Transfers the leadership of all local groups to other nodes, and returns the number of leaderships that remain
     /// after `limit`. Call this before [`RunningNode::stop`] if other nodes keep running.
-    pub fn transfer_all_leaderships(&self, limit: Duration) -> BoxFuture<'_, usize> {
+    pub async fn transfer_all_leaderships(&self, limit: Duration) -> usize {
         self.context.leaving.cancel();
-        self.host().transfer_all_leaderships(Instant::now() + limit)
+        self.host()
+            .transfer_all_leaderships(Instant::now() + limit)
+            .await
     }
 
     /// Shuts the node down gracefully and makes all writes durable.
-    pub fn stop(self, serving: Option<Serving>) -> BoxFuture<'static, ()> {
-        Box::pin(async move {
-            let context = &self.context;
-            context.roles.0.store(None);
-            if let Some(shard) = serving.and_then(|serving| serving.shard) {
-                shard.ended().await;
-            }
-            context.shutdown.cancel();
-            let placement = context.own.now().clone();
-            if let Some(placement) = placement {
-                placement.stopped().await;
-            }
-            context.host.shutdown().await;
-            context.peers.close().await;
-            context.tasks.close();
-            context.tasks.wait().await;
-        })
+    pub async fn stop(self, serving: Option<Serving>) {
+        let context = &self.context;
+        context.roles.0.store(None);
+        if let Some(shard) = serving.and_then(|serving| serving.shard) {
+            shard.ended().await;
+        }
+        context.shutdown.cancel();
+        let placement = context.own.now().clone();
+        if let Some(placement) = placement {
+            placement.stopped().await;
+        }
+        context.host.shutdown().await;
+        context.peers.close().await;
+        context.tasks.close();
+        context.tasks.wait().await;
     }
 
     /// Returns the transport for activity queries.

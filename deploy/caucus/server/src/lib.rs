@@ -1,6 +1,4 @@
 //! The commands of `caucus` that run or configure a node: `server`, `join`, `rejoin`, `dev`, `cert` and `config check`.
-//!
-//! The entry points are blocking functions, so that their code is compiled in this crate.
 #![allow(
     clippy::disallowed_methods,
     reason = "the binary provides the real clock and spawns the real tasks"

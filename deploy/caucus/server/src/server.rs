@@ -8,7 +8,6 @@ use std::sync::Arc;
 use caucus_process::fatal::Fatal;
 use caucus_process::listed;
 use caucus_process::stdout::print_bytes;
-use futures::future::BoxFuture;
 use rustix::process::{
     Pid, Resource, Rlimit, Signal, getppid, getrlimit, set_parent_process_death_signal, setrlimit,
 };
@@ -240,11 +239,11 @@ fn serve(layers: Layers, commit: &'static str) -> Result<(), Fatal> {
     let runtime = runtime.enable_all().build().map_err(Fatal::failed)?;
     let stop = node::Stop::default();
     let rejoiner = Rejoiner::new(config.node.data_dir.clone(), stop.clone());
-    let ended = runtime.block_on(Box::pin(async {
+    let ended = runtime.block_on(async {
         stop_on_signal(stop.clone(), rejoiner.clone()).map_err(Fatal::failed)?;
         tokio::spawn(supervisor::run_watchdog());
         rejoiner.observe_end(node::run(config, stop, rejoiner.clone(), commit).await)
-    }) as BoxFuture<'_, Result<(), Fatal>>);
+    });
     // Dropping the runtime would wait forever for a backup that is blocked on a hung file server.
     runtime.shutdown_timeout(std::time::Duration::from_secs(10));
     rejoiner.finish(ended)

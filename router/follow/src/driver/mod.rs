@@ -14,7 +14,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use caucus_ring::NodeId;
-use futures::future::BoxFuture;
 use metrics::gauge;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -38,13 +37,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(500);
 
 impl Follower {
     /// Exports the state as metrics, and runs the driver whenever it has work and `node` leads the placement group.
-    ///
-    /// The future is boxed so that it is compiled in this crate.
-    pub fn drive(self, node: NodeId) -> BoxFuture<'static, Infallible> {
-        Box::pin(self.run(node))
-    }
-
-    async fn run(self, node: NodeId) -> Infallible {
+    pub async fn drive(self, node: NodeId) -> Infallible {
         gauge!(LAG).set(0);
         let leads = || self.router.placement_facts().leader == u64::from(node.0);
         let until_leading_is = |wanted: bool| async move {

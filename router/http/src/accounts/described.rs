@@ -18,7 +18,6 @@ const CHANGED: &[Code] = &[
     Code::RootNeeded,
 ];
 
-#[inline]
 pub(crate) fn operations() -> Vec<Operation> {
     let mut all = of_auth();
     all.push(own_permissions());
@@ -27,7 +26,6 @@ pub(crate) fn operations() -> Vec<Operation> {
     all.into_iter().map(|it| it.query(TIMEOUT)).collect()
 }
 
-#[inline]
 fn of_auth() -> Vec<Operation> {
     let state = fields()
         .booleans("enabled read_only?")
@@ -79,7 +77,6 @@ fn of_auth() -> Vec<Operation> {
     ]
 }
 
-#[inline]
 fn own_permissions() -> Operation {
     let own = fields()
         .booleans("enabled")
@@ -98,7 +95,6 @@ fn own_permissions() -> Operation {
     .fails(&[Code::NotSignedIn])
 }
 
-#[inline]
 fn of_users() -> Vec<Operation> {
     let user = fields().texts("name").booleans("has_password");
     let user = user.list("roles", text()).booleans("sasl").named("User");
@@ -123,7 +119,6 @@ fn of_users() -> Vec<Operation> {
     ]
 }
 
-#[inline]
 fn of_roles() -> Vec<Operation> {
     let role = fields()
         .texts("name")

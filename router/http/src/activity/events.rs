@@ -17,7 +17,6 @@ use crate::reply::Answer;
 const LIMIT_MAX: usize = 10_000;
 const TIMES: RangeInclusive<usize> = 0..=1 << 53;
 
-#[inline]
 pub(super) fn operation() -> Operation {
     let event = fields()
         .texts("id kind category message")

@@ -16,7 +16,6 @@ use crate::reply::Answer;
 
 const LIMIT_MAX: usize = 1000;
 
-#[inline]
 pub(super) fn operation() -> Operation {
     let key = fields()
         .key()

@@ -10,7 +10,6 @@ mod traffic;
 pub(crate) use self::query::ActivityQuery;
 use crate::openapi::Operation;
 
-#[inline]
 pub(crate) fn operations() -> Vec<Operation> {
     vec![
         traffic::operation(),

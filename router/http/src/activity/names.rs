@@ -9,7 +9,6 @@ use crate::openapi::{self, Operation, fields};
 use crate::problem::Problem;
 use crate::reply::Answer;
 
-#[inline]
 pub(super) fn operation() -> Operation {
     openapi::get(
         "list_node_names",

@@ -17,7 +17,6 @@ use crate::reply::Answer;
 /// The time that nodes have to take the sample at the end of a step.
 const SAMPLE_DELAY_MS: u64 = 250;
 
-#[inline]
 pub(super) fn operation() -> Operation {
     let rates = || {
         fields()

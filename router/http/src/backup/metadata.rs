@@ -15,7 +15,6 @@ use crate::reply::Answer;
 /// The maximum body size, which fits the maximum number of users.
 const BODY_BYTES_MAX: usize = 128 << 20;
 
-#[inline]
 pub(super) fn operation() -> Operation {
     let summary = "Adds the routing rules, directory splits, quotas, roles and users of a backup";
     let result = fields()

@@ -34,7 +34,6 @@ struct RestoreStateChange {
     dry_run: bool,
 }
 
-#[inline]
 pub(super) fn operation() -> Operation {
     let summary = "Records the start or the end of a restore or an import";
     openapi::post("set_restore_state", "/v1/restore/state", summary)

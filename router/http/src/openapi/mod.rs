@@ -37,7 +37,6 @@ async fn document(call: HttpCall<'_>) -> Result<Answer, Problem> {
     Ok(tagged(&call.parts.headers, "application/json", json))
 }
 
-#[inline]
 pub(crate) fn own_operations() -> Vec<Operation> {
     let html = "text/html; charset=utf-8";
     vec![
@@ -70,7 +69,6 @@ pub(crate) fn own_operations() -> Vec<Operation> {
     ]
 }
 
-#[inline]
 fn describe() -> Value {
     let settings = SchemaSettings::draft2020_12().with(|settings| {
         settings.definitions_path = "/components/schemas".into();

@@ -151,7 +151,6 @@ pub(super) fn step() -> serde_json::Value {
     step.has("vnodes", list(number())).named("Step")
 }
 
-#[inline]
 pub(super) fn operations() -> Vec<openapi::Operation> {
     let operations = of_nodes().into_iter().chain(of_groups());
     let operations = operations.chain([
@@ -207,7 +206,6 @@ pub(super) fn operations() -> Vec<openapi::Operation> {
         .collect()
 }
 
-#[inline]
 fn of_nodes() -> [openapi::Operation; 4] {
     const NODE: &str = "/v1/nodes/{node}";
     let (drain, add) = ("/v1/nodes/{node}/drain", "/v1/nodes/{node}/add");
@@ -228,7 +226,6 @@ fn of_nodes() -> [openapi::Operation; 4] {
     ]
 }
 
-#[inline]
 fn of_groups() -> [openapi::Operation; 4] {
     const GROUP: &str = "/v1/groups/{group}";
     let (replica, vnodes) = ("/v1/groups/{group}/move-replica", "/v1/vnodes/move");
@@ -252,7 +249,6 @@ fn of_groups() -> [openapi::Operation; 4] {
     ]
 }
 
-#[inline]
 fn of_rebalancing() -> [openapi::Operation; 4] {
     let (upgrade, pause) = ("/v1/cluster/upgrade", "/v1/rebalance/pause");
     let (resume, abort) = ("/v1/rebalance/resume", "/v1/rebalance/abort");

@@ -8,7 +8,6 @@ use crate::openapi::{
 };
 use crate::problem::Code;
 
-#[inline]
 pub(crate) fn operations() -> Vec<Operation> {
     let mut operations = views();
     operations.push(super::verify::view());

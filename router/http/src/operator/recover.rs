@@ -20,7 +20,6 @@ struct GroupsRecover {
     lost_nodes: Option<Vec<u32>>,
 }
 
-#[inline]
 pub(super) fn operation() -> openapi::Operation {
     let group = fields().numbers("group node replica");
     let group = group.has("complete_revision", or_null(number()));

@@ -19,7 +19,6 @@ use crate::problem::{Code, Problem};
 /// The query parameters of `PUT` and `DELETE`.
 const PARAMS: &[&str] = &["prefix", "prefix64", "if_version", "timeout"];
 
-#[inline]
 pub(super) fn operations() -> [openapi::Operation; 3] {
     const ROUTES: &str = "/v1/routes";
     let route = fields().key_names("prefix").has("segments?", number());

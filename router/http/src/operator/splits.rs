@@ -86,7 +86,6 @@ impl SplitChange {
     }
 }
 
-#[inline]
 pub(super) fn operations() -> [openapi::Operation; 2] {
     const SPLITS: &str = "/v1/splits";
     let listed = fields().booleans("auto").numbers("epoch");

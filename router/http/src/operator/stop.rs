@@ -44,7 +44,6 @@ pub(super) fn view() -> openapi::Operation {
         .fails(&[Code::NodeNotFound])
 }
 
-#[inline]
 pub(super) fn reservation() -> openapi::Operation {
     let summary = "Checks whether a node can stop, and if so keeps all others from stopping";
     openapi::post("reserve_stop", PATH, summary)

@@ -59,7 +59,6 @@ struct UndoBody {
     dry_run: bool,
 }
 
-#[inline]
 pub(super) fn operations() -> Vec<Operation> {
     let change = fields()
         .key()

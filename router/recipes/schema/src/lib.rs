@@ -10,8 +10,6 @@
 //!  linked       writes the schema that the validator compiles, which has only resolved references
 //!  metered      checks the deadline and the memory of errors at each access to the value
 //! ```
-//!
-//! The validator is generic, so its code is compiled here. Only release artifacts optimize this crate.
 #![allow(
     clippy::disallowed_methods,
     reason = "a validation blocks a thread of its own, and is limited in real time"

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_access::Frontend;
-use futures::future::BoxFuture;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{Instant, interval_at, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -46,12 +45,8 @@ fn parse_index_key(key: &[u8]) -> Option<(String, String)> {
 
 /// Runs the health checks whenever this router is the elected checker, until `shutdown`. Checks connect only to the
 /// `allowed` networks; an empty list allows all but link-local addresses.
-pub fn run(
-    frontend: Frontend,
-    allowed: &[Network],
-    shutdown: CancellationToken,
-) -> BoxFuture<'static, ()> {
-    let (frontend, allowed) = (frontend.as_system(), Arc::from(allowed));
+pub async fn run(frontend: Frontend, allowed: Arc<[Network]>, shutdown: CancellationToken) {
+    let frontend = frontend.as_system();
     let work = async move {
         loop {
             if let Err(error) = turn(&frontend, &allowed).await {
@@ -60,7 +55,7 @@ pub fn run(
             sleep(RETRY_DELAY).await;
         }
     };
-    Box::pin(async move { _ = shutdown.run_until_cancelled(work).await })
+    _ = shutdown.run_until_cancelled(work).await;
 }
 
 async fn turn(frontend: &Frontend, allowed: &Arc<[Network]>) -> Result<(), elections::Error> {

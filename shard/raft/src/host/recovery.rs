@@ -11,7 +11,6 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use caucus_engine::SpaceState;
-use futures::future::BoxFuture;
 use tokio::sync::Notify;
 
 use super::Host;
@@ -48,24 +47,22 @@ impl Host {
     }
 
     /// Prepares a replica of [`Host::restartable`] for another [`Host::start`]. Returns `false` if it must not start.
-    pub fn release(&self, group: u32, replica: u64) -> BoxFuture<'_, bool> {
-        Box::pin(async move {
-            let Some(stopped) = self.group(group, replica) else {
-                return false;
-            };
-            // Any error here is the one that stopped the replica.
-            let _ = stopped.raft().shutdown().await;
-            stopped.log.give_up().await;
-            stopped.log.wake_waiters();
-            // Opening a log assumes that everything in the engine is durable.
-            if synced(self.engine.as_ref()).await.is_err() {
-                return false;
-            }
-            self.end(group, replica).await;
-            self.recovery.unanswered.store(0, Ordering::Relaxed);
-            tracing::info!(group, replica, "restarting a stopped replica");
-            true
-        })
+    pub async fn release(&self, group: u32, replica: u64) -> bool {
+        let Some(stopped) = self.group(group, replica) else {
+            return false;
+        };
+        // Any error here is the one that stopped the replica.
+        let _ = stopped.raft().shutdown().await;
+        stopped.log.give_up().await;
+        stopped.log.wake_waiters();
+        // Opening a log assumes that everything in the engine is durable.
+        if synced(self.engine.as_ref()).await.is_err() {
+            return false;
+        }
+        self.end(group, replica).await;
+        self.recovery.unanswered.store(0, Ordering::Relaxed);
+        tracing::info!(group, replica, "restarting a stopped replica");
+        true
     }
 
     /// The reason to restart the whole node, if there is one: a replica hangs, or all replicas have stopped, so the engine has

@@ -15,7 +15,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use caucus_client::{AuthCache, Maps};
 use caucus_ring::{ClusterMap, FormatLevel, NodeId};
-use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::RunningNode;
@@ -43,27 +42,25 @@ impl RunningNode {
     /// # Errors
     ///
     /// As for [`RunningNode::register`].
-    pub fn join(&self) -> BoxFuture<'_, Result<(NodeId, Bytes), Error>> {
-        Box::pin(async {
-            let cluster_id = self.context.peers.cluster_id();
-            let node = self.context.settings.node.map(|node| NodeId(node.get()));
-            let map = self.context.last_known.map();
-            let map = map.filter(|map| map.cluster_id().0[..] == cluster_id[..]);
-            // Below this level, an earlier release may have run since, without updating the stored map and accounts.
-            let map = map.filter(|map| map.pending().supports(FormatLevel::Recovery));
-            let Some((node, map)) = node.zip(map) else {
-                return self.register().await;
-            };
-            if let Ok(registered) = timeout(REGISTRATION_GRACE, self.register()).await {
-                return registered;
-            }
-            tracing::warn!(
-                epoch = map.epoch().0,
-                "the placement group does not respond; starting from the stored cluster map, users and roles"
-            );
-            self.provisional.map.get_or_init(|| map);
-            Ok((node, cluster_id))
-        })
+    pub async fn join(&self) -> Result<(NodeId, Bytes), Error> {
+        let cluster_id = self.context.peers.cluster_id();
+        let node = self.context.settings.node.map(|node| NodeId(node.get()));
+        let map = self.context.last_known.map();
+        let map = map.filter(|map| map.cluster_id().0[..] == cluster_id[..]);
+        // Below this level, an earlier release may have run since, without updating the stored map and accounts.
+        let map = map.filter(|map| map.pending().supports(FormatLevel::Recovery));
+        let Some((node, map)) = node.zip(map) else {
+            return self.register().await;
+        };
+        if let Ok(registered) = timeout(REGISTRATION_GRACE, self.register()).await {
+            return registered;
+        }
+        tracing::warn!(
+            epoch = map.epoch().0,
+            "the placement group does not respond; starting from the stored cluster map, users and roles"
+        );
+        self.provisional.map.get_or_init(|| map);
+        Ok((node, cluster_id))
     }
 
     /// Returns the error if the cluster has refused this node after it began to serve.

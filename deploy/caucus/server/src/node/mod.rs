@@ -31,7 +31,7 @@ use caucus_follow::{Follower, FollowerSlot};
 use caucus_frontend::Frontend;
 use caucus_frontend::access::AuthCache;
 use caucus_frontend::etcd::EtcdOptions;
-use caucus_frontend::http::{HttpOptions, ServingNode, serve};
+use caucus_frontend::http::{HttpOptions, ServingNode};
 use caucus_frontend::recipes::services;
 use caucus_node::{AutoRejoin, NodeHooks, NodeParts, NodeSettings, RunningNode, Serving};
 use caucus_peer::TcpNet;
@@ -40,7 +40,6 @@ use caucus_process::clock::unix_ms;
 use caucus_ring::{NodeId, Roles};
 use caucus_router::{Retention, RouterOptions};
 use caucus_tls::{Acceptor, ClientAcceptor};
-use futures::future::OptionFuture;
 use tokio::net::TcpListener;
 use tokio::task::{JoinError, JoinHandle};
 use tokio::time::{Instant, sleep};
@@ -290,8 +289,9 @@ fn watch_for_failure(
     engine: Arc<dyn Engine>,
     shutdown: CancellationToken,
 ) -> JoinHandle<Option<NodeError>> {
-    let (host, mut fenced) = (node.host().clone(), node.fenced());
+    let (host, fenced) = (node.host().clone(), node.fenced());
     tokio::spawn(async move {
+        let mut fenced = std::pin::pin!(fenced);
         let mut tick = tokio::time::interval(FAILURE_CHECK_INTERVAL);
         loop {
             tokio::select! {
@@ -352,14 +352,13 @@ async fn serve_clients(
     _ = frontend.extension::<FollowerSlot>().0.set(follower.clone());
     let checks = tokio::spawn(services::check::run(
         frontend.clone(),
-        &config.services.check_networks,
+        config.services.check_networks[..].into(),
         shutdown.clone(),
     ));
     let auth_warning = warn_if_unauthenticated(config.listen.client, roles.auth_cache.clone());
     let auth_warning = tokio::spawn(auth_warning);
     let number = here.node.node();
-    let trees = zookeeper.map(|port| port.serve(frontend.clone(), number, shutdown.clone()));
-    let trees = tokio::spawn(OptionFuture::from(trees));
+    let trees = zookeeper.map(|port| port.start(frontend.clone(), number, shutdown.clone()));
     let options = HttpOptions {
         connections_max: config.http.connections_max,
         header_read_timeout: Duration::from_millis(config.http.header_timeout_ms),
@@ -377,11 +376,12 @@ async fn serve_clients(
         },
         ..HttpOptions::default()
     };
-    serve(client_port, frontend, options, here, shutdown.clone()).await;
+    let api = caucus_frontend::http::start(client_port, frontend, options, here, shutdown.clone());
+    api.await.expect("the client listener does not panic");
     auth_warning.abort();
     sampler.abort();
-    for ended in [checks.await, trees.await.map(|_| ())] {
-        if let Err(error) = ended {
+    for task in std::iter::once(checks).chain(trees) {
+        if let Err(error) = task.await {
             tracing::warn!(%error, "a background task did not exit cleanly");
         }
     }

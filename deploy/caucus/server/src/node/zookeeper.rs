@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use caucus_frontend::Frontend;
-use caucus_frontend::zookeeper::{KerberosOptions, Options, serve};
+use caucus_frontend::zookeeper::{KerberosOptions, Options, start};
 use caucus_ring::NodeId;
 use caucus_tls::ClientAcceptor;
 use tokio::net::TcpListener;
+use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::{NodeRole, ValidatedConfig, ZookeeperReads};
@@ -66,12 +67,17 @@ impl Port {
         }))
     }
 
-    /// Serves clients until shutdown.
-    pub(super) async fn serve(self, frontend: Frontend, node: NodeId, shutdown: CancellationToken) {
+    /// Starts a task that serves clients until shutdown.
+    pub(super) fn start(
+        self,
+        frontend: Frontend,
+        node: NodeId,
+        shutdown: CancellationToken,
+    ) -> JoinHandle<()> {
         let options = Options {
             node: node.0,
             ..self.options
         };
-        serve(self.listener, frontend, options, shutdown).await;
+        start(self.listener, frontend, options, shutdown)
     }
 }

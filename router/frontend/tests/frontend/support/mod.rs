@@ -14,7 +14,7 @@ use caucus_client::{AuthCache, LinksOptions, Maps, NodeLinks, PlacementClient};
 use caucus_frontend::Frontend;
 use caucus_frontend::etcd::{Database, NodeFacts};
 use caucus_frontend::http::traces::Traces;
-use caucus_frontend::http::{HttpOptions, ServingNode, serve};
+use caucus_frontend::http::{HttpOptions, ServingNode, start};
 use caucus_peer::{Hello, Peers, PeersOptions, TcpNet};
 use caucus_ring::{
     ClusterId, ClusterMap, Epoch, Group, GroupId, GroupState, MapContent, Node, NodeId, Replica,
@@ -130,7 +130,7 @@ impl FrontendServer {
             traces: Traces::default(),
             backups: None,
         };
-        let serving = serve(
+        let task = start(
             listener,
             Frontend::new(router.clone(), AuthCache::without_users(), None),
             http,
@@ -143,7 +143,7 @@ impl FrontendServer {
             maps,
             addr,
             stop,
-            task: tokio::spawn(serving),
+            task,
         }
     }
 
