@@ -70,6 +70,7 @@ impl Artifact {
                 program: self.executable.clone(),
                 arguments: vec!["--exact".to_owned(), test, "--nocapture".to_owned()],
                 package: self.manifest_path.parent().map(PathBuf::from),
+                round: None,
             });
         Ok(tests.collect())
     }

@@ -12,6 +12,7 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, wa
 use crate::{LIMIT_VARIABLE, Options};
 
 /// A test or a command.
+#[derive(Clone)]
 pub(crate) struct TestJob {
     /// The binary and the test, or `command` and the command's name.
     pub(crate) name: String,
@@ -19,6 +20,8 @@ pub(crate) struct TestJob {
     pub(crate) arguments: Vec<String>,
     /// The directory of a test's package.
     pub(crate) package: Option<PathBuf>,
+    /// The number of this run, if the job is repeated.
+    pub(crate) round: Option<u16>,
 }
 
 #[derive(PartialEq, Eq)]
@@ -49,7 +52,10 @@ impl TestJob {
         let file = self
             .name
             .replace(|c: char| !c.is_alphanumeric() && c != '_', "-");
-        let log = options.logs.join(file + ".log");
+        let round = self.round.map(|round| format!(".{round}"));
+        let log = options
+            .logs
+            .join(file + &round.unwrap_or_default() + ".log");
         // A job at a low priority first waits for all others.
         let limit = options.limit * if low_priority { 3 } else { 1 };
         let start = Instant::now();

@@ -16,6 +16,7 @@
 mod binaries;
 mod execution;
 mod pools;
+mod repetition;
 mod schedule;
 mod summary;
 
@@ -25,9 +26,10 @@ use std::time::Duration;
 
 use execution::TestJob;
 use pools::Pools;
+use repetition::Repetition;
 use schedule::{Schedule, Selection};
 
-const USAGE: &str = "usage: caucus-test-runner SCHEDULE LOGS [--full] [--lints] -- CARGO_OPTION...";
+const USAGE: &str = "usage: caucus-test-runner SCHEDULE LOGS [--full] [--lints] [--repeat COUNT [PATTERN]...] -- CARGO_OPTION...";
 const LIMIT_VARIABLE: &str = "CAUCUS_TEST_LIMIT_SECONDS";
 const LIMIT_DEFAULT: Duration = Duration::from_secs(1800);
 
@@ -36,6 +38,7 @@ struct Options {
     /// The directory that receives the output of each test.
     logs: PathBuf,
     selection: Selection,
+    repetition: Option<Repetition>,
     /// The options of every cargo command, which select the profile, the packages and the features.
     cargo: Vec<String>,
     /// The time limit of one test.
@@ -58,10 +61,16 @@ fn options() -> Result<Options, String> {
     let mut arguments = std::env::args().skip(1);
     let (schedule, logs) = arguments.next().zip(arguments.next()).ok_or(USAGE)?;
     let mut selection = Selection::default();
-    for option in arguments.by_ref().take_while(|option| option != "--") {
+    let mut repetition = None;
+    let mut own = arguments
+        .by_ref()
+        .take_while(|option| option != "--")
+        .fuse();
+    while let Some(option) = own.next() {
         match &option[..] {
             "--full" => selection.full = true,
             "--lints" => selection.lints = true,
+            "--repeat" => repetition = Some(Repetition::parse(&mut own)?),
             _ => return Err(USAGE.to_owned()),
         }
     }
@@ -73,6 +82,7 @@ fn options() -> Result<Options, String> {
         schedule: schedule.into(),
         logs: logs.into(),
         selection,
+        repetition,
         cargo: arguments.collect(),
         limit,
         is_strict: std::env::var_os("CAUCUS_TEST_STRICT").is_some_and(|value| value == "1"),
@@ -84,6 +94,9 @@ fn run(options: &Options) -> Result<bool, String> {
     let schedule = Schedule::read(&options.schedule)?;
     let logs = std::fs::create_dir_all(&options.logs);
     logs.map_err(|error| format!("{}: {error}", options.logs.display()))?;
+    if let Some(repetition) = &options.repetition {
+        return Ok(repetition.run(&schedule, options)?.print(options));
+    }
     let mut names = Vec::new();
     let mut summary = Pools::run(&schedule, options, |pools| {
         let mut submit = |jobs: Vec<TestJob>| {

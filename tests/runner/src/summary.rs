@@ -1,6 +1,7 @@
 //! Reports the progress of a run, and its result.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};
 
@@ -82,6 +83,11 @@ impl Summary {
             );
         }
         print!("{listed}");
+        if let Some(repetition) = &options.repetition {
+            for (name, failures) in self.failures_by_test() {
+                println!("failed in {failures} of {} runs: {name}", repetition.count);
+            }
+        }
         self.errors
             .iter()
             .for_each(|error| println!("error: {error}"));
@@ -89,6 +95,16 @@ impl Summary {
         let failed = failed + self.errors.len();
         println!("{passed} passed, {failed} failed, {skipped} skipped");
         failed == 0
+    }
+
+    fn failures_by_test(&self) -> BTreeMap<&str, usize> {
+        let mut failures = BTreeMap::new();
+        for job in &self.finished {
+            if matches!(job.verdict, Verdict::Failed(_)) {
+                *failures.entry(&job.name[..]).or_default() += 1;
+            }
+        }
+        failures
     }
 }
 

@@ -175,3 +175,37 @@ fn a_stale_or_invalid_schedule_fails_the_run() {
         );
     }
 }
+
+#[test]
+fn a_repetition_lists_a_test_that_failed_once() {
+    let one = ("ONE", "! mkdir first || { echo unlucky; exit 1; }");
+    let repeated = run(SCHEDULE, &["--repeat", "3", "api "], &[one]);
+    assert_eq!(
+        repeated.calls,
+        [["api one"; 3], ["api one::more"; 3]].concat()
+    );
+    for message in ["unlucky", "failed in 1 of 3 runs: api one\n"] {
+        repeated.assert_ends(1, message, "5 passed, 1 failed, 0 skipped");
+    }
+}
+
+#[test]
+fn a_repetition_omits_the_tests_that_only_compute() {
+    let compute = r#"pools.compute = { tests_per_core = 1, low_priority = true }
+        rules = [{ tests = ["my_lib "], pool = "compute" },"#;
+    let schedule = SCHEDULE.replace("rules = [", compute);
+    assert_eq!(
+        run(&schedule, &["--repeat", "1"], &[]).calls,
+        FAST_TIER[..3]
+    );
+    for (options, message) in [
+        (["--repeat", "2", "my_lib"], "`my_lib` selects no test"),
+        (["--repeat", "0", "api"], "`0` is not a number"),
+    ] {
+        let invalid = run(&schedule, &options, &[]);
+        assert!(
+            invalid.code == Some(2) && invalid.output.contains(message),
+            "{invalid:#?}"
+        );
+    }
+}
