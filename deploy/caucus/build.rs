@@ -1,10 +1,37 @@
-//! Finds the commit that the binary is built from. `SOURCE_COMMIT` supplies it for a build outside a checkout.
+//! Records the profile and the commit of the build. `SOURCE_COMMIT` supplies the commit outside a checkout.
 
 use std::process::Command;
 
 fn main() {
-    println!("cargo::rerun-if-env-changed=SOURCE_COMMIT");
-    let supplied = std::env::var("SOURCE_COMMIT").ok();
+    record_profile();
+    record_commit();
+}
+
+fn record_profile() {
+    println!("cargo::rustc-check-cfg=cfg(development_profile)");
+    if std::env::var("PROFILE").as_deref() != Ok("release") {
+        println!("cargo::rustc-cfg=development_profile");
+    } else if has_development_settings() {
+        println!(
+            "cargo::error=a production build must not link the development build of RocksDB: run deploy/local/build, or \
+             leave deploy/local/shell and remove ROCKSDB_LIB_DIR from .cargo/config.toml"
+        );
+    }
+}
+
+/// Whether the environment is the one that the scripts export for the development profile. Cargo applies it to all profiles.
+fn has_development_settings() -> bool {
+    variable("ROCKSDB_LIB_DIR").contains("/caucus/rocksdb-")
+        && variable("AWS_LC_SYS_NO_JITTER_ENTROPY") == "1"
+}
+
+fn variable(name: &str) -> String {
+    println!("cargo::rerun-if-env-changed={name}");
+    std::env::var(name).unwrap_or_default()
+}
+
+fn record_commit() {
+    let supplied = Some(variable("SOURCE_COMMIT"));
     let commit = supplied.filter(|commit| !commit.is_empty()).or_else(head);
     let commit = commit.unwrap_or_else(|| "unknown".to_owned());
     let commit: String = commit.chars().take(12).collect();

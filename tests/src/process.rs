@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
+use std::sync::Once;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
@@ -11,7 +12,7 @@ use serde_json::Value;
 
 use crate::wait::{LIMIT, wait_for, wait_until};
 
-/// Returns the binary under test: the release binary, or the planted binary if the environment selects a planted bug
+/// Returns the binary under test: the regular binary, or the planted binary if the environment selects a planted bug
 /// (`tests/planted`).
 pub fn caucus() -> PathBuf {
     match std::env::var_os(caucus_planted::VARIABLE) {
@@ -37,13 +38,37 @@ pub fn program(name: &str) -> PathBuf {
         .parent()
         .and_then(Path::parent)
         .expect("tests run from PROFILE/deps");
+    static BUILD: Once = Once::new();
+    BUILD.call_once(|| build_programs(profile));
     let binary = profile.join(name);
     assert!(
         binary.exists(),
-        "{} has not been built: run the test with deploy/local/test",
+        "{} has not been built: run the test with `cargo test` or deploy/local/test",
         binary.display()
     );
     binary
+}
+
+/// Brings the programs up to date if cargo runs this test, because `cargo test --test NAME` builds only this package.
+fn build_programs(profile: &Path) {
+    let Some(cargo) = std::env::var_os("CARGO") else {
+        return;
+    };
+    let mut cargo = Command::new(cargo);
+    // Cargo builds the programs of a package together with its integration test, and with the features of all tests.
+    cargo.args("test --quiet --no-run --workspace --test version".split(' '));
+    cargo.arg("--target-dir").args(profile.parent());
+    if !profile.ends_with("debug") {
+        cargo.arg("--profile").args(profile.file_name());
+    }
+    // Some build scripts would run again because of the variables that describe this package.
+    for (name, _) in std::env::vars_os() {
+        let text = name.to_string_lossy();
+        if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
+            cargo.env_remove(name);
+        }
+    }
+    finish(cargo.current_dir(crate::sources::root())).succeeds();
 }
 
 /// Command-line arguments, given as a list or as one whitespace-separated string.

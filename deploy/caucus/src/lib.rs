@@ -11,8 +11,7 @@
 //! ```
 //!
 //! This crate only parses the command line. The commands are in `caucus-server`, `caucus-cli`, `caucus-doctor`,
-//! `caucus-import`, `caucus-recover` and `caucus-bench`, behind blocking functions, so that their code is compiled in those
-//! crates.
+//! `caucus-import`, `caucus-recover` and `caucus-bench`.
 //!
 //! Data goes to standard output and diagnostics go to standard error. Exit code 2 means that the command line, the
 //! configuration or the machine must be fixed first. Exit code 1 means that the operation failed.
@@ -40,6 +39,9 @@ const _: () = assert!(
 
 /// The commit that the binary was built from, or `unknown`. Only this crate is recompiled after a commit.
 const COMMIT: &str = env!("SOURCE_COMMIT");
+
+/// Whether the binary lacks full optimization, or contains the test hooks.
+const IS_DEVELOPMENT_BUILD: bool = cfg!(any(development_profile, feature = "planted"));
 
 /// Requests cause many small allocations on several threads, for which the system allocator is slow.
 #[global_allocator]
@@ -79,7 +81,10 @@ fn matches(args: impl IntoIterator<Item = OsString>) -> Result<ArgMatches, clap:
 fn version() -> Result<(), Fatal> {
     let release = env!("CARGO_PKG_VERSION");
     let level = caucus_server::FORMAT_LEVEL;
-    let text = format!("release: {release}\ncommit: {COMMIT}\nformat level: {level}\n");
+    let mut text = format!("release: {release}\ncommit: {COMMIT}\nformat level: {level}\n");
+    if IS_DEVELOPMENT_BUILD {
+        text += "build: development, not for production\n";
+    }
     caucus_cli::output::print_bytes(text.as_bytes())
 }
 
@@ -100,7 +105,7 @@ fn execute(command: Command) -> Result<(), Fatal> {
         Command::Config(Config::Recipe(command)) => run::config(command),
         Command::Recipe(command) => run::recipe(command),
         Command::Cert(args) => cert::run(&args),
-        Command::Bench(args) => caucus_bench::run(*args),
+        Command::Bench(args) => caucus_bench::run(*args, IS_DEVELOPMENT_BUILD),
         Command::Version => version(),
         Command::Completions { shell } => manual::completions(shell),
         Command::Hook(command) => caucus_cli::hook::run(command, server::check_environment),

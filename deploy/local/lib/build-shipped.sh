@@ -4,8 +4,11 @@
 # The build uses profile-guided optimization (PGO): it runs the workload of `tests/bench/run compare` on an instrumented binary,
 # then rebuilds with the recorded profile. `--quick` builds once, without PGO.
 set -euo pipefail
-caucus_profile=shipped
+caucus_profile=release
 . "$(dirname "${BASH_SOURCE[0]}")/setup.sh"
+
+# The package keeps the line tables in a separate file.
+export CARGO_PROFILE_RELEASE_DEBUG=line-tables-only
 
 say() { echo "shipped: $*" >&2; }
 # With an explicit --target, cargo does not apply these flags to build scripts.
@@ -14,12 +17,12 @@ read -ra flags <<<"${RUSTFLAGS:-}"
 build() {
     # The encoded form allows spaces, which a path may contain.
     local all=("${flags[@]}" "$1") IFS=$'\037'
-    CARGO_ENCODED_RUSTFLAGS=${all[*]} cargo build --profile shipped --package caucus --target "$host" "${@:2}" >&2
+    CARGO_ENCODED_RUSTFLAGS=${all[*]} cargo build --release --package caucus --target "$host" "${@:2}" >&2
 }
 
 if [ "${1:-}" = --quick ]; then
-    cargo build --profile shipped --package caucus >&2
-    echo "$CARGO_TARGET_DIR/shipped/caucus"
+    cargo build --release --package caucus >&2
+    echo "$CARGO_TARGET_DIR/release/caucus"
     exit
 fi
 
@@ -41,7 +44,7 @@ counting=$(realpath -m "$CARGO_TARGET_DIR")/counting
 # The profile directory is compiled into the binary.
 counts=$counting/counts
 build "-Cprofile-generate=$counts" --target-dir "$counting"
-program=$counting/$host/shipped/caucus
+program=$counting/$host/release/caucus
 
 # An unchanged binary reuses its profile.
 profile=$counting/$(sha256sum "$program" | cut -c1-16).profdata
@@ -61,4 +64,4 @@ fi
 
 say "3 of 3: building the optimized binary"
 build "-Cprofile-use=$profile"
-echo "$CARGO_TARGET_DIR/$host/shipped/caucus"
+echo "$CARGO_TARGET_DIR/$host/release/caucus"

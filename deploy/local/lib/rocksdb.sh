@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# rocksdb.sh [shipped]: compiles the RocksDB library once per machine, and prints its directory. `shipped` selects the fully
-# optimized library of release artifacts.
+# rocksdb.sh [dev | release]: compiles the RocksDB library once per machine, and prints its directory. `release` selects the fully
+# optimized library of the production build.
 #
 # librocksdb-sys compiles 343 C++ files separately, and spends most of an hour parsing the same headers. This unity build
 # compiles 45 files at a time and takes minutes. It uses the sources and flags of the crate's `build.rs`, except as
@@ -32,7 +32,7 @@ cold_files=(
 # -O2 matches RocksDB's makefile; the crate's -O3 takes a sixth longer to compile.
 level=-O2
 unused_files=(util/build_version.cc)
-if [ "${1:-}" != shipped ]; then
+if [ "${1:-}" != release ]; then
     level=-O1
     # These files run once per file, flush or compaction rather than once per key, or only forward calls.
     cold_files+=(

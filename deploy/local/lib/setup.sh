@@ -1,5 +1,5 @@
 # Sourced by the build and test scripts. Installs the minimal build prerequisites on Debian, and changes to the repository root.
-# A script that builds release artifacts first sets `caucus_profile=shipped`.
+# The script exports the settings of the development build, or those of the production build after `caucus_profile=release`.
 
 cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
 
@@ -66,24 +66,26 @@ if [ "${#caucus_packages[@]}" -gt 0 ]; then
     caucus_install "${caucus_packages[@]}" || exit
 fi
 
-# AWS-LC's additional entropy source measures CPU jitter in each new process. Only release artifacts include it; the other
-# builds seed from the operating system.
-export AWS_LC_SYS_NO_JITTER_ENTROPY=1
-[ "${caucus_profile:-}" != shipped ] || AWS_LC_SYS_NO_JITTER_ENTROPY=0
+# The scripts of releases up to 0.4.0 wrote their settings to this file, from which cargo applies them to every profile.
+if grep -qs '^# Written by deploy/local/.*, so that cargo by itself takes the same RocksDB\.$' .cargo/config.toml; then
+    rm .cargo/config.toml
+fi
 
-# The RocksDB library of rocksdb.sh saves most of an hour. The configuration file lets plain cargo commands use it too.
-caucus_config=.cargo/config.toml
-caucus_mark='# Written by deploy/local/lib/setup.sh, so that cargo by itself takes the same RocksDB.'
-# Existing checkouts have a marker with this script's former path.
-caucus_old_mark=${caucus_mark/lib\/setup.sh/.setup}
+# The caller may have the settings of another profile, as in deploy/local/shell. Its own library or wrapper stays.
+[[ ${ROCKSDB_LIB_DIR:-} != */caucus/rocksdb-* ]] || unset ROCKSDB_LIB_DIR ROCKSDB_STATIC
+[[ ${RUSTC_WORKSPACE_WRAPPER:-} != */deploy/local/lib/rustc-wrapper.sh ]] || unset RUSTC_WORKSPACE_WRAPPER
+unset AWS_LC_SYS_NO_JITTER_ENTROPY
+
+if [ "${caucus_profile:=dev}" = dev ]; then
+    # AWS-LC's additional entropy source measures CPU jitter in each new process.
+    export AWS_LC_SYS_NO_JITTER_ENTROPY=1
+    export RUSTC_WORKSPACE_WRAPPER=$PWD/deploy/local/lib/rustc-wrapper.sh
+fi
+
+# The RocksDB library of rocksdb.sh saves most of an hour.
 if [ -z "${ROCKSDB_LIB_DIR:-}" ]; then
-    if caucus_rocksdb=$(deploy/local/lib/rocksdb.sh "${caucus_profile:-}"); then
+    if caucus_rocksdb=$(deploy/local/lib/rocksdb.sh "$caucus_profile"); then
         export ROCKSDB_LIB_DIR=$caucus_rocksdb ROCKSDB_STATIC=1
-        if [ ! -e $caucus_config ] || grep -qxF -e "$caucus_mark" -e "$caucus_old_mark" $caucus_config; then
-            mkdir -p .cargo
-            printf '%s\n[env]\nROCKSDB_LIB_DIR = "%s"\nROCKSDB_STATIC = "1"\nAWS_LC_SYS_NO_JITTER_ENTROPY = "%s"\n' \
-                "$caucus_mark" "$ROCKSDB_LIB_DIR" "$AWS_LC_SYS_NO_JITTER_ENTROPY" >$caucus_config
-        fi
     else
         echo "warning: falling back to the RocksDB build of librocksdb-sys, which takes most of an hour on two cores" >&2
         # Hardware CRC32C, as in rocksdb.sh.
@@ -106,11 +108,10 @@ fi
 export PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-1}
 
 # The nodes of `deploy/local/run`, the tests, the simulator and the lints share one configuration, so that each library is
-# compiled once. `--workspace` gives every dependency the features that the tests need.
-caucus_options=(--release --workspace --features caucus/planted)
-[ "${caucus_profile:-}" = shipped ] || export RUSTC_WORKSPACE_WRAPPER=$PWD/deploy/local/lib/rustc-wrapper.sh
+# compiled once. These features are the ones that `cargo test` enables.
+caucus_options=(--workspace --features caucus/planted,caucus-tests/shared-build)
 
-# caucus_build PROGRAM...: builds programs of the workspace into $CARGO_TARGET_DIR/release.
+# caucus_build PROGRAM...: builds development programs into $CARGO_TARGET_DIR/debug.
 caucus_build() {
     cargo build "${caucus_options[@]}" "${@/#/--bin=}"
 }

@@ -1,11 +1,12 @@
 //! Rules that the compiler does not check: file and function sizes, crate dependencies, names and forbidden words.
-//! `cycles` checks module dependencies, `pages` and `error_codes` the documentation, `skips` skipped tests, and `scripts`
-//! the build and CI scripts.
+//! `cycles` checks module dependencies, `pages` and `error_codes` the documentation, `skips` skipped tests, `profiles`
+//! cargo's build plans, and `scripts` the build and CI scripts.
 
 mod cycles;
 mod error_codes;
 mod names;
 mod pages;
+mod profiles;
 mod sandbox;
 mod scripts;
 mod skips;
@@ -22,7 +23,6 @@ const CRATE_LINES_MAX: usize = 20_000;
 /// The workspace crates that each crate may depend on. Dependencies point one way: pure crates depend on nothing except
 /// `planted`, which is empty in release builds, and the three services know each other only through `api`.
 const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
-    ("display-more", ""),
     ("caucus-ring", ""),
     ("caucus-accounts", ""),
     ("caucus-planted", ""),
@@ -216,6 +216,48 @@ fn crates_use_only_allowed_dependencies() {
     }
     assert_none("arrows", &wrong);
     assert_eq!(seen.len(), ALLOWED_DEPENDENCIES.len(), "{seen:?}");
+}
+
+/// The layout shows the direction of the dependencies.
+#[test]
+fn directories_form_layers() {
+    const LAYERS: [(&str, &str); 4] = [
+        ("shard/foundation/", "shard/foundation/"),
+        ("shard/", "shard/ tests/planted"),
+        (
+            "placement/",
+            "shard/foundation/ shard/engine shard/raft tests/planted",
+        ),
+        ("router/", "shard/foundation/ router tests/planted"),
+    ];
+    let manifest = |folder: &str| -> toml::Table {
+        let text = std::fs::read_to_string(sources::root().join(folder).join("Cargo.toml"));
+        text.expect(folder).parse().expect(folder)
+    };
+    let workspace = &manifest(".")["workspace"];
+    let mut wrong = Vec::new();
+    for member in workspace["members"].as_array().expect("a list") {
+        let folder = format!("{}/", member.as_str().expect("a path"));
+        let Some((_, allowed)) = LAYERS.iter().find(|layer| folder.starts_with(layer.0)) else {
+            assert!(
+                folder.starts_with("deploy/caucus/") || folder.starts_with("tests/"),
+                "{folder}"
+            );
+            continue;
+        };
+        for name in manifest(&folder)["dependencies"]
+            .as_table()
+            .expect("a table")
+            .keys()
+        {
+            let path = workspace["dependencies"]
+                .get(name)
+                .and_then(|it| it.get("path")?.as_str());
+            let outside = path.filter(|path| !allowed.split(' ').any(|it| path.starts_with(it)));
+            wrong.extend(outside.map(|path| format!("{folder} uses {path}")));
+        }
+    }
+    assert_none("dependencies against the layers", &wrong);
 }
 
 /// Returns the workspace crates in any dependency table. The tests of every crate may use the fuzz harness.

@@ -13,7 +13,9 @@ const CARGO: &str = r#"
 echo "cargo $*" >>"$HOME/calls"
 [ "$1" != test ] || exec "$HOME/tests-of-cargo""#;
 
-const RUNNER: &str = "target/release/caucus-test-runner";
+/// The options of cargo in the development build.
+pub(crate) const OPTIONS: &str = "--workspace --features caucus/planted,caucus-tests/shared-build";
+const RUNNER: &str = "target/debug/caucus-test-runner";
 const SKIP: &str = "echo 'SKIPPED, a test of the engine: no small disk' >&2";
 
 /// Returns a sandbox in which the gate passes. Every package is installed, and the test runner records its options.
@@ -29,7 +31,7 @@ fn ci_machine() -> Sandbox {
     sandbox.script("tests-of-cargo", "");
     sandbox.script(
         RUNNER,
-        r#"echo "runner strict=${CAUCUS_TEST_STRICT:-} ${*:3}" >>"$HOME/calls""#,
+        r#"echo "runner strict=${CAUCUS_TEST_STRICT:-} commit-seeds=${CAUCUS_TEST_COMMIT_SEEDS:-} ${*:3}" >>"$HOME/calls""#,
     );
     sandbox
 }
@@ -43,12 +45,15 @@ fn setup(sandbox: &Sandbox, commands: &str) -> ScriptRun {
 /// `tests/runner/tests/runner.rs` checks that the runner starts every test of these tiers once.
 #[test]
 fn the_gate_runs_the_test_command_strictly_and_without_a_filter() {
-    const OPTIONS: &str = "--release --workspace --features caucus/planted";
     let sandbox = ci_machine();
     for (command, options) in [
-        ("deploy/local/test", "strict= "),
-        (".ci/run", "strict=1 --lints "),
-        (".ci/run --full", "strict=1 --lints --full "),
+        ("deploy/local/test", "strict= commit-seeds= "),
+        (
+            "deploy/local/test --repeat 5 api",
+            "strict= commit-seeds= --repeat 5 api ",
+        ),
+        (".ci/run", "strict=1 commit-seeds=1 --lints "),
+        (".ci/run --full", "strict=1 commit-seeds=1 --lints --full "),
     ] {
         let run = sandbox.run(command).succeeds();
         assert_eq!(
@@ -61,7 +66,7 @@ fn the_gate_runs_the_test_command_strictly_and_without_a_filter() {
         );
     }
     // The same options let the tests reuse this build.
-    sandbox.script("target/release/caucus", "");
+    sandbox.script("target/debug/caucus", "");
     let run = sandbox.run("deploy/local/run").succeeds();
     assert_eq!(run.calls, [format!("cargo build {OPTIONS} --bin=caucus")]);
 }

@@ -49,15 +49,24 @@ pub use args::Args;
 use error::Error;
 
 /// Runs one benchmark and prints its report to standard output.
-pub fn run(args: Args) -> Result<(), Fatal> {
-    Ok(block_on_main_thread(measure(args))?)
+pub fn run(args: Args, is_development_build: bool) -> Result<(), Fatal> {
+    Ok(block_on_main_thread(measure(args, is_development_build))?)
 }
 
-async fn measure(args: Args) -> Result<(), Error> {
+async fn measure(args: Args, is_development_build: bool) -> Result<(), Error> {
     let args = Arc::new(args.validate()?);
+    let print = |text: String| {
+        if is_development_build {
+            caucus_cli::notice!(
+                "warning: this binary is a development build; measure with the production build of deploy/local/build"
+            );
+        }
+        // A closed standard output is not an error.
+        _ = print_bytes(text.as_bytes());
+    };
     if let Some(nodes) = args.kubernetes.nodes {
         let report = kubernetes::drive(Arc::clone(&args), nodes).await?;
-        print(args.output, report.to_table(), &report);
+        print(render(args.output, report.to_table(), &report));
         let unmet = report.unmet();
         return match unmet.is_empty() {
             true => Ok(()),
@@ -66,7 +75,7 @@ async fn measure(args: Args) -> Result<(), Error> {
     }
     if let Some(operation) = args.kubernetes.operation {
         let report = kubernetes::drive_pods(Arc::clone(&args), operation).await?;
-        print(args.output, report.to_table(), &report);
+        print(render(args.output, report.to_table(), &report));
         let count = report.errors;
         return report
             .first_error
@@ -77,20 +86,18 @@ async fn measure(args: Args) -> Result<(), Error> {
         false => driver::drive(Arc::clone(&args)).await?,
     };
     let report = report::BenchReport::new(&args, &outcome);
-    print(args.output, report.to_table(), &report);
+    print(render(args.output, report.to_table(), &report));
     match report.requests {
         0 => Err(Error::NoSuccess(report.first_error.unwrap_or_default())),
         _ => Ok(()),
     }
 }
 
-fn print(output: args::Output, table: String, report: &impl serde::Serialize) {
+fn render(output: args::Output, table: String, report: &impl serde::Serialize) -> String {
     let json = serde_json::to_string(report).expect("numbers and strings serialize to JSON");
-    let text = match output {
+    match output {
         args::Output::Table => table,
         args::Output::Json => json + "\n",
         args::Output::Yaml => OutputFormat::Yaml.text(&value_of(&json)),
-    };
-    // A closed standard output is not an error.
-    _ = print_bytes(text.as_bytes());
+    }
 }

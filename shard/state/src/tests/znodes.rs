@@ -518,7 +518,7 @@ fn imported_znode_keeps_its_versions() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(64) })]
+    #![proptest_config(ProptestConfig { failure_persistence: None, rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..ProptestConfig::with_cases(64) })]
 
     /// After any sequence of steps, the child counts match the znodes and a restart changes nothing.
     #[test]

@@ -12,6 +12,10 @@ fn the_kubernetes_workload_measures_every_objective_and_protects_existing_keys()
     let bench = |more: &str| run_at(&cluster.endpoints(), format!("{BENCH} {more}").as_str());
 
     let finished = bench("-o json");
+    assert!(
+        finished.stderr.contains("development build"),
+        "{finished:?}"
+    );
     let report: Value = serde_json::from_str(&finished.stdout)
         .unwrap_or_else(|error| panic!("{error}: {finished:?}"));
     let objectives = report["objectives"].as_array().expect("objectives");
