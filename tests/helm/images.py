@@ -9,8 +9,9 @@ import tempfile
 from collections.abc import Callable, Iterator
 
 DIGEST = "a" * 64
-RELEASES = ("tag: ''", "tag: 0.4.0", "tag: v0.4.0", "tag: stable, legacyFallback: false")
-UNKNOWN = ("tag: 0.1.0", "tag: stable", "tag: 5176135", "tag: 2026.1.5", "tag: 0.04.0", f"tag: '0.4.0@sha256:{DIGEST}'",
+RELEASES = ("tag: ''", "tag: 0.4.0", "tag: v0.4.0", "tag: 0.4.0-distroless", f"tag: '0.4.0@sha256:{DIGEST}'",
+            "tag: stable, legacyFallback: false")
+UNKNOWN = ("tag: 0.1.0", "tag: stable", "tag: 5176135", "tag: 2026.1.5", "tag: 0.04.0", f"tag: '0.1.0@sha256:{DIGEST}'",
            f"repository: caucus@sha256, tag: {DIGEST}")
 STUB = r"""#!/usr/bin/env bash
 [ "$*" != 'hook --help' ] || exit "$HOOK_STATUS"

@@ -1,11 +1,12 @@
 {{/*
-Not empty if the image may predate `caucus hook`. Only the version of a release from 0.4.0 to this chart's rules that out: any
-other tag may follow the operator's own scheme, and a digest overrides its tag.
+Not empty if the image may predate `caucus hook`. Only the version of a release from 0.4.0 to this chart's rules that out, also
+before a suffix or a digest. Any other tag may follow the operator's own scheme.
 */}}
 {{- define "caucus.mayBeLegacy" -}}
 {{- $tag := .Values.image.tag -}}
-{{- $isVersion := regexMatch `^v?(0|[1-9]\d{0,3})(\.(0|[1-9]\d{0,3})){2}$` $tag -}}
-{{- $isRelease := and $isVersion (semverCompare (print ">=0.4.0, <=" .Chart.AppVersion) $tag) -}}
+{{- $version := regexFind `^[^-_@]*` $tag -}}
+{{- $isVersion := regexMatch `^v?(0|[1-9]\d{0,3})(\.(0|[1-9]\d{0,3})){2}$` $version -}}
+{{- $isRelease := and $isVersion (semverCompare (print ">=0.4.0, <=" .Chart.AppVersion) $version) -}}
 {{- if and .Values.image.legacyFallback $tag (not $isRelease) }}true{{ end -}}
 {{- end -}}
 
