@@ -13,16 +13,17 @@ fn record_profile() {
         println!("cargo::rustc-cfg=development_profile");
     } else if has_development_settings() {
         println!(
-            "cargo::error=a production build must not link the development build of RocksDB: run deploy/local/build, or \
-             leave deploy/local/shell and remove ROCKSDB_LIB_DIR from .cargo/config.toml"
+            "cargo::error=a production build must not use the scripts' development settings: run deploy/local/build, or \
+             leave deploy/local/shell and delete the .cargo/config.toml that an earlier release wrote"
         );
     }
 }
 
 /// Whether the environment is the one that the scripts export for the development profile. Cargo applies it to all profiles.
 fn has_development_settings() -> bool {
-    variable("ROCKSDB_LIB_DIR").contains("/caucus/rocksdb-")
-        && variable("AWS_LC_SYS_NO_JITTER_ENTROPY") == "1"
+    variable("RUSTC_WORKSPACE_WRAPPER").ends_with("deploy/local/lib/rustc-wrapper.sh")
+        || (variable("ROCKSDB_LIB_DIR").contains("/caucus/rocksdb-")
+            && variable("AWS_LC_SYS_NO_JITTER_ENTROPY") == "1")
 }
 
 fn variable(name: &str) -> String {

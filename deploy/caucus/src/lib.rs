@@ -32,16 +32,11 @@ use clap::{ArgMatches, FromArgMatches};
 
 use cli::{Cli, Command, Config};
 
-const _: () = assert!(
-    cfg!(feature = "planted") || !caucus_planted::COMPILED_IN,
-    "test hooks are compiled into a release binary: build it separately from the crates that enable them"
-);
-
 /// The commit that the binary was built from, or `unknown`. Only this crate is recompiled after a commit.
 const COMMIT: &str = env!("SOURCE_COMMIT");
 
 /// Whether the binary lacks full optimization, or contains the test hooks.
-const IS_DEVELOPMENT_BUILD: bool = cfg!(any(development_profile, feature = "planted"));
+const IS_DEVELOPMENT_BUILD: bool = cfg!(development_profile) || caucus_planted::COMPILED_IN;
 
 /// Requests cause many small allocations on several threads, for which the system allocator is slow.
 #[global_allocator]

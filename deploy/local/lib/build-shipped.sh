@@ -7,8 +7,9 @@ set -euo pipefail
 caucus_profile=release
 . "$(dirname "${BASH_SOURCE[0]}")/setup.sh"
 
-# The package keeps the line tables in a separate file.
-export CARGO_PROFILE_RELEASE_DEBUG=line-tables-only
+# The package keeps the line tables of the workspace's crates in a separate file.
+options=(--release --package caucus)
+options+=(--config 'profile.release.debug="line-tables-only"' --config 'profile.release.package."*".debug=false')
 
 say() { echo "shipped: $*" >&2; }
 # With an explicit --target, cargo does not apply these flags to build scripts.
@@ -17,11 +18,11 @@ read -ra flags <<<"${RUSTFLAGS:-}"
 build() {
     # The encoded form allows spaces, which a path may contain.
     local all=("${flags[@]}" "$1") IFS=$'\037'
-    CARGO_ENCODED_RUSTFLAGS=${all[*]} cargo build --release --package caucus --target "$host" "${@:2}" >&2
+    CARGO_ENCODED_RUSTFLAGS=${all[*]} cargo build "${options[@]}" --target "$host" "${@:2}" >&2
 }
 
 if [ "${1:-}" = --quick ]; then
-    cargo build --release --package caucus >&2
+    cargo build "${options[@]}" >&2
     echo "$CARGO_TARGET_DIR/release/caucus"
     exit
 fi

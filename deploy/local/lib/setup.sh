@@ -109,7 +109,7 @@ export PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-1}
 
 # The nodes of `deploy/local/run`, the tests, the simulator and the lints share one configuration, so that each library is
 # compiled once. These features are the ones that `cargo test` enables.
-caucus_options=(--workspace --features caucus/planted,caucus-tests/shared-build)
+caucus_options=(--workspace --features caucus-planted/planted,caucus-tests/shared-build)
 
 # caucus_build PROGRAM...: builds development programs into $CARGO_TARGET_DIR/debug.
 caucus_build() {

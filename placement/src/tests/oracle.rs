@@ -166,9 +166,10 @@ async fn grants_increase_across_leader_changes() {
     progress.wait_for(|granted| *granted >= at).await.unwrap();
     let leading = leader(&members).await;
     let other = *members.keys().find(|id| **id != leading).unwrap();
+    permits.add_permits(ROUNDS as usize / 4);
     let transfer = members[&leading].group.start_transfer(replica(other)).await;
     transfer.unwrap();
-    permits.add_permits(ROUNDS as usize / 2);
+    permits.add_permits(ROUNDS as usize);
 
     let mut all = Vec::new();
     for requester in requesters {

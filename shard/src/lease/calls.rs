@@ -40,7 +40,7 @@ impl Lessor {
         };
         let this = self.clone();
         tokio::spawn(async move {
-            let _place = place;
+            let _permit = permit;
             let answer = this.answer(call, rules_version, arrived, deadline);
             let answered = timeout_at(deadline, answer).await;
             let late = Err(Failure::Deadline { unknown: true });

@@ -184,7 +184,9 @@ fn unknown_bug() -> ExitCode {
         let names = caucus_planted::ALL.map(|bug| bug.name());
         eprintln!("unknown bug; expected one of: {}", names.join(", "));
     } else {
-        eprintln!("this binary was built without planted bugs; build it with deploy/local/build");
+        eprintln!(
+            "this binary was built without planted bugs; build it with `deploy/local/build caucus-sim`"
+        );
     }
     ExitCode::from(2)
 }

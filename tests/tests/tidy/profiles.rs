@@ -192,13 +192,16 @@ fn the_build_script_refuses_development_settings_in_a_production_build() {
         .args(["--edition=2024", "deploy/caucus/build.rs", "-o"])
         .arg(&script);
     finish(rustc.current_dir(sources::root())).succeeds();
-    for (profile, no_jitter, is_refused) in [
-        ("release", "1", true),
-        ("release", "", false),
-        ("debug", "1", false),
+    let wrapper = "/src/deploy/local/lib/rustc-wrapper.sh";
+    for (profile, no_jitter, wrapper, is_refused) in [
+        ("release", "1", "", true),
+        ("release", "", wrapper, true),
+        ("release", "", "", false),
+        ("debug", "1", wrapper, false),
     ] {
         let variables = [
             ("PROFILE", profile),
+            ("RUSTC_WORKSPACE_WRAPPER", wrapper),
             ("ROCKSDB_LIB_DIR", "/cache/caucus/rocksdb-1"),
             ("AWS_LC_SYS_NO_JITTER_ENTROPY", no_jitter),
         ];

@@ -14,13 +14,15 @@ echo "cargo $*" >>"$HOME/calls"
 [ "$1" != test ] || exec "$HOME/tests-of-cargo""#;
 
 /// The options of cargo in the development build.
-pub(crate) const OPTIONS: &str = "--workspace --features caucus/planted,caucus-tests/shared-build";
+pub(crate) const OPTIONS: &str =
+    "--workspace --features caucus-planted/planted,caucus-tests/shared-build";
 const RUNNER: &str = "target/debug/caucus-test-runner";
 const SKIP: &str = "echo 'SKIPPED, a test of the engine: no small disk' >&2";
 
 /// Returns a sandbox in which the gate passes. Every package is installed, and the test runner records its options.
 fn ci_machine() -> Sandbox {
     let sandbox = Sandbox::new();
+    sandbox.script(".git/HEAD", "");
     sandbox.command("cargo", CARGO);
     sandbox.command("dpkg-query", "echo installed");
     sandbox.command("go", "echo go1.999.0");

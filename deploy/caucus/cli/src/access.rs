@@ -205,8 +205,8 @@ pub(crate) async fn user(Targeted(command, target): Targeted<User>) -> Result<()
             if name.contains(':') && !allow_colon {
                 // The warning omits the name, which may be etcdctl's `NAME:PASSWORD`.
                 notice!(
-                    "warning: the text after the colon is part of the user name, not a password; set a password with \
-                     --new-password-from, or pass --allow-colon to suppress this warning"
+                    "warning: the text after the colon is part of the user name; if it is a password, delete this user \
+                     and set a new password with --new-password-from; --allow-colon suppresses this warning"
                 );
             }
             let password = match new_password_from {

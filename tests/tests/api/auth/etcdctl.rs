@@ -1,6 +1,6 @@
 //! etcdctl's user and role commands, and the errors that it reports for denied requests.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
 use caucus_tests::process::{Finished, finish};

@@ -25,9 +25,9 @@ pub(super) fn jars_in(variable: &str) -> Option<String> {
     let folder = std::env::var_os(variable).map(PathBuf::from);
     let folder = folder.filter(|folder| folder.join("done").exists());
     if folder.is_none() {
-        report_skip(
-            "the Java test programs are missing; run `deploy/local/test --full` to fetch them",
-        );
+        report_skip(&format!(
+            "{variable} names no folder of jars; `deploy/local/test --full` fetches them and sets it"
+        ));
     }
     folder.map(|folder| folder.join("*").display().to_string())
 }
