@@ -15,7 +15,7 @@ use super::pipeline::{PipelinedRequest, ZkBatch};
 use super::sasl::SaslState;
 use super::session::ZkSession;
 use super::tree::ZnodeTree;
-use super::watches::{Notification, WatchSubscriber, ZkWatchKind};
+use super::watches::{Notification, PendingZkWatch, WatchSubscriber, ZkWatchKind};
 
 /// The context for executing a connection's requests.
 #[derive(Clone)]
@@ -39,8 +39,8 @@ pub(super) struct PendingZkReply {
     /// The highest revision that the response reflects, or 0 for none.
     pub(super) shown: u64,
     pub(super) answer: Result<ZkResponse, Code>,
-    /// The watches that become active once the response is written.
-    pub(super) set: Vec<(String, ZkWatchKind)>,
+    /// The watch that the response sets.
+    pub(super) watch: Option<PendingZkWatch>,
 }
 
 impl PendingZkReply {
@@ -51,7 +51,7 @@ impl PendingZkReply {
             kind: request.request.kind(),
             shown: 0,
             answer,
-            set: Vec::new(),
+            watch: None,
         }
     }
 }
@@ -63,7 +63,7 @@ pub(super) type FinishedZkBatch = (ZkBatch, Result<ZkBatchResult, ZkFailure>);
 #[derive(Default)]
 pub(super) struct ZkBatchResult {
     pub(super) replies: Vec<PendingZkReply>,
-    /// The events to send before the replies.
+    /// The events that the client missed while it was disconnected.
     pub(super) notifications: Vec<Notification>,
     /// The client with its new identity, if the batch authenticated it.
     pub(super) client: Option<Box<Client>>,
@@ -99,7 +99,30 @@ pub(super) struct ZkReadResult {
     pub(super) at: u64,
     /// The newest revision that the result reflects.
     pub(super) shown: u64,
-    pub(super) set: Vec<(String, ZkWatchKind)>,
+    pub(super) watch: Option<PendingZkWatch>,
+}
+
+impl ZkReadResult {
+    /// Returns the final result, which is that of `repeat` if this one is older than revision `newest`. A pending watch
+    /// that the final result does not set is returned separately.
+    pub(super) async fn conclude(
+        mut self,
+        request: &Request,
+        newest: u64,
+        repeat: impl Future<Output = Result<ZkReadResult, ZkFailure>>,
+    ) -> Result<(ZkReadResult, Option<PendingZkWatch>), ZkFailure> {
+        if self.at < newest {
+            let watch = self.watch.take();
+            self = repeat.await?;
+            self.watch = watch;
+        }
+        let is_set = match &self.answer {
+            Ok(_) => true,
+            Err(code) => matches!(request, Request::Exists(_)) && *code == Code::NoNode,
+        };
+        let unset = self.watch.take_if(|_| !is_set);
+        Ok((self, unset))
+    }
 }
 
 impl Client {
@@ -140,8 +163,8 @@ impl Client {
         }
     }
 
-    /// Returns a result once all watch events up to the revisions in its responses have been queued, because those
-    /// events must be sent first.
+    /// Returns a result once all watch events up to the revisions in its responses and missed events have been queued,
+    /// because those events must be sent first.
     async fn after_events(
         &self,
         ran: Result<ZkBatchResult, ZkFailure>,
@@ -149,6 +172,7 @@ impl Client {
     ) -> Result<ZkBatchResult, ZkFailure> {
         let ran = ran?;
         let shown = ran.replies.iter().map(|reply| reply.shown).max();
+        let shown = shown.max(ran.notifications.iter().map(|it| it.revision).max());
         if let Some(shown) = shown.filter(|shown| *shown > 0 && self.reader.watches()) {
             let reached = timeout_at(deadline, self.tree.lane.reach(shown)).await;
             reached.map_err(|_| {
@@ -175,16 +199,17 @@ impl Client {
             }
         };
         let (mut newest, mut replies) = (seen, Vec::with_capacity(found.len()));
-        for (requests, mut found) in requests.iter().zip(found) {
-            if found.at < newest {
-                let set = std::mem::take(&mut found.set);
-                found = self.look(&requests.request, newest, deadline).await?;
-                found.set = set;
+        for (requests, first) in requests.iter().zip(found) {
+            let request = &requests.request;
+            let repeat = async move { self.look(request, newest, deadline).await };
+            let (found, unset) = first.conclude(request, newest, repeat).await?;
+            if let Some(watch) = unset {
+                self.tree.lane.table().give_up(&self.reader, watch);
             }
             newest = newest.max(found.shown);
             replies.push(PendingZkReply {
                 shown: found.shown,
-                set: found.set,
+                watch: found.watch,
                 ..PendingZkReply::new(requests, found.answer)
             });
         }
@@ -247,8 +272,8 @@ impl Client {
         self.tree.lane.ensure_started(deadline).await?;
         // Changes from before this request do not trigger the watch.
         let now = self.frontend.granted(deadline).await?;
-        self.tree
-            .lane
+        let lane = &self.tree.lane;
+        lane.table()
             .add(&self.reader, &watch.path, kind, now.0.max(seen))?;
         Ok(Ok(ZkResponse::Number(0)))
     }

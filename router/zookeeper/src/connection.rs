@@ -237,14 +237,21 @@ impl ZkConnection {
 
     /// Writes a batch's responses, each after all events up to its revision. Returns `false` if the connection must
     /// close.
-    async fn write_all(&mut self, ran: ZkBatchResult, took: Duration) -> Result<bool, ZkFailure> {
+    async fn write_all(
+        &mut self,
+        mut ran: ZkBatchResult,
+        took: Duration,
+    ) -> Result<bool, ZkFailure> {
         let unix_ms = self.client.tree.now_ms();
-        while let Ok(notification) = self.notifications.try_recv() {
-            self.write_event(&notification);
+        let (lane, reader) = (&self.client.tree.lane, &self.client.reader);
+        for reply in &mut ran.replies {
+            if let Some(watch) = reply.watch.take() {
+                lane.table().settle(reader, watch, reply.shown);
+            }
         }
-        for notification in &ran.notifications {
-            self.write_event(notification);
-        }
+        let mut events = reader
+            .events
+            .release(&mut self.notifications, ran.notifications)?;
         for reply in ran.replies {
             let code = reply.answer.as_ref().err().copied().unwrap_or(Code::Ok);
             if ran.ends && code != Code::Ok {
@@ -254,6 +261,9 @@ impl ZkConnection {
             let meters = &self.client.tree.meters;
             meters.answered(reply.kind, code, took);
             self.seen = self.seen.max(reply.shown);
+            while let Some(event) = events.next_before(self.seen) {
+                self.write_event(&event);
+            }
             self.stats.lock().complete(LastResponse {
                 kind: reply.kind,
                 xid: reply.xid,
@@ -263,16 +273,12 @@ impl ZkConnection {
             });
             let body = reply.answer.as_ref().ok();
             self.write(reply.xid, code, body.or(ZkResponse::of_error(reply.kind)));
-            for (path, kind) in &reply.set {
-                let client = self.client.clone();
-                let lane = &client.tree.lane;
-                if let Some(notification) = lane.settle(&client.reader, path, *kind, reply.shown) {
-                    self.write_event(&notification);
-                }
-            }
             if self.wire.out.len() >= OUTPUT_BYTES_MAX {
                 self.flush(self.client.session.session_timeout).await?;
             }
+        }
+        while let Some(event) = events.next_before(u64::MAX) {
+            self.write_event(&event);
         }
         if let Some(client) = ran.client {
             self.client = client.into();

@@ -49,7 +49,7 @@ fn watched(request: &Request) -> Option<(&str, ZkWatchKind)> {
 }
 
 impl Client {
-    /// Executes a read. A requested watch is registered before the read starts.
+    /// Executes a read. A requested watch is registered before the read starts, and stays pending for any result.
     pub(super) async fn read(
         &self,
         request: &Request,
@@ -60,23 +60,17 @@ impl Client {
             return self.look(request, seen, deadline).await;
         };
         Box::pin(self.tree.lane.ensure_started(deadline)).await?;
-        if self.tree.lane.expect(&self.reader, path, kind).is_err() {
+        let watch = self.tree.lane.table().add_pending(&self.reader, path, kind);
+        let Ok(watch) = watch else {
             return Ok(ZkReadResult {
                 answer: Err(Code::QuotaExceeded),
                 at: u64::MAX,
                 shown: 0,
-                set: Vec::new(),
+                watch: None,
             });
-        }
-        let mut found = self.look(request, seen, deadline).await?;
-        let is_set = match &found.answer {
-            Ok(_) => true,
-            Err(code) => matches!(request, Request::Exists(_)) && *code == Code::NoNode,
         };
-        match is_set {
-            true => found.set.push((path.to_owned(), kind)),
-            false => self.tree.lane.give_up(&self.reader, path, kind),
-        }
+        let mut found = self.look(request, seen, deadline).await?;
+        found.watch = Some(watch);
         Ok(found)
     }
 
@@ -99,7 +93,7 @@ impl Client {
                 answer,
                 at,
                 shown,
-                set: Vec::new(),
+                watch: None,
             })
         })
     }

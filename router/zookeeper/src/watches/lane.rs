@@ -1,6 +1,6 @@
 //! The watch of a whole tree, which feeds the watches of all clients of a node.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::changes;
-use super::table::{Notification, WatchSubscriber, ZkWatchKind, ZkWatchTable};
+use super::table::ZkWatchTable;
 
 /// The id of the single underlying watch.
 const WATCH: u64 = 0;
@@ -22,7 +22,6 @@ pub(crate) struct TreeWatch {
     frontend: Frontend,
     root: Bytes,
     table: Mutex<ZkWatchTable>,
-    is_running: AtomicBool,
     opening: tokio::sync::Mutex<()>,
     /// The revision up to which all events have been dispatched.
     through: watch::Sender<u64>,
@@ -38,7 +37,6 @@ impl TreeWatch {
             frontend: frontend.as_system(),
             root,
             table: Mutex::new(ZkWatchTable::new()),
-            is_running: AtomicBool::new(false),
             opening: tokio::sync::Mutex::default(),
             through: watch::channel(0).0,
             dispatched: AtomicU64::new(0),
@@ -56,11 +54,11 @@ impl TreeWatch {
         self: &Arc<TreeWatch>,
         deadline: Instant,
     ) -> Result<(), caucus_router::Error> {
-        if self.is_running.load(Ordering::Acquire) {
+        if self.table().is_running() {
             return Ok(());
         }
         let _opening = self.opening.lock().await;
-        if self.is_running.load(Ordering::Acquire) {
+        if self.table().is_running() {
             return Ok(());
         }
         let mut watches = self.frontend.watches();
@@ -76,7 +74,7 @@ impl TreeWatch {
         self.through.send_replace(before);
         let mut wants = self.wanted.subscribe();
         wants.mark_changed();
-        self.is_running.store(true, Ordering::Release);
+        self.table().start();
         let this = self.clone();
         tokio::spawn(async move { this.follow(watches, wants).await });
         Ok(())
@@ -108,8 +106,7 @@ impl TreeWatch {
             }
         }
         // Events may have been lost. Disconnect the watchers, so that they reconnect and restore their watches.
-        self.is_running.store(false, Ordering::Release);
-        self.table().cut_all();
+        self.table().stop();
     }
 
     fn deliver(&self, events: &[Arc<Event>]) {
@@ -144,55 +141,5 @@ impl TreeWatch {
         });
         // The sender lives as long as `self`.
         _ = through.wait_for(|through| *through >= revision).await;
-    }
-
-    /// Registers a pending watch before the read that sets it.
-    pub(crate) fn expect(
-        &self,
-        reader: &WatchSubscriber,
-        path: &str,
-        kind: ZkWatchKind,
-    ) -> Result<(), caucus_router::Error> {
-        self.table().add(reader, path, kind, 0, true)
-    }
-
-    /// Removes a pending watch whose read did not set it.
-    pub(crate) fn give_up(&self, reader: &WatchSubscriber, path: &str, kind: ZkWatchKind) {
-        self.table().take_buffered(reader, path, kind);
-    }
-
-    /// Activates a pending watch after its response, which reflects revision `seen`, was written. If a newer event is
-    /// already buffered, returns that event instead.
-    pub(crate) fn settle(
-        &self,
-        reader: &WatchSubscriber,
-        path: &str,
-        kind: ZkWatchKind,
-        seen: u64,
-    ) -> Option<Notification> {
-        let mut table = self.table();
-        let buffered = table.take_buffered(reader, path, kind).into_iter();
-        let mut since = buffered.filter(|notification| notification.revision > seen);
-        if let Some(notification) = since.next() {
-            return Some(notification);
-        }
-        // The pending watch has just freed the same amount of the budget. Even so, no watch may be lost silently.
-        if table.add(reader, path, kind, seen, false).is_err() {
-            reader
-                .cut
-                .close("the watches exceed the memory limit of a connection");
-        }
-        None
-    }
-
-    /// Adds an active watch for events above revision `seen`.
-    pub(crate) fn add(
-        &self,
-        reader: &WatchSubscriber,
-        path: &str,
-        kind: ZkWatchKind,
-        seen: u64,
-    ) -> Result<(), caucus_router::Error> {
-        self.table().add(reader, path, kind, seen, false)
     }
 }

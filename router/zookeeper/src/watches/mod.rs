@@ -2,17 +2,27 @@
 //! watchers.
 //!
 //! ```text
-//!  a read that sets a watch:  start ─▶ register as pending ─▶ read ─▶ wait for events ─▶ respond ─▶ activate
-//!                                        ╰─ later events are buffered ────────────────────────────────▲ and sent if newer
+//!  a read that sets a watch:  start ─▶ register as pending ─▶ read ─▶ wait for events ─▶ activate ─▶ respond
+//!                                        ╰─ later events are buffered ─────────────────────▲ and queued if newer
 //! ```
 //!
-//! Invariant: an event is sent before any response that reflects its revision or a later one. Lock recipes depend on
-//! this.
+//! Invariants, on which lock recipes depend:
+//!
+//! - A watch fires, or its connection closes before any response reflects the change.
+//! - Events are sent in the order of the changes. Once a batch has buffered an event or activated a watch, the
+//!   connection's queue holds all further events until the batch has finished.
+//! - An event follows the response that set its watch, and precedes any response that reflects its revision or a later
+//!   one. Merging the held events with the responses by revision ensures both, because no read is older than an earlier
+//!   response.
 
 mod changes;
 mod lane;
+mod queue;
 mod restore;
 mod table;
+#[cfg(test)]
+mod tests;
 
 pub(super) use lane::TreeWatch;
-pub(super) use table::{Notification, WatchSubscriber, ZkWatchKind};
+pub(super) use queue::Notification;
+pub(super) use table::{PendingZkWatch, WatchSubscriber, ZkWatchKind};

@@ -59,6 +59,8 @@ impl Client {
         deadline: Instant,
     ) -> Result<Vec<Notification>, ZkFailure> {
         self.tree.lane.ensure_started(deadline).await?;
+        // The missed events precede those that arrive from now on.
+        self.reader.events.hold();
         let seen = set.seen;
         let all = [
             (WatchedState::Data, set.data),
@@ -89,7 +91,7 @@ impl Client {
             (&set.recursive, ZkWatchKind::Recursive),
         ] {
             for path in paths {
-                let added = self.tree.lane.add(&self.reader, path, kind, seen);
+                let added = self.tree.lane.table().add(&self.reader, path, kind, seen);
                 added.map_err(not_restored)?;
             }
         }
@@ -104,8 +106,8 @@ impl Client {
         deadline: Instant,
     ) -> Result<Option<Notification>, ZkFailure> {
         let lane = &self.tree.lane;
-        lane.expect(&self.reader, &path, of.kind())
-            .map_err(not_restored)?;
+        let watch = lane.table().add_pending(&self.reader, &path, of.kind());
+        let watch = watch.map_err(not_restored)?;
         let exists = Request::Exists(Read { path, watch: false });
         let found = self.look(&exists, seen.cast_unsigned(), deadline).await?;
         let Request::Exists(Read { path, .. }) = exists else {
@@ -115,20 +117,24 @@ impl Client {
             Ok(ZkResponse::Stat(stat)) => Some(stat),
             Err(Code::NoNode) | Ok(_) => None,
             Err(_) => {
-                lane.give_up(&self.reader, &path, of.kind());
+                lane.table().give_up(&self.reader, watch);
                 return Ok(None);
             }
         };
         match of.since(seen, now) {
             Some(what) => {
-                lane.give_up(&self.reader, &path, of.kind());
+                lane.table().give_up(&self.reader, watch);
                 Ok(Some(Notification {
                     revision: found.shown,
+                    sequence: 0,
                     what,
                     path: path.into(),
                 }))
             }
-            None => Ok(lane.settle(&self.reader, &path, of.kind(), found.at)),
+            None => {
+                lane.table().settle(&self.reader, watch, found.at);
+                Ok(None)
+            }
         }
     }
 }

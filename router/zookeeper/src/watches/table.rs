@@ -13,12 +13,15 @@ use caucus_zookeeper::EventType;
 use metrics::{Gauge, gauge};
 use tokio::sync::mpsc;
 
+use super::queue::{Notification, ZkEventQueue};
 use crate::acl::is_super;
 use crate::disconnect::Disconnector;
 use crate::metrics::WATCHES;
 
 /// The maximum number of events buffered for a pending watch. A connection that exceeds it is closed.
 const KEPT_MAX: usize = 1000;
+/// The reason for closing a connection whose watches have no tree watch.
+const ENDED: &str = "the node may have missed events, so the client must restore its watches";
 
 /// The type of a watch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -52,22 +55,34 @@ impl ZkWatchKind {
     }
 }
 
-/// A watch event to send to a client.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Notification {
-    pub(crate) revision: u64,
-    pub(crate) what: EventType,
-    pub(crate) path: Arc<str>,
+/// The principal of a connection, as far as its watches depend on it.
+pub(crate) trait ZkWatchPrincipal: Send + Sync + 'static {
+    /// Whether the principal has read permission on a key.
+    fn may_read(&self, key: &[u8]) -> bool;
+
+    /// Raises the limits of a connection if the principal is trusted.
+    fn raise_limits(&self, budget: &ConnectionBudget);
+}
+
+impl ZkWatchPrincipal for Frontend {
+    fn may_read(&self, key: &[u8]) -> bool {
+        !matches!(
+            self.judge(&AuthAction::Key(Access::Read, key)),
+            Some(Err(_))
+        )
+    }
+
+    fn raise_limits(&self, budget: &ConnectionBudget) {
+        budget.identify(self);
+    }
 }
 
 /// A connection that can set watches.
 #[derive(Clone)]
 pub(crate) struct WatchSubscriber {
     pub(super) number: u64,
-    events: mpsc::Sender<Notification>,
-    /// Closes the connection. The client then reconnects and restores its watches.
-    pub(super) cut: Disconnector,
-    frontend: Frontend,
+    pub(crate) events: Arc<ZkEventQueue>,
+    principal: Arc<dyn ZkWatchPrincipal>,
     ids: Arc<[ZnodeId]>,
     /// The number of this connection's watches in the table.
     watches: Arc<AtomicUsize>,
@@ -79,14 +94,13 @@ impl WatchSubscriber {
         number: u64,
         events: mpsc::Sender<Notification>,
         cut: Disconnector,
-        frontend: &Frontend,
+        principal: &(impl ZkWatchPrincipal + Clone),
         ids: &[ZnodeId],
     ) -> WatchSubscriber {
         WatchSubscriber {
             number,
-            events,
-            cut,
-            frontend: frontend.clone(),
+            events: Arc::new(ZkEventQueue::new(events, cut)),
+            principal: Arc::new(principal.clone()),
             ids: ids.into(),
             watches: Arc::default(),
             budget: ConnectionBudget::default(),
@@ -101,17 +115,7 @@ impl WatchSubscriber {
     /// Whether the client has read permission on a znode.
     fn may_see(&self, key: &[u8], acl: &[ZnodeAcl]) -> bool {
         (is_super(&self.ids) || znode::allows(acl, &self.ids, permission::READ))
-            && !matches!(
-                self.frontend.judge(&AuthAction::Key(Access::Read, key)),
-                Some(Err(_))
-            )
-    }
-
-    fn deliver(&self, notification: Notification) {
-        if self.events.try_send(notification).is_err() {
-            self.cut
-                .close("the client does not read its watch events fast enough");
-        }
+            && self.principal.may_read(key)
     }
 
     /// Delivers an event to a watch, unless another watch of the connection has received it. Returns whether the watch
@@ -120,26 +124,29 @@ impl WatchSubscriber {
         &self,
         watch: &mut ZkWatch,
         happened: &ZnodeChange<'_>,
+        sequence: u64,
         notified: &mut HashSet<u64>,
     ) -> bool {
         let notification = Notification {
             revision: happened.revision,
+            sequence,
             what: happened.what,
             path: happened.path.clone(),
         };
         // A one-time watch is consumed even if the client lacks permission to see the event.
         let may_see = self.may_see(happened.key, happened.acl);
-        if let Some(buffered) = &mut watch.buffered {
+        if let Some((_, buffered)) = watch.pending.as_deref_mut() {
+            self.events.hold();
             match buffered.len() < KEPT_MAX {
                 true => buffered.extend(may_see.then_some(notification)),
                 false => self
-                    .cut
-                    .close("too many events arrived while a watch was being set"),
+                    .events
+                    .fail("too many events arrived while a watch was being set"),
             }
             return true;
         }
         if may_see && notified.insert(self.number) {
-            self.deliver(notification);
+            self.events.push(notification, watch.kind.is_once());
         }
         !watch.kind.is_once()
     }
@@ -148,11 +155,19 @@ impl WatchSubscriber {
 /// A watch.
 struct ZkWatch {
     kind: ZkWatchKind,
-    /// The events buffered since the watch's read began, or `None` once the response is written.
-    buffered: Option<Vec<Notification>>,
+    /// The id of a pending watch and the events buffered since its read began, or `None` if the watch is active.
+    pending: Option<Box<(u64, Vec<Notification>)>>,
     /// Events at or below this revision are ignored.
     seen: u64,
     _reservation: BudgetReservation,
+}
+
+/// The handle of one request's pending watch.
+#[must_use]
+pub(crate) struct PendingZkWatch {
+    id: u64,
+    path: String,
+    kind: ZkWatchKind,
 }
 
 /// A connection with its watches.
@@ -181,6 +196,11 @@ pub(crate) struct ZkWatchTable {
     /// The number of recursive watches.
     recursive: usize,
     shown: Gauge,
+    /// Whether the tree watch feeds the table.
+    is_running: bool,
+    /// The number of the last change.
+    sequence: u64,
+    last_pending_id: u64,
 }
 
 impl ZkWatchTable {
@@ -191,6 +211,9 @@ impl ZkWatchTable {
             count: 0,
             recursive: 0,
             shown: gauge!(WATCHES),
+            is_running: false,
+            sequence: 0,
+            last_pending_id: 0,
         }
     }
 
@@ -212,20 +235,66 @@ impl ZkWatchTable {
         all.take(limit).collect()
     }
 
-    /// Adds a watch. `buffered` marks it as pending, with its read still in flight. Fails at the limit of the connection.
-    pub(super) fn add(
+    /// Adds an active watch for events above revision `seen`, and holds its events for the response.
+    pub(crate) fn add(
         &mut self,
         reader: &WatchSubscriber,
         path: &str,
         kind: ZkWatchKind,
         seen: u64,
-        buffered: bool,
     ) -> Result<(), caucus_router::Error> {
+        reader.events.hold();
+        self.insert(reader, path, kind, seen, None)
+    }
+
+    /// Registers a pending watch before the read that sets it.
+    pub(crate) fn add_pending(
+        &mut self,
+        reader: &WatchSubscriber,
+        path: &str,
+        kind: ZkWatchKind,
+    ) -> Result<PendingZkWatch, caucus_router::Error> {
+        self.last_pending_id += 1;
+        let (id, path) = (self.last_pending_id, path.to_owned());
+        self.insert(reader, &path, kind, 0, Some(id))?;
+        Ok(PendingZkWatch { id, path, kind })
+    }
+
+    /// Removes a pending watch whose read did not set it.
+    pub(crate) fn give_up(&mut self, reader: &WatchSubscriber, watch: PendingZkWatch) {
+        self.take_buffered(reader, &watch);
+    }
+
+    /// Activates a pending watch whose read reflects revision `seen`. If a newer event is buffered, the watch fires.
+    pub(crate) fn settle(&mut self, reader: &WatchSubscriber, watch: PendingZkWatch, seen: u64) {
+        let mut buffered = self.take_buffered(reader, &watch).into_iter();
+        if let Some(event) = buffered.find(|event| event.revision > seen) {
+            reader.events.push(event, true);
+        } else if self.add(reader, &watch.path, watch.kind, seen).is_err() {
+            // The pending watch has just freed the same amount of the budget. Even so, no watch may be lost silently.
+            let reason = "the watches exceed the memory limit of a connection";
+            reader.events.fail(reason);
+        }
+    }
+
+    /// Adds a watch, or closes the connection if the tree watch has ended. Fails at the limit of the connection.
+    fn insert(
+        &mut self,
+        reader: &WatchSubscriber,
+        path: &str,
+        kind: ZkWatchKind,
+        seen: u64,
+        pending_id: Option<u64>,
+    ) -> Result<(), caucus_router::Error> {
+        if !self.is_running {
+            reader.events.fail(ENDED);
+            return Ok(());
+        }
         // No znode has such a path, so the watch could never fire.
         if path.len() > KEY_BYTES_MAX {
             return Ok(());
         }
-        reader.budget.identify(&reader.frontend);
+        reader.principal.raise_limits(&reader.budget);
         let _reservation = reader.budget.watch(path.len())?;
         let path = match self.paths.get_key_value(path) {
             Some((path, _)) => path.clone(),
@@ -239,15 +308,15 @@ impl ZkWatchTable {
                 watches: HashMap::new(),
             });
         let watches = known.watches.entry(path.clone()).or_default();
-        let is_same = |watch: &ZkWatch| watch.kind == kind && watch.buffered.is_none();
-        if !buffered && watches.iter().any(is_same) {
+        let is_same = |watch: &ZkWatch| watch.kind == kind && watch.pending.is_none();
+        if pending_id.is_none() && watches.iter().any(is_same) {
             return Ok(());
         }
         // Most paths have a single watch per connection, and there are many paths.
         watches.reserve_exact(1);
         watches.push(ZkWatch {
             kind,
-            buffered: buffered.then(Vec::new),
+            pending: pending_id.map(|id| Box::new((id, Vec::new()))),
             seen,
             _reservation,
         });
@@ -259,16 +328,16 @@ impl ZkWatchTable {
         Ok(())
     }
 
-    /// Removes the oldest pending watch and returns its buffered events.
-    pub(super) fn take_buffered(
+    /// Removes a pending watch and returns its buffered events.
+    fn take_buffered(
         &mut self,
         reader: &WatchSubscriber,
-        path: &str,
-        kind: ZkWatchKind,
+        handle: &PendingZkWatch,
     ) -> Vec<Notification> {
-        let is_it = |watch: &ZkWatch| watch.kind == kind && watch.buffered.is_some();
-        let watch = self.remove(reader, path, is_it);
-        watch.and_then(|watch| watch.buffered).unwrap_or_default()
+        let is_it = |watch: &ZkWatch| watch.pending.as_ref().is_some_and(|it| it.0 == handle.id);
+        let watch = self.remove(reader, &handle.path, is_it);
+        let pending = watch.and_then(|watch| watch.pending);
+        pending.map(|it| it.1).unwrap_or_default()
     }
 
     /// Removes the oldest matching watch on a path.
@@ -314,7 +383,7 @@ impl ZkWatchTable {
         kinds: &[ZkWatchKind],
         removes: bool,
     ) -> bool {
-        let is_one = |watch: &ZkWatch| watch.buffered.is_none() && kinds.contains(&watch.kind);
+        let is_one = |watch: &ZkWatch| watch.pending.is_none() && kinds.contains(&watch.kind);
         if !removes {
             let known = self.known.get(&reader.number);
             let watches = known.and_then(|known| known.watches.get(path));
@@ -351,22 +420,33 @@ impl ZkWatchTable {
         frontend: &Frontend,
         ids: &[ZnodeId],
     ) {
-        (reader.frontend, reader.ids) = (frontend.clone(), ids.into());
+        reader.principal = Arc::new(frontend.clone());
+        reader.ids = ids.into();
         if let Some(known) = self.known.get_mut(&reader.number) {
             known.reader = reader.clone();
         }
     }
 
-    /// Closes all connections that have watches.
-    pub(super) fn cut_all(&mut self) {
-        let reason = "the node may have missed events, so the client must restore its watches";
+    pub(super) fn is_running(&self) -> bool {
+        self.is_running
+    }
+
+    /// Records the start of the tree watch.
+    pub(super) fn start(&mut self) {
+        self.is_running = true;
+    }
+
+    /// Records the end of the tree watch, and closes all connections that have set watches.
+    pub(super) fn stop(&mut self) {
+        self.is_running = false;
         for known in self.known.values() {
-            known.reader.cut.close(reason);
+            known.reader.events.fail(ENDED);
         }
     }
 
     /// Delivers an event to all matching watches, once per connection.
     pub(super) fn deliver(&mut self, happened: &ZnodeChange<'_>) {
+        self.sequence += 1;
         let mut notified = HashSet::new();
         self.deliver_at(&happened.path, happened, false, &mut notified);
         if self.recursive == 0 || happened.what == EventType::NodeChildrenChanged {
@@ -392,7 +472,7 @@ impl ZkWatchTable {
         let Some(readers) = self.paths.get_mut(path) else {
             return;
         };
-        let (all, mut gone) = (&mut self.known, 0);
+        let (all, sequence, mut gone) = (&mut self.known, self.sequence, 0);
         readers.retain(|number| {
             let Some(known) = all.get_mut(number) else {
                 return false;
@@ -405,7 +485,7 @@ impl ZkWatchTable {
                 let is_triggered_by = watch.kind.is_triggered_by(happened.what)
                     && (!is_above || watch.kind == ZkWatchKind::Recursive)
                     && happened.revision > watch.seen;
-                !is_triggered_by || known.reader.stays(watch, happened, notified)
+                !is_triggered_by || known.reader.stays(watch, happened, sequence, notified)
             });
             let (stays, less) = (!watches.is_empty(), before - watches.len());
             if !stays {
