@@ -140,6 +140,11 @@ impl Shard {
     }
 
     #[cfg(test)]
+    pub(crate) fn reading(&self, group: u32) -> Arc<Reads> {
+        self.replicas()[&group].reading.clone()
+    }
+
+    #[cfg(test)]
     pub(crate) fn prepared(&self, group: u32) -> Vec<Arc<caucus_api::shard::PreparedTxn>> {
         let replicas = self.inner.replicas.load();
         replicas

@@ -59,6 +59,8 @@ pub(crate) struct ReadJob {
     /// The last staged batch of a followed store when the read first met one. Later batches were decided after its arrival,
     /// and a steady stream of them would starve it.
     last_staged: Option<u64>,
+    /// The term in which this replica confirmed its leadership for the read, or 0.
+    confirmed_term: u64,
 }
 
 impl ReadJob {
@@ -72,6 +74,7 @@ impl ReadJob {
             class: admission::class_of(&what),
             permit: None,
             last_staged: None,
+            confirmed_term: 0,
             caller,
             rules_version,
             what,
@@ -129,7 +132,7 @@ impl Reads {
             let mut waits: Vec<InFlightWait> =
                 jobs.iter().map(|job| self.wait_for(&job.what)).collect();
             match self.confirm().await {
-                Ok(()) => {
+                Ok(term) => {
                     if planted::is(planted::CONFIRMED_BY_EARLIER_ROUND) {
                         jobs.extend(std::iter::from_fn(|| queue.try_recv().ok()));
                         waits.resize_with(jobs.len(), InFlightWait::default);
@@ -139,6 +142,7 @@ impl Reads {
                     let now = Instant::now();
                     for (mut job, wait) in jobs.drain(..).zip(waits) {
                         job.caller.taken(now);
+                        job.confirmed_term = term;
                         self.serve_when_settled(job, wait, storage);
                     }
                 }
@@ -152,13 +156,17 @@ impl Reads {
         }
     }
 
-    async fn confirm(&self) -> Result<(), ConfirmError> {
-        if planted::is(planted::READ_NOT_CONFIRMED) && self.replica.group.leadership().here {
-            return Ok(());
+    /// Confirms the leadership, and returns its term.
+    async fn confirm(&self) -> Result<u64, ConfirmError> {
+        let leadership = || self.replica.group.leadership();
+        if planted::is(planted::READ_NOT_CONFIRMED) && leadership().here {
+            return Ok(leadership().term);
         }
         match self.replica.group.confirm().await {
-            Err(ConfirmError::NoQuorum) if planted::is(planted::READ_FALLS_BACK) => Ok(()),
-            confirmed => confirmed.map(|_| ()),
+            Err(ConfirmError::NoQuorum) if planted::is(planted::READ_FALLS_BACK) => {
+                Ok(leadership().term)
+            }
+            confirmed => confirmed.map(|confirmed| confirmed.term),
         }
     }
 
@@ -326,7 +334,7 @@ impl Reads {
                 let vnode = scope.vnode(&history.key, rules_version);
                 vnode.and_then(|vnode| self.history(history, vnode, storage))
             }
-            ReadRequest::CheckTxn(check) => Ok((self.txn_status(check), 0)),
+            ReadRequest::CheckTxn(check) => Ok((self.txn_status(check, job.confirmed_term), 0)),
             ReadRequest::Evaluate(evaluate, set) => {
                 // A no-op check has a small limit of its own.
                 let budget = (set.has_ranges() && !evaluate.guess).then(|| job.budget());
@@ -463,7 +471,8 @@ impl Reads {
         Ok((ReplyBody::Followed(followed), position))
     }
 
-    fn txn_status(&self, check: &CheckTxn) -> ReplyBody {
+    /// Returns the status of an attempt, for a query that was confirmed in `term`.
+    pub(crate) fn txn_status(&self, check: &CheckTxn, term: u64) -> ReplyBody {
         // Check before looking up the record: a driver that finishes in between has left its record by then.
         let is_driven = self.driven.has(check.attempt);
         let attempt = self.replica.published.prepared().get(check.attempt);
@@ -474,6 +483,8 @@ impl Reads {
                 aborted: false,
             },
             None if is_driven && !planted::is(planted::DRIVER_NOT_ASKED) => TxnStatus::default(),
+            // The lost entry may be this attempt's Settle, which the next leader can commit.
+            None if self.replica.inflight.has_lost_since(term) => TxnStatus::default(),
             // Either the coordinator prepared first and has since removed the record, or the driver finished without
             // deciding.
             None => self.forgotten_commit(check.attempt).unwrap_or(TxnStatus {

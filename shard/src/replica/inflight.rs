@@ -4,6 +4,7 @@
 //! (protocols.md §5). With two routers, `at_least` alone would allow a real ordering cycle. Only a few *tickets* are
 //! open at a time (one oracle request and the in-flight entries), so a read checks each of them.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use caucus_api::shard::{ReadIndex, Span};
@@ -28,6 +29,8 @@ pub(crate) struct InFlight {
     /// A read is recorded before it checks the tickets, and a write with an early grant opens its ticket before it checks
     /// the reads. At least one of them therefore sees the other.
     recent_reads: Mutex<RecentReads>,
+    /// The last term in which a proposed entry was lost, or 0. A ticket raises it before it closes.
+    lost_term: AtomicU64,
 }
 
 #[derive(Debug)]
@@ -43,6 +46,8 @@ struct OpenTicket {
 pub(crate) struct InFlightTicket {
     id: u64,
     book: Arc<InFlight>,
+    /// The term of the ticket's entry, from its proposal until it is settled.
+    proposed_in: Option<u64>,
     settled: watch::Sender<Option<Settled>>,
 }
 
@@ -74,6 +79,7 @@ impl InFlight {
         InFlightTicket {
             id,
             book: self.clone(),
+            proposed_in: None,
             settled,
         }
     }
@@ -129,6 +135,11 @@ impl InFlight {
         self.matching(|touched| touched.conflicts_with_reads(reads))
     }
 
+    /// Whether an entry of `term` or a later term has an unknown outcome. Another leader may still commit that entry.
+    pub(crate) fn has_lost_since(&self, term: u64) -> bool {
+        self.lost_term.load(Ordering::Acquire) >= term
+    }
+
     fn matching(&self, matches: impl Fn(&ReadWriteSet) -> bool) -> InFlightWait {
         let open = self.lock();
         let tickets = open.iter().filter(|open| matches(&open.touched));
@@ -139,14 +150,23 @@ impl InFlight {
 }
 
 impl InFlightTicket {
+    /// Records that the ticket's writes are about to be proposed in `term`.
+    pub(crate) fn propose_in(&mut self, term: u64) {
+        self.proposed_in = Some(term);
+    }
+
     /// Marks the ticket's writes as settled.
-    pub(crate) fn settle(self) {
+    pub(crate) fn settle(mut self) {
+        self.proposed_in = None;
         self.settled.send_replace(Some(Settled::Yes));
     }
 }
 
 impl Drop for InFlightTicket {
     fn drop(&mut self) {
+        if let Some(term) = self.proposed_in {
+            self.book.lost_term.fetch_max(term, Ordering::AcqRel);
+        }
         self.book.lock().retain(|open| open.id != self.id);
         self.settled.send_if_modified(|settled| {
             let lost = settled.is_none();
@@ -162,7 +182,14 @@ impl InFlightWait {
         self.tickets.is_empty()
     }
 
-    /// Waits for all writes. Returns `Lost` if the outcome of any is unknown.
+    /// Waits until each write is settled or lost.
+    pub(crate) async fn ended(self) {
+        for mut ticket in self.tickets {
+            _ = ticket.wait_for(Option::is_some).await;
+        }
+    }
+
+    /// Waits for all writes, but returns `Lost` at the first one whose outcome is unknown.
     pub(crate) async fn over(self) -> Settled {
         for mut ticket in self.tickets {
             let settled = match ticket.wait_for(Option::is_some).await {

@@ -245,7 +245,7 @@ impl Sequencer {
         &mut self,
         term: u64,
         jobs: Vec<WriteJob>,
-        (first_revision, ticket): (u64, InFlightTicket),
+        (first_revision, mut ticket): (u64, InFlightTicket),
         slot: Option<Slot>,
     ) {
         assert!(
@@ -277,6 +277,7 @@ impl Sequencer {
             command: Some(CommandBody::Batch(batch)),
         };
         self.replica.meters.batch_writes.record(jobs.len() as f64);
+        ticket.propose_in(term);
         let proposed = Instant::now();
         let answer = self
             .replica

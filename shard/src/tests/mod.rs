@@ -8,6 +8,7 @@ mod ingest;
 mod leaders;
 mod limits;
 mod lock_queue;
+mod lost_decision;
 mod no_op;
 mod oracle;
 mod oracle_outage;

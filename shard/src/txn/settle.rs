@@ -8,7 +8,7 @@
 //!
 //! Until it is decided, an attempt is not in this group's state, and only its driver knows of it. An attempt with
 //! neither a record nor a driver on this leader is presumed aborted, so a driver releases an attempt only when its
-//! entry can no longer be applied (protocols.md §6).
+//! entry is settled or lost. A lost entry suspends that presumption for the rest of its term (protocols.md §6).
 
 use caucus_api::shard::{Abort, Part, Prepare, Settle, Unit, Write};
 use caucus_api::{Failure, ReplyBody, RequestBody, WriteAction};
@@ -295,12 +295,12 @@ impl TxnCoordinator {
         }
     }
 
-    /// Keeps owning an attempt while its entry may still be applied, so that it is not presumed aborted. Recovery then
+    /// Keeps owning an attempt while its entry is in flight, so that it is not presumed aborted. Recovery then
     /// resolves it.
     fn hold(&self, live: AttemptGuard) {
-        let over = self.parts.replica.inflight.on_everything().over();
+        let ended = self.parts.replica.inflight.on_everything().ended();
         tokio::spawn(async move {
-            over.await;
+            ended.await;
             drop(live);
         });
     }

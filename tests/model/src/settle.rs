@@ -27,6 +27,8 @@ pub(crate) struct Settle {
     confirmed: bool,
     /// Whether the commit record is kept until the participant has acknowledged.
     kept: bool,
+    /// Whether a leader that has lost an entry in flight stops reporting aborts for the queries of that term.
+    withholds: bool,
 }
 
 const CORRECT: Settle = Settle {
@@ -37,6 +39,7 @@ const CORRECT: Settle = Settle {
     of_term: true,
     confirmed: true,
     kept: true,
+    withholds: true,
 };
 
 /// The state of the leader's driver for an attempt.
@@ -83,6 +86,7 @@ pub(crate) enum Action {
     GiveUp { attempt: usize },
     Apply { attempt: usize },
     LeaderChange { committed: u8 },
+    DeposedLeaderReportsAborted { committed: u8 },
     LeaderCatchesUp,
     ParticipantPrepares { name: u8 },
     ReportsAborted { name: u8 },
@@ -174,6 +178,13 @@ impl Settle {
                 }
             }
             out.push((Action::LeaderChange { committed }, n));
+            // The old leader serves a query that it confirmed before the change, when its driver has already finished.
+            // Without a lost entry, that response equals one from before the change.
+            let is_lost = (0..ATTEMPTS).any(|it| s.queue[it] && self.name(it) == s.locked);
+            if is_lost && s.recorded != s.locked && !self.withholds {
+                n.aborted |= 1 << s.locked;
+                out.push((Action::DeposedLeaderReportsAborted { committed }, n));
+            }
         }
     }
 
@@ -274,6 +285,7 @@ pub(crate) fn cases() -> Vec<ModelCase> {
         "R wrong: a driver gives up while its entry is in flight": Fails("without a prepared participant"), CORRECT, drives_on = false;
         "R wrong: a driver proposes in a later term": Fails("without a prepared participant"), CORRECT, of_term = false;
         "R wrong: a lagging leader reports no record": Fails("aborts a committed transaction"), CORRECT, confirmed = false;
+        "R wrong: a leader reports no record after it has lost the entry": Fails("aborts a committed transaction"), CORRECT, withholds = false;
         "R wrong: record removed before the acknowledgement": Fails("aborts a committed transaction"), CORRECT, kept = false;
     }
 }
