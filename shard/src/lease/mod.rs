@@ -26,7 +26,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use ::metrics::Gauge;
-use caucus_api::shard::{LeaseStep, Operation, Txn};
+use caucus_api::shard::{Lease, LeaseStep, Operation, Txn};
 use caucus_api::txn::lease_step;
 use caucus_api::{Failure, LeaseStepKind, TxnOp};
 use caucus_planted as planted;
@@ -159,8 +159,7 @@ impl Lessor {
     fn act(self: &Arc<Self>, term: u64, is_stalled: bool) -> Option<Instant> {
         let mut guard = self.lock();
         let expiry = guard.as_mut()?;
-        let now = Instant::now();
-        expiry.apply_changes(self.replica.published.leases().updates(), now);
+        let now = apply_updates(expiry, || self.replica.published.leases().updates());
         expiry.set_stalled(is_stalled, now);
         let mut over = Vec::new();
         while let Some((id, due)) = expiry.next_due(now) {
@@ -209,7 +208,7 @@ impl Lessor {
     fn with<T>(&self, term: u64, work: impl FnOnce(&mut ExpiryQueue) -> T) -> Option<T> {
         let mut guard = self.lock();
         let expiry = guard.as_mut().filter(|expiry| expiry.term == term)?;
-        expiry.apply_changes(self.replica.published.leases().updates(), Instant::now());
+        apply_updates(expiry, || self.replica.published.leases().updates());
         Some(work(expiry))
     }
 
@@ -221,6 +220,18 @@ impl Lessor {
     fn settle(&self) {
         self.settled.send_modify(|turn| *turn += 1);
     }
+}
+
+/// Applies the pending lease changes, and returns the current time. The clock is read second, so that no TTL starts before
+/// its grant.
+fn apply_updates(
+    expiry: &mut ExpiryQueue,
+    take: impl FnOnce() -> Vec<(u64, Option<Lease>)>,
+) -> Instant {
+    let updates = take();
+    let now = Instant::now();
+    expiry.apply_changes(updates, now);
+    now
 }
 
 fn step(kind: LeaseStepKind, id: u64, grant: u64) -> Operation {
@@ -239,4 +250,27 @@ fn all(then: Vec<Operation>) -> Txn {
 /// Returns the failure that makes the caller look up the leader again.
 fn over() -> Failure {
     Failure::NotLeader { leader: None }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lease_granted_during_a_pause_gets_its_full_ttl() {
+        let (begun, pause) = (Instant::now(), Duration::from_secs(2));
+        let mut expiry = ExpiryQueue::new(1, Vec::new(), begun);
+        apply_updates(&mut expiry, || {
+            // The first poll moves the clock.
+            _ = tokio::time::advance(pause).now_or_never();
+            let lease = Lease {
+                ttl_s: 1,
+                ..Lease::default()
+            };
+            vec![(7, Some(lease))]
+        });
+        assert!(expiry.next_at() >= Some(begun + pause + Duration::from_secs(1)));
+    }
 }
