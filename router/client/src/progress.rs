@@ -1,6 +1,6 @@
 //! The session progress of this process, shared between the tasks that finish requests and the tasks that send them.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard};
 
 use caucus_api::shard::SessionProgress;
 
@@ -9,8 +9,9 @@ use caucus_api::shard::SessionProgress;
 #[derive(Debug)]
 pub struct SessionWatermark {
     session: u64,
-    finished_below: AtomicU64,
-    stamp: AtomicU64,
+    /// The watermark and its stamp change together. With an older stamp, a group could evict the session early and execute a
+    /// delayed duplicate.
+    progress: Mutex<SessionProgress>,
 }
 
 impl SessionWatermark {
@@ -18,8 +19,10 @@ impl SessionWatermark {
     pub fn new(session: u64) -> SessionWatermark {
         SessionWatermark {
             session,
-            finished_below: AtomicU64::new(0),
-            stamp: AtomicU64::new(0),
+            progress: Mutex::new(SessionProgress {
+                session,
+                ..SessionProgress::default()
+            }),
         }
     }
 
@@ -28,29 +31,24 @@ impl SessionWatermark {
         self.session
     }
 
-    /// Raises the watermark.
+    /// Raises the watermark. `stamp` must be at least the stamp of every finished request.
     pub fn raise(&self, finished_below: u64, stamp: u64) {
-        // Load first: most requests finish out of order and do not raise the watermark.
-        if self.finished_below.load(Ordering::Relaxed) < finished_below {
-            self.finished_below
-                .fetch_max(finished_below, Ordering::Relaxed);
-        }
-        if self.stamp.load(Ordering::Relaxed) < stamp {
-            self.stamp.fetch_max(stamp, Ordering::Relaxed);
-        }
+        let mut progress = self.lock();
+        progress.finished_below = progress.finished_below.max(finished_below);
+        progress.stamp = progress.stamp.max(stamp);
     }
 
     /// Returns the watermark.
     pub fn finished_below(&self) -> u64 {
-        self.finished_below.load(Ordering::Relaxed)
+        self.lock().finished_below
     }
 
     /// Returns the progress message that is sent to nodes.
     pub fn message(&self) -> SessionProgress {
-        SessionProgress {
-            session: self.session,
-            finished_below: self.finished_below(),
-            stamp: self.stamp.load(Ordering::Relaxed),
-        }
+        *self.lock()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, SessionProgress> {
+        self.progress.lock().expect("the mutex is not poisoned")
     }
 }

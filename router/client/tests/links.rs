@@ -320,3 +320,16 @@ async fn pages_use_their_own_link_and_are_cancelled_when_dropped() {
     drop(page);
     assert_eq!(next_on_bulk().await.cancelled, [call]);
 }
+
+#[tokio::test]
+async fn a_watermark_is_never_reported_with_an_older_stamp() {
+    let links = links(LinksOptions::default());
+    let progress = links.progress();
+    std::thread::scope(|scope| {
+        let raising = scope.spawn(|| (1..200_000).for_each(|n| progress.raise(n, n)));
+        while !raising.is_finished() {
+            let message = progress.message();
+            assert!(message.stamp >= message.finished_below, "{message:?}");
+        }
+    });
+}
