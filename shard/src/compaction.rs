@@ -63,7 +63,8 @@ pub(crate) async fn run(replica: Arc<LocalReplica>) {
         let storage = replica.group.view().storage();
         if noted != Some(storage) {
             // Record how much history a newly installed state already lacks, before any further compaction.
-            let note = replica.blocking(move |engine| note_removed(engine, storage));
+            let view = replica.published.clone();
+            let note = replica.blocking(move |engine| note_removed(engine, &view, storage));
             // The work is lost only if the runtime is shutting down.
             match note.await.unwrap_or(Ok(())) {
                 Ok(()) => noted = Some(storage),

@@ -30,6 +30,7 @@ use super::scope::Routing;
 use super::values::StoredRecord;
 use super::versions::{self, ReadAt};
 use crate::feed::FeedChange;
+use crate::removal_gate::RemovalGate;
 
 /// The keys that one entry changed.
 #[derive(Clone, PartialEq, Message)]
@@ -252,9 +253,15 @@ impl OpenRecord {
 }
 
 /// Records that imported changes are complete only from `compacted`, the higher compacted revision of the two groups.
-pub(super) fn import_removed(txn: &mut Txn, compacted: u64) -> Result<(), Error> {
+pub(super) fn import_removed(
+    txn: &mut Txn,
+    gate: &RemovalGate,
+    compacted: u64,
+) -> Result<(), Error> {
+    let missing = compacted.saturating_sub(1);
+    gate.raise_marker(missing);
     let storage = txn.storage();
-    let through = removed_through(txn, storage)?.max(compacted.saturating_sub(1));
+    let through = removed_through(txn, storage)?.max(missing);
     let record = RemovedRecord { through };
     txn.put(keys::changes(storage, 0), record.encode_to_vec());
     Ok(())

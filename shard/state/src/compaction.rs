@@ -12,13 +12,18 @@ use crate::{ReplicaView, changes};
 const STEP_RECORDS_MAX: usize = 1000;
 
 /// Records the revision up to which the change index may be incomplete, unless the state already has that marker.
-pub fn note_removed(engine: &dyn Engine, storage: keys::StorageId) -> Result<(), Error> {
+pub fn note_removed(
+    engine: &dyn Engine,
+    view: &ReplicaView,
+    storage: keys::StorageId,
+) -> Result<(), Error> {
     if changes::is_removal_noted(engine, storage)? {
         return Ok(());
     }
     let through = changes::removed_through(engine, storage)?;
     let mut batch = WriteBatch::new();
-    changes::note_removed(&mut batch, storage, through);
+    let gate = view.removal_gate().lock();
+    changes::note_removed(&mut batch, storage, through.max(gate.marker_min));
     engine.write(batch.essential().unlogged())
 }
 
@@ -37,9 +42,10 @@ pub fn remove(
 pub(crate) struct RemovalStep {
     /// The number of the removal gate before the first read.
     gate: u64,
+    storage: keys::StorageId,
     start: u64,
-    /// `None` if the range has no changes.
-    batch: Option<WriteBatch>,
+    /// The deletes and their compaction marker, or `None` if the range has no changes.
+    batch: Option<(WriteBatch, u64)>,
     removed: u64,
     next: Option<u64>,
 }
@@ -52,7 +58,8 @@ impl RemovalStep {
         between: Range<u64>,
     ) -> Result<RemovalStep, Error> {
         let mut step = RemovalStep {
-            gate: *view.removal_gate().lock(),
+            gate: view.removal_gate().lock().passed,
+            storage,
             start: between.start,
             batch: None,
             removed: 0,
@@ -94,8 +101,7 @@ impl RemovalStep {
         drop(scan);
         if looked > 0 {
             let through = through.max(changes::removed_through(engine, storage)?);
-            changes::note_removed(&mut batch, storage, through);
-            step.batch = Some(batch);
+            step.batch = Some((batch, through));
         }
         Ok(step)
     }
@@ -106,10 +112,11 @@ impl RemovalStep {
         view: &ReplicaView,
     ) -> Result<(u64, Option<u64>), Error> {
         let gate = view.removal_gate().lock();
-        if *gate != self.gate || !gate.is_multiple_of(2) {
+        if gate.passed != self.gate || !gate.passed.is_multiple_of(2) {
             return Ok((0, Some(self.start)));
         }
-        if let Some(batch) = self.batch {
+        if let Some((mut batch, through)) = self.batch {
+            changes::note_removed(&mut batch, self.storage, through.max(gate.marker_min));
             // The batch is essential because deletes free space. It can skip the WAL, like the changes of log entries:
             // after a crash the state is from either before or after the deletes.
             engine.write(batch.essential().unlogged())?;

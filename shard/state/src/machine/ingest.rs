@@ -265,7 +265,11 @@ impl GroupState {
     fn discard_history(&mut self, txn: &mut Txn, revision: u64) -> Result<(), Error> {
         self.raise_compacted(revision, revision);
         self.compacts = true;
-        changes::import_removed(txn, revision.saturating_add(1))
+        changes::import_removed(
+            txn,
+            self.published.removal_gate(),
+            revision.saturating_add(1),
+        )
     }
 
     fn load_copied(

@@ -298,7 +298,7 @@ impl GroupState {
             self.highest = revision;
         }
         self.raise_compacted(arrival.compacted, arrival.history_floor);
-        changes::import_removed(txn, self.compacted)?;
+        changes::import_removed(txn, self.published.removal_gate(), self.compacted)?;
         // The in-memory change feed lacks the changes of the new vnodes.
         self.retaken = !planted::is(planted::RING_KEPT_AT_TAKE);
         let mut changes = LeaseChanges::default();

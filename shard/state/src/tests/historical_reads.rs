@@ -357,7 +357,7 @@ impl HistoryFixture {
 /// Writes the compaction marker, as a replica does when it starts.
 fn note_removed(rig: &StateHarness) {
     let view = rig.view();
-    compaction::note_removed(view.engine().as_ref(), view.storage()).unwrap();
+    compaction::note_removed(view.engine().as_ref(), &rig.published, view.storage()).unwrap();
 }
 
 fn place(state: &mut State, key: &'static [u8], value: u8, revision: u64) {

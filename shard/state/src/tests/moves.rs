@@ -12,6 +12,7 @@ use caucus_ring::{Ring, Rules, Vnode, VnodeSet, wire};
 use prost::Message;
 
 use super::super::changes::{self, HistoryQuery};
+use super::super::compaction::RemovalStep;
 use super::super::departure::Departure;
 use super::super::versions::{self, ReadAt};
 use super::super::{AppliedBatch, MoveStep, WriteRejection, WriteVerdict, layout};
@@ -464,4 +465,31 @@ fn key_cannot_attach_to_a_frozen_lease() {
     from.done(23, &put(3, &key(4, 0), "of none", 0));
     assert_eq!(from.moves(CommandBody::Thaw(MOVE)), MoveStep::Done);
     from.done(24, &opened(4));
+}
+
+#[test]
+fn a_removal_step_keeps_the_marker_of_a_concurrent_take() {
+    let (mut from, mut to) = (MoveGroup::new(1, 0..8), MoveGroup::new(2, 8..16));
+    let moved = VnodeSet::single(Vnode(3));
+    from.done(10, &put(1, &key(3, 0), "moved", 0));
+    to.done(2, &put(2, &key(9, 0), "first", 0));
+    to.done(3, &put(3, &key(9, 0), "second", 0));
+    for (group, revision) in [(&mut from, 10), (&mut to, 5)] {
+        group.step::<()>(CommandBody::Compact(Compact {
+            revision,
+            keeps_history: false,
+        }));
+    }
+    assert_eq!(to.moves(adopt(&moved, 1)), MoveStep::Done);
+    let mut reading = begin(&from, &moved);
+    let part = send_pass(&mut reading, &mut to, 1, 0);
+    let end = reading.end().unwrap();
+    assert_eq!(send(&mut to, 1, part, end), MoveStep::Done);
+
+    let view = to.rig.view();
+    let (engine, storage) = (&**view.engine(), view.storage());
+    let step = RemovalStep::read(engine, &to.rig.published, storage, 1..5).unwrap();
+    assert_eq!(to.write(40, &take()), WriteVerdict::Stepped);
+    assert_eq!(step.write(engine, &to.rig.published), Ok((1, None)));
+    assert_eq!(changes::removed_through(engine, storage), Ok(9));
 }

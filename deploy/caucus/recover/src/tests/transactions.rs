@@ -16,7 +16,7 @@ const KEEP_ALL: RecoveryOptions = RecoveryOptions {
 };
 
 fn compact(disk: &mut TestDisk, revision: u64) {
-    compaction::note_removed(&disk.engine, STATE).unwrap();
+    compaction::note_removed(&disk.engine, &disk.published, STATE).unwrap();
     disk.append(CommandBody::Compact(Compact {
         revision,
         keeps_history: false,
