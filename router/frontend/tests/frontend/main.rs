@@ -3,6 +3,7 @@
 
 mod batches;
 mod browsers;
+mod cancellations;
 mod deletions;
 mod described;
 mod failures;

@@ -117,6 +117,8 @@ pub struct Subscription {
 }
 
 enum Stage {
+    /// Waiting for a new revision at which to catch up.
+    Restart,
     /// Reading the existing messages at a revision.
     CatchUp(Revision),
     /// Watching for later publications.
@@ -143,7 +145,7 @@ impl Subscription {
     }
 
     /// Returns the next available messages. Fails with [`Error::Gone`] if retention removed them before delivery; the
-    /// subscription then continues at the first retained message.
+    /// subscription then continues at the first retained message. This method is cancellation safe.
     pub async fn next(&mut self) -> Result<Vec<StoredMessage>, Error> {
         loop {
             if !self.ahead.is_empty() {
@@ -151,6 +153,9 @@ impl Subscription {
             }
             let deadline = Instant::now() + self.frontend.options().timeout;
             match &mut self.stage {
+                Stage::Restart => {
+                    self.stage = Stage::CatchUp(self.frontend.granted(deadline).await?)
+                }
                 Stage::CatchUp(revision) => {
                     let revision = *revision;
                     self.catch_up(revision, deadline).await?;
@@ -177,10 +182,7 @@ impl Subscription {
                     // Messages outlive the store's history, so read the missed ones again.
                     WatchUpdate::Ended(
                         End::Compacted { .. } | End::Lagging { .. } | End::Stalled,
-                    ) => {
-                        let revision = self.frontend.granted(deadline).await?;
-                        self.stage = Stage::CatchUp(revision);
-                    }
+                    ) => self.stage = Stage::Restart,
                     WatchUpdate::Ended(end @ (End::Denied(_) | End::Refused(_))) => {
                         return Err(ended(end).into());
                     }
@@ -197,8 +199,7 @@ impl Subscription {
             Err(Error::Store(error))
                 if matches!(error.reason, caucus_router::Reason::Compacted { .. }) =>
             {
-                let revision = self.frontend.granted(deadline).await?;
-                self.stage = Stage::CatchUp(revision);
+                self.stage = Stage::Restart;
                 return Ok(());
             }
             found => found?,

@@ -1,0 +1,151 @@
+//! Tests of calls that are dropped between two of their steps.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use caucus_api::placement::{self, Backing, LastGrantedRevision};
+use caucus_api::shard::{Answer, EarlyGrant, Followed, Reply, Request, SessionProgress, TxnDone};
+use caucus_api::{
+    Failure, Groups, PlacementResponseBody, ReplyBody, ReplyTo, RequestBody, TxnOpAnswer,
+};
+use caucus_client::{AuthCache, LinksOptions, LocalPlacement, Maps, NodeLinks, PlacementClient};
+use caucus_frontend::Frontend;
+use caucus_peer::{Hello, Peers, PeersOptions, TcpNet};
+use caucus_recipes::topics::{StartOffset, Subscription};
+use caucus_ring::NodeId;
+use caucus_router::{Router, RouterOptions};
+use futures::future::BoxFuture;
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout};
+
+use crate::support::map;
+
+const LIMIT: Duration = Duration::from_secs(10);
+
+/// Groups whose responses come from a function. `None` keeps the request open.
+struct CallbackGroups<F> {
+    respond: F,
+    open: Mutex<Vec<ReplyTo>>,
+}
+
+impl<F: Fn(RequestBody) -> Option<ReplyBody> + Send + Sync + 'static> Groups for CallbackGroups<F> {
+    fn submit(&self, request: Request, reply: ReplyTo) {
+        match (self.respond)(request.body.unwrap()) {
+            None => self.open.lock().unwrap().push(reply),
+            body => reply(Reply {
+                call: request.call,
+                body,
+                ..Reply::default()
+            }),
+        }
+    }
+
+    fn progress(&self, _: SessionProgress) {}
+}
+
+/// An oracle at revision 5 that calls a function for each request.
+struct CallbackOracle<F>(F);
+
+impl<F: Fn() + Send + Sync + 'static> LocalPlacement for CallbackOracle<F> {
+    fn backing(&self) -> Option<Backing> {
+        None
+    }
+
+    fn unconfirmed_last_granted(&self) -> Option<(u64, u64)> {
+        None
+    }
+
+    fn offer_early_grant(&self, _: bool) -> Option<EarlyGrant> {
+        None
+    }
+
+    fn call_if_leader(
+        &self,
+        _: &placement::Request,
+    ) -> Option<BoxFuture<'static, placement::Response>> {
+        (self.0)();
+        let last = LastGrantedRevision {
+            revision: 5,
+            ..LastGrantedRevision::default()
+        };
+        Some(Box::pin(std::future::ready(placement::Response {
+            body: Some(PlacementResponseBody::LastGranted(last)),
+            ..placement::Response::default()
+        })))
+    }
+}
+
+fn router(
+    respond: impl Fn(RequestBody) -> Option<ReplyBody> + Send + Sync + 'static,
+    on_oracle_request: impl Fn() + Send + Sync + 'static,
+) -> Router {
+    let hello = Hello::new("test", 0);
+    let peers = Peers::new(Arc::new(TcpNet::default()), hello, PeersOptions::default());
+    let open = Mutex::default();
+    let groups: Arc<dyn Groups> = Arc::new(CallbackGroups { respond, open });
+    let local = Some((NodeId(1), groups));
+    let links = NodeLinks::new(peers.clone(), LinksOptions::default(), 42, local);
+    let placement = PlacementClient::new(peers, Vec::new());
+    placement.set_local(CallbackOracle(on_oracle_request));
+    let maps = Maps::default();
+    maps.publish(map(1));
+    Router::new(RouterOptions::default(), links, placement, maps)
+}
+
+/// Returns the response to a transaction whose operations all have the same result.
+fn executed(answer: TxnOpAnswer, operations: usize) -> ReplyBody {
+    let answer = Some(answer);
+    ReplyBody::Txn(TxnDone {
+        revision: 5,
+        path: vec![true],
+        answers: vec![Answer { answer }; operations],
+        ..TxnDone::default()
+    })
+}
+
+/// Drops a call at a signal, before the call sees the response to the request that caused the signal.
+async fn cancel_at(signal: &Notify, call: impl Future) {
+    tokio::select! {
+        biased;
+        () = signal.notified() => {}
+        _ = timeout(LIMIT, call) => panic!("the call did not reach the step"),
+    }
+}
+
+#[tokio::test]
+async fn a_subscription_that_is_cancelled_after_its_watch_ended_reads_again() {
+    static HAS_ENDED: AtomicBool = AtomicBool::new(false);
+    static RESTARTING: Notify = Notify::const_new();
+    let respond = |request: RequestBody| match request {
+        RequestBody::Write(_) => Some(executed(TxnOpAnswer::Ranged(Default::default()), 4)),
+        RequestBody::List(_) if HAS_ENDED.load(Ordering::Relaxed) => {
+            let failure = Failure::Invalid("second listing".to_owned());
+            Some(ReplyBody::Error(failure.into()))
+        }
+        RequestBody::List(_) => Some(ReplyBody::Listed(Default::default())),
+        RequestBody::Follow(follow) if follow.partial => Some(ReplyBody::Followed(Followed {
+            position: 9,
+            ..Followed::default()
+        })),
+        RequestBody::Replay(_) => {
+            HAS_ENDED.store(true, Ordering::Relaxed);
+            Some(ReplyBody::Error(Failure::Compacted { revision: 9 }.into()))
+        }
+        _ => None,
+    };
+    let router = router(respond, || {
+        if HAS_ENDED.load(Ordering::Relaxed) {
+            RESTARTING.notify_one();
+        }
+    });
+    let frontend = Frontend::new(router, AuthCache::without_users(), None);
+    let opened = Subscription::open(&frontend, "t", StartOffset::First, Instant::now() + LIMIT);
+    let mut subscription = opened.await.unwrap();
+    cancel_at(&RESTARTING, subscription.next()).await;
+    let next = timeout(LIMIT, subscription.next()).await;
+    let error = next
+        .expect("the subscription waits on a closed watch")
+        .err();
+    assert!(format!("{error:?}").contains("second listing"), "{error:?}");
+}
