@@ -16,7 +16,9 @@ use caucus_api::{
     LeaseStepKind, ProblemKind, ReplyBody, RequestBody, TxnOp, TxnOpAnswer, WriteAction,
 };
 use caucus_ring::GroupId;
+use futures::future::BoxFuture;
 use prost::Message;
+use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use crate::attempt::{RequestError, RouteTarget};
@@ -36,6 +38,20 @@ pub(crate) struct Openings {
     pub(crate) leases: BTreeSet<u64>,
     /// The leases that do not exist.
     pub(crate) missing: BTreeSet<u64>,
+}
+
+/// An opening that continues in a task if its caller is dropped. Until then, its steps belong to the caller's trace.
+struct OpeningGuard(Option<BoxFuture<'static, Result<AttachRevisions, RequestError>>>);
+
+impl Drop for OpeningGuard {
+    fn drop(&mut self) {
+        if let Some(steps) = self.0.take()
+            && !std::thread::panicking()
+            && let Ok(runtime) = Handle::try_current()
+        {
+            runtime.spawn(steps);
+        }
+    }
 }
 
 impl Router {
@@ -117,7 +133,27 @@ impl Router {
         self.shared.opened.forget(leases);
     }
 
+    /// Opens a lease in a group. The steps outlive a cancellation, because nothing else closes an unregistered open record.
     async fn open(
+        &self,
+        table: &std::sync::Arc<RoutingTable>,
+        lease: u64,
+        key: &Bytes,
+        group: GroupId,
+        deadline: Instant,
+    ) -> Result<AttachRevisions, RequestError> {
+        let (this, table, key) = (self.clone(), table.clone(), key.clone());
+        let steps = async move {
+            this.open_and_register(&table, lease, &key, group, deadline)
+                .await
+        };
+        let mut guard = OpeningGuard(None);
+        let opened = guard.0.insert(Box::pin(steps)).await;
+        drop(guard.0.take());
+        opened
+    }
+
+    async fn open_and_register(
         &self,
         table: &std::sync::Arc<RoutingTable>,
         lease: u64,

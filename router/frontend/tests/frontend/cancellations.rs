@@ -4,10 +4,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use bytes::Bytes;
 use caucus_api::placement::{self, Backing, LastGrantedRevision};
-use caucus_api::shard::{Answer, EarlyGrant, Followed, Reply, Request, SessionProgress, TxnDone};
+use caucus_api::shard::{
+    Answer, EarlyGrant, Followed, Put, Reply, Request, SessionProgress, TxnDone, Write,
+};
 use caucus_api::{
-    Failure, Groups, PlacementResponseBody, ReplyBody, ReplyTo, RequestBody, TxnOpAnswer,
+    Failure, Groups, LeaseStepKind, PlacementResponseBody, ReplyBody, ReplyTo, RequestBody, TxnOp,
+    TxnOpAnswer, WriteAction,
 };
 use caucus_client::{AuthCache, LinksOptions, LocalPlacement, Maps, NodeLinks, PlacementClient};
 use caucus_frontend::Frontend;
@@ -16,7 +20,8 @@ use caucus_recipes::topics::{StartOffset, Subscription};
 use caucus_ring::NodeId;
 use caucus_router::{Router, RouterOptions};
 use futures::future::BoxFuture;
-use tokio::sync::Notify;
+use prost::Message;
+use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, timeout};
 
 use crate::support::map;
@@ -76,14 +81,9 @@ impl<F: Fn() + Send + Sync + 'static> LocalPlacement for CallbackOracle<F> {
     }
 }
 
-fn router(
-    respond: impl Fn(RequestBody) -> Option<ReplyBody> + Send + Sync + 'static,
-    on_oracle_request: impl Fn() + Send + Sync + 'static,
-) -> Router {
+fn router(groups: Arc<dyn Groups>, on_oracle_request: impl Fn() + Send + Sync + 'static) -> Router {
     let hello = Hello::new("test", 0);
     let peers = Peers::new(Arc::new(TcpNet::default()), hello, PeersOptions::default());
-    let open = Mutex::default();
-    let groups: Arc<dyn Groups> = Arc::new(CallbackGroups { respond, open });
     let local = Some((NodeId(1), groups));
     let links = NodeLinks::new(peers.clone(), LinksOptions::default(), 42, local);
     let placement = PlacementClient::new(peers, Vec::new());
@@ -134,7 +134,8 @@ async fn a_subscription_that_is_cancelled_after_its_watch_ended_reads_again() {
         }
         _ => None,
     };
-    let router = router(respond, || {
+    let open = Mutex::default();
+    let router = router(Arc::new(CallbackGroups { respond, open }), || {
         if HAS_ENDED.load(Ordering::Relaxed) {
             RESTARTING.notify_one();
         }
@@ -148,4 +149,58 @@ async fn a_subscription_that_is_cancelled_after_its_watch_ended_reads_again() {
         .expect("the subscription waits on a closed watch")
         .err();
     assert!(format!("{error:?}").contains("second listing"), "{error:?}");
+}
+
+/// Groups that pass each request to the test.
+struct DeferredGroups(mpsc::UnboundedSender<(Request, ReplyTo)>);
+
+impl Groups for DeferredGroups {
+    fn submit(&self, request: Request, reply: ReplyTo) {
+        _ = self.0.send((request, reply));
+    }
+
+    fn progress(&self, _: SessionProgress) {}
+}
+
+fn lease_step_kind(request: Request) -> Option<LeaseStepKind> {
+    let RequestBody::Write(write) = request.body? else {
+        return None;
+    };
+    let WriteAction::Own(mut txn) = Write::decode(write).ok()?.action? else {
+        return None;
+    };
+    let TxnOp::Lease(step) = txn.then.pop()?.operation? else {
+        return None;
+    };
+    Some(step.kind())
+}
+
+#[tokio::test]
+async fn a_cancelled_put_still_registers_the_lease_that_it_opened() {
+    let (sender, mut requests) = mpsc::unbounded_channel();
+    let router = router(Arc::new(DeferredGroups(sender)), || ());
+    let (map, key) = (map(1), Bytes::from_static(b"key"));
+    let is_remote = |id: &u64| map.owner(map.ring().lease_vnode(*id)) != map.locate(&key).1;
+    let lease = (1..1000).find(is_remote).unwrap();
+    let write = Write {
+        key,
+        action: Some(WriteAction::Put(Put {
+            lease,
+            ..Put::default()
+        })),
+        ..Write::default()
+    };
+    let (open, reply) = tokio::select! {
+        sent = requests.recv() => sent.unwrap(),
+        written = router.write(write, None, Instant::now() + LIMIT) => panic!("{written:?}"),
+    };
+    reply(Reply {
+        call: open.call,
+        body: Some(executed(TxnOpAnswer::Lease(Default::default()), 1)),
+        ..Reply::default()
+    });
+    assert_eq!(lease_step_kind(open), Some(LeaseStepKind::Open));
+    let next = timeout(LIMIT, requests.recv()).await;
+    let (next, _) = next.expect("the open record was abandoned").unwrap();
+    assert_eq!(lease_step_kind(next), Some(LeaseStepKind::Register));
 }
