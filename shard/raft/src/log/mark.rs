@@ -92,6 +92,9 @@ impl Mark {
 #[derive(Debug)]
 pub(crate) struct Marks {
     path: Option<PathBuf>,
+    /// Held during a write, so that an older file cannot replace a newer one.
+    writing: Mutex<()>,
+    /// Never held during disk I/O, because the runtime's workers lock it.
     state: Mutex<State>,
 }
 
@@ -112,6 +115,7 @@ impl Marks {
         }
         Ok(Marks {
             path,
+            writing: Mutex::new(()),
             state: Mutex::new(state),
         })
     }
@@ -151,7 +155,12 @@ impl Marks {
 
     /// Writes the file if the marks have changed. Blocks on disk I/O.
     pub(crate) fn write(&self) -> io::Result<()> {
-        // The lock is held during the write, so that an older file cannot replace a newer one.
+        self.write_with(write)
+    }
+
+    fn write_with(&self, store: impl FnOnce(&Path, &[u8]) -> io::Result<()>) -> io::Result<()> {
+        // A caller whose marks are part of a write in progress also waits here, until they are durable.
+        let _writing = self.writing.lock().expect("the mutex is not poisoned");
         let mut state = self.state.lock().expect("the mutex is not poisoned");
         let Some(path) = self.path.as_deref().filter(|_| state.dirty) else {
             return Ok(());
@@ -159,9 +168,11 @@ impl Marks {
         let file = MarkFile {
             marks: state.marks.values().copied().collect(),
         };
-        write(path, &file.encode_to_vec())?;
         state.dirty = false;
-        Ok(())
+        drop(state);
+        let stored = store(path, &file.encode_to_vec());
+        self.state.lock().expect("the mutex is not poisoned").dirty |= stored.is_err();
+        stored
     }
 }
 
@@ -264,5 +275,29 @@ mod tests {
             assert!(is_corrupt(&whole[..at]), "truncated at {at}");
         }
         assert!(is_corrupt(&vec![0; whole.len()]), "zeroed");
+    }
+
+    #[test]
+    fn a_write_neither_blocks_nor_loses_a_concurrent_mark() {
+        let marks = Marks::open(None).unwrap();
+        let path = Some(PathBuf::new());
+        let marks = Marks { path, ..marks };
+        let mark = |committed| Mark {
+            committed,
+            ..Mark::default()
+        };
+        marks.note(mark(1));
+        let slow = marks.write_with(|_, _| {
+            assert!(marks.state.try_lock().is_ok() && marks.writing.try_lock().is_err());
+            marks.note(mark(2));
+            Ok(())
+        });
+        slow.unwrap();
+        let failed = marks.write_with(|_, _| Err(io::Error::other("simulated")));
+        assert!(failed.is_err());
+        let mut stored = Vec::new();
+        let retried = marks.write_with(|_, body| stored.write_all(body));
+        retried.unwrap();
+        assert_eq!(MarkFile::decode(&stored[..]).unwrap().marks, [mark(2)]);
     }
 }
