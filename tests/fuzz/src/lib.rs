@@ -16,7 +16,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 
 use cpu::CpuMeter;
-pub use memory::allocated_bytes;
+pub use memory::{LiveHeap, allocated_bytes};
 
 /// The maximum number of input bytes that a failure shows.
 const SHOWN_BYTES_MAX: usize = 2000;

@@ -1,5 +1,5 @@
 //! The allocator of every test binary that uses this crate. It measures the peak memory of the case on the current thread,
-//! and the total that the thread allocates.
+//! the total that the thread allocates, and its live heap.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -18,6 +18,22 @@ struct CaseMemory {
 thread_local! {
     static CASE: Cell<Option<CaseMemory>> = const { Cell::new(None) };
     static ALLOCATED_BYTES: Cell<usize> = const { Cell::new(0) };
+    static LIVE_BYTES: Cell<isize> = const { Cell::new(0) };
+}
+
+/// Measures the memory that the current thread has allocated and not freed. The measured code must stay on that thread.
+pub struct LiveHeap(isize);
+
+impl LiveHeap {
+    /// Starts a measurement.
+    pub fn start() -> LiveHeap {
+        LiveHeap(LIVE_BYTES.get())
+    }
+
+    /// Returns the growth since the start, or 0 if the heap has shrunk.
+    pub fn growth_bytes(&self) -> usize {
+        LIVE_BYTES.get().wrapping_sub(self.0).max(0).cast_unsigned()
+    }
 }
 
 /// Returns the bytes that `work` allocates on the current thread. A reallocation counts with its growth.
@@ -45,8 +61,9 @@ pub(crate) fn end() -> usize {
 fn count(freed: usize, allocated: usize) {
     let growth = allocated.saturating_sub(freed);
     ALLOCATED_BYTES.set(ALLOCATED_BYTES.get().wrapping_add(growth));
-    let Some(mut case) = CASE.take() else { return };
     let change = allocated.cast_signed() - freed.cast_signed();
+    LIVE_BYTES.set(LIVE_BYTES.get().wrapping_add(change));
+    let Some(mut case) = CASE.take() else { return };
     case.bytes = case.bytes.saturating_add(change);
     case.peak_bytes = case.peak_bytes.max(case.bytes);
     if case.bytes > case.bytes_max + EXCESS_BYTES_MAX {

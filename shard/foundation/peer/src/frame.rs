@@ -21,6 +21,10 @@ pub(crate) const HELLO_BYTES_MAX: usize = 64 << 10;
 const HEADER_BYTES: usize = 4 + 1 + 8;
 /// The maximum memory that is reserved for a frame before its bytes arrive.
 const RESERVE_BYTES_MAX: usize = 4 << 20;
+/// The size of a read buffer. A larger frame gets a buffer of its own.
+const READ_BUFFER_BYTES: usize = 64 << 10;
+/// The size from which a frame shares the read buffer. A smaller one is copied, so that it does not pin the buffer.
+const SHARED_BYTES_MIN: usize = 4 << 10;
 
 /// The service that a frame is addressed to. The numbers must never change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -141,12 +145,15 @@ impl Frame {
         if !(9..=9 + body_bytes_max).contains(&length) {
             return Err(length);
         }
-        if buffer.len() < 4 + length {
-            // The declared length is untrusted, so reserve it in bounded steps.
-            buffer.reserve((4 + length - buffer.len()).min(RESERVE_BYTES_MAX));
+        let size = 4 + length;
+        if buffer.len() < size {
+            // The declared length is untrusted, so the buffer grows with the bytes that have arrived.
+            let step = RESERVE_BYTES_MAX.max((buffer.len() + 1).next_power_of_two());
+            let additional = size.min(step) - buffer.len();
+            make_room(buffer, additional);
             return Ok(None);
         }
-        let mut frame = buffer.split_to(4 + length).freeze();
+        let mut frame = take_front(buffer, size);
         frame.advance(4);
         let service = frame.get_u8();
         let id = frame.get_u64_le();
@@ -156,6 +163,30 @@ impl Frame {
             body: frame,
         }))
     }
+}
+
+/// Reserves space in a read buffer. `BytesMut::reserve` could double the buffer, which later frames would then pin.
+pub(crate) fn make_room(buffer: &mut BytesMut, additional: usize) {
+    if !buffer.try_reclaim(additional) {
+        let mut next = BytesMut::with_capacity(READ_BUFFER_BYTES.max(buffer.len() + additional));
+        next.extend_from_slice(&buffer[..]);
+        *buffer = next;
+    }
+}
+
+/// Takes an encoded frame from a read buffer.
+fn take_front(buffer: &mut BytesMut, size: usize) -> Bytes {
+    if size < SHARED_BYTES_MIN {
+        let frame = Bytes::copy_from_slice(&buffer[..size]);
+        buffer.advance(size);
+        return frame;
+    }
+    let frame = buffer.split_to(size).freeze();
+    if size > READ_BUFFER_BYTES && buffer.is_empty() {
+        // Smaller frames must not reuse this allocation.
+        *buffer = BytesMut::new();
+    }
+    frame
 }
 
 /// Reads the header of a frame.

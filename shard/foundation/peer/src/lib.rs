@@ -42,7 +42,7 @@
 //! If the direct link to a peer is cut, another node relays the connection ([`Peers::monitor`]).
 //!
 //! Invariants: the frames of a link arrive in queue order; queues, frames and connection attempts are bounded; a link
-//! that loses a frame is closed.
+//! that loses a frame is closed; a received frame pins at most 16 times its size.
 
 mod batching;
 mod dialer;

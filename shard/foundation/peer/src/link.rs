@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::frame::HELLO_BYTES_MAX;
+use crate::frame::{HELLO_BYTES_MAX, make_room};
 use crate::overdue::Overdue;
 use crate::{Batching, FRAME_BYTES_MAX, Frame, Gone, Hello, Socket};
 
@@ -213,7 +213,7 @@ async fn read_frames(
     end: LinkEnd,
     mut on_frame: impl FnMut(Frame) -> bool,
 ) {
-    let mut buffer = BytesMut::with_capacity(64 << 10);
+    let mut buffer = BytesMut::new();
     let (response, hello_deadline) = match end {
         LinkEnd::Dialing(response) => (Some(response), None),
         LinkEnd::Accepting {
@@ -251,7 +251,7 @@ async fn read_frames(
         }
         // `decode` reserves the rest of a large frame. A further reservation would copy that frame.
         if buffer.len() < READ_BYTES_MIN {
-            buffer.reserve(READ_BYTES_MIN);
+            make_room(&mut buffer, READ_BYTES_MIN);
         }
         let read = socket.read_buf(&mut buffer);
         let read = match hello_deadline {
@@ -298,5 +298,40 @@ mod tests {
         assert!(!link.is_gone());
         tokio::time::sleep(HELLO_TIMEOUT * 3 / 4).await;
         assert!(link.is_gone());
+    }
+
+    #[tokio::test]
+    async fn retained_frames_do_not_pin_the_buffers_of_larger_ones() {
+        let (ours, mut theirs) = tokio::io::duplex(16 << 10);
+        let (sender, mut received) = mpsc::unbounded_channel();
+        let end = LinkEnd::Dialing(Arc::default());
+        let _link = Link::start(
+            Box::new(ours),
+            end,
+            move |_, frame| sender.send(frame).is_ok(),
+            || (),
+        );
+        let mut transfer = async |bytes: usize| {
+            let sent = Frame::new(crate::Service::Shard, 1, vec![7; bytes].into());
+            let mut encoded = BytesMut::new();
+            sent.encode(&mut encoded);
+            theirs.write_all(&encoded).await.unwrap();
+            let frame = received.recv().await.unwrap();
+            assert!(frame == sent);
+            frame
+        };
+        for (large, small, count) in [(64_000, 1, 50), (5 << 20, 5000, 2)] {
+            let (heap, mut retained) = (caucus_fuzz::LiveHeap::start(), Vec::new());
+            for _ in 0..count {
+                transfer(large).await;
+                retained.push(transfer(small).await);
+            }
+            let bytes = heap.growth_bytes();
+            assert!(
+                bytes < 512 << 10,
+                "{} frames pin {bytes} bytes",
+                retained.len()
+            );
+        }
     }
 }
