@@ -63,7 +63,8 @@ pub(crate) struct WireEntry {
 /// The field number of [`WireEntry::command`].
 const COMMAND_TAG: u32 = 2;
 
-/// Frames an entry as a log record, and returns it with its chain value. The command is copied only once.
+/// Frames an entry as a log record, and returns it with its chain value. The command is copied only once, to the
+/// end of the record.
 pub(crate) fn log_record(entry: &types::Entry, prev_chain: u64) -> (Bytes, u64) {
     let mut entry = WireEntry::from(entry);
     // An entry with a command has no membership, so the command is its last field.

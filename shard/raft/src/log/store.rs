@@ -18,7 +18,7 @@ use super::writer::{LogOp, LogOpKind, stopped};
 use super::{LogWriterHandle, Mark, Marks, Needed};
 use crate::stall::Stalls;
 use crate::stop::Stop;
-use crate::types::{Entry, LogId, TypeConfig, Vote};
+use crate::types::{Entry, EntryPayload, LogId, TypeConfig, Vote};
 use crate::wire;
 
 /// The [`keys::log_meta`] record of the vote.
@@ -364,10 +364,14 @@ impl Log {
     ) -> (WriteBatch, Option<wire::LogId>, u64) {
         let mut inner = self.lock();
         let mut batch = WriteBatch::new();
-        for entry in entries {
+        for mut entry in entries {
             let id = wire::LogId::from(entry.log_id);
             let (record, chain) = wire::log_record(&entry, inner.last_chain);
             let bytes = record.len();
+            // The command may pin a much larger network buffer. The record ends with the same bytes.
+            if let EntryPayload::Normal(command) = &mut entry.payload {
+                command.0 = record.slice(bytes - command.0.len()..);
+            }
             batch.put(
                 Space::Log,
                 keys::entry(self.place.storage, id.index),

@@ -7,6 +7,8 @@ use crate::types::Entry;
 /// Entries that are not applied yet may fill this multiple of the limit. Under load, a few entries of large values
 /// exceed the limit, and each would otherwise be read back from the engine.
 const UNAPPLIED_FACTOR: usize = 8;
+/// The memory of an entry in addition to its record: its slot in the queue, and the header of its shared buffer.
+const ENTRY_OVERHEAD_BYTES: usize = size_of::<Cached>() + 48;
 
 /// A run of consecutive entries that ends with the last entry of the log. Performs no I/O.
 #[derive(Debug)]
@@ -73,7 +75,7 @@ impl Tail {
     /// Evicts the oldest entries while over the limit, but never an unwritten one.
     fn shrink(&mut self) {
         while let Some(first) = self.first()
-            && self.bytes > self.limit_for(first)
+            && self.bytes + self.entries.len() * ENTRY_OVERHEAD_BYTES > self.limit_for(first)
             && Some(first) <= self.written
             && let Some(old) = self.entries.pop_front()
         {
@@ -133,8 +135,8 @@ mod tests {
     use crate::types::{EntryPayload, Payload};
     use crate::wire::LogId;
 
-    fn tail(indexes: std::ops::Range<u64>, bytes_max: usize) -> Tail {
-        let mut tail = Tail::new(bytes_max);
+    fn tail(indexes: std::ops::Range<u64>, entries_max: usize) -> Tail {
+        let mut tail = Tail::new(entries_max * (100 + ENTRY_OVERHEAD_BYTES));
         for index in indexes {
             let entry = Entry {
                 log_id: LogId { term: 1, index }.into(),
@@ -153,7 +155,7 @@ mod tests {
 
     #[test]
     fn reads_stop_at_the_bounds_and_at_the_byte_limit() {
-        let tail = tail(5..10, 1000);
+        let tail = tail(5..10, 10);
         assert_eq!(read(&tail, 5, 100, 10_000), [5, 6, 7, 8, 9]);
         assert_eq!(read(&tail, 6, 8, 10_000), [6, 7]);
         assert_eq!(read(&tail, 6, 9, 150), [6]);
@@ -167,7 +169,7 @@ mod tests {
 
     #[test]
     fn unwritten_entries_are_not_evicted() {
-        let mut tail = tail(1..11, 300);
+        let mut tail = tail(1..11, 3);
         tail.set_applied(100);
         assert_eq!(tail.first(), Some(1));
         tail.set_written(Some(4));
@@ -178,7 +180,7 @@ mod tests {
 
     #[test]
     fn unapplied_entries_are_kept_up_to_a_larger_limit() {
-        let mut tail = tail(1..21, 200);
+        let mut tail = tail(1..21, 2);
         tail.set_written(Some(20));
         assert_eq!(tail.bytes, 200 * UNAPPLIED_FACTOR);
         tail.set_applied(10);
@@ -189,7 +191,7 @@ mod tests {
 
     #[test]
     fn truncate_and_purge_remove_entries_from_the_ends() {
-        let mut tail = tail(1..11, 3000);
+        let mut tail = tail(1..11, 30);
         tail.truncate_after(Some(7));
         tail.purge(2);
         assert_eq!(read(&tail, 3, 100, 10_000), [3, 4, 5, 6, 7]);
