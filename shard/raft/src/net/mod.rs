@@ -2,6 +2,7 @@
 
 mod acked;
 mod admission;
+mod append_in;
 mod ballot;
 mod blank;
 mod commit_pace;
@@ -17,6 +18,8 @@ mod snapshot_tests;
 pub(crate) use acked::Acked;
 pub(crate) use blank::nothing_committed;
 pub(crate) use read_index::{LeaderChecks, Tally, majorities};
+#[cfg(test)]
+pub(crate) use receive::CALLS_PENDING_MAX;
 pub use receive::Inbox;
 pub(crate) use receive::ReplicaReceiver;
 pub(crate) use send::DialerFactory;

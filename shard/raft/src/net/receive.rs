@@ -1,20 +1,20 @@
 //! The receiving side of the Raft services, for all replicas of this node.
 //!
-//! Appends of one stream are passed to openraft in order, and acknowledged as their writes become durable. Other
-//! requests are handled in their own tasks.
+//! Appends are handled in order by their [`AppendStream`], and other requests in their own tasks.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_engine::{Engine, SpaceState};
 use caucus_peer::{Frame, Handler, Link, Service};
-use futures::StreamExt;
 use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest};
 use prost::Message;
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
+use tokio_util::sync::{CancellationToken, DropGuard};
 
+use super::append_in::AppendStream;
 use super::send::APPENDS_IN_FLIGHT_MAX;
 use super::snapshot_in::Staging;
 use crate::campaign::LeaderContact;
@@ -24,6 +24,9 @@ use crate::state::{Places, Raft, shut_down};
 use crate::types::TypeConfig;
 use crate::wire;
 
+/// The maximum number of heartbeats and vote requests that wait for one replica, whose disk may hang.
+pub(crate) const CALLS_PENDING_MAX: usize = 256;
+
 /// The inbox's handle to a replica.
 pub(crate) struct ReplicaReceiver {
     pub(super) raft: Raft,
@@ -32,14 +35,17 @@ pub(crate) struct ReplicaReceiver {
     pub(super) quarantined: Arc<Quarantine>,
     /// The leader lease, described in [`crate::campaign`].
     pub(super) lease: Duration,
-    appends: Mutex<HashMap<u64, AppendStream>>,
-    snapshots: Mutex<HashMap<u64, mpsc::Sender<(Frame, wire::SnapshotChunk)>>>,
+    /// The permits for [`CALLS_PENDING_MAX`].
+    calls: Arc<Semaphore>,
+    /// The latest stream of each link. A failed stream stays, so that its remaining frames do not start a new one.
+    appends: Mutex<BTreeMap<u64, AppendStream>>,
+    snapshots: Mutex<BTreeMap<u64, ChunkStream>>,
 }
 
-/// An append stream of one link.
-struct AppendStream {
-    id: u64,
-    requests: mpsc::Sender<(Frame, AppendEntriesRequest<TypeConfig>)>,
+/// The snapshot transfer of one link. Dropping it ends the transfer.
+struct ChunkStream {
+    chunks: mpsc::Sender<(Frame, wire::SnapshotChunk)>,
+    cancel: DropGuard,
 }
 
 impl ReplicaReceiver {
@@ -56,8 +62,9 @@ impl ReplicaReceiver {
             last_contact,
             quarantined,
             lease,
-            appends: Mutex::new(HashMap::new()),
-            snapshots: Mutex::new(HashMap::new()),
+            calls: Arc::new(Semaphore::new(CALLS_PENDING_MAX)),
+            appends: Mutex::new(BTreeMap::new()),
+            snapshots: Mutex::new(BTreeMap::new()),
         }
     }
 
@@ -123,12 +130,21 @@ impl Inbox {
 
     pub(crate) fn remove(&self, group: u32, replica: u64) {
         let mut replicas = self.replicas.write().expect("the lock is not poisoned");
-        replicas.remove(&(group, replica));
+        if let Some(removed) = replicas.remove(&(group, replica)) {
+            // An idle stream would retain the replica and its tail cache for as long as the link.
+            let mut appends = removed.appends.lock().expect("the mutex is not poisoned");
+            appends.clear();
+            let mut snapshots = removed.snapshots.lock().expect("the mutex is not poisoned");
+            for open in std::mem::take(&mut *snapshots).into_values() {
+                // The transfer ends after its queued chunks, because the leader waits for their responses.
+                open.cancel.disarm();
+            }
+        }
     }
 
     /// Looks up a running replica. A stopped one counts as absent, because openraft would log an error for each
     /// message.
-    fn find(&self, to: wire::To) -> Option<Arc<ReplicaReceiver>> {
+    pub(crate) fn find(&self, to: wire::To) -> Option<Arc<ReplicaReceiver>> {
         let replicas = self.replicas.read().expect("the lock is not poisoned");
         let found = replicas.get(&(to.group, to.replica));
         found.filter(|found| !found.log.stop.has_stopped()).cloned()
@@ -142,30 +158,13 @@ impl Inbox {
         };
         replica.record_leader_contact(&request.vote);
         let stream = request.stream;
-        let request = (frame, append_request(request));
         let mut appends = replica.appends.lock().expect("the mutex is not poisoned");
-        let rejected = match appends.get(&link.id()) {
-            // After a failed append, the stream's task has exited and the rest of the stream is dropped.
-            Some(open) if open.id == stream => open.requests.try_send(request).err(),
-            _ => {
-                let (requests, queue) = mpsc::channel(4 * APPENDS_IN_FLIGHT_MAX);
-                let first = requests.try_send(request).err();
-                appends.insert(
-                    link.id(),
-                    AppendStream {
-                        id: stream,
-                        requests,
-                    },
-                );
-                let serving = serve_appends(replica.clone(), link.clone(), stream, queue);
-                tokio::spawn(serving);
-                first
-            }
-        };
-        if let Some(mpsc::error::TrySendError::Full((frame, _))) = rejected {
-            // The sender has exceeded its window, so this append is rejected.
-            reply(link, &frame, &wire::AppendResponse::default());
+        if appends.get(&link.id()).is_none_or(|open| open.id != stream) {
+            appends.retain(|_, open| !open.link.is_gone());
+            let successor = AppendStream::start(replica.clone(), link.clone(), stream);
+            appends.insert(link.id(), successor);
         }
+        appends[&link.id()].push(frame.id, append_request(request));
         Ok(())
     }
 
@@ -176,8 +175,13 @@ impl Inbox {
             return Ok(());
         };
         replica.record_leader_contact(&request.vote);
+        let Ok(permit) = replica.calls.clone().try_acquire_owned() else {
+            reply(link, &frame, &wire::AppendResponse::default());
+            return Ok(());
+        };
         let link = link.clone();
         tokio::spawn(async move {
+            let _permit = permit;
             let rpc = append_request(request);
             if !replica.admits_append(&rpc) {
                 return reply(&link, &frame, &wire::AppendResponse::default());
@@ -231,8 +235,13 @@ impl Inbox {
             reply(link, &frame, &wire::VoteResponse::default());
             return Ok(());
         };
+        let Ok(permit) = replica.calls.clone().try_acquire_owned() else {
+            reply(link, &frame, &wire::VoteResponse::default());
+            return Ok(());
+        };
         let link = link.clone();
         tokio::spawn(async move {
+            let _permit = permit;
             let response = replica.vote(request).await;
             reply(&link, &frame, &response);
         });
@@ -277,7 +286,13 @@ impl Inbox {
         let mut snapshots = replica.snapshots.lock().expect("the mutex is not poisoned");
         if chunk.sequence == 0 {
             let (chunks, queue) = mpsc::channel(APPENDS_IN_FLIGHT_MAX);
-            snapshots.insert(link.id(), chunks);
+            let cancel = CancellationToken::new();
+            let successor = ChunkStream {
+                chunks,
+                cancel: cancel.clone().drop_guard(),
+            };
+            snapshots.retain(|_, open| !open.chunks.is_closed());
+            snapshots.insert(link.id(), successor);
             match Staging::new(self.engine.clone(), &self.places) {
                 Ok(staging) => {
                     tokio::spawn(serve_snapshot(
@@ -285,6 +300,7 @@ impl Inbox {
                         link.clone(),
                         staging,
                         queue,
+                        cancel,
                     ));
                 }
                 Err(error) => {
@@ -294,7 +310,10 @@ impl Inbox {
             }
         }
         let sent = match snapshots.get(&link.id()) {
-            Some(chunks) => chunks.try_send((frame, chunk)).map_err(|e| e.into_inner()),
+            Some(open) => open
+                .chunks
+                .try_send((frame, chunk))
+                .map_err(|e| e.into_inner()),
             None => Err((frame, chunk)),
         };
         if let Err((frame, _)) = sent {
@@ -330,67 +349,12 @@ impl Handler for Inbox {
     }
 }
 
-async fn serve_appends(
-    replica: Arc<ReplicaReceiver>,
-    link: Arc<Link>,
-    id: u64,
-    queue: mpsc::Receiver<(Frame, AppendEntriesRequest<TypeConfig>)>,
-) {
-    let frames: Arc<Mutex<VecDeque<Frame>>> = Arc::default();
-    let shared_frames = frames.clone();
-    let (receiver, sender) = (replica.clone(), link.clone());
-    let requests = futures::stream::unfold(queue, |mut queue| async move {
-        Some((queue.recv().await?, queue))
-    })
-    .take_while(move |(frame, request)| {
-        let is_admitted = receiver.admits_append(request);
-        if !is_admitted {
-            reply(&sender, frame, &wire::AppendResponse::default());
-        }
-        std::future::ready(is_admitted)
-    })
-    .map(move |(frame, request)| {
-        shared_frames
-            .lock()
-            .expect("the mutex is not poisoned")
-            .push_back(frame);
-        request
-    });
-    let answer = async {
-        let mut results = std::pin::pin!(replica.raft.stream_append(requests));
-        while let Some(result) = results.next().await {
-            let frame = frames
-                .lock()
-                .expect("the mutex is not poisoned")
-                .pop_front();
-            let Some(frame) = frame else { return };
-            let failed = !matches!(result, Ok(Ok(_)));
-            let response = match result {
-                Ok(result) => append_response(result, replica.log.space()),
-                Err(_) => wire::AppendResponse::default(),
-            };
-            reply(&link, &frame, &response);
-            if failed {
-                return;
-            }
-        }
-    };
-    tokio::select! {
-        () = answer => {}
-        () = link.gone() => {}
-    }
-    let mut appends = replica.appends.lock().expect("the mutex is not poisoned");
-    // A failed stream stays registered, so that its remaining frames are not mistaken for a new stream.
-    if link.is_gone() && appends.get(&link.id()).is_some_and(|open| open.id == id) {
-        appends.remove(&link.id());
-    }
-}
-
 async fn serve_snapshot(
     replica: Arc<ReplicaReceiver>,
     link: Arc<Link>,
     mut staging: Staging,
     mut queue: mpsc::Receiver<(Frame, wire::SnapshotChunk)>,
+    cancel: CancellationToken,
 ) {
     let take = async {
         while let Some((frame, chunk)) = queue.recv().await {
@@ -411,14 +375,14 @@ async fn serve_snapshot(
         }
     };
     tokio::select! {
-        () = take => {}
+        biased;
+        () = cancel.cancelled() => {}
         () = link.gone() => {}
+        () = take => {}
     }
-    let mut snapshots = replica.snapshots.lock().expect("the mutex is not poisoned");
-    snapshots.remove(&link.id());
 }
 
-fn reply(link: &Link, frame: &Frame, message: &impl Message) {
+pub(super) fn reply(link: &Link, frame: &Frame, message: &impl Message) {
     // `send_now` closes a link that cannot keep up, and the sender retries on a new one.
     let _ = link.send_now(frame.reply(Bytes::from(message.encode_to_vec())));
 }
@@ -432,7 +396,10 @@ fn append_request(request: wire::AppendRequest) -> AppendEntriesRequest<TypeConf
     }
 }
 
-fn append_response(result: AppendResult<TypeConfig>, space: SpaceState) -> wire::AppendResponse {
+pub(super) fn append_response(
+    result: AppendResult<TypeConfig>,
+    space: SpaceState,
+) -> wire::AppendResponse {
     let mut response = wire::AppendResponse::default();
     response.set_space(space.into());
     match result {

@@ -13,10 +13,10 @@ use super::support_cluster::{GROUP, RaftTestCluster, replica};
 use crate::HostError;
 use crate::wire::{self, LogId, WireEntry};
 
-const NODE: u32 = 1;
+pub(super) const NODE: u32 = 1;
 /// The replica that leads term 2.
-const LEADER: u64 = 7;
-const TO: wire::To = wire::To {
+pub(super) const LEADER: u64 = 7;
+pub(super) const TO: wire::To = wire::To {
     group: GROUP,
     replica: 101,
 };
@@ -36,7 +36,7 @@ fn id((term, index): (u64, u64)) -> LogId {
     LogId { term, index }
 }
 
-fn request((term, replica): (u64, u64)) -> wire::AppendRequest {
+pub(super) fn request((term, replica): (u64, u64)) -> wire::AppendRequest {
     let committed = true;
     wire::AppendRequest {
         to: TO,
@@ -50,7 +50,7 @@ fn request((term, replica): (u64, u64)) -> wire::AppendRequest {
 }
 
 /// The replica is a learner, so it starts no elections.
-fn membership() -> wire::Membership {
+pub(super) fn membership() -> wire::Membership {
     let replicas = vec![LEADER];
     wire::Membership {
         configs: vec![wire::Voters { replicas }],

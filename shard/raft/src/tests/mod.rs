@@ -13,6 +13,7 @@ mod damage;
 mod disk;
 mod flushes;
 mod members;
+mod memory;
 mod places;
 mod read_index;
 mod reads;

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use caucus_engine::memory::MemoryEngine;
 use caucus_engine::{Engine, keys};
 use caucus_peer::{
-    Frame, Handler, Hello, Link, Peers, PeersOptions, ServerOptions, Service, TcpNet, serve,
+    Frame, Handler, Hello, Lane, Link, Peers, PeersOptions, ServerOptions, Service, TcpNet, serve,
 };
 use openraft::async_runtime::WatchReceiver;
 use tokio::net::TcpListener;
@@ -203,6 +203,13 @@ impl RaftTestCluster {
         let peer = self.nodes[&node].peers.peer(&addr);
         let body = Bytes::from(message.encode_to_vec());
         peer.call(service, body, TEST_TIMEOUT).await.unwrap()
+    }
+
+    /// Returns a link to a node, for scripted messages that must arrive in order.
+    pub(super) async fn lane(&self, node: u32) -> Lane {
+        let addr = self.addrs.peer_addr(node).unwrap();
+        let peer = self.nodes[&node].peers.peer(&addr);
+        peer.lane().await.unwrap()
     }
 
     /// Starts a leadership transfer to another node.
