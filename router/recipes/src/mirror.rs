@@ -106,7 +106,7 @@ impl Mirror {
         deadline: Instant,
     ) -> Result<Mirror, Error> {
         let mut keys = BTreeMap::new();
-        let insert = |item: Item| keys.extend(item.record.map(|record| (item.key, record)));
+        let insert = |item: Item| keys.extend(mirrored(item));
         let revision = scan_prefix(frontend, prefix, deadline, insert).await?;
         let watches = watch_after(frontend, prefix_range(prefix), revision, deadline).await?;
         Ok(Mirror {
@@ -142,6 +142,13 @@ impl Mirror {
     }
 }
 
+/// Copies a listed key and its value, because the slices would pin their page for the lifetime of the mirror.
+fn mirrored(item: Item) -> Option<(Bytes, Record)> {
+    let mut record = item.record?;
+    record.value = Bytes::copy_from_slice(&record.value);
+    Some((Bytes::copy_from_slice(&item.key), record))
+}
+
 pub(crate) fn ended(end: End) -> Error {
     Error {
         reason: match end {
@@ -152,5 +159,25 @@ pub(crate) fn ended(end: End) -> Error {
             End::Refused(why) => Reason::Invalid(why),
         },
         outcome: Outcome::Read,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mirrored_key_does_not_pin_its_page() {
+        let page = Bytes::from(b"key value".to_vec());
+        let record = Record {
+            value: page.slice(4..),
+            ..Record::default()
+        };
+        let item = Item {
+            key: page.slice(..3),
+            record: Some(record),
+        };
+        let (key, record) = mirrored(item).unwrap();
+        assert!(page.is_unique() && key == "key" && record.value == "value");
     }
 }

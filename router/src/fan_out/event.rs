@@ -8,6 +8,9 @@ use prost::Message as _;
 
 use crate::Denial;
 
+/// The size from which a key or record shares the buffer of its response.
+const SHARED_BYTES_MIN: usize = 4 << 10;
+
 /// A change to a key.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Event {
@@ -102,16 +105,24 @@ impl From<End> for GroupWatchEnd {
     }
 }
 
+/// Copies a small slice. Queues and caches retain single events, which would pin the response for all watches.
+fn unpinned(slice: Bytes) -> Bytes {
+    match slice.len() < SHARED_BYTES_MIN {
+        true => Bytes::copy_from_slice(&slice),
+        false => slice,
+    }
+}
+
 /// Decodes and orders the events from a group. Returns `None` if they are malformed.
 pub(crate) fn read(events: Vec<shard::Event>) -> Option<Vec<Arc<Event>>> {
     let record = |bytes: Bytes| match bytes.is_empty() {
         true => Some(None),
-        false => Record::decode(bytes).ok().map(Some),
+        false => Record::decode(unpinned(bytes)).ok().map(Some),
     };
     let events = events.into_iter().map(|event| {
         Some(Arc::new(Event {
             revision: event.revision,
-            key: event.key,
+            key: unpinned(event.key),
             record: record(event.record)?,
             previous: record(event.previous)?,
             event_order: event.event_order,
@@ -123,4 +134,29 @@ pub(crate) fn read(events: Vec<shard::Event>) -> Option<Vec<Arc<Event>>> {
         revision.sort_by(|one, other| one.place().cmp(&other.place()));
     }
     Some(events)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_large_event_shares_the_buffer_of_its_response() {
+        for (bytes, is_copied) in [(1, true), (SHARED_BYTES_MIN, false)] {
+            let record = Record {
+                value: vec![7; bytes].into(),
+                ..Record::default()
+            };
+            let response = Bytes::from(record.encode_to_vec());
+            let event = shard::Event {
+                key: response.slice(..1),
+                record: response.clone(),
+                previous: response.clone(),
+                ..shard::Event::default()
+            };
+            let events = read(vec![event]).unwrap();
+            assert_eq!(response.is_unique(), is_copied);
+            assert_eq!(events[0].record, Some(record));
+        }
+    }
 }

@@ -79,8 +79,8 @@ pub struct Departure {
     /// The engine ranges that remain to be read.
     ranges: VecDeque<Range<Bytes>>,
     changes: VecDeque<MovedChange>,
-    /// The lease of each key that has one.
-    leased: HashMap<Bytes, LeaseGrantId>,
+    /// The lease of each key that has one. The keys are copies, because slices would pin all scanned records.
+    leased: HashMap<Box<[u8]>, LeaseGrantId>,
     /// The number of those keys by lease, so that the work during the freeze does not grow with the keys.
     lease_keys: BTreeMap<LeaseGrantId, usize>,
 }
@@ -266,10 +266,10 @@ impl Departure {
     ) -> Result<(), Error> {
         let stored = StoredRecord::decode(vnode, record.clone())?;
         let previous = match (stored.record.lease, stored.record.lease_grant) {
-            (0, _) => self.leased.remove(&key),
+            (0, _) => self.leased.remove(&key[..]),
             lease => {
                 *self.lease_keys.entry(lease).or_default() += 1;
-                self.leased.insert(key.clone(), lease)
+                self.leased.insert(Box::from(&key[..]), lease)
             }
         };
         if let Some(keys) = previous.and_then(|lease| self.lease_keys.get_mut(&lease)) {

@@ -55,7 +55,8 @@ impl QueueOrder {
     pub(super) fn set(&mut self, key: &Bytes, record: Option<&Record>) -> Option<u64> {
         let now = record.map(|record| record.create_revision);
         let before = match now {
-            Some(created) => self.created.insert(key.clone(), created),
+            // Copy, because the slice would pin a page of the listing.
+            Some(created) => self.created.insert(Bytes::copy_from_slice(key), created),
             None => self.created.remove(key),
         };
         let gone = before.filter(|before| Some(*before) != now);
@@ -226,5 +227,12 @@ mod tests {
         assert_eq!(line.set(&Bytes::from("unknown"), None), None);
         assert_eq!(line.set(&Bytes::from("k3"), None), Some(4));
         assert!(line.holds(9));
+    }
+
+    #[test]
+    fn a_queued_key_does_not_pin_its_page() {
+        let (page, mut line) = (Bytes::from(vec![b'k'; 100]), QueueOrder::new(share));
+        line.set(&page.slice(..2), Some(&record(1, b'w')));
+        assert!(page.is_unique() && line.has(1));
     }
 }
