@@ -10,7 +10,6 @@ use bytes::Bytes;
 use caucus_peer::{Frame, Link, Service};
 use futures::StreamExt;
 use openraft::raft::AppendEntriesRequest;
-use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -58,18 +57,13 @@ impl AppendStream {
     }
 
     pub(super) fn push(&self, frame_id: u64, request: AppendEntriesRequest<TypeConfig>) {
-        match self.requests.try_reserve() {
-            Ok(slot) => {
-                if self.pending.send(frame_id).is_ok() {
-                    slot.send(request);
-                }
-            }
-            // The sender has exceeded its window.
-            Err(TrySendError::Full(())) => {
-                respond(&self.link, frame_id, &wire::AppendResponse::default());
-            }
-            // After a failed append, the rest of the stream is dropped.
-            Err(TrySendError::Closed(())) => {}
+        if let Ok(slot) = self.requests.try_reserve()
+            && self.pending.send(frame_id).is_ok()
+        {
+            slot.send(request);
+        } else {
+            // The sender has exceeded its window, or the stream has ended, possibly before its first append.
+            respond(&self.link, frame_id, &wire::AppendResponse::default());
         }
     }
 }

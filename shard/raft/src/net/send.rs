@@ -254,7 +254,7 @@ fn request_repeatedly(
     })
 }
 
-/// Ends a stream after its first failure. openraft reads a stream to its end, and the follower ignores the later requests.
+/// Ends a stream after its first failure. openraft reads a stream to its end, and a follower may ignore the later requests.
 fn until_failure(responses: Appended<'_>) -> Appended<'_> {
     let next = |responses: Option<_>| async move {
         let mut responses: Appended<'_> = responses?;

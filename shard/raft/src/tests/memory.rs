@@ -140,6 +140,17 @@ async fn pending_heartbeats_and_votes_are_limited_while_a_vote_hangs() {
 }
 
 #[tokio::test]
+async fn an_ended_stream_rejects_further_appends() {
+    let (cluster, lane) = follower(&MemoryEngine::new()).await;
+    let gap = send(&lane, Service::RaftAppend, &append_of(TERM, 5, 1));
+    assert_eq!(gap.await, AppendResult::Conflict);
+    settle().await;
+    let next = send(&lane, Service::RaftAppend, &append_of(TERM, 1, 1));
+    assert_eq!(next.await, AppendResult::Unavailable);
+    cluster.end().await;
+}
+
+#[tokio::test]
 async fn an_idle_stream_does_not_retain_a_removed_replica() {
     let (cluster, _lane) = follower(&MemoryEngine::new()).await;
     let node = &cluster.nodes[&NODE];
