@@ -136,7 +136,6 @@ impl WatchSubscriber {
         // A one-time watch is consumed even if the client lacks permission to see the event.
         let may_see = self.may_see(happened.key, happened.acl);
         if let Some((_, buffered)) = watch.pending.as_deref_mut() {
-            self.events.hold();
             match buffered.len() < KEPT_MAX {
                 true => buffered.extend(may_see.then_some(notification)),
                 false => self
@@ -481,11 +480,18 @@ impl ZkWatchTable {
                 return false;
             };
             let before = watches.len();
-            watches.retain_mut(|watch| {
-                let is_triggered_by = watch.kind.is_triggered_by(happened.what)
+            let is_triggered = |watch: &ZkWatch| {
+                watch.kind.is_triggered_by(happened.what)
                     && (!is_above || watch.kind == ZkWatchKind::Recursive)
-                    && happened.revision > watch.seen;
-                !is_triggered_by || known.reader.stays(watch, happened, sequence, notified)
+                    && happened.revision > watch.seen
+            };
+            // The hold precedes the event of an active watch, which a pending watch would otherwise repeat.
+            let buffers = |watch: &ZkWatch| watch.pending.is_some() && is_triggered(watch);
+            if watches.iter().any(buffers) {
+                known.reader.events.hold();
+            }
+            watches.retain_mut(|watch| {
+                !is_triggered(watch) || known.reader.stays(watch, happened, sequence, notified)
             });
             let (stays, less) = (!watches.is_empty(), before - watches.len());
             if !stays {

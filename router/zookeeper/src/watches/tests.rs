@@ -151,6 +151,21 @@ fn watches_of_one_path_share_an_event_unless_a_read_reflects_it() {
 }
 
 #[test]
+fn an_active_and_a_pending_watch_share_an_event() {
+    for kind in [ZkWatchKind::Data, ZkWatchKind::Persistent] {
+        for (seen, expected) in [(1, "1 /a@2"), (2, "/a@2 2")] {
+            let mut it = ZkWatchFixture::new();
+            it.add("/a", kind);
+            it.finish(&[]);
+            let watch = it.pending("/a");
+            it.change("/a", 2);
+            it.table.settle(&it.reader, watch, seen);
+            assert_eq!(it.finish(&[seen]), expected);
+        }
+    }
+}
+
+#[test]
 fn an_event_follows_the_response_to_add_watch() {
     let mut it = ZkWatchFixture::new();
     it.add("/", ZkWatchKind::Recursive);
