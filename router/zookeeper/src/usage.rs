@@ -17,6 +17,8 @@ use tokio::time::{Instant, timeout};
 
 /// The size of a tree is reused if its scan took at least this long.
 const SLOW_SCAN: Duration = Duration::from_millis(200);
+/// The size of a smaller tree is never reused. Its scan is cheap, and slow only while it waits, as for an election.
+const REUSED_ZNODES_MIN: u64 = 1000;
 /// A reused size is valid for this multiple of the duration of its scan, which limits the load that monitors cause.
 const REUSE_FACTOR: u32 = 20;
 /// The longest time for which a size is reused.
@@ -72,10 +74,7 @@ impl SizeCache {
         let scan = tokio::spawn(async move {
             let size = measure(&frontend, &root, "/", begun + SCAN_TIMEOUT).await;
             let (size, took) = (Arc::new(size.ok()?), begun.elapsed());
-            let reuse = match took >= SLOW_SCAN {
-                true => REUSE_MAX.min(took * REUSE_FACTOR),
-                false => Duration::ZERO,
-            };
+            let reuse = reuse_time(size.znodes, took);
             let entry = (size.clone(), Instant::now() + reuse);
             self.last.send_replace(Some(entry));
             drop(guard);
@@ -83,6 +82,13 @@ impl SizeCache {
         });
         scan.await.ok()?
     }
+}
+
+fn reuse_time(znodes: u64, scan: Duration) -> Duration {
+    if znodes < REUSED_ZNODES_MIN || scan < SLOW_SCAN {
+        return Duration::ZERO;
+    }
+    REUSE_MAX.min(scan * REUSE_FACTOR)
 }
 
 fn descendants(root: &Bytes, path: &str) -> Listing {
@@ -170,4 +176,16 @@ pub(super) async fn quota_stats(
     let count = below.znodes + u64::from(own.record.is_some());
     let bytes = below.data_bytes + own.record.map_or(0, |record| record.value.len() as u64);
     Ok(format!("count={count},bytes={bytes}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_slow_scan_of_a_large_tree_is_reused() {
+        let seconds = |znodes, ms| reuse_time(znodes, Duration::from_millis(ms)).as_secs();
+        assert_eq!([seconds(7, 900), seconds(5000, 100)], [0, 0]);
+        assert_eq!([seconds(5000, 900), seconds(5000, 9000)], [18, 60]);
+    }
 }
