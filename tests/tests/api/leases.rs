@@ -247,21 +247,20 @@ fn leases_survive_node_crashes() {
     let mut cluster = DevCluster::start(Options::nodes(3));
     let mut client = cluster.client(1);
     let lease = grant(&mut client, 3);
-    let forgotten = grant(&mut client, 8);
-    let begun = Stopwatch::start();
-    for key in keys("kept", 12) {
-        assert_eq!(put_under(&mut client, &key, &lease).status, 201);
-    }
-    for key in keys("forgotten", 6) {
-        assert_eq!(put_under(&mut client, &key, &forgotten).status, 201);
-    }
     let over = Arc::new(AtomicBool::new(false));
     let keeper = {
         let (over, lease) = (over.clone(), lease.clone());
         let clients: Vec<Client> = cluster.nodes().map(|node| cluster.client(node)).collect();
         std::thread::spawn(move || keep_alive(&lease, clients, &over))
     };
-    let mut shortened = None;
+    for key in keys("kept", 12) {
+        assert_eq!(put_under(&mut client, &key, &lease).status, 201);
+    }
+    let begun = Stopwatch::start();
+    let forgotten = grant(&mut client, 8);
+    for key in keys("forgotten", 6) {
+        assert_eq!(put_under(&mut client, &key, &forgotten).status, 201);
+    }
     for node in [1, 2, 3, 1] {
         cluster.kill(node);
         // The other nodes elect new leaders and continue.
@@ -278,15 +277,13 @@ fn leases_survive_node_crashes() {
             12,
             "the renewed lease keeps its keys"
         );
-        if begun.elapsed() < Duration::from_secs(8) {
-            shortened = Some(kv::list(&mut other, "/forgotten/").len());
-        }
+        let left = kv::list(&mut other, "/forgotten/").len();
+        assert!(
+            left == 6 || begun.elapsed() >= Duration::from_secs(8),
+            "a new leader must not shorten a TTL"
+        );
         cluster.revive(node);
     }
-    assert!(
-        shortened.is_none_or(|left| left == 6),
-        "a new leader must not shorten a TTL"
-    );
     over.store(true, Ordering::Release);
     let missed = keeper.join().expect("the keepalive thread panicked");
     assert_eq!(missed, 0, "keepalives reported the lease as not found");

@@ -3,7 +3,7 @@
 use caucus_tests::http::{Client, Connection, HttpResponse};
 use caucus_tests::json::count;
 use caucus_tests::kv;
-use caucus_tests::wait::{LIMIT, wait_for, wait_until};
+use caucus_tests::wait::{LIMIT, Stopwatch, wait_for, wait_until};
 use caucus_tests::{DevCluster, Options};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -137,7 +137,9 @@ fn a_semaphore(client: &mut Client) {
 }
 
 fn a_lock_ends_with_its_lease(cluster: &DevCluster, client: &mut Client) {
+    acquire(client, "long", &json!({"ttl": 1, "delay": 600})).done();
     let lost = acquire(client, "e", &json!({"ttl": 1})).done();
+    let begun = Stopwatch::start();
     let delayed = acquire(client, "d", &json!({"ttl": 1, "delay": 2})).done();
     let next = cluster
         .client(3)
@@ -150,11 +152,13 @@ fn a_lock_ends_with_its_lease(cluster: &DevCluster, client: &mut Client) {
     release(client, "e", &next).done();
     // The lock delay blocks other clients for a while after expiry.
     assert_eq!(
-        acquire(client, "d", &json!({})).problem_code(),
+        acquire(client, "long", &json!({})).problem_code(),
         "not_acquired"
     );
     let after = acquire(client, "d", &json!({"ttl": 30, "wait": 60}));
     assert!(after.done()["token"].as_u64() > delayed["token"].as_u64());
+    let blocked = begun.elapsed();
+    assert!(blocked.as_secs() >= 3, "the delay ended after {blocked:?}");
 }
 
 fn a_token_is_checked(client: &mut Client) {

@@ -76,11 +76,12 @@ fn retention(client: &mut Client) {
     for _ in 0..20 {
         publish(client, "r", (0..10).map(|n| json!(n)));
     }
+    publish(client, "r", [json!("more")]);
+    // Retention runs in the background, and moves the first offset until the topic is within its limit.
     wait_until("retention to remove the excess messages", LIMIT, || {
-        publish(client, "r", [json!("more")]);
         let shown = client.get("/v1/topics/r").done();
         let (first, next) = (shown["first"].as_u64(), shown["next"].as_u64());
-        next.unwrap_or(0) - first.unwrap_or(0) <= 40
+        next.unwrap_or(0) - first.unwrap_or(0) <= 30
     });
     let gone = client.get("/v1/topics/r/messages?from=0");
     gone.assert_problem(410, "offset_gone");

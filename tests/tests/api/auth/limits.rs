@@ -107,9 +107,12 @@ fn prefix_quota_is_enforced() {
     appended.assert_problem(429, "limit_reached");
     run_at(&endpoints, "kv put /other/a 1").succeeds();
 
-    let shown = run_at(&endpoints, "quota list -o json").json();
+    // Each node caches its own count, and node 1 may still have the one from `quota set`.
+    let shown = wait_for("node 1 to count the keys", LIMIT, || {
+        let shown = run_at(&endpoints, "quota list -o json").json();
+        (shown[0]["used"]["keys"].as_u64() >= Some(2)).then_some(shown)
+    });
     let used = &shown[0]["used"];
-    assert!(used["keys"].as_u64() >= Some(2), "{shown}");
     assert!(used["bytes"].as_u64() > Some(20), "{shown}");
     let delete = json!({ "then": [{ "delete": { "prefix": "/app/" } }] });
     cluster.client(1).post("/v1/txn", &delete).done();
