@@ -253,6 +253,13 @@ fn nodes_report_their_build(cluster: &DevCluster) {
     );
 }
 
+/// Counts the leaders in one response, because leadership can move between two commands.
+fn leader_count(cluster: &DevCluster) -> u64 {
+    let nodes = at(cluster, "node list -o json").json();
+    let leads = |node: &Value| node["leads"].as_u64().expect("a number");
+    nodes.as_array().expect("nodes").iter().map(leads).sum()
+}
+
 /// The list and show commands agree on nodes, groups, vnodes and the ring.
 fn parts_of_the_cluster(cluster: &DevCluster) {
     let show = |args: &str| -> Value { at(cluster, &format!("{args} -o json")).json() };
@@ -265,7 +272,7 @@ fn parts_of_the_cluster(cluster: &DevCluster) {
     let groups = show("group list");
     let groups = groups.as_array().expect("groups");
     let number_of = |value: &Value, name: &str| value[name].as_u64().expect("a number");
-    let (mut vnodes, mut led) = (0, 0);
+    let mut vnodes = 0;
     for group in groups {
         let number = group["group"].to_string();
         let shown = show(&format!("group show {number}"));
@@ -292,9 +299,17 @@ fn parts_of_the_cluster(cluster: &DevCluster) {
             (&json!("up"), node.into())
         );
         assert_eq!(shown["groups"].as_array().map(Vec::len), Some(groups.len()));
-        led += number_of(&shown, "leads");
+        let replicas = shown["groups"].as_array().expect("groups").iter();
+        assert_eq!(
+            shown["leads"],
+            replicas.filter(|it| it["leads"] == true).count()
+        );
     }
-    assert_eq!(led, groups.len() as u64, "each group has one leader");
+    assert_eq!(
+        leader_count(cluster),
+        groups.len() as u64,
+        "each group has one leader"
+    );
     let ring = show("ring show");
     assert_eq!(number_of(&ring, "vnodes"), vnodes);
     let placed = show("ring show --key /a/b");

@@ -349,7 +349,9 @@ fn sdk_fails_over_while_nodes_are_killed() {
             .await;
         let leader = leader.expect("failed to win the election");
         let lease = client.lease(Duration::from_secs(5)).await.expect("a lease");
-        let mut watch = client.watch("/sdk/", None);
+        // A watch opens on its first `next`, which a failover can delay until after the last write.
+        let start = client.put("/start", &json!(0)).await.expect("a write");
+        let mut watch = client.watch("/sdk/", Some(start));
         let first = tokio::spawn({
             let client = client.clone();
             async move {
@@ -364,7 +366,6 @@ fn sdk_fails_over_while_nodes_are_killed() {
                 }
             }
         });
-        // The first event is no later than the first write after the watch was opened.
         let mut last = None;
         for node in [1, 2] {
             let (message, ()) = tokio::join!(watch.next(), async { cluster.kill(node) });
