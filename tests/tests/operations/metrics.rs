@@ -99,12 +99,7 @@ fn every_documented_family_is_exported_and_accurate() {
         assert!(kv::get(&mut client, &key).is_some());
     }
     assert_eq!(kv::get(&mut client, "/metrics/none"), None);
-    // Gauges are updated once per second.
-    let led = |node| Scrape::of(&mut cluster.client(node)).sum("caucus_raft_led_groups", &[]);
-    wait_until("each group to have exactly one leader", LIMIT, || {
-        // Six data groups and the placement group.
-        cluster.nodes().map(led).sum::<f64>() == 7.0
-    });
+    await_replica_metrics(&cluster);
     let scrapes: Vec<Scrape> = cluster
         .nodes()
         .map(|node| complete(&mut cluster.client(node)))
@@ -149,6 +144,22 @@ fn every_documented_family_is_exported_and_accurate() {
     cluster
         .nodes()
         .for_each(|node| check_documented_metrics(&Scrape::of(&mut cluster.client(node))));
+}
+
+/// Each node updates its gauges once per second, and a follower can apply a write after its response.
+fn await_replica_metrics(cluster: &DevCluster) {
+    // The cluster has six data groups and the placement group.
+    const GROUPS: f64 = 7.0;
+    let led = |scrape: &Scrape| scrape.sum("caucus_raft_led_groups", &[]);
+    let is_current = |scrape: &Scrape| {
+        scrape.sum("caucus_raft_replicas", &[]) == GROUPS
+            && scrape.sum("etcd_server_proposals_applied_total", &[]) >= PUTS as f64
+    };
+    wait_until("current replicas and one leader per group", LIMIT, || {
+        let scrape = |node| Scrape::of(&mut cluster.client(node));
+        let scrapes: Vec<Scrape> = cluster.nodes().map(scrape).collect();
+        scrapes.iter().all(is_current) && scrapes.iter().map(led).sum::<f64>() == GROUPS
+    });
 }
 
 /// `docs/reference/metrics.md` lists every family with its type and labels.

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use caucus_etcd::etcdserverpb::LeaseKeepAliveRequest;
 use caucus_etcd::etcdserverpb::lease_client::LeaseClient;
+use caucus_etcd::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest};
 use caucus_etcd::v3electionpb::election_client::ElectionClient;
 use caucus_etcd::v3electionpb::{CampaignRequest, LeaderRequest, ProclaimRequest, ResignRequest};
 use caucus_etcd::v3lockpb::lock_client::LockClient;
@@ -253,7 +253,18 @@ fn keepalives_continue_while_one_group_is_unavailable() {
     let options = Options::nodes(3).set("cluster.replication=1");
     let timeout = format!("http.request_timeout_ms={}", TIMEOUT.as_millis());
     let mut cluster = DevCluster::start(options.set(&timeout));
-    let leases: Vec<i64> = (0..40).map(|_| lease(&cluster, 3600)).collect();
+    let leases = run(async {
+        let mut client = LeaseClient::new(node(&cluster, 1));
+        let mut leases = Vec::new();
+        for _ in 0..40 {
+            let mut grant = tonic::Request::new(LeaseGrantRequest { ttl: 3600, id: 0 });
+            // The short default timeout is meant only for the keepalives.
+            grant.set_timeout(LIMIT);
+            let granted = client.lease_grant(grant).await.expect("a lease");
+            leases.push(granted.into_inner().id);
+        }
+        leases
+    });
     cluster.kill(3);
     run(async {
         let (request, request_receiver) = tokio::sync::mpsc::unbounded_channel();
