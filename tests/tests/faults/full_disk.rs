@@ -323,8 +323,11 @@ fn replicas_restart_automatically_after_a_failed_flush() {
     client.post("/v1/compact?timeout=2", &json!({ "revision": revision }));
     client.post("/v1/rebalance/pause?timeout=2", &json!({}));
     await_metric(&cluster, 1, "caucus_raft_stopped_replicas", 2.0);
-    let log = cluster.log_output(1);
-    assert!(log.contains("restarts when disk space is freed"), "{log}");
+    // The line can follow the metric, because `caucus dev` relays it through a pipe.
+    wait_until("the log to name the remedy", LIMIT, || {
+        let log = cluster.log_output(1);
+        log.contains("restarts when disk space is freed")
+    });
 
     let process = cluster.pid(1);
     remove_ballast(&cluster, 1);

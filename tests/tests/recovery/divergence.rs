@@ -94,10 +94,11 @@ fn a_busy_group_is_consistent_and_a_diverged_leader_is_quarantined() {
         check["detail"],
         "the data on node 2 differs from that of a quorum"
     );
-    assert!(
+    // The response does not wait for the task that logs the stop.
+    wait_until("node 2 to log the quarantine", LIMIT, || {
         site.log_output(2)
             .contains("the replica is quarantined: its state at log index")
-    );
+    });
     wait_until("another leader to serve the key", LIMIT, || {
         site.run("kv get /key").stdout == "intact"
     });
