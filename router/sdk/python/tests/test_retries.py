@@ -68,12 +68,14 @@ async def test_a_request_leaves_a_half_open_connection(client: AsyncClient, prox
     assert await client.get("/half-open") is None
 
 
-@functools.partial(through_proxy, timeout=1)
+@through_proxy
 async def test_a_short_timeout_costs_no_lease(client: AsyncClient, proxy: Proxy) -> None:
     async with client.lease(4) as lease:
-        proxy.delay = 0.6
-        assert not await lease.wait_lost(4.5), lease.end_reason
-        proxy.delay = 0
+        # The grant and the revocation keep the long timeout, because each waits for an fsync.
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(client._transport, "timeout", 1)
+            patch.setattr(proxy, "delay", 0.6)
+            assert not await lease.wait_lost(4.5), lease.end_reason
 
 
 @through_proxy
@@ -94,8 +96,11 @@ def test_a_refused_connection_is_not_applied_and_proxy_variables_are_ignored(
     with socket.socket() as refusing:
         refusing.bind((HOST, 0))
         endpoint = f"http://{HOST}:{refusing.getsockname()[1]}"
-        with Client(endpoint, timeout=0.5) as client, pytest.raises(caucus.TransportError, match=endpoint) as failed:
-            client.put("/refused", 1)
+        # The third pause would exceed the timeout. A short timeout could end an attempt, whose outcome is then unknown.
+        with monkeypatch.context() as patch, Client(endpoint, timeout=TIMEOUT) as client:
+            patch.setattr("caucus._transport.backoff", lambda failures: 0 if failures < 3 else TIMEOUT)
+            with pytest.raises(caucus.TransportError, match=endpoint) as failed:
+                client.put("/refused", 1)
         assert failed.value.outcome == "not_applied"
         monkeypatch.setenv("http_proxy", endpoint)
         monkeypatch.setenv("no_proxy", "")
