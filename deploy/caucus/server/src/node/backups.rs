@@ -256,8 +256,8 @@ impl BackupSchedule {
             );
         }
         counter!(FAILURES).increment(1);
+        self.failure.send_replace(Some(error.clone()));
         tracing::warn!(%error, place = self.config.to, "backup failed");
-        self.failure.send_replace(Some(error));
     }
 
     /// Creates a backup if one is due, and returns the time until the next attempt.
