@@ -281,7 +281,7 @@ fn paused_lock_holder_is_fenced() {
     let cluster = DevCluster::start(Options::nodes(3));
     let mut client = cluster.client(1);
     let script = "echo $CAUCUS_LOCK_KEY $CAUCUS_LOCK_TOKEN; exec sleep 600";
-    let args = ["lock", "p", "--ttl", "1", "--", "sh", "-c", script];
+    let args = ["lock", "p", "--ttl", "3", "--", "sh", "-c", script];
     let mut stopped = ChildProcess::start(caucus(&cluster, &args), cluster.dir(), "stopped");
     wait_until("the lock to be acquired", LIMIT, || {
         !stopped.stdout().is_empty()
@@ -413,7 +413,7 @@ async fn guards_detect_loss(cluster: &DevCluster, client: &Client) {
     assert_eq!(taken.status, 204);
     let refused = lost.release().await.expect_err("the lock was lost");
     assert_eq!(refused.code(), Some("not_held"));
-    let brief = client.lease(Duration::from_secs(1)).await.expect("a lease");
+    let brief = client.lease(Duration::from_secs(3)).await.expect("a lease");
     let target = format!("/v1/leases/{}", brief.id());
     let ended = cluster.client(3).delete(&target);
     assert_eq!(ended.status, 204);
