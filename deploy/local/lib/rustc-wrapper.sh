@@ -18,4 +18,6 @@ fi
 # The linker's option restores full RELRO for the program.
 calls=()
 [[ $OSTYPE != linux* ]] || calls=(-C relro-level=partial -C link-arg=-Wl,-z,now)
+# Huge pages in rustc's allocator save about a tenth of its CPU time.
+[[ $OSTYPE != linux* ]] || export MALLOC_CONF=${MALLOC_CONF-thp:always,metadata_thp:always}
 exec "$@" "${level[@]}" "${calls[@]}"
