@@ -31,8 +31,8 @@ CALLS = (
     ("hook pre-stop --quorum-wait=3600s --timeout=5s", "node safe-to-stop 7 --timeout 5"),
     ("hook enable-auth", "auth status -o json"),
     ("hook pre-upgrade --statefulset=c --replicas=3 --previous-replicas=0",
-     "config check;node list -o json;node drain 7;node drain 7 --wait;"
-     "node safe-to-stop 3 --wait --wait-timeout 20;node remove 7"),
+     ("config check;node list -o json;node drain 7;node drain 7 --wait;"
+      "node safe-to-stop 3 --wait --wait-timeout 20;node remove 7")),
 )
 
 
