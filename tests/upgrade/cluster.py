@@ -10,6 +10,7 @@ from typing import Any
 
 from harness.cluster import Cluster, dev_settings
 from harness.system import NODES, Failed
+from upgrade import znodes
 
 GROUPS = 4
 KEYS = 50
@@ -50,6 +51,7 @@ class MixedCluster(Cluster):
             if status not in {200, 201}:
                 raise Failed(f"a write was rejected: {text}")
         self.keys += KEYS
+        znodes.exercise(self.listeners.get("zookeeper", []), b"/%d" % self.keys)
 
     def read(self) -> None:
         for node in range(1, NODES + 1):

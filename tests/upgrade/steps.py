@@ -38,6 +38,16 @@ def convert(cluster: MixedCluster) -> None:
     print("the conversion is complete", flush=True)
 
 
+def check_rejection(cluster: MixedCluster, old: pathlib.Path) -> None:
+    """Starts the old release on the data of node 3, which has a higher level."""
+    command = [str(old), "server", "--config", str(cluster.config_file(3))]
+    refused = subprocess.run(command, cwd=cluster.directory, capture_output=True, text=True, timeout=REFUSED_WITHIN_S,
+                             check=False)
+    if refused.returncode != SETUP:
+        raise Failed(f"the old release did not reject the new release's data: {refused.stderr}")
+    print(refused.stderr.splitlines()[-1])
+
+
 def upgrade(cluster: MixedCluster, load: Transfers, old: pathlib.Path, new: pathlib.Path, pods: int) -> None:
     old_level = json.loads(cluster.ask(1, "GET", "/v1/cluster")[1]).get("level", 1)
     cluster.write()
@@ -56,7 +66,8 @@ def upgrade(cluster: MixedCluster, load: Transfers, old: pathlib.Path, new: path
     status, text = cluster.ask(1, "POST", "/v1/cluster/upgrade", "")
     if status != 200:
         raise Failed(f"the upgrade did not finish: {text}")
-    print(f"the cluster is at level {json.loads(text)['level']}", flush=True)
+    level = json.loads(text)["level"]
+    print(f"the cluster is at level {level}", flush=True)
     if old_level < SEPARATE_VALUES_LEVEL:
         convert(cluster)
     cluster.write()
@@ -64,12 +75,15 @@ def upgrade(cluster: MixedCluster, load: Transfers, old: pathlib.Path, new: path
     if status != 200 or not json.loads(text)["marks"]:
         raise Failed(f"the revisions have no times: {text}")
     cluster.kill(3, signal.SIGTERM)
-    command = [str(old), "server", "--config", str(cluster.config_file(3))]
-    refused = subprocess.run(command, cwd=cluster.directory, capture_output=True, text=True, timeout=REFUSED_WITHIN_S,
-                             check=False)
-    if refused.returncode != SETUP:
-        raise Failed(f"the old release did not reject the new release's data: {refused.stderr}")
-    print(refused.stderr.splitlines()[-1])
+    if level > old_level:
+        check_rejection(cluster, old)
+    else:
+        cluster.binary = old
+        cluster.restart(3)
+        cluster.read()
+        cluster.kill(3, signal.SIGTERM)
+        cluster.binary = new
+        print("both releases have the same level, and the old one still opens the data")
     cluster.restart(3)
     cluster.read()
     cluster.read_pods(3)

@@ -1,0 +1,66 @@
+"""ZooKeeper requests through every node of a cluster of two releases."""
+
+import contextlib
+import socket
+import struct
+from collections.abc import Sequence
+
+from harness.system import Failed
+
+CREATE, GET_DATA, SET_DATA, GET_CHILDREN = 1, 4, 5, 8
+TIMEOUT_S = 30
+
+
+def number(value: int) -> bytes:
+    return struct.pack(">i", value)
+
+
+def sized(data: bytes) -> bytes:
+    return number(len(data)) + data
+
+
+class Session:
+    """A session that sends one request at a time, and collects the paths of its events."""
+
+    def __init__(self, endpoint: str, stack: contextlib.ExitStack) -> None:
+        host, _, port = endpoint.rpartition(":")
+        self.socket = stack.enter_context(socket.create_connection((host, int(port)), TIMEOUT_S))
+        self.input = stack.enter_context(self.socket.makefile("rb"))
+        self.events: list[bytes] = []
+        self.socket.sendall(sized(struct.pack(">iqiq", 0, 0, 1000 * TIMEOUT_S, 0) + sized(bytes(16))))
+        self.receive()
+
+    def receive(self) -> bytes:
+        if frame := self.input.read(int.from_bytes(self.input.read(4))):
+            return frame
+        raise Failed("a node has closed a ZooKeeper connection")
+
+    def call(self, operation: int, path: bytes, arguments: bytes) -> bytes:
+        self.socket.sendall(sized(number(1) + number(operation) + sized(path) + arguments))
+        while (frame := self.receive()).startswith(number(-1)):
+            self.events.append(frame[28:])
+        if code := int.from_bytes(frame[12:16], signed=True):
+            raise Failed(f"the ZooKeeper operation {operation} on {path!r} failed with {code}")
+        return frame[16:]
+
+    def create(self, path: bytes) -> None:
+        self.call(CREATE, path, sized(b"") + number(1) + number(31) + sized(b"world") + sized(b"anyone") + number(0))
+
+
+def exercise(endpoints: Sequence[str], parent: bytes) -> None:
+    """Creates, watches, updates and lists children of a new znode."""
+    with contextlib.ExitStack() as stack:
+        names: list[bytes] = []
+        for index, endpoint in enumerate(endpoints):
+            session = Session(endpoint, stack)
+            if not names:
+                session.create(parent)
+            names.append(b"%d" % index)
+            child = parent + b"/" + names[-1]
+            session.create(child)
+            session.create(child + b"/below")
+            session.call(GET_DATA, child, b"\1")
+            session.call(SET_DATA, child, sized(b"new") + number(0))
+            found = session.call(GET_DATA, child, b"\0")[:7], session.call(GET_CHILDREN, parent, b"\0"), session.events
+            if found != (sized(b"new"), number(len(names)) + b"".join(map(sized, names)), [child]):
+                raise Failed(f"{endpoint} returns the wrong data, children or events: {found}")
