@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use caucus_raft::{Confirmed, Group, TRANSFER_TIMEOUT};
 use caucus_ring::{ClusterId, FormatLevel, NodeId, Replica, ReplicaId, ReplicaRole};
-use tokio::sync::watch;
+use caucus_sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 

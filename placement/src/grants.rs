@@ -104,7 +104,7 @@ impl Grants {
             return false;
         }
         let ceiling = applied.ceiling.0.max(EMPTY);
-        assert!(
+        caucus_sync::invariant!(
             planted::any() || previous.is_none_or(|previous| previous.last <= ceiling),
             "a term must start at or above all earlier grants (protocols.md §1)"
         );
@@ -127,7 +127,7 @@ impl Grants {
         }
         let first = memory.last + 1;
         memory.last += u64::from(count);
-        assert!(
+        caucus_sync::invariant!(
             memory.last <= memory.limit,
             "grants must stay within the ceiling (protocols.md §1)"
         );

@@ -13,12 +13,13 @@
 //! A request that carries its own leadership confirmation bypasses the queue, unless the ceiling needs raising.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use caucus_planted as planted;
 use caucus_raft::{ConfirmError, Confirmed, Group};
 use caucus_ring::Revision;
+use caucus_sync::Mutex;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;

@@ -3,12 +3,13 @@
 mod repairs;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use caucus_api::health::View;
 use caucus_api::placement::{HealthSummary, Leads, NodeReport, NodeStatus, Report, Reported};
 use caucus_ring::{FormatLevel, GroupId, NodeId, ReplicaId, Vnode};
+use caucus_sync::Mutex;
 use tokio::sync::Notify;
 
 use crate::catalog::Catalog;

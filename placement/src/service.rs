@@ -6,7 +6,8 @@ use std::sync::{Arc, Weak};
 use caucus_api::placement::Backing;
 use caucus_raft::{Group, Leadership};
 use caucus_ring::NodeId;
-use tokio::sync::{Semaphore, watch};
+use caucus_sync::watch;
+use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 

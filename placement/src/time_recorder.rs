@@ -1,13 +1,14 @@
 //! Collects time marks from the oracle, and proposes them at the end of each second in which revisions were granted.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use caucus_api::placement::TimeMark;
 use caucus_raft::Group;
 use caucus_ring::{ClusterMap, FormatLevel};
-use tokio::sync::{Notify, watch};
+use caucus_sync::{Mutex, watch};
+use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use crate::catalog::Command;

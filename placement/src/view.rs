@@ -1,14 +1,14 @@
 //! A read-only view of the locally applied catalog, available on every replica.
 
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, MutexGuard};
 
 use bytes::Bytes;
 use caucus_accounts::Accounts;
 use caucus_api::holds::HistoryHolds;
 use caucus_raft::Position;
 use caucus_ring::{ClusterMap, Epoch, Revision};
-use tokio::sync::watch;
+use caucus_sync::atomic::{AtomicU64, Ordering};
+use caucus_sync::{Mutex, watch};
 
 use crate::catalog::Catalog;
 use crate::metrics;

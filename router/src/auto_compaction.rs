@@ -18,7 +18,8 @@ use caucus_api::health::View;
 use caucus_api::holds::{HistoryHolds, HoldCommand, HoldReport};
 use caucus_planted as planted;
 use caucus_ring::Revision;
-use tokio::sync::{mpsc, watch};
+use caucus_sync::watch;
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
 use self::hold_tracker::HoldTracker;

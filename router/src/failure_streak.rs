@@ -1,8 +1,7 @@
 //! The time for which the requests to one group have been failing.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-
 use caucus_api::RequestBody;
+use caucus_sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// Requests count as failing after this many ms of failures without a success. An election or a relay takes less.
 const FAILING_AFTER_MS: u64 = 3500;

@@ -9,13 +9,13 @@
 //! Each step takes one round trip if the node has a replica of the key's group.
 
 use std::pin::pin;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use caucus_api::RequestBody;
 use caucus_api::shard::{Get, ReadMode};
 use caucus_planted as planted;
 use caucus_ring::Revision;
+use caucus_sync::atomic::Ordering;
 use futures::future::join;
 use tokio::time::Instant;
 

@@ -3,12 +3,11 @@
 //! A response serves only the callers that arrived before its request was sent; later callers wait for the next
 //! request. A router therefore has at most one such request in flight, however many reads it serves.
 
-use std::sync::atomic::Ordering;
-
 use caucus_api::placement::{GrantRequest, LastGranted, LastGrantedRevision};
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_client::Leading;
 use caucus_ring::Revision;
+use caucus_sync::atomic::Ordering;
 use futures::future::try_join_all;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};

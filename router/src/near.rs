@@ -17,12 +17,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use caucus_api::shard::{Reply, Request, Resolve, Span};
 use caucus_api::{Failure, ReplyBody, RequestBody};
 use caucus_ring::{GroupId, NodeId, Revision, VnodeRanges};
+use caucus_sync::atomic::Ordering;
 use futures::future::{join_all, try_join_all};
 use tokio::time::{Instant, timeout_at};
 

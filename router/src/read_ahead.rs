@@ -4,12 +4,13 @@
 //! part again for every page before them.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, MutexGuard};
 
 use bytes::Bytes;
 use caucus_api::ReplyBody;
 use caucus_api::shard::Reply;
 use caucus_ring::{Epoch, GroupId};
+use caucus_sync::Mutex;
 
 /// The buffer of one listing at a fixed revision. It holds the last reply of each group, at most one page in total.
 /// Between pages, the listing may only advance its start, change its limit or stop counting.

@@ -5,11 +5,11 @@
 //! [`Router::readiness`] also requires a response from every group.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use caucus_api::placement::{HealthSummary, Report};
 use caucus_ring::{GroupId, VnodeSet};
+use caucus_sync::atomic::Ordering;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use tokio::time::Instant;

@@ -1,12 +1,12 @@
 //! The routing table: a cluster map with links to its nodes and leader hints.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
-use arc_swap::ArcSwapOption;
 use caucus_api::shard::ReadMark;
 use caucus_client::{NodeHandle, NodeLinks};
 use caucus_ring::{ClusterMap, Epoch, Group, GroupId, NodeId};
+use caucus_sync::ArcSwapOption;
+use caucus_sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use tokio::time::Instant;
 
 use crate::failure_streak::{FailureStreak, TrackedKind};

@@ -1,10 +1,8 @@
 //! The router handle, which all protocols call.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use arc_swap::ArcSwapOption;
 use caucus_api::placement::operate::Operation;
 use caucus_api::placement::{Load, Operate, OperationResult, Report, Reported};
 use caucus_api::shard::{self, RequestId};
@@ -12,6 +10,8 @@ use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_client::{Maps, NodeLinks, PlacementClient, PlacementError};
 use caucus_planted as planted;
 use caucus_ring::{ClusterMap, Epoch, GroupId, NodeId, Revision};
+use caucus_sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use caucus_sync::{ArcSwapOption, Mutex};
 use tokio::time::{Instant, timeout_at};
 
 use crate::fan_out::GroupFollowers;

@@ -41,11 +41,11 @@ impl SequenceAllocator {
     /// once.
     pub(crate) fn finish(&mut self, first: u64, count: u64) {
         // An empty batch holds no number, so the watermark may pass its `first`.
-        assert!(
+        caucus_sync::invariant!(
             count == 0 || first >= self.finished_below(),
             "a request in flight must not be reported as finished (protocols.md §3)"
         );
-        assert!(
+        caucus_sync::invariant!(
             first + count <= self.next,
             "only an allocated sequence number can finish (protocols.md §3)"
         );

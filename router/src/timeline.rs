@@ -4,10 +4,11 @@
 //! as old as the sample. The samples are in memory and use the monotonic clock, so a restart loses them. Compaction does not
 //! use the recorded times of revisions, because a wall clock that jumps forward would then discard recent history.
 
-use std::sync::{Mutex, MutexGuard};
+use std::sync::MutexGuard;
 use std::time::Duration;
 
 use caucus_ring::Revision;
+use caucus_sync::Mutex;
 use tokio::time::Instant;
 
 /// Thinning leaves no gap above this fraction of its age, so the number of samples is logarithmic in the uptime.

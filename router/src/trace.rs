@@ -3,11 +3,12 @@
 use std::cmp::Reverse;
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use caucus_api::shard::{Reply, Timing};
 use caucus_ring::{GroupId, NodeId};
+use caucus_sync::Mutex;
 use tokio::time::Instant;
 
 use crate::retry::AttemptError;

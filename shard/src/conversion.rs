@@ -10,8 +10,8 @@ use caucus_api::{CommandBody, Failure};
 use caucus_engine::{Engine, Space, keys};
 use caucus_ring::{ClusterMap, FormatLevel, GroupId};
 use caucus_state::layout;
+use caucus_sync::watch;
 use metrics::Gauge;
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use crate::failure::engine_failure;

@@ -1,7 +1,9 @@
 //! The attempts that this leader's tasks are driving.
 
 use std::collections::HashSet;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, MutexGuard};
+
+use caucus_sync::Mutex;
 
 /// The attempts that one replica is driving. Status requests consult this set.
 #[derive(Debug, Default)]

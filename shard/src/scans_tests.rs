@@ -1,7 +1,6 @@
 //! Tests the scan budget on a paused clock, so that all durations are exact.
 
-use std::sync::atomic::AtomicU64;
-
+use caucus_sync::atomic::AtomicU64;
 use futures::FutureExt as _;
 use futures::future::join_all;
 use tokio::time::sleep;

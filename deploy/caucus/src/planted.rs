@@ -1,9 +1,12 @@
-//! `caucus-planted`: `caucus` for tests, with the bug and the fail points that the environment selects.
+//! `caucus-planted`: `caucus` for tests, with the bug, the fail points and the pauses that the environment selects.
+
+mod pauses;
 
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    if let Err(why) = caucus_planted::enable_from_environment() {
+    let enabled = caucus_planted::enable_from_environment();
+    if let Err(why) = enabled.and_then(|_| pauses::enable_from_environment()) {
         eprintln!("error: {why}");
         return ExitCode::from(2);
     }

@@ -57,11 +57,11 @@ impl Catalog {
         };
         let mut changed = self.record(change);
         changed.ceiling |= self.ceiling > ceiling_before;
-        assert!(
+        caucus_sync::invariant!(
             self.ceiling >= ceiling_before,
             "the ceiling must never decrease (protocols.md §1)"
         );
-        assert!(
+        caucus_sync::invariant!(
             self.epoch >= epoch_before,
             "the epoch of the cluster map must never decrease (protocols.md §4)"
         );

@@ -9,7 +9,8 @@ use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_client::PlacementClient;
 use caucus_engine::memory::MemoryEngine;
 use caucus_ring::{FormatLevel, Revision};
-use tokio::sync::{Semaphore, oneshot, watch};
+use caucus_sync::watch;
+use tokio::sync::{Semaphore, oneshot};
 
 use super::cluster::{
     LIMIT, PlacementTestNode, call_placement, client, leader, map_at, register, replica, start,

@@ -1,6 +1,5 @@
 //! Tests revision times in whole placement groups: the upgrade to format level 8, leader changes and restarts.
 
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use caucus_api::placement::{GrantRequest, TimeMark, TimesQuery};
@@ -8,6 +7,7 @@ use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_client::PlacementClient;
 use caucus_engine::memory::MemoryEngine;
 use caucus_ring::FormatLevel;
+use caucus_sync::atomic::{AtomicU64, Ordering};
 use tokio::time::{sleep, timeout};
 
 use super::cluster::{

@@ -4,9 +4,9 @@
 //! limits are low until the connection authenticates, so a client without credentials can hold only a few MiB.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use caucus_router::Error;
+use caucus_sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use crate::Frontend;
 use crate::limits::limited;

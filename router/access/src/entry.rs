@@ -1,7 +1,7 @@
 //! Authentication by token, password or client certificate.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -9,6 +9,7 @@ use base64::prelude::BASE64_STANDARD;
 use caucus_accounts::Accounts;
 use caucus_client::AuthSnapshot;
 use caucus_router::Denial;
+use caucus_sync::Mutex;
 use http::header::{AUTHORIZATION, COOKIE as COOKIES};
 use http::{HeaderMap, HeaderValue};
 use tokio::time::{Instant, sleep};

@@ -27,7 +27,8 @@ impl Extensions {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicU8, AtomicU16, Ordering};
+
+    use caucus_sync::atomic::{AtomicU8, AtomicU16, Ordering};
 
     use super::Extensions;
 

@@ -4,7 +4,7 @@
 //! burst can therefore exceed a quota, and deleted keys still count briefly.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,6 +15,7 @@ use caucus_api::shard::{Txn, Write};
 use caucus_api::{TxnOp, WriteAction, ZnodeStepKind, znode};
 use caucus_ring::Revision;
 use caucus_router::{Error, LeaseError, Listing, Op, OpAnswer, Outcome, Reason};
+use caucus_sync::Mutex;
 use tokio::time::{Instant, timeout_at};
 
 use super::Principal;

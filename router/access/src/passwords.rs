@@ -3,12 +3,13 @@
 //! New hashes use Argon2. Users that were imported from etcd keep their bcrypt hashes until their passwords change.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use argon2::password_hash::{PasswordHash, PasswordHasher as _, PasswordVerifier as _, SaltString};
 use argon2::{Argon2, Params};
 use aws_lc_rs::{hmac, rand};
 use caucus_accounts::Accounts;
+use caucus_sync::Mutex;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 

@@ -4,12 +4,12 @@
 //! All requests within a short window get the same revision. The first watch advances its groups to that revision, and
 //! the others find them already there.
 
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use caucus_ring::Revision;
 use caucus_router::Error;
+use caucus_sync::Mutex;
+use caucus_sync::atomic::{AtomicU32, Ordering};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 

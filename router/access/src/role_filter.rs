@@ -1,9 +1,10 @@
 //! The read permissions of a role, for a protocol whose clients cannot authenticate.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use caucus_accounts::{Access, EffectivePermissions};
 use caucus_client::{AuthCache, AuthSnapshot};
+use caucus_sync::Mutex;
 
 /// Tracks what a role may read according to the node's cached accounts. A check needs no quorum.
 pub struct RoleFilter {

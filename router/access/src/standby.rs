@@ -4,7 +4,6 @@
 mod accounts;
 mod changes;
 
-use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,6 +13,7 @@ use caucus_api::shard::{Lease, MovedLease};
 use caucus_api::standby::{PrimaryHead, PrimaryLeases, history_id};
 use caucus_ring::Revision;
 use caucus_router::{Error, LeaseError, LeaseStatus, Outcome, Reason};
+use caucus_sync::Mutex;
 use futures::stream::BoxStream;
 use serde_json::Value;
 use tokio::time::Instant;

@@ -45,6 +45,6 @@ impl ClientProtocol {
     }
 }
 
-fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+fn lock<T>(mutex: &caucus_sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().expect("the mutex is not poisoned")
 }

@@ -1,12 +1,13 @@
 //! The activity that one node records, and its responses to other nodes.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_api::placement::{KeyLoad, NodeReport};
 use caucus_ring::{ClusterMap, NodeId};
+use caucus_sync::Mutex;
 use futures::future::BoxFuture;
 use prost::Message;
 use tokio::time::Instant;

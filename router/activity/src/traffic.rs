@@ -3,9 +3,9 @@
 //! Samples use the monotonic clock, and queries name ages instead of times, so clock skew does not shift a node's history.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use caucus_sync::atomic::{AtomicU64, Ordering};
 use prost::Message;
 
 use crate::ClientProtocol;

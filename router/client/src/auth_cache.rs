@@ -1,15 +1,15 @@
 //! This node's cache of users and roles.
 
 use std::collections::HashMap;
-use std::sync::{Arc, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
-use arc_swap::{ArcSwapOption, Guard};
 use bytes::Bytes;
 use caucus_accounts::{Accounts, AccountsDelta, EffectivePermissions};
+use caucus_sync::{ArcSwapOption, Guard, RwLock, watch};
 use futures::future::BoxFuture;
 use prost::Message;
-use tokio::sync::{Mutex, watch};
+use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::PlacementError;
@@ -41,7 +41,7 @@ struct Inner {
     /// The start time of the last successful on-demand refresh. Locked while a refresh is in flight.
     last_refresh: Mutex<Option<Instant>>,
     /// Held while a new version is installed.
-    taking: std::sync::Mutex<()>,
+    taking: caucus_sync::Mutex<()>,
     /// Notified after each response that changes `known`.
     changed: watch::Sender<()>,
 }
@@ -88,7 +88,7 @@ impl AuthCache {
                 reported: watch::Sender::new(0),
                 source,
                 last_refresh: Mutex::new(None),
-                taking: std::sync::Mutex::default(),
+                taking: caucus_sync::Mutex::default(),
                 changed: watch::Sender::new(()),
             }),
         }
@@ -226,9 +226,9 @@ impl AuthCache {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
 
     use caucus_accounts::{Change, NewUser};
+    use caucus_sync::Mutex;
 
     use super::*;
 

@@ -1,8 +1,7 @@
 //! Tracks the last known leader of the placement group.
 
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
-
 use caucus_api::placement::Leading;
+use caucus_sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 /// The latest known leader. Both fields are 0 until a leader is known. Reports from an older term are ignored.
 #[derive(Debug, Default)]

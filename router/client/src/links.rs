@@ -3,14 +3,15 @@
 use std::collections::HashMap;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use caucus_api::shard::{Reply, Request};
 use caucus_api::{Groups, ReplyTo, RequestBody, ScanGuard};
 use caucus_peer::Peers;
 use caucus_ring::NodeId;
+use caucus_sync::Mutex;
+use caucus_sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::oneshot;
 use tokio_util::sync::{CancellationToken, DropGuard};
 

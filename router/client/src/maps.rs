@@ -1,13 +1,14 @@
 //! Follows the latest cluster map by long polling.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use caucus_api::placement::{FollowMap, Map};
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_ring::{ClusterMap, Epoch};
-use tokio::sync::{Notify, watch};
+use caucus_sync::atomic::{AtomicU64, Ordering};
+use caucus_sync::watch;
+use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use crate::PlacementClient;

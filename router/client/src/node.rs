@@ -8,12 +8,13 @@
 //! Invariant: every request in `queue` is newer than every request sent on the link, and is in `calls` unless its
 //! caller abandoned it. When a link closes, any call that is not in the queue may have been sent.
 
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, MutexGuard};
 
 use bytes::{Bytes, BytesMut};
 use caucus_api::shard::{Replies, Request};
 use caucus_peer::{Batching, Frame, Handler, Link, Peer, Service};
+use caucus_sync::Mutex;
+use caucus_sync::atomic::{AtomicU64, Ordering};
 use prost::Message;
 use prost::encoding::{message, uint64};
 use tokio::sync::{Notify, oneshot};

@@ -1,7 +1,7 @@
 //! The placement group client, which discovers and caches the leader.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,6 +13,7 @@ use caucus_api::recovery::{RecoveryRequest, RecoveryResponse};
 use caucus_api::shard::EarlyGrant;
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_peer::{Peers, Service};
+use caucus_sync::Mutex;
 use futures::future::BoxFuture;
 use prost::Message;
 use tokio::time::{Instant, sleep, timeout_at};

@@ -1,8 +1,9 @@
 //! The session progress of this process, shared between the tasks that finish requests and the tasks that send them.
 
-use std::sync::{Mutex, MutexGuard};
+use std::sync::MutexGuard;
 
 use caucus_api::shard::SessionProgress;
+use caucus_sync::Mutex;
 
 /// The session's watermark: all sequence numbers below `finished_below` are finished and will never be resent. The
 /// watermark only increases, so a stale read is safe.

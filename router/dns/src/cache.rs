@@ -1,12 +1,13 @@
 //! The address, port, tags and health of each instance, by service. This module performs no I/O.
 
 use std::collections::HashMap;
-use std::sync::{Arc, RwLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use caucus_access::ReadScope;
 use caucus_recipes::services::discovery::is_dns_service;
 use caucus_recipes::services::{InstanceUpdate, RegistryChange, Status, key_range};
+use caucus_sync::RwLock;
 
 use crate::index::{Endpoint, NameData, ServiceIndex};
 

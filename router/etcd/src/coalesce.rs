@@ -6,10 +6,11 @@
 //! cost little more than two.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
+use caucus_sync::Mutex;
 use futures::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -167,8 +168,8 @@ fn read_for<A: Clone + Send + 'static>(
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicU32, Ordering};
 
+    use caucus_sync::atomic::{AtomicU32, Ordering};
     use tokio::sync::Semaphore;
     use tokio::task::JoinHandle;
 

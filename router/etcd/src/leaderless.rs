@@ -84,8 +84,8 @@ fn last(is_grpc: bool) -> Frame<Bytes> {
 
 #[cfg(test)]
 mod tests {
+    use caucus_sync::watch;
     use http_body_util::BodyExt as _;
-    use tokio::sync::watch;
 
     use super::*;
 

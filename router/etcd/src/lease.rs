@@ -1,7 +1,7 @@
 //! The Lease service.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, MutexGuard};
 
 use caucus_access::ConnectionBudget;
 use caucus_etcd::etcdserverpb::lease_server::Lease;
@@ -12,6 +12,7 @@ use caucus_etcd::etcdserverpb::{
 };
 use caucus_etcd::{Refusal, check};
 use caucus_router::LeaseError;
+use caucus_sync::Mutex;
 use futures::future::ready;
 use futures::{StreamExt as _, TryStreamExt as _};
 use tokio::time::Instant;

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use caucus_access::Frontend;
-use tokio::sync::watch;
+use caucus_sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 /// The polling interval.

@@ -1,6 +1,6 @@
 //! A node's handle to follower mode: the state, its changes, and the client of the source.
 
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,6 +11,7 @@ use caucus_api::placement::operate::Operation;
 use caucus_client::{AuthCache, AuthSnapshot};
 use caucus_ring::{ClusterMap, Epoch};
 use caucus_router::Router;
+use caucus_sync::Mutex;
 use prost::Message;
 use tokio::time::{Instant, sleep, timeout};
 

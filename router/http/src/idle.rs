@@ -2,12 +2,12 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_access::{BudgetReservation, RequestCharge};
+use caucus_sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use hyper::body::{Frame, SizeHint};
 use tokio::time::{Instant, sleep};
 

@@ -4,12 +4,12 @@
 //! router and the groups becomes part of that trace. Other requests are sampled at the configured rate.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use caucus_access::attempt_threshold;
 pub use caucus_router::steps_of;
 use caucus_router::{Attempt, Trace};
+use caucus_sync::atomic::{AtomicU64, Ordering};
 use http::{HeaderMap, StatusCode};
 use tokio::time::Instant;
 

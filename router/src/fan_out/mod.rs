@@ -7,11 +7,11 @@ pub(crate) mod pacing;
 pub(crate) mod sender;
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use caucus_ring::GroupId;
-use tokio::sync::{mpsc, oneshot, watch};
+use caucus_sync::atomic::{AtomicU64, Ordering};
+use caucus_sync::{Mutex, watch};
+use tokio::sync::{mpsc, oneshot};
 
 use self::group_watches::{GroupWatchId, GroupWatchSpec};
 

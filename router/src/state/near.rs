@@ -1,11 +1,11 @@
 //! The rounds that find a revision which all local replicas have reached.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, MutexGuard};
 
 use caucus_ring::GroupId;
-use tokio::sync::watch;
+use caucus_sync::atomic::{AtomicBool, AtomicU64};
+use caucus_sync::{Mutex, watch};
 
 /// The number of consecutive rounds that a group may lag before it stops holding back the others.
 pub(crate) const BEHIND_MAX: u32 = 4;

@@ -1,9 +1,10 @@
 //! The leases that this router has opened in groups other than their home.
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::MutexGuard;
 
 use caucus_ring::GroupId;
+use caucus_sync::Mutex;
 
 /// The maximum number of cached (lease, group) pairs.
 const REMEMBERED_MAX: usize = 100_000;

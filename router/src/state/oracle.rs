@@ -1,9 +1,8 @@
 //! The callers that wait for the last granted revision, and the oracle's earlier responses.
 
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicU64};
-
 use caucus_ring::Revision;
+use caucus_sync::Mutex;
+use caucus_sync::atomic::{AtomicBool, AtomicU64};
 use tokio::sync::oneshot;
 
 use crate::Error;

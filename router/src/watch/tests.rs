@@ -1,6 +1,6 @@
 //! Watch tests against a router with one mock group, whose leader holds each request open until the next one arrives.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,6 +12,7 @@ use caucus_ring::{
     ClusterId, ClusterMap, Epoch, Group, GroupId, GroupState, MapContent, Node, NodeId, Replica,
     ReplicaId, ReplicaRole, Revision, Roles, Rules,
 };
+use caucus_sync::Mutex;
 use prost::Message;
 use tokio::time::Instant;
 

@@ -6,7 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use caucus_api::shard::Span;
 use caucus_ring::{GroupId, Revision, VnodeRanges};
-use tokio::sync::{mpsc, watch};
+use caucus_sync::watch;
+use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::catch_up::CatchUp;

@@ -8,10 +8,11 @@
 //! timeout before the lease can expire.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
+use caucus_sync::Mutex;
+use caucus_sync::atomic::{AtomicBool, Ordering};
 use tokio::time::{Instant, interval, timeout};
 
 use super::disconnect::Disconnector;

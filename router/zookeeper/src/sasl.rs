@@ -9,10 +9,11 @@
 //!
 //! The protocol does not negotiate a mechanism, so a Kerberos client is recognized by its first token.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use caucus_access::SaslSignIn;
+use caucus_sync::Mutex;
 use caucus_zookeeper::{Code, ZkResponse};
 use tokio::time::Instant;
 

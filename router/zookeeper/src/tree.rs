@@ -1,7 +1,6 @@
 //! The state that all connections of a node share.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,6 +10,7 @@ use caucus_api::txn::TxnBuilder;
 use caucus_api::znode::TOO_OLD;
 use caucus_api::{ProblemKind, TxnOp, TxnOpAnswer, ZnodeRefusal, ZnodeStepKind, znode};
 use caucus_ring::{FormatLevel, Revision};
+use caucus_sync::atomic::{AtomicU64, Ordering};
 use tokio::time::Instant;
 
 use super::failure::{ZkFailure, refused};

@@ -12,7 +12,8 @@ use caucus_api::shard::Item;
 use caucus_api::znode;
 use caucus_ring::Revision;
 use caucus_router::{Error, Listing};
-use tokio::sync::{Mutex, watch};
+use caucus_sync::watch;
+use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
 /// The size of a tree is reused if its scan took at least this long.

@@ -22,11 +22,11 @@
 //! The campaigning replica starts with a pre-vote, which has no effect if the other voters still have a leader or a
 //! longer log.
 
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use caucus_engine::SpaceState;
+use caucus_sync::Mutex;
+use caucus_sync::atomic::{AtomicU64, Ordering};
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::TransferLeaderRequest;
 use tokio::time::Instant;

@@ -1,15 +1,15 @@
 //! The handle of a running replica.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use caucus_engine::SpaceState;
+use caucus_sync::atomic::{AtomicU64, Ordering};
+use caucus_sync::{Mutex, watch};
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, Fatal, ForwardReason, InitializeError, RaftError};
 use openraft::impls::ProgressResponder;
-use tokio::sync::watch;
 
 use crate::campaign::LeaderContact;
 use crate::confirm::Confirmer;

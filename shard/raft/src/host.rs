@@ -5,13 +5,14 @@ mod recovery;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use caucus_engine::keys::StorageId;
 use caucus_engine::{Engine, Error};
 use caucus_peer::Peers;
 use caucus_planted as planted;
+use caucus_sync::Mutex;
 use futures::future::BoxFuture;
 use openraft::{Config, SnapshotPolicy};
 use tokio::time::Instant;

@@ -1,13 +1,13 @@
 //! The leader of a group, as one replica knows it.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use caucus_sync::atomic::{AtomicU64, Ordering};
+use caucus_sync::watch;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
-use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use crate::log::Log;

@@ -12,7 +12,9 @@
 //! this replica is intact, and may hold the only copy of acknowledged writes. Its node never deletes it.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::MutexGuard;
+
+use caucus_sync::Mutex;
 
 use crate::log::{CONTRADICTED, Marks};
 use crate::wire::LogId;

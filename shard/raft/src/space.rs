@@ -14,11 +14,12 @@
 //! None of this affects safety: to openraft a paused follower is an unreachable one.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::MutexGuard;
 use std::time::Duration;
 
 use caucus_engine::SpaceState;
+use caucus_sync::Mutex;
+use caucus_sync::atomic::{AtomicBool, Ordering};
 use tokio::time::Instant;
 
 use crate::campaign::SLOW_DISK_TIMEOUT;

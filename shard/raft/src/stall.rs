@@ -6,13 +6,13 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use caucus_peer::Peers;
+use caucus_sync::{Mutex, watch};
 use openraft::Raft;
 use openraft::storage::RaftStateMachine;
-use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::Options;

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use caucus_engine::SpaceState;
 use caucus_planted as planted;
-use tokio::sync::watch;
+use caucus_sync::watch;
 
 use crate::net::majorities;
 use crate::stall::NodeWaits;

@@ -11,11 +11,11 @@
 //!
 //! Commands that arrive in the meantime wait at the gate, and are then redirected to the new leader.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use caucus_engine::SpaceState;
 use caucus_planted as planted;
+use caucus_sync::atomic::Ordering;
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::{Instant, timeout, timeout_at};
 

@@ -1,8 +1,7 @@
 //! The state of a replica that a [leadership transfer](crate::transfer) changes.
 
-use std::sync::atomic::AtomicBool;
-
-use tokio::sync::watch;
+use caucus_sync::atomic::AtomicBool;
+use caucus_sync::watch;
 
 /// The gate that blocks proposals during a leadership transfer.
 #[derive(Debug, Default)]

@@ -21,8 +21,7 @@ mod ending;
 mod expired;
 mod expiry;
 
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use ::metrics::Gauge;
@@ -31,7 +30,9 @@ use caucus_api::txn::lease_step;
 use caucus_api::{Failure, LeaseStepKind, TxnOp};
 use caucus_planted as planted;
 use caucus_raft::Leadership;
-use tokio::sync::{Semaphore, watch};
+use caucus_sync::atomic::{AtomicUsize, Ordering};
+use caucus_sync::{Mutex, watch};
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use self::expiry::{Due, ExpiryQueue};

@@ -20,8 +20,7 @@ mod receive;
 mod rules;
 mod send;
 
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use caucus_api::placement::move_report::Step;
@@ -29,7 +28,8 @@ use caucus_api::placement::move_status::State;
 use caucus_api::{CommandBody, Failure};
 use caucus_ring::{ClusterMap, GroupId, VnodeMove, VnodeSet};
 use caucus_state::MoveStep;
-use tokio::sync::watch;
+use caucus_sync::atomic::{AtomicU64, Ordering};
+use caucus_sync::{Mutex, watch};
 use tokio::time::{Instant, sleep};
 
 use self::pace::PAUSE_MAX;

@@ -8,7 +8,7 @@ use caucus_api::shard::move_stepped::Result as Stepped;
 use caucus_api::shard::{Content, MoveCall, MoveStepped, RequestId, Take, Write};
 use caucus_api::{CommandBody, Failure, ReplyBody, WriteAction};
 use caucus_state::MoveStep;
-use tokio::sync::watch;
+use caucus_sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::replica::LocalReplica;

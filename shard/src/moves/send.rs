@@ -1,7 +1,6 @@
 //! The source side of a vnode move.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use caucus_api::placement::move_report::Step;
@@ -14,6 +13,7 @@ use caucus_api::{CommandBody, Failure, LeaseStepKind, ReplyBody, RequestBody, Tx
 use caucus_planted as planted;
 use caucus_ring::{ClusterMap, VnodeMove};
 use caucus_state::departure::{Departure, LeaseGrantId, unpacked_bytes};
+use caucus_sync::atomic::Ordering;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -20,7 +20,7 @@ use caucus_api::{Failure, ReplyBody};
 use caucus_planted as planted;
 use caucus_raft::{Group, Members, TRANSFER_TIMEOUT};
 use caucus_ring::{ClusterMap, GroupId, ReplicaChange};
-use tokio::sync::watch;
+use caucus_sync::watch;
 
 use super::begin::members;
 use crate::PlacementReporter;

@@ -1,7 +1,7 @@
 //! The samples of busy, large and split directories in a group's load report.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,6 +10,7 @@ use caucus_raft::run_blocking;
 use caucus_ring::{Vnode, VnodeRanges, VnodeSet};
 use caucus_state::Scope;
 use caucus_state::samples::{self, RequestSample, SampleKind};
+use caucus_sync::Mutex;
 
 use crate::replica::LocalReplica;
 use crate::scans::Scans;

@@ -2,12 +2,13 @@
 //! frames.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, MutexGuard};
 
 use bytes::Bytes;
 use caucus_api::shard::{Replies, Reply, Request, Requests, TxnDone};
 use caucus_api::{Failure, Groups, ReplyBody, ScanGuard};
 use caucus_peer::{FRAME_BYTES_MAX, Frame, Handler, Link, Service};
+use caucus_sync::Mutex;
 use prost::Message;
 use tokio::sync::mpsc;
 

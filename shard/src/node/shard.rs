@@ -1,11 +1,9 @@
 //! The data groups of a node: starts replicas according to the cluster map and dispatches requests to them.
 
 use std::collections::HashMap;
-use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
 use caucus_api::shard::{FindMember, MemberFound, ReadMode, Request, SessionProgress};
 use caucus_api::{Failure, Groups, ReplyBody, ReplyTo, RequestBody, ScanGuard};
 use caucus_planted as planted;
@@ -13,8 +11,10 @@ use caucus_raft::{Group, Host};
 use caucus_ring::{ClusterMap, GroupId, NodeId, ReplicaId};
 use caucus_state::paging::Pages;
 use caucus_state::{GroupState, NodeReadCache, ReplicaView};
+use caucus_sync::atomic::AtomicU64;
+use caucus_sync::{ArcSwap, Mutex, watch};
 use futures::future::BoxFuture;
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;

@@ -4,11 +4,12 @@
 //! an exhausted budget looks like an engine error to the transaction, and the caller then looks up the real reason.
 
 use std::ops::ControlFlow;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::MutexGuard;
 
 use bytes::Bytes;
 use caucus_engine::{Direction, Error, Reader, Scan, Space, Visitor};
 use caucus_state::budget::{Budget, Interrupted};
+use caucus_sync::Mutex;
 
 /// A reader whose calls fail once the budget is exhausted.
 pub(super) struct MeteredReader<'a> {

@@ -56,8 +56,10 @@ impl IdempotencyClock {
 
 #[cfg(test)]
 mod tests {
+
+    use caucus_sync::atomic::{AtomicU64, Ordering};
+
     use super::*;
-    use std::sync::atomic::{AtomicU64, Ordering};
 
     const WINDOW: Duration = Duration::from_secs(60);
 

@@ -4,12 +4,12 @@
 //! (protocols.md §5). With two routers, `at_least` alone would allow a real ordering cycle. Only a few *tickets* are
 //! open at a time (one oracle request and the in-flight entries), so a read checks each of them.
 
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, MutexGuard};
 
 use caucus_api::shard::{ReadIndex, Span};
 use caucus_state::txn::ReadWriteSet;
-use tokio::sync::watch;
+use caucus_sync::atomic::{AtomicU64, Ordering};
+use caucus_sync::{Mutex, watch};
 
 use super::recent_reads::RecentReads;
 

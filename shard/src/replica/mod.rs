@@ -4,7 +4,7 @@ pub(crate) mod idempotency_clock;
 pub(crate) mod inflight;
 mod recent_reads;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use caucus_api::shard::Command;
@@ -12,8 +12,8 @@ use caucus_api::{CommandBody, Failure};
 use caucus_engine::{Engine, SpaceState};
 use caucus_raft::{Group, Leadership, Reply, run_blocking};
 use caucus_state::ReplicaView;
+use caucus_sync::{Mutex, watch};
 use prost::Message;
-use tokio::sync::watch;
 use tokio::time::timeout;
 
 use self::idempotency_clock::IdempotencyClock;

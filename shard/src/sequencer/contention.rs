@@ -2,13 +2,14 @@
 //! these figures to colocate contended vnodes.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::MutexGuard;
 use std::time::Duration;
 
 use caucus_api::WriteAction;
 use caucus_api::placement::Contention;
 use caucus_api::shard::Write;
 use caucus_ring::VnodeRanges;
+use caucus_sync::Mutex;
 use prost::Message;
 
 use crate::write::job::{Step, WriteJob};

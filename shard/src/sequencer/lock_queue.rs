@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use caucus_api::Failure;
 use caucus_state::Holder;
-use tokio::sync::watch;
+use caucus_sync::watch;
 use tokio::time::{Duration, Instant, sleep_until};
 use tokio_util::sync::{CancellationToken, DropGuard};
 

@@ -28,7 +28,7 @@ mod reservations;
 mod waiters;
 
 use std::collections::{HashMap, HashSet, VecDeque};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use caucus_api::limits::ZNODE_BYTES_MAX;
 use caucus_api::range::prefix_end;
@@ -40,6 +40,7 @@ use caucus_ring::FormatLevel;
 use caucus_state::packing::pack_write;
 use caucus_state::txn::ReadWriteSet;
 use caucus_state::{NO_REVISION, WriteKeys};
+use caucus_sync::Mutex;
 use prost::Message;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{Instant, timeout};
@@ -248,7 +249,7 @@ impl Sequencer {
         (first_revision, mut ticket): (u64, InFlightTicket),
         slot: Option<Slot>,
     ) {
-        assert!(
+        caucus_sync::invariant!(
             caucus_planted::any()
                 || jobs
                     .iter()

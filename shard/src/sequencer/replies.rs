@@ -47,7 +47,7 @@ pub(super) fn finish(
     let failure = match result {
         Ok(reply) => match reply.take::<AppliedBatch>() {
             Some(applied) => {
-                assert!(
+                caucus_sync::invariant!(
                     applied.verdicts.len() == jobs.len(),
                     "each write of a batch must get exactly one verdict (protocols.md §2)"
                 );

@@ -1,7 +1,8 @@
 //! A mock oracle that the test controls.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use caucus_sync::Mutex;
 use futures::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot};
 

@@ -1,12 +1,12 @@
 //! In-process requests between groups. Like a router, the mock tries each node in turn.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use caucus_api::shard::{Reply, Request, Txn, TxnDone};
 use caucus_api::{Failure, Groups, RequestBody};
+use caucus_sync::Mutex;
+use caucus_sync::atomic::{AtomicU64, Ordering};
 use futures::future::BoxFuture;
 use tokio::sync::oneshot;
 use tokio::time::Instant;

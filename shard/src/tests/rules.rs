@@ -1,12 +1,13 @@
 //! New routing rules reach routers, nodes and groups at different times. No transaction may mix the old and the new
 //! rules.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use caucus_api::shard::{Command, Operation, Request, Txn, Write};
 use caucus_api::{CommandBody, Failure, RequestBody, WriteAction};
 use caucus_ring::{GroupId, Rule, RuleEntry, Rules, Vnode, VnodeSet, wire};
+use caucus_sync::Mutex;
 use prost::Message;
 
 use super::oracle::OracleMode;

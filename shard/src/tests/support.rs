@@ -1,8 +1,7 @@
 //! Test fixtures: nodes with data groups, and request builders.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,10 +19,12 @@ use caucus_ring::{
     ClusterId, ClusterMap, Epoch, FormatLevel, GroupId, GroupState, MapContent, NodeId,
     PendingChanges, Replica, ReplicaId, ReplicaRole, Roles, Rules, VnodeSet,
 };
+use caucus_sync::atomic::{AtomicU64, Ordering};
+use caucus_sync::{Mutex, watch};
 use futures::future::BoxFuture;
 use prost::Message;
 use tokio::net::TcpListener;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 

@@ -11,11 +11,12 @@ mod controller;
 #[cfg(test)]
 mod tests;
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use caucus_api::ReplyTo;
+use caucus_sync::Mutex;
+use caucus_sync::atomic::{AtomicBool, Ordering};
 use tokio::time::Instant;
 
 use self::controller::ShareController;

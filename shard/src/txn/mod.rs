@@ -32,8 +32,9 @@ use caucus_planted as planted;
 use caucus_ring::{ClusterMap, FormatLevel};
 use caucus_state::WriteKeys;
 use caucus_state::{PreparedTxns, txn};
+use caucus_sync::watch;
 use prost::Message;
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, timeout_at};
 
 pub(crate) use self::attempt::CONFLICT_PAUSE;

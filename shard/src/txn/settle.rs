@@ -178,11 +178,11 @@ impl TxnCoordinator {
                 }
             }
         }
-        assert!(
+        caucus_sync::invariant!(
             parts.len() == self.others_of(prepare).count(),
             "a decision requires a yes vote from every participant (protocols.md §6)"
         );
-        assert!(
+        caucus_sync::invariant!(
             self.parts.driven.has(prepare.attempt),
             "a driver must own its attempt until the decision (protocols.md §6)"
         );

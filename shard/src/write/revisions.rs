@@ -5,11 +5,11 @@
 //! which makes revisions follow real time (protocols.md §1, §2).
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use caucus_api::shard::EarlyGrant;
 use caucus_planted as planted;
+use caucus_sync::atomic::{AtomicU64, Ordering};
 use futures::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -139,7 +139,8 @@ async fn run(
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
+
+    use caucus_sync::Mutex;
 
     use super::*;
 

@@ -16,13 +16,13 @@
 //! copies them. Its feed drops those changes, and a watcher that arrives later finds them through the change index.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, MutexGuard};
 
 use bytes::Bytes;
 use caucus_planted as planted;
 use caucus_ring::Vnode;
-use tokio::sync::watch;
+use caucus_sync::atomic::{AtomicBool, Ordering};
+use caucus_sync::{Mutex, watch};
 
 use crate::values::is_head;
 
@@ -200,7 +200,7 @@ impl Feed {
         if inner.lost.is_some() || after < inner.from {
             return Since::Older;
         }
-        assert!(
+        caucus_sync::invariant!(
             inner
                 .ring
                 .back()

@@ -15,7 +15,7 @@
 //! Only the state machine writes this state. The leader receives changes through [`LeaseTable::updates`].
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::MutexGuard;
 
 use bytes::Bytes;
 use caucus_api::limits::LEASE_TTL_S_MAX;
@@ -24,6 +24,7 @@ use caucus_api::{LeaseStepKind, ProblemKind, ZnodeRefusal};
 use caucus_engine::{Direction, Error, Reader, Space, keys};
 use caucus_raft::StateView;
 use caucus_ring::{Vnode, lease_key};
+use caucus_sync::Mutex;
 use prost::Message;
 use tokio::sync::Notify;
 

@@ -2,12 +2,13 @@
 //! reported by the leader's node.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Mutex, MutexGuard, OnceLock};
+use std::sync::{MutexGuard, OnceLock};
 
 use bytes::Bytes;
 use caucus_api::shard::{Record, Txn};
 use caucus_ring::Vnode;
+use caucus_sync::Mutex;
+use caucus_sync::atomic::{AtomicU32, Ordering};
 
 use crate::samples::{RequestSample, Reservoir, SampleKind, truncated};
 use crate::scope::Routing;

@@ -13,11 +13,12 @@
 //! reaches.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, MutexGuard};
 
 use bytes::Bytes;
 use caucus_api::shard::{List, Listed};
 use caucus_engine::keys::successor;
+use caucus_sync::Mutex;
 
 use super::budget::Interrupted;
 use crate::range_scan::FirstKeys;

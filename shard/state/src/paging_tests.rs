@@ -1,12 +1,12 @@
 //! Tests the cost of listings, measured in records that the engine returns.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use caucus_api::shard::Record;
 use caucus_engine::memory::MemoryEngine;
 use caucus_engine::{Direction, Engine, Error, Reader, Scan, Space, WriteBatch, keys};
 use caucus_ring::{Vnode, VnodeSet};
+use caucus_sync::atomic::{AtomicUsize, Ordering};
 use prost::Message;
 use tokio::time::Instant;
 

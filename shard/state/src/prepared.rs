@@ -6,15 +6,15 @@
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, MutexGuard};
 
 use bytes::Bytes;
 use caucus_api::shard::{CrossGroupCommit, PreparedTxn};
 use caucus_engine::keys;
 use caucus_planted as planted;
 use caucus_raft::{StateView, Txn};
+use caucus_sync::{Mutex, watch};
 use prost::Message;
-use tokio::sync::watch;
 
 use super::record::corrupt;
 use super::txn::{self, Holder, Locks, ReadWriteSet};
@@ -128,7 +128,7 @@ impl TxnTable {
         set: ReadWriteSet,
         prepared: &PreparedTxns,
     ) {
-        assert!(
+        caucus_sync::invariant!(
             !self.all.contains_key(&attempt.attempt),
             "a Prepare must not replace the record of an attempt (protocols.md §6)"
         );
@@ -158,7 +158,7 @@ impl TxnTable {
 
     /// Records a decision, even for an attempt that was not prepared here.
     pub(super) fn record(&mut self, txn: &mut Txn, decided: PreparedTxn) {
-        assert!(
+        caucus_sync::invariant!(
             decided.revision > 0,
             "a decision must record its commit revision (protocols.md §6)"
         );
@@ -184,7 +184,7 @@ impl TxnTable {
     /// Unblocks readers once the changes are in the engine.
     pub(super) fn publish(&mut self, prepared: &PreparedTxns) {
         if !self.ended.is_empty() {
-            assert!(
+            caucus_sync::invariant!(
                 !self.all.is_empty() || self.locks.is_empty(),
                 "locks must be released with their attempt (protocols.md §6)"
             );

@@ -17,13 +17,13 @@
 //! that is unique on the node. A replica clears its part by starting a new generation, and the old entries age out.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_api::shard::Record;
 use caucus_engine::{Error, keys};
 use caucus_planted as planted;
+use caucus_sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use foldhash::fast::FixedState;
 use quick_cache::sync::{Cache, DefaultLifecycle, GuardResult};
 use quick_cache::{Equivalent, Weighter};

@@ -5,10 +5,11 @@
 //! the other groups continue.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::MutexGuard;
 
 use caucus_api::recovery::PartnerCommits;
 use caucus_api::shard::{Prepare, TxnStatus};
+use caucus_sync::Mutex;
 
 /// The number of commits that all queues share.
 const COMMITS_MAX: usize = 4096;

@@ -1,6 +1,8 @@
 //! Keeps the removal of history apart from a follower's copy and from imported changes.
 
-use std::sync::{Mutex, MutexGuard};
+use std::sync::MutexGuard;
+
+use caucus_sync::Mutex;
 
 /// Separates the steps of removal from the copies of a followed store. A copy may store a value again that a step is about
 /// to delete with its history record (protocols.md §21).

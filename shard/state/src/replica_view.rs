@@ -1,14 +1,14 @@
 //! The part of a group's state that readers access without going through the state machine.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
-use arc_swap::ArcSwap;
 use caucus_api::shard;
 use caucus_engine::keys;
 use caucus_raft::Position;
 use caucus_ring::{Vnode, VnodeRanges, VnodeSet};
+use caucus_sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use caucus_sync::{ArcSwap, Mutex};
 use foldhash::HashMap;
 
 use super::leases::LeaseTable;
@@ -178,7 +178,7 @@ impl ReplicaView {
     }
 
     /// Returns the key space of the group.
-    pub fn scope(&self) -> arc_swap::Guard<Arc<Scope>> {
+    pub fn scope(&self) -> caucus_sync::Guard<Arc<Scope>> {
         self.scope.load()
     }
 

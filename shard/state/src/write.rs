@@ -45,7 +45,7 @@ impl Effects<'_> {
         revision: u64,
         lease_grant: u64,
     ) -> Result<Outcome, caucus_engine::Error> {
-        assert!(
+        caucus_sync::invariant!(
             self.vnodes.owned().contains(vnode, &write.key),
             "a write must execute only in a vnode that the group serves (protocols.md §2)"
         );

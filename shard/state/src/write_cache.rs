@@ -8,11 +8,12 @@
 //! the old one is evicted.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::MutexGuard;
 
 use bytes::Bytes;
 use caucus_api::shard::Record;
 use caucus_api::znode;
+use caucus_sync::Mutex;
 use foldhash::HashMap;
 
 use super::directories::Directories;

@@ -23,6 +23,8 @@ mod selection;
 
 pub use armed::{at, fails, node_started};
 pub use bugs::*;
+#[doc(hidden)]
+pub use caucus_sync::invariant;
 pub use marks::Mark;
 pub use points::*;
 pub use selection::{
@@ -43,7 +45,7 @@ pub const POINTS_VARIABLE: &str = "CAUCUS_FAIL_POINTS";
 macro_rules! check_invariant {
     ($($arguments:tt)*) => {
         if $crate::COMPILED_IN || cfg!(debug_assertions) {
-            assert!($($arguments)*);
+            $crate::invariant!($($arguments)*);
         }
     };
 }

@@ -49,7 +49,7 @@ pub(crate) struct ProcessHandles {
     pub(crate) router: Router,
     pub(crate) auth_cache: AuthCache,
     pub(crate) replicas: Arc<caucus_raft::Host>,
-    lost_nodes: tokio::sync::watch::Receiver<std::collections::BTreeSet<u32>>,
+    lost_nodes: caucus_sync::watch::Receiver<std::collections::BTreeSet<u32>>,
 }
 
 impl ProcessHandles {

@@ -21,11 +21,12 @@ const FUNCTION_LINES_MAX: usize = 70;
 const CRATE_LINES_MAX: usize = 20_000;
 
 /// The workspace crates that each crate may depend on. Dependencies point one way: pure crates depend on nothing except
-/// `planted`, which is empty in release builds, and the three services know each other only through `api`.
+/// `sync` and `planted`, which is empty in release builds, and the three services know each other only through `api`.
 const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("caucus-ring", ""),
     ("caucus-accounts", ""),
     ("caucus-planted", ""),
+    ("caucus-sync", ""),
     // The engine's own tests simulate power loss.
     ("caucus-engine", "planted power"),
     ("caucus-peer", ""),
@@ -260,7 +261,7 @@ fn directories_form_layers() {
     assert_none("dependencies against the layers", &wrong);
 }
 
-/// Returns the workspace crates in any dependency table. The tests of every crate may use the fuzz harness.
+/// Returns the workspace crates in any dependency table. Every crate may use `sync`, and its tests the fuzz harness.
 fn uses(manifest: &toml::Table) -> BTreeSet<String> {
     let tables = ["dependencies", "dev-dependencies", "build-dependencies"];
     let tables = tables
@@ -269,6 +270,7 @@ fn uses(manifest: &toml::Table) -> BTreeSet<String> {
     let names = tables.flat_map(|(table, entries)| entries.keys().map(move |name| (table, name)));
     names
         .filter(|(table, name)| (*table, name.as_str()) != ("dev-dependencies", "caucus-fuzz"))
+        .filter(|(_, name)| *name != "caucus-sync")
         .filter_map(|(_, name)| Some(name.strip_prefix("caucus-")?.to_owned()))
         .collect()
 }

@@ -10,8 +10,9 @@ use bytes::Bytes;
 use caucus_api::placement::KeyLoad;
 use caucus_peer::{CallError, Frame, Link, Peers, Service};
 use caucus_ring::NodeId;
+use caucus_sync::watch;
 use prost::Message;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::Semaphore;
 
 use crate::directory::AddressBook;
 

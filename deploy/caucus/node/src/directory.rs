@@ -9,14 +9,13 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
-use arc_swap::ArcSwap;
 use caucus_client::PlacementClient;
 use caucus_engine::{Engine, Error, Space, WriteBatch, keys};
 use caucus_peer::Link;
 use caucus_raft::Directory;
 use caucus_ring::ClusterMap;
+use caucus_sync::{ArcSwap, watch};
 use prost::Message;
-use tokio::sync::watch;
 
 use crate::NodeSettings;
 
@@ -62,7 +61,7 @@ pub(crate) struct AddressBook {
     own: Option<(u32, String)>,
     engine: Arc<dyn Engine>,
     /// A copy of the record in the engine.
-    known: std::sync::Mutex<KnownNodes>,
+    known: caucus_sync::Mutex<KnownNodes>,
 }
 
 impl AddressBook {
@@ -90,7 +89,7 @@ impl AddressBook {
                 .node
                 .map(|node| (node.get(), settings.peer_addr.clone())),
             engine,
-            known: std::sync::Mutex::new(known),
+            known: caucus_sync::Mutex::new(known),
         })
     }
 

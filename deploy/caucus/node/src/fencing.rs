@@ -6,8 +6,9 @@ use std::sync::Arc;
 use caucus_api::recovery::LostNodes;
 use caucus_engine::{Engine, Space, WriteBatch, keys};
 use caucus_peer::Peers;
+use caucus_sync::watch;
 use prost::Message;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 use crate::Error;

@@ -3,7 +3,7 @@
 //! The stored map is safe to act on for the same reason as the map of a lagging placement replica: tombstones keep
 //! removed replicas from starting, and no replica is deleted without its group's confirmation (protocols.md §10).
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,8 +11,8 @@ use caucus_accounts::{Accounts, AccountsDelta};
 use caucus_client::{AuthCache, Maps};
 use caucus_engine::{Engine, Error, Space, WriteBatch, keys};
 use caucus_ring::ClusterMap;
+use caucus_sync::{Mutex, watch};
 use prost::Message;
-use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 /// The `record` of [`keys::node`] that stores the map. This value is persisted and must never change.

@@ -3,7 +3,6 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use arc_swap::{ArcSwapOption, Guard};
 use bytes::Bytes;
 use caucus_accounts::Accounts;
 use caucus_api::placement::move_report::Step;
@@ -18,6 +17,7 @@ use caucus_client::{AuthCache, LocalPlacement, Maps, PlacementClient, PlacementE
 use caucus_placement::Placement;
 use caucus_ring::{FormatLevel, NodeId};
 use caucus_shard::{PlacementReporter, RevisionSource};
+use caucus_sync::{ArcSwapOption, Guard};
 use futures::future::BoxFuture;
 use prost::Message as _;
 use tokio::time::{Instant, timeout_at};

@@ -2,7 +2,6 @@
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,7 +12,8 @@ use caucus_peer::Peers;
 use caucus_planted as planted;
 use caucus_raft::Host;
 use caucus_ring::{FormatLevel, GroupId, NodeId};
-use tokio::sync::watch;
+use caucus_sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use caucus_sync::watch;
 use tokio::time::{Instant, sleep};
 
 use crate::{Error, NodeSettings};

@@ -1,7 +1,6 @@
 //! The node's report, which is sent to the placement leader every second and also updates the gauges.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use caucus_api::placement::{
@@ -12,6 +11,7 @@ use caucus_engine::{SpaceState, Stats};
 use caucus_raft::Group;
 use caucus_ring::{FormatLevel, GroupId, NodeId};
 use caucus_shard::Shard;
+use caucus_sync::atomic::{AtomicBool, Ordering};
 use tokio::time::Instant;
 
 use crate::consistency::Checker;

@@ -13,7 +13,7 @@ use caucus_raft::Host;
 use caucus_ring::NodeId;
 use caucus_router::Router;
 use caucus_shard::{Server, Shard, ShardParts};
-use tokio::sync::watch;
+use caucus_sync::watch;
 use tokio::time::Instant;
 
 use self::provisional::Provisional;

@@ -2,15 +2,14 @@
 
 use std::sync::Arc;
 
-use arc_swap::ArcSwapOption;
 use caucus_api::shard::{Reply, Txn, TxnDone};
 use caucus_api::{Failure, RequestBody};
 use caucus_client::AuthCache;
 use caucus_ring::{ClusterMap, FormatLevel, GroupId};
 use caucus_router::Router;
 use caucus_shard::{OtherGroups, Shard};
+use caucus_sync::{ArcSwapOption, watch};
 use futures::future::BoxFuture;
-use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// The running roles of a registered node.

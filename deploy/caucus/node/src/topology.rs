@@ -5,7 +5,7 @@ use std::sync::Arc;
 use caucus_peer::{Peers, Topology};
 use caucus_planted as planted;
 use caucus_ring::{ClusterMap, FormatLevel, Node, NodeId};
-use tokio::sync::watch;
+use caucus_sync::watch;
 
 /// Passes the addresses of each cluster map to the transport.
 pub(crate) async fn follow(

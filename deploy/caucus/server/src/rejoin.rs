@@ -3,8 +3,7 @@
 
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, MutexGuard, OnceLock};
 
 use caucus_engine::{Direction, Engine, Space, Stats, keys};
 use caucus_node::{AutoRejoin, Error as RunError};
@@ -12,6 +11,8 @@ use caucus_process::fatal::Fatal;
 use caucus_process::listed;
 use caucus_process::stdout::print_bytes;
 use caucus_raft::HostError;
+use caucus_sync::Mutex;
+use caucus_sync::atomic::{AtomicBool, Ordering};
 
 use crate::identity::{self, set_aside};
 use crate::node::{NodeError, Stop};

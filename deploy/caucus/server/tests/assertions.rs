@@ -14,6 +14,8 @@ use rustix::process::{Resource, Rlimit, Signal, setrlimit};
 const NAME: &str = "only_a_safety_assertion_ends_the_process";
 /// Makes the test act as the node, with this panic message.
 const MESSAGE: &str = "CAUCUS_TEST_PANIC";
+/// The child raises this message through `invariant!`, and any other through `panic!`.
+const VIOLATION: &str = "a rule without a citation";
 
 fn panic_in_a_task(message: String) {
     let no_core_file = Rlimit {
@@ -23,7 +25,10 @@ fn panic_in_a_task(message: String) {
     setrlimit(Resource::Core, no_core_file).unwrap();
     assertions::exit_on_failure();
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    let task = runtime.spawn(async move { panic!("{message}") });
+    let task = runtime.spawn(async move {
+        caucus_sync::invariant!(message != VIOLATION, "{message}");
+        panic!("{message}")
+    });
     assert!(runtime.block_on(task).is_err());
 }
 
@@ -40,6 +45,7 @@ fn only_a_safety_assertion_ends_the_process() {
         output.status
     };
     assert!(run("a bug in a handler").success());
-    let status = run("the ceiling must never decrease (protocols.md §1)");
+    assert!(run("a handler quotes the key (protocols.md §1)").success());
+    let status = run(VIOLATION);
     assert_eq!(status.signal(), Some(Signal::ABORT.as_raw()));
 }

@@ -5,9 +5,9 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use caucus_sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use serde_json::Value;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::spawn_blocking;
@@ -164,8 +164,8 @@ async fn write(
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
 
+    use caucus_sync::Mutex;
     use serde_json::json;
 
     use super::*;

@@ -12,10 +12,10 @@ use caucus_api::standby::{ChangeFailure, ChangeFrame};
 use caucus_ring::Revision;
 use caucus_router::Error;
 use caucus_router::watch::{End, WatchSpec, WatchUpdate};
+use caucus_sync::watch;
 use futures::StreamExt as _;
 use futures::stream::{BoxStream, unfold};
 use prost::Message as _;
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use crate::{AuthAction, Frontend, PendingProgress, Watches};

@@ -14,8 +14,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use caucus_ring::NodeId;
+use caucus_sync::watch;
 use metrics::gauge;
-use tokio::sync::{Mutex, watch};
+use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 pub(crate) use self::promotion::REVISIONS_SKIPPED;

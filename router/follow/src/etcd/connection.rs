@@ -1,17 +1,18 @@
 //! The client of an etcd cluster: failover between its endpoints, authentication, and the rules for repeating a request.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_etcd::Refusal;
 use caucus_etcd::codec::framed;
 use caucus_etcd::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
+use caucus_sync::atomic::{AtomicU64, Ordering};
+use caucus_sync::watch;
 use futures::future::BoxFuture;
 use http::HeaderValue;
 use prost::Message;
-use tokio::sync::{Mutex, watch};
+use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::{Code, Status};
 

@@ -64,7 +64,7 @@ pub(super) struct EtcdEndpoint {
     /// The outcome of the last attempt to connect, and its end.
     connected: Mutex<Option<(Result<RequestSender, Status>, Instant)>>,
     /// The time of the first request since the last response.
-    silent_since: std::sync::Mutex<Option<Instant>>,
+    silent_since: caucus_sync::Mutex<Option<Instant>>,
 }
 
 impl EtcdEndpoint {
@@ -99,7 +99,7 @@ impl EtcdEndpoint {
             tls: tls.clone().filter(|_| is_secure(&url)),
             url,
             connected: Mutex::default(),
-            silent_since: std::sync::Mutex::default(),
+            silent_since: caucus_sync::Mutex::default(),
         };
         Ok(urls.into_iter().map(endpoint).collect())
     }

@@ -6,9 +6,10 @@ use std::time::Duration;
 use caucus_etcd::etcdserverpb::{
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
+use caucus_sync::watch;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use tokio::sync::{Mutex, watch};
+use tokio::sync::Mutex;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 

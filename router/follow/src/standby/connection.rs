@@ -1,11 +1,12 @@
 //! Requests to a primary's endpoints, with failover, and the classification of their errors.
 
 use std::fmt::Display;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::MutexGuard;
 use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_sdk::{Ask, Endpoints, Error, encoded};
+use caucus_sync::Mutex;
 use caucus_tls::ClientPem;
 use http_body_util::BodyExt as _;
 use hyper::Method;

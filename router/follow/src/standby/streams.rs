@@ -138,7 +138,8 @@ async fn read_keys(
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use caucus_sync::atomic::{AtomicUsize, Ordering};
 
     use super::*;
 

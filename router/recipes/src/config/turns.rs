@@ -2,8 +2,9 @@
 //! store and retry, but retries alone would starve many publishers under contention.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, MutexGuard};
 
+use caucus_sync::Mutex;
 use tokio::sync::OwnedMutexGuard;
 
 use super::path::Path;

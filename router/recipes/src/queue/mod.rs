@@ -17,7 +17,7 @@ mod line;
 mod withdraw;
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::MutexGuard;
 
 use bytes::Bytes;
 use caucus_access::Frontend;
@@ -25,6 +25,7 @@ use caucus_api::shard::range_read::{Order, Target};
 use caucus_api::shard::{Item, RangeRead, Record};
 use caucus_api::txn::{TxnBuilder, below};
 use caucus_ring::Revision;
+use caucus_sync::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 

@@ -1,7 +1,7 @@
 //! Retention of topics.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::MutexGuard;
 
 use bytes::Bytes;
 use caucus_access::Frontend;
@@ -10,6 +10,7 @@ use caucus_api::shard::{Item, Record};
 use caucus_api::txn::TxnBuilder;
 use caucus_ring::Revision;
 use caucus_router::{Listing, Outcome, Page, Reason};
+use caucus_sync::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 

@@ -1,14 +1,14 @@
 //! The watch of a whole tree, which feeds the watches of all clients of a node.
 
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, MutexGuard};
 
 use bytes::Bytes;
 use caucus_access::{Frontend, Watches};
 use caucus_api::range::prefix_end;
 use caucus_ring::Revision;
 use caucus_router::watch::{Event, WatchSpec, WatchUpdate};
-use tokio::sync::watch;
+use caucus_sync::atomic::{AtomicU64, Ordering};
+use caucus_sync::{Mutex, watch};
 use tokio::time::Instant;
 
 use super::changes;

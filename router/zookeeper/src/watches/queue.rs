@@ -1,8 +1,9 @@
 //! The events of one connection, on their way from the table of watches to the socket.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, MutexGuard};
 
+use caucus_sync::Mutex;
 use caucus_zookeeper::EventType;
 use tokio::sync::mpsc;
 

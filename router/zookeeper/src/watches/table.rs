@@ -2,13 +2,13 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use caucus_access::{AuthAction, BudgetReservation, ConnectionBudget, Frontend};
 use caucus_accounts::Access;
 use caucus_api::limits::KEY_BYTES_MAX;
 use caucus_api::shard::{ZnodeAcl, ZnodeId};
 use caucus_api::znode::{self, permission};
+use caucus_sync::atomic::{AtomicUsize, Ordering};
 use caucus_zookeeper::EventType;
 use metrics::{Gauge, gauge};
 use tokio::sync::mpsc;

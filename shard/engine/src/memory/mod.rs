@@ -19,8 +19,9 @@ use crate::{
     Direction, Engine, Reader, Scan, Snapshot, Space, SpaceState, Stats, SyncDone, WriteBatch,
 };
 use bytes::Bytes;
+use caucus_sync::{Mutex, RwLock};
 use read::{MemoryScan, MemorySnapshot};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, PoisonError, RwLockReadGuard, RwLockWriteGuard};
 use versions::VersionedMap;
 
 /// The in-memory engine. Clones are handles to the same engine.

@@ -9,12 +9,13 @@ use super::failure;
 use super::store::RocksStore;
 use crate::Space;
 use crate::error::{Error, Result};
+use caucus_sync::Mutex;
+use caucus_sync::atomic::{AtomicBool, Ordering::SeqCst};
 use rocksdb::properties;
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{MutexGuard, PoisonError};
 
 /// The file name suffix of blob files.
 pub(super) const SUFFIX: &str = ".blob";

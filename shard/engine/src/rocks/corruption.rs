@@ -4,12 +4,14 @@
 //! stored in a file next to the database, so that a restart does not hide it. The record is removed when the corrupt
 //! file is no longer part of the store.
 
+use caucus_sync::Mutex;
+
 use super::blobs;
 use crate::error::Error;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{MutexGuard, PoisonError};
 
 const RECORD: &str = "CORRUPTION";
 const RECORD_PART: &str = "CORRUPTION.part";

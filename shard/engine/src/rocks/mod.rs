@@ -78,6 +78,7 @@ use crate::{
     Direction, Engine, Reader, Scan, Snapshot, Space, SpaceState, Stats, SyncDone, WriteBatch,
 };
 use bytes::Bytes;
+use caucus_sync::pause_point;
 use keeper::Keeper;
 use read::RocksSnapshot;
 use reclaim::Reclaim;
@@ -118,22 +119,29 @@ impl RocksEngine {
 
 impl Engine for RocksEngine {
     fn write(&self, batch: WriteBatch) -> Result<()> {
-        self.reclaim.write(&batch)
+        pause_point();
+        let written = self.reclaim.write(&batch);
+        pause_point();
+        written
     }
 
     fn sync(&self, done: SyncDone) {
+        pause_point();
         self.syncer.request(done);
     }
 
     fn flush(&self) -> Result<()> {
+        pause_point();
         self.store.flush(Space::State)
     }
 
     fn flushed(&self, key: &[u8]) -> Result<Option<Bytes>> {
+        pause_point();
         self.store.flushed(Space::State, key)
     }
 
     fn snapshot(&self) -> Arc<dyn Snapshot> {
+        pause_point();
         Arc::new(RocksSnapshot::new(Arc::clone(&self.store)))
     }
 
@@ -175,10 +183,12 @@ impl Engine for RocksEngine {
 
 impl Reader for RocksEngine {
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>> {
+        pause_point();
         self.store.get(space, key)
     }
 
     fn multi_get(&self, space: Space, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>> {
+        pause_point();
         self.store.multi_get(space, keys)
     }
 
@@ -189,6 +199,7 @@ impl Reader for RocksEngine {
         end: &[u8],
         direction: Direction,
     ) -> Result<Box<dyn Scan + Send + 'a>> {
+        pause_point();
         self.store.scan(space, start, end, direction)
     }
 }

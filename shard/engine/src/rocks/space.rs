@@ -4,10 +4,11 @@
 //! space for its output), and a failed WAL write requires reopening the engine. User writes are therefore rejected
 //! while some free space remains, and essential writes continue.
 
+use caucus_sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+
 use crate::SpaceState;
 use crate::error::{Error, Result};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Instant;
 
 /// Deletes are rejected too when less than this fraction of the reserve is free.

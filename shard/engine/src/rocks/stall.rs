@@ -37,10 +37,12 @@ pub(super) fn run_blocking<T>(work: impl FnOnce() -> T) -> T {
 
 #[cfg(test)]
 mod tests {
+
+    use caucus_sync::atomic::{AtomicBool, Ordering::SeqCst};
+
     use super::*;
     use crate::rocks::Options;
     use std::sync::Arc;
-    use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
     const BUFFER_BYTES: usize = 64 << 10;
     /// The number of writes. The third stalls until the first is flushed.

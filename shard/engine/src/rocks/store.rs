@@ -8,14 +8,15 @@ use super::{failure, format, manifest, stall, wal};
 use crate::error::{Error, Result};
 use crate::{Op, Space, SpaceState, Stats, WriteBatch};
 use bytes::Bytes;
+use caucus_sync::Mutex;
+use caucus_sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use rocksdb::{
     BottommostLevelCompaction, Cache, ColumnFamily, ColumnFamilyDescriptor, CompactOptions, DB,
     ErrorKind, ReadOptions, ReadTier, WriteOptions, properties,
 };
 use std::ffi::CStr;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::{OnceLock, PoisonError};
 use std::time::Duration;
 
 /// The column family names, which are part of the on-disk format.

@@ -1,9 +1,11 @@
 //! A background thread of the engine, and the state that it shares with its handle.
 
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
+
+use caucus_sync::Mutex;
+use caucus_sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 /// A handle to a thread. Dropping it closes the mailbox and joins the thread.
 pub(super) struct Worker<T> {

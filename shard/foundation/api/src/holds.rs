@@ -210,9 +210,8 @@ impl HistoryHolds {
         }
         // A removal raises the floor of every group too.
         self.floor = self.floor.max(self.removable);
-        assert_eq!(
-            self.limit(self.removable),
-            self.removable,
+        caucus_sync::invariant!(
+            self.limit(self.removable) == self.removable,
             "a removal must not pass an intact hold (protocols.md §20)"
         );
         Ok(*self != before)

@@ -4,10 +4,10 @@
 //! from a node on its list. A node that finds itself on a list closes all links and opens no new ones.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
-use tokio::sync::watch;
+use caucus_sync::atomic::{AtomicU32, Ordering};
+use caucus_sync::{Mutex, watch};
 
 use crate::{Hello, Link};
 

@@ -1,10 +1,11 @@
 //! Requests and their responses on one link.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, MutexGuard};
 
 use bytes::Bytes;
+use caucus_sync::Mutex;
+use caucus_sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::oneshot;
 
 use crate::dialer::PeerDialer;

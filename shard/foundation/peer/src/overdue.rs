@@ -1,6 +1,6 @@
 //! A wait that is measured in the ticks of the path monitor, so that links need no timers.
 
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use caucus_sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 /// The ticks without a response after which the path is probed.
 pub(crate) const SILENT_TICKS: u32 = 5;

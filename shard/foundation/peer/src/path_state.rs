@@ -1,10 +1,10 @@
 //! The current path to each peer, and the relays to choose from. [`crate::paths`] updates them.
 
-use std::sync::atomic::{AtomicBool, AtomicUsize};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, MutexGuard, Weak};
 
 use bytes::Bytes;
-use tokio::sync::watch;
+use caucus_sync::atomic::{AtomicBool, AtomicUsize};
+use caucus_sync::{Mutex, watch};
 use tokio::time::Instant;
 
 use crate::overdue::{Overdue, SILENT_TICKS};

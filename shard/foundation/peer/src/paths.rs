@@ -10,10 +10,10 @@
 //! The path changes only if a relay reaches the peer and a later direct probe does not. A peer that is slow, frozen or
 //! restarting therefore keeps its path. A change closes the links of the old path, and their callers retry.
 
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
+use caucus_sync::atomic::Ordering;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, MissedTickBehavior, sleep};

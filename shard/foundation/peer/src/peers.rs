@@ -1,10 +1,11 @@
 //! The dialing side: one link per peer, connected on first use and reconnected when lost.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use caucus_sync::Mutex;
 use prost::Message;
 use tokio::time::{Instant, timeout, timeout_at};
 

@@ -8,9 +8,8 @@
 //!   stopped ─▶ the engine has room ─▶ restart_due ─▶ release: no more writes, sync ─▶ the owner calls start
 //! ```
 
-use std::sync::atomic::{AtomicU32, Ordering};
-
 use caucus_engine::SpaceState;
+use caucus_sync::atomic::{AtomicU32, Ordering};
 use tokio::sync::Notify;
 
 use super::Host;

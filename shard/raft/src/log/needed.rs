@@ -6,10 +6,11 @@
 //! That delay needs a bound too. openraft purges up to its latest target or not at all, so the target stays until it is reached.
 //! If the log outgrows its limit meanwhile, the streams that delay the purge fail, and their replicas get a snapshot.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
+use caucus_sync::Mutex;
+use caucus_sync::atomic::{AtomicU64, Ordering::Relaxed};
 use tokio::time::Instant;
 
 /// A replica that has installed a snapshot requests the following entries within this time.

@@ -2,16 +2,17 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock};
+use std::sync::{Arc, MutexGuard, OnceLock};
 
 use bytes::Bytes;
 use caucus_engine::record::CHAIN_START;
 use caucus_engine::{Engine, Space, SpaceState, WriteBatch, keys};
 use caucus_planted as planted;
+use caucus_sync::atomic::{AtomicU64, Ordering};
+use caucus_sync::{Mutex, RwLock, watch};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use prost::Message;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 
 use super::tail::Tail;
 use super::writer::{LogOp, LogOpKind, stopped};
@@ -310,7 +311,7 @@ impl Log {
 
     /// Wakes a state machine that waits for a write which has failed, so that it ends. The log must be broken.
     pub(crate) fn wake_waiters(&self) {
-        assert!(
+        caucus_sync::invariant!(
             self.broken().is_some(),
             "an entry must be written before it is applied (protocols.md §9)"
         );

@@ -7,9 +7,9 @@
 
 use std::collections::HashMap;
 use std::ops::Range;
-use std::sync::Mutex;
 use std::time::Duration;
 
+use caucus_sync::Mutex;
 use openraft::raft::{AppendError, AppendResult};
 use tokio::time::Instant;
 

@@ -9,9 +9,9 @@
 
 use std::time::Duration;
 
+use caucus_sync::watch;
 use futures::{FutureExt, Stream, StreamExt};
 use openraft::raft::AppendEntriesRequest;
-use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use crate::log::Outgoing;

@@ -17,12 +17,13 @@
 //! or acknowledged.
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use ::metrics::Histogram;
 use bytes::Bytes;
 use caucus_peer::{Batching, Peers, Service};
+use caucus_sync::Mutex;
 use prost::Message;
 use tokio::sync::oneshot;
 use tokio::time::Instant;

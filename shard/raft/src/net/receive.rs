@@ -3,12 +3,13 @@
 //! Appends are handled in order by their [`AppendStream`], and other requests in their own tasks.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_engine::{Engine, SpaceState};
 use caucus_peer::{Frame, Handler, Link, Service};
+use caucus_sync::{Mutex, RwLock};
 use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest};
 use prost::Message;
 use tokio::sync::{Semaphore, mpsc};

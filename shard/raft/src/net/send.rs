@@ -1,12 +1,12 @@
 //! The sending side of the Raft transport, from one replica to another.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_peer::{CallError, Lane, Peer, Peers, Service};
 use caucus_planted as planted;
+use caucus_sync::atomic::{AtomicU64, Ordering};
 use futures::future::{BoxFuture, ready};
 use futures::stream::{BoxStream, FuturesUnordered, Stream};
 use futures::{FutureExt, StreamExt};

@@ -1,8 +1,8 @@
 //! The rate limit and the progress reports of snapshot transfers.
 
-use std::sync::Mutex;
 use std::time::Duration;
 
+use caucus_sync::Mutex;
 use metrics::Counter;
 use tokio::time::Instant;
 

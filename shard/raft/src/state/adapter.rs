@@ -250,7 +250,7 @@ impl Adapter {
     fn apply_one(&mut self, entry: Entry, wanted: bool) -> io::Result<Reply> {
         let id = wire::LogId::from(entry.log_id);
         // The storage test suite of openraft applies entries with gaps.
-        assert!(
+        caucus_sync::invariant!(
             cfg!(test)
                 || planted::any()
                 || self

@@ -12,7 +12,7 @@ use caucus_engine::{
     Direction, Engine, Error, Reader, Scan, Snapshot, Space, SpaceState, Stats, SyncDone, Visitor,
     WriteBatch,
 };
-use tokio::sync::watch;
+use caucus_sync::watch;
 
 /// The first corruption error found, if any.
 #[derive(Clone, Default)]

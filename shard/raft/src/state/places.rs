@@ -4,10 +4,11 @@
 //! received under a new id and installed with one pointer write. Unreferenced ids are removed when the node starts.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use caucus_engine::{Direction, Engine, Error, Reader, Space, WriteBatch, keys};
+use caucus_sync::Mutex;
 use prost::Message;
 
 /// The [`keys::node`] record of the next storage id.

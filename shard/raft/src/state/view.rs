@@ -2,10 +2,10 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use caucus_engine::{Direction, Engine, Error, Scan, Space, keys};
+use caucus_sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 /// The state of one replica as written to the engine. Cheap to clone.
 #[derive(Clone)]

@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use caucus_engine::Error;
 use caucus_engine::memory::MemoryEngine;
+use caucus_sync::watch;
 use futures::stream;
 use openraft::storage::RaftStateMachine;
-use tokio::sync::watch;
 
 use super::support::{LogFixture, Tape, Taped, entry};
 use crate::state::{Adapter, StateView};

@@ -2,10 +2,10 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 
 use caucus_engine::memory::MemoryEngine;
 use caucus_engine::{Direction, Engine, Space, WriteBatch, keys};
+use caucus_sync::atomic::{AtomicU32, Ordering};
 use futures::Stream;
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::testing::log::{StoreBuilder, Suite};

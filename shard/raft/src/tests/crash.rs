@@ -3,11 +3,12 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use caucus_engine::memory::MemoryEngine;
+use caucus_sync::Mutex;
+use caucus_sync::atomic::{AtomicUsize, Ordering};
 use openraft::storage::{RaftLogReader, RaftLogStorage};
 use proptest::prelude::*;
 

@@ -9,9 +9,9 @@ use bytes::Bytes;
 use caucus_engine::memory::MemoryEngine;
 use caucus_engine::rocks::{self, RocksEngine};
 use caucus_engine::{Engine, keys};
+use caucus_sync::watch;
 use openraft::storage::{IOFlushed, RaftLogReader, RaftLogStorage};
 use openraft::type_config::TypeConfigExt;
-use tokio::sync::watch;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::Reply;

@@ -2,8 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use caucus_engine::memory::MemoryEngine;
@@ -11,9 +10,10 @@ use caucus_engine::{Engine, keys};
 use caucus_peer::{
     Frame, Handler, Hello, Lane, Link, Peers, PeersOptions, ServerOptions, Service, TcpNet, serve,
 };
+use caucus_sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use caucus_sync::{Mutex, watch};
 use openraft::async_runtime::WatchReceiver;
 use tokio::net::TcpListener;
-use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 

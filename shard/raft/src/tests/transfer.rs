@@ -1,9 +1,9 @@
 //! Tests of graceful leadership transfer.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use caucus_sync::atomic::{AtomicBool, Ordering};
 use tokio::time::Instant;
 
 use super::support::{TEST_TIMEOUT, until, within};

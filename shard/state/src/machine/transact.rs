@@ -164,7 +164,7 @@ impl GroupState {
         written: TxnWrites,
         revision: u64,
     ) -> Result<(), Error> {
-        assert!(
+        caucus_sync::invariant!(
             revision > self.highest,
             "applied revisions must increase, except in a Commit (protocols.md §2)"
         );
@@ -481,7 +481,7 @@ impl GroupState {
         path: &[bool],
         revision: u64,
     ) -> Result<Option<Vec<Answer>>, Error> {
-        assert!(
+        caucus_sync::invariant!(
             planted::any() || revision > attempt.floor,
             "a commit revision must exceed the floor of its Prepare (protocols.md §6)"
         );

@@ -1,6 +1,6 @@
 //! An in-memory engine that counts its operations.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, MutexGuard};
 
 use bytes::Bytes;
 use caucus_engine::keys::state_kind;
@@ -9,6 +9,7 @@ use caucus_engine::{
     Direction, Engine, Error, Op, Reader, Scan, Snapshot, Space, SpaceState, Stats, SyncDone,
     WriteBatch,
 };
+use caucus_sync::Mutex;
 
 /// The operation counts of an engine.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -131,7 +131,7 @@ fn reordered_entries_are_detected() {
 #[test]
 fn histories_cover_all_verdicts() {
     let mut met: BTreeMap<String, usize> = BTreeMap::new();
-    let counts = std::sync::Mutex::new(&mut met);
+    let counts = caucus_sync::Mutex::new(&mut met);
     let strategy = (acts(), items_max());
     let done = search(SEED, CASES, &strategy, |(acts, items_max)| {
         let history = GeneratedHistory::of(&acts, items_max);

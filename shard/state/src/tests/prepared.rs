@@ -1,6 +1,6 @@
 //! Tests of the rules for cross-group transactions and leases, each with a minimal history.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Wake, Waker};
 
 use bytes::Bytes;
@@ -11,6 +11,7 @@ use caucus_api::shard::{
 };
 use caucus_api::{CommandBody, LeaseStepKind, ProblemKind, TxnOp, WriteAction};
 use caucus_ring::VnodeSet;
+use caucus_sync::Mutex;
 use prost::Message;
 
 use super::super::replica_view::ReplicaView;

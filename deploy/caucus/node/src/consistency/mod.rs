@@ -13,7 +13,7 @@ mod history;
 mod participant;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use caucus_api::placement::consistency_request::Step;
@@ -21,6 +21,7 @@ use caucus_api::placement::{ConsistencyCheck, ConsistencyRequest, ConsistencyRes
 use caucus_client::Maps;
 use caucus_raft::Group;
 use caucus_shard::Shard;
+use caucus_sync::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 

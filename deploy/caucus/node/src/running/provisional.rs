@@ -9,12 +9,13 @@
 //! Such a node runs its replicas and serves whatever a running node serves without the placement group. It does not
 //! report readiness before it has registered.
 
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_client::{AuthCache, Maps};
 use caucus_ring::{ClusterMap, FormatLevel, NodeId};
+use caucus_sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::RunningNode;

@@ -19,8 +19,9 @@ use std::time::Duration;
 
 use caucus_process::fatal::Fatal;
 use caucus_sdk::{ClientFiles, Endpoints, Identity};
+use caucus_sync::watch;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 
 use crate::cert;
 use crate::config::Engine;

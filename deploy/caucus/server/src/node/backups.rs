@@ -26,11 +26,12 @@ use caucus_process::clock::unix_ms;
 use caucus_process::key_file::read_key;
 use caucus_ring::{NodeId, Revision};
 use caucus_router::Router;
+use caucus_sync::watch;
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _};
 use metrics::{counter, gauge};
 use serde_json::json;
-use tokio::sync::{Semaphore, oneshot, watch};
+use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::holds::BackupHold;

@@ -3,8 +3,9 @@
 //! A waiting validation reserves nothing, because it would pass the delay of one of its schemas on to the others. Under
 //! continuous load on those schemas, it can therefore time out.
 
-use std::sync::{Mutex, MutexGuard};
+use std::sync::MutexGuard;
 
+use caucus_sync::Mutex;
 use tokio::sync::oneshot;
 
 /// The maximum numbers of validations that run.

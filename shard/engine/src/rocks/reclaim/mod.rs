@@ -26,10 +26,10 @@ use super::store::RocksStore;
 use super::worker::{Mailbox, Worker};
 use crate::error::Result;
 use crate::{Op, Space, WriteBatch};
+use caucus_sync::atomic::{AtomicU64, Ordering::Relaxed};
 use deletions::{Deletions, KeySpan};
 use policy::ReclaimPolicy;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 /// The interval at which the policy is consulted.

@@ -11,7 +11,7 @@ use caucus_node::{RunningNode, Serving};
 use caucus_process::clock::unix_ms;
 use caucus_raft::Host;
 use caucus_ring::{ClusterMap, GroupId, NodeId};
-use tokio::sync::watch;
+use caucus_sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 

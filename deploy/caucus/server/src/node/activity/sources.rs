@@ -11,9 +11,9 @@ use caucus_node::ActivityChannel;
 use caucus_peer::CallError;
 use caucus_ring::{ClusterMap, NodeId};
 use caucus_router::Router;
+use caucus_sync::watch;
 use futures::future::BoxFuture;
 use rustix::time::{ClockId, clock_gettime};
-use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::config::number_after;
