@@ -221,7 +221,7 @@ impl Drop for ChargedRequest {
         let (used, amount) = match self.head_bytes {
             Some(bytes) => (
                 self.budget.used(BudgetPool::Requests),
-                bytes + *self.body_bytes.get_mut(),
+                bytes + self.body_bytes.load(Ordering::Relaxed),
             ),
             None => (&self.budget.0.refusals, 1),
         };
