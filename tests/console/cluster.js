@@ -4,11 +4,13 @@
 import { spawn } from 'node:child_process';
 import { randomInt } from 'node:crypto';
 import { once } from 'node:events';
-import { mkdtemp, rm } from 'node:fs/promises';
+import { mkdir, mkdtemp, rm, writeFile } from 'node:fs/promises';
 import { createServer } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
+import { fileURLToPath } from 'node:url';
 
+const TARGET = process.env.CARGO_TARGET_DIR ?? fileURLToPath(new URL('../../target', import.meta.url));
 const NODES = 3;
 const ATTEMPTS = 5;
 /** Above the ports of the Rust tests, and below the ephemeral ports that any outgoing connection can take. */
@@ -72,14 +74,24 @@ export async function start(program, nodes = NODES) {
     const ready = new Promise((resolve) =>
       dev.stdout.on('data', (text) => (output += text).includes('ready ') && resolve(true)),
     );
+    /** @type {Set<string>} */
+    const expected = new Set();
     const stop = async () => {
       if (dev.exitCode === null) dev.kill('SIGINT');
       await ended;
       await rm(data, { recursive: true, force: true });
+      const exits = errors.split('\n').filter((line) => /^(error|node \d+ ended): /.test(line) && !expected.has(line));
+      if (exits.length === 0 && dev.exitCode === 0) return;
+      const log = join(TARGET, 'node-logs', `console-${dev.pid}.log`);
+      await mkdir(join(TARGET, 'node-logs'), { recursive: true });
+      await writeFile(log, errors);
+      throw new Error(`a node exited unexpectedly: ${exits.join('; ')}; log: ${log}`);
     };
     if (await Promise.race([ready, ended.then(() => false)])) {
-      const kill = (/** @type {number} */ node) =>
+      const kill = (/** @type {number} */ node) => {
         process.kill(Number(errors.match(`node ${node} pid (\\d+)`)?.[1]), 'SIGKILL');
+        expected.add(`node ${node} ended: signal 9`);
+      };
       return { stop, kill, nodes: Array.from({ length: nodes }, (_, node) => `http://127.0.0.1:${port + 10 * node}`) };
     }
     // Another process bound one of the ports after the check.

@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from types import ModuleType
 from typing import NoReturn
 
+from harness.exits import UnexpectedExit
 from harness.programs import ROOT
 from harness.system import REQUEST_ERRORS, Failed
 
@@ -104,7 +105,7 @@ def execute(parser: argparse.ArgumentParser, options: argparse.Namespace, run: C
         sys.exit(run(options))
     except UsageError as error:
         parser.error(str(error))
-    except (Failed, subprocess.SubprocessError, *REQUEST_ERRORS) as error:
+    except (Failed, UnexpectedExit, subprocess.SubprocessError, *REQUEST_ERRORS) as error:
         print(f"{parser.prog}: error: {error}", file=sys.stderr)
     except Exception:  # noqa: BLE001 - Python's own exit code, 1, would mean a missed target
         traceback.print_exc()

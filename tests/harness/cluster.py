@@ -33,6 +33,7 @@ class Cluster(System):
 
     # All nodes stop at once, so they skip the leadership transfers that SIGTERM would start.
     STOP_SIGNAL = signal.SIGINT
+    CHECKS_EXITS = True
 
     def __init__(self, name: str, directory: pathlib.Path, binary: pathlib.Path, settings: Sequence[str] = (),
                  roles: Sequence[Sequence[str]] = (ALL_ROLES,) * NODES, protocols: Sequence[str] = ()) -> None:
@@ -85,10 +86,7 @@ class Cluster(System):
     def kill(self, node: int, sign: signal.Signals = signal.SIGKILL) -> None:
         """Signals a node, and waits until it has exited."""
         self.killed_rss_bytes_max = self.rss_bytes_max()
-        process = self.nodes.pop(node)
-        process.send_signal(sign)
-        process.wait()
-        self.processes.remove(process)
+        self.end(self.nodes.pop(node), sign)
 
     def restart(self, *nodes: int) -> float:
         """Starts killed nodes with the current `binary`, and returns the seconds until all are ready."""

@@ -17,6 +17,8 @@ import urllib.request
 from collections.abc import Callable
 from typing import Self
 
+from harness.exits import UnexpectedExit, keep_log
+
 NODES = 3
 HOST = "127.0.0.1"
 START_TIMEOUT_S = 90
@@ -56,12 +58,16 @@ class System:
     """A set of server processes and their client endpoints."""
 
     STOP_SIGNAL = signal.SIGTERM
+    # Whether `stop` raises `UnexpectedExit` if a process has exited other than through `end` or `stop`.
+    CHECKS_EXITS = False
 
     def __init__(self, name: str, directory: pathlib.Path) -> None:
         self.name = name
         self.directory = directory / name
         self.endpoints: list[str] = []
         self.processes: list[subprocess.Popen[bytes]] = []
+        self.log_by_pid: dict[int, pathlib.Path] = {}
+        self.unexpected_exits: list[str] = []
         # Maps the address on which a node listens for peers to the one that it advertises. `Etcd` and `Cluster` use it.
         self.advertise: Callable[[str], str] = lambda address: address
 
@@ -81,6 +87,7 @@ class System:
                 cwd=self.directory, env=inherited | (environment or {}), start_new_session=True,
                 preexec_fn=die_with_parent)  # noqa: PLW1509 - the function takes no lock
         self.processes.append(process)
+        self.log_by_pid[process.pid] = log
         return log
 
     def wait_until(self, ready: Callable[[], object], log: pathlib.Path, timeout_s: float = START_TIMEOUT_S) -> None:
@@ -95,8 +102,21 @@ class System:
     def pids(self) -> list[int]:
         return [process.pid for process in self.processes]
 
+    def end(self, process: subprocess.Popen[bytes], sign: signal.Signals = signal.SIGKILL) -> None:
+        """Signals one process, and waits until it has exited."""
+        expected = (0, -sign) if process.poll() is None else ()
+        process.send_signal(sign)
+        process.wait()
+        self.processes.remove(process)
+        self.check_exit(process, expected)
+
+    def check_exit(self, process: subprocess.Popen[bytes], expected: tuple[int, ...]) -> None:
+        if self.CHECKS_EXITS and process.returncode not in (None, *expected):
+            self.unexpected_exits.append(keep_log(process, self.log_by_pid[process.pid]))
+
     def stop(self) -> None:
         """Stops the process groups: first gracefully, then with SIGKILL."""
+        running = [process for process in self.processes if process.poll() is None]
         for sign in (self.STOP_SIGNAL, signal.SIGKILL):
             for process in self.processes:
                 with contextlib.suppress(ProcessLookupError):
@@ -104,7 +124,11 @@ class System:
             for process in self.processes:
                 with contextlib.suppress(subprocess.TimeoutExpired):
                     process.wait(STOP_TIMEOUT_S)
+        for process in self.processes:
+            self.check_exit(process, (0, -self.STOP_SIGNAL, -signal.SIGKILL) if process in running else ())
         self.processes = []
+        if self.unexpected_exits:
+            raise UnexpectedExit("\n".join(self.unexpected_exits))
 
     def __enter__(self) -> Self:
         try:

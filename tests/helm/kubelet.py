@@ -17,6 +17,7 @@ import time
 import traceback
 from typing import Any, Self
 
+from harness.exits import UnexpectedExit, keep_log
 from harness.system import REQUEST_ERRORS, Failed, fetch
 from helm.control_plane import ControlPlane
 from helm.network import Sandbox
@@ -27,11 +28,27 @@ PREVIOUS_TAG = "0.1.0"
 POLL_S = 0.3
 RESTART_PAUSE_S = 2
 HOSTS_BYTES = 1 << 14
+# A scale-down removes nodes before their pods stop.
+REMOVED = re.compile(rb"^error: .*was removed from the cluster", re.MULTILINE)
 
 
 def expand(text: str, variables: dict[str, str]) -> str:
     """Kubernetes' expansion of `$(NAME)` and `$$`."""
     return re.sub(r"\$\$|\$\(([^)]*)\)", lambda found: "$" if found[0] == "$$" else variables.get(found[1], found[0]), text)
+
+
+class NodeProcess:
+    """One start of a server container."""
+
+    def __init__(self, pod: "Pod") -> None:
+        self.log = pod.log
+        self.log_offset = pod.log.stat().st_size if pod.log.exists() else 0
+        self.process = pod.spawn(pod.container)
+        self.expected: set[int | None] = {None}
+
+    def has_failed(self) -> bool:
+        status = self.process.poll()
+        return status not in self.expected and not (status == 2 and REMOVED.search(self.log.read_bytes(), self.log_offset))
 
 
 class Pod:
@@ -167,7 +184,9 @@ class Pod:
                 if self.name in self.kubelet.down:
                     self.kubelet.pause(POLL_S)
                     continue
-                self.process = self.spawn(self.container)
+                node = NodeProcess(self)
+                self.kubelet.nodes[node.process] = node
+                self.process = node.process
             if (is_ready := self.probe("readinessProbe")) != self.is_ready:
                 self.report("Running", is_ready)
             self.kubelet.pause(POLL_S)
@@ -175,8 +194,15 @@ class Pod:
         if self.process and self.process.poll() is None:
             if self.spawn(self.container, self.container["lifecycle"]["preStop"]["exec"]["command"]).wait(self.grace_s()):
                 raise Failed("the preStop hook failed")
-            self.process.terminate()
+            self.send_signal(signal.SIGTERM)
             self.process.wait(self.grace_s())
+
+    def send_signal(self, sign: signal.Signals) -> None:
+        """Ends the node, whose exit is then expected."""
+        assert self.process
+        if self.process.poll() is None:
+            self.kubelet.nodes[self.process].expected |= {0, -sign}
+            self.process.send_signal(sign)
 
     def grace_s(self) -> float:
         return max(0, (self.deadline or 0) - time.monotonic())
@@ -194,6 +220,7 @@ class Kubelet:
         self.down: set[str] = set()
         self.errors: list[str] = []
         self.processes: list[subprocess.Popen[bytes]] = []
+        self.nodes: dict[subprocess.Popen[bytes], NodeProcess] = {}
         self.lock = threading.Lock()
         self.stopping = threading.Event()
         for image, binary in (("current", caucus), ("previous", previous_caucus or caucus)):
@@ -212,10 +239,13 @@ class Kubelet:
     def __exit__(self, *_: object) -> None:
         with self.lock:
             self.stopping.set()
+        failed = [node for node in list(self.nodes.values()) if node.has_failed()]
         for process in self.processes:
             if process.poll() is None:
                 os.killpg(process.pid, signal.SIGKILL)
                 process.wait()
+        if failed:
+            raise UnexpectedExit("\n".join(keep_log(node.process, node.log) for node in failed))
 
     def pause(self, seconds: float) -> None:
         """Sleeps, or ends the calling thread if the kubelet stops."""

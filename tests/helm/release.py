@@ -5,6 +5,7 @@ import http.client
 import json
 import os
 import shutil
+import signal
 import ssl
 import subprocess
 import threading
@@ -116,8 +117,7 @@ class Release:
         # A write to a process that is being killed would fail without a loss of quorum.
         count = len(self.acknowledged)
         self.wait("the writer to avoid the pod", lambda: len(self.acknowledged) > count + 1)
-        assert pod.process
-        pod.process.kill()
+        pod.send_signal(signal.SIGKILL)
 
     def settle(self, step: str, count: int) -> dict[int, int]:
         """Waits until `count` updated pods form a healthy cluster without other nodes. Returns the node ID of each ordinal."""

@@ -12,6 +12,7 @@ use rustix::process::Signal;
 use tempfile::TempDir;
 
 use crate::disk::Disks;
+use crate::exits::dev_nodes;
 use crate::http::Client;
 use crate::ports;
 use crate::process::{self, ChildProcess, command_of, is_alive, send};
@@ -410,10 +411,17 @@ impl DevCluster {
             return process.pid();
         }
         let output = self.dev.as_ref().expect("the cluster is running").stderr();
-        let begin = format!("node {node} pid ");
-        let line = output.lines().find_map(|line| line.strip_prefix(&begin));
-        let pid = line.and_then(|rest| rest.split(' ').next()?.parse().ok());
+        let pid = dev_nodes(&output).find_map(|(id, pid)| (id == node).then_some(pid));
         pid.expect("caucus dev prints the PID of each node")
+    }
+
+    /// Declares that the current process of a node may [exit](crate::exits) for a reason that contains `reason`.
+    pub fn allow_exit(&mut self, node: u32, reason: &'static str) {
+        let pid = self.pid(node);
+        match &mut self.revived[node as usize - 1] {
+            Some(process) => process.allow_exit(reason),
+            None => self.dev().allow_exit_of(pid, reason),
+        }
     }
 
     /// Whether a node's process is running.
@@ -425,10 +433,8 @@ impl DevCluster {
     pub fn kill(&mut self, node: u32) {
         let pid = self.pid(node);
         send(pid, Signal::KILL);
-        if let Some(mut process) = self.revived[node as usize - 1].take() {
-            process.wait(STOP_LIMIT);
-        }
         wait_until("the killed node to exit", STOP_LIMIT, || !is_alive(pid));
+        drop(self.revived[node as usize - 1].take());
     }
 
     /// Restarts a killed node and waits until it is ready. The node runs outside `caucus dev`, which does not restart

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `cluster` | starts `caucus dev`, kills and restarts nodes, and shuts the cluster down |
 //! | `process` | a child process: output, termination and exit code |
+//! | `exits` | fails a test in which a node exits unexpectedly |
 //! | `programs` | checks that external programs are installed |
 //! | `ports` | finds unused ports |
 //! | `corruption` | corrupts a block of an SST file |
@@ -34,6 +35,7 @@
 pub mod cluster;
 pub mod corruption;
 pub mod disk;
+pub mod exits;
 pub mod guarded;
 pub mod http;
 pub mod json;

@@ -10,6 +10,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use serde_json::Value;
 
+use crate::exits::{ExitMonitor, sent_signals};
 use crate::wait::{LIMIT, wait_for, wait_until};
 
 /// Returns the binary under test: the regular binary, or the planted binary if the environment selects a planted bug
@@ -146,20 +147,37 @@ pub struct ChildProcess {
     child: Child,
     stdout: PathBuf,
     stderr: PathBuf,
+    /// Present if the process is a node or `caucus dev`.
+    monitor: Option<ExitMonitor>,
 }
 
 impl ChildProcess {
     /// Starts `caucus dev`, `server` or `join`. The process exits when the calling thread does, even if the handle is
-    /// never dropped.
+    /// never dropped. Dropping the handle panics after an [unexpected exit](crate::exits).
     pub fn start_nodes(mut command: Command, dir: &Path, name: &str) -> ChildProcess {
         command.args(["--parent", &std::process::id().to_string()]);
-        ChildProcess::start(command, dir, name)
+        let mut process = ChildProcess::start(command, dir, name);
+        process.monitor = Some(ExitMonitor::new(&process.stderr));
+        process
+    }
+
+    /// Declares that this node may exit for a reason that contains `reason`.
+    pub fn allow_exit(&mut self, reason: &'static str) {
+        self.allow_exit_of(self.pid(), reason);
+    }
+
+    /// Like `allow_exit`, but `pid` may also be a node of this `caucus dev`.
+    pub(crate) fn allow_exit_of(&mut self, pid: u32, reason: &'static str) {
+        let monitor = self.monitor.as_mut().expect("the process runs nodes");
+        monitor.allowed.push((pid, reason));
     }
 
     /// Starts the process and redirects its output to `NAME.out` and `NAME.err` in `dir`.
     pub fn start(mut command: Command, dir: &Path, name: &str) -> ChildProcess {
         let stdout = dir.join(format!("{name}.out"));
         let stderr = dir.join(format!("{name}.err"));
+        // The monitor of an earlier process may still need the old log.
+        let _ = std::fs::remove_file(&stderr);
         let file = |path: &Path| File::create(path).expect("the test directory is writable");
         let child = command.stdout(file(&stdout)).stderr(file(&stderr)).spawn();
         let child = child.expect("failed to start the binary");
@@ -167,6 +185,7 @@ impl ChildProcess {
             child,
             stdout,
             stderr,
+            monitor: None,
         }
     }
 
@@ -190,11 +209,14 @@ impl ChildProcess {
         send(self.child.id(), signal);
     }
 
-    /// Returns the exit status if the process has exited.
+    /// Returns the exit status if the process has exited. The caller then has to check a node's error code.
     pub fn ended(&mut self) -> Option<ExitStatus> {
-        self.child
-            .try_wait()
-            .expect("failed to poll the child process")
+        let status = self.child.try_wait();
+        let status = status.expect("failed to poll the child process");
+        if let Some(monitor) = &mut self.monitor {
+            monitor.is_observed = status.is_some();
+        }
+        status
     }
 
     /// Waits for the process to exit. Returns the exit code, or `None` if a signal terminated the process.
@@ -205,9 +227,16 @@ impl ChildProcess {
 
 impl Drop for ChildProcess {
     fn drop(&mut self) {
-        // The process may have exited already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        if let Some(monitor) = &self.monitor {
+            monitor.await_reports(&mut self.child);
+        }
+        if matches!(self.child.try_wait(), Ok(None)) {
+            self.signal(Signal::KILL);
+        }
+        match (self.child.wait(), &self.monitor) {
+            (Ok(status), Some(monitor)) => monitor.check(self.pid(), status),
+            _ => sent_signals().retain(|(pid, _)| *pid != self.pid()),
+        }
     }
 }
 
@@ -220,6 +249,9 @@ fn read(path: &Path) -> String {
 
 /// Sends a signal to a process that may have exited already.
 pub fn send(pid: u32, signal: Signal) {
+    if is_alive(pid) {
+        sent_signals().push((pid, signal));
+    }
     if let Some(pid) = number(pid) {
         let _ = kill_process(pid, signal);
     }

@@ -142,6 +142,9 @@ impl Servers {
     /// Kills the member with the lowest id, which the cluster must have removed already.
     pub fn kill_first_member(&mut self) {
         let node = *self.members.start();
+        if let Some(process) = &mut self.running[node as usize - 1] {
+            process.allow_exit(crate::exits::REMOVED);
+        }
         self.kill(node);
         self.members = node + 1..=*self.members.end();
     }
@@ -292,15 +295,15 @@ impl Servers {
     pub fn kill(&mut self, node: u32) {
         let pid = self.pid(node);
         self.process(node).signal(Signal::KILL);
-        self.await_end(node);
         wait_until("the killed node to exit", STOP_LIMIT, || !is_alive(pid));
+        drop(self.running[node as usize - 1].take());
     }
 
     /// Kills all nodes with SIGKILL, as close to simultaneously as possible.
     pub fn kill_all(&mut self) {
         self.nodes()
             .for_each(|node| self.signal(node, Signal::KILL));
-        self.nodes().for_each(|node| _ = self.await_end(node));
+        self.nodes().for_each(|node| self.kill(node));
     }
 
     /// Shuts down a node gracefully.

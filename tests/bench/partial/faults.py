@@ -60,9 +60,7 @@ def pause(system: IsolatedSystem, node: int, _: int) -> Iterator[None]:
 
 @contextlib.contextmanager
 def kill(system: IsolatedSystem, node: int, _: int) -> Iterator[None]:
-    system.nodes[node].kill()
-    system.nodes[node].wait()
-    system.processes.remove(system.nodes[node])
+    system.end(system.nodes[node])
     yield
     system.launch(node)
 

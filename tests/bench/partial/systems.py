@@ -62,8 +62,10 @@ class IsolatedSystem(System):
         self.await_health()
 
     def stop(self) -> None:
-        super().stop()
-        self.network.close()
+        try:
+            super().stop()
+        finally:
+            self.network.close()
 
     def launch(self, node: int) -> None:
         self.spawn(f"n{node}", [*self.network.prefix(node), str(self.program), *self.arguments(node)])
@@ -88,6 +90,7 @@ class IsolatedCaucus(IsolatedSystem):
     """Five groups of three replicas. Nodes 1 to 3 form the placement group."""
 
     ROLES = ("oracle", "leader", "follower")
+    CHECKS_EXITS = True
 
     def arguments(self, node: int) -> list[str]:
         founders = ", ".join(f'{{ id = {member}, peer = "{self.peer(member)}" }}' for member in NODES[:3])

@@ -181,6 +181,7 @@ fn refuses(
     copy(&directory, &saved);
     corrupt_file(&file(&directory, kind), damage);
     let is_served = serves(cluster, VICTIM);
+    cluster.allow_exit(VICTIM, caucus_tests::exits::ANY_ERROR);
     eprintln!(
         "{what}: {}",
         if is_served {
@@ -267,6 +268,7 @@ fn a_corrupt_table_is_reported_until_its_node_is_replaced() {
         shown.contains("storage is corrupt") && shown.contains(&cause)
     });
 
+    cluster.allow_exit(VICTIM, caucus_tests::exits::REMOVED);
     let joined = cluster.join();
     wait_until("the format level upgrade", LIMIT, || {
         run_at(&endpoint, "cluster upgrade").code == Some(0)

@@ -1,6 +1,7 @@
 //! Node crashes, power loss, disk faults and fail points.
 
 mod corruption;
+mod exits;
 mod fail_points;
 mod full_disk;
 mod lost_disk;

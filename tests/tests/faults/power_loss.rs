@@ -101,6 +101,9 @@ fn all_nodes_lose_power_under_load() {
 
 /// Cuts power to all nodes as soon as one of them reaches the given file operation.
 fn lose_power_at((call, part): (FileCall, &str), cluster: &mut DevCluster, random: &mut Random) {
+    for node in cluster.nodes() {
+        cluster.allow_exit(node, caucus_tests::exits::KILLED);
+    }
     let armed = cluster.power().die_at(call, part, 1 + random.below(4));
     armed.expect("the test directory is writable");
     wait_until(&format!("{call:?} of {part}"), LIMIT, || {
@@ -388,6 +391,9 @@ fn skipped_fsyncs_are_detected() {
     wait_until("replicas to be quarantined", LIMIT, || {
         dev.stderr().contains("is quarantined")
     });
+    for node in cluster.nodes() {
+        cluster.allow_exit(node, caucus_tests::exits::ANY_ERROR);
+    }
     cluster.kill_all();
 
     marks

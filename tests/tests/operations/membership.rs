@@ -104,6 +104,7 @@ fn a_removed_node_exits_and_cannot_return(cluster: &mut DevCluster) {
         (&drained["replicas"], &drained["state"]),
         (&json!(0), &json!("draining"))
     );
+    cluster.allow_exit(5, caucus_tests::exits::REMOVED);
     at(cluster, "node remove 5").succeeds();
     // The node serves until load balancers have dropped it.
     wait_until("the removed node to become unready", LIMIT, || {
@@ -332,6 +333,7 @@ fn all_initial_nodes_can_be_replaced() {
         cluster.revive(dies);
         by(&cluster, STAY, &format!("{goes} --wait")).succeeds();
         by(&cluster, STAY, &format!("node remove {leaves}")).succeeds();
+        cluster.allow_exit(leaves, caucus_tests::exits::REMOVED);
         cluster.kill(leaves);
         load.await_progress(5, LIMIT);
     }

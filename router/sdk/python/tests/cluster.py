@@ -4,6 +4,7 @@ import contextlib
 import ctypes
 import json
 import os
+import shutil
 import signal
 import socket
 import subprocess
@@ -12,6 +13,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 BINARY = os.environ["CAUCUS_BINARY"]
+KEPT_LOGS = Path(os.environ.get("CARGO_TARGET_DIR") or Path(BINARY).parent.parent) / "node-logs"
 HOST = "127.0.0.1"
 TIMEOUT = 60.0
 """The limit of every wait for an event that must happen."""
@@ -53,6 +55,7 @@ class Cluster:
         self._directory = directory
         self._base, self._reservation = reserve_ports(2 * size)
         self._processes: dict[int, subprocess.Popen[bytes]] = {}
+        self._unexpected_exits: list[str] = []
         self._certs = certs
         self.endpoints = [f"{'https' if certs else 'http'}://{HOST}:{self._base + node}" for node in range(size)]
 
@@ -108,8 +111,12 @@ class Cluster:
 
     def kill(self, node: int) -> None:
         process = self._processes.pop(node)
+        was_running = process.poll() is None
         process.kill()
-        process.wait()
+        if process.wait() != -signal.SIGKILL or not was_running:
+            KEPT_LOGS.mkdir(parents=True, exist_ok=True)
+            log = shutil.copy(self._directory / f"n{node}.log", KEPT_LOGS / f"python-n{node}-{process.pid}.log")
+            self._unexpected_exits.append(f"status {process.returncode}; log: {log}")
 
     def freeze(self, node: int) -> None:
         process = self._processes[node]
@@ -120,3 +127,4 @@ class Cluster:
         for node in list(self._processes):
             self.kill(node)
         self._reservation.close()
+        assert not self._unexpected_exits, f"a node exited unexpectedly: {self._unexpected_exits}"

@@ -107,7 +107,8 @@ fn operators_see_a_healthy_etcd_3_6() {
 /// Sends the same requests as `etcdctl move-leader` and `etcdctl member remove`.
 #[test]
 fn move_leader_and_member_remove_work() {
-    let cluster = DevCluster::start(Options::nodes(4));
+    let mut cluster = DevCluster::start(Options::nodes(4));
+    cluster.allow_exit(4, caucus_tests::exits::REMOVED);
     let urls = (1..=4).map(|node| format!("http://{}", cluster.address(node)));
     let endpoints = urls.collect::<Vec<_>>().join(",");
     wait_until("the format level upgrade", LIMIT, || {

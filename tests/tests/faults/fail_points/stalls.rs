@@ -94,6 +94,7 @@ fn nodes_stall_or_fail_at_each_fail_point() {
 fn fail_and_revive(cluster: &mut DevCluster, point: &Point, node: u32, traffic: &Traffic) {
     cluster.kill(node);
     cluster.revive_armed(node, Some(&armed(node, point, "fail")));
+    cluster.allow_exit(node, caucus_tests::exits::ANY_ERROR);
     wait_until("a node to fail", LIMIT, || {
         cluster
             .log_output(node)
