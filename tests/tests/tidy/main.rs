@@ -9,6 +9,7 @@ mod pages;
 mod profiles;
 mod sandbox;
 mod scripts;
+mod shared_state;
 mod skips;
 mod wording;
 

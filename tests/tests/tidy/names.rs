@@ -11,9 +11,9 @@ const MODULES_MAX: usize = 2;
 
 /// Names that Rust code conventionally qualifies by their module, such as `locks::Error`. `State` and `Action` are also the
 /// associated types of every protocol model.
-const CONVENTIONAL: [&str; 10] = [
-    "Action", "Args", "Client", "Command", "Error", "Inner", "Options", "Request", "Server",
-    "State",
+const CONVENTIONAL: [&str; 11] = [
+    "Action", "Args", "Client", "Command", "Error", "Inner", "Options", "Request", "Sender",
+    "Server", "State",
 ];
 
 /// Returns the name of the type that a line defines at the top level of its module.

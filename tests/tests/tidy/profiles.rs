@@ -87,7 +87,7 @@ fn production_builds_are_fully_optimized_and_have_no_test_hooks() {
     for unit in &linked {
         assert_eq!(&unit["profile"], profile, "{}", unit["pkg_id"]);
         let features = unit["features"].as_array().expect("a list");
-        for hook in ["planted", "test-util", "testing"] {
+        for hook in ["pauses", "planted", "test-util", "testing"] {
             assert!(
                 !features.contains(&json!(hook)),
                 "{}: {hook}",

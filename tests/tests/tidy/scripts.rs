@@ -286,5 +286,5 @@ fn invariants_are_checked_without_debug_assertions() {
     let names = ["!", "_eq!", "_ne!"].map(|suffix| format!("debug_assert{suffix}"));
     let found = sources.filter(|source| names.iter().any(|name| source.text.contains(name)));
     let found: Vec<String> = found.map(|source| source.path).collect();
-    assert_none("use `assert!` or `check_invariant!` in", &found);
+    assert_none("use `invariant!` or `check_invariant!` in", &found);
 }
