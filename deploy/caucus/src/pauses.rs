@@ -1,8 +1,17 @@
 //! The pause policy of `caucus-planted`: with `CAUCUS_PAUSES=SEED`, threads sleep at random where they access shared state.
 //!
-//! A site is a source location at one stack depth, so the callers of a shared getter count separately. Each site has its
-//! own rate limit: a rare site pauses often, and a hot site leaves the node working.
+//! A site is a source location at one stack depth, so the callers of a shared getter count separately. The probability of a
+//! pause is proportional to the time since the site's last visit. A step of a move therefore pauses as many times per minute
+//! as a step of every request. A budget scales all probabilities, so that the node keeps working.
+//!
+//! Each pause prints one line to standard output.
+#![allow(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "the policy suspends real threads, and its own state must have no pause points"
+)]
 
+use std::io::Write;
 use std::panic::Location;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -10,16 +19,19 @@ use std::time::{Duration, Instant};
 
 const VARIABLE: &str = "CAUCUS_PAUSES";
 const PAUSE_MICROS_MAX: u64 = 200_000;
-/// After a pause, a site runs freely for this multiple of the pause.
-const REST_FACTOR: u64 = 1_000;
-/// A rested site pauses at one in this many visits.
-const ODDS: u64 = 8;
-const SITES: usize = 1 << 16;
+/// The unused budget that a node can accumulate.
+const BUDGET_MICROS_MAX: u64 = 8_000_000;
+/// With a full budget, a rare site pauses at one in this many visits.
+const ODDS: u64 = 4;
+const SITES: usize = 1 << 18;
 
 static STARTED: OnceLock<Instant> = OnceLock::new();
 static RANDOM: AtomicU64 = AtomicU64::new(0);
-/// The earliest time of each site's next pause, in microseconds since `STARTED`.
-static NEXT_PAUSE: [AtomicU64; SITES] = [const { AtomicU64::new(0) }; SITES];
+/// The time up to which the budget is spent. All times are microseconds since `STARTED`.
+static SPENT_UNTIL: AtomicU64 = AtomicU64::new(0);
+static LAST_VISITS: [AtomicU64; SITES] = [const { AtomicU64::new(0) }; SITES];
+/// The sleeping threads in percent, the halvings of a pause, and the interval of a rare site.
+static TUNING: OnceLock<[u64; 3]> = OnceLock::new();
 
 thread_local! {
     /// This variable lies at a fixed distance from the stack base of a spawned thread.
@@ -32,23 +44,44 @@ pub(crate) fn enable_from_environment() -> Result<(), String> {
     };
     let seed = seed.parse().map_err(|why| format!("{VARIABLE}: {why}"))?;
     RANDOM.store(mix(seed), Relaxed);
-    caucus_sync::set_pause_hook(pause);
+    caucus_sync::set_pause_hook(visit);
     Ok(())
 }
 
-fn pause(location: &'static Location<'static>) {
+fn visit(location: &'static Location<'static>) {
+    let [sleeping, halvings, rare] = *TUNING.get_or_init(|| {
+        [("SLEEPING", 100), ("HALVINGS", 8), ("RARE", 500_000)].map(|(name, default)| {
+            let text = std::env::var(format!("PAUSES_{name}"));
+            text.ok().and_then(|it| it.parse().ok()).unwrap_or(default)
+        })
+    });
     let anchor = ANCHOR.with(|anchor| std::ptr::from_ref(anchor).addr());
     let depth = anchor.wrapping_sub((&raw const anchor).addr());
     let site = mix(mix(std::ptr::from_ref(location).addr() as u64) ^ depth as u64);
-    let next = &NEXT_PAUSE[site as usize % SITES];
     let now = STARTED.get_or_init(Instant::now).elapsed().as_micros() as u64;
-    if now < next.load(Relaxed) || !random().is_multiple_of(ODDS) {
+    let interval = now.saturating_sub(LAST_VISITS[site as usize % SITES].swap(now, Relaxed));
+    let budget = now.saturating_sub(SPENT_UNTIL.load(Relaxed));
+    let weight = interval.min(rare) * budget.min(BUDGET_MICROS_MAX);
+    if random() % (rare * BUDGET_MICROS_MAX * ODDS) >= weight {
         return;
     }
     // Most races need only a short pause.
-    let micros = (random() % PAUSE_MICROS_MAX) >> (random() % 10);
-    next.store(now + micros * REST_FACTOR, Relaxed);
+    let micros = (random() % PAUSE_MICROS_MAX) >> (random() % halvings);
+    SPENT_UNTIL.fetch_max(now.saturating_sub(BUDGET_MICROS_MAX), Relaxed);
+    SPENT_UNTIL.fetch_add(micros * 100 / sleeping, Relaxed);
+    let line = format!("pause of {micros} us at {now} us in {location}, depth {depth}\n");
+    _ = std::io::stdout().write_all(line.as_bytes());
+    wake_another_worker();
     std::thread::sleep(Duration::from_micros(micros));
+}
+
+/// Keeps the rest of the node running. If all other workers of tokio are parked, no thread polls sockets and timers, and no
+/// worker can steal the task that this one has woken last. The second new task wakes a worker in any case.
+fn wake_another_worker() {
+    if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+        runtime.spawn(std::future::ready(()));
+        runtime.spawn(std::future::ready(()));
+    }
 }
 
 /// SplitMix64.
