@@ -35,7 +35,7 @@ pub fn check(history: &History) -> Vec<Violation> {
     let operations = history.operations();
     let times: Vec<(u64, u64)> = operations
         .iter()
-        .filter(|operation| operation.outcome == Outcome::Ok)
+        .filter(|operation| operation.outcome == Outcome::Ok && !operation.stale)
         .map(|operation| (operation.begun, operation.ended))
         .collect();
     let least = |name: &str| header.value["least"][name].as_u64().unwrap_or(0);

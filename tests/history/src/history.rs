@@ -82,7 +82,7 @@ pub struct Line {
     /// The revision of the response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rev: Option<u64>,
-    /// A lower bound on the revision of a response that has no exact revision.
+    /// The revision of a plain read. Unlike `rev`, it may be below that of an earlier operation on other keys.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at_least: Option<u64>,
     /// The log position of the response, if it has a single one.

@@ -25,7 +25,8 @@ type State<'o> = BTreeMap<&'o str, (&'o Value, u64)>;
 pub fn check(history: &History, order: &Order) -> Vec<Violation> {
     let mut found = Vec::new();
     let mut listed: Vec<(u64, &Line, &str, &Value)> = Vec::new();
-    let listings = listings(history);
+    let mut listings = listings(history);
+    listings.retain(RecordedListing::is_snapshot);
     let all = history.of("final").map(|line| (line, "", &line.value));
     let some = listings
         .iter()
@@ -97,9 +98,7 @@ fn registers(
         }
     }
     for (key, (value, at)) in expected {
-        // A key that was observed missing after this write may already have been deleted at this revision.
-        let is_later = |(gone, seen_at): &(String, u64)| gone == key && *seen_at > at;
-        if !order.may_be_gone.contains(key) && !order.gone.iter().any(is_later) {
+        if !order.may_be_deleted(key, at) {
             violation(format!(
                 "{key} is lost: {value} was written at revision {at}"
             ));
@@ -352,6 +351,21 @@ mod tests {
         assert_eq!(torn, 1, "half of a transaction");
         let stale = violations(5, r#"[["/s/a",1,5],["/s/b",1,5]]"#);
         assert_eq!(stale, 1, "a stale snapshot");
+    }
+
+    #[test]
+    fn listing_includes_a_commit_that_a_later_write_overtook() {
+        let violations = |items: &str| {
+            let value = format!(r#"{{"prefix":"/s/","directory":true,"items":{items}}}"#);
+            let made = HistoryBuilder::new()
+                .record_event(Type::Invoke, "x", "list", r#"{"prefix":"/s/"}"#)
+                .open(ok(8, r#"[["w","/s/t",1],["w","/t/t",1]]"#))
+                .then(ok(9, r#"[["w","/s/w",1]]"#))
+                .close();
+            at_nine(made.record_event(Type::Ok, "x", "list", &value))
+        };
+        assert_eq!(violations(r#"[["/s/t",1,8],["/s/w",1,9]]"#), 0);
+        assert_eq!(violations(r#"[["/s/w",1,9]]"#), 1);
     }
 
     #[test]

@@ -5,7 +5,9 @@
 //!                                                   ├─▶ watched  watches deliver exactly the committed changes
 //!                                                   ├─▶ last     acknowledged writes are in the final state, and
 //!                                                   │            each listing matches the state at its revision
-//!                                                   ├─▶ present  plain reads are never stale
+//!                                                   ├─▶ present  plain reads are the current state at their revision
+//!                                                   ├─▶ units    so is each part of a listing across groups
+//!                                                   ├─▶ znodes   so are ZooKeeper responses, and watches fire in order
 //!                                                   ├─▶ logs     revisions increase within each group's log
 //!                                                   ├─▶ once     a request is applied at most once
 //!                                                   ├─▶ locks    fencing tokens increase and are enforced
@@ -53,9 +55,11 @@ pub mod record;
 pub mod refusals;
 pub mod replay;
 pub mod sets;
+pub mod units;
 mod unseen;
 pub mod watched;
 pub mod windows;
+pub mod znodes;
 
 #[cfg(test)]
 mod synthetic;
@@ -108,6 +112,8 @@ pub fn check(history: &History) -> CheckReport {
     found.extend(watched::check(history, &replayed.order));
     found.extend(last::check(history, &replayed.order));
     found.extend(present::check(history, &replayed.order));
+    found.extend(units::check(history, &replayed.order));
+    found.extend(znodes::check(history));
     found.extend(logs::check(history));
     found.extend(once::check(history));
     found.extend(leases::check(history));

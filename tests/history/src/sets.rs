@@ -27,6 +27,11 @@ impl RecordedListing<'_> {
         self.line.value["directory"] == true
     }
 
+    /// Whether all keys were read at one revision. `units` checks the other listings.
+    pub(crate) fn is_snapshot(&self) -> bool {
+        self.line.value["unit"].is_null()
+    }
+
     fn keys(&self) -> Vec<&str> {
         let items = self.line.value["items"].as_array().into_iter().flatten();
         items.filter_map(|item| item[0].as_str()).collect()

@@ -59,7 +59,7 @@ pub(crate) async fn play_writer(scene: Arc<Scene>, router: Router, number: u64) 
     }
 }
 
-/// Reads one key, half of the time from any replica. The response has a lower bound on its revision rather than an exact revision.
+/// Reads one key, half of the time from any replica. The response must be the state at its revision.
 async fn get(scene: &Scene, router: &Router, key: &str) {
     let process = scene.recorder.process();
     let by = Process::Client(process);
@@ -207,7 +207,10 @@ pub(crate) async fn list_directory(scene: &Scene, router: &Router, prefix: &str)
         let keys = map.route_range(&listing.start, &listing.end);
         keys.vnodes().len() == 1
     });
-    let Some(page) = page.ok().filter(|_| has_one_vnode) else {
+    if !has_one_vnode {
+        value["unit"] = json!("key");
+    }
+    let Ok(page) = page else {
         recorder.record_event(Type::Info, &by, "list", value);
         return;
     };
