@@ -5,6 +5,8 @@
 //!  registers, compares, lists, multi-key transactions ─────┐
 //!  bank, sets, counters, causal pairs, leases ─────────────┤
 //!  ZooKeeper clients that resume their sessions ───────────┤
+//!  pipelined ZooKeeper requests with watches ──────────────┤
+//!  gets and listings at every consistency level ───────────┤
 //!  contenders: refusals and timeouts of recipes ───────────┤
 //!  HTTP and etcd watchers that reconnect to another node ──┼─▶ Recorder ─▶ all checkers
 //!  lockers: a fencing token and a write guarded by it ─────┤        ▲
@@ -29,6 +31,7 @@ mod lockers;
 mod nemesis;
 mod nodes;
 mod offline_recovery;
+mod readers;
 mod registers;
 mod replacement;
 mod runs;
@@ -37,6 +40,8 @@ mod sets;
 mod soak;
 mod splits;
 mod watchers;
+mod znode_connection;
+mod znodes;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -95,7 +100,8 @@ fn play(
         .record_event(Type::Info, "harness", "header", header);
     let saver = HistorySaver(Arc::clone(&scene));
     bank::open(&scene);
-    let actors = actors(&scene);
+    let mut actors = actors(&scene);
+    actors.extend([readers::play, znodes::play].map(|play| spawn(&scene, play)));
     let until = Arc::new(AtomicU64::new(0));
     let watchers = watchers(&scene, &until);
     let mut nemesis = Nemesis {
@@ -115,7 +121,7 @@ fn play(
     eprintln!("seed {seed}: {done:?}; the replicas of {groups} groups agree");
     let history = scene.recorder.history();
     assert!(
-        nodes::made_progress(&history),
+        nodes::made_progress(&history) && znodes::made_progress(&history),
         "too few ZooKeeper requests succeeded"
     );
     ConsistencyReport {

@@ -63,7 +63,7 @@ pub(super) fn made_progress(history: &History) -> bool {
 }
 
 /// Returns a node's ZooKeeper address, which is two ports above its client port.
-fn port(address: &str) -> String {
+pub(super) fn port(address: &str) -> String {
     let (host, port) = address
         .rsplit_once(':')
         .expect("the address has a host and a port");
@@ -204,7 +204,7 @@ async fn read(recorder: &Recorder, client: &mut Client, node: u64, synced: bool)
             value: step(value).into(),
             held: Some(true),
             mods: vec![changed],
-            // The read is current, and no older than this zxid.
+            // The read is current, and shows the state at this zxid.
             at_least: zxid,
             ..begin
         },
