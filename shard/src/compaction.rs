@@ -38,7 +38,10 @@ pub(crate) async fn compact(
     deadline: Instant,
 ) -> Result<ReplyBody, Failure> {
     let revision = compact.revision;
-    let compacted = replica.published.oldest_readable(!compact.keeps_history);
+    let compacted = replica
+        .published
+        .view()
+        .oldest_readable(!compact.keeps_history);
     if revision <= compacted {
         return Err(Failure::Compacted {
             revision: compacted,
@@ -63,8 +66,8 @@ pub(crate) async fn run(replica: Arc<LocalReplica>) {
         let storage = replica.group.view().storage();
         if noted != Some(storage) {
             // Record how much history a newly installed state already lacks, before any further compaction.
-            let view = replica.published.clone();
-            let note = replica.blocking(move |engine| note_removed(engine, &view, storage));
+            let published = replica.published.clone();
+            let note = replica.blocking(move |engine| note_removed(engine, &published, storage));
             // The work is lost only if the runtime is shutting down.
             match note.await.unwrap_or(Ok(())) {
                 Ok(()) => noted = Some(storage),
@@ -74,10 +77,9 @@ pub(crate) async fn run(replica: Arc<LocalReplica>) {
             }
         }
         tokio::time::sleep(CHECK_INTERVAL).await;
-        let now = (
-            replica.group.view().storage(),
-            replica.published.compacted(),
-        );
+        let view = replica.published.view();
+        let (now, resolved) = ((view.storage, view.compacted), view.resolved);
+        drop(view);
         // Remove records one interval late, so that reads in progress can finish.
         let (storage, upto) = std::mem::replace(&mut before, now);
         if noted != Some(now.0) || storage != now.0 || upto == 0 || done == (storage, upto) {
@@ -85,7 +87,7 @@ pub(crate) async fn run(replica: Arc<LocalReplica>) {
         }
         // Granted or prepared writes may still be applied below this revision. A later pass removes the records
         // they replace.
-        let has_all = replica.published.feed().position() >= upto;
+        let has_all = resolved >= upto;
         match pass(&replica, storage, upto).await {
             Ok(()) if has_all => done = (storage, upto),
             Ok(()) => {}
@@ -103,9 +105,9 @@ async fn pass(replica: &LocalReplica, storage: keys::StorageId, upto: u64) -> Re
     // If the state is replaced during the pass, the remaining records are deleted with it.
     while replica.group.view().storage() == storage {
         // A step that overlaps a copy removes nothing.
-        replica.published.prepared().unlocked(COPY_LOCK).await;
-        let view = replica.published.clone();
-        let step = replica.blocking(move |engine| remove(engine, &view, storage, from..upto));
+        replica.published.unlocked(COPY_LOCK).await;
+        let published = replica.published.clone();
+        let step = replica.blocking(move |engine| remove(engine, &published, storage, from..upto));
         let Ok(stepped) = step.await else {
             return Ok(());
         };

@@ -28,7 +28,7 @@ pub(crate) async fn propose(
             replica.check_space()?;
         }
         if let Some(IngestStep::Load(copied)) = &mut ingest.step
-            && replica.published.separates_values()
+            && replica.published.view().separates_values
         {
             copied.items.iter_mut().for_each(pack_record);
         }

@@ -48,7 +48,7 @@ impl Lessor {
                 Ok(body) => body,
                 Err(failure) => ReplyBody::Error(failure.into()),
             };
-            caller.answer(body, this.replica.published.highest());
+            caller.answer(body, this.replica.published.view().highest);
         });
     }
 
@@ -63,14 +63,14 @@ impl Lessor {
             let why = format!("a request can name at most {IDS_MAX} leases");
             return Err(Failure::Invalid(why));
         }
-        let scope = self.replica.published.scope();
+        let scope = self.replica.published.view().scope.clone();
         scope.routing(rules_version)?;
         self.are_at_home(ids.iter().copied())
     }
 
     /// Fails with `Moved` if any of the leases has moved or is moving to another group.
     pub(super) fn are_at_home(&self, ids: impl IntoIterator<Item = u64>) -> Result<(), Failure> {
-        let scope = self.replica.published.scope();
+        let scope = self.replica.published.view().scope.clone();
         let routing = scope.routing.as_ref().ok_or(Failure::Moved { epoch: 0 })?;
         let mut vnodes = ids.into_iter().map(|id| routing.ring.lease_vnode(id));
         match vnodes.all(|vnode| scope.owned.has_leases(vnode)) {
@@ -96,7 +96,7 @@ impl Lessor {
         self.check(&call, rules_version)?;
         let (answer, request) = match &call {
             // The store that this cluster follows would not honor the keepalive.
-            Call::KeepAlive(_) if self.replica.published.is_following() => {
+            Call::KeepAlive(_) if self.replica.published.view().is_following => {
                 return Err(following());
             }
             Call::KeepAlive(named) => {
@@ -175,11 +175,12 @@ impl Lessor {
     /// Returns the current state of the leases, omitting those that do not exist.
     fn now(&self, term: u64, ids: impl Iterator<Item = u64>) -> Result<ReplyBody, Failure> {
         let table = self.replica.published.leases();
+        let is_following = self.replica.published.view().is_following;
         let now = Instant::now();
         let shown = self.with(term, |expiry| {
             let now = ids.filter_map(|id| {
                 let lease = table.get(id)?;
-                let rest = match self.replica.published.is_following() {
+                let rest = match is_following {
                     true => std::time::Duration::from_secs(lease.ttl_s),
                     false => expiry.rest(id, now)?,
                 };
@@ -250,14 +251,14 @@ impl Lessor {
 
     fn attached(&self, request: &AttachedTo) -> Result<ReplyBody, Failure> {
         let limit = (request.limit as usize).clamp(1, limits::PAGE_KEYS_MAX);
-        let view = self.replica.group.view();
-        let snapshot = view.engine().snapshot();
-        let (reader, storage) = (snapshot.as_ref(), view.storage());
+        let view = self.replica.published.view();
+        let snapshot = view.engine.snapshot();
+        let (reader, storage) = (snapshot.as_ref(), view.storage);
         // Read from the same snapshot as the keys: vnodes that had left by then are already in another group.
         let left = last_left(reader, storage).map_err(engine_failure)?;
         let (found, more) = leases::attached(reader, storage, request.id, &request.start, limit)
             .map_err(engine_failure)?;
-        let scope = self.replica.published.scope();
+        let scope = &view.scope;
         let routing = scope.routing.as_ref().ok_or(Failure::Moved { epoch: 0 })?;
         let mut keys = Vec::with_capacity(found.len());
         for key in found {

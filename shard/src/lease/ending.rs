@@ -105,10 +105,10 @@ impl Lessor {
         others: usize,
         by_steps: bool,
     ) -> Result<Vec<Operation>, Failure> {
-        let view = self.replica.group.view();
-        let (engine, storage) = (view.engine(), view.storage());
+        let view = self.replica.published.view();
+        let (engine, storage) = (&view.engine, view.storage);
         let room = KEYS_MAX.saturating_sub(others);
-        let attached = leases::attached(&**engine, storage, id, b"", room);
+        let attached = engine.read(|reader| leases::attached(reader, storage, id, b"", room));
         let (keys, more) = attached.map_err(engine_failure)?;
         if by_steps || more || !lease.groups.is_empty() {
             return Ok(vec![step(LeaseStepKind::Begin, id, lease.grant)]);

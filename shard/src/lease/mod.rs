@@ -127,7 +127,7 @@ impl Lessor {
         loop {
             settled.borrow_and_update();
             // The TTLs start with the leadership, and again when the cluster stops following another store.
-            let is_suspended = self.replica.published.is_following();
+            let is_suspended = self.replica.published.view().is_following;
             if was_suspended.replace(is_suspended) != Some(is_suspended) {
                 let mut expiry = self.lock();
                 *expiry = Some(ExpiryQueue::new(

@@ -101,7 +101,7 @@ impl Mover {
             |known: &VnodeMove| known.from == group || known.is_flipped && known.to == group;
         let ours = moves.iter().filter(|(_, known)| is_ours(known));
         let is_unknown = |number: &u64| !moves.contains_key(number);
-        let here = self.replica.published.moves();
+        let here = self.replica.published.view().moves.clone();
         let mut left = here.arriving.iter().chain(here.frozen.keys());
         // A new leader may not know yet which vnodes are frozen here, and no later map would trigger another check.
         let is_caught_up =
@@ -112,7 +112,7 @@ impl Mover {
         }
         let term = self.replica.confirm().await?;
         self.caught_up.store(term, Ordering::Relaxed);
-        let here = self.replica.published.moves();
+        let here = self.replica.published.view().moves.clone();
         for number in here.frozen.keys().copied().filter(is_unknown) {
             self.clean_up(term, number, CommandBody::Thaw(number))
                 .await?;
@@ -124,7 +124,7 @@ impl Mover {
         for (number, known) in ours {
             if known.from == group {
                 Sender::new(self, map, term, *number, known).run().await?;
-            } else if *number > self.replica.published.taken() {
+            } else if *number > self.replica.published.view().taken {
                 // The source group also requests this step, if it is available.
                 self.txns
                     .take_vnodes(*number, Instant::now() + REQUEST_TIMEOUT)
@@ -141,11 +141,12 @@ impl Mover {
     /// need.
     async fn retire(&self, map: &ClusterMap) -> Result<(), Failure> {
         let published = &self.replica.published;
-        let here = published.moves();
-        let is_idle = published.prepared().all().is_empty()
-            && published.scope().owned.is_empty()
-            && here.arriving.is_empty()
-            && here.frozen.is_empty();
+        let view = published.view();
+        let is_idle = view.scope.owned.is_empty()
+            && view.moves.arriving.is_empty()
+            && view.moves.frozen.is_empty()
+            && published.prepared().is_empty();
+        drop(view);
         let group = self.replica.group.id();
         match is_idle && self.placement.retire(group, map.epoch().0).await {
             true => Ok(()),

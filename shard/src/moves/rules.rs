@@ -23,7 +23,7 @@ impl Mover {
     pub(super) async fn follow_rules(&self, map: &ClusterMap) -> Result<(), Failure> {
         let change = map.pending().rules.change.as_ref();
         let known = || {
-            let scope = self.replica.published.scope();
+            let scope = self.replica.published.view().scope.clone();
             let routing = scope.routing.as_ref();
             routing.map(|routing| routing.rules.clone())
         };
@@ -76,7 +76,7 @@ impl Mover {
         let report = RulesReport {
             version,
             group,
-            highest: self.replica.published.highest(),
+            highest: self.replica.published.view().highest,
             found: found.unwrap_or_default(),
             is_closed: change.is_closing,
         };
@@ -93,16 +93,15 @@ impl Mover {
         rules: &Rules,
         others: &Rules,
     ) -> Result<Option<Bytes>, Failure> {
-        let (published, view) = (&self.replica.published, self.replica.group.view());
-        let (storage, snapshot) = (view.storage(), view.engine().snapshot());
-        let compacted = published.compacted();
-        let vnodes = published.occupied().intersection(vnodes);
+        let view = self.replica.published.view();
+        let vnodes = view.occupied.intersection(vnodes);
         let (rules, others) = (rules.clone(), others.clone());
         let found = self.replica.blocking(move |_| {
+            let snapshot = view.engine.snapshot();
             let search = RelocationSearch {
                 reader: snapshot.as_ref(),
-                storage,
-                compacted,
+                storage: view.storage,
+                compacted: view.compacted,
                 vnodes: &vnodes,
                 rules: &rules,
                 others: &others,

@@ -98,7 +98,7 @@ impl<'a> Sender<'a> {
 
     /// Resumes the move from its current state.
     pub(super) async fn run(mut self) -> Result<(), Failure> {
-        let here = self.mover.replica.published.moves();
+        let here = self.mover.replica.published.view().moves.clone();
         let is_flipped = match here.frozen.contains_key(&self.number) {
             _ if self.known.is_flipped => true,
             // An earlier attempt froze the vnodes and may have requested the flip.
@@ -210,13 +210,14 @@ impl<'a> Sender<'a> {
         while self.call_leader(Call::Adopt(adopt.clone())).await? != Stepped::Done {}
         planted::at(planted::MOVE_ADOPTED);
         let replica = &self.mover.replica;
-        let scope = replica.published.scope().clone();
-        let routing = scope.routing.clone().ok_or(Failure::Moved { epoch: 0 })?;
+        let (published, view) = (&replica.published, replica.published.view());
+        let routing = view.scope.routing.clone();
+        let routing = routing.ok_or(Failure::Moved { epoch: 0 })?;
         let groups = (replica.group.id(), self.known.to.0);
         let vnodes = self.known.vnodes.clone();
-        let (published, view) = (&replica.published, replica.group.view());
-        let mut copy = Departure::new(vnodes, routing, groups, published, view);
-        self.pace = Some(CopyPace::new(published.highest(), self.was_behind()));
+        let mut copy = Departure::new(vnodes, routing, groups, &view);
+        self.pace = Some(CopyPace::new(view.highest, self.was_behind()));
+        drop(view);
         // A gentle copy may have failed because it outlasted the history, so a repeated one yields less.
         let is_repeated =
             self.mover.last_copied.swap(self.number, Ordering::Relaxed) == self.number;
@@ -235,7 +236,7 @@ impl<'a> Sender<'a> {
             // The frozen pass copies what changes during the last served one, so passes continue while they shrink.
             let is_short = bytes <= SMALL_PASS_BYTES || bytes <= LAST_BYTES && bytes > before / 2;
             before = bytes;
-            let highest = published.highest();
+            let highest = published.view().highest;
             self.is_busy = (self.pace.as_mut()).is_some_and(|it| it.is_serving_writes(highest));
             let is_quiet = is_short && is_quick && !self.is_flushing_under_load().await;
             quick = if is_quiet { quick + 1 } else { 0 };
@@ -324,7 +325,7 @@ impl<'a> Sender<'a> {
 
     fn next_pass(&self, copy: &mut Departure, is_last: bool) -> Result<(), Failure> {
         let replica = &self.mover.replica;
-        let more = copy.start_next_pass(is_last, &replica.published, replica.group.view());
+        let more = copy.start_next_pass(is_last, &replica.published.view());
         match more.map_err(engine_failure)? {
             true => Ok(()),
             // The required changes were compacted.
@@ -345,7 +346,7 @@ impl<'a> Sender<'a> {
                 tracing::info!(number, to_group, copied_bytes = bytes, "moving vnodes");
                 report_at = Instant::now() + REPORT_EVERY;
             }
-            let highest = self.mover.replica.published.highest();
+            let highest = self.mover.replica.published.view().highest;
             self.mover.replica.throttle.note_revision(highest);
             let yields = |pace: &mut CopyPace| pace.is_serving_writes(highest) && !pace.is_behind();
             let is_gentle = may_yield && self.pace.as_mut().is_some_and(yields);

@@ -69,7 +69,7 @@ pub(crate) async fn begin(
     loop {
         let now = *leadership.borrow_and_update();
         if now.here {
-            let begun = replica.published.scope().routing.is_some()
+            let begun = replica.published.view().scope.routing.is_some()
                 || replica.propose(now.term, command.clone()).await.is_ok();
             if begun && activations.activate(group.id()).await {
                 return;

@@ -14,7 +14,7 @@ impl Shard {
     ) -> Option<impl FnOnce(Checkpoint) -> StateDigest + Send + Sync + use<>> {
         let published = self.replicas().get(&group)?.replica.published.clone();
         Some(move |checkpoint: Checkpoint| {
-            let owned = published.scope().owned.clone();
+            let owned = published.view().scope.owned.clone();
             StateDigest::new(checkpoint.snapshot, checkpoint.storage, owned)
         })
     }

@@ -60,10 +60,10 @@ impl ReplicaHandle {
             Ok(checked) => checked,
             Err(failure) => return caller.fail(failure),
         };
-        let write = checked.write;
+        let (write, view) = (checked.write, published.view());
         // The log would reject the write too. Its retries would delay the move, and the request would learn late of the
         // new owner.
-        if checked.step.is_none() && published.is_frozen(&write.key, write.rules_version) {
+        if checked.step.is_none() && view.is_frozen(&write.key, write.rules_version) {
             return caller.fail(Failure::Moved { epoch: 0 });
         }
         let keys_max = options.idempotency_keys_max;
@@ -71,7 +71,7 @@ impl ReplicaHandle {
             return caller.fail(queue_is_full("idempotency keys"));
         }
         let may_skip = no_op_mode == NoOpMode::Skip;
-        if (may_skip || checked.is_guess) && changes_nothing(group, published, &write) {
+        if (may_skip || checked.is_guess) && changes_nothing(group.id(), &view, &write) {
             return caller.answer(ReplyBody::Skipped(Unit {}), 0);
         }
         let at_least = caller.at_least;
@@ -155,13 +155,14 @@ impl ReplicaHandle {
 
     /// Replies with the hash of the state. Any replica can serve this request.
     pub(crate) fn hash(&self, caller: Caller) {
-        let hashed = self.replica.published.hash();
+        let view = self.replica.published.view();
+        let hashed = view.applied;
         let body = ReplyBody::Hashed(Hashed {
             index: hashed.index,
             term: hashed.term,
             hash: Bytes::copy_from_slice(&hashed.hash.to_le_bytes()),
         });
-        caller.answer_as_of(self.replica.published.highest(), None, body);
+        caller.answer_as_of(view.highest, None, body);
     }
 }
 

@@ -84,7 +84,7 @@ impl Shard {
             if !replica.group.leadership().here {
                 continue;
             }
-            let scope = published.scope().clone();
+            let scope = published.view().scope.clone();
             let rate = |count: u32| (f64::from(count) / passed.as_secs_f64()) as f32;
             let mut vnodes = sizes(replica, &scope).await;
             for requests in counted {
@@ -157,8 +157,9 @@ impl Shard {
 
 /// Returns the bytes of the records, history and separately stored values in each occupied vnode that a group owns.
 async fn sizes(replica: &LocalReplica, scope: &Scope) -> BTreeMap<Vnode, VnodeLoad> {
-    let owned = scope.owned.within(&replica.published.occupied());
-    let storage = replica.group.view().storage();
+    let view = replica.published.view();
+    let (owned, storage) = (scope.owned.within(&view.occupied), view.storage);
+    drop(view);
     let ranges = owned.iter().flat_map(|(vnode, start, end)| {
         [keys::current_between, keys::history_between].map(|of| of(storage, vnode.0, start, end))
     });

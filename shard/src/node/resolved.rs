@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use caucus_engine::{Engine, WriteBatch};
 use caucus_raft::Group;
-use caucus_state::ReplicaView;
+use caucus_state::PublishedState;
 use caucus_state::resolved::{ResolvedPosition, ResolvedReplica, ResolvedReplicas};
 use futures::future::join_all;
 use tokio::sync::oneshot;
@@ -33,13 +33,11 @@ const POSITIONS_MAX: usize = 4;
 
 /// Returns the stored positions of a replica together with its current one.
 fn advanced(stored: &ResolvedReplicas, handle: &ReplicaHandle) -> ResolvedReplica {
-    let (group, published) = (&handle.replica.group, &handle.replica.published);
+    let (group, view) = (&handle.replica.group, handle.replica.published.view());
     let mut positions = stored.positions(group.id(), group.replica()).to_vec();
-    // Load the revision first, so that the index covers it.
-    let revision = published.feed().position();
-    let index = published.position().index;
+    let (revision, index) = (view.resolved, view.applied.index);
     let known = positions.last().map_or(0, |last| last.revision);
-    if revision > known.max(published.highest()) {
+    if revision > known.max(view.highest) {
         positions.push(ResolvedPosition { revision, index });
         positions.drain(..positions.len().saturating_sub(POSITIONS_MAX));
     }
@@ -51,11 +49,11 @@ fn advanced(stored: &ResolvedReplicas, handle: &ReplicaHandle) -> ResolvedReplic
 }
 
 /// Raises the resolved revision of a replica that has just started to the best stored position that it has applied.
-pub(super) fn restore(group: &Group, published: &ReplicaView) {
+pub(super) fn restore(group: &Group, published: &PublishedState) {
     let stored = ResolvedReplicas::load(group.view().engine().as_ref());
-    let applied = published.position().index;
+    let applied = published.view().applied.index;
     if let Some(revision) = stored.revision(group.id(), group.replica(), applied) {
-        published.feed().resolve_up_to(revision);
+        published.resolve_up_to(revision);
     }
 }
 
@@ -107,8 +105,8 @@ async fn timed_sync(engine: &dyn Engine) -> Duration {
 
 /// Brings every replica that has a leader up to the highest revision that any of them has applied or compacted.
 async fn resolve_all(handles: &[&ReplicaHandle]) {
-    let views = handles.iter().map(|handle| &handle.replica.published);
-    let highest = views.map(|view| view.highest().max(view.compacted())).max();
+    let views = handles.iter().map(|handle| handle.replica.published.view());
+    let highest = views.map(|view| view.highest.max(view.compacted)).max();
     let (revision, deadline) = (highest.unwrap_or(0), Instant::now() + INTERVAL);
     let has_leader = |it: &&&ReplicaHandle| it.replica.group.leadership().leader.is_some();
     let led = handles.iter().filter(has_leader);

@@ -134,10 +134,9 @@ fn size_samples(
 
 async fn scan_sizes(sampler: Arc<SizeSamples>, vnode: Vnode, owned: VnodeRanges, bytes: u64) {
     let _turn = sampler.budget.sampling.lock().await;
-    let view = sampler.replica.group.view();
-    let (snapshot, storage, keys) = (view.engine().snapshot(), view.storage(), owned.clone());
-    let scan = move || samples::sizes(snapshot.as_ref(), storage, &keys);
-    let scanned = run_blocking(view.engine().as_ref(), scan).await;
+    let (view, keys) = (sampler.replica.published.view(), owned.clone());
+    let scan = move || samples::sizes(view.engine.snapshot().as_ref(), view.storage, &keys);
+    let scanned = run_blocking(sampler.replica.group.view().engine().as_ref(), scan).await;
     let mut scans = sampler.lock();
     scans.is_running = false;
     // The next report repeats a failed scan.

@@ -10,7 +10,7 @@ use caucus_planted as planted;
 use caucus_raft::{Group, Host};
 use caucus_ring::{ClusterMap, GroupId, NodeId, ReplicaId};
 use caucus_state::paging::Pages;
-use caucus_state::{GroupState, NodeReadCache, ReplicaView};
+use caucus_state::{GroupState, NodeReadCache, PublishedState};
 use caucus_sync::atomic::AtomicU64;
 use caucus_sync::{ArcSwap, Mutex, watch};
 use futures::future::BoxFuture;
@@ -135,7 +135,7 @@ impl Shard {
     }
 
     #[cfg(test)]
-    pub(crate) fn published(&self, group: u32) -> Arc<caucus_state::ReplicaView> {
+    pub(crate) fn published(&self, group: u32) -> Arc<caucus_state::PublishedState> {
         self.replicas()[&group].replica.published.clone()
     }
 
@@ -299,7 +299,7 @@ impl Shard {
         Ok(())
     }
 
-    fn new_replica(&self, group: Group, published: Arc<ReplicaView>) -> Arc<LocalReplica> {
+    fn new_replica(&self, group: Group, published: Arc<PublishedState>) -> Arc<LocalReplica> {
         let (clock, options) = (&self.inner.parts.clock, &self.inner.parts.options);
         let time = IdempotencyClock::new(clock.clone(), options.idempotency_window);
         Arc::new(LocalReplica {
@@ -432,6 +432,7 @@ impl Shard {
         let removed = replicas.remove(&group);
         if let Some(handle) = removed.filter(|it| it.replica.group.replica() == replica) {
             handle.removed.cancel();
+            handle.replica.published.close();
             self.inner.replicas.store(Arc::new(replicas));
         }
     }

@@ -8,20 +8,20 @@ impl Shard {
     /// Returns the state of the local replica of a group, or `None` before the group's first command.
     pub fn survey(&self, group: u32) -> Option<DataSurvey> {
         let published = self.replicas().get(&group)?.replica.published.clone();
-        let (scope, moves) = (published.scope().clone(), published.moves());
+        let view = published.view();
+        let (scope, moves) = (&view.scope, &view.moves);
         let mut owned = scope.owned.clone();
         owned.union_with(&moves.closed);
         let frozen = moves.frozen.iter();
-        let resolved = published.feed().position();
         // A commit enters the recent commits before it leaves the prepared transactions.
         let attempts = published.prepared().all();
         let (commits_known_above, partners) = published.prepared().recent().survey();
         Some(DataSurvey {
-            resolved,
+            resolved: view.resolved,
             rules_version: scope.routing.as_ref()?.rules.version(),
             owned: owned.to_packed().into(),
             frozen: frozen.map(|(n, set)| (*n, set.to_packed())).collect(),
-            taken: published.taken(),
+            taken: view.taken,
             attempts: attempts.iter().map(|attempt| attempt.attempt).collect(),
             partners,
             commits_known_above,

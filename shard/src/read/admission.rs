@@ -56,7 +56,7 @@ impl Reads {
     /// cancelled.
     pub(super) async fn admit(&self, mut job: ReadJob) -> Option<ReadJob> {
         let scans = &self.scans;
-        let highest = self.replica.published.highest();
+        let highest = self.replica.published.view().highest;
         self.replica.throttle.note_revision(highest);
         let gone = job.caller.gone.clone().unwrap_or_default();
         let admitted = tokio::select! {

@@ -2,86 +2,81 @@
 
 use caucus_api::shard::{Evaluate, Part, Txn, TxnDone};
 use caucus_api::{Failure, ReplyBody};
-use caucus_engine::{Reader, keys};
+use caucus_engine::Reader;
+use caucus_state::ReplicaView;
 use caucus_state::budget::Budget;
 use caucus_state::txn::{self, ExecError, View};
 use caucus_state::versions::ReadAt;
 
 use super::metered::MeteredReader;
-use super::{Reads, scan_failure, unconfirmed};
+use super::{scan_failure, unconfirmed};
 use crate::failure::engine_failure;
 
-impl Reads {
-    /// Returns the response and the highest revision in it, or `None` if the transaction exceeds an inline `budget`.
-    pub(super) fn evaluate(
-        &self,
-        request: &Evaluate,
-        budget: Option<Budget>,
-        rules_version: u64,
-        storage: keys::StorageId,
-    ) -> Option<Result<(ReplyBody, u64), Failure>> {
-        let snapshot = self.replica.group.view().engine().snapshot();
-        let metered = budget.map(|budget| MeteredReader::new(snapshot.as_ref(), budget));
-        let reader: &dyn Reader = match &metered {
-            Some(metered) => metered,
-            None => snapshot.as_ref(),
-        };
-        let response = self.evaluate_on(reader, request, rules_version, storage);
-        match metered.and_then(MeteredReader::interruption) {
-            None => Some(response.map(|body| (body, 0))),
-            Some(interrupted) => scan_failure(interrupted).map(Err),
-        }
+/// Returns the response and the highest revision in it, or `None` if the transaction exceeds an inline `budget`.
+pub(super) fn evaluate(
+    request: &Evaluate,
+    budget: Option<Budget>,
+    rules_version: u64,
+    replica: &ReplicaView,
+) -> Option<Result<(ReplyBody, u64), Failure>> {
+    let snapshot = replica.engine.snapshot();
+    let metered = budget.map(|budget| MeteredReader::new(snapshot.as_ref(), budget));
+    let reader: &dyn Reader = match &metered {
+        Some(metered) => metered,
+        None => snapshot.as_ref(),
+    };
+    let response = evaluate_on(reader, request, rules_version, replica);
+    match metered.and_then(MeteredReader::interruption) {
+        None => Some(response.map(|body| (body, 0))),
+        Some(interrupted) => scan_failure(interrupted).map(Err),
     }
+}
 
-    fn evaluate_on(
-        &self,
-        reader: &dyn Reader,
-        request: &Evaluate,
-        rules_version: u64,
-        storage: keys::StorageId,
-    ) -> Result<ReplyBody, Failure> {
-        let scope = self.replica.published.scope();
-        let rules_version = request.rules_version.unwrap_or(rules_version);
-        let vnodes = scope.vnodes(&request.vnodes, rules_version)?;
-        let tree = request.txn.as_ref();
-        let tree =
-            tree.ok_or_else(|| Failure::Invalid("the request has no transaction".to_owned()))?;
-        let occupied = self.replica.published.occupied();
-        let store = txn::LocalStore {
-            reader,
-            storage,
-            routing: scope.routing(rules_version)?,
-            vnodes: &vnodes,
-            occupied: &occupied,
-            compacted: self.replica.published.history_floor(),
-            cache: None,
-            records: None,
-            needs_response: true,
-            leases: None,
-        };
-        if request.guess {
-            return unconfirmed::guess(tree, request, store);
-        }
-        // A read-only transaction may read at the revision at which it is evaluated.
-        let revision = request.revision.max(request.base.saturating_add(1));
-        let mut view = View::new(store, ReadAt::Revision(request.base), revision);
-        if !request.answers {
-            let part = survey(tree, &view).map_err(engine_failure)?;
-            return Ok(ReplyBody::Prepared(part));
-        }
-        match txn::answer(tree, &request.path, &mut view) {
-            Ok(answers) => Ok(ReplyBody::Txn(TxnDone {
-                revision: request.revision,
-                path: request.path.clone(),
-                answers,
-                ..TxnDone::default()
-            })),
-            Err(ExecError::Engine(error)) => Err(engine_failure(error)),
-            Err(ExecError::Problem(problem)) => Ok(ReplyBody::Txn(TxnDone {
-                problem: Some(problem),
-                ..TxnDone::default()
-            })),
-        }
+fn evaluate_on(
+    reader: &dyn Reader,
+    request: &Evaluate,
+    rules_version: u64,
+    replica: &ReplicaView,
+) -> Result<ReplyBody, Failure> {
+    let scope = &replica.scope;
+    let rules_version = request.rules_version.unwrap_or(rules_version);
+    let vnodes = scope.vnodes(&request.vnodes, rules_version)?;
+    let tree = request.txn.as_ref();
+    let tree = tree.ok_or_else(|| Failure::Invalid("the request has no transaction".to_owned()))?;
+    let store = txn::LocalStore {
+        reader,
+        storage: replica.storage,
+        routing: scope.routing(rules_version)?,
+        vnodes: &vnodes,
+        occupied: &replica.occupied,
+        compacted: replica.history_floor,
+        cache: None,
+        records: None,
+        needs_response: true,
+        leases: None,
+    };
+    if request.guess {
+        return unconfirmed::guess(tree, request, store);
+    }
+    // A read-only transaction may read at the revision at which it is evaluated.
+    let revision = request.revision.max(request.base.saturating_add(1));
+    let mut view = View::new(store, ReadAt::Revision(request.base), revision);
+    if !request.answers {
+        let part = survey(tree, &view).map_err(engine_failure)?;
+        return Ok(ReplyBody::Prepared(part));
+    }
+    match txn::answer(tree, &request.path, &mut view) {
+        Ok(answers) => Ok(ReplyBody::Txn(TxnDone {
+            revision: request.revision,
+            path: request.path.clone(),
+            answers,
+            ..TxnDone::default()
+        })),
+        Err(ExecError::Engine(error)) => Err(engine_failure(error)),
+        Err(ExecError::Problem(problem)) => Ok(ReplyBody::Txn(TxnDone {
+            problem: Some(problem),
+            ..TxnDone::default()
+        })),
     }
 }
 

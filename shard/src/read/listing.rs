@@ -1,12 +1,9 @@
 //! Serves a listing from a snapshot of the replica's state.
 
-use std::sync::Arc;
-
 use caucus_api::shard::{List, Listed};
 use caucus_api::{Failure, ReplyBody};
-use caucus_engine::keys;
 use caucus_ring::VnodeRanges;
-use caucus_state::Scope;
+use caucus_state::ReplicaView;
 use caucus_state::budget::{Budget, Interrupted};
 use caucus_state::list;
 use caucus_state::range_scan::{FirstKeys, KeyRange};
@@ -22,10 +19,9 @@ impl Reads {
         &self,
         list: &List,
         job: &ReadJob,
-        storage: keys::StorageId,
+        view: &ReplicaView,
     ) -> Option<Result<(ReplyBody, u64), Failure>> {
-        let scope = self.replica.published.scope().clone();
-        let requested_vnodes = match scope.vnodes(&list.vnodes, job.rules_version) {
+        let requested_vnodes = match view.scope.vnodes(&list.vnodes, job.rules_version) {
             Ok(requested_vnodes) => requested_vnodes,
             Err(failure) => return Some(Err(failure)),
         };
@@ -44,12 +40,7 @@ impl Reads {
         let shortened = job.permit.as_ref().and_then(|it| it.shorten(list));
         let list = shortened.as_ref().unwrap_or(list);
         let mut budget = job.budget();
-        let mut listed = match self.read_page(
-            (&scope, storage),
-            &requested_vnodes,
-            (list, job),
-            &mut budget,
-        ) {
+        let mut listed = match self.read_page(view, &requested_vnodes, (list, job), &mut budget) {
             Ok(listed) => listed,
             Err(interrupted) => return scan_failure(interrupted).map(Err),
         };
@@ -63,7 +54,7 @@ impl Reads {
             let first = own.map_or(&list.start[..], |(start, _)| start.max(&list.start));
             self.replica.published.load().read(vnode, first);
         }
-        listed.compacted = self.replica.published.oldest_readable(list.below_floor);
+        listed.compacted = view.oldest_readable(list.below_floor);
         let records = listed.items.iter().filter_map(|item| item.record.as_ref());
         let records = records.chain(listed.beside.as_deref());
         let revision = records.map(|record| record.mod_revision).max();
@@ -72,19 +63,17 @@ impl Reads {
 
     fn read_page(
         &self,
-        (scope, storage): (&Arc<Scope>, keys::StorageId),
+        view: &ReplicaView,
         requested_vnodes: &VnodeRanges,
         (list, job): (&List, &ReadJob),
         budget: &mut Budget,
     ) -> Result<Listed, Interrupted> {
-        let snapshot = self.replica.group.view().engine().snapshot();
+        let (scope, storage, snapshot) = (&view.scope, view.storage, view.engine.snapshot());
         let snapshot = snapshot.as_ref();
-        // Load after taking the snapshot, so that the set includes every vnode with keys in the snapshot.
-        let occupied = requested_vnodes.within(&self.replica.published.occupied());
+        let occupied = requested_vnodes.within(&view.occupied);
         let when = match job.what.when() {
-            // The snapshot has nothing newer, so the current records suffice. The published revision may lag and cannot
-            // be used here.
-            ReadAt::Revision(at) if caucus_state::highest(snapshot, storage)? <= at => ReadAt::Now,
+            // The snapshot has nothing newer, so the current records suffice.
+            ReadAt::Revision(at) if view.highest <= at => ReadAt::Now,
             when => when,
         };
         let scan = |list: &List, known: &mut FirstKeys| {

@@ -103,7 +103,7 @@ impl Reads {
     fn read_index_request(&self, jobs: &[ReadJob]) -> ReadIndex {
         let backing = self.replica.group.backing();
         let mut request = ReadIndex {
-            applied: self.replica.published.position().index,
+            applied: self.replica.published.view().applied.index,
             backing_term: backing.map_or(0, |backing| backing.term),
             backing_replica: backing.map_or(0, |backing| backing.replica),
             ..ReadIndex::default()
@@ -152,13 +152,8 @@ impl Reads {
 
     /// Serves a read from the state that this replica has applied.
     pub(crate) fn serve_local_state(self: &Arc<Self>, job: ReadJob) {
-        // A snapshot may be replacing the storage. Each read checks it again afterwards.
-        let storage = self.replica.published.storage();
-        if self.replica.group.view().storage() != storage {
-            return job.caller.fail(Failure::NotLeader { leader: None });
-        }
         self.replica.meters.local_reads.increment(1);
-        self.serve_when_settled(job, InFlightWait::default(), storage);
+        self.serve_when_settled(job, InFlightWait::default());
     }
 }
 
@@ -174,7 +169,7 @@ pub(crate) async fn read_index(
         return caller.fail(failure);
     }
     count_reads(&replica, &request);
-    let position = replica.published.position();
+    let position = replica.published.view().position();
     if position.index > request.applied {
         replica.group.announce_commit(position.index);
     }
@@ -183,7 +178,7 @@ pub(crate) async fn read_index(
 
 /// Counts a follower's point reads toward the group's load, which only the leader reports.
 fn count_reads(replica: &LocalReplica, request: &ReadIndex) {
-    let scope = replica.published.scope();
+    let scope = replica.published.view().scope.clone();
     let Some(routing) = &scope.routing else {
         return;
     };

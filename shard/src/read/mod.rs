@@ -17,10 +17,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use caucus_api::shard::{
-    Changes, CheckTxn, Evaluate, Followed, Found, Get, History, List, Record, Replay, TxnStatus,
+    Changes, CheckTxn, Evaluate, Followed, Found, Get, History, List, Replay, TxnStatus,
 };
 use caucus_api::{Failure, ReplyBody, limits};
-use caucus_engine::keys;
+use caucus_engine::Reader;
 use caucus_planted as planted;
 use caucus_raft::{ConfirmError, run_blocking};
 use caucus_ring::Vnode;
@@ -28,7 +28,7 @@ use caucus_state::budget::Interrupted;
 use caucus_state::paging::Pages;
 use caucus_state::txn::ReadWriteSet;
 use caucus_state::versions::{self, Needs, ReadAt};
-use caucus_state::{COPY_LOCK, Scope, is_staged_batch};
+use caucus_state::{COPY_LOCK, ReplicaView, Scope, is_staged_batch};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;
 
@@ -105,6 +105,31 @@ impl ReadRequest {
         Some(at).filter(|at| *at > 0)
     }
 
+    /// Returns a prepared transaction that may still change the result of the read.
+    fn stopped_by(&self, view: &ReplicaView) -> Option<u64> {
+        if planted::is(planted::READ_PASSES_PREPARED) {
+            return None;
+        }
+        let (locks, at) = (&view.locks, self.at());
+        let beside = |key: &Bytes| match key.is_empty() {
+            true => None,
+            false => locks.stops_key(key, at),
+        };
+        match self {
+            ReadRequest::Get(get) => {
+                let stops = locks.stops_key(&get.key, at);
+                stops.or_else(|| beside(&get.beside))
+            }
+            ReadRequest::List(list) => {
+                let stops = locks.stops_range(&list.start, &list.end, at);
+                stops.or_else(|| beside(&list.beside))
+            }
+            ReadRequest::History(history) => locks.stops_key(&history.key, None),
+            ReadRequest::Evaluate(_, set) => locks.stops_all(set, at),
+            ReadRequest::CheckTxn(_) | ReadRequest::Replay(_) => None,
+        }
+    }
+
     fn when(&self) -> ReadAt {
         self.at().map_or(ReadAt::Now, ReadAt::Revision)
     }
@@ -137,13 +162,11 @@ impl Reads {
                         jobs.extend(std::iter::from_fn(|| queue.try_recv().ok()));
                         waits.resize_with(jobs.len(), InFlightWait::default);
                     }
-                    // A leader never installs a snapshot, so this storage is complete and open.
-                    let storage = self.replica.group.view().storage();
                     let now = Instant::now();
                     for (mut job, wait) in jobs.drain(..).zip(waits) {
                         job.caller.taken(now);
                         job.confirmed_term = term;
-                        self.serve_when_settled(job, wait, storage);
+                        self.serve_when_settled(job, wait);
                     }
                 }
                 Err(error) => {
@@ -191,40 +214,10 @@ impl Reads {
         }
     }
 
-    /// Returns a prepared transaction that may still change the result of a read.
-    fn stopped_by(&self, what: &ReadRequest) -> Option<u64> {
-        if planted::is(planted::READ_PASSES_PREPARED) {
-            return None;
-        }
-        let prepared = self.replica.published.prepared();
-        let beside = |key: &Bytes| match key.is_empty() {
-            true => None,
-            false => prepared.stops_key(key, what.at()),
-        };
-        match what {
-            ReadRequest::Get(get) => {
-                let stops = prepared.stops_key(&get.key, what.at());
-                stops.or_else(|| beside(&get.beside))
-            }
-            ReadRequest::List(list) => {
-                let stops = prepared.stops_range(&list.start, &list.end, what.at());
-                stops.or_else(|| beside(&list.beside))
-            }
-            ReadRequest::History(history) => prepared.stops_key(&history.key, None),
-            ReadRequest::Evaluate(_, set) => prepared.stops(set, what.at()),
-            ReadRequest::CheckTxn(_) | ReadRequest::Replay(_) => None,
-        }
-    }
-
-    fn serve_when_settled(
-        self: &Arc<Self>,
-        job: ReadJob,
-        wait: InFlightWait,
-        storage: keys::StorageId,
-    ) {
+    fn serve_when_settled(self: &Arc<Self>, job: ReadJob, wait: InFlightWait) {
         let mut job = job;
         if wait.is_settled() && job.class == Class::Inline {
-            match self.serve(job, storage) {
+            match self.serve(job) {
                 None => return,
                 Some(Stopped::Locked(stopped, _) | Stopped::Long(stopped)) => job = stopped,
             }
@@ -245,21 +238,21 @@ impl Reads {
                     Err(_) => return this.fail(job, Failure::Deadline { unknown: false }),
                 }
             }
-            this.serve_when_unlocked(job, storage).await;
+            this.serve_when_unlocked(job).await;
         });
     }
 
-    async fn serve_when_unlocked(self: &Arc<Self>, mut job: ReadJob, storage: keys::StorageId) {
+    async fn serve_when_unlocked(self: &Arc<Self>, mut job: ReadJob) {
         loop {
             let served = if job.class == Class::Inline {
-                self.serve(job, storage)
+                self.serve(job)
             } else {
                 let Some(job) = self.admit(job).await else {
                     return;
                 };
                 // If runtime shutdown cancels the job, its caller does not hang: the link closes too.
                 let this = self.clone();
-                let serve = move || this.serve(job, storage);
+                let serve = move || this.serve(job);
                 run_blocking(self.replica.group.view().engine().as_ref(), serve)
                     .await
                     .unwrap_or(None)
@@ -274,7 +267,7 @@ impl Reads {
                 }
             };
             self.replica.meters.read_locked.increment(1);
-            let unlocked = self.replica.published.prepared().unlocked(by);
+            let unlocked = self.replica.published.unlocked(by);
             if tokio::time::timeout_at(job.deadline, unlocked)
                 .await
                 .is_err()
@@ -285,71 +278,63 @@ impl Reads {
     }
 
     /// Serves a read. Returns the job if a prepared transaction blocks it or if it exceeds the inline budget.
-    fn serve(&self, mut job: ReadJob, storage: keys::StorageId) -> Option<Stopped> {
-        // Load these before checking locks and reading, so that the data is at least as new as they are.
-        let position = job
-            .what
-            .at()
-            .is_none()
-            .then(|| self.replica.published.position());
-        let highest = self.replica.published.highest();
-        let last_holder = || self.replica.published.prepared().last_holder();
-        if let Some(by) = self.stopped_by(&job.what)
-            && (!is_staged_batch(by) || by <= *job.last_staged.get_or_insert_with(last_holder))
+    fn serve(&self, mut job: ReadJob) -> Option<Stopped> {
+        let mut view = self.replica.published.view();
+        if let Some(by) = job.what.stopped_by(&view)
+            && (!is_staged_batch(by)
+                || by <= *job.last_staged.get_or_insert(view.locks.last_holder()))
         {
             job.permit = None;
             return Some(Stopped::Locked(job, by));
         }
-        let is_here = || self.replica.group.view().storage() == storage;
-        match self.execute(&job, highest, storage, is_here) {
+        if planted::is(planted::LOCKS_OF_EARLIER_VIEW) {
+            view = self.replica.published.view();
+        }
+        let position = job.what.at().is_none().then(|| view.position());
+        match self.execute(&job, &view) {
             None => return Some(Stopped::Long(job.into_long())),
             Some(Ok((body, revision))) => {
                 self.replica.meters.read.increment(1);
                 job.charge(&body);
-                job.caller.answer_at(position, body, highest.max(revision));
+                job.caller
+                    .answer_at(position, body, view.highest.max(revision));
             }
             Some(Err(failure)) => self.fail(job, failure),
         }
         None
     }
 
-    /// Returns the response and the highest revision in it, or `None` if the read exceeds the inline budget. `highest` is
-    /// the revision that was applied before the read started, and `is_here` tells whether `storage` still holds the state.
+    /// Returns the response and the highest revision in it, or `None` if the read exceeds the inline budget.
     fn execute(
         &self,
         job: &ReadJob,
-        highest: u64,
-        storage: keys::StorageId,
-        is_here: impl Fn() -> bool,
+        view: &ReplicaView,
     ) -> Option<Result<(ReplyBody, u64), Failure>> {
-        let (published, rules_version) = (&self.replica.published, job.rules_version);
-        let scope = published.scope();
+        let (scope, rules_version) = (&view.scope, job.rules_version);
         let read = match &job.what {
             ReadRequest::Get(get) => {
                 let vnode = scope.vnode(&get.key, rules_version);
-                vnode.and_then(|vnode| self.get(get, (job.what.when(), highest), vnode, storage))
+                vnode.and_then(|vnode| self.get(get, job.what.when(), vnode, view))
             }
-            ReadRequest::List(list) => self.list(list, job, storage)?,
-            ReadRequest::History(history) => {
-                let vnode = scope.vnode(&history.key, rules_version);
-                vnode.and_then(|vnode| self.history(history, vnode, storage))
+            ReadRequest::List(list) => self.list(list, job, view)?,
+            ReadRequest::History(request) => {
+                let vnode = scope.vnode(&request.key, rules_version);
+                vnode.and_then(|vnode| history(request, vnode, view))
             }
             ReadRequest::CheckTxn(check) => Ok((self.txn_status(check, job.confirmed_term), 0)),
             ReadRequest::Evaluate(evaluate, set) => {
                 // A no-op check has a small limit of its own.
                 let budget = (set.has_ranges() && !evaluate.guess).then(|| job.budget());
-                self.evaluate(evaluate, budget, rules_version, storage)?
+                evaluation::evaluate(evaluate, budget, rules_version, view)?
             }
-            ReadRequest::Replay(replay) => self.replay(replay, rules_version),
+            ReadRequest::Replay(request) => replay(request, rules_version, view),
         };
-        // Check after reading: a concurrent snapshot, move, copy or compaction may have removed some of the data.
+        // These refusals come last, because they apply only to keys that the group owns.
         let below_floor = matches!(&job.what, ReadRequest::List(list) if list.below_floor);
-        let revision = published.oldest_readable(below_floor);
+        let revision = view.oldest_readable(below_floor);
         let is_compacted = job.what.at().is_some_and(|at| at < revision);
         Some(match read {
-            Ok(_) if !is_here() => Err(Failure::NotLeader { leader: None }),
-            Ok(_) if !Arc::ptr_eq(&scope, &published.scope()) => Err(Failure::Moved { epoch: 0 }),
-            Ok(_) if published.is_following() && self.stopped_by(&job.what) == Some(COPY_LOCK) => {
+            Ok(_) if view.is_following && job.what.stopped_by(view) == Some(COPY_LOCK) => {
                 Err(following())
             }
             Ok(_) if is_compacted => Err(Failure::Compacted { revision }),
@@ -368,51 +353,31 @@ impl Reads {
     fn get(
         &self,
         get: &Get,
-        (mut when, highest): (ReadAt, u64),
+        when: ReadAt,
         vnode: Vnode,
-        storage: keys::StorageId,
+        view: &ReplicaView,
     ) -> Result<(ReplyBody, u64), Failure> {
         self.replica.published.load().read(vnode, &get.key);
-        let view = self.replica.group.view();
-        let (mut beside, mut found) = (None, None);
-        let needs = |key: &Bytes| Needs::value_if(!get.head || *key == get.beside);
-        if when == ReadAt::Now {
-            let engine = &**view.engine();
-            let records = self.replica.published.records();
-            let read = |key: &Bytes| {
-                let find = || versions::read(engine, (storage, vnode), key, when, needs(key));
-                let found = records.get(storage, key, find)?;
-                Ok(found.map(|found| found.record))
+        let read = |key: &Bytes, when| {
+            let needs = Needs::value_if(!get.head || *key == get.beside);
+            let find = |reader: &dyn Reader| {
+                versions::read(reader, (view.storage, vnode), key, when, needs)
             };
-            if !get.beside.is_empty() {
-                beside = read(&get.beside).map_err(engine_failure)?;
-            }
-            let record = read(&get.key).map_err(engine_failure)?;
-            // A record that predates both lookups already existed at the first one.
-            let is_old = |record: &Record| record.mod_revision <= highest;
-            let may_be_newer = || self.replica.published.visible_max() > highest;
-            if !get.beside.is_empty() && record.is_none() && highest > 0 && may_be_newer() {
-                // An absent znode has no revision that would tell its reader which watch events must come first.
-                when = ReadAt::Revision(highest);
-            } else if get.beside.is_empty() || record.as_ref().is_none_or(is_old) {
-                found = Some(record);
-            }
-        }
-        let mut record = match found {
-            Some(record) => record,
-            // Use a snapshot, because a write may land between the two lookups.
-            None => {
-                let snapshot = view.engine().snapshot();
-                let read = |key: &Bytes| {
-                    let found = versions::read(&*snapshot, (storage, vnode), key, when, needs(key));
-                    Ok::<_, Failure>(found.map_err(engine_failure)?.map(|found| found.record))
-                };
-                if !get.beside.is_empty() {
-                    beside = read(&get.beside)?;
-                }
-                read(&get.key)?
-            }
+            let found = match when {
+                ReadAt::Now => view.cached(key, || view.engine.read(find)),
+                ReadAt::Revision(_) => find(view.engine.snapshot().as_ref()),
+            };
+            Ok::<_, Failure>(found.map_err(engine_failure)?.map(|found| found.record))
         };
+        let beside = match get.beside.is_empty() {
+            true => None,
+            false => read(&get.beside, when)?,
+        };
+        let mut record = read(&get.key, when)?;
+        if planted::is(planted::REVISION_OF_EARLIER_VIEW) && record.is_none() && when == ReadAt::Now
+        {
+            record = read(&get.key, ReadAt::Revision(view.highest))?;
+        }
         if get.head
             && let Some(record) = &mut record
         {
@@ -425,50 +390,6 @@ impl Reads {
             ReplyBody::Found(Found { record, beside }),
             revision.unwrap_or(0),
         ))
-    }
-
-    fn history(
-        &self,
-        history: &History,
-        vnode: Vnode,
-        storage: keys::StorageId,
-    ) -> Result<(ReplyBody, u64), Failure> {
-        let compacted = self.replica.published.history_floor();
-        let snapshot = self.replica.group.view().engine().snapshot();
-        let below = match history.below {
-            0 => u64::MAX,
-            below => below,
-        };
-        let limit = (history.limit as usize).clamp(1, limits::PAGE_KEYS_MAX);
-        let found = versions::changes(
-            snapshot.as_ref(),
-            storage,
-            vnode,
-            &history.key,
-            below..compacted,
-            limit,
-        );
-        let (changes, more) = found.map_err(engine_failure)?;
-        let revision = changes.first().map_or(0, |change| change.revision);
-        Ok((ReplyBody::Changes(Changes { changes, more }), revision))
-    }
-
-    /// Returns the changes of keys after a revision. After the confirmation, this replica has applied everything that
-    /// any replica has.
-    fn replay(&self, replay: &Replay, rules_version: u64) -> Result<(ReplyBody, u64), Failure> {
-        let scope = self.replica.published.scope();
-        let interests = watch::interests(&scope, &replay.interests, rules_version)?;
-        let through = replay.through.max(self.replica.published.feed().position());
-        let wants = |key: &[u8], vnode| watch::wants(&interests, key, vnode);
-        let between = (replay.after, through);
-        let past = watch::past(&self.replica, &wants, between)?;
-        let (events, position) = past;
-        let followed = Followed {
-            events,
-            position,
-            ..Followed::default()
-        };
-        Ok((ReplyBody::Followed(followed), position))
     }
 
     /// Returns the status of an attempt, for a query that was confirmed in `term`.
@@ -501,6 +422,52 @@ impl Reads {
         let recent = self.replica.published.prepared().recent();
         recent.status(attempt).filter(|_| !hides_bug)
     }
+}
+
+fn history(
+    history: &History,
+    vnode: Vnode,
+    view: &ReplicaView,
+) -> Result<(ReplyBody, u64), Failure> {
+    let compacted = view.history_floor;
+    let snapshot = view.engine.snapshot();
+    let below = match history.below {
+        0 => u64::MAX,
+        below => below,
+    };
+    let limit = (history.limit as usize).clamp(1, limits::PAGE_KEYS_MAX);
+    let found = versions::changes(
+        snapshot.as_ref(),
+        view.storage,
+        vnode,
+        &history.key,
+        below..compacted,
+        limit,
+    );
+    let (changes, more) = found.map_err(engine_failure)?;
+    let revision = changes.first().map_or(0, |change| change.revision);
+    Ok((ReplyBody::Changes(Changes { changes, more }), revision))
+}
+
+/// Returns the changes of keys after a revision. After the confirmation, this replica has applied everything that
+/// any replica has.
+fn replay(
+    replay: &Replay,
+    rules_version: u64,
+    view: &ReplicaView,
+) -> Result<(ReplyBody, u64), Failure> {
+    let interests = watch::interests(&view.scope, &replay.interests, rules_version)?;
+    let through = replay.through.max(view.resolved);
+    let wants = |key: &[u8], vnode| watch::wants(&interests, key, vnode);
+    let between = (replay.after, through);
+    let past = watch::past(view, &wants, between)?;
+    let (events, position) = past;
+    let followed = Followed {
+        events,
+        position,
+        ..Followed::default()
+    };
+    Ok((ReplyBody::Followed(followed), position))
 }
 
 /// Waits for the reads of the next round. Returns `false` if the queue is closed.

@@ -17,14 +17,13 @@
 //! prediction is not guaranteed, so the caller must confirm it.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use caucus_api::shard::{Evaluate, Part, Resolve, Txn, TxnDone, Unit};
 use caucus_api::{Failure, ReplyBody, RequestBody};
 use caucus_raft::run_blocking;
 use caucus_state::txn::{self, ExecError, View};
 use caucus_state::versions::ReadAt;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use super::{ReadJob, ReadRequest, Reads};
 use crate::caller::Caller;
@@ -32,9 +31,6 @@ use crate::failure::engine_failure;
 use crate::scans::Class;
 use crate::watch;
 use crate::write::no_op::NO_OP_CHECK_BYTES_MAX;
-
-/// The interval for polling the applied index, because not every applied entry triggers a notification.
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl Reads {
     /// Serves a no-op check, or a read at a revision once this replica has reached that revision.
@@ -77,9 +73,8 @@ impl Reads {
         let this = self.clone();
         tokio::spawn(async move {
             let reached = this.reach(resolve.revision, deadline).await;
-            // Load the revision first, so that the log position in the reply covers it.
-            let revision = this.replica.published.feed().position();
-            let position = this.replica.published.position();
+            let view = this.replica.published.view();
+            let (revision, position) = (view.resolved, view.position());
             if resolve.revision > 0 && this.replica.group.leadership().here {
                 // A follower may be waiting for that position.
                 this.replica.group.announce_commit(position.index);
@@ -93,7 +88,7 @@ impl Reads {
     }
 
     pub(super) fn has_all_to(&self, revision: u64) -> bool {
-        self.replica.published.feed().position() >= revision
+        self.replica.published.view().resolved >= revision
     }
 
     /// Waits until this replica has applied everything up to a revision, which must already be granted.
@@ -117,38 +112,18 @@ impl Reads {
             ));
         };
         self.await_applied(shown.index, deadline).await?;
-        self.replica.published.feed().resolve_up_to(revision);
+        self.replica.published.resolve_up_to(revision);
         Ok(())
     }
 
     /// Waits until this replica has applied the entry at `index`.
     pub(super) async fn await_applied(&self, index: u64, deadline: Instant) -> Result<(), Failure> {
-        let published = &self.replica.published;
-        if published.position().index >= index {
-            return Ok(());
-        }
-        let mut position = published.feed().watch();
-        while published.position().index < index {
-            if Instant::now() >= deadline {
-                return Err(Failure::Deadline { unknown: false });
-            }
-            _ = timeout(POLL_INTERVAL, position.changed()).await;
-        }
-        Ok(())
+        let applied = timeout_at(deadline, self.replica.published.applied(index));
+        applied.await.or(Err(Failure::Deadline { unknown: false }))
     }
 
     /// Serves a read. Returns the job if a listing exceeds the inline budget.
     fn answer_unconfirmed(&self, mut job: ReadJob) -> Option<ReadJob> {
-        // Note which storage the published state belongs to: a snapshot may be replacing it concurrently.
-        let storage = self.replica.published.storage();
-        let is_here = || {
-            self.replica.published.storage() == storage
-                && self.replica.group.view().storage() == storage
-        };
-        if !is_here() {
-            self.fail(job, Failure::NotLeader { leader: None });
-            return None;
-        }
         let at = job.what.at();
         let needs_no_quorum = match &job.what {
             ReadRequest::Get(_) | ReadRequest::List(_) => at.is_some(),
@@ -160,7 +135,7 @@ impl Reads {
             self.fail(job, Failure::Invalid(why.to_owned()));
             return None;
         }
-        match self.execute(&job, 0, storage, is_here) {
+        match self.execute(&job, &self.replica.published.view()) {
             None => return Some(job.into_long()),
             Some(Ok((body, _))) => {
                 self.replica.meters.read.increment(1);

@@ -11,7 +11,7 @@ use caucus_api::shard::Command;
 use caucus_api::{CommandBody, Failure};
 use caucus_engine::{Engine, SpaceState};
 use caucus_raft::{Group, Leadership, Reply, run_blocking};
-use caucus_state::ReplicaView;
+use caucus_state::PublishedState;
 use caucus_sync::{Mutex, watch};
 use prost::Message;
 use tokio::time::timeout;
@@ -26,7 +26,7 @@ use crate::throttle::Throttle;
 pub(crate) struct LocalReplica {
     pub(crate) group: Group,
     /// The state that is visible to readers.
-    pub(crate) published: Arc<ReplicaView>,
+    pub(crate) published: Arc<PublishedState>,
     /// The writes for which the leader has requested revisions.
     pub(crate) inflight: Arc<InFlight>,
     pub(crate) idempotency_clock: Mutex<IdempotencyClock>,
@@ -87,13 +87,13 @@ impl LocalReplica {
             .idempotency_clock
             .lock()
             .expect("the mutex is not poisoned");
-        time.now(term, self.published.names())
+        time.now(term, self.published.view().names)
     }
 
     /// Whether another idempotency key fits. Expired keys do not count, because an entry evicts them before it
     /// executes. Returns `true` on a follower, where the request is rejected later.
     pub(crate) fn has_room_for_idempotency_key(&self, names_max: usize) -> bool {
-        let (names, leadership) = (self.published.names(), self.group.leadership());
+        let (names, leadership) = (self.published.view().names, self.group.leadership());
         if names.count - names.copies < names_max || !leadership.here {
             return true;
         }

@@ -67,7 +67,9 @@ impl Sequencer {
         let ticket = inflight.open(keys.clone());
         let floor = inflight.recent_reads().floor(term, *mark, &keys);
         // The log would reject a revision that a later one has overtaken.
-        let assigned = self.last_revision.max(self.replica.published.highest());
+        let assigned = self
+            .last_revision
+            .max(self.replica.published.view().highest);
         let revision = floor.and_then(|floor| {
             let revision = self.revisions.source.complete_early_grant(&offer)?;
             (revision > floor.max(assigned)).then_some(revision)

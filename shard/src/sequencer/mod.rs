@@ -262,7 +262,8 @@ impl Sequencer {
             SpaceState::Ok => 0,
             SpaceState::Low | SpaceState::Full => replace_max_at_low_space(&jobs),
         };
-        let logged = |job: &WriteJob| match self.replica.published.separates_values() {
+        let separates_values = self.replica.published.view().separates_values;
+        let logged = |job: &WriteJob| match separates_values {
             true => pack_write(&job.encoded),
             false => job.encoded.clone(),
         };
@@ -365,7 +366,7 @@ impl Sequencer {
                 let steps = jobs.extract_if(.., |job| job.is_cleanup()).collect();
                 self.propose_unnumbered(term, steps, None).await;
             }
-            if self.replica.published.is_following() {
+            if self.replica.published.view().is_following {
                 jobs.drain(..)
                     .for_each(|job| job.caller.fail(crate::failure::following()));
                 return None;

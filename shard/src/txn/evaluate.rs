@@ -85,7 +85,7 @@ impl TxnCoordinator {
 
     /// Wraps a single-group transaction as a cross-group one with a single participant.
     pub(super) fn alone(&self, write: &Write, tree: &Txn) -> Result<Prepare, Failure> {
-        let scope = self.parts.replica.published.scope();
+        let scope = self.parts.replica.published.view().scope.clone();
         let routing = scope.routing(write.rules_version)?;
         let vnodes = txn::vnodes(tree, routing, &scope.owned)
             .map_err(|error| Failure::Invalid(error.to_string()))?;

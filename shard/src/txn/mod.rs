@@ -221,7 +221,7 @@ impl TxnCoordinator {
     }
 
     fn local_write(&self, tree: Txn) -> Result<Write, Failure> {
-        let scope = self.parts.replica.published.scope();
+        let scope = self.parts.replica.published.view().scope.clone();
         let routing = scope.routing.as_ref().ok_or(Failure::Moved { epoch: 0 })?;
         Ok(Write {
             // Internal writes are not de-duplicated.

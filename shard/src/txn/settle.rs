@@ -66,7 +66,7 @@ impl TxnCoordinator {
             let begun = Instant::now();
             let end = this.attempts(&write, prepare, guess, job.deadline).await;
             // A caller whose request was rejected as expired needs the current revision.
-            let highest = this.parts.replica.published.highest();
+            let highest = this.parts.replica.published.view().highest;
             job.caller.at_least = job.caller.at_least.max(highest);
             match end {
                 Some(end) => this.report_outcome(job.caller, end, begun),
@@ -97,8 +97,8 @@ impl TxnCoordinator {
             let rules_version = write.rules_version;
             if guess
                 && fails_here(
-                    &replica.group,
-                    &replica.published,
+                    replica.group.id(),
+                    &replica.published.view(),
                     rules_version,
                     &requested,
                 )
@@ -124,7 +124,7 @@ impl TxnCoordinator {
 
     /// Returns an unused attempt ID. The oracle of a cluster that follows another store grants none.
     async fn attempt_id(&self, deadline: Instant) -> Option<u64> {
-        let is_following = || self.parts.replica.published.is_following();
+        let is_following = || self.parts.replica.published.view().is_following;
         self.parts.names.name(deadline, is_following).await
     }
 
@@ -220,7 +220,7 @@ impl TxnCoordinator {
     /// Returns the transaction as one participant needs it. Values must be assigned by the routing rules that selected
     /// the vnodes, which this group may not have yet.
     fn part_of(&self, write: &Write, prepare: &Prepare, group: u32) -> Result<Prepare, Failure> {
-        let scope = self.parts.replica.published.scope();
+        let scope = self.parts.replica.published.view().scope.clone();
         let routing = match &scope.routing {
             Some(any) if planted::is(planted::PARTS_BY_OTHER_RULES) => any,
             _ => scope.routing(write.rules_version)?,

@@ -4,11 +4,11 @@ use caucus_api::Failure;
 use caucus_api::shard::Event;
 use caucus_planted as planted;
 use caucus_ring::Vnode;
+use caucus_state::ReplicaView;
 use caucus_state::changes::{HistoryQuery, removed_through};
 
 use super::session::ANSWER_BYTES_MAX;
 use crate::failure::engine_failure;
-use crate::replica::LocalReplica;
 
 /// The maximum number of index changes examined per read.
 const SCANNED_MAX: usize = 20_000;
@@ -17,14 +17,13 @@ const SCANNED_MAX: usize = 20_000;
 /// actually be missing. Starting below the compacted revision is not an error here; that check applies to clients that
 /// name a revision.
 pub(crate) fn past(
-    replica: &LocalReplica,
+    view: &ReplicaView,
     wants: &(dyn Fn(&[u8], Vnode) -> Option<bool> + Sync),
     (after, through): (u64, u64),
 ) -> Result<(Vec<Event>, u64), Failure> {
-    let scope = replica.published.scope();
+    let scope = &view.scope;
     let routing = scope.routing.as_ref().ok_or(Failure::Moved { epoch: 0 })?;
-    let storage = replica.group.view().storage();
-    let snapshot = replica.group.view().engine().snapshot();
+    let (storage, snapshot) = (view.storage, view.engine.snapshot());
     let past = HistoryQuery {
         reader: snapshot.as_ref(),
         storage,
@@ -36,15 +35,11 @@ pub(crate) fn past(
     };
     let read = past.read();
     let removed = removed_through(snapshot.as_ref(), storage).map_err(engine_failure)?;
-    // Check after reading: a concurrently installed snapshot may have removed some of the data.
-    if replica.group.view().storage() != storage {
-        return Err(Failure::NotLeader { leader: None });
-    }
     if after < removed && !planted::is(planted::COMPACTION_NOT_TOLD) {
         planted::at(planted::WATCH_COMPACTED);
         return Err(Failure::Compacted {
             // The earliest revision at which a watch may start.
-            revision: replica.published.history_floor().max(removed + 1),
+            revision: view.history_floor.max(removed + 1),
         });
     }
     read.map_err(engine_failure)

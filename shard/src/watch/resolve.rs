@@ -20,13 +20,14 @@ pub(crate) async fn resolve_up_to(replica: &LocalReplica, revision: u64) -> Resu
     if !planted::is(planted::MARK_PASSES_GRANTS) && wait.over().await == Settled::Lost {
         return Err(Failure::NotLeader { leader: None });
     }
-    let prepared = replica.published.prepared();
-    while let Some(attempt) = prepared.stops_range(b"", b"", Some(revision)) {
-        prepared.unlocked(attempt).await;
+    let published = &replica.published;
+    let blocker = || published.view().locks.stops_range(b"", b"", Some(revision));
+    while let Some(holder) = blocker() {
+        published.unlocked(holder).await;
     }
     if planted::fails(planted::WATCH_MARKING) {
         return Err(Failure::NotLeader { leader: None });
     }
-    replica.published.feed().resolve_up_to(revision);
+    published.resolve_up_to(revision);
     Ok(())
 }

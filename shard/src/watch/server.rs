@@ -7,6 +7,7 @@ use std::time::Duration;
 use caucus_api::Failure;
 use caucus_api::shard::{Event, Follow, Followed};
 use caucus_planted as planted;
+use caucus_state::Scope;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -38,8 +39,11 @@ pub(crate) struct FollowJob {
 enum WatchTaskResult {
     Marked(Result<(), Failure>),
     /// A history read, with its watcher and its sequence number.
-    Read(u64, u64, Result<(Vec<Event>, u64), Failure>),
+    Read(u64, u64, Result<PastEvents, Failure>),
 }
+
+/// The events of a history read, the revision that they reach, and the scope of their view.
+type PastEvents = (Vec<Event>, u64, Arc<Scope>);
 
 /// The state of the watch task.
 pub(crate) struct WatchServer {
@@ -66,18 +70,18 @@ impl WatchServer {
 
     /// Runs until the queue is closed.
     pub(crate) async fn run(mut self, mut queue: mpsc::Receiver<FollowJob>) {
-        let mut position = self.replica.published.feed().watch();
+        let mut views = self.replica.published.watch();
         let mut leadership = self.replica.group.watch_leadership();
         loop {
-            let feed = self.replica.published.feed();
-            feed.set_watched(!self.sessions.is_empty());
+            let published = &self.replica.published;
+            published.set_watched(!self.sessions.is_empty());
             let next = self.next_answer();
             tokio::select! {
                 job = queue.recv() => match job {
                     Some(job) => self.take(job),
                     None => return,
                 },
-                Ok(()) = position.changed(), if !self.sessions.is_empty() => self.serve_all(),
+                Ok(()) = views.changed(), if !self.sessions.is_empty() => self.serve_all(),
                 Ok(()) = leadership.changed() => {
                     if !leadership.borrow_and_update().here {
                         let leader = self.replica.group.leadership().leader;
@@ -98,11 +102,8 @@ impl WatchServer {
             until: now + WAIT_MAX.min(Duration::from_millis(u64::from(follow.wait_ms))),
             reach: follow.reach,
         };
-        // Load the position before the scope: another group serves vnodes that have left by then, from a later
-        // revision.
-        let position = self.replica.published.feed().position();
-        let scope = self.replica.published.scope().clone();
-        let added = match interests(&scope, &follow.add, job.rules_version) {
+        let view = self.replica.published.view();
+        let added = match interests(&view.scope, &follow.add, job.rules_version) {
             Ok(added) => added,
             Err(failure) => return waiting.caller.fail(failure),
         };
@@ -125,7 +126,7 @@ impl WatchServer {
                 return waiting.caller.fail(failure);
             }
             planted::at(planted::WATCH_RESUMING);
-            let session = WatcherSession::new(follow, scope, position, now);
+            let session = WatcherSession::new(follow, view.scope.clone(), view.resolved, now);
             self.sessions.insert(follow.watcher, session);
         }
         let Some(session) = self.sessions.get_mut(&follow.watcher) else {
@@ -170,7 +171,7 @@ impl WatchServer {
         }
         // The changes are no longer in memory.
         if planted::is(planted::COMPACTION_NOT_TOLD) {
-            session.at = session.at.max(self.replica.published.compacted());
+            session.at = session.at.max(self.replica.published.view().compacted);
         }
         self.numbers += 1;
         let number = self.numbers;
@@ -185,9 +186,10 @@ impl WatchServer {
             let reader = replica.clone();
             let read = replica.blocking(move |_| {
                 let _permit = permit;
-                let through = reader.published.feed().position();
+                let view = reader.published.view();
                 let wants = |key: &[u8], vnode| wants(&interests, key, vnode);
-                past(&reader, &wants, (after, through))
+                let (events, position) = past(&view, &wants, (after, view.resolved))?;
+                Ok((events, position, view.scope.clone()))
             });
             let stopped = |_| {
                 Err(Failure::Internal(
@@ -202,7 +204,7 @@ impl WatchServer {
     fn mark_if_wanted(&mut self) {
         let waiting = self.sessions.values().filter_map(|s| s.waiting.as_ref());
         let wanted = waiting.map(|waiting| waiting.reach).max().unwrap_or(0);
-        if self.marking || wanted <= self.replica.published.feed().position() {
+        if self.marking || wanted <= self.replica.published.view().resolved {
             return;
         }
         self.marking = true;
@@ -233,8 +235,8 @@ impl WatchServer {
                     return;
                 }
                 match read {
-                    Ok(_) if !session.is_here(&self.replica.published) => self.lose(watcher),
-                    Ok((events, position)) => {
+                    Ok((.., scope)) if !session.is_here(&scope) => self.lose(watcher),
+                    Ok((events, position, _)) => {
                         session.at = position;
                         match events.is_empty() {
                             true => self.serve(watcher, Instant::now()),

@@ -7,8 +7,8 @@ use caucus_api::shard::{Event, Follow, Followed, Interest, Span};
 use caucus_api::{Failure, ReplyBody};
 use caucus_planted as planted;
 use caucus_ring::{Vnode, VnodeRanges};
-use caucus_state::feed::{Feed, Since};
-use caucus_state::{ReplicaView, Scope};
+use caucus_state::Scope;
+use caucus_state::feed::Since;
 use tokio::time::Instant;
 
 use crate::caller::Caller;
@@ -102,11 +102,10 @@ impl WatcherSession {
         self.reading = None;
     }
 
-    /// Whether all watched keys are still in this group. Call this after reading changes and before delivering them,
-    /// because another group delivers the changes after a vnode has left.
-    pub(super) fn is_here(&mut self, published: &ReplicaView) -> bool {
-        let scope = published.scope();
-        if Arc::ptr_eq(&self.scope, &scope) || planted::is(planted::LEFT_NOT_TOLD) {
+    /// Whether all watched keys are in the scope of the view from which changes were read.
+    /// Another group delivers the changes after a vnode has left.
+    pub(super) fn is_here(&mut self, scope: &Arc<Scope>) -> bool {
+        if Arc::ptr_eq(&self.scope, scope) || planted::is(planted::LEFT_NOT_TOLD) {
             return true;
         }
         let Some(routing) = &scope.routing else {
@@ -131,7 +130,6 @@ impl WatcherSession {
 
     /// Completes the pending poll if there is something to report or its time has expired.
     pub(super) fn serve(&mut self, replica: &LocalReplica, now: Instant) -> Result<(), Unserved> {
-        let published = &replica.published;
         if self.reading.is_some() {
             return Ok(());
         }
@@ -139,11 +137,11 @@ impl WatcherSession {
             return Ok(());
         };
         let (reach, until) = (waiting.reach, waiting.until);
-        let events = self.gather(published.feed());
-        if !self.is_here(published) {
+        let (view, since) = replica.published.changes_since(self.at);
+        if !self.is_here(&view.scope) {
             return Err(Unserved::Moved);
         }
-        let events = events.map_err(|()| Unserved::Older)?;
+        let events = self.gather(since)?;
         let reached = reach > 0 && self.at >= reach;
         if events.is_empty() && !reached && now < until {
             return Ok(());
@@ -157,10 +155,10 @@ impl WatcherSession {
     }
 
     /// Returns as many undelivered events as fit, and advances past them.
-    fn gather(&mut self, feed: &Feed) -> Result<Vec<Event>, ()> {
-        let (changes, position) = match feed.since(self.at) {
+    fn gather(&mut self, since: Since) -> Result<Vec<Event>, Unserved> {
+        let (changes, position) = match since {
             Since::Changes(changes, position) => (changes, position),
-            Since::Older => return Err(()),
+            Since::Older => return Err(Unserved::Older),
         };
         let mut events = Vec::new();
         let mut bytes = 0;
@@ -196,7 +194,7 @@ impl WatcherSession {
             if !events.is_empty() && planted::fails(planted::WATCH_TELLING) {
                 return waiting.caller.fail(Failure::NotLeader { leader: None });
             }
-            let is_held = || replica.published.feed().is_holding() || replica.group.is_stalled();
+            let is_held = || replica.published.is_holding() || replica.group.is_stalled();
             waiting.answer(Followed {
                 is_held: events.is_empty() && is_held(),
                 events,

@@ -6,7 +6,7 @@
 
 use caucus_api::shard::{Answer, Prepare, Txn, Write};
 use caucus_api::{TxnOpAnswer, WriteAction};
-use caucus_raft::Group;
+use caucus_engine::Reader;
 use caucus_ring::VnodeRanges;
 use caucus_state::ReplicaView;
 use caucus_state::txn::{self, ExecError, LocalStore, View};
@@ -19,24 +19,21 @@ const VNODES_MAX: usize = 4;
 
 /// Whether a write appears to be a no-op on the local state. If unsure, returns `false`, so that the write is executed
 /// and any problem is reported.
-pub(crate) fn changes_nothing(group: &Group, published: &ReplicaView, write: &Write) -> bool {
+pub(crate) fn changes_nothing(group: u32, replica: &ReplicaView, write: &Write) -> bool {
     match &write.action {
         Some(WriteAction::Delete(_)) if write.condition.is_none() => {
-            is_absent(group, published, write).unwrap_or(false)
+            is_absent(replica, write).unwrap_or(false)
         }
         Some(WriteAction::Txn(tree)) => {
-            let (version, scope) = (write.rules_version, published.scope());
+            let (version, scope) = (write.rules_version, &replica.scope);
             let vnodes = scope.routing(version).ok();
             let vnodes = vnodes.and_then(|routing| txn::vnodes(tree, routing, &scope.owned).ok());
-            let writes = vnodes.and_then(|vnodes| {
-                look(group, published, version, &vnodes, |view| {
-                    would_write(tree, view)
-                })
-            });
+            let writes = vnodes
+                .and_then(|vnodes| look(replica, version, &vnodes, |view| would_write(tree, view)));
             writes == Some(false)
         }
         Some(WriteAction::Prepare(prepare)) if prepare.guess => {
-            fails_here(group, published, write.rules_version, prepare)
+            fails_here(group, replica, write.rules_version, prepare)
         }
         Some(_) | None => false,
     }
@@ -44,56 +41,54 @@ pub(crate) fn changes_nothing(group: &Group, published: &ReplicaView, write: &Wr
 
 /// Whether a compare of a cross-group transaction fails on this group's share alone.
 pub(crate) fn fails_here(
-    group: &Group,
-    published: &ReplicaView,
+    group: u32,
+    replica: &ReplicaView,
     rules_version: u64,
     prepare: &Prepare,
 ) -> bool {
-    let (Some(tree), Some(vnodes)) = (&prepare.txn, txn::share(prepare, group.id())) else {
+    let (Some(tree), Some(vnodes)) = (&prepare.txn, txn::share(prepare, group)) else {
         return false;
     };
     let fails = |view: &View<'_>| txn::fails(tree, view);
-    look(group, published, rules_version, &vnodes, fails) == Some(true)
+    look(replica, rules_version, &vnodes, fails) == Some(true)
 }
 
-fn is_absent(group: &Group, published: &ReplicaView, write: &Write) -> Option<bool> {
-    let vnode = published.scope().vnode(&write.key, write.rules_version);
-    let view = group.view();
-    let (engine, storage) = (view.engine().as_ref(), view.storage());
-    let found = versions::find(engine, storage, vnode.ok()?, &write.key, ReadAt::Now);
+fn is_absent(replica: &ReplicaView, write: &Write) -> Option<bool> {
+    let (storage, key) = (replica.storage, &write.key);
+    let vnode = replica.scope.vnode(key, write.rules_version).ok()?;
+    let find = |reader: &dyn Reader| versions::find(reader, storage, vnode, key, ReadAt::Now);
+    let found = replica.engine.read(find);
     Some(found.ok()?.is_none())
 }
 
 /// Runs a check on the applied state of some vnodes. Returns `None` if they cannot be read here or the check is too
 /// expensive.
 fn look(
-    group: &Group,
-    published: &ReplicaView,
+    replica: &ReplicaView,
     rules_version: u64,
     vnodes: &VnodeRanges,
     at: impl Fn(&View<'_>) -> Result<bool, ExecError>,
 ) -> Option<bool> {
-    let scope = published.scope();
+    let scope = &replica.scope;
     let routing = scope.routing(rules_version).ok()?;
     if vnodes.vnodes().len() > VNODES_MAX || !vnodes.is_subset(&scope.owned) {
         return None;
     }
-    let view = group.view();
-    let occupied = published.occupied();
-    let store = LocalStore {
-        // No snapshot is needed for a prediction.
-        reader: view.engine().as_ref(),
-        storage: view.storage(),
-        routing,
-        vnodes,
-        occupied: &occupied,
-        compacted: published.history_floor(),
-        cache: None,
-        records: Some(published.records()),
-        needs_response: true,
-        leases: None,
-    };
-    at(&View::new(store, ReadAt::Now, u64::MAX).within(NO_OP_CHECK_BYTES_MAX)).ok()
+    replica.engine.read(|reader| {
+        let store = LocalStore {
+            reader,
+            storage: replica.storage,
+            routing,
+            vnodes,
+            occupied: &replica.occupied,
+            compacted: replica.history_floor,
+            cache: None,
+            records: Some(replica),
+            needs_response: true,
+            leases: None,
+        };
+        at(&View::new(store, ReadAt::Now, u64::MAX).within(NO_OP_CHECK_BYTES_MAX)).ok()
+    })
 }
 
 fn would_write(tree: &Txn, view: &View<'_>) -> Result<bool, ExecError> {

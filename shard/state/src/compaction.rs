@@ -6,7 +6,7 @@ use caucus_engine::{Direction, Engine, Error, Space, WriteBatch, keys};
 use caucus_ring::Vnode;
 
 use crate::values::StoredRecord;
-use crate::{ReplicaView, changes};
+use crate::{PublishedState, changes};
 
 /// The maximum number of changes examined in one step.
 const STEP_RECORDS_MAX: usize = 1000;
@@ -14,7 +14,7 @@ const STEP_RECORDS_MAX: usize = 1000;
 /// Records the revision up to which the change index may be incomplete, unless the state already has that marker.
 pub fn note_removed(
     engine: &dyn Engine,
-    view: &ReplicaView,
+    published: &PublishedState,
     storage: keys::StorageId,
 ) -> Result<(), Error> {
     if changes::is_removal_noted(engine, storage)? {
@@ -22,7 +22,7 @@ pub fn note_removed(
     }
     let through = changes::removed_through(engine, storage)?;
     let mut batch = WriteBatch::new();
-    let gate = view.removal_gate().lock();
+    let gate = published.removal_gate().lock();
     changes::note_removed(&mut batch, storage, through.max(gate.marker_min));
     engine.write(batch.essential().unlogged())
 }
@@ -31,11 +31,11 @@ pub fn note_removed(
 /// replaced records removed and the revision at which to resume. A step that overlaps a copy removes nothing.
 pub fn remove(
     engine: &dyn Engine,
-    view: &ReplicaView,
+    published: &PublishedState,
     storage: keys::StorageId,
     between: Range<u64>,
 ) -> Result<(u64, Option<u64>), Error> {
-    RemovalStep::read(engine, view, storage, between)?.write(engine, view)
+    RemovalStep::read(engine, published, storage, between)?.write(engine, published)
 }
 
 /// The deletes of one step.
@@ -53,19 +53,19 @@ pub(crate) struct RemovalStep {
 impl RemovalStep {
     pub(crate) fn read(
         engine: &dyn Engine,
-        view: &ReplicaView,
+        published: &PublishedState,
         storage: keys::StorageId,
         between: Range<u64>,
     ) -> Result<RemovalStep, Error> {
         let mut step = RemovalStep {
-            gate: view.removal_gate().lock().passed,
+            gate: published.removal_gate().lock().passed,
             storage,
             start: between.start,
             batch: None,
             removed: 0,
             next: None,
         };
-        let Some(routing) = view.scope().routing.clone() else {
+        let Some(routing) = published.view().scope.routing.clone() else {
             return Ok(step);
         };
         let start = keys::changes(storage, between.start);
@@ -109,9 +109,9 @@ impl RemovalStep {
     pub(crate) fn write(
         self,
         engine: &dyn Engine,
-        view: &ReplicaView,
+        published: &PublishedState,
     ) -> Result<(u64, Option<u64>), Error> {
-        let gate = view.removal_gate().lock();
+        let gate = published.removal_gate().lock();
         if gate.passed != self.gate || !gate.passed.is_multiple_of(2) {
             return Ok((0, Some(self.start)));
         }

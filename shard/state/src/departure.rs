@@ -20,7 +20,6 @@ use caucus_api::shard::{
 use caucus_engine::keys::{self, state_kind};
 use caucus_engine::{Direction, Error, Snapshot, Space};
 use caucus_planted as planted;
-use caucus_raft::StateView;
 use caucus_ring::{Vnode, VnodeRanges};
 use prost::Message;
 
@@ -53,13 +52,11 @@ struct PassSnapshot {
 }
 
 impl PassSnapshot {
-    fn now(published: &ReplicaView, view: &StateView) -> PassSnapshot {
-        // Load the position before taking the snapshot.
-        let through = published.feed().position();
+    fn now(view: &ReplicaView) -> PassSnapshot {
         PassSnapshot {
-            through,
-            storage: view.storage(),
-            snapshot: view.engine().snapshot(),
+            through: view.resolved,
+            storage: view.storage,
+            snapshot: view.engine.snapshot(),
         }
     }
 }
@@ -108,10 +105,9 @@ impl Departure {
         vnodes: VnodeRanges,
         routing: Routing,
         groups: (u32, u32),
-        published: &ReplicaView,
-        view: &StateView,
+        view: &ReplicaView,
     ) -> Departure {
-        let moment = PassSnapshot::now(published, view);
+        let moment = PassSnapshot::now(view);
         let storage = moment.storage;
         let of = |between: fn(keys::StorageId, u16, &[u8], &[u8]) -> Range<Bytes>| {
             let ranges = vnodes.iter();
@@ -140,17 +136,12 @@ impl Departure {
 
     /// Starts the next pass. Returns `false` if the copy must restart, because the required changes were compacted or
     /// the previous pass was not read to its end.
-    pub fn start_next_pass(
-        &mut self,
-        is_last: bool,
-        published: &ReplicaView,
-        view: &StateView,
-    ) -> Result<bool, Error> {
+    pub fn start_next_pass(&mut self, is_last: bool, view: &ReplicaView) -> Result<bool, Error> {
         if !self.ranges.is_empty() || !self.changes.is_empty() {
             return Ok(false);
         }
         let after = self.moment.through;
-        self.moment = PassSnapshot::now(published, view);
+        self.moment = PassSnapshot::now(view);
         self.after = Some(after);
         let (storage, reader) = (self.moment.storage, &*self.moment.snapshot);
         if changes::removed_through(reader, storage)? > after {

@@ -16,13 +16,12 @@
 //! copies them. Its feed drops those changes, and a watcher that arrives later finds them through the change index.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, MutexGuard};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use caucus_planted as planted;
 use caucus_ring::Vnode;
-use caucus_sync::atomic::{AtomicBool, Ordering};
-use caucus_sync::{Mutex, watch};
+use caucus_sync::invariant;
 
 use crate::values::is_head;
 
@@ -62,15 +61,8 @@ const RING_BYTES_MAX: usize = 1 << 20;
 const HELD_BYTES_MAX: usize = 4 << 20;
 
 /// The change feed of one replica.
-#[derive(Debug)]
-pub struct Feed {
-    inner: Mutex<Inner>,
-    position: watch::Sender<u64>,
-    is_watched: AtomicBool,
-}
-
 #[derive(Debug, Default)]
-struct Inner {
+pub(crate) struct Feed {
     ring: VecDeque<Arc<FeedChange>>,
     ring_bytes: usize,
     /// The ring holds all changes above this revision, up to the position.
@@ -93,129 +85,65 @@ pub enum Since {
     Older,
 }
 
-impl Default for Feed {
-    fn default() -> Feed {
-        Feed {
-            inner: Mutex::default(),
-            position: watch::channel(0).0,
-            is_watched: AtomicBool::new(true),
-        }
-    }
-}
-
 impl Feed {
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().expect("the mutex is not poisoned")
-    }
-
     /// Returns the revision at or below which no change follows.
-    pub fn position(&self) -> u64 {
-        self.lock().position
+    pub(crate) fn position(&self) -> u64 {
+        self.position
     }
 
     /// Whether applied changes are waiting for the position.
-    pub fn is_holding(&self) -> bool {
-        let inner = self.lock();
-        !inner.held.is_empty() || inner.lost.is_some()
-    }
-
-    /// Declares whether the feed has watchers. The setting affects only the cost of writes and watches.
-    pub fn set_watched(&self, is_watched: bool) {
-        self.is_watched.store(is_watched, Ordering::Relaxed);
-    }
-
-    /// Whether new changes should include their separately stored values.
-    pub fn is_watched(&self) -> bool {
-        self.is_watched.load(Ordering::Relaxed)
-    }
-
-    /// Subscribes to increases of the position.
-    pub fn watch(&self) -> watch::Receiver<u64> {
-        self.position.subscribe()
+    pub(crate) fn is_holding(&self) -> bool {
+        !self.held.is_empty() || self.lost.is_some()
     }
 
     /// Resets the feed after the state was reloaded with everything up to `highest` applied. Changes between the
     /// resolved revision and `highest` were applied earlier and never pass through the feed.
-    pub fn begin(&self, resolved: u64, highest: u64) {
-        let mut inner = self.lock();
-        let position = inner.position.max(resolved);
-        *inner = Inner {
+    pub(crate) fn begin(&mut self, resolved: u64, highest: u64) {
+        let position = self.position.max(resolved);
+        *self = Feed {
             from: position,
             position,
             lost: Some(highest).filter(|highest| *highest > position),
-            ..Inner::default()
+            ..Feed::default()
         };
-        drop(inner);
-        self.notify(position);
     }
 
-    /// Adds the changes of an apply round. Must be called after they have reached the engine.
-    pub fn push(&self, changes: impl Iterator<Item = FeedChange>, resolved: u64) {
-        let mut inner = self.lock();
+    /// Adds the changes of an apply round.
+    pub(crate) fn push(&mut self, changes: impl Iterator<Item = FeedChange>, resolved: u64) {
         let mut lacks_values = false;
         for change in changes {
             // Unit tests apply logs that no leader would produce.
-            planted::check_invariant!(
-                cfg!(test) || planted::any() || change.revision > inner.position,
+            invariant!(
+                cfg!(test) || change.revision > self.position || planted::any(),
                 "no change may arrive at or below the resolved revision (protocols.md §7)"
             );
             lacks_values |= change.lacks_values();
-            inner.held_bytes += change.size();
-            inner.held.push(Arc::new(change));
+            self.held_bytes += change.size();
+            self.held.push(Arc::new(change));
         }
-        if lacks_values || inner.held_bytes > HELD_BYTES_MAX {
-            inner.lose();
+        if lacks_values || self.held_bytes > HELD_BYTES_MAX {
+            self.lose();
         }
-        let position = inner.advance(resolved);
-        drop(inner);
-        self.notify(position);
-    }
-
-    /// Advances the position to a revision that was resolved by other means than the log.
-    pub fn resolve_up_to(&self, revision: u64) {
-        let position = self.lock().advance(revision);
-        self.notify(position);
-    }
-
-    /// Wakes the position's subscribers without advancing it, because the group has lost keys that they may be waiting
-    /// for.
-    pub(crate) fn nudge(&self) {
-        self.position.send_modify(|_| {});
-    }
-
-    fn notify(&self, position: u64) {
-        self.position.send_if_modified(|published| {
-            let rises = *published < position;
-            *published = position.max(*published);
-            rises
-        });
+        self.advance(resolved);
     }
 
     /// Returns the changes above a revision, up to the position.
-    pub fn since(&self, after: u64) -> Since {
-        let inner = self.lock();
-        if after >= inner.position {
-            return Since::Changes(Vec::new(), inner.position);
+    pub(crate) fn since(&self, after: u64) -> Since {
+        if after >= self.position {
+            return Since::Changes(Vec::new(), self.position);
         }
-        if inner.lost.is_some() || after < inner.from {
+        if self.lost.is_some() || after < self.from {
             return Since::Older;
         }
-        caucus_sync::invariant!(
-            inner
-                .ring
-                .back()
-                .is_none_or(|last| last.revision <= inner.position),
+        let last = self.ring.back().map_or(0, |last| last.revision);
+        invariant!(
+            last <= self.position,
             "the feed must hold back changes above the resolved revision (protocols.md §7)"
         );
-        let first = inner
-            .ring
-            .partition_point(|change| change.revision <= after);
-        let changes = inner.ring.range(first..).cloned().collect();
-        Since::Changes(changes, inner.position)
+        let first = self.ring.partition_point(|change| change.revision <= after);
+        Since::Changes(self.ring.range(first..).cloned().collect(), self.position)
     }
-}
 
-impl Inner {
     fn lose(&mut self) {
         let highest = self.held.iter().map(|change| change.revision).max();
         self.lost = self.lost.max(highest);
@@ -226,9 +154,9 @@ impl Inner {
     }
 
     /// Advances the position and releases the held changes that it covers.
-    fn advance(&mut self, to: u64) -> u64 {
+    pub(crate) fn advance(&mut self, to: u64) {
         if to <= self.position {
-            return self.position;
+            return;
         }
         self.position = to;
         let held = std::mem::take(&mut self.held);
@@ -252,7 +180,6 @@ impl Inner {
             }
             Some(_) => {}
         }
-        to
     }
 
     /// Evicts the oldest changes, in whole revisions.
@@ -287,7 +214,7 @@ mod tests {
         }
     }
 
-    fn push(feed: &Feed, revisions: &[u64], resolved: u64) {
+    fn push(feed: &mut Feed, revisions: &[u64], resolved: u64) {
         feed.push(
             revisions.iter().map(|revision| change(*revision, 1)),
             resolved,
@@ -305,14 +232,14 @@ mod tests {
 
     #[test]
     fn changes_are_released_in_revision_order() {
-        let feed = Feed::default();
+        let mut feed = Feed::default();
         feed.begin(10, 10);
         // A transaction was prepared at 12, so later changes are held.
-        push(&feed, &[11], 11);
-        push(&feed, &[15, 16], 11);
+        push(&mut feed, &[11], 11);
+        push(&mut feed, &[15, 16], 11);
         assert_eq!(since(&feed, 10), Some((vec![11], 11)));
         // The transaction commits at 14.
-        push(&feed, &[14, 14], 16);
+        push(&mut feed, &[14, 14], 16);
         assert_eq!(since(&feed, 10), Some((vec![11, 14, 14, 15, 16], 16)));
         assert_eq!(since(&feed, 14), Some((vec![15, 16], 16)));
         assert_eq!(since(&feed, 16), Some((vec![], 16)));
@@ -322,13 +249,12 @@ mod tests {
 
     #[test]
     fn resolving_raises_the_position_and_nothing_lowers_it() {
-        let feed = Feed::default();
-        let mut seen = feed.watch();
+        let mut feed = Feed::default();
         feed.begin(10, 10);
-        feed.resolve_up_to(20);
-        assert_eq!(*seen.borrow_and_update(), 20);
-        push(&feed, &[21, 22], 22);
-        feed.resolve_up_to(15);
+        feed.advance(20);
+        assert_eq!(feed.position(), 20);
+        push(&mut feed, &[21, 22], 22);
+        feed.advance(15);
         assert_eq!(since(&feed, 10), Some((vec![21, 22], 22)));
         feed.begin(5, 5);
         assert_eq!(feed.position(), 22);
@@ -337,7 +263,7 @@ mod tests {
 
     #[test]
     fn ring_evicts_the_oldest_changes_and_reports_the_gap() {
-        let feed = Feed::default();
+        let mut feed = Feed::default();
         feed.begin(0, 0);
         let size = RING_BYTES_MAX / 4;
         for revision in 1..=8 {
@@ -348,40 +274,40 @@ mod tests {
         }
         assert_eq!(since(&feed, 4), None);
         assert_eq!(since(&feed, 5), Some((vec![6, 6, 7, 7, 8, 8], 8)));
-        assert!(feed.lock().ring_bytes <= RING_BYTES_MAX);
+        assert!(feed.ring_bytes <= RING_BYTES_MAX);
     }
 
     #[test]
     fn changes_from_before_the_start_are_left_to_the_index() {
-        let feed = Feed::default();
+        let mut feed = Feed::default();
         // Before the restart, a transaction was prepared at 5 and revision 8 was applied.
         feed.begin(5, 8);
-        push(&feed, &[9], 5);
+        push(&mut feed, &[9], 5);
         // The transaction commits at 7.
-        push(&feed, &[7], 9);
+        push(&mut feed, &[7], 9);
         assert_eq!(since(&feed, 5), None, "revision 8 is not in the feed");
         assert_eq!(since(&feed, 9), Some((vec![], 9)));
-        push(&feed, &[10], 10);
+        push(&mut feed, &[10], 10);
         assert_eq!(since(&feed, 9), Some((vec![10], 10)));
     }
 
     #[test]
     fn held_changes_over_the_limit_are_left_to_the_index() {
-        let feed = Feed::default();
+        let mut feed = Feed::default();
         feed.begin(0, 0);
         for revision in 5..=10 {
             feed.push([change(revision, HELD_BYTES_MAX / 4)].into_iter(), 0);
         }
-        assert_eq!(feed.lock().lost, Some(8));
+        assert_eq!(feed.lost, Some(8));
         feed.push([change(3, 1)].into_iter(), 6);
         assert_eq!(since(&feed, 4), None);
-        push(&feed, &[11], 11);
+        push(&mut feed, &[11], 11);
         assert_eq!(
             since(&feed, 10),
             None,
             "changes released with the dropped ones are also unavailable"
         );
-        push(&feed, &[12], 12);
+        push(&mut feed, &[12], 12);
         assert_eq!(since(&feed, 11), Some((vec![12], 12)));
     }
 }

@@ -41,7 +41,7 @@ type Recent<S, T> = Mutex<VecDeque<(PageKey<S>, T)>>;
 /// The request that produced a cached result.
 #[derive(Debug)]
 struct PageKey<S> {
-    /// The replica's vnodes at the time. A scan that overlapped an ownership change may have missed keys.
+    /// The replica's vnodes and rules at the time.
     scope: Arc<S>,
     storage: u32,
     revision: u64,

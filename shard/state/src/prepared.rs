@@ -1,8 +1,8 @@
 //! The cross-group transactions in the state: prepared ones with their locks and, in the coordinator, decided ones that
 //! not all participants have confirmed.
 //!
-//! Readers see them through [`PreparedTxns`], which errs on the safe side: a lock appears before the entry that takes
-//! it reaches the engine, and disappears only after the entry that releases it does.
+//! The leader's tasks see them through [`PreparedTxns`], which errs on the safe side: a lock appears before the view that
+//! has it, and disappears after it. Reads use the locks of their view.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ use caucus_sync::{Mutex, watch};
 use prost::Message;
 
 use super::record::corrupt;
-use super::txn::{self, Holder, Locks, ReadWriteSet};
+use super::txn::{self, Holder, Locks, ReadBlocker, ReadWriteSet};
 
 /// The keys that a write accesses, for reads that arrive while it is in flight.
 pub enum WriteKeys {
@@ -34,7 +34,7 @@ pub enum WriteKeys {
 pub(super) struct TxnTable {
     all: BTreeMap<u64, Arc<PreparedTxn>>,
     locks: Locks,
-    /// Ended attempts, to be published to readers with the next position.
+    /// Ended attempts, to be reported after the next view.
     ended: Vec<(u64, Option<Arc<PreparedTxn>>)>,
     /// The transactions that the current entry has committed, for the change index.
     pub(super) commits: Vec<CrossGroupCommit>,
@@ -81,6 +81,10 @@ impl TxnTable {
         self.all.get(&attempt)
     }
 
+    pub(super) fn blockers(&self) -> impl Iterator<Item = ReadBlocker> {
+        self.locks.blockers()
+    }
+
     pub(super) fn take_commits(&mut self) -> Vec<CrossGroupCommit> {
         std::mem::take(&mut self.commits)
     }
@@ -120,7 +124,7 @@ impl TxnTable {
         self.locks.conflicting_holder_of_key(key)
     }
 
-    /// Prepares an attempt and takes its locks, which readers see immediately.
+    /// Prepares an attempt and takes its locks, which the leader's tasks see immediately.
     pub(super) fn prepare(
         &mut self,
         txn: &mut Txn,
@@ -181,7 +185,7 @@ impl TxnTable {
         }
     }
 
-    /// Unblocks readers once the changes are in the engine.
+    /// Reports the ended attempts to the leader's tasks, once their changes are published.
     pub(super) fn publish(&mut self, prepared: &PreparedTxns) {
         if !self.ended.is_empty() {
             caucus_sync::invariant!(
@@ -204,7 +208,7 @@ fn read_write_set(attempt: &PreparedTxn) -> ReadWriteSet {
     tree.map_or_else(ReadWriteSet::default, txn::read_write_set)
 }
 
-/// The view of prepared transactions for readers and the leader's tasks.
+/// The prepared transactions, for the leader's tasks.
 #[derive(Debug)]
 pub struct PreparedTxns {
     table: Mutex<PreparedTxnsInner>,
@@ -268,22 +272,6 @@ impl PreparedTxns {
         self.notify();
     }
 
-    /// Locks the keys of a followed store's uncommitted changes, whose revisions are above `floor`.
-    pub(crate) fn lock_ingested(&self, id: u64, floor: u64, keys: ReadWriteSet) {
-        self.lock().locks.lock(id, 0, floor, keys);
-    }
-
-    /// Releases a lock of [`lock_ingested`](Self::lock_ingested).
-    pub(crate) fn unlock_ingested(&self, id: u64) {
-        self.lock().locks.unlock(id);
-        self.notify();
-    }
-
-    /// Returns the highest ID that holds locks, or 0 if there is none.
-    pub fn last_holder(&self) -> u64 {
-        self.lock().locks.last_holder()
-    }
-
     /// Returns all prepared or decided attempts.
     pub fn all(&self) -> Vec<Arc<PreparedTxn>> {
         self.lock().all.values().cloned().collect()
@@ -302,27 +290,6 @@ impl PreparedTxns {
     /// Subscribes to additions and removals of attempts.
     pub fn watch(&self) -> watch::Receiver<u64> {
         self.changed.subscribe()
-    }
-
-    /// Whether an attempt still holds locks in this group.
-    #[cfg(test)]
-    pub fn locks(&self, attempt: u64) -> bool {
-        self.lock().locks.holds(attempt)
-    }
-
-    /// Returns the attempt that blocks a read of a key, at a revision or of the current state.
-    pub fn stops_key(&self, key: &[u8], at: Option<u64>) -> Option<u64> {
-        self.lock().locks.stops_key(key, at)
-    }
-
-    /// Like [`stops_key`](Self::stops_key), for a range.
-    pub fn stops_range(&self, start: &[u8], end: &[u8], at: Option<u64>) -> Option<u64> {
-        self.lock().locks.stops_range(start, end, at)
-    }
-
-    /// Like [`stops_key`](Self::stops_key), for the reads of a transaction.
-    pub fn stops(&self, set: &ReadWriteSet, at: Option<u64>) -> Option<u64> {
-        self.lock().locks.stops_all(set, at)
     }
 
     /// Whether the group has no prepared or decided cross-group transactions.

@@ -1,17 +1,14 @@
 //! A read cache of recently read records.
 //!
-//! An engine lookup costs more than everything else that the leader does for a read. The cache always agrees with the
-//! engine:
+//! An engine lookup costs more than everything else that the leader does for a read. An entry names the first
+//! apply round for which it is valid, and a reader uses it only with a view of that round or a later one:
 //!
 //! ```text
-//!   reader          inserts a placeholder ─▶ no write in progress? ─▶ reads the engine ─▶ fills the placeholder if still present
-//!   state machine   sets "write in progress" ─▶ removes changed keys and placeholders ─▶ writes the engine ─▶ inserts the new
-//!                   records of the removed keys ─▶ clears "write in progress"
+//!   reader          inserts a placeholder ─▶ reads its view ─▶ view not frozen? ─▶ fills the placeholder if still present
+//!   state machine   freezes the view ─▶ writes the engine ─▶ replaces changed keys and their placeholders ─▶ publishes
 //! ```
 //!
-//! A placeholder inserted before a write is removed with its key, and one inserted during the write is not filled. No
-//! reader therefore gets an old record from the cache after another reader has seen the new one in the engine
-//! (protocols.md §5).
+//! An entry is therefore gone before the first view for which it is wrong (protocols.md §5).
 //!
 //! The replicas of a node share one capacity, so a busy group can use all of it. Each key is tagged with a *generation*
 //! that is unique on the node. A replica clears its part by starting a new generation, and the old entries age out.
@@ -21,15 +18,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_api::shard::Record;
-use caucus_engine::{Error, keys};
+use caucus_engine::Error;
 use caucus_planted as planted;
-use caucus_sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use caucus_sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use caucus_sync::pause_point;
 use foldhash::fast::FixedState;
 use quick_cache::sync::{Cache, DefaultLifecycle, GuardResult};
 use quick_cache::{Equivalent, Weighter};
 
 use super::record;
 use super::values::StoredRecord;
+use crate::engine_view::EngineView;
 use crate::feed::FeedChange;
 
 /// The capacity of a cache that no setting sizes, in bytes.
@@ -45,15 +44,9 @@ type CachedLookup = Option<Record>;
 #[derive(Debug)]
 struct ReadCacheEntry {
     record: CachedLookup,
+    first_round: u64,
     /// Whether the entry has been read. Only then does a write replace it; a key that is only written is evicted.
     is_used: AtomicBool,
-}
-
-impl ReadCacheEntry {
-    fn new(record: CachedLookup, is_used: bool) -> Arc<ReadCacheEntry> {
-        let is_used = AtomicBool::new(is_used);
-        Arc::new(ReadCacheEntry { record, is_used })
-    }
 }
 
 /// A generation and a key.
@@ -68,10 +61,6 @@ impl Equivalent<CacheKey> for BorrowedCacheKey<'_> {
         self.0 == *generation && self.1 == key
     }
 }
-
-/// The encoded new records of cached keys, held while they are written to the engine.
-#[derive(Debug, Default)]
-pub(super) struct Successors(Vec<(CacheKey, Option<Bytes>)>);
 
 #[derive(Debug, Clone)]
 struct Weight;
@@ -114,17 +103,13 @@ impl NodeReadCache {
     }
 }
 
-/// One replica's part of a [`NodeReadCache`].
-#[derive(Debug)]
-pub struct ReadCache {
+/// The part of a [`NodeReadCache`] that is valid for one view.
+#[derive(Debug, Clone)]
+pub(crate) struct ReadCache {
     node: Arc<NodeReadCache>,
-    generation: AtomicU64,
-    /// Whether the cache has ever been read. Replicas without readers skip invalidation.
-    is_read: AtomicBool,
-    /// Whether an engine write is in progress.
-    changes: AtomicBool,
-    /// The storage that the cached records belong to.
-    storage: AtomicU32,
+    generation: u64,
+    /// The number of apply rounds since the generation started.
+    round: u64,
 }
 
 impl Default for ReadCache {
@@ -134,95 +119,85 @@ impl Default for ReadCache {
 }
 
 impl ReadCache {
-    pub(super) fn new(node: Arc<NodeReadCache>) -> ReadCache {
+    pub(crate) fn new(node: Arc<NodeReadCache>) -> ReadCache {
         ReadCache {
-            generation: AtomicU64::new(node.next_generation()),
+            generation: node.next_generation(),
             node,
-            is_read: AtomicBool::new(false),
-            changes: AtomicBool::new(false),
-            storage: AtomicU32::new(0),
+            round: 0,
         }
     }
 
-    /// Returns the current record of a key, calling `read` on a miss. Only a record that `read` returns with its value
+    /// Returns the record of a key in `view`, calling `read` on a miss. Only a record that `read` returns with its value
     /// is cached.
-    pub fn get(
+    pub(crate) fn get(
         &self,
-        storage: keys::StorageId,
+        view: &EngineView,
         key: &[u8],
         read: impl FnOnce() -> Result<Option<StoredRecord>, Error>,
     ) -> Result<Option<StoredRecord>, Error> {
-        // Set before inserting the placeholder; see `begin`.
-        if !self.is_read.load(Ordering::Acquire) {
-            self.is_read.store(true, Ordering::SeqCst);
-        }
-        let (records, generation) = (&self.node.records, self.generation.load(Ordering::SeqCst));
+        let (records, generation) = (&self.node.records, self.generation);
+        pause_point();
         let cached = match records.get(&BorrowedCacheKey(generation, key)) {
             Some(known) => GuardResult::Value(known),
             None => records.get_value_or_guard(&(generation, key.to_vec()), Some(Duration::ZERO)),
         };
         let place = match cached {
-            GuardResult::Value(known) => {
+            GuardResult::Value(known) if known.first_round <= self.round => {
                 known.is_used.store(true, Ordering::Relaxed);
                 return Ok(known.record.clone().map(StoredRecord::from));
             }
             GuardResult::Guard(place) => place,
-            // Another reader is loading this key.
-            GuardResult::Timeout => return read(),
+            // The entry belongs to a later view, or another reader is loading the key.
+            GuardResult::Value(_) | GuardResult::Timeout => return read(),
         };
-        let is_still =
-            !self.changes.load(Ordering::SeqCst) && self.storage.load(Ordering::SeqCst) == storage;
         let found = read()?;
-        if is_still && !found.as_ref().is_some_and(StoredRecord::is_separate) {
+        if !found.as_ref().is_some_and(StoredRecord::is_separate) {
             let known = found.as_ref().map(|found| found.record.clone());
-            if size(&known) <= RECORD_BYTES_MAX {
+            if size(&known) <= RECORD_BYTES_MAX && view.admit_to_cache() {
+                pause_point();
                 // The insert fails if a concurrent write has removed the placeholder.
-                _ = place.insert(ReadCacheEntry::new(known, true));
+                _ = place.insert(self.entry(known, true));
             }
         }
         Ok(found)
     }
 
-    /// Invalidates the keys that are about to change, given in log order. Pass the result to [`end`](Self::end).
-    pub(super) fn begin(&self, changes: &[FeedChange]) -> Successors {
-        self.changes.store(true, Ordering::SeqCst);
-        // A first reader that arrives after this check sees the write in progress.
-        if !self.is_read.load(Ordering::SeqCst) || planted::is(planted::KNOWN_RECORD_KEPT) {
-            return Successors::default();
-        }
-        // The last change of a key is visited first. Earlier ones find no entry, because no placeholder is filled
-        // during a write.
-        let generation = self.generation.load(Ordering::SeqCst);
-        let known = changes.iter().rev().filter_map(|change| {
-            let key = BorrowedCacheKey(generation, &change.key);
-            let (key, known) = self.node.records.remove(&key)?;
-            known
-                .is_used
-                .load(Ordering::Relaxed)
-                .then(|| (key, change.record.clone()))
-        });
-        Successors(known.collect())
+    fn entry(&self, record: CachedLookup, is_used: bool) -> Arc<ReadCacheEntry> {
+        Arc::new(ReadCacheEntry {
+            record,
+            first_round: self.round,
+            is_used: AtomicBool::new(is_used),
+        })
     }
 
-    /// Finishes an engine write and caches the new records. A head does not decode as a record, and is not cached.
-    pub(super) fn end(&self, successors: Successors) {
-        for (key, stored) in successors.0 {
+    /// Returns the cache of the next view, given its changes in log order. This view must be frozen.
+    pub(crate) fn after(&self, changes: &[FeedChange]) -> ReadCache {
+        let mut next = self.clone();
+        next.round += 1;
+        if planted::is(planted::KNOWN_RECORD_KEPT) {
+            return next;
+        }
+        // The last change of a key is visited first, and earlier ones find no entry.
+        let used = changes.iter().rev().filter_map(|change| {
+            let key = BorrowedCacheKey(self.generation, &change.key);
+            let (key, known) = self.node.records.remove(&key)?;
+            let is_used = known.is_used.load(Ordering::Relaxed);
+            is_used.then(|| (key, change.record.clone()))
+        });
+        for (key, stored) in used.collect::<Vec<_>>() {
+            // A head does not decode as a record, and is not cached.
             if let Ok(record) = stored.map(record::decode).transpose()
                 && size(&record) <= RECORD_BYTES_MAX
             {
-                self.node
-                    .records
-                    .insert(key, ReadCacheEntry::new(record, false));
+                self.node.records.insert(key, next.entry(record, false));
             }
         }
-        self.changes.store(false, Ordering::SeqCst);
+        next
     }
 
-    /// Clears the cache after the group's vnodes or its storage have changed.
-    pub(super) fn reset(&self, storage: keys::StorageId) {
-        self.storage.store(storage, Ordering::SeqCst);
-        self.generation
-            .store(self.node.next_generation(), Ordering::SeqCst);
+    /// Returns an empty cache, for a view whose vnodes, rules or storage have changed.
+    pub(crate) fn cleared(&self) -> ReadCache {
+        ReadCache::new(self.node.clone())
     }
 }
 
@@ -238,19 +213,33 @@ mod tests {
         })
     }
 
-    /// Returns the result of a read when the engine holds `stored`.
-    fn get(known: &ReadCache, stored: &CachedLookup) -> CachedLookup {
-        read(known, 0, b"k", || stored.clone())
-    }
+    /// The parts of a view that the cache uses.
+    struct CachedView(ReadCache, Arc<EngineView>);
 
-    fn read(
-        known: &ReadCache,
-        storage: u32,
-        key: &[u8],
-        find: impl Fn() -> CachedLookup,
-    ) -> CachedLookup {
-        let found = known.get(storage, key, || Ok(find().map(StoredRecord::from)));
-        found.expect("a record").map(|found| found.record)
+    impl CachedView {
+        fn new(cache: ReadCache) -> CachedView {
+            let engine = caucus_engine::memory::MemoryEngine::new();
+            CachedView(cache, EngineView::new(Some(Arc::new(engine))))
+        }
+
+        /// Applies a round that writes these records to the key, and returns its view.
+        fn write(&self, records: &[&CachedLookup]) -> CachedView {
+            self.1.freeze();
+            let changes = Vec::from_iter(records.iter().copied().map(change));
+            CachedView::new(self.0.after(&changes))
+        }
+
+        /// Returns the result of a read when the engine holds `stored`.
+        fn get(&self, stored: &CachedLookup) -> CachedLookup {
+            self.read(b"k", || stored.clone())
+        }
+
+        fn read(&self, key: &[u8], find: impl FnOnce() -> CachedLookup) -> CachedLookup {
+            let found = self
+                .0
+                .get(&self.1, key, || Ok(find().map(StoredRecord::from)));
+            found.expect("a record").map(|found| found.record)
+        }
     }
 
     fn change(to: &CachedLookup) -> FeedChange {
@@ -268,97 +257,77 @@ mod tests {
 
     #[test]
     fn a_record_is_read_once_until_it_changes() {
-        let known = ReadCache::default();
+        let view = CachedView::new(ReadCache::default());
         let (old, new) = (record(1, 1), record(2, 1));
-        assert_eq!(get(&known, &old), old);
-        assert_eq!(get(&known, &new), old, "the second read must hit the cache");
-        let successors = known.begin(&[change(&None)]);
-        assert_eq!(
-            get(&known, &old),
-            old,
-            "the read must reach the engine, which still has the old record"
-        );
-        assert_eq!(
-            get(&known, &new),
-            new,
-            "a read during a write must not be cached"
-        );
-        known.end(successors);
-        assert_eq!(get(&known, &None), None);
-        assert_eq!(get(&known, &new), None, "a missing key must be cached too");
+        assert_eq!(view.get(&old), old);
+        assert_eq!(view.get(&new), old, "the second read must hit the cache");
+        let view = view.write(&[]);
+        assert_eq!(view.get(&new), old, "the entry must outlive its view");
+        let next = view.write(&[&None]);
+        assert_eq!(view.get(&old), old, "the entry belongs to a later view");
+        assert_eq!(next.get(&new), None, "a missing key must be cached too");
     }
 
     #[test]
     fn record_that_changes_during_a_read_is_not_cached() {
-        let known = ReadCache::default();
-        let (old, new) = (record(1, 1), record(2, 1));
-        let read = read(&known, 0, b"k", || {
-            known.end(known.begin(&[change(&new)]));
+        let view = CachedView::new(ReadCache::default());
+        let (old, new, mut next) = (record(1, 1), record(2, 1), None);
+        let read = view.read(b"k", || {
+            next = Some(view.write(&[&new]));
             old.clone()
         });
         assert_eq!(read, old);
-        assert_eq!(get(&known, &new), new);
+        assert_eq!(view.get(&old), old);
+        assert_eq!(next.unwrap().get(&new), new);
     }
 
     #[test]
     fn new_storage_invalidates_the_cache() {
-        let known = ReadCache::default();
+        let view = CachedView::new(ReadCache::default());
         let (old, new) = (record(1, 1), record(2, 1));
-        assert_eq!(get(&known, &old), old);
-        known.reset(7);
-        assert_eq!(
-            get(&known, &old),
-            old,
-            "a reader of the previous storage must bypass the cache"
-        );
-        assert_eq!(get(&known, &new), new);
-        let read = |stored: &CachedLookup| read(&known, 7, b"k", || stored.clone());
-        assert_eq!(read(&new), new);
-        assert_eq!(read(&old), new);
+        let next = CachedView::new(view.0.cleared());
+        assert_eq!(view.get(&old), old);
+        assert_eq!(next.get(&new), new);
+        assert_eq!((view.get(&None), next.get(&None)), (old, new));
     }
 
     #[test]
     fn replicas_share_the_capacity_but_no_records() {
         let node = NodeReadCache::new(BYTES_DEFAULT);
-        let [first, second] = [(); 2].map(|()| ReadCache::new(node.clone()));
+        let [first, second] = [(); 2].map(|()| CachedView::new(ReadCache::new(node.clone())));
         let (one, other, new) = (record(1, 1), record(2, 1), record(3, 1));
-        assert_eq!(get(&first, &one), one);
-        assert_eq!(get(&second, &other), other);
+        assert_eq!(first.get(&one), one);
+        assert_eq!(second.get(&other), other);
         assert_eq!(node.records.len(), 2);
-        second.end(second.begin(&[change(&new)]));
-        assert_eq!(get(&second, &None), new);
-        second.reset(0);
-        assert_eq!(get(&second, &None), None);
-        assert_eq!(get(&first, &None), one, "the read must hit the cache");
+        assert_eq!(second.write(&[&new]).get(&None), new);
+        assert_eq!(CachedView::new(second.0.cleared()).get(&None), None);
+        assert_eq!(first.get(&None), one, "the read must hit the cache");
     }
 
     #[test]
     fn record_size_and_cache_size_are_bounded() {
-        let known = ReadCache::default();
+        let view = CachedView::new(ReadCache::default());
         let (old, new) = (record(1, RECORD_BYTES_MAX + 1), record(2, 1));
-        assert_eq!(get(&known, &old), old);
-        assert_eq!(get(&known, &new), new);
+        assert_eq!(view.get(&old), old);
+        assert_eq!(view.get(&new), new);
         for number in 0..10_000_u64 {
-            let key = number.to_be_bytes();
-            let found = read(&known, 0, &key, || record(number, 1000));
+            let found = view.read(&number.to_be_bytes(), || record(number, 1000));
             assert_eq!(found, record(number, 1000));
             if number % 1000 == 0 {
-                assert!(known.node.records.weight() <= BYTES_DEFAULT as u64);
+                assert!(view.0.node.records.weight() <= BYTES_DEFAULT as u64);
             }
         }
     }
 
     #[test]
     fn last_write_replaces_an_entry_that_was_read() {
-        let known = ReadCache::default();
+        let view = CachedView::new(ReadCache::default());
         let [first, second, third, other] = [1, 2, 3, 9].map(|revision| record(revision, 1));
-        assert_eq!(get(&known, &first), first);
-        known.end(known.begin(&[change(&second), change(&third)]));
-        assert_eq!(get(&known, &other), third, "the read must hit the cache");
-        known.end(known.begin(&[change(&first)]));
-        known.end(known.begin(&[change(&second)]));
+        assert_eq!(view.get(&first), first);
+        let view = view.write(&[&second, &third]);
+        assert_eq!(view.get(&other), third, "the read must hit the cache");
         assert_eq!(
-            get(&known, &other),
+            view.write(&[&first]).write(&[&second]).get(&other),
             other,
             "an entry that was not read between writes must be evicted"
         );

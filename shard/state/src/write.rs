@@ -2,16 +2,18 @@
 
 use std::collections::BTreeMap;
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use caucus_api::shard::{self, Outcome, Put, Record, Write};
 use caucus_api::{ConditionKind, OutcomeKind, WriteAction, znode};
 use caucus_engine::keys;
 use caucus_planted as planted;
 use caucus_raft::Txn;
-use caucus_ring::Vnode;
+use caucus_ring::{Vnode, VnodeSet};
 use prost::Message;
 
-use super::ReplicaView;
+use super::PublishedState;
 use super::leases::LeaseChanges;
 use super::ownership::Ownership;
 use super::packing::PackedValues;
@@ -27,8 +29,10 @@ use crate::feed::FeedChange;
 pub(super) struct Effects<'a> {
     pub(super) txn: &'a mut Txn,
     pub(super) vnodes: &'a mut Ownership,
+    pub(super) occupied: &'a mut Arc<VnodeSet>,
+    pub(super) separates_values: bool,
     pub(super) cache: &'a mut WriteCache,
-    pub(super) published: &'a ReplicaView,
+    pub(super) published: &'a PublishedState,
     pub(super) packed: &'a PackedValues,
     /// The changes of this apply round.
     pub(super) changes: &'a mut Vec<FeedChange>,
@@ -37,6 +41,13 @@ pub(super) struct Effects<'a> {
 }
 
 impl Effects<'_> {
+    fn occupy(&mut self, vnode: Vnode) {
+        // The published view shares the set, so an insertion copies it.
+        if !self.occupied.contains(vnode) {
+            Arc::make_mut(self.occupied).insert(vnode);
+        }
+    }
+
     /// Executes a write at `revision`. `lease_grant` is the grant revision of the write's lease.
     pub(super) fn execute(
         &mut self,
@@ -189,7 +200,7 @@ impl Effects<'_> {
             Some(old) => old.stored,
             None => None,
         };
-        let is_watched = self.published.feed().is_watched();
+        let is_watched = self.published.is_watched();
         let mut previous = None;
         if let Some(stored) = stored {
             let storage = self.txn.storage();
@@ -242,7 +253,7 @@ impl Effects<'_> {
 
     /// Whether the layout keeps the value of a record separately.
     fn separates(&self, record: &Record) -> bool {
-        record.value.len() >= SEPARATE_BYTES_MIN && self.published.separates_values()
+        record.value.len() >= SEPARATE_BYTES_MIN && self.separates_values
     }
 
     /// Writes the value of a record, and returns its head.
@@ -272,7 +283,7 @@ impl Effects<'_> {
         let head = new.as_ref().map(|(head, _)| *head).unwrap_or_default();
         self.attach(key, old.lease, head.lease);
         if self.vnodes.changed(vnode, came, old.hash, head.hash) {
-            self.published.occupy(vnode);
+            self.occupy(vnode);
         }
         if old.packed_bytes != head.packed_bytes {
             let (old, new) = (old.packed_bytes, head.packed_bytes);
@@ -325,7 +336,7 @@ impl Effects<'_> {
         let (_, stored) = self.adopt((vnode, key), stored, packed)?;
         let at = keys::history(self.txn.storage(), vnode.0, key, until);
         self.txn.put(at, stored);
-        self.published.occupy(vnode);
+        self.occupy(vnode);
         Ok(())
     }
 

@@ -232,6 +232,15 @@ bugs! {
     /// Fencing tokens wrap around after a while.
     TOKEN_RESTARTS = "token-restarts", breaks [10], seen by ["locks", "replay"];
 
+    // ---- Races between threads (shard), which only random pauses expose ----
+
+    /// A group that receives vnodes publishes its new scope before it resets the feed, which lacks their changes.
+    SCOPE_BEFORE_FEED = "scope-before-feed", breaks [8], seen by ["watched"];
+    /// A group that receives vnodes publishes them with its earlier revision, and an absent key is read again at that revision.
+    REVISION_OF_EARLIER_VIEW = "revision-of-earlier-view", breaks [4], seen by ["replay"];
+    /// A read checks the locks of one view, and reads the records of a later one.
+    LOCKS_OF_EARLIER_VIEW = "locks-of-earlier-view", breaks [4], seen by ["replay"];
+
     // ---- Offline recovery (deploy/caucus/recover) ----
 
     /// Offline recovery keeps a cross-group transaction although the surviving replica of a participant lacks it.

@@ -63,6 +63,9 @@ const ELSEWHERE: &[(Bug, &str)] = &[
         "tests/tests/faults/corruption.rs",
     ),
     (planted::CONTENT_NOT_FENCED, "model N"),
+    (planted::SCOPE_BEFORE_FEED, "tests/pauses/run"),
+    (planted::REVISION_OF_EARLIER_VIEW, "tests/pauses/run"),
+    (planted::LOCKS_OF_EARLIER_VIEW, "tests/pauses/run"),
 ];
 
 /// Returns the faults to include in every run that searches for this bug.

@@ -141,7 +141,7 @@ impl TxnAudit<'_> {
         });
         // The holder's own part is lost if its keys are read from an earlier owner.
         let mut sources = (keys.iter()).filter_map(|(vnode, key)| self.sources.of(*vnode, key));
-        let may_have_taken = |number| number <= self.groups[&holder].published.taken();
+        let may_have_taken = |number| number <= self.groups[&holder].published.view().taken;
         let outdated = sources.find(|source| {
             source.0 != holder && !self.is_later_owner(*source, commit.revision, may_have_taken)
         });

@@ -49,7 +49,7 @@ impl RecoveredGroup {
                 visit(&commit, &[]);
             }
         }
-        let routing = self.published.scope().routing.clone();
+        let routing = self.published.view().scope.routing.clone();
         self.changes(after, &mut |first, record| {
             for commit in &record.commits {
                 let all = &record.changes;

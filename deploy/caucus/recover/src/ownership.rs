@@ -120,7 +120,7 @@ fn source(
         match group.state.holding(vnode, key) {
             // A group takes part in one move at a time, so a later owner has taken a later move.
             VnodeHolding::Owned | VnodeHolding::Frozen(_) => {
-                owner = owner.max(Some((group.published.taken(), *id)));
+                owner = owner.max(Some((group.published.view().taken, *id)));
             }
             VnodeHolding::Arrived { number, .. } => arrival = arrival.max(Some((number, *id))),
             VnodeHolding::Left(number) => left = left.max(number),

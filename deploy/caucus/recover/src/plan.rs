@@ -59,7 +59,8 @@ impl OfflineRecovery {
             warnings,
         } = SelectedReplicas::load(survivors, scratch, on_progress)?;
         let causes: String = warnings.iter().map(|why| format!("; {why}")).collect();
-        let ring = |group: &RecoveredGroup| Some(group.published.scope().routing.clone()?.ring);
+        let ring =
+            |group: &RecoveredGroup| Some(group.published.view().scope.routing.clone()?.ring);
         let Some(ring) = groups.values().find_map(ring) else {
             return Err(RecoverError::NoData { causes });
         };
@@ -125,7 +126,7 @@ impl OfflineRecovery {
         self.cut = options.to_revision;
         // The change index of a follower does not list the groups that share a revision.
         let groups = self.groups.values();
-        let is_follower = groups.clone().any(|it| it.published.is_following());
+        let is_follower = groups.clone().any(|it| it.published.view().is_following);
         if is_follower && !options.allow_partial_transactions {
             return Err(RecoverError::Follower);
         }

@@ -15,7 +15,7 @@ use caucus_engine::{Error, Reader};
 use caucus_placement::CatalogView;
 use caucus_raft::{Position, StateMachine, StateView, Txn};
 use caucus_ring::ClusterMap;
-use caucus_state::{GroupState, ReplicaView};
+use caucus_state::{GroupState, PublishedState};
 use prost::Message;
 
 use crate::evidence::{decode, writes};
@@ -48,7 +48,7 @@ impl RecoveredPlacement {
 pub(crate) struct RecoveredGroup {
     pub(crate) replica: SurvivingReplica,
     pub(crate) state: GroupState,
-    pub(crate) published: Arc<ReplicaView>,
+    pub(crate) published: Arc<PublishedState>,
     view: StateView,
     /// The highest revision at the end of the log.
     pub(crate) highest: u64,
@@ -71,8 +71,8 @@ impl RecoveredGroup {
         replay_until(&mut state, &view, &replica, log.committed)?;
         let prepared = published.prepared().all();
         let mut group = RecoveredGroup {
-            committed_highest: published.highest(),
-            compacted: published.compacted(),
+            committed_highest: published.view().highest,
+            compacted: published.view().compacted,
             committed_prepares: prepared.iter().map(|txn| txn.attempt).collect(),
             highest: 0,
             later_commits: BTreeSet::new(),
@@ -87,7 +87,7 @@ impl RecoveredGroup {
             apply(&mut group.state, &group.view, at, command.clone())?;
             group.observe(decode(command)?);
         }
-        group.highest = group.published.highest();
+        group.highest = group.published.view().highest;
         Ok(group)
     }
 
@@ -164,7 +164,13 @@ impl RecoveredGroup {
         }));
         let at = Position {
             term: self.replica.log.term,
-            index: self.published.position().index.max(self.replica.log.end) + 1,
+            index: self
+                .published
+                .view()
+                .applied
+                .index
+                .max(self.replica.log.end)
+                + 1,
         };
         let command = Command { command }.encode_to_vec().into();
         apply(&mut self.state, &self.view, at, command)?;

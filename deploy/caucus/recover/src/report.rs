@@ -154,7 +154,7 @@ impl OfflineRecovery {
             let mut summary = GroupRecovery {
                 vnodes: keys.vnodes().len() as u32,
                 keys: totals.keys,
-                last_revision: group.published.highest(),
+                last_revision: group.published.view().highest,
                 ..GroupRecovery::of(&group.replica)
             };
             let cut = self.cut.unwrap_or(u64::MAX);

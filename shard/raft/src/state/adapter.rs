@@ -226,7 +226,7 @@ impl Adapter {
         self.machine.finish(&mut txn)?;
         let mut batch = txn.into_batch();
         applied::put(&mut batch, self.view.storage(), &self.applied);
-        let engine = self.view.engine();
+        let (engine, log) = (self.view.engine().clone(), self.log.clone());
         if planted::is(planted::APPLIED_BEFORE_STATE) {
             let mut first = WriteBatch::new();
             applied::put(&mut first, self.view.storage(), &self.applied);
@@ -238,9 +238,12 @@ impl Adapter {
         }
         let begun = Instant::now();
         let batch = batch.essential().unlogged();
-        self.log.unless_wiped(|| engine.write(batch))?;
-        self.meters.round(entries, bytes, begun.elapsed());
-        self.publish();
+        log.unless_wiped(|| {
+            engine.write(batch)?;
+            self.meters.round(entries, bytes, begun.elapsed());
+            self.publish();
+            Ok(())
+        })?;
         if is_followed {
             self.log.announce_commit(self.log.applied());
         }
@@ -293,15 +296,17 @@ impl Adapter {
         self.log
             .unless_wiped(|| self.places.point(group, replica, place))?;
         self.view.swap(storage);
-        // Delete only after the swap, so that a reader who finds old keys missing also sees the new storage id. After a
-        // crash in between, the sweep at the next start removes the old state.
+        synced(engine.as_ref()).await?;
+        let opened = self.log.clone().unless_wiped(|| {
+            self.machine.open(&self.view)?;
+            self.applied = applied::read(engine.as_ref(), storage)?;
+            self.publish();
+            Ok(())
+        });
+        // Readers use the old state until the new one is published. After a crash, the sweep at the next start removes it.
         let mut batch = WriteBatch::new();
         batch.delete_range(Space::State, keys::prefix_range(old));
-        engine.write(batch.essential())?;
-        synced(engine.as_ref()).await?;
-        self.machine.open(&self.view)?;
-        self.applied = applied::read(engine.as_ref(), storage)?;
-        self.publish();
+        opened.and(engine.write(batch.essential()))?;
         planted::at(planted::SNAPSHOT_INSTALLED);
         Ok(())
     }

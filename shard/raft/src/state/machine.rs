@@ -19,7 +19,7 @@ pub struct Position {
 /// An implementation must not use a clock, randomness, or any I/O other than [`Txn`]. Errors are engine errors and stop
 /// the replica; a rejected command is reported in its reply.
 pub trait StateMachine: Send + Sync + 'static {
-    /// Loads the in-memory state, at startup and after a snapshot is installed.
+    /// Loads the in-memory state, at startup and after a snapshot is installed. The replaced state is deleted afterwards.
     fn open(&mut self, state: &StateView) -> Result<(), caucus_engine::Error>;
 
     /// Executes one command. `wanted` is true if a local proposer is waiting for the reply.

@@ -8,6 +8,8 @@
 //! A batch of the source's changes commits like a cross-group transaction. Stage is its Prepare, and locks its keys. The
 //! catalog's frontier is the decision, which each later step reports. A copy locks all keys.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use caucus_api::IngestStep;
 use caucus_api::shard::{CopiedKeys, Ingest, LeaseUpdates, StagedChanges};
@@ -23,7 +25,7 @@ use crate::changes;
 use crate::leases::LeaseChanges;
 use crate::record::{META_INGEST, META_STAGED, corrupt};
 use crate::scope::Routing;
-use crate::txn::ReadWriteSet;
+use crate::txn::{ReadBlocker, ReadWriteSet};
 use crate::values::{self, StoredRecord};
 
 /// The lock ID of a copy, above the IDs of all attempts. A batch adds its last revision.
@@ -62,10 +64,16 @@ struct IngestRecord {
 pub(super) struct IngestState {
     record: IngestRecord,
     staged: Option<StagedChanges>,
-    /// The ID of the lock that readers see.
-    published_lock: Option<u64>,
+    /// The lock of the copy or of the staged changes.
+    pub(super) lock: Option<ReadBlocker>,
     /// Whether the current round has applied a step.
     has_changed: bool,
+}
+
+impl IngestState {
+    pub(super) fn is_following(&self) -> bool {
+        self.record.is_following
+    }
 }
 
 impl GroupState {
@@ -77,20 +85,19 @@ impl GroupState {
         self.ingest = IngestState {
             record: record.map_err(|_| corrupt("the ingest record"))?,
             staged: staged.map_err(|_| corrupt("the staged changes"))?,
-            published_lock: None,
+            lock: None,
             has_changed: true,
         };
         let gate = self.published.removal_gate();
         gate.set_copying(self.ingest.record.copy > 0);
-        self.publish_ingest();
         Ok(())
     }
 
-    /// Publishes the lock, and whether the group follows or copies. Returns the previous lock, which the caller must release.
-    pub(super) fn publish_ingest(&mut self) -> Option<u64> {
+    /// Derives the lock from the applied steps, and tells the removal of history whether the group copies.
+    pub(super) fn update_ingest_lock(&mut self) {
         let state = &mut self.ingest;
         if !std::mem::take(&mut state.has_changed) {
-            return None;
+            return;
         }
         let mut keys = ReadWriteSet::default();
         let id = if state.record.copy > 0 {
@@ -107,17 +114,13 @@ impl GroupState {
             0 => state.record.frontier,
             _ => 0,
         };
-        let old = std::mem::replace(&mut state.published_lock, id);
-        if let Some(id) = id {
-            self.published.prepared().lock_ingested(id, floor, keys);
-        }
+        let (old, set) = (state.lock.as_ref().map(|it| it.holder), Arc::new(keys));
+        state.lock = id.map(|holder| ReadBlocker { holder, floor, set });
         // Only a copy waits for a step of removal.
         if id == Some(COPY_LOCK) || old == Some(COPY_LOCK) {
             let gate = self.published.removal_gate();
             gate.set_copying(state.record.copy > 0);
         }
-        self.published.set_following(state.record.is_following);
-        old.filter(|old| Some(*old) != id)
     }
 
     /// Applies one step of a driver, unless a later step or a later driver has come first.
@@ -188,7 +191,7 @@ impl GroupState {
             self.highest = self.highest.max(revision);
             self.discard_history(txn, revision)?;
             // The copy has passed through neither the read cache nor the change feed.
-            (self.rescoped, self.retaken) = (true, true);
+            (self.rescoped, self.resets_feed) = (true, true);
         }
         let Some(staged) = self.ingest.staged.take_if(|it| it.through <= frontier) else {
             return Ok(());
@@ -199,8 +202,8 @@ impl GroupState {
         self.replaced = 0;
         for change in &staged.changes {
             // Watchers read such a batch from the history, so that its commit loads no further replaced values.
-            if self.replaced > REPLACED_MAX && view.feed().is_watched() {
-                view.feed().set_watched(false);
+            if self.replaced > REPLACED_MAX && view.is_watched() {
+                view.set_watched(false);
                 mutes_feed = true;
             }
             let key = (routing.vnode(&change.key), &change.key);
@@ -209,7 +212,7 @@ impl GroupState {
                 .replace(key, change.record.as_ref(), place)?;
         }
         if mutes_feed {
-            view.feed().set_watched(true);
+            view.set_watched(true);
         }
         let first = staged.changes.first().map_or(0, |change| change.revision);
         let last = staged.changes.last().map_or(0, |change| change.revision);
@@ -251,11 +254,9 @@ impl GroupState {
         self.ingest.record.copy = revision;
         // A compacted revision counts as granted, so it must not pass the frontier.
         self.discard_history(txn, self.ingest.record.frontier)?;
-        // A replica can serve reads or remove history as soon as this entry reaches the engine, so the lock must come first.
+        // The removal of history must stop before this entry reaches the engine.
         self.ingest.has_changed = true;
-        if let Some(old) = self.publish_ingest() {
-            self.published.prepared().unlock_ingested(old);
-        }
+        self.update_ingest_lock();
         let owned = self.vnodes.owned().clone();
         self.ingest.record.is_cleared = self.clear(txn, &owned)?;
         Ok(())

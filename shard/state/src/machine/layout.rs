@@ -81,7 +81,7 @@ pub fn next_step(
 impl GroupState {
     pub(super) fn load_layout(&mut self, state: &StateView) -> Result<(), Error> {
         let separates = position(&**state.engine(), state.storage())?.is_some();
-        self.published.set_separates_values(separates);
+        self.separates_values = separates;
         *self.published.value_bytes() = self.vnodes.value_bytes();
         if separates {
             state.engine().enable_blob_files();
@@ -97,7 +97,7 @@ impl GroupState {
         if range.is_empty() {
             return Ok(());
         }
-        self.published.set_separates_values(true);
+        self.separates_values = true;
         txn.enable_blob_files();
         for (at, inline) in large_inline_records(txn, &range)? {
             // Compactions move the records that are still inline to blob files, and those records are not packed.

@@ -4,6 +4,7 @@ pub(crate) mod ingest;
 pub mod layout;
 pub(crate) mod moves;
 pub(crate) mod offline;
+mod publish;
 pub mod rules;
 mod settle;
 mod transact;
@@ -14,7 +15,7 @@ use bytes::Bytes;
 use caucus_api::limits::TXN_BYTES_MAX;
 use caucus_api::shard::{Batch, Bootstrap, Command, Outcome, Problem, RequestId, Write};
 use caucus_api::{CommandBody, ProblemKind, WriteAction};
-use caucus_engine::keys;
+use caucus_engine::{Engine, keys};
 use caucus_planted as planted;
 use caucus_raft::{Position, Reply, StateMachine, StateView, Txn};
 use caucus_ring::{Vnode, VnodeRanges, VnodeSet};
@@ -28,13 +29,14 @@ use crate::leases::LeaseChanges;
 use crate::ownership::Ownership;
 use crate::packing::PackedValues;
 use crate::prepared::TxnTable;
-use crate::read_cache::{NodeReadCache, Successors};
+use crate::published::PublishedState;
+use crate::read_cache::{NodeReadCache, ReadCache};
 use crate::record::{
     self, ArrivalsRecord, DedupItem, GroupRecord, META_GROUP, META_POSITION, PositionRecord,
     corrupt,
 };
 use crate::replica_view::ReplicaView;
-use crate::scope::{Routing, Scope};
+use crate::scope::Routing;
 use crate::txn::revision_count;
 use crate::verdict::{AppliedBatch, WriteRejection, WriteVerdict};
 use crate::write::Effects;
@@ -46,11 +48,17 @@ const REPLACED_MAX: usize = 16 << 20;
 
 /// The state machine of one replica of a data group.
 pub struct GroupState {
-    published: Arc<ReplicaView>,
+    published: Arc<PublishedState>,
+    /// `None` until the state is opened.
+    engine: Option<Arc<dyn Engine>>,
+    storage: keys::StorageId,
     routing: Option<Routing>,
     /// The id of this group.
     group: u32,
     vnodes: Ownership,
+    /// The vnodes that may hold keys or history. The set shrinks only when the state is reloaded.
+    occupied: Arc<VnodeSet>,
+    separates_values: bool,
     cache: WriteCache,
     attempts: TxnTable,
     dedup: Dedup,
@@ -61,8 +69,8 @@ pub struct GroupState {
     cleared: Option<(VnodeRanges, Bytes)>,
     ingest: ingest::IngestState,
     packed: PackedValues,
-    /// Whether the group took ownership of vnodes in this round.
-    retaken: bool,
+    /// Whether the state has gained changes that have not passed through the feed.
+    resets_feed: bool,
     /// The timestamp of the entry that is being applied, in milliseconds.
     time: u64,
     highest: u64,
@@ -79,7 +87,8 @@ pub struct GroupState {
     dedup_items_max: usize,
     /// The changes of this round, in log order.
     changes: Vec<FeedChange>,
-    successors: Successors,
+    /// Whether readers have ever filled the read cache. Other replicas skip its invalidation.
+    is_cached: bool,
     /// The bytes that the current entry has moved into the history.
     replaced: usize,
     /// The maximum bytes that a transaction in the current entry may read and replace.
@@ -93,30 +102,32 @@ pub const NO_REVISION: u64 = 0;
 
 impl GroupState {
     /// Creates an empty state machine and its read side.
-    pub fn new() -> (GroupState, Arc<ReplicaView>) {
-        GroupState::with_view(ReplicaView::default())
+    pub fn new() -> (GroupState, Arc<PublishedState>) {
+        GroupState::with_read_cache(ReadCache::default())
     }
 
     /// Like [`new`](Self::new), but the read side uses the read cache of its node.
-    pub fn with_cache(cache: Arc<NodeReadCache>) -> (GroupState, Arc<ReplicaView>) {
-        GroupState::with_view(ReplicaView::with_cache(cache))
+    pub fn with_cache(cache: Arc<NodeReadCache>) -> (GroupState, Arc<PublishedState>) {
+        GroupState::with_read_cache(ReadCache::new(cache))
     }
 
-    /// Raises and publishes the compacted revision and the history floor.
+    /// Raises the compacted revision and the history floor.
     fn raise_compacted(&mut self, compacted: u64, floor: u64) {
         self.compacted = self.compacted.max(compacted);
         self.history_floor = self.history_floor.max(floor).max(self.compacted);
-        self.published
-            .set_compacted(self.compacted, self.history_floor);
     }
 
-    fn with_view(view: ReplicaView) -> (GroupState, Arc<ReplicaView>) {
-        let published = Arc::new(view);
+    fn with_read_cache(cache: ReadCache) -> (GroupState, Arc<PublishedState>) {
+        let published = Arc::new(PublishedState::new(ReplicaView::empty(cache)));
         let state = GroupState {
             published: published.clone(),
+            engine: None,
+            storage: 0,
             routing: None,
             group: 0,
             vnodes: Ownership::default(),
+            occupied: Arc::default(),
+            separates_values: false,
             cache: WriteCache::default(),
             attempts: TxnTable::default(),
             dedup: Dedup::new(0, ITEMS_MAX),
@@ -125,7 +136,7 @@ impl GroupState {
             cleared: None,
             ingest: ingest::IngestState::default(),
             packed: PackedValues::default(),
-            retaken: false,
+            resets_feed: false,
             time: 0,
             highest: 0,
             compacted: 0,
@@ -135,7 +146,7 @@ impl GroupState {
             round_end: 0,
             dedup_items_max: ITEMS_MAX,
             changes: Vec::new(),
-            successors: Successors::default(),
+            is_cached: false,
             replaced: 0,
             room: TXN_BYTES_MAX,
             needs_response: true,
@@ -369,6 +380,8 @@ impl GroupState {
         Effects {
             txn,
             vnodes: &mut self.vnodes,
+            occupied: &mut self.occupied,
+            separates_values: self.separates_values,
             cache: &mut self.cache,
             published: &self.published,
             packed: &self.packed,
@@ -401,7 +414,9 @@ fn item(id: &RequestId, home: Vnode, outcome: Outcome) -> DedupItem {
 
 impl StateMachine for GroupState {
     fn open(&mut self, state: &StateView) -> Result<(), caucus_engine::Error> {
+        self.freeze_view();
         let storage = state.storage();
+        (self.engine, self.storage) = (Some(state.engine().clone()), storage);
         self.routing = match state.get(&keys::meta(storage, META_GROUP))? {
             Some(bytes) => {
                 let record = GroupRecord::decode(bytes).map_err(|_| corrupt("the group record"))?;
@@ -422,7 +437,7 @@ impl StateMachine for GroupState {
         self.attempts = TxnTable::load(state, self.published.prepared())?;
         let mut occupied = self.vnodes.occupied();
         occupied.union_with(&Ownership::with_history(state)?);
-        self.published.set_occupied(occupied);
+        self.occupied = Arc::new(occupied);
         self.dedup = dedup::load(state, position.floor, self.dedup_items_max)?;
         self.published
             .leases()
@@ -430,13 +445,8 @@ impl StateMachine for GroupState {
         self.load_arrivals(state)?;
         self.load_ingest(state)?;
         self.idempotent = IdempotencyTable::load(state)?;
-        self.published.set_names(self.idempotent.names());
-        self.rescoped = true;
+        (self.rescoped, self.resets_feed) = (true, true);
         self.changes.clear();
-        let resolved = self.attempts.resolved(self.highest);
-        self.published.feed().begin(resolved, self.highest);
-        self.published.set_storage(storage);
-        self.published.records().reset(storage);
         Ok(())
     }
 
@@ -520,39 +530,11 @@ impl StateMachine for GroupState {
             keys::meta(txn.storage(), META_POSITION),
             position.encode_to_vec(),
         );
-        self.published.set_visible_max(self.highest);
-        self.successors = self.published.records().begin(&self.changes);
+        self.freeze_view();
         Ok(())
     }
 
     fn published(&mut self, at: Position) {
-        // A read on a follower proceeds once it sees the position, and must then find the lock of a staged batch.
-        let ended_lock = self.publish_ingest();
-        let records = self.published.records();
-        records.end(std::mem::take(&mut self.successors));
-        if std::mem::take(&mut self.rescoped) {
-            // Clear the cache before any reader can see the keys that have arrived.
-            records.reset(self.published.storage());
-            self.published.set_scope(Scope {
-                routing: self.routing.clone(),
-                owned: self.vnodes.owned().clone(),
-            });
-            self.published
-                .set_moves(self.arrivals.taken, self.pending());
-            self.published.feed().nudge();
-        }
-        self.published
-            .set_position(at, self.highest, self.vnodes.total());
-        let resolved = self.attempts.resolved(self.highest);
-        self.published.feed().push(self.changes.drain(..), resolved);
-        if std::mem::take(&mut self.retaken) {
-            self.published.feed().begin(resolved, self.highest);
-        }
-        // Release locks last: a task that waits for a lock may then declare a revision resolved.
-        self.attempts.publish(self.published.prepared());
-        if let Some(lock) = ended_lock {
-            self.published.prepared().unlock_ingested(lock);
-        }
-        self.published.set_names(self.idempotent.names());
+        self.publish(at);
     }
 }

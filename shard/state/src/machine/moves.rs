@@ -55,8 +55,6 @@ pub enum MoveStep {
 impl GroupState {
     pub(super) fn load_arrivals(&mut self, state: &caucus_raft::StateView) -> Result<(), Error> {
         self.arrivals = arrivals(&**state.engine(), state.storage())?;
-        self.published
-            .set_moves(self.arrivals.taken, self.pending());
         Ok(())
     }
 
@@ -300,7 +298,7 @@ impl GroupState {
         self.raise_compacted(arrival.compacted, arrival.history_floor);
         changes::import_removed(txn, self.published.removal_gate(), self.compacted)?;
         // The in-memory change feed lacks the changes of the new vnodes.
-        self.retaken = !planted::is(planted::RING_KEPT_AT_TAKE);
+        self.resets_feed = !planted::is(planted::RING_KEPT_AT_TAKE);
         let mut changes = LeaseChanges::default();
         for vnode in vnodes.homes().iter() {
             let range = keys::vnode_range(txn.storage(), keys::state_kind::LEASE, vnode.0);

@@ -195,7 +195,7 @@ impl GroupState {
         (tree, others): (&api::Txn, &[Part]),
         revision: u64,
     ) -> Result<(Vec<bool>, Vec<Answer>, TxnWrites), ExecError> {
-        let occupied = self.published.occupied();
+        let occupied = self.occupied.clone();
         let store = self.store(txn, routing, vnodes, &occupied);
         let mut view = View::new(store, ReadAt::Now, revision).within(self.room);
         let compared = txn::survey(tree, &view)?;
@@ -365,7 +365,7 @@ impl GroupState {
         tree: &api::Txn,
         revision: u64,
     ) -> Result<Part, ExecError> {
-        let occupied = self.published.occupied();
+        let occupied = self.occupied.clone();
         let store = self.store(txn, routing, vnodes, &occupied);
         let mut view = View::new(store, ReadAt::Now, revision).within(self.room);
         Ok(Part {
@@ -491,7 +491,7 @@ impl GroupState {
         let (Some((tree, vnodes)), Some(routing)) = (parts, self.routing.clone()) else {
             return Ok(Some(Vec::new()));
         };
-        let occupied = self.published.occupied();
+        let occupied = self.occupied.clone();
         let store = self.store(txn, &routing, &vnodes, &occupied);
         let mut view = View::decided(store, revision);
         let answers = txn::answer_decided(tree, path, &mut view)?;

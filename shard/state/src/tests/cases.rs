@@ -108,7 +108,7 @@ fn rejected_writes_change_nothing() {
     ];
     assert_eq!(verdicts, reasons.map(WriteVerdict::Refused));
     assert_eq!(rig.dump(), before);
-    assert_eq!(rig.published.highest(), 5);
+    assert_eq!(rig.published.view().highest, 5);
 
     // The same request ids are therefore still fresh.
     let again = vec![put(1, 2, 0, mine, b"y"), put(1, 4, 0, mine, b"z")];
@@ -118,7 +118,7 @@ fn rejected_writes_change_nothing() {
         Some(answers[0].clone().unwrap().verdicts),
         history.verdicts[3]
     );
-    assert_eq!(rig.published.highest(), 7);
+    assert_eq!(rig.published.view().highest, 7);
 }
 
 #[test]
@@ -131,7 +131,7 @@ fn request_id_executes_once_within_and_across_entries() {
     let mut rig = StateHarness::memory(10);
     follow(&history, &mut rig);
     let mut rig = rig.restart();
-    assert_eq!(rig.published.highest(), 5);
+    assert_eq!(rig.published.view().highest, 5);
     history.batch(batch(12, vec![write]));
     let answers = rig.round(&history.entries[3..]);
     let WriteVerdict::Done(outcome) = answers[0].clone().unwrap().verdicts[0] else {
@@ -206,7 +206,10 @@ fn rocksdb_holds_the_same_bytes() {
     rocks.one_by_one(&history.entries[half..]);
     assert_eq!(rocks.dump(), memory.dump());
     assert_eq!(hash(&rocks.dump()), hash(&memory.dump()));
-    assert_eq!(rocks.published.hash(), memory.published.hash());
+    assert_eq!(
+        rocks.published.view().applied,
+        memory.published.view().applied
+    );
     // The history starts with the group's bootstrap command.
     assert_eq!(history.entries[0].command, bootstrap());
 }

@@ -34,8 +34,8 @@ pub(super) use same;
 /// Checks that the read side, the engine and the model agree.
 pub(super) fn check(rig: &StateHarness, history: &GeneratedHistory) -> Result<(), String> {
     let model = &history.model;
-    same!(rig.published.highest(), model.highest);
-    same!(rig.published.compacted(), model.compacted);
+    same!(rig.published.view().highest, model.highest);
+    same!(rig.published.view().compacted, model.compacted);
     let mut wanted = BTreeMap::new();
     let mut sum = 0_u128;
     let mut occupied = VnodeSet::new();
@@ -58,7 +58,7 @@ pub(super) fn check(rig: &StateHarness, history: &GeneratedHistory) -> Result<()
     }
     rig.check_values()?;
     same!(rig.records(), wanted);
-    same!(rig.published.hash().hash, sum, "the hash");
+    same!(rig.published.view().applied.hash, sum, "the hash");
     // This also covers records that were cached in an earlier round.
     let view = rig.view();
     for key in KEYS {
@@ -67,13 +67,13 @@ pub(super) fn check(rig: &StateHarness, history: &GeneratedHistory) -> Result<()
             let place = (view.storage(), vnode);
             versions::read(&**view.engine(), place, key, ReadAt::Now, Needs::Value)
         };
-        let found = rig.published.records().get(view.storage(), key, read);
+        let found = rig.published.view().cached(key, read);
         let found = found.map_err(|error| error.to_string())?;
         let found = found.map(|found| found.record);
         same!(found.as_ref(), model.keys.get(key), "the cached read");
     }
-    same!(rig.published.scope().owned.vnodes().clone(), owned());
-    let published = rig.published.occupied();
+    same!(rig.published.view().scope.owned.vnodes().clone(), owned());
+    let published = rig.published.view().occupied.clone();
     same!(occupied.difference(&published), VnodeSet::new(), "occupied");
     for (vnode, held) in rig.logical_state().1 {
         let here = model
@@ -85,7 +85,7 @@ pub(super) fn check(rig: &StateHarness, history: &GeneratedHistory) -> Result<()
     let leases: BTreeMap<_, _> = rig.published.leases().all().into_iter().collect();
     same!(leases, model.leases, "leases");
     same!(rig.opened(), model.open, "open leases");
-    same!(rig.published.names().count, model.ids.names(), "names");
+    same!(rig.published.view().names.count, model.ids.names(), "names");
     for id in LEASES {
         let view = rig.view();
         let found = leases::attached(&**view.engine(), view.storage(), id, b"", usize::MAX);
@@ -114,7 +114,7 @@ fn check_prepared(rig: &StateHarness, history: &GeneratedHistory) -> Result<(), 
     same!(all, model.attempts, "attempts");
     for key in KEYS {
         for at in [None, Some(model.highest), Some(model.highest / 2)] {
-            let waits = prepared.stops_key(key, at);
+            let waits = rig.published.view().locks.stops_key(key, at);
             same!(waits, reads_wait(model, key, at), "{key:?} as of {at:?}");
         }
     }
@@ -151,9 +151,9 @@ pub(super) fn check_history(rig: &StateHarness, history: &GeneratedHistory) -> R
             event_order: 0,
         })
     };
-    let feed = rig.published.feed();
-    same!(feed.position(), model.resolved, "the resolved revision");
-    if let Since::Changes(found, position) = feed.since(0) {
+    let (published, since) = rig.published.changes_since(0);
+    same!(published.resolved, model.resolved, "the resolved revision");
+    if let Since::Changes(found, position) = since {
         let found = found.iter().map(|change| Event {
             revision: change.revision,
             key: change.key.clone(),
@@ -169,7 +169,7 @@ pub(super) fn check_history(rig: &StateHarness, history: &GeneratedHistory) -> R
     if history.overlaps {
         return Ok(());
     }
-    let scope = rig.published.scope();
+    let scope = rig.published.view().scope.clone();
     let past = HistoryQuery {
         reader,
         storage,
@@ -195,12 +195,12 @@ pub(super) fn read_range(
     (start, end): (&[u8], &[u8]),
     when: ReadAt,
 ) -> Result<BTreeMap<Bytes, Record>, String> {
-    let (view, scope) = (rig.view(), rig.published.scope());
+    let (view, scope) = (rig.view(), rig.published.view().scope.clone());
     let (reader, storage) = (&**view.engine(), view.storage());
     let range = KeyRange {
         reader,
         storage,
-        vnodes: &(*rig.published.occupied()).clone().into(),
+        vnodes: &(*rig.published.view().occupied).clone().into(),
         start,
         end,
         when,

@@ -33,7 +33,7 @@ fn contents(pods: &PodStore) -> (Vec<Listed>, u128) {
             ..page(1000)
         })
     };
-    let hash = pods.side.rig.published.hash().hash;
+    let hash = pods.side.rig.published.view().applied.hash;
     ((1..=pods.revision).map(at).collect(), hash)
 }
 
@@ -57,7 +57,7 @@ fn a_crash_at_each_step_loses_nothing_and_the_conversion_resumes() {
         pods.side.rig = StateHarness::open(Arc::new(crashed), 1, 1000, 0);
         assert_eq!(contents(&pods), before, "{kept} of {taken} steps");
         assert_eq!(pods.side.rig.check_values(), Ok(()));
-        assert_eq!(pods.side.rig.published.separates_values(), kept > 0);
+        assert_eq!(pods.side.rig.published.view().separates_values, kept > 0);
         let resumed = (0..).take_while(|_| pods.side.convert(STEP_BYTES)).count();
         assert_eq!(resumed, steps - kept);
         assert_eq!(contents(&pods), before);

@@ -55,7 +55,7 @@ fn a_replica_copies_values_only_for_watchers() {
     let mut pods = PodStore::with(0);
     assert_eq!(apply(&mut pods, 1), (1, 0));
     assert_eq!(apply(&mut pods, 2), (2, 1));
-    pods.side.rig.published.feed().set_watched(false);
+    pods.side.rig.published.set_watched(false);
     assert_eq!(apply(&mut pods, 3), (0, 0));
 }
 
@@ -63,7 +63,7 @@ fn a_replica_copies_values_only_for_watchers() {
 fn watchers_do_not_affect_the_state() {
     let [watched, unwatched] = [true, false].map(|is_watched| {
         let mut pods = PodStore::with(20);
-        pods.side.rig.published.feed().set_watched(is_watched);
+        pods.side.rig.published.set_watched(is_watched);
         pods.write_all((5..30).map(key));
         pods.write(key(6), WriteAction::Put(put("small".into())));
         pods.write(key(7), WriteAction::Delete(Delete {}));
@@ -78,14 +78,14 @@ fn the_feed_never_delivers_a_change_without_its_values() {
     let published = pods.side.rig.published.clone();
     let mut is_in_memory = |number, action| {
         pods.write(key(number), action);
-        published.feed().since(pods.revision - 1) != Since::Older
+        published.changes_since(pods.revision - 1).1 != Since::Older
     };
     let (small, large) = (put("small".into()), put(value(9)));
-    published.feed().set_watched(false);
+    published.set_watched(false);
     assert!(!is_in_memory(10, WriteAction::Put(large.clone())));
     assert!(!is_in_memory(0, WriteAction::Put(small.clone())));
     assert!(is_in_memory(0, WriteAction::Put(small)));
     assert!(!is_in_memory(1, WriteAction::Delete(Delete {})));
-    published.feed().set_watched(true);
+    published.set_watched(true);
     assert!(is_in_memory(2, WriteAction::Put(large)));
 }

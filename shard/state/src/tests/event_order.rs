@@ -13,7 +13,7 @@ use crate::feed::Since;
 
 /// Returns the event orders and keys of a group's history, sorted as a router sorts them.
 fn history(group: &MoveGroup) -> Vec<(u32, Bytes)> {
-    let (view, scope) = (group.rig.view(), group.rig.published.scope());
+    let (view, scope) = (group.rig.view(), group.rig.published.view().scope.clone());
     let query = HistoryQuery {
         reader: &**view.engine(),
         storage: view.storage(),
@@ -51,7 +51,7 @@ fn event_order_survives_a_restart_and_a_move() {
         ..Write::default()
     };
     assert!(matches!(from.write(10, &write), WriteVerdict::Txn(_)));
-    let Since::Changes(live, _) = from.rig.published.feed().since(9) else {
+    let Since::Changes(live, _) = from.rig.published.changes_since(9).1 else {
         panic!("the feed has lost the changes");
     };
     let mut live: Vec<_> = live

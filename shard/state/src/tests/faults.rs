@@ -101,7 +101,7 @@ fn incomplete_snapshot_is_detected() {
             let indexed = [state_kind::ATTACHED, state_kind::VALUE].contains(&kind);
             let differs = replayed != answers
                 || (indexed && super::check::check(&lacking, &history).is_err())
-                || lacking.published.hash() != straight.published.hash()
+                || lacking.published.view().applied != straight.published.view().applied
                 || (silent && super::check::check_history(&lacking, &history).is_err());
             if differs { Err(String::new()) } else { Ok(()) }
         });

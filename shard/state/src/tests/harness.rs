@@ -12,8 +12,8 @@ use caucus_ring::Vnode;
 use prost::Message;
 use xxhash_rust::xxh3::Xxh3;
 
+use super::super::published::PublishedState;
 use super::super::record::{JournalRecord, VnodeRecord};
-use super::super::replica_view::ReplicaView;
 use super::super::values::{self, StoredRecord};
 use super::super::{AppliedBatch, GroupState, live_value_bytes};
 use super::check::same;
@@ -35,7 +35,7 @@ pub(super) struct StateHarness {
     engine: Arc<dyn Engine>,
     storage: keys::StorageId,
     state: GroupState,
-    pub(super) published: Arc<ReplicaView>,
+    pub(super) published: Arc<PublishedState>,
     applied: u64,
     items_max: usize,
 }

@@ -233,7 +233,7 @@ impl HistoryFixture {
 
     fn check(&mut self) {
         let compacted = self.compacted;
-        assert_eq!(self.rig().published.compacted(), compacted);
+        assert_eq!(self.rig().published.view().compacted, compacted);
         let rig = self.rig.as_ref().unwrap();
         let view = rig.view();
         for (revision, state) in self.states.range(compacted..) {
@@ -273,7 +273,7 @@ impl HistoryFixture {
             "removed through {removed}, compacted at {}",
             self.compacted
         );
-        let scope = self.rig.as_ref().unwrap().published.scope();
+        let scope = self.rig.as_ref().unwrap().published.view().scope.clone();
         let starts = self.states.keys().copied();
         for after in starts.filter(|after| *after > removed).chain([removed]) {
             let past = HistoryQuery {

@@ -30,7 +30,7 @@ impl DrivenGroup {
     fn copied(records: &[(&Bytes, u64)]) -> DrivenGroup {
         let mut group = MoveGroup::new(1, 0..VNODES as u16);
         while group.convert(usize::MAX) {}
-        assert!(group.rig.published.separates_values());
+        assert!(group.rig.published.view().separates_values);
         let last = (0, 0);
         let mut driven = DrivenGroup { group, last };
         driven.take_over(1);
@@ -79,12 +79,15 @@ impl DrivenGroup {
     }
 
     fn lock(&self, key: &Bytes, at: Option<u64>) -> Option<u64> {
-        self.group.rig.published.prepared().stops_key(key, at)
+        self.group.rig.published.view().locks.stops_key(key, at)
     }
 
     /// Returns the revision, the event order and the key of each change in the index after revision 10.
     fn indexed(&self) -> Vec<(u64, u32, Bytes)> {
-        let (view, scope) = (self.group.rig.view(), self.group.rig.published.scope());
+        let (view, scope) = (
+            self.group.rig.view(),
+            self.group.rig.published.view().scope.clone(),
+        );
         let query = HistoryQuery {
             reader: &**view.engine(),
             storage: view.storage(),
@@ -164,7 +167,10 @@ fn a_staged_batch_locks_its_keys_until_the_frontier_commits_it() {
     driven.send(10, stage(13, [put(12, &b)]));
     driven.send(10, None);
     let published = driven.group.rig.published.clone();
-    assert_eq!((published.highest(), published.feed().position()), (10, 10));
+    assert_eq!(
+        (published.view().highest, published.view().resolved),
+        (10, 10)
+    );
     assert_eq!(driven.get(&a, ReadAt::Now), Some(record(5)));
     assert_eq!(driven.lock(&a, None), Some(COPY_LOCK | 13));
     assert_eq!(driven.lock(&b, Some(13)), Some(COPY_LOCK | 13));
@@ -172,7 +178,10 @@ fn a_staged_batch_locks_its_keys_until_the_frontier_commits_it() {
     assert_eq!(driven.lock(&other, None), None);
 
     driven.send(13, stage(14, [put(14, &other)]));
-    assert_eq!((published.highest(), published.feed().position()), (12, 12));
+    assert_eq!(
+        (published.view().highest, published.view().resolved),
+        (12, 12)
+    );
     assert_eq!(driven.get(&a, ReadAt::Now), Some(record(11)));
     assert_eq!(driven.get(&b, ReadAt::Now), Some(record(12)));
     assert_eq!(driven.lock(&a, None), None);
@@ -239,7 +248,7 @@ fn a_batch_keeps_the_history_and_the_event_order_of_the_source() {
     );
 
     let expected = [(12, 0, b), (12, 1, a.clone()), (14, 0, a)];
-    let Since::Changes(fed, 14) = driven.group.rig.published.feed().since(10) else {
+    let Since::Changes(fed, 14) = driven.group.rig.published.changes_since(10).1 else {
         panic!("the feed lacks the batch");
     };
     let fed = fed
@@ -258,7 +267,11 @@ fn an_undecided_copy_locks_all_revisions_until_another_copy_replaces_it() {
     driven.copy(10, 20, &[(&a, 15)]);
     driven.group = driven.group.restart();
     assert_eq!(driven.lock(&b, Some(10)), Some(COPY_LOCK));
-    assert_eq!(driven.group.rig.published.compacted(), 10, "the frontier");
+    assert_eq!(
+        driven.group.rig.published.view().compacted,
+        10,
+        "the frontier"
+    );
     driven.take_over(10);
     driven.send(20, None);
     assert_eq!(driven.lock(&a, None), Some(COPY_LOCK));
@@ -281,8 +294,11 @@ fn a_second_copy_over_diverged_data_survives_compaction() {
     driven.send(20, None);
 
     let (view, published) = (driven.group.rig.view(), &driven.group.rig.published);
-    assert_eq!((published.compacted(), published.highest()), (20, 20));
-    assert_eq!(published.feed().since(12), Since::Older);
+    assert_eq!(
+        (published.view().compacted, published.view().highest),
+        (20, 20)
+    );
+    assert_eq!(published.changes_since(12).1, Since::Older);
     assert_eq!(removed_through(&**view.engine(), view.storage()), Ok(20));
     compaction::remove(&**view.engine(), published, view.storage(), 1..20).unwrap();
     let found = [&a, &b, &c].map(|key| driven.get(key, ReadAt::Now));
@@ -290,7 +306,10 @@ fn a_second_copy_over_diverged_data_survives_compaction() {
     assert_eq!(driven.group.rig.check_values(), Ok(()));
     assert_eq!(driven.group.rig.pairs_of(state_kind::HISTORY), 0);
     let fresh = DrivenGroup::copied(&[(&a, 5), (&b, 18)]);
-    assert_eq!(published.hash().hash, fresh.group.rig.published.hash().hash);
+    assert_eq!(
+        published.view().applied.hash,
+        fresh.group.rig.published.view().applied.hash
+    );
 }
 
 /// The step has found the history record of a version that the copy stores again, and the two share their value.
@@ -330,10 +349,10 @@ fn leases_are_stored_and_stay_suspended_until_the_end() {
         ..Lease::default()
     };
     let mut driven = DrivenGroup::copied(&[]);
-    let empty = driven.group.rig.published.hash().hash;
+    let empty = driven.group.rig.published.view().applied.hash;
     driven.send(10, update(8, Some(stored.clone())));
     driven.send(10, update(8, None));
-    assert_eq!(driven.group.rig.published.hash().hash, empty);
+    assert_eq!(driven.group.rig.published.view().applied.hash, empty);
 
     driven.send(10, update(7, Some(stored.clone())));
     let mut attach = put(11, &key(1, 0));
@@ -343,7 +362,7 @@ fn leases_are_stored_and_stay_suspended_until_the_end() {
         driven.send(11, step);
         driven.group = driven.group.restart();
         let leases = driven.group.rig.published.leases();
-        assert_eq!(driven.group.rig.published.is_following(), is_following);
+        assert_eq!(driven.group.rig.published.view().is_following, is_following);
         assert_eq!(leases.all(), [(7, stored.clone())]);
         assert_eq!(leases.with_keys(), [7]);
     }

@@ -57,7 +57,10 @@ fn restarts_and_snapshots_around_a_truncation_preserve_the_state() {
         for other in [&mut restarted, &mut restored] {
             other.one_by_one(&entries[at..]);
             assert!(other.dump() == wanted, "from {at}");
-            assert_eq!(other.published.hash(), straight.published.hash());
+            assert_eq!(
+                other.published.view().applied,
+                straight.published.view().applied
+            );
         }
     }
 }

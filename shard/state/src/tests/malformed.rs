@@ -106,7 +106,7 @@ proptest! {
         }
         prop_assert_eq!(&answers, &other.round(&entries[..answers.len()]));
         prop_assert_eq!(one.logical_state(), other.logical_state());
-        prop_assert_eq!(one.published.hash(), other.published.hash());
+        prop_assert_eq!(one.published.view().applied, other.published.view().applied);
         let dump = one.dump();
         prop_assert_eq!(one.restart().dump(), dump);
     }
@@ -298,11 +298,11 @@ fn invalid_bootstrap_is_ignored() {
     let before = rig.dump();
     for (index, bootstrap) in (1..).zip(wrong) {
         rig.round(&[next(index, command(CommandBody::Bootstrap(bootstrap)))]);
-        assert!(rig.published.scope().routing.is_none());
+        assert!(rig.published.view().scope.routing.is_none());
         assert_eq!(rig.dump(), before);
     }
     rig.round(&[next(9, bootstrap())]);
-    assert!(rig.published.scope().routing.is_some());
+    assert!(rig.published.view().scope.routing.is_some());
 }
 
 #[test]

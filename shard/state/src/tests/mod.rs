@@ -26,6 +26,7 @@ mod random;
 mod rules;
 mod series;
 mod splits;
+mod views;
 mod work;
 mod work_coordination;
 mod znodes;

@@ -183,15 +183,9 @@ fn take() -> Write {
 }
 
 fn begin(from: &MoveGroup, moved: &VnodeSet) -> Departure {
-    let routing = from.rig.published.scope().routing.clone().unwrap();
-    let (published, view) = (&from.rig.published, from.rig.view());
-    Departure::new(
-        moved.clone().into(),
-        routing,
-        (from.group, 2),
-        published,
-        &view,
-    )
+    let routing = from.rig.published.view().scope.routing.clone().unwrap();
+    let view = from.rig.published.view();
+    Departure::new(moved.clone().into(), routing, (from.group, 2), &view)
 }
 
 fn freeze(moved: &VnodeSet) -> CommandBody {
@@ -242,13 +236,13 @@ fn large_values_move_between_groups_of_either_layout() {
         write(&mut from, 3);
         write(&mut from, 4);
         assert_eq!(from.moves(freeze(&moved)), MoveStep::Done);
-        let (published, view) = (from.rig.published.clone(), from.rig.view());
-        assert!(reading.start_next_pass(true, &published, &view).unwrap());
+        let view = from.rig.published.view();
+        assert!(reading.start_next_pass(true, &view).unwrap());
         let part = send_pass(&mut reading, &mut to, 1, part);
         let end = reading.end().unwrap();
         assert_eq!(send(&mut to, 1, part, end), MoveStep::Done);
         assert_eq!(to.write(40, &take()), WriteVerdict::Stepped);
-        assert_eq!(to.rig.published.hash().hash, published.hash().hash);
+        assert_eq!(to.rig.published.view().applied.hash, view.applied.hash);
         for number in 1..=4 {
             assert_eq!(to.value(&key, number.into()), Some(value(number)));
         }
@@ -289,8 +283,8 @@ fn vnodes_move_with_all_their_state() {
         from.write(32, &late),
         WriteVerdict::Refused(WriteRejection::Moved)
     );
-    let (published, view) = (from.rig.published.clone(), from.rig.view());
-    assert!(reading.start_next_pass(true, &published, &view).unwrap());
+    let view = from.rig.published.view();
+    assert!(reading.start_next_pass(true, &view).unwrap());
     let part = send_pass(&mut reading, &mut to, 1, part);
     assert_eq!(Vec::from_iter(reading.leases()), [(rests, 11)]);
     let end = reading.end().unwrap();
@@ -304,7 +298,7 @@ fn vnodes_move_with_all_their_state() {
     assert_eq!(from.rig.published.leases().get(goes), None);
     let records = from.rig.records().into_keys().map(|(vnode, _)| vnode);
     assert_eq!(records.collect::<Vec<_>>(), [4]);
-    let owned = from.rig.restart().published.scope().owned.clone();
+    let owned = from.rig.restart().published.view().scope.owned.clone();
     assert!(owned.within(&moved).is_empty());
 }
 
@@ -352,7 +346,10 @@ fn the_history_floor_keeps_versions_and_survives_a_move_and_a_restart() {
     assert_eq!(to.write(40, &take()), WriteVerdict::Stepped);
     let to = to.restart();
     let published = &to.rig.published;
-    assert_eq!((published.compacted(), published.history_floor()), (5, 30));
+    assert_eq!(
+        (published.view().compacted, published.view().history_floor),
+        (5, 30)
+    );
     assert_eq!(to.value(&key, 10), Some(Bytes::from("first")));
 }
 
@@ -378,7 +375,7 @@ fn changes_compacted_by_the_destination_count_as_removed() {
     let view = to.rig.view();
     let (reader, storage) = (&**view.engine(), view.storage());
     assert_eq!(changes::removed_through(reader, storage).unwrap(), 19);
-    let scope = to.rig.published.scope();
+    let scope = to.rig.published.view().scope.clone();
     let past = HistoryQuery {
         reader,
         storage,
@@ -405,9 +402,9 @@ fn unread_pass_forces_a_restart_of_the_copy() {
     let mut reading = begin(&from, &moved);
     while reading.read(false).unwrap().is_some() {}
     from.done(5, &put(1, &key(0, 0), "late", 0));
-    let (published, view) = (&from.rig.published, from.rig.view());
-    assert!(reading.start_next_pass(false, published, &view).unwrap());
-    assert!(!reading.start_next_pass(true, published, &view).unwrap());
+    let view = from.rig.published.view();
+    assert!(reading.start_next_pass(false, &view).unwrap());
+    assert!(!reading.start_next_pass(true, &view).unwrap());
     let part = reading.read(false).unwrap().unwrap();
     assert_eq!(part.keys[0].key, key(0, 0));
 }

@@ -139,7 +139,10 @@ impl PodStore {
     /// Serves a listing over all vnodes, as a replica does.
     pub(super) fn list(&self, request: &List) -> Listed {
         let (view, published) = (self.side.rig.view(), &self.side.rig.published);
-        let (scope, occupied) = (published.scope(), published.occupied());
+        let (scope, occupied) = (
+            published.view().scope.clone(),
+            published.view().occupied.clone(),
+        );
         let mut budget = Budget::until(Instant::now() + Duration::from_secs(3600));
         let scan = |request: &List, known: &mut FirstKeys| {
             let range = KeyRange {

@@ -14,7 +14,7 @@ use caucus_ring::VnodeSet;
 use caucus_sync::Mutex;
 use prost::Message;
 
-use super::super::replica_view::ReplicaView;
+use super::super::published::PublishedState;
 use super::super::{Holder, NO_REVISION, WriteRejection, WriteVerdict};
 use super::check::{check, check_history};
 use super::harness::{StateHarness, TestLogEntry};
@@ -159,7 +159,7 @@ fn steps_without_revisions_continue_an_earlier_log() {
     });
     scenario.restart();
     let published = scenario.rig().published.clone();
-    assert_eq!(published.highest(), 7);
+    assert_eq!(published.view().highest, 7);
     assert_eq!(published.prepared().get(4).map(|it| it.floor), Some(7));
     scenario.one(NO_REVISION, commit(4, 9));
     // Delayed duplicates change nothing.
@@ -169,7 +169,7 @@ fn steps_without_revisions_continue_an_earlier_log() {
         repeated,
         WriteVerdict::Committed { answers: None, .. }
     ));
-    assert_eq!(published.highest(), 9);
+    assert_eq!(published.view().highest, 9);
     // All other writes need a revision.
     let tree = || txn([place(keys().0)]);
     for action in [WriteAction::Own(tree()), prepare(tree(), 5, 0)] {
@@ -191,21 +191,21 @@ fn leases_have_the_same_hash_on_every_node() {
         WriteAction::Own(txn([TxnOp::Lease(step)]))
     };
     let mut scenario = CheckedHistory::new();
-    let empty = scenario.rig().published.hash().hash;
+    let empty = scenario.rig().published.view().applied.hash;
     scenario.one(5, write((0, 0), 0, step(LeaseStepKind::Grant)));
-    let granted = scenario.rig().published.hash();
+    let granted = scenario.rig().published.view().applied;
     assert_ne!(granted.hash, empty);
     // The restored replica uses a different storage id.
     let mut other = scenario.rig().restore();
-    assert_eq!(other.published.hash(), granted);
+    assert_eq!(other.published.view().applied, granted);
     let mut fresh = scenario.rig().fresh(7);
     fresh.one_by_one(&scenario.history.entries);
-    assert_eq!(fresh.published.hash(), granted);
+    assert_eq!(fresh.published.view().applied, granted);
     scenario.one(6, write((0, 0), 0, step(LeaseStepKind::Drop)));
     let last = scenario.history.entries.last().cloned().unwrap();
     other.round(&[last]);
-    assert_eq!(other.published.hash().hash, empty);
-    assert_eq!(scenario.rig().published.hash().hash, empty);
+    assert_eq!(other.published.view().applied.hash, empty);
+    assert_eq!(scenario.rig().published.view().applied.hash, empty);
 }
 
 /// The transaction's own writes count, both attaches and removals.
@@ -532,16 +532,16 @@ fn lowest_lock_holder_is_reported_before_and_after_a_restart() {
 fn commit_events_are_published_before_locks_are_released() {
     /// Runs in the middle of publishing, at the point where another thread could resume.
     struct Waiter {
-        published: Arc<ReplicaView>,
+        published: Arc<PublishedState>,
         notified: Mutex<Vec<Vec<u64>>>,
     }
     impl Wake for Waiter {
         fn wake(self: Arc<Self>) {
-            if self.published.prepared().locks(4) {
+            if self.published.view().locks.holds(4) {
                 return;
             }
-            self.published.feed().resolve_up_to(7);
-            let Since::Changes(changes, 7) = self.published.feed().since(6) else {
+            self.published.resolve_up_to(7);
+            let Since::Changes(changes, 7) = self.published.changes_since(6).1 else {
                 panic!("expected all changes in memory and a position of 7");
             };
             let revisions = changes.iter().map(|change| change.revision).collect();
@@ -555,7 +555,7 @@ fn commit_events_are_published_before_locks_are_released() {
         published: scenario.rig().published.clone(),
         notified: Mutex::default(),
     });
-    let mut unlocked = std::pin::pin!(waiter.published.prepared().unlocked(4));
+    let mut unlocked = std::pin::pin!(waiter.published.unlocked(4));
     let waker = Waker::from(waiter.clone());
     assert!(
         unlocked

@@ -107,19 +107,19 @@ pub(super) fn matches_model(
         if turn > 0 {
             history.extend(&acts[turn - 1]);
         }
-        let mut highest = rig.published.highest();
+        let mut highest = rig.published.view().highest;
         for at in done..history.entries.len() {
             let answers = rig.round(&history.entries[at..=at]);
             let verdicts = answers[0].clone().map(|applied| applied.verdicts);
             same!(verdicts, history.verdicts[at], "the results of entry {at}");
             if let Some(applied) = &answers[0] {
-                same!(applied.highest, rig.published.highest());
+                same!(applied.highest, rig.published.view().highest);
             }
             same!(
-                rig.published.highest().max(highest),
-                rig.published.highest()
+                rig.published.view().highest.max(highest),
+                rig.published.view().highest
             );
-            highest = rig.published.highest();
+            highest = rig.published.view().highest;
         }
         done = history.entries.len();
         check(&rig, &history)?;
@@ -135,7 +135,11 @@ pub(super) fn matches_model(
     for key in past.filter(|key| key[0] == state_kind::HISTORY) {
         wanted.insert(Vnode(u16::from_be_bytes([key[1], key[2]])));
     }
-    same!(*again.published.occupied(), wanted, "the occupied vnodes");
+    same!(
+        *again.published.view().occupied,
+        wanted,
+        "the occupied vnodes"
+    );
     Ok(())
 }
 
@@ -159,8 +163,8 @@ fn state_is_independent_of_the_apply_batch_size() {
             let answers = singly.one_by_one(round);
             same!(gathered.round(round), answers, "the results");
             same!(
-                gathered.published.hash(),
-                singly.published.hash(),
+                gathered.published.view().applied,
+                singly.published.view().applied,
                 "the hash"
             );
             same!(
@@ -190,7 +194,7 @@ fn replay_restart_and_snapshot_preserve_the_state() {
         apply(&mut straight, &rounds[..half]);
         let restored = straight.restore();
         same!(restored.dump(), straight.dump(), "the snapshot");
-        let at_half = straight.published.hash();
+        let at_half = straight.published.view().applied;
         let answers = apply(&mut straight, &rounds[half..]);
         let bytes = hash(&straight.dump());
 
@@ -202,13 +206,13 @@ fn replay_restart_and_snapshot_preserve_the_state() {
         apply(&mut restarted, &rounds[..half]);
         let restarted = restarted.restart();
         for mut other in [restarted, restored] {
-            same!(other.published.hash(), at_half, "the initial hash");
+            same!(other.published.view().applied, at_half, "the initial hash");
             same!(apply(&mut other, &rounds[half..]), answers, "the results");
             same!(other.dump(), straight.dump(), "the state");
             same!(hash(&other.dump()), bytes);
             same!(
-                other.published.hash(),
-                straight.published.hash(),
+                other.published.view().applied,
+                straight.published.view().applied,
                 "the hash"
             );
             check(&other, &history)?;
@@ -277,8 +281,8 @@ pub(super) fn survives(
         rig.round(round);
     }
     same!(
-        rig.published.hash().hash,
-        straight.published.hash().hash,
+        rig.published.view().applied.hash,
+        straight.published.view().applied.hash,
         "the hash"
     );
     same!(rig.logical_state(), straight.logical_state(), "the state");

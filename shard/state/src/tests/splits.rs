@@ -79,9 +79,9 @@ impl SplitGroups {
         let Ok([source, target]) = self.groups.get_disjoint_mut([from, to]) else {
             return;
         };
-        let (published, view) = (source.rig.published.clone(), source.rig.view());
+        let published = source.rig.published.clone();
         let range = VnodeRanges::range(home(), &key(first), &key(last + 1));
-        let keys = published.scope().owned.intersection(&range);
+        let keys = published.view().scope.owned.intersection(&range);
         let (r#move, vnodes, sender) = (number, Bytes::from(keys.to_packed()), 1);
         let adopt = Adopt {
             r#move,
@@ -89,20 +89,19 @@ impl SplitGroups {
             sender,
         };
         assert_eq!(target.moves(CommandBody::Adopt(adopt)), MoveStep::Done);
-        let routing = published.scope().routing.clone().unwrap();
+        let routing = published.view().scope.routing.clone().unwrap();
         let mut copy = Departure::new(
             keys,
             routing,
             (from as u32 + 1, to as u32 + 1),
-            &published,
-            &view,
+            &published.view(),
         );
         let mut parts = Vec::from_iter(std::iter::from_fn(|| copy.read(true).unwrap()));
         assert_eq!(
             source.moves(CommandBody::Freeze(Freeze { r#move, vnodes })),
             MoveStep::Done
         );
-        assert!(copy.start_next_pass(true, &published, &view).unwrap());
+        assert!(copy.start_next_pass(true, &published.view()).unwrap());
         parts.extend(std::iter::from_fn(|| copy.read(true).unwrap()));
         for (part, number) in parts.into_iter().chain([copy.end().unwrap()]).zip(0..) {
             let content = Content {
@@ -137,7 +136,7 @@ impl SplitGroups {
         let versions = self.writes.range(..=at);
         let expected: BTreeMap<usize, u64> = versions.map(|(at, (key, ..))| (*key, *at)).collect();
         for (place, group) in self.groups.iter().enumerate() {
-            let (view, scope) = (group.rig.view(), group.rig.published.scope());
+            let (view, scope) = (group.rig.view(), group.rig.published.view().scope.clone());
             let range = KeyRange {
                 reader: &**view.engine(),
                 storage: view.storage(),
@@ -176,7 +175,7 @@ fn idempotency_keys_that_come_with_a_range_count_as_copies() {
     all.groups[0].done(revision, &write);
     all.move_keys((4, KEYS - 1), 1, false);
     let groups = all.groups.map(MoveGroup::restart);
-    let counts = groups.map(|group| group.rig.published.names());
+    let counts = groups.map(|group| group.rig.published.view().names);
     assert_eq!(
         counts.map(|it| (it.count, it.copies)),
         [(1, 0), (1, 1), (0, 0)]

@@ -328,7 +328,10 @@ fn history_and_watch_replay_cost_what_they_return() {
     });
     assert_eq!(history.values_read, 5);
     let replay = constant(&mut stores, |pods| {
-        let (view, scope) = (pods.side.rig.view(), pods.side.rig.published.scope());
+        let (view, scope) = (
+            pods.side.rig.view(),
+            pods.side.rig.published.view().scope.clone(),
+        );
         let past = HistoryQuery {
             reader: &**view.engine(),
             storage: 1,

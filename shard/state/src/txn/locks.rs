@@ -13,6 +13,8 @@ use caucus_api::range::prefix_end;
 use caucus_planted as planted;
 use foldhash::{HashMap, HashMapExt};
 
+use super::ReadBlocker;
+
 /// The keys and ranges that one operation accesses.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ReadWriteSet {
@@ -286,32 +288,13 @@ impl Locks {
             .copied()
     }
 
-    /// Returns the first attempt that blocks a read of a key, at a revision or of the current state.
-    pub(crate) fn stops_key(&self, key: &[u8], at: Option<u64>) -> Option<u64> {
-        self.stops(at, |set| set.writes_key(key))
-    }
-
-    /// Like [`stops_key`](Self::stops_key), for a range.
-    pub(crate) fn stops_range(&self, start: &[u8], end: &[u8], at: Option<u64>) -> Option<u64> {
-        self.stops(at, |set| set.writes_in(start, end))
-    }
-
-    /// Like [`stops_key`](Self::stops_key), for everything that a transaction accesses.
-    pub(crate) fn stops_all(&self, reads: &ReadWriteSet, at: Option<u64>) -> Option<u64> {
-        self.stops(at, |set| set.conflicts_with_reads(reads))
-    }
-
-    /// Returns the first blocking attempt. A transaction commits above the revision that was applied when it was
-    /// prepared, so it does not block reads at or below that revision.
-    fn stops(&self, at: Option<u64>, writes: impl Fn(&ReadWriteSet) -> bool) -> Option<u64> {
-        let mut held = self.held.iter();
-        let stops = |held: &HeldLocks| at.is_none_or(|at| at > held.floor) && writes(&held.set);
-        held.find(|(_, held)| stops(held))
-            .map(|(attempt, _)| *attempt)
-    }
-
-    pub(crate) fn last_holder(&self) -> u64 {
-        self.held.keys().next_back().copied().unwrap_or(0)
+    /// Returns the locks as readers see them, ordered by attempt.
+    pub(crate) fn blockers(&self) -> impl Iterator<Item = ReadBlocker> {
+        self.held.iter().map(|(attempt, held)| ReadBlocker {
+            holder: *attempt,
+            floor: held.floor,
+            set: held.set.clone(),
+        })
     }
 
     pub(crate) fn holds(&self, attempt: u64) -> bool {
@@ -331,6 +314,11 @@ impl HeldLocks {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::txn::ReadBlockers;
+
+    fn reads(locks: &Locks) -> ReadBlockers {
+        ReadBlockers::new(locks.blockers())
+    }
 
     /// Parses a set: `a` reads a key, `a!` writes it, `a-c` and `a-c!` are ranges, and `a-` is unbounded.
     fn read_write_set(text: &str) -> ReadWriteSet {
@@ -408,7 +396,7 @@ mod tests {
             assert_eq!(locks.conflicting_holder_of_key(b"a"), None);
             assert_eq!(locks.conflicting_holder(&read_write_set("a!")), None);
             assert_eq!(locks.conflicting_holder(&read_write_set("a-b")), None);
-            assert_eq!(locks.stops_key(b"a", None), Some(7));
+            assert_eq!(reads(&locks).stops_key(b"a", None), Some(7));
             assert_eq!(locks.holds_key(b"a"), Some(7));
             assert!(locks.holds(7) && !locks.stops_writes(7));
             locks.ends(7, false);
@@ -420,15 +408,19 @@ mod tests {
     fn readers_wait_for_writes_above_the_floor() {
         let mut locks = Locks::default();
         locks.lock(7, 3, 10, read_write_set("a! b m-o!"));
-        assert_eq!(locks.stops_key(b"a", None), Some(7));
-        assert_eq!(locks.stops_key(b"a", Some(11)), Some(7));
-        assert_eq!(locks.stops_key(b"a", Some(10)), None);
-        assert_eq!(locks.stops_key(b"b", None), None, "the key is only read");
-        assert_eq!(locks.stops_key(b"n", None), Some(7));
-        assert_eq!(locks.stops_range(b"b", b"m", None), None);
-        assert_eq!(locks.stops_range(b"b", b"", None), Some(7));
+        assert_eq!(reads(&locks).stops_key(b"a", None), Some(7));
+        assert_eq!(reads(&locks).stops_key(b"a", Some(11)), Some(7));
+        assert_eq!(reads(&locks).stops_key(b"a", Some(10)), None);
+        assert_eq!(
+            reads(&locks).stops_key(b"b", None),
+            None,
+            "the key is only read"
+        );
+        assert_eq!(reads(&locks).stops_key(b"n", None), Some(7));
+        assert_eq!(reads(&locks).stops_range(b"b", b"m", None), None);
+        assert_eq!(reads(&locks).stops_range(b"b", b"", None), Some(7));
         locks.unlock(7);
-        assert_eq!(locks.stops_key(b"a", None), None);
+        assert_eq!(reads(&locks).stops_key(b"a", None), None);
         assert!(locks.is_empty() && locks.keys.is_empty());
     }
 }

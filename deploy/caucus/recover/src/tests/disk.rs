@@ -17,7 +17,7 @@ use caucus_engine::{Engine, Space, WriteBatch, keys};
 use caucus_raft::{Position, StateMachine, StateView};
 use caucus_ring::{Ring, Rules, Vnode, VnodeSet, wire};
 use caucus_state::departure::Departure;
-use caucus_state::{GroupState, ReplicaView};
+use caucus_state::{GroupState, PublishedState};
 use prost::Message;
 use prost::encoding::{bytes as field, uint64};
 
@@ -31,7 +31,7 @@ pub(super) const STATE: u32 = 2;
 pub(super) struct TestDisk {
     pub(super) engine: MemoryEngine,
     state: GroupState,
-    pub(super) published: Arc<ReplicaView>,
+    pub(super) published: Arc<PublishedState>,
     view: StateView,
     /// The commands, from index 0, each with the hash chain after it.
     log: Vec<(Bytes, u64)>,
@@ -192,8 +192,8 @@ impl TestDisk {
         vnodes: caucus_ring::VnodeRanges,
         groups: (u32, u32),
     ) -> Departure {
-        let routing = self.published.scope().routing.clone().unwrap();
-        Departure::new(vnodes, routing, groups, &self.published, &self.view)
+        let routing = self.published.view().scope.routing.clone().unwrap();
+        Departure::new(vnodes, routing, groups, &self.published.view())
     }
 
     fn last(&self) -> Vec<u8> {
