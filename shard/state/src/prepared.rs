@@ -49,7 +49,8 @@ impl TxnTable {
         let range = keys::kind_range(state.storage(), keys::state_kind::TXN);
         let mut scan = state.scan(&range)?;
         while let Some((_, stored)) = scan.next()? {
-            let attempt = PreparedTxn::decode(stored).map_err(|_| corrupt("a transaction"))?;
+            // A slice would pin the scan's buffer.
+            let attempt = PreparedTxn::decode(&stored[..]).map_err(|_| corrupt("a transaction"))?;
             if attempt.revision == 0 && planted::is(planted::PREPARED_FORGOTTEN_ON_RESTART) {
                 continue;
             }

@@ -74,7 +74,7 @@ impl Weighter<CacheKey, Arc<ReadCacheEntry>> for Weight {
 fn size(known: &CachedLookup) -> usize {
     let sizes = known.as_ref().map(|record| {
         let node = record.znode.as_ref().map_or(0, |_| ENTRY_BYTES);
-        record.value.len() + record.content_type.len() + node
+        prost::Message::encoded_len(record) + node
     });
     sizes.unwrap_or(0)
 }
