@@ -12,6 +12,7 @@
 //! | `http` | a byte-level HTTP/1.1 client that exposes connection behaviour |
 //! | `json` | JSON assertions and accessors |
 //! | `kv` | key-value requests over `http` |
+//! | `layout` | moves, splits, routing rules and leadership transfers under load |
 //! | `load` | writers that record and verify acknowledged writes |
 //! | `metrics` | parses `/metrics` |
 //! | `packages` | the host's package database as test records |
@@ -40,6 +41,7 @@ pub mod guarded;
 pub mod http;
 pub mod json;
 pub mod kv;
+pub mod layout;
 pub mod load;
 pub mod metrics;
 pub mod packages;

@@ -15,7 +15,7 @@ use crate::cluster::{ClusterPermit, START_LIMIT};
 use crate::disk::Disks;
 use crate::http::Client;
 use crate::ports;
-use crate::process::{ChildProcess, is_alive, run_at, wrapped_command};
+use crate::process::{ChildProcess, caucus, command_of, is_alive, planted, run_at};
 use crate::wait::{LIMIT, wait_for, wait_until};
 use crate::wires::{Wires, peer_ip};
 
@@ -50,6 +50,8 @@ pub struct Servers {
     wires: Wires,
     /// The dedicated disks, or `None` if the host does not permit mounting them.
     disks: Option<Disks>,
+    /// The seed of the random pauses, if they are enabled.
+    pause_seed: Option<u64>,
     // Dropped after the processes.
     dir: TempDir,
     _permit: ClusterPermit,
@@ -63,6 +65,28 @@ impl Servers {
 
     /// Like `start`, but reserves resources for `room` nodes that join later.
     pub fn start_with_room(count: u32, room: u32, settings: &str) -> Servers {
+        Servers::launch(count, room, settings, None)
+    }
+
+    /// Starts nodes whose threads pause at random (`tests/planted/README.md`). The cluster has three groups and no
+    /// automatic rebalancing. The nodes bypass the [`Wires`], which saves CPU time.
+    pub fn start_pausing(count: u32, seed: u64) -> Servers {
+        Servers::launch(count, 0, "[balance]\nauto = false\n", Some(seed))
+    }
+
+    /// Returns the number of random pauses since a node's last start.
+    pub fn pauses(&self, node: u32) -> usize {
+        self.process(node).stdout().matches("pause of ").count()
+    }
+
+    fn advertised_address(&self, node: u32) -> SocketAddr {
+        match self.pause_seed {
+            Some(_) => self.peer_address(node),
+            None => self.wires.proxy_address(node),
+        }
+    }
+
+    fn launch(count: u32, room: u32, settings: &str, pause_seed: Option<u64>) -> Servers {
         let turn = ClusterPermit::take();
         let dir = tempfile::tempdir().expect("failed to create a temporary directory");
         let all = 1..=count + room;
@@ -76,6 +100,7 @@ impl Servers {
             base,
             wires: Wires::new(&peers),
             disks: None,
+            pause_seed,
             dir,
             _permit: turn,
         };
@@ -94,7 +119,7 @@ impl Servers {
     }
 
     fn config(&self, node: u32, settings: &str) -> String {
-        let founders = (1..=self.founders).map(|node| (node, self.wires.proxy_address(node)));
+        let founders = (1..=self.founders).map(|node| (node, self.advertised_address(node)));
         let (id, others) = match node <= self.founders {
             true => {
                 let member =
@@ -122,7 +147,7 @@ impl Servers {
             self.address(node),
             self.base + 10 * u16::try_from(node - 1).expect("the node index fits in a u16") + 2,
             inside(self.base, node),
-            self.wires.proxy_address(node),
+            self.advertised_address(node),
         )
     }
 
@@ -230,7 +255,16 @@ impl Servers {
         let before = self.disks.as_ref().map(Disks::enter).unwrap_or_default();
         let config = self.config_file(node);
         let config = config.to_str().expect("the path is valid UTF-8").to_owned();
-        let mut command = wrapped_command(&before, &["server", "--config", &config]);
+        let binary = self.pause_seed.map_or_else(caucus, |_| planted());
+        let mut command = command_of(&binary, &before, &["server", "--config", &config]);
+        if let Some(seed) = self.pause_seed {
+            let seed = (seed << 8) + u64::from(node);
+            command.env("CAUCUS_PAUSES", seed.to_string());
+            command.env(caucus_planted::POINTS_VARIABLE, "");
+            command.args(["--set", "node.threads=8", "--set", "cluster.groups=3"]);
+            command.args(["--set", &format!("cluster.initial_nodes={}", self.founders)]);
+            command.args(["--set", &format!("cluster.replication={}", self.founders)]);
+        }
         command.envs(environment(clock));
         let starts = &mut self.starts[node as usize - 1];
         *starts += 1;
@@ -432,6 +466,10 @@ impl Servers {
 impl Drop for Servers {
     fn drop(&mut self) {
         if std::thread::panicking() {
+            if self.pause_seed.is_some() {
+                self.dir.disable_cleanup(true);
+                eprintln!("the logs and the pauses are in {}", self.dir().display());
+            }
             for node in self.nodes() {
                 let output = self.log_output(node);
                 let tail: Vec<&str> = output.lines().rev().take(30).collect();

@@ -31,6 +31,7 @@ mod lockers;
 mod nemesis;
 mod nodes;
 mod offline_recovery;
+mod pauses;
 mod readers;
 mod registers;
 mod replacement;

@@ -166,7 +166,7 @@ impl<'s> RecordingReader<'s> {
     }
 
     /// Lists a prefix. `listing` is the value of the `list` line.
-    fn list(&mut self, mut listing: Value, consistency: &str) {
+    pub(super) fn list(&mut self, mut listing: Value, consistency: &str) {
         let recorder = &self.scene.recorder;
         let by = format!("lister-{}", recorder.process());
         recorder.record_event(Type::Invoke, &by, "list", listing.clone());

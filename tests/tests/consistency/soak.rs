@@ -20,7 +20,7 @@ use crate::{RUN, run};
 /// The number of fault kinds per run.
 const MIX: usize = 4;
 
-fn number(name: &str) -> Option<u64> {
+pub(super) fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 

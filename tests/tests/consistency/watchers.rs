@@ -63,7 +63,7 @@ pub(super) fn is_register(key: &str) -> bool {
 }
 
 /// Returns the register events of a message.
-fn registers(message: &Value) -> Vec<Value> {
+pub(super) fn registers(message: &Value) -> Vec<Value> {
     let changes = message["changes"].as_array().into_iter().flatten();
     let changes = changes.filter(|change| is_register(change["key"].as_str().expect("a key")));
     let event = |change: &Value| {

@@ -13,9 +13,9 @@ use serde_json::{Value, json};
 use super::Recorder;
 
 /// The directory that every kind of traffic writes to.
-const DIRECTORY: &str = "/registry/pods/";
+pub(super) const DIRECTORY: &str = "/registry/pods/";
 /// The number of events that must follow each fault.
-const EVENTS: usize = 40;
+pub(super) const EVENTS: usize = 40;
 /// A split lacks an effect if the traffic has meanwhile abandoned the keys of all ranges but one.
 const SPLIT_ATTEMPTS_MAX: usize = 10;
 const PLACEMENT_GROUP: u64 = 0;

@@ -11,6 +11,7 @@
 mod faults;
 mod migration;
 mod partial;
+mod pauses;
 
 use std::io::PipeWriter;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
