@@ -15,6 +15,8 @@ impl Catalog {
     /// Applies one entry of the log. Deterministic; never panics.
     pub fn apply(&mut self, command: Command) -> CatalogOutcome {
         let (epoch_before, ceiling_before) = (self.epoch, self.ceiling);
+        let keeps_frontier = self.accounts.following().is_active
+            && !matches!(command, Command::Follow(_) | Command::Recover(_));
         let verdict = match command {
             _ if self.is_barred_by_following(&command) => Err(Refusal::Following),
             Command::InitCluster(init) => init::init_cluster(&mut self.cluster, init),
@@ -64,6 +66,10 @@ impl Catalog {
         caucus_sync::invariant!(
             self.epoch >= epoch_before,
             "the epoch of the cluster map must never decrease (protocols.md §4)"
+        );
+        caucus_sync::invariant!(
+            !keeps_frontier || self.ceiling == ceiling_before,
+            "only a driver or a recovery may raise the frontier (protocols.md §21)"
         );
         caucus_planted::check_invariant!(
             self.check().is_ok(),

@@ -81,6 +81,10 @@ impl Ingester {
 
     /// Deletes all keys and leases, for a copy at a revision.
     pub(crate) async fn clear(&mut self, revision: u64) -> FollowResult {
+        caucus_sync::invariant!(
+            revision >= self.frontier,
+            "a copy must not be older than the frontier (protocols.md §21)"
+        );
         self.broadcast(IngestStep::Clear(revision)).await
     }
 
@@ -119,6 +123,15 @@ impl Ingester {
     /// Stages and decides a batch. The next write commits it.
     pub(crate) async fn apply(&mut self, batch: ChangeBatch) -> FollowResult {
         let through = batch.through;
+        let first = batch.changes.first().map_or(through, |it| it.revision);
+        caucus_sync::invariant!(
+            first > self.frontier,
+            "a change at or below the frontier must not be staged (protocols.md §21)"
+        );
+        caucus_sync::invariant!(
+            batch.changes.last().is_none_or(|it| it.revision <= through),
+            "the frontier that commits a batch must cover its changes (protocols.md §21)"
+        );
         let stage = |changes| IngestStep::Stage(StagedChanges { through, changes });
         let steps = self.distribute(batch.changes, |change| &change.key, stage);
         let staged = steps.keys().copied().collect();

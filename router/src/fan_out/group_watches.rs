@@ -46,6 +46,10 @@ struct GroupWatch {
 impl GroupWatch {
     /// Offers an update to the consumer. A full queue makes the group watch unsynced.
     fn offer(&mut self, events: Vec<Arc<Event>>, through: u64) -> Offered {
+        caucus_sync::invariant!(
+            self.synced,
+            "a watch that is catching up must receive no live update (protocols.md §7)"
+        );
         let through = through.max(self.spec.after);
         let update = WatchUpdate::Events { events, through };
         let offered = self.spec.sender.offer(update);
@@ -337,7 +341,7 @@ impl GroupWatches {
                 continue;
             };
             let events = std::mem::take(&mut group_watch.ready);
-            caucus_planted::check_invariant!(
+            caucus_sync::invariant!(
                 events
                     .iter()
                     .all(|event| event.revision > group_watch.spec.after),

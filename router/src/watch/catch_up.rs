@@ -79,6 +79,10 @@ impl CatchUp {
                 Ok(Promoted::Behind(position)) => position,
                 Ok(Promoted::Moved) => return Err(GroupWatchEnd::moved(at + 1)),
             };
+            caucus_sync::invariant!(
+                through > at,
+                "a watch must read the history only while it is behind the live watches (protocols.md §7)"
+            );
             let read = self
                 .router
                 .replay(self.group, rules, &interest, (at, through));

@@ -308,6 +308,10 @@ impl GroupFollower {
     }
 
     fn on_response(&mut self, turn: u64, response: FollowResponse) {
+        caucus_sync::invariant!(
+            turn > self.answered,
+            "the responses of a leader must be handled once and in order (protocols.md §7)"
+        );
         (self.answered, self.move_pause) = (turn, MOVE_PAUSE_MIN);
         let is_behind = response.is_held || self.requested_reach > response.position;
         if !is_behind || self.position < Some(response.position) {
@@ -372,6 +376,10 @@ impl GroupFollower {
         };
         for group_watch in group_watches {
             if let Some(spec) = self.group_watches.spec(*group_watch) {
+                caucus_sync::invariant!(
+                    !self.group_watches.is_synced(*group_watch),
+                    "a live watch must not also read the history (protocols.md §7)"
+                );
                 router.shared.metrics.watch_demoted.increment(1);
                 // The start revision was checked when the watch began.
                 let spec = GroupWatchSpec {

@@ -157,8 +157,16 @@ impl Merger {
             false => self.positions.first(),
         };
         let through = through.map_or(0, |(position, _)| *position);
+        caucus_sync::invariant!(
+            self.parts.is_empty() || through >= self.delivered,
+            "the position of a merged watch must never decrease (protocols.md §7)"
+        );
+        caucus_sync::invariant!(
+            self.positions.len() == self.parts.len(),
+            "a merged watch must wait for each of its groups (protocols.md §7)"
+        );
         let events = self.pending.up_to(through);
-        planted::check_invariant!(
+        caucus_sync::invariant!(
             events.is_sorted_by_key(|event| event.revision),
             "a watch must deliver events in revision order (protocols.md §7)"
         );

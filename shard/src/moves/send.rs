@@ -126,6 +126,10 @@ impl<'a> Sender<'a> {
         }
         let flipped = match &finished {
             Ok(Ok(())) => {
+                caucus_sync::invariant!(
+                    self.part > 0 && self.sent.is_empty(),
+                    "a Flip requires that the target group has acknowledged every part (protocols.md §11)"
+                );
                 planted::at(planted::MOVE_FLIPPING);
                 let flip = self.mover.placement.step_move(self.number, Step::Flip);
                 flip.await == Some(State::Flipped)
@@ -382,6 +386,10 @@ impl<'a> Sender<'a> {
             urgent: self.pace.is_none(),
             ..content
         };
+        caucus_sync::invariant!(
+            !content.complete || self.pace.is_none(),
+            "only the frozen pass may complete a copy (protocols.md §11)"
+        );
         self.part += 1;
         let bytes = unpacked_bytes(&content) as u64;
         // The next part is read while the destination is still writing the previous one.

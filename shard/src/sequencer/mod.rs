@@ -227,6 +227,11 @@ impl Sequencer {
         };
         let now = Instant::now();
         jobs.iter_mut().for_each(|job| job.caller.ordered(now));
+        let count: u64 = jobs.iter().map(|job| u64::from(job.revisions)).sum();
+        caucus_sync::invariant!(
+            caucus_planted::any() || granted.0 + (count - 1) == self.last_revision,
+            "a batch must use exactly the revisions that were granted for it (protocols.md §2)"
+        );
         if caucus_planted::is(caucus_planted::OVERTAKEN_IS_APPLIED) {
             jobs = Box::pin(self.let_commits_overtake(term, jobs)).await;
         }
@@ -235,6 +240,10 @@ impl Sequencer {
 
     /// Proposes an entry of steps that need no revision.
     async fn propose_unnumbered(&mut self, term: u64, mut jobs: Vec<WriteJob>, slot: Option<Slot>) {
+        caucus_sync::invariant!(
+            !jobs.iter().any(WriteJob::needs_revision),
+            "only transaction steps may be proposed without a revision (protocols.md §6)"
+        );
         let now = Instant::now();
         jobs.iter_mut().for_each(|job| job.caller.ordered(now));
         let granted = (NO_REVISION, self.replica.inflight.open(touched(&jobs)));

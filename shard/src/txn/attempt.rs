@@ -116,7 +116,7 @@ impl TxnCoordinator {
         planted::at(planted::TXN_DECIDED);
         let (revision, path) = (decided.revision, decided.path.clone());
         // Unit tests use an oracle that can grant stale revisions.
-        planted::check_invariant!(
+        caucus_sync::invariant!(
             cfg!(test) || planted::any() || revision > attempt,
             "a commit revision must be granted after the attempt id (protocols.md §6)"
         );
@@ -183,6 +183,10 @@ impl TxnCoordinator {
         revision: u64,
         path: &[bool],
     ) -> Vec<Option<Vec<Answer>>> {
+        caucus_sync::invariant!(
+            revision > 0,
+            "only a decided attempt may be committed (protocols.md §6)"
+        );
         let deadline = Instant::now() + END_WAIT;
         let commit = WriteAction::Commit(Commit {
             attempt,

@@ -171,6 +171,10 @@ impl WatcherSession {
             if change.revision == self.at && planted::is(planted::REVISION_CUT) {
                 continue;
             }
+            caucus_sync::invariant!(
+                planted::any() || change.revision >= self.at,
+                "the position of a watch session must never decrease (protocols.md §7)"
+            );
             self.at = change.revision;
             let Some(with_previous) = wants(&self.interests, &change.key, change.vnode) else {
                 continue;
@@ -192,6 +196,10 @@ impl WatcherSession {
 
     /// Completes the pending poll with these events.
     pub(super) fn respond(&mut self, replica: &LocalReplica, events: Vec<Event>) {
+        caucus_sync::invariant!(
+            events.last().is_none_or(|last| last.revision <= self.at),
+            "the position of a response must cover its events (protocols.md §7)"
+        );
         if let Some(waiting) = self.waiting.take() {
             if !events.is_empty() && planted::fails(planted::WATCH_TELLING) {
                 return waiting.caller.fail(Failure::NotLeader { leader: None });

@@ -206,6 +206,10 @@ impl Departure {
 
     /// Returns the final part, which marks the copy as complete.
     pub fn end(&self) -> Result<Content, Error> {
+        caucus_sync::invariant!(
+            self.ranges.is_empty() && self.changes.is_empty(),
+            "a copy is complete only when its last pass was read to the end (protocols.md §11)"
+        );
         let position = record::position(&*self.moment.snapshot, self.moment.storage)?;
         Ok(Content {
             compacted: position.compacted,

@@ -30,6 +30,10 @@ impl Work<'_> {
         tracing::info!(revision = head.revision, "copying the source");
 
         let mut groups = self.driver.groups.lock().await;
+        caucus_sync::invariant!(
+            groups.has_begun && !groups.has_cleared,
+            "each copy requires a driver of its own (protocols.md §21)"
+        );
         (groups.has_cleared, groups.leases) = (true, LeaseCopy::default());
         groups.ingester.clear(head.revision).await?;
         let (mut pages, mut skipped) = (

@@ -100,6 +100,10 @@ impl Work<'_> {
     }
 
     pub(super) async fn abort(self) -> FollowResult {
+        caucus_sync::invariant!(
+            self.task.phase() == Phase::Aborting,
+            "a fence must be lifted only after the abort is recorded (protocols.md §21)"
+        );
         self.source()?
             .unfence(&self.follower.ticket(self.task))
             .await?;
@@ -192,6 +196,10 @@ impl Work<'_> {
 
     /// Reports the promotion to the source, for as long as that takes, and then discards its credentials.
     async fn hand_over(self) -> FollowResult {
+        caucus_sync::invariant!(
+            self.task.phase() == Phase::Primary,
+            "a promotion must be reported to the source only after its commit point (protocols.md §21)"
+        );
         if self.task.source.is_none() {
             return Ok(());
         }
@@ -207,6 +215,10 @@ impl Work<'_> {
 }
 
 fn take_over(state: &mut FollowState) {
+    caucus_sync::invariant!(
+        matches!(state.phase(), Phase::Promoting | Phase::Forcing),
+        "an aborted promotion must not take over (protocols.md §21)"
+    );
     state.enter(Phase::Opening);
     state.promotions += 1;
     state.successor = None;

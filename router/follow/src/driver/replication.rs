@@ -139,13 +139,18 @@ impl Work<'_> {
             self.update(|state| state.skipped = skipped.clone()).await?;
         }
         let mut groups = self.driver.groups.lock().await;
-        let new = groups.ingester.frontier() + 1..=batch.through;
+        caucus_sync::invariant!(
+            groups.has_begun,
+            "a driver must fence its predecessors before it stages a batch (protocols.md §21)"
+        );
+        let frontier = groups.ingester.frontier();
+        let is_new = |revision: u64| frontier < revision && revision <= batch.through;
         let mut revisions = batch.changes.iter().map(|change| change.revision);
-        if !revisions.clone().is_sorted() || !revisions.all(|revision| new.contains(&revision)) {
+        if !revisions.clone().is_sorted() || !revisions.all(is_new) {
             let why = "its changes are out of order".to_owned();
             return Err(SourceError::Unavailable(why).into());
         }
-        if !new.is_empty() {
+        if batch.through > frontier {
             counter!(CHANGES).increment(batch.changes.len() as u64);
             groups.ingester.apply(batch).await?;
         }

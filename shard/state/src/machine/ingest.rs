@@ -156,6 +156,10 @@ impl GroupState {
         ingest: Ingest,
     ) -> Result<(), Error> {
         let record = &mut self.ingest.record;
+        caucus_sync::invariant!(
+            (ingest.driver, ingest.number) > (record.driver, record.number),
+            "the steps of the drivers must apply once and in order (protocols.md §21)"
+        );
         (record.driver, record.number) = (ingest.driver, ingest.number);
         record.frontier = record.frontier.max(ingest.frontier);
         self.commit_decided(txn, routing, ingest.frontier)?;
@@ -193,6 +197,10 @@ impl GroupState {
         let Some(staged) = self.ingest.staged.take_if(|it| it.through <= frontier) else {
             return Ok(());
         };
+        caucus_sync::invariant!(
+            planted::any() || staged.through <= self.ingest.record.frontier,
+            "a staged batch must commit only when the frontier covers it (protocols.md §21)"
+        );
         txn.delete(keys::meta(txn.storage(), META_STAGED));
         let (view, changed_before) = (self.published.clone(), self.changes.len());
         let mut mutes_feed = false;
@@ -248,6 +256,10 @@ impl GroupState {
     }
 
     fn clear_for_copy(&mut self, txn: &mut Txn, revision: u64) -> Result<(), Error> {
+        caucus_sync::invariant!(
+            self.ingest.record.is_following,
+            "a copy must delete keys only between Begin and End (protocols.md §21)"
+        );
         self.ingest.record.copy = revision;
         // A compacted revision counts as granted, so it must not pass the frontier.
         self.discard_history(txn, self.ingest.record.frontier)?;

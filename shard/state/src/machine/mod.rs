@@ -1,6 +1,7 @@
 //! The single entry point that applies commands to a group's state.
 
 pub(crate) mod ingest;
+mod invariants;
 pub mod layout;
 pub(crate) mod moves;
 pub(crate) mod offline;
@@ -205,7 +206,12 @@ impl GroupState {
         for bytes in &batch.writes {
             let write = self.packed.decode(bytes);
             verdicts.push(match &write {
-                Some(write) => self.write(txn, at, write, block_end)?,
+                Some(write) => {
+                    let start = self.write_start(block_end);
+                    let verdict = self.write(txn, at, write, block_end)?;
+                    self.assert_applied(start, write, &verdict);
+                    verdict
+                }
                 None => WriteVerdict::Refused(WriteRejection::Malformed),
             });
             if batch.first_revision != NO_REVISION {

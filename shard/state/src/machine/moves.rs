@@ -117,6 +117,7 @@ impl GroupState {
         for known in &self.arrivals.arrivals {
             gone.union_with(&VnodeRanges::from_packed(&known.vnodes).unwrap_or_default());
         }
+        self.assert_not_served(&gone, "Adopt");
         self.vnodes.set(&gone, LEFT, adopt.r#move);
         self.vnodes.set(&vnodes, ARRIVING, adopt.r#move);
         let is_clear = self.clear(txn, &gone)?;
@@ -170,6 +171,7 @@ impl GroupState {
         let Some(routing) = self.routing.clone() else {
             return Ok(MoveStep::Refused);
         };
+        self.assert_not_served(&vnodes, "Content");
         self.cleared = None;
         let compacted = self.compacted;
         let mut effects = self.effects(txn);
@@ -291,6 +293,7 @@ impl GroupState {
         }
         let arrival = self.arrivals.arrivals.remove(place);
         let vnodes = VnodeRanges::from_packed(&arrival.vnodes).unwrap_or_default();
+        self.assert_not_served(&vnodes, "Take");
         self.arrivals.taken = number;
         self.store_arrivals(txn);
         self.vnodes.set(&vnodes, OWNED, number);
@@ -382,6 +385,7 @@ impl GroupState {
         number: u64,
     ) -> Result<MoveStep, Error> {
         let vnodes = self.vnodes.of_move(number);
+        self.assert_not_served(&vnodes, "LetGo");
         self.arrivals
             .arrivals
             .retain(|arrival| arrival.number != number);
