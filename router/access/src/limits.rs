@@ -35,7 +35,7 @@ const LEASE_RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(crate) struct UsageTracker {
     users: Mutex<HashMap<Arc<str>, UserUsage>>,
-    meters: Mutex<HashMap<Bytes, Arc<Meter>>>,
+    meters: Mutex<HashMap<Box<[u8]>, Arc<Meter>>>,
 }
 
 /// One user's usage.
@@ -346,9 +346,10 @@ impl UsageTracker {
         self.users.lock().expect("the mutex is not poisoned")
     }
 
-    fn meter(&self, prefix: &Bytes) -> Arc<Meter> {
+    fn meter(&self, prefix: &[u8]) -> Arc<Meter> {
         let mut meters = self.meters.lock().expect("the mutex is not poisoned");
-        meters.entry(prefix.clone()).or_default().clone()
+        let known = meters.get(prefix).cloned();
+        known.unwrap_or_else(|| meters.entry(prefix.into()).or_default().clone())
     }
 }
 

@@ -166,7 +166,8 @@ impl AuthCache {
         let known = self.received();
         let version = known.map_or(0, |known| known.accounts.version());
         let response = (self.shared.source)(version, wait).await;
-        match response.map(AccountsDelta::decode) {
+        // Decoding from a slice copies the fields. Each bucket could otherwise pin another response.
+        match response.map(|encoded| AccountsDelta::decode(&encoded[..])) {
             Ok(Ok(delta)) if delta.has_header() => {
                 self.take(delta);
                 return true;

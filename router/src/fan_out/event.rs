@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use caucus_api::buffers::pins_too_much;
 use caucus_api::shard::{self, Record};
 use prost::Message as _;
 
 use crate::Denial;
 
-/// The size from which a key or record shares the buffer of its response.
+/// The size from which a key or record may share the buffer of its response.
 const SHARED_BYTES_MIN: usize = 4 << 10;
 
 /// A change to a key.
@@ -106,8 +107,8 @@ impl From<End> for GroupWatchEnd {
 }
 
 /// Copies a small slice. Queues and caches retain single events, which would pin the response for all watches.
-fn unpinned(slice: Bytes) -> Bytes {
-    match slice.len() < SHARED_BYTES_MIN {
+fn unpinned(slice: Bytes, response_bytes: usize) -> Bytes {
+    match slice.len() < SHARED_BYTES_MIN || pins_too_much(slice.len(), response_bytes) {
         true => Bytes::copy_from_slice(&slice),
         false => slice,
     }
@@ -115,14 +116,17 @@ fn unpinned(slice: Bytes) -> Bytes {
 
 /// Decodes and orders the events from a group. Returns `None` if they are malformed.
 pub(crate) fn read(events: Vec<shard::Event>) -> Option<Vec<Arc<Event>>> {
+    let response_bytes: usize = events.iter().map(shard::Event::encoded_len).sum();
     let record = |bytes: Bytes| match bytes.is_empty() {
         true => Some(None),
-        false => Record::decode(unpinned(bytes)).ok().map(Some),
+        false => Record::decode(unpinned(bytes, response_bytes))
+            .ok()
+            .map(Some),
     };
     let events = events.into_iter().map(|event| {
         Some(Arc::new(Event {
             revision: event.revision,
-            key: unpinned(event.key),
+            key: unpinned(event.key, response_bytes),
             record: record(event.record)?,
             previous: record(event.previous)?,
             event_order: event.event_order,
@@ -142,7 +146,8 @@ mod tests {
 
     #[test]
     fn only_a_large_event_shares_the_buffer_of_its_response() {
-        for (bytes, is_copied) in [(1, true), (SHARED_BYTES_MIN, false)] {
+        let large = SHARED_BYTES_MIN;
+        for (bytes, count, is_copied) in [(1, 1, true), (large, 1, false), (large, 20, true)] {
             let record = Record {
                 value: vec![7; bytes].into(),
                 ..Record::default()
@@ -154,7 +159,7 @@ mod tests {
                 previous: response.clone(),
                 ..shard::Event::default()
             };
-            let events = read(vec![event]).unwrap();
+            let events = read(vec![event; count]).unwrap();
             assert_eq!(response.is_unique(), is_copied);
             assert_eq!(events[0].record, Some(record));
         }

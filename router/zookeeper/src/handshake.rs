@@ -93,7 +93,9 @@ async fn session(
     match connect_request.session.cast_unsigned() {
         0 => tree.open(session_timeout, deadline).await.map(Some),
         id => {
-            let secret = connect_request.password.clone().unwrap_or_default();
+            let password = connect_request.password.as_deref();
+            // Copy, because the session would pin a request of any size.
+            let secret = Bytes::copy_from_slice(password.unwrap_or_default());
             tree.attach(id, secret, session_timeout, deadline).await
         }
     }

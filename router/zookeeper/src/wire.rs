@@ -3,6 +3,7 @@
 use std::io;
 
 use bytes::{Buf, Bytes, BytesMut};
+use caucus_api::buffers::take_message;
 use caucus_tls::Stream;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -44,7 +45,7 @@ impl ZkFraming {
             return Ok(None);
         }
         self.arrived.advance(4);
-        Ok(Some(self.arrived.split_to(length).freeze()))
+        Ok(Some(take_message(&mut self.arrived, length)))
     }
 
     /// Sends the buffered output.

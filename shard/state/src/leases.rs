@@ -56,6 +56,12 @@ pub struct LeaseChanges {
     pub(super) open: BTreeMap<u64, Option<u64>>,
 }
 
+/// Copies the secret of a lease, which would pin a scan buffer or a log entry for the lifetime of the lease.
+fn unpinned(mut lease: Lease) -> Lease {
+    lease.secret = Bytes::copy_from_slice(&lease.secret);
+    lease
+}
+
 impl LeaseTable {
     fn lock(&self) -> MutexGuard<'_, LeaseTableInner> {
         self.table.lock().expect("the mutex is not poisoned")
@@ -75,7 +81,7 @@ impl LeaseTable {
                 keys::parse_lease(storage, &key).ok_or_else(|| corrupt("the key of a lease"))?;
             let lease = Lease::decode(stored).map_err(|_| corrupt("a lease"))?;
             if is_here(Vnode(vnode)) {
-                read.home.insert(id, lease);
+                read.home.insert(id, unpinned(lease));
             }
         }
         let mut scan = view.scan(&keys::kind_range(storage, keys::state_kind::OPEN))?;
@@ -136,7 +142,7 @@ impl LeaseTable {
             self.changed.notify_one();
         }
         match lease {
-            Some(lease) => table.home.insert(id, lease),
+            Some(lease) => table.home.insert(id, unpinned(lease)),
             None => table.home.remove(&id),
         }
     }
@@ -423,4 +429,21 @@ pub fn attached(
         found.push(Bytes::copy_from_slice(key));
     }
     Ok((found, false))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lease_does_not_pin_its_buffer() {
+        let (buffer, table) = (Bytes::from(vec![7; 100]), LeaseTable::default());
+        let lease = Lease {
+            secret: buffer.slice(..16),
+            ..Lease::default()
+        };
+        table.set(1, Some(lease));
+        assert!(buffer.is_unique());
+        assert_eq!(table.get(1).unwrap().secret, buffer.slice(..16));
+    }
 }

@@ -8,6 +8,7 @@
 //! them unchanged. Moves and snapshots also copy the packed form.
 
 use bytes::{BufMut, Bytes};
+use caucus_api::buffers::pins_too_much;
 use caucus_api::limits::ZNODE_BYTES_MAX;
 use caucus_api::shard::{Put, Write};
 use caucus_api::txn::for_each_operation;
@@ -103,6 +104,20 @@ impl PackedValues {
             }
         });
         is_valid.then_some(write)
+    }
+
+    /// Like [`decode`](Self::decode). The state retains parts of a Prepare or a Settle until the transaction ends, so a
+    /// small one is copied out of its entry.
+    pub(super) fn decode_unpinned(&mut self, encoded: &Bytes, entry_bytes: usize) -> Option<Write> {
+        let write = self.decode(encoded)?;
+        let is_retained = matches!(
+            write.action,
+            Some(WriteAction::Prepare(_) | WriteAction::Settle(_))
+        );
+        match is_retained && pins_too_much(encoded.len(), entry_bytes) {
+            true => self.decode(&Bytes::copy_from_slice(encoded)),
+            false => Some(write),
+        }
     }
 
     /// Returns the packed form of a value. Execution shares the buffer of a put's value, so the address identifies it.

@@ -1,6 +1,7 @@
 //! Reads the messages of a gRPC response. They stay encoded, so that the transport is compiled only once.
 
 use bytes::{Buf as _, Bytes, BytesMut};
+use caucus_api::buffers::take_message;
 use caucus_etcd::codec::PREFIX_BYTES;
 use caucus_tls::root_cause;
 use http::{HeaderMap, Response};
@@ -99,7 +100,7 @@ impl MessageSplitter {
             return Ok(None);
         }
         self.0.advance(PREFIX_BYTES);
-        Ok(Some(self.0.split_to(length).freeze()))
+        Ok(Some(take_message(&mut self.0, length)))
     }
 }
 
@@ -117,6 +118,7 @@ mod tests {
                 messages.extend(std::iter::from_fn(|| splitter.pop().unwrap()));
             }
             assert_eq!(messages, ["ab", "", "c"]);
+            assert!(messages[2].is_unique(), "a message pins the read buffer");
         }
     }
 

@@ -32,6 +32,7 @@ pub mod placement {
 
 pub mod arrange;
 pub mod backup;
+pub mod buffers;
 pub mod consistency;
 mod failure;
 mod full_nodes;

@@ -135,7 +135,7 @@ impl ChangeFrame {
         let Some(length) = backup::first(arrived)? else {
             return Ok(None);
         };
-        let encoded = arrived.split_to(length).freeze();
+        let encoded = crate::buffers::take_message(arrived, length);
         Ok(Some(ChangeFrame::decode_length_delimited(encoded)?))
     }
 }

@@ -203,8 +203,9 @@ impl GroupState {
         };
         let mut verdicts = Vec::with_capacity(batch.writes.len());
         let mut block_end = batch.first_revision;
+        let entry_bytes: usize = batch.writes.iter().map(Bytes::len).sum();
         for bytes in &batch.writes {
-            let write = self.packed.decode(bytes);
+            let write = self.packed.decode_unpinned(bytes, entry_bytes);
             verdicts.push(match &write {
                 Some(write) => {
                     let start = self.write_start(block_end);

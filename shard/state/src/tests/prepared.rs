@@ -136,6 +136,24 @@ impl CheckedHistory {
     }
 }
 
+#[test]
+fn a_prepared_transaction_does_not_pin_its_entry() {
+    let mut checked = CheckedHistory::new();
+    let prepared = write((0, 0), 0, prepare(txn([place(keys().0)]), 6, 7));
+    let batch = Batch {
+        first_revision: 10,
+        writes: vec![prepared, vec![0; 64 << 10].into()],
+        ..Batch::default()
+    };
+    let entries = [TestLogEntry {
+        index: checked.history.entries.last().unwrap().index + 1,
+        command: command(CommandBody::Batch(batch)),
+    }];
+    let applied = checked.rig().round(&entries).remove(0).unwrap();
+    assert!(matches!(applied.verdicts[0], WriteVerdict::Prepared { .. }));
+    assert!(entries[0].command.is_unique());
+}
+
 /// Format level 11 converts nothing: a transaction that was prepared with a revision commits without one, and the next
 /// transaction takes none.
 #[test]
