@@ -43,6 +43,14 @@ fn exit_of(node: u32, status: Option<ExitStatus>, error: Option<String>) -> Fata
     }
 }
 
+/// Whether a node has ended on a signal other than those that stop it.
+pub(super) fn is_crash(end: &Fatal) -> bool {
+    let stops = [Signal::INT, Signal::TERM, Signal::KILL].map(Signal::as_raw);
+    let signal = end.message.split_once(" ended: signal ");
+    let signal = signal.and_then(|(_, number)| number.parse::<i32>().ok());
+    signal.is_some_and(|signal| !stops.contains(&signal))
+}
+
 /// Starts a node and returns its process ID. `ended` receives the node's exit.
 pub(super) fn start(
     place: &DevNode,
@@ -123,4 +131,15 @@ async fn relay(node: u32, errors: impl AsyncRead + Unpin) -> Option<String> {
         }
     }
     last
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_abort_is_a_crash_and_a_stop_is_not() {
+        let crashes = |status| is_crash(&exit_of(1, Some(ExitStatus::from_raw(status)), None));
+        assert_eq!([0, 2, 9, 6].map(crashes), [false, false, false, true]);
+    }
 }

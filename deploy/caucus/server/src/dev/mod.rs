@@ -156,9 +156,15 @@ async fn all_ready(endpoints: &Endpoints) {
     }
 }
 
-/// Signals all nodes to stop, and kills those that exceed the timeout.
+/// Signals all nodes to stop, reports those that crash, and kills those that exceed the timeout.
 async fn take_down(stop: watch::Sender<StopOrder>, mut ends: mpsc::Receiver<Fatal>) {
-    let all_ended = async { while ends.recv().await.is_some() {} };
+    let all_ended = async {
+        while let Some(end) = ends.recv().await {
+            if child::is_crash(&end) {
+                eprintln!("{}", end.message);
+            }
+        }
+    };
     tokio::pin!(all_ended);
     stop.send_replace(StopOrder::Interrupt);
     if tokio::time::timeout(STOP_TIMEOUT, &mut all_ended)
