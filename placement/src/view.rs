@@ -7,7 +7,6 @@ use caucus_accounts::Accounts;
 use caucus_api::holds::HistoryHolds;
 use caucus_raft::Position;
 use caucus_ring::{ClusterMap, Epoch, Revision};
-use caucus_sync::atomic::{AtomicU64, Ordering};
 use caucus_sync::{Mutex, watch};
 
 use crate::catalog::Catalog;
@@ -24,7 +23,7 @@ pub struct AppliedCeiling {
 }
 
 /// The revisions that a followed store has assigned (protocols.md §21).
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Frontier {
     /// The last of them; 0 if the cluster has never followed a store.
     pub(crate) revision: u64,
@@ -32,15 +31,10 @@ pub(crate) struct Frontier {
     pub(crate) is_active: bool,
 }
 
-/// The bit of a packed [`Frontier`] that stands for `is_active`. Revisions fit into 63 bits, as in etcd's API.
-const IS_ACTIVE: u64 = 1 << 63;
-
 /// The read side of a [`CatalogMachine`](crate::CatalogMachine).
 #[derive(Debug)]
 pub struct CatalogView {
     state: Mutex<State>,
-    /// The packed [`Frontier`], which the oracle reads for every grant.
-    frontier: AtomicU64,
     /// Publishes maps with increasing epochs.
     map: watch::Sender<Option<Arc<ClusterMap>>>,
     /// Publishes accounts with increasing versions.
@@ -53,6 +47,7 @@ pub struct CatalogView {
 struct State {
     catalog: Arc<Catalog>,
     applied: AppliedCeiling,
+    frontier: Frontier,
     holds: HistoryHolds,
     /// The encoding of the newest map, cached on first use.
     encoded: Option<(Epoch, Bytes)>,
@@ -67,10 +62,10 @@ impl CatalogView {
                     at: Position { term: 0, index: 0 },
                     ceiling: Revision(0),
                 },
+                frontier: Frontier::default(),
                 holds: HistoryHolds::default(),
                 encoded: None,
             }),
-            frontier: AtomicU64::new(0),
             map: watch::channel(None).0,
             accounts: watch::Sender::default(),
             times: Mutex::default(),
@@ -104,11 +99,7 @@ impl CatalogView {
     }
 
     pub(crate) fn frontier(&self) -> Frontier {
-        let packed = self.frontier.load(Ordering::Acquire);
-        Frontier {
-            revision: packed & !IS_ACTIVE,
-            is_active: packed & IS_ACTIVE != 0,
-        }
+        self.lock().frontier
     }
 
     /// Returns the cluster map, or `None` before the cluster is initialized.
@@ -142,13 +133,17 @@ impl CatalogView {
     /// Publishes the state in the engine to readers.
     pub(crate) fn publish(&self, catalog: &Catalog, at: Position) {
         let following = catalog.accounts().following();
-        let frontier = match following.is_active {
-            true => catalog.ceiling().0 | IS_ACTIVE,
-            false => following.switched_at & !IS_ACTIVE,
+        let is_active = following.is_active;
+        let revision = match is_active {
+            true => catalog.ceiling().0,
+            false => following.switched_at,
         };
         let epoch = {
             let mut state = self.lock();
-            self.frontier.store(frontier, Ordering::Release);
+            state.frontier = Frontier {
+                revision,
+                is_active,
+            };
             state.applied = AppliedCeiling {
                 at,
                 ceiling: catalog.ceiling(),

@@ -1,7 +1,9 @@
 //! The time for which the requests to one group have been failing.
 
+use std::sync::Arc;
+
 use caucus_api::RequestBody;
-use caucus_sync::atomic::{AtomicU64, Ordering::Relaxed};
+use caucus_sync::ArcSwapOption;
 
 /// Requests count as failing after this many ms of failures without a success. An election or a relay takes less.
 const FAILING_AFTER_MS: u64 = 3500;
@@ -25,34 +27,32 @@ impl TrackedKind {
     }
 }
 
-/// The failures since the last success, in ms since the router started.
+/// The times of the first and the last failure since the last success, in ms since the router started.
 #[derive(Debug, Default)]
-pub(crate) struct FailureStreak {
-    /// 0 after a success.
-    first_ms: AtomicU64,
-    last_ms: AtomicU64,
-}
+pub(crate) struct FailureStreak(ArcSwapOption<(u64, u64)>);
 
 impl FailureStreak {
     /// Loads before storing, because all cores share this cache line.
     pub(crate) fn end(&self) {
-        if self.first_ms.load(Relaxed) != 0 {
-            self.first_ms.store(0, Relaxed);
+        if self.0.load().is_some() {
+            self.0.store(None);
         }
     }
 
     pub(crate) fn extend(&self, now_ms: u64) {
-        let previous_ms = self.last_ms.swap(now_ms, Relaxed);
-        if self.first_ms.load(Relaxed) == 0 || now_ms > previous_ms + FORGOTTEN_AFTER_MS {
-            self.first_ms.store(now_ms, Relaxed);
-        }
+        self.0.rcu(|streak| {
+            let streak = streak.as_deref().copied();
+            let recent = streak.filter(|(_, last_ms)| now_ms <= last_ms + FORGOTTEN_AFTER_MS);
+            let (first_ms, last_ms) = recent.unwrap_or((now_ms, now_ms));
+            Some(Arc::new((first_ms, last_ms.max(now_ms))))
+        });
     }
 
     pub(crate) fn is_long(&self, now_ms: u64) -> bool {
-        let (first_ms, last_ms) = (self.first_ms.load(Relaxed), self.last_ms.load(Relaxed));
-        first_ms != 0
-            && last_ms >= first_ms + FAILING_AFTER_MS
-            && now_ms <= last_ms + FORGOTTEN_AFTER_MS
+        let streak = self.0.load().as_deref().copied();
+        streak.is_some_and(|(first_ms, last_ms)| {
+            last_ms >= first_ms + FAILING_AFTER_MS && now_ms <= last_ms + FORGOTTEN_AFTER_MS
+        })
     }
 }
 

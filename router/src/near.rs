@@ -22,7 +22,6 @@ use std::time::Duration;
 use caucus_api::shard::{Reply, Request, Resolve, Span};
 use caucus_api::{Failure, ReplyBody, RequestBody};
 use caucus_ring::{GroupId, NodeId, Revision, VnodeRanges};
-use caucus_sync::atomic::Ordering;
 use futures::future::{join_all, try_join_all};
 use tokio::time::{Instant, timeout_at};
 
@@ -95,21 +94,15 @@ impl Router {
             let table = self.table();
             let groups = table.map_or_else(BTreeSet::new, |table| groups_of(&table, spans));
             // The first successful round may have begun before a read that was served without one.
-            let near = &self.shared.near;
-            // The flag is cleared last, so that a concurrent read sees the flag or the raised floor.
-            if near.used_quorum_read.load(Ordering::Acquire) {
-                near.lowest.fetch_max(self.highest().0, Ordering::Relaxed);
-                near.used_quorum_read.store(false, Ordering::Release);
+            let mut floor = self.shared.near.floor();
+            if std::mem::take(&mut floor.used_quorum_read) {
+                floor.lowest = floor.lowest.max(self.highest().0);
             }
-            let floor = near.lowest.load(Ordering::Relaxed);
-            return Ok(Some(Revision(found.common_of(&groups).max(floor))));
+            return Ok(Some(Revision(found.common_of(&groups).max(floor.lowest))));
         }
         match found.ended == 0 || found.has_oracle {
             true => {
-                self.shared
-                    .near
-                    .used_quorum_read
-                    .store(true, Ordering::Relaxed);
+                self.shared.near.floor().used_quorum_read = true;
                 Ok(None)
             }
             false => {
@@ -150,11 +143,10 @@ impl Router {
     ) -> Result<Revision, Error> {
         let table = self.serving_table(deadline).await?;
         let near = &self.shared.near;
-        let used_quorum_read = near.used_quorum_read.load(Ordering::Acquire);
-        let lowest_seen = near.lowest.load(Ordering::Relaxed);
-        let floor = match used_quorum_read {
-            true => lowest_seen.max(self.highest().0),
-            false => lowest_seen,
+        let seen = *near.floor();
+        let floor = match seen.used_quorum_read {
+            true => seen.lowest.max(self.highest().0),
+            false => seen.lowest,
         };
         let body = RequestBody::Resolve(Resolve { revision: floor });
         let groups = groups_of(&table, spans);
@@ -167,7 +159,8 @@ impl Router {
         let lowest = replies.iter().map(|reply| reply.revision).min();
         let lowest = lowest.map(|lowest| lowest.min(ceiling.max(floor)));
         if let Some(lowest) = lowest {
-            near.lowest.fetch_max(lowest, Ordering::Relaxed);
+            let mut floor = near.floor();
+            floor.lowest = floor.lowest.max(lowest);
         }
         Ok(lowest.map_or(self.highest(), Revision))
     }

@@ -10,8 +10,8 @@ use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_client::{Maps, NodeLinks, PlacementClient, PlacementError};
 use caucus_planted as planted;
 use caucus_ring::{ClusterMap, Epoch, GroupId, NodeId, Revision};
-use caucus_sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use caucus_sync::{ArcSwapOption, Mutex};
+use caucus_sync::atomic::AtomicBool;
+use caucus_sync::{ArcSwapOption, Mutex, PublishedU64};
 use tokio::time::{Instant, timeout_at};
 
 use crate::fan_out::GroupFollowers;
@@ -78,7 +78,7 @@ pub(crate) struct RouterShared {
     making: Mutex<()>,
     session: Mutex<SequenceAllocator>,
     /// The highest revision seen in any reply, which is the minimum for all later reads.
-    highest: AtomicU64,
+    highest: PublishedU64,
     pub(crate) metrics: RouterMetrics,
     /// Set once, when the node begins to shut down.
     pub(crate) is_leaving: AtomicBool,
@@ -136,7 +136,7 @@ impl Router {
                 table: ArcSwapOption::empty(),
                 making: Mutex::new(()),
                 session: Mutex::new(SequenceAllocator::new()),
-                highest: AtomicU64::new(0),
+                highest: PublishedU64::default(),
                 metrics: RouterMetrics::new(),
                 is_leaving: AtomicBool::new(false),
                 is_catching_up: AtomicBool::new(false),
@@ -182,7 +182,7 @@ impl Router {
 
     /// Returns the highest revision seen in any reply.
     pub fn highest(&self) -> Revision {
-        Revision(self.shared.highest.load(Ordering::Relaxed))
+        Revision(self.shared.highest.get())
     }
 
     /// Returns the latest cluster map, if any.
@@ -307,10 +307,7 @@ impl Router {
     }
 
     pub(crate) fn observe_revision(&self, revision: u64) {
-        let highest = &self.shared.highest;
-        if highest.load(Ordering::Relaxed) < revision {
-            highest.fetch_max(revision, Ordering::Relaxed);
-        }
+        self.shared.highest.raise(revision);
     }
 
     /// Allocates `count` sequence numbers, which are marked finished when the ticket is dropped.

@@ -1,29 +1,23 @@
 //! Tracks the last known leader of the placement group.
 
 use caucus_api::placement::Leading;
-use caucus_sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use caucus_sync::ArcSwap;
 
 /// The latest known leader. Both fields are 0 until a leader is known. Reports from an older term are ignored.
 #[derive(Debug, Default)]
-pub(crate) struct Latest {
-    node: AtomicU32,
-    term: AtomicU64,
-}
+pub(crate) struct Latest(ArcSwap<Leading>);
 
 impl Latest {
     pub(crate) fn get(&self) -> Leading {
-        Leading {
-            node: self.node.load(Ordering::Relaxed),
-            term: self.term.load(Ordering::Relaxed),
-        }
+        **self.0.load()
     }
 
     pub(crate) fn observe(&self, observed: Leading) {
         // Read before writing: nearly every response reports the same leader.
-        if self.get() != observed
-            && self.term.fetch_max(observed.term, Ordering::Relaxed) <= observed.term
-        {
-            self.node.store(observed.node, Ordering::Relaxed);
+        let is_news = |known: Leading| known != observed && known.term <= observed.term;
+        if is_news(self.get()) {
+            self.0
+                .rcu(|known| if is_news(**known) { observed } else { **known });
         }
     }
 }

@@ -7,7 +7,7 @@ use caucus_api::placement::{FollowMap, Map};
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_ring::{ClusterMap, Epoch};
 use caucus_sync::atomic::{AtomicU64, Ordering};
-use caucus_sync::watch;
+use caucus_sync::{PublishedU64, watch};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
@@ -32,7 +32,7 @@ pub struct Maps {
 struct Inner {
     map: watch::Sender<Option<Arc<ClusterMap>>>,
     /// The epoch of `map`, or 0 without a map. Read on the hot path.
-    epoch: AtomicU64,
+    epoch: PublishedU64,
     /// The highest epoch that a caller has requested with `refresh`.
     wanted: AtomicU64,
     wake: Notify,
@@ -46,7 +46,7 @@ impl Maps {
 
     /// Returns the epoch of the latest map, or 0 without a map.
     pub fn epoch(&self) -> Epoch {
-        Epoch(self.shared.epoch.load(Ordering::Acquire))
+        Epoch(self.shared.epoch.get())
     }
 
     /// Subscribes to map changes. Rapid changes are coalesced.
@@ -78,7 +78,7 @@ impl Maps {
                 .as_ref()
                 .is_none_or(|current| current.epoch() < map.epoch());
             if newer {
-                self.shared.epoch.store(map.epoch().0, Ordering::Release);
+                self.shared.epoch.set(map.epoch().0);
                 *current = Some(map);
             }
             newer

@@ -1,13 +1,13 @@
 //! Detects idle connections: those that have had no request in flight for some time.
 
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, MutexGuard};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_access::{BudgetReservation, RequestCharge};
-use caucus_sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use caucus_sync::Mutex;
 use hyper::body::{Frame, SizeHint};
 use tokio::time::{Instant, sleep};
 
@@ -15,44 +15,48 @@ use super::reply::Body;
 
 /// Tracks the requests in flight on one connection.
 #[derive(Debug)]
-pub(super) struct ConnectionActivity {
-    since: Instant,
-    open: AtomicUsize,
-    has_any: AtomicBool,
-    /// The time at which the last request ended, in milliseconds after `since`.
-    ended: AtomicU64,
+pub(super) struct ConnectionActivity(Mutex<ConnectionRequests>);
+
+#[derive(Debug)]
+struct ConnectionRequests {
+    open: usize,
+    has_any: bool,
+    /// The time at which the last request ended, or else the connection began.
+    ended: Instant,
 }
 
 impl ConnectionActivity {
     pub(super) fn new() -> Arc<ConnectionActivity> {
-        Arc::new(ConnectionActivity {
-            since: Instant::now(),
-            open: AtomicUsize::new(0),
-            has_any: AtomicBool::new(false),
-            ended: AtomicU64::new(0),
-        })
+        Arc::new(ConnectionActivity(Mutex::new(ConnectionRequests {
+            open: 0,
+            has_any: false,
+            ended: Instant::now(),
+        })))
+    }
+
+    fn requests(&self) -> MutexGuard<'_, ConnectionRequests> {
+        self.0.lock().expect("the mutex is not poisoned")
     }
 
     /// Counts a request as in flight until the returned guard is dropped.
     pub(super) fn begin(self: &Arc<Self>) -> ActivityGuard {
-        self.open.fetch_add(1, Ordering::Relaxed);
-        if !self.has_any.load(Ordering::Relaxed) {
-            self.has_any.store(true, Ordering::Relaxed);
-        }
+        let mut requests = self.requests();
+        requests.open += 1;
+        requests.has_any = true;
         ActivityGuard(self.clone())
     }
 
     /// Whether the connection has received any request.
     pub(super) fn has_received_request(&self) -> bool {
-        self.has_any.load(Ordering::Relaxed)
+        self.requests().has_any
     }
 
     /// Returns once the connection has been idle for `limit`.
     pub(super) async fn idle(&self, limit: Duration) {
         loop {
-            let ended = Duration::from_millis(self.ended.load(Ordering::Acquire));
-            let left = match self.open.load(Ordering::Acquire) {
-                0 => limit.saturating_sub(self.since.elapsed().saturating_sub(ended)),
+            let ConnectionRequests { open, ended, .. } = *self.requests();
+            let left = match open {
+                0 => limit.saturating_sub(ended.elapsed()),
                 // Check again at the earliest time that the connection could be idle.
                 _ => limit,
             };
@@ -70,9 +74,9 @@ pub(super) struct ActivityGuard(Arc<ConnectionActivity>);
 
 impl Drop for ActivityGuard {
     fn drop(&mut self) {
-        let now = self.0.since.elapsed().as_millis();
-        self.0.ended.store(now as u64, Ordering::Release);
-        self.0.open.fetch_sub(1, Ordering::Release);
+        let mut requests = self.0.requests();
+        requests.open -= 1;
+        requests.ended = Instant::now();
     }
 }
 
@@ -134,7 +138,37 @@ impl hyper::body::Body for TrackedBody {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::{Cell, RefCell};
+    use std::sync::atomic::{AtomicBool, Ordering};
+    use std::task::Waker;
+
     use super::*;
+
+    #[tokio::test]
+    async fn a_request_that_ends_during_the_check_restarts_the_idle_time() {
+        thread_local! {
+            static ACCESSES_LEFT: Cell<i64> = const { Cell::new(-1) };
+            static REQUEST: RefCell<Option<ActivityGuard>> = const { RefCell::new(None) };
+        }
+        caucus_sync::set_pause_hook(|_| {
+            if ACCESSES_LEFT.replace(ACCESSES_LEFT.get() - 1) == 0 {
+                drop(REQUEST.take());
+            }
+        });
+        let limit = Duration::from_millis(20);
+        for accesses in 0..3 {
+            let calls = ConnectionActivity::new();
+            REQUEST.set(Some(calls.begin()));
+            sleep(limit).await;
+            let begun = Instant::now();
+            ACCESSES_LEFT.set(accesses);
+            let idle = std::pin::pin!(calls.idle(limit));
+            let polled = idle.poll(&mut Context::from_waker(Waker::noop()));
+            ACCESSES_LEFT.set(-1);
+            drop(REQUEST.take());
+            assert!(polled.is_pending() || begun.elapsed() >= limit);
+        }
+    }
 
     #[tokio::test]
     async fn a_request_in_flight_keeps_the_connection_active() {

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, MutexGuard};
 
 use caucus_ring::GroupId;
-use caucus_sync::atomic::{AtomicBool, AtomicU64};
 use caucus_sync::{Mutex, watch};
 
 /// The number of consecutive rounds that a group may lag before it stops holding back the others.
@@ -15,13 +14,23 @@ pub(crate) const BEHIND_MAX: u32 = 4;
 pub(crate) struct Near {
     pub(crate) found: watch::Sender<RoundResult>,
     rounds: Mutex<Rounds>,
+    floor: Mutex<NearFloor>,
+}
+
+/// The lower bound of the revisions that later reads return.
+#[derive(Default, Clone, Copy)]
+pub(crate) struct NearFloor {
     /// The highest revision returned without a round.
-    pub(crate) lowest: AtomicU64,
+    pub(crate) lowest: u64,
     /// Whether a read fell back to a quorum, and so may have exposed a revision that the replicas have not reached.
-    pub(crate) used_quorum_read: AtomicBool,
+    pub(crate) used_quorum_read: bool,
 }
 
 impl Near {
+    pub(crate) fn floor(&self) -> MutexGuard<'_, NearFloor> {
+        self.floor.lock().expect("the mutex is not poisoned")
+    }
+
     pub(crate) fn rounds(&self) -> MutexGuard<'_, Rounds> {
         self.rounds.lock().expect("the mutex is not poisoned")
     }

@@ -16,8 +16,7 @@ use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use caucus_planted as planted;
-use caucus_sync::atomic::{AtomicU64, Ordering};
-use caucus_sync::{Mutex, watch};
+use caucus_sync::{Mutex, PublishedU64, watch};
 use openraft::async_runtime::WatchReceiver;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
@@ -60,7 +59,7 @@ pub(crate) struct Confirmer {
     pub(crate) leadership: watch::Receiver<Leadership>,
     pub(crate) meters: Arc<metrics::GroupMeters>,
     /// The highest term of which an entry is known to be applied here.
-    pub(crate) applied_term: AtomicU64,
+    pub(crate) applied_term: PublishedU64,
     pub(crate) state: Mutex<State>,
 }
 
@@ -90,7 +89,7 @@ impl Confirmer {
         let leads = here
             && (backing.term == term || planted::is(planted::BACKED_IN_ANY_TERM))
             && self.log.supports_leader(term, self.replica)
-            && self.applied_term.load(Ordering::Relaxed) >= term;
+            && self.applied_term.get() >= term;
         let supported = BTreeSet::from([self.replica, backing.replica]);
         let are_enough = || {
             majorities(
@@ -187,7 +186,7 @@ impl Confirmer {
 
     /// Waits until an entry of `term` is applied, which happens soon after a leader's election.
     async fn applied(&self, term: u64) -> Result<(), ConfirmError> {
-        if self.applied_term.load(Ordering::Relaxed) >= term {
+        if self.applied_term.get() >= term {
             return Ok(());
         }
         let mut metrics = self.raft.metrics();
@@ -203,7 +202,7 @@ impl Confirmer {
         };
         let applied = timeout(APPLY_TIMEOUT, applied).await;
         applied.unwrap_or(Err(ConfirmError::NoQuorum))?;
-        self.applied_term.fetch_max(term, Ordering::Relaxed);
+        self.applied_term.raise(term);
         Ok(())
     }
 }

@@ -82,7 +82,7 @@ impl Group {
                 leader_checks,
                 leadership: leadership.clone(),
                 meters: meters.clone(),
-                applied_term: AtomicU64::new(0),
+                applied_term: Default::default(),
                 state: Mutex::default(),
             }),
             raft,

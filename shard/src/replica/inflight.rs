@@ -8,7 +8,6 @@ use std::sync::{Arc, MutexGuard};
 
 use caucus_api::shard::{ReadIndex, Span};
 use caucus_state::txn::ReadWriteSet;
-use caucus_sync::atomic::{AtomicU64, Ordering};
 use caucus_sync::{Mutex, watch};
 
 use super::recent_reads::RecentReads;
@@ -25,12 +24,17 @@ pub(crate) enum Settled {
 /// The in-flight writes of one group.
 #[derive(Debug, Default)]
 pub(crate) struct InFlight {
-    open: Mutex<Vec<OpenTicket>>,
+    tickets: Mutex<TicketBook>,
     /// A read is recorded before it checks the tickets, and a write with an early grant opens its ticket before it checks
     /// the reads. At least one of them therefore sees the other.
     recent_reads: Mutex<RecentReads>,
-    /// The last term in which a proposed entry was lost, or 0. A ticket raises it before it closes.
-    lost_term: AtomicU64,
+}
+
+#[derive(Debug, Default)]
+struct TicketBook {
+    open: Vec<OpenTicket>,
+    /// The last term in which a proposed entry was lost, or 0.
+    lost_term: u64,
 }
 
 #[derive(Debug)]
@@ -58,8 +62,8 @@ pub(crate) struct InFlightWait {
 }
 
 impl InFlight {
-    fn lock(&self) -> MutexGuard<'_, Vec<OpenTicket>> {
-        self.open.lock().expect("the mutex is not poisoned")
+    fn lock(&self) -> MutexGuard<'_, TicketBook> {
+        self.tickets.lock().expect("the mutex is not poisoned")
     }
 
     pub(crate) fn recent_reads(&self) -> MutexGuard<'_, RecentReads> {
@@ -69,7 +73,7 @@ impl InFlight {
     /// Opens a ticket for writes to these keys. Must be called before their revisions are requested.
     pub(crate) fn open(self: &Arc<Self>, touched: ReadWriteSet) -> InFlightTicket {
         let (settled, seen) = watch::channel(None);
-        let mut open = self.lock();
+        let open = &mut self.lock().open;
         let id = open.last().map_or(0, |last| last.id + 1);
         open.push(OpenTicket {
             id,
@@ -137,11 +141,11 @@ impl InFlight {
 
     /// Whether an entry of `term` or a later term has an unknown outcome. Another leader may still commit that entry.
     pub(crate) fn has_lost_since(&self, term: u64) -> bool {
-        self.lost_term.load(Ordering::Acquire) >= term
+        self.lock().lost_term >= term
     }
 
     fn matching(&self, matches: impl Fn(&ReadWriteSet) -> bool) -> InFlightWait {
-        let open = self.lock();
+        let open = &self.lock().open;
         let tickets = open.iter().filter(|open| matches(&open.touched));
         InFlightWait {
             tickets: tickets.map(|open| open.settled.clone()).collect(),
@@ -164,10 +168,10 @@ impl InFlightTicket {
 
 impl Drop for InFlightTicket {
     fn drop(&mut self) {
-        if let Some(term) = self.proposed_in {
-            self.book.lost_term.fetch_max(term, Ordering::AcqRel);
-        }
-        self.book.lock().retain(|open| open.id != self.id);
+        let mut tickets = self.book.lock();
+        tickets.lost_term = tickets.lost_term.max(self.proposed_in.unwrap_or(0));
+        tickets.open.retain(|open| open.id != self.id);
+        drop(tickets);
         self.settled.send_if_modified(|settled| {
             let lost = settled.is_none();
             settled.get_or_insert(Settled::Lost);

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use caucus_etcd::Refusal;
 use caucus_etcd::codec::framed;
 use caucus_etcd::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
-use caucus_sync::atomic::{AtomicU64, Ordering};
 use caucus_sync::watch;
 use futures::future::BoxFuture;
 use http::HeaderValue;
@@ -43,7 +42,7 @@ struct ConnectionState {
     credentials: Option<AuthenticateRequest>,
     login: Mutex<Option<EtcdLogin>>,
     /// The number of revision requests that have begun.
-    revision_requests: AtomicU64,
+    revision_requests: caucus_sync::Mutex<u64>,
     last_revision: Mutex<Option<SharedRevision>>,
 }
 
@@ -99,7 +98,7 @@ impl EtcdConnection {
             current: watch::Sender::new(0),
             credentials,
             login: Mutex::default(),
-            revision_requests: AtomicU64::new(0),
+            revision_requests: caucus_sync::Mutex::default(),
             last_revision: Mutex::default(),
         })))
     }
@@ -121,13 +120,18 @@ impl EtcdConnection {
     /// after this call has begun. Concurrent callers share one request.
     pub async fn revision(&self, deadline: Instant) -> Result<(String, u64), Status> {
         let requests = &self.0.revision_requests;
-        let earlier = requests.load(Ordering::SeqCst);
+        let requests = || requests.lock().expect("the mutex is not poisoned");
+        let earlier = *requests();
         let shared = async {
             let mut last = self.0.last_revision.lock().await;
             if let Some((_, result)) = last.as_ref().filter(|(number, _)| *number > earlier) {
                 return result.clone();
             }
-            let number = requests.fetch_add(1, Ordering::SeqCst) + 1;
+            let number = {
+                let mut begun = requests();
+                *begun += 1;
+                *begun
+            };
             let result = Barrier::pass(self).await.map(|it| (it.id, it.revision));
             *last = Some((number, result.clone()));
             result

@@ -7,8 +7,7 @@ use caucus_access::{Frontend, Watches};
 use caucus_api::range::prefix_end;
 use caucus_ring::Revision;
 use caucus_router::watch::{Event, WatchSpec, WatchUpdate};
-use caucus_sync::atomic::{AtomicU64, Ordering};
-use caucus_sync::{Mutex, watch};
+use caucus_sync::{Mutex, PublishedU64, watch};
 use tokio::time::Instant;
 
 use super::changes;
@@ -26,7 +25,7 @@ pub(crate) struct TreeWatch {
     /// The revision up to which all events have been dispatched.
     through: watch::Sender<u64>,
     /// The revision of the last event, or the one before the start of the watch.
-    dispatched: AtomicU64,
+    dispatched: PublishedU64,
     /// The highest revision that a request is waiting for.
     wanted: watch::Sender<u64>,
 }
@@ -39,7 +38,7 @@ impl TreeWatch {
             table: Mutex::new(ZkWatchTable::new()),
             opening: tokio::sync::Mutex::default(),
             through: watch::channel(0).0,
-            dispatched: AtomicU64::new(0),
+            dispatched: PublishedU64::default(),
             wanted: watch::channel(0).0,
         }
     }
@@ -70,7 +69,7 @@ impl TreeWatch {
         };
         let from = watches.open(WATCH, &spec, deadline).await?;
         let before = from.0.saturating_sub(1);
-        self.dispatched.fetch_max(before, Ordering::SeqCst);
+        self.dispatched.raise(before);
         self.through.send_replace(before);
         let mut wants = self.wanted.subscribe();
         wants.mark_changed();
@@ -112,7 +111,7 @@ impl TreeWatch {
     fn deliver(&self, events: &[Arc<Event>]) {
         let mut table = self.table();
         if let Some(last) = events.last() {
-            self.dispatched.fetch_max(last.revision, Ordering::SeqCst);
+            self.dispatched.raise(last.revision);
         }
         if table.len() == 0 {
             return;
@@ -124,7 +123,7 @@ impl TreeWatch {
 
     /// Returns a revision at or above every event that a watch registered from now on cannot receive.
     pub(crate) fn dispatched(&self) -> u64 {
-        self.dispatched.load(Ordering::SeqCst)
+        self.dispatched.get()
     }
 
     /// Waits until all events up to a granted revision have been dispatched.

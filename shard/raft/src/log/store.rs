@@ -8,8 +8,7 @@ use bytes::Bytes;
 use caucus_engine::record::CHAIN_START;
 use caucus_engine::{Engine, Space, SpaceState, WriteBatch, keys};
 use caucus_planted as planted;
-use caucus_sync::atomic::{AtomicU64, Ordering};
-use caucus_sync::{Mutex, RwLock, watch};
+use caucus_sync::{Mutex, PublishedU64, RwLock, watch};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use prost::Message;
 use tokio::sync::oneshot;
@@ -56,7 +55,7 @@ pub(crate) struct Log {
     /// The entries retained for snapshot transfers.
     pub(crate) needed: Arc<Needed>,
     /// The last index whose changes are in the state.
-    applied: AtomicU64,
+    applied: PublishedU64,
     /// The last index known to be committed when the log was previously open.
     pub(super) committed: u64,
     /// The error of a failed write. No later write is allowed, because it would leave a gap.
@@ -183,7 +182,7 @@ impl Log {
                 announced: 0,
             }),
             needed: Arc::default(),
-            applied: AtomicU64::new(0),
+            applied: PublishedU64::default(),
             committed: mark.map_or(0, |mark| mark.committed),
             broken: OnceLock::new(),
             wiped: RwLock::default(),
@@ -217,13 +216,13 @@ impl Log {
 
     /// Records that the state includes all changes up to `index`.
     pub(crate) fn set_applied(&self, index: u64) {
-        self.applied.store(index, Ordering::Relaxed);
+        self.applied.set(index);
         self.lock().tail.set_applied(index);
     }
 
     /// Returns the last index whose changes are visible to readers.
     pub(crate) fn applied(&self) -> u64 {
-        self.applied.load(Ordering::Relaxed)
+        self.applied.get()
     }
 
     /// Makes a leader tell its followers now that the entry at `index` is committed.

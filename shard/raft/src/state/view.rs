@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use caucus_engine::{Direction, Engine, Error, Scan, Space, keys};
-use caucus_sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use caucus_sync::PublishedU64;
 
 /// The state of one replica as written to the engine. Cheap to clone.
 #[derive(Clone)]
@@ -17,19 +17,17 @@ pub struct StateView {
 #[derive(Default)]
 struct StateViewShared {
     /// The storage id, which changes when a snapshot is installed.
-    storage: AtomicU32,
+    storage: PublishedU64,
     /// The term of the last entry whose changes are in the engine.
-    term: AtomicU64,
+    term: PublishedU64,
 }
 
 impl StateView {
     /// Creates a view of the state under `storage`. A host creates the views of its replicas; this is for callers that
     /// drive a state machine without a log.
     pub fn new(engine: Arc<dyn Engine>, storage: keys::StorageId) -> StateView {
-        let shared = StateViewShared {
-            storage: AtomicU32::new(storage),
-            ..StateViewShared::default()
-        };
+        let shared = StateViewShared::default();
+        shared.storage.set(storage.into());
         StateView {
             engine,
             shared: Arc::new(shared),
@@ -37,23 +35,23 @@ impl StateView {
     }
 
     pub(crate) fn swap(&self, storage: keys::StorageId) {
-        self.shared.storage.store(storage, Ordering::Release);
+        self.shared.storage.set(storage.into());
     }
 
     /// Returns the current storage id, which is the prefix of every key. Installing a snapshot deletes the keys under
     /// the old id. A caller that reads several keys, or a key that must exist, must therefore check afterwards that the
     /// id is unchanged.
     pub fn storage(&self) -> keys::StorageId {
-        self.shared.storage.load(Ordering::Acquire)
+        self.shared.storage.get() as keys::StorageId
     }
 
     /// Returns the term of the last entry whose changes are visible to readers.
     pub(crate) fn term(&self) -> u64 {
-        self.shared.term.load(Ordering::Acquire)
+        self.shared.term.get()
     }
 
     pub(super) fn set_term(&self, term: u64) {
-        self.shared.term.store(term, Ordering::Release);
+        self.shared.term.set(term);
     }
 
     /// Returns the underlying engine.
