@@ -252,6 +252,9 @@ impl Lessor {
     fn attached(&self, request: &AttachedTo) -> Result<ReplyBody, Failure> {
         let limit = (request.limit as usize).clamp(1, limits::PAGE_KEYS_MAX);
         let view = self.replica.published.view();
+        if view.locks.holds(caucus_state::COPY_LOCK) {
+            return Err(following());
+        }
         let snapshot = view.engine.snapshot();
         let (reader, storage) = (snapshot.as_ref(), view.storage);
         // Read from the same snapshot as the keys: vnodes that had left by then are already in another group.

@@ -205,7 +205,10 @@ async fn a_deposed_group_recovers_its_transactions_without_revisions() {
         let [first, second] = [1, 2].map(|group| begin_in(&cluster, group, frontier));
         let refusal = async {
             let coordinator = cluster.nodes[&1].shard.published(1);
-            until("the coordinator's Begin", || coordinator.is_following()).await;
+            until("the coordinator's Begin", || {
+                coordinator.view().is_following
+            })
+            .await;
             drop(decision);
         };
         within("Begin in both groups", join3(first, second, refusal)).await;

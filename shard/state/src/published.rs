@@ -15,7 +15,7 @@ use crate::removal_gate::RemovalGate;
 use crate::replica_view::ReplicaView;
 
 /// The read side of one replica. Reads and watches use only its [`ReplicaView`] and the feed, which change together. The
-/// tables serve the leader's tasks, whose proposals the log checks again.
+/// tables serve the leader's tasks. They may be one apply round ahead of the view, and show only committed entries.
 pub struct PublishedState {
     /// Held by every thread that replaces the view.
     feed: Mutex<FeedState>,

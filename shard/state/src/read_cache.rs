@@ -16,7 +16,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use caucus_api::shard::Record;
 use caucus_engine::Error;
 use caucus_planted as planted;
@@ -245,7 +244,7 @@ mod tests {
     fn change(to: &CachedLookup) -> FeedChange {
         FeedChange {
             revision: 0,
-            key: Bytes::from_static(b"k"),
+            key: bytes::Bytes::from_static(b"k"),
             vnode: caucus_ring::Vnode(0),
             record: to
                 .as_ref()
@@ -279,6 +278,20 @@ mod tests {
         assert_eq!(read, old);
         assert_eq!(view.get(&old), old);
         assert_eq!(next.unwrap().get(&new), new);
+    }
+
+    /// A reader may pause between the admission of its record and the insertion.
+    #[test]
+    fn a_write_removes_the_placeholder_of_its_key() {
+        let view = CachedView::new(ReadCache::default());
+        let (old, new) = (record(1, 1), record(2, 1));
+        let (records, key) = (&view.0.node.records, (view.0.generation, b"k".to_vec()));
+        let GuardResult::Guard(place) = records.get_value_or_guard(&key, None) else {
+            panic!("the cache is not empty");
+        };
+        let next = view.write(&[&new]);
+        assert!(place.insert(view.0.entry(old, true)).is_err());
+        assert_eq!(next.get(&new), new);
     }
 
     #[test]

@@ -233,13 +233,14 @@ impl Adapter {
             engine.write(first.essential())?;
         }
         let bytes = batch.size_bytes();
-        if planted::fails(planted::STATE_APPLYING) {
-            return Err(caucus_engine::Error::Closed);
-        }
         let begun = Instant::now();
         let batch = batch.essential().unlogged();
         log.unless_wiped(|| {
-            engine.write(batch)?;
+            let written = match planted::fails(planted::STATE_APPLYING) {
+                true => Err(caucus_engine::Error::Closed),
+                false => engine.write(batch),
+            };
+            written.inspect_err(|_| self.machine.write_failed())?;
             self.meters.round(entries, bytes, begun.elapsed());
             self.publish();
             Ok(())
@@ -297,16 +298,16 @@ impl Adapter {
             .unless_wiped(|| self.places.point(group, replica, place))?;
         self.view.swap(storage);
         synced(engine.as_ref()).await?;
-        let opened = self.log.clone().unless_wiped(|| {
+        self.log.clone().unless_wiped(|| {
             self.machine.open(&self.view)?;
             self.applied = applied::read(engine.as_ref(), storage)?;
             self.publish();
             Ok(())
-        });
-        // Readers use the old state until the new one is published. After a crash, the sweep at the next start removes it.
+        })?;
+        // Readers use the old state until the new one is published. After a failure, the node's next start removes it.
         let mut batch = WriteBatch::new();
         batch.delete_range(Space::State, keys::prefix_range(old));
-        opened.and(engine.write(batch.essential()))?;
+        engine.write(batch.essential())?;
         planted::at(planted::SNAPSHOT_INSTALLED);
         Ok(())
     }

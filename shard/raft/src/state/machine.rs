@@ -19,7 +19,8 @@ pub struct Position {
 /// An implementation must not use a clock, randomness, or any I/O other than [`Txn`]. Errors are engine errors and stop
 /// the replica; a rejected command is reported in its reply.
 pub trait StateMachine: Send + Sync + 'static {
-    /// Loads the in-memory state, at startup and after a snapshot is installed. The replaced state is deleted afterwards.
+    /// Loads the in-memory state, at startup and after a snapshot is installed. The replaced state is deleted
+    /// after the next [`StateMachine::published`].
     fn open(&mut self, state: &StateView) -> Result<(), caucus_engine::Error>;
 
     /// Executes one command. `wanted` is true if a local proposer is waiting for the reply.
@@ -33,6 +34,9 @@ pub trait StateMachine: Send + Sync + 'static {
 
     /// Called when all changes up to `at` are in the engine and may be exposed to readers.
     fn published(&mut self, at: Position);
+
+    /// Called instead of [`StateMachine::published`] if the engine has refused the changes. The replica then stops.
+    fn write_failed(&mut self) {}
 
     /// Returns whether followers, too, must promptly apply the entries since the last [`StateMachine::finish`].
     /// Otherwise the leader may tell them of the commit a little later.

@@ -421,7 +421,6 @@ fn item(id: &RequestId, home: Vnode, outcome: Outcome) -> DedupItem {
 
 impl StateMachine for GroupState {
     fn open(&mut self, state: &StateView) -> Result<(), caucus_engine::Error> {
-        self.freeze_view();
         let storage = state.storage();
         (self.engine, self.storage) = (Some(state.engine().clone()), storage);
         self.routing = match state.get(&keys::meta(storage, META_GROUP))? {
@@ -543,5 +542,9 @@ impl StateMachine for GroupState {
 
     fn published(&mut self, at: Position) {
         self.publish(at);
+    }
+
+    fn write_failed(&mut self) {
+        self.thaw_view();
     }
 }

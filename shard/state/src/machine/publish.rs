@@ -17,6 +17,14 @@ impl GroupState {
         self.is_cached |= self.published.view().engine.freeze();
     }
 
+    /// Releases the snapshot of a view that gets no successor. On a full disk, it would keep deleted data from being reclaimed.
+    pub(super) fn thaw_view(&self) {
+        self.published.publish(|_, view| ReplicaView {
+            engine: EngineView::new(self.engine.clone()),
+            ..view.clone()
+        });
+    }
+
     /// Publishes the state, all of whose changes have reached the engine.
     pub(super) fn publish(&mut self, at: Position) {
         self.update_ingest_lock();
@@ -24,6 +32,8 @@ impl GroupState {
         let (resolved, highest) = (view.resolved, view.highest);
         let resets_feed = std::mem::take(&mut self.resets_feed);
         if resets_feed {
+            // An installed snapshot has replaced the state without a write.
+            self.freeze_view();
             self.publish_torn_view(&view);
         }
         self.published.publish(|feed, _| {

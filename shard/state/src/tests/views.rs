@@ -7,13 +7,14 @@ use bytes::Bytes;
 use caucus_api::shard::{Compact, Delete, Write};
 use caucus_api::{CommandBody, WriteAction};
 use caucus_engine::{Reader, Space, WriteBatch, keys};
+use caucus_raft::{Position, StateMachine, StateView, Txn};
 use caucus_ring::{Rule, RuleEntry, Rules, Vnode, VnodeSet, wire};
 use prost::Message;
 
 use super::moves::{MoveGroup, key, move_vnodes, put, vnode};
 use crate::feed::Since;
 use crate::versions::{self, Needs, ReadAt};
-use crate::{MoveStep, PublishedState, ReplicaView, compaction};
+use crate::{GroupState, MoveStep, PublishedState, ReplicaView, compaction};
 
 /// Returns the revision of a key's current record, read through the cache.
 fn current(view: &ReplicaView, key: &[u8]) -> Option<u64> {
@@ -111,6 +112,31 @@ fn the_readers_of_a_deleted_replica_keep_its_records() {
     wipe.delete_range(Space::State, keys::prefix_range(state.storage()));
     state.engine().write(wipe).unwrap();
     assert_eq!(current(&group.rig.published.view(), &key), Some(2));
+}
+
+#[test]
+fn a_failed_write_pins_nothing_and_an_installation_keeps_earlier_views() {
+    let (mut group, key) = (MoveGroup::new(1, 0..16), key(3, 0));
+    group.done(1, &put(1, &key, "a", 0));
+    let ((mut machine, published), state) = (GroupState::new(), group.rig.view());
+    machine.open(&state).unwrap();
+    machine.published(Position { term: 1, index: 2 });
+    machine.finish(&mut Txn::new(state.clone())).unwrap();
+    machine.write_failed();
+    assert_eq!(state.engine().stats().snapshots, 0);
+
+    let (paused, mut replaced) = (published.view(), WriteBatch::new());
+    machine
+        .open(&StateView::new(state.engine().clone(), 9))
+        .unwrap();
+    assert!(Arc::ptr_eq(&paused, &published.view()));
+    machine.published(Position { term: 1, index: 3 });
+    replaced.delete_range(Space::State, keys::prefix_range(state.storage()));
+    state.engine().write(replaced).unwrap();
+    assert_eq!(
+        (current(&paused, &key), published.view().storage),
+        (Some(1), 9)
+    );
 }
 
 /// Records what another thread would see at every notification.

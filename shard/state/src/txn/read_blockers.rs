@@ -47,7 +47,8 @@ impl ReadBlockers {
         self.0.last().map_or(0, |it| it.holder)
     }
 
-    pub(crate) fn holds(&self, holder: u64) -> bool {
+    /// Whether a holder has locks.
+    pub fn holds(&self, holder: u64) -> bool {
         self.0.binary_search_by_key(&holder, |it| it.holder).is_ok()
     }
 
