@@ -8,15 +8,18 @@ use xxhash_rust::xxh3::xxh3_64;
 const STATE_BYTES_MAX: usize = 1024;
 
 /// Encodes a state into a buffer and hashes the buffer at once, which is faster than mixing each small field.
+///
+/// Offsets wrap around, and the size is checked once at the end. A write of a fixed size then cannot panic, so the
+/// compiler keeps `len` in a register.
 pub(crate) struct Fingerprinter {
-    bytes: [u8; STATE_BYTES_MAX],
+    bytes: [u8; 2 * STATE_BYTES_MAX],
     len: usize,
 }
 
 impl Fingerprinter {
     pub(crate) fn new() -> Fingerprinter {
         Fingerprinter {
-            bytes: [0; STATE_BYTES_MAX],
+            bytes: [0; 2 * STATE_BYTES_MAX],
             len: 0,
         }
     }
@@ -31,20 +34,15 @@ impl Fingerprinter {
 
 impl Hasher for Fingerprinter {
     fn finish(&self) -> u64 {
+        assert!(self.len <= STATE_BYTES_MAX, "the state is too large");
         xxh3_64(&self.bytes[..self.len])
     }
 
     #[inline]
     fn write(&mut self, bytes: &[u8]) {
-        let end = self.len.wrapping_add(bytes.len());
-        self.bytes[self.len..end].copy_from_slice(bytes);
-        self.len = end;
-    }
-
-    #[inline]
-    fn write_u8(&mut self, value: u8) {
-        self.bytes[self.len] = value;
-        self.len += 1;
+        let start = self.len % STATE_BYTES_MAX;
+        self.bytes[start..start + bytes.len()].copy_from_slice(bytes);
+        self.len = self.len.wrapping_add(bytes.len());
     }
 
     /// Encodes `usize` fields and array lengths. Most values are small, so they are written as varints.
@@ -76,6 +74,12 @@ mod tests {
         for state in states {
             assert!(seen.insert(fingerprinter.of(&state)), "{state:?} collides");
         }
+    }
+
+    #[test]
+    #[should_panic(expected = "too large")]
+    fn oversized_state_is_rejected() {
+        Fingerprinter::new().of(&[(0_u8, 0_u8); STATE_BYTES_MAX]);
     }
 
     #[test]
