@@ -10,8 +10,14 @@ if [[ " $* " == *" --test "* ]]; then
     # These tests search large state spaces.
     caucus_model) ;;
     # These property tests take minutes without optimization.
-    caucus_state) level=(-C opt-level=1) ;;
-    *) level=(-C opt-level=0) ;;
+    caucus_state | crash_recovery) level=(-C opt-level=1) ;;
+    # These crates use raw pointers, which level 0 checks by default.
+    caucus_engine | caucus_sim) level=(-C opt-level=0) ;;
+    *)
+        level=(-C opt-level=0)
+        # Cargo omits this setting of the profile, because it is the default at the profile's level.
+        [[ " $* " == *" debug-assertions="* ]] || level+=(-C debug-assertions=off)
+        ;;
     esac
 fi
 # With full RELRO, rustc calls the functions of other crates through the global offset table, which is slow with cold caches.

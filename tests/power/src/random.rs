@@ -16,6 +16,7 @@ impl Random {
     }
 
     /// Returns the next number, which is less than `limit`.
+    #[inline]
     pub fn below(&mut self, limit: u64) -> u64 {
         self.0 ^= self.0 >> 12;
         self.0 ^= self.0 << 25;
