@@ -128,9 +128,8 @@ impl Connection {
             head.push_str(&format!("{name}: {value}\r\n"));
         }
         head.push_str(&format!("content-length: {}\r\n\r\n", body.len()));
-        let stream = self.stream.get_mut();
-        stream.write_all(head.as_bytes())?;
-        stream.write_all(body)
+        let request = [head.as_bytes(), body].concat();
+        self.stream.get_mut().write_all(&request)
     }
 
     /// Sends raw bytes and reads the response, if any. If `ends` is set, closes the write half after sending.

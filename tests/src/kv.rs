@@ -3,13 +3,15 @@
 use std::time::Duration;
 
 pub use caucus_sdk::encoded;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::http::{Client, HttpResponse};
 use crate::wait::wait_for;
 
 /// The maximum response time of a cluster that has a quorum, including elections.
 pub const RESPONSE_LIMIT: Duration = Duration::from_secs(30);
+/// The number of reads in one batch.
+const BATCH_READS: usize = 128;
 
 /// Returns the URL path of a key.
 pub fn path(key: &str) -> String {
@@ -24,6 +26,29 @@ pub fn get(client: &mut Client, key: &str) -> Option<Value> {
         404 => None,
         status => panic!("GET {key}: {status} {}", answer.text()),
     }
+}
+
+/// Like [`get`] for each key, but sends the reads in batches.
+pub fn get_all(client: &mut Client, keys: &[String]) -> Vec<Option<Value>> {
+    let mut records = Vec::new();
+    for keys in keys.chunks(BATCH_READS) {
+        let reads = Vec::from_iter(keys.iter().map(|key| json!({ "get": { "key": key } })));
+        let body = format!(r#"{{"operations":{}}}"#, Value::Array(reads));
+        let mut answer = persistent(client, "POST", "/v1/batch", body.as_bytes()).done();
+        let results = answer["results"].as_array_mut().expect("a list of results");
+        assert_eq!(results.len(), keys.len());
+        for (key, result) in keys.iter().zip(results) {
+            records.push(if result["get"]["key"] == key.as_str() {
+                Some(result["get"].take())
+            } else if result["error"]["retryable"] == Value::Bool(true) {
+                get(client, key)
+            } else {
+                assert_eq!(result["error"]["code"], "key_not_found", "{key}: {result}");
+                None
+            });
+        }
+    }
+    records
 }
 
 /// Sets a key to a JSON value. Panics if the write is not acknowledged.

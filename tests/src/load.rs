@@ -136,8 +136,10 @@ impl Ledger {
             "{who}: register is {value} at version {version}, expected {:?}",
             self.register
         );
-        for key in &self.records {
-            let (_, version) = stored(client, key, who);
+        for (key, found) in self.records.iter().zip(kv::get_all(client, &self.records)) {
+            let found = found.unwrap_or_else(|| panic!("{who}: {key} was lost"));
+            assert!(found["value"].is_u64(), "{who}: {found}");
+            let version = number(&found, "version");
             assert_eq!(version, 1, "{who}: {key} was created twice");
         }
     }

@@ -20,10 +20,14 @@ use crate::history::{History, Line, Position, Process, Type};
 /// in turns.
 pub type HistoryClock = Box<dyn Fn() -> u64 + Send + Sync>;
 
+/// For each operation name and type: the number of lines examined so far, and the matches among them.
+type LineCounts = BTreeMap<(String, u8), (usize, usize)>;
+
 /// Collects the lines of all clients, with a single clock and a single sequence of indexes.
 pub struct Recorder {
     clock: HistoryClock,
     lines: Mutex<Vec<Line>>,
+    counts: Mutex<LineCounts>,
     over: AtomicBool,
     processes: AtomicU64,
     values: AtomicU64,
@@ -49,6 +53,7 @@ impl Recorder {
         Recorder {
             clock,
             lines: Mutex::default(),
+            counts: Mutex::default(),
             over: AtomicBool::new(false),
             processes: AtomicU64::new(0),
             values: AtomicU64::new(1),
@@ -106,11 +111,15 @@ impl Recorder {
         self.write(Line { rev, ..line });
     }
 
-    /// Returns the number of lines with the given operation name and type.
+    /// Returns the number of lines with the given operation name and type. Tests poll it, so it examines only new lines.
     pub fn count(&self, f: &str, kind: Type) -> usize {
         let lines = self.lock();
-        let counted = lines.iter().filter(|line| line.kind == kind && line.f == f);
-        counted.count()
+        let mut counts = self.counts.lock().expect("the mutex is not poisoned");
+        let (examined, matches) = counts.entry((f.to_owned(), kind as u8)).or_default();
+        let new = lines[*examined..].iter();
+        *matches += new.filter(|line| line.kind == kind && line.f == f).count();
+        *examined = lines.len();
+        *matches
     }
 
     /// Returns the history recorded so far.
@@ -286,6 +295,17 @@ mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
 
     use super::*;
+
+    #[test]
+    fn repeated_counts_include_each_line_once() {
+        let recorder = Recorder::new();
+        for expected in 1..=3 {
+            recorder.record_event(Type::Ok, "client", "lock", Value::Null);
+            assert_eq!(recorder.count("lock", Type::Fail), 0);
+            assert_eq!(recorder.count("txn", Type::Ok), 0);
+            assert_eq!(recorder.count("lock", Type::Ok), expected);
+        }
+    }
 
     /// One host runs until time 30, then another starts at time 20. The saved history must still parse.
     #[test]

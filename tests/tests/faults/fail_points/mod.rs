@@ -13,6 +13,9 @@ mod transfers;
 use caucus_planted::{POINTS, Point};
 use caucus_tests::sources;
 
+/// The beginning of a [`trigger_line`].
+const TRIGGER: &str = "fail point: ";
+
 /// Returns the number of times that a node passes a fail point before it triggers. Points that every node passes at
 /// startup must trigger under load instead.
 fn passes(point: &Point) -> u32 {
@@ -33,7 +36,7 @@ fn armed(node: u32, point: &Point, action: &str) -> String {
 
 /// Returns the line that a node logs when it triggers a fail point.
 fn trigger_line(point: &Point, action: &str) -> String {
-    format!("fail point: {}={action}", point.name())
+    format!("{TRIGGER}{}={action}", point.name())
 }
 
 #[test]

@@ -9,7 +9,7 @@ use caucus_tests::DevCluster;
 use caucus_tests::wait::{Stopwatch, pause, wait_until};
 
 use crate::fail_points::traffic::{self, Traffic};
-use crate::fail_points::{armed, trigger_line};
+use crate::fail_points::{TRIGGER, armed, trigger_line};
 
 /// The timeout for all fail points together.
 const LIMIT: Duration = Duration::from_secs(240);
@@ -56,6 +56,7 @@ fn nodes_stall_or_fail_at_each_fail_point() {
         let before = wanted.len();
         for node in cluster.nodes() {
             let output = cluster.log_output(node);
+            let output: String = output.lines().filter(|it| it.contains(TRIGGER)).collect();
             wanted.retain(|(at, action)| !output.contains(&trigger_line(&POINTS[*at], action)));
         }
         if wanted.len() < before {
@@ -81,7 +82,8 @@ fn nodes_stall_or_fail_at_each_fail_point() {
             "fail points not reached: {:?}",
             left().collect::<Vec<_>>()
         );
-        pause();
+        // Each poll reads the whole logs, and takes CPU time from the nodes.
+        (0..25).for_each(|_| pause());
     }
     for point in POINTS.iter().filter(|point| stops(point)) {
         fail_and_revive(&mut cluster, point, next, &traffic);

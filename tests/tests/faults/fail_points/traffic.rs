@@ -236,11 +236,14 @@ fn fill_logs(addresses: &[String], filling: &Arc<Filling>) -> WorkloadStep {
     let filling = filling.clone();
     let pieces = (LARGE_BYTES / INCOMPRESSIBLE_BYTES) as u64;
     let value: String = (0..pieces).map(incompressible).collect();
-    let value = json!(value);
+    let value = json!(value).to_string();
+    let headers = [("content-type", "application/json")];
     Box::new(move || {
         turn += 1;
-        let key = format!("/large/of/k{}", turn % 8);
-        let put = kv::put_once(&mut clients.client, &key, &value, &[]);
+        let path = kv::path(&format!("/large/of/k{}", turn % 8));
+        let put = clients
+            .client
+            .request("PUT", &path, &headers, value.as_bytes());
         match put {
             Ok(answer) if answer.status < 300 => {
                 filling.values.fetch_add(1, Ordering::Relaxed);
