@@ -11,6 +11,7 @@
     reason = "the policy suspends real threads, and its own state must have no pause points"
 )]
 
+use std::cell::Cell;
 use std::io::Write;
 use std::panic::Location;
 use std::sync::OnceLock;
@@ -31,11 +32,12 @@ static RANDOM: AtomicU64 = AtomicU64::new(0);
 static SPENT_UNTIL: AtomicU64 = AtomicU64::new(0);
 static LAST_VISITS: [AtomicU64; SITES] = [const { AtomicU64::new(0) }; SITES];
 /// The sleeping threads in percent, the halvings of a pause, and the interval of a rare site.
-static TUNING: OnceLock<[u64; 3]> = OnceLock::new();
+static TUNING: OnceLock<[u64; 7]> = OnceLock::new();
 
 thread_local! {
     /// This variable lies at a fixed distance from the stack base of a spawned thread.
     static ANCHOR: u8 = const { 0 };
+    static PREVIOUS: Cell<(u64, u64, u64)> = const { Cell::new((0, 0, 0)) };
 }
 
 pub(crate) fn enable_from_environment() -> Result<(), String> {
@@ -49,8 +51,8 @@ pub(crate) fn enable_from_environment() -> Result<(), String> {
 }
 
 fn visit(location: &'static Location<'static>) {
-    let [sleeping, halvings, rare] = *TUNING.get_or_init(|| {
-        [("SLEEPING", 100), ("HALVINGS", 8), ("RARE", 500_000)].map(|(name, default)| {
+    let [sleeping, shortest, rare, boost, decay, hot, odds] = *TUNING.get_or_init(|| {
+        [("SLEEPING", 200), ("SHORTEST", 2000), ("RARE", 500_000), ("BOOST", 8), ("DECAY", 50), ("HOT", 0), ("ODDS", ODDS)].map(|(name, default)| {
             let text = std::env::var(format!("PAUSES_{name}"));
             text.ok().and_then(|it| it.parse().ok()).unwrap_or(default)
         })
@@ -61,12 +63,17 @@ fn visit(location: &'static Location<'static>) {
     let now = STARTED.get_or_init(Instant::now).elapsed().as_micros() as u64;
     let interval = now.saturating_sub(LAST_VISITS[site as usize % SITES].swap(now, Relaxed));
     let budget = now.saturating_sub(SPENT_UNTIL.load(Relaxed));
-    let weight = interval.min(rare) * budget.min(BUDGET_MICROS_MAX);
-    if random() % (rare * BUDGET_MICROS_MAX * ODDS) >= weight {
+    let (previous, previous_own, previous_weight) = PREVIOUS.get();
+    let own = if interval < hot { 0 } else { interval.min(rare) };
+    let inherited = if previous == site { previous_own * boost } else { previous_weight * decay / 100 };
+    let weight = own.max(inherited);
+    PREVIOUS.set((site, own, weight));
+    let weight = weight * budget.min(BUDGET_MICROS_MAX);
+    if random() % (rare * BUDGET_MICROS_MAX * odds) >= weight {
         return;
     }
     // Most races need only a short pause.
-    let micros = (random() % PAUSE_MICROS_MAX) >> (random() % halvings);
+    let micros = shortest * PAUSE_MICROS_MAX / (shortest + random() % PAUSE_MICROS_MAX);
     SPENT_UNTIL.fetch_max(now.saturating_sub(BUDGET_MICROS_MAX), Relaxed);
     SPENT_UNTIL.fetch_add(micros * 100 / sleeping, Relaxed);
     let line = format!("pause of {micros} us at {now} us in {location}, depth {depth}\n");

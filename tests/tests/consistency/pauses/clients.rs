@@ -44,7 +44,7 @@ fn write_repeatedly(scene: &RunContext, number: u64, transactions: &[Vec<String>
         .take_while(|_| !scene.recorder.is_over())
     {
         write(scene, &mut client, keys);
-        pause();
+        think(if keys.len() > 1 { "TXN" } else { "PUT" });
     }
 }
 
@@ -76,7 +76,7 @@ pub(super) fn list(scene: &RunContext, number: u64, _: &[String]) {
     let mut reader = RecordingReader::new(scene, 900 + number);
     while !scene.recorder.is_over() {
         reader.list(json!({"prefix": DIRECTORY, "directory": true}), "");
-        pause();
+        think("LIST");
     }
 }
 
@@ -85,7 +85,7 @@ pub(super) fn resume_watch(scene: &RunContext, number: u64, _: &[String]) {
     let mut random = Random::nth(scene.seed, 910 + number);
     let (name, mut last) = (format!("resumer-{number}"), 0);
     while !scene.recorder.is_over() {
-        (0..=random.below(20)).for_each(|_| pause());
+        (0..=random.below(crate::soak::number("AWAY").unwrap_or(20))).for_each(|_| pause());
         let (query, resumed) = (format!("prefix={DIRECTORY}&from={}", last + 1), last > 0);
         let Some(mut stream) = open_watch(scene, random.below(60), &query) else {
             continue;
@@ -125,6 +125,10 @@ pub(super) fn watch_idle_key(scene: &RunContext, number: u64, residents: &[Strin
     while !scene.recorder.is_over() {
         pause();
     }
+}
+
+fn think(name: &str) {
+    std::thread::sleep(Duration::from_micros(crate::soak::number(name).unwrap_or(2000)));
 }
 
 fn open_watch(scene: &RunContext, at: u64, query: &str) -> Option<NdjsonMessages> {

@@ -60,12 +60,12 @@ impl WorkloadMix {
                 (clients::put, 2),
                 (clients::put_elsewhere, 1),
                 (clients::watch_idle_key, residents.len() as u64),
-                (clients::resume_watch, 6),
+                (clients::resume_watch, crate::soak::number("WATCHES").unwrap_or(6)),
             ],
             Self::Znodes => vec![(znodes, 1)],
             Self::Listings => vec![
                 (clients::put, 2),
-                (clients::transact, 3),
+                (clients::transact, crate::soak::number("TXNS").unwrap_or(1)),
                 (clients::list, 4),
             ],
         };
@@ -106,11 +106,16 @@ impl WorkloadMix {
         if self == Self::Listings {
             // Changes block transactions, so they alternate with undisturbed traffic.
             let writes = || scene.recorder.count("txn", Type::Ok);
-            let goal = writes() + 1000;
+            let goal = writes() + 3000;
             layout.await_condition("writes between the changes", || writes() >= goal);
         }
         if self != Self::Znodes {
             layout.move_vnode(DIRECTORY);
+        }
+        if self == Self::Watches {
+            (0..5).for_each(|_| layout.move_vnode(DIRECTORY));
+        }
+        if self != Self::Znodes {
             layout.split(DIRECTORY, "t1");
             layout.merge(DIRECTORY);
         }
