@@ -11,6 +11,23 @@ use crate::moves::stepped;
 use crate::replica::LocalReplica;
 use crate::replica::inflight::Settled;
 
+/// Refuses a new step that would change a resolved revision. A recovery can leave the frontier below that revision.
+fn check_unresolved(replica: &LocalReplica, ingest: &Ingest) -> Result<(), Failure> {
+    let view = replica.published.view();
+    let resolved = view.resolved;
+    let is_stale = match &ingest.step {
+        Some(IngestStep::Stage(part)) => part.changes.iter().any(|it| it.revision <= resolved),
+        Some(IngestStep::Clear(revision)) => *revision < resolved,
+        _ => false,
+    };
+    if is_stale && (ingest.driver, ingest.number) > view.last_ingest {
+        return Err(Failure::Invalid(format!(
+            "the follower is behind revision {resolved}, which the group has already resolved"
+        )));
+    }
+    Ok(())
+}
+
 /// Proposes a step, and returns its result once it is applied. A repetition has no further effect.
 pub(crate) async fn propose(
     replica: Arc<LocalReplica>,
@@ -18,6 +35,7 @@ pub(crate) async fn propose(
     mut ingest: Ingest,
     deadline: Instant,
 ) -> Result<ReplyBody, Failure> {
+    check_unresolved(&replica, &ingest)?;
     let leases = replica.published.leases();
     let lists_leases = ingest.lists_leases;
     let proposing = async {

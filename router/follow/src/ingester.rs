@@ -10,7 +10,9 @@ use std::time::Duration;
 
 use caucus_accounts::FollowCommand;
 use caucus_api::shard::move_stepped::Result as Stepped;
-use caucus_api::shard::{CopiedKeys, Ingest, Ingested, Item, MovedKey, StagedChanges, Unit};
+use caucus_api::shard::{
+    CopiedKeys, Ingest, Ingested, Item, MovedKey, Resolve, StagedChanges, Unit,
+};
 use caucus_api::{IngestStep, ReplyBody, RequestBody};
 use caucus_ring::{ClusterMap, GroupId};
 use futures::future::try_join_all;
@@ -85,7 +87,23 @@ impl Ingester {
             revision >= self.frontier,
             "a copy must not be older than the frontier (protocols.md §21)"
         );
+        // A recovery can leave the frontier below a group. No group may delete its keys for a copy that another refuses.
+        let groups: Vec<_> = self.groups().map(|group| self.resolved(group)).collect();
+        let resolved = try_join_all(groups).await?.into_iter().max().unwrap_or(0);
+        if revision < resolved {
+            return Err(FollowError::Diverged(format!(
+                "the source has been restored: it is at revision {revision}, and this cluster at {resolved}"
+            )));
+        }
         self.broadcast(IngestStep::Clear(revision)).await
+    }
+
+    /// Returns the resolved revision of a group.
+    async fn resolved(&self, group: GroupId) -> FollowResult<u64> {
+        let body = RequestBody::Resolve(Resolve { revision: 0 });
+        let reply = self.follower.router.call_group(group.0, &body, deadline());
+        let revision = reply.await.map(|reply| reply.revision);
+        revision.map_err(|failure| FollowError::Unavailable(format!("group {group}: {failure}")))
     }
 
     /// Stores a page of the copy.

@@ -86,6 +86,33 @@ async fn a_read_waits_for_the_staged_batch_but_not_for_later_ones() {
 }
 
 #[tokio::test]
+async fn only_a_retry_may_name_a_resolved_revision() {
+    let cluster = following().await;
+    let key = cluster.key(1, 0);
+    ingest(&cluster, 2, 0, stage(5, &key)).await;
+    ingest(&cluster, 3, 5, None).await;
+    // A recovery has set the frontier back to 3.
+    ingest(&cluster, 4, 3, Some(IngestStep::Begin(Unit {}))).await;
+    for step in [stage(4, &key), stage(5, &key), Some(IngestStep::Clear(4))] {
+        let body = RequestBody::Ingest(Ingest {
+            driver: 1,
+            number: 5,
+            frontier: 3,
+            step,
+            ..Ingest::default()
+        });
+        let refused = failure(cluster.call(cluster.request(body)).await);
+        assert!(refused.to_string().contains("revision 5"), "{refused}");
+    }
+    assert_eq!(value(cluster.call(cluster.get(&key)).await).unwrap(), "5");
+
+    ingest(&cluster, 5, 5, stage(6, &key)).await;
+    cluster.nodes[&1].shard.published(1).resolve_up_to(6);
+    ingest(&cluster, 5, 5, stage(6, &key)).await;
+    cluster.end().await;
+}
+
+#[tokio::test]
 async fn suspended_leases_neither_expire_nor_renew_and_get_a_full_ttl_at_the_end() {
     let cluster = following().await;
     let map = cluster.map();

@@ -46,6 +46,8 @@ pub struct ReplicaView {
     pub names: IdempotencyKeys,
     /// Whether the group follows another store, which then assigns the revisions and runs the TTLs of the leases.
     pub is_following: bool,
+    /// The driver and the number of the last applied step of follower mode.
+    pub last_ingest: (u64, u64),
     /// Whether the group stores large values separately: its conversion has started.
     pub separates_values: bool,
     pub(crate) cache: ReadCache,
@@ -91,6 +93,7 @@ impl ReplicaView {
             taken: 0,
             names: IdempotencyKeys::default(),
             is_following: false,
+            last_ingest: (0, 0),
             separates_values: false,
             cache,
         }

@@ -35,6 +35,8 @@ use crate::{
 const LEADER_CHECK_EVERY: Duration = Duration::from_millis(100);
 /// The pause after a failure.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
+/// The reason why neither replication nor a planned promotion continues after a recovery.
+const RECOVERED: &str = "a group recovery may have lost changes: wait for the new copy";
 
 impl Follower {
     /// Exports the state as metrics, and runs the driver whenever it has work and `node` leads the placement group.
@@ -281,6 +283,11 @@ impl Work<'_> {
 
     async fn frontier(self) -> u64 {
         self.driver.groups.lock().await.ingester.frontier()
+    }
+
+    /// Whether a recovery since the last copy may have set back a group or the frontier.
+    fn has_recovered(self) -> bool {
+        self.follower.router.lost_node_count() as u64 != self.task.lost_nodes
     }
 
     /// Changes the state, unless another driver or another task has taken over.

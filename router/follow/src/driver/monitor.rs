@@ -38,7 +38,7 @@ impl Work<'_> {
             let asked = Instant::now();
             self.reach(self.head().await?.revision).await?;
             self.current_at.send_replace(asked);
-            if self.follower.router.lost_node_count() as u64 != self.task.lost_nodes {
+            if self.has_recovered() {
                 return Err(FollowError::Superseded);
             }
             sleep(SAMPLE_EVERY).await;

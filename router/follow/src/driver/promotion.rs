@@ -16,7 +16,7 @@ use caucus_router::Error;
 use futures::future::join;
 use tokio::time::{sleep, timeout};
 
-use super::{GroupSession, Work};
+use super::{GroupSession, RECOVERED, Work};
 use crate::error::{FollowResult, refused};
 use crate::follower::deadline;
 use crate::{FollowError, FollowState, Phase, SourceLease};
@@ -84,8 +84,7 @@ impl Work<'_> {
         let state = self.follower.current_state().await?;
         let mut blockers = state.skipped.blockers();
         if self.follower.router.lost_node_count() as u64 != state.lost_nodes {
-            blockers
-                .push("a group recovery may have lost changes: wait for the new copy".to_owned());
+            blockers.push(RECOVERED.to_owned());
         }
         Ok(blockers)
     }

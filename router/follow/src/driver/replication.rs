@@ -10,8 +10,8 @@ use futures::{FutureExt as _, StreamExt as _};
 use metrics::counter;
 use prost::Message;
 
-use super::Work;
-use crate::error::FollowResult;
+use super::{RECOVERED, Work};
+use crate::error::{FollowResult, refused};
 use crate::follower::deadline;
 use crate::metrics::CHANGES;
 use crate::{ChangeBatch, FollowError, Phase, SkippedKeys, SourceError, SourceStream};
@@ -24,7 +24,7 @@ const COMPARED_MAX: usize = 16;
 impl Work<'_> {
     pub(super) async fn follow(self) -> FollowResult {
         let head = self.head().await?;
-        let has_recovered = self.follower.router.lost_node_count() as u64 != self.task.lost_nodes;
+        let has_recovered = self.has_recovered();
         self.update(|state| {
             (state.source_id, state.promotions) = (head.id.clone(), head.promotions);
             if has_recovered {
@@ -45,6 +45,9 @@ impl Work<'_> {
 
     /// Applies changes until an error. The source's stream is read only as fast as the groups apply it.
     pub(super) async fn replicate(self) -> FollowResult<Infallible> {
+        if self.has_recovered() {
+            return refused(RECOVERED);
+        }
         let frontier = self.frontier().await;
         let mut skipped = self.follower.current_state().await?.skipped.clone();
         let (mut stream, mut batch) = self.resume(frontier, &skipped).await?;

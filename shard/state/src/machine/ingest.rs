@@ -67,10 +67,14 @@ pub(super) struct IngestState {
     /// The lock of the copy or of the staged changes.
     pub(super) lock: Option<ReadBlocker>,
     /// Whether the current round has applied a step.
-    has_changed: bool,
+    pub(super) has_changed: bool,
 }
 
 impl IngestState {
+    pub(super) fn last_step(&self) -> (u64, u64) {
+        (self.record.driver, self.record.number)
+    }
+
     pub(super) fn is_following(&self) -> bool {
         self.record.is_following
     }

@@ -27,6 +27,7 @@ impl GroupState {
 
     /// Publishes the state, all of whose changes have reached the engine.
     pub(super) fn publish(&mut self, at: Position) {
+        let has_ingested = self.ingest.has_changed;
         self.update_ingest_lock();
         let view = self.next_view(at);
         let (resolved, highest) = (view.resolved, view.highest);
@@ -37,8 +38,15 @@ impl GroupState {
             self.publish_torn_view(&view);
         }
         self.published.publish(|feed, _| {
+            // After a recovery, a staged batch can repeat resolved revisions: a leader of 0.4.0 accepts it, and any
+            // leader may have resolved less than this replica. Watchers then read the history.
+            let position = feed.position();
+            let repeats = has_ingested && self.changes.iter().any(|it| it.revision <= position);
+            if repeats {
+                self.changes.clear();
+            }
             feed.push(self.changes.drain(..), resolved);
-            if resets_feed {
+            if resets_feed || repeats {
                 feed.begin(resolved, highest);
             }
             view
@@ -79,6 +87,7 @@ impl GroupState {
             taken: self.arrivals.taken,
             names: self.idempotent.names(),
             is_following: self.ingest.is_following(),
+            last_ingest: self.ingest.last_step(),
             separates_values: self.separates_values,
             cache,
         }

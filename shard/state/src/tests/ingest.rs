@@ -189,6 +189,19 @@ fn a_staged_batch_locks_its_keys_until_the_frontier_commits_it() {
 }
 
 #[test]
+fn a_logged_batch_that_repeats_resolved_revisions_resets_the_feed() {
+    let a = key(1, 0);
+    let mut driven = DrivenGroup::copied(&[(&a, 5)]);
+    let published = driven.group.rig.published.clone();
+    published.resolve_up_to(12);
+    driven.send(10, stage(13, [put(12, &a), put(13, &a)]));
+    driven.send(13, None);
+    assert_eq!(published.changes_since(12).1, Since::Older);
+    assert_eq!(published.view().resolved, 13);
+    assert_eq!(driven.indexed(), [(12, 0, a.clone()), (13, 0, a)]);
+}
+
+#[test]
 fn duplicates_and_earlier_drivers_change_nothing() {
     let a = key(1, 0);
     let mut driven = DrivenGroup::copied(&[]);
