@@ -88,6 +88,7 @@ impl Dispatcher {
         let started = Instant::now();
         let (mut parts, body) = request.into_parts();
         let route = self.routes.route(&parts, |parts| self.mounts.select(parts));
+        let meter = self.metrics.begin(route, &parts.method, started);
         if peer.is_encrypted && route.name == AUTH {
             parts.extensions.insert(Encrypted);
         }
@@ -96,6 +97,7 @@ impl Dispatcher {
             Some((_, Ok(charge))) => Some(charge),
             Some((budget, Err(error))) => {
                 let refusal = self.over_budget(route, &parts, error);
+                meter.finish(refusal.status());
                 return match budget.refusal() {
                     None => (whole(refusal.map(|_| Default::default())), None),
                     charge => (refusal, charge),
@@ -118,12 +120,16 @@ impl Dispatcher {
         };
         let method = parts.method.clone();
         let answering = pin!(self.answer_at(context, parts, body));
-        let Some(request_trace) = &request_trace else {
-            return (answering.await, charge);
+        let answer = match &request_trace {
+            None => answering.await,
+            Some(request_trace) => {
+                let answer = request_trace.trace.watch(answering).await;
+                let (name, took) = ((&method, route.name), started.elapsed());
+                self.tracer.end(request_trace, name, answer.status(), took);
+                answer
+            }
         };
-        let answer = request_trace.trace.watch(answering).await;
-        let (name, took) = ((&method, context.route.name), started.elapsed());
-        self.tracer.end(request_trace, name, answer.status(), took);
+        meter.finish(answer.status());
         (answer, charge)
     }
 
@@ -149,13 +155,10 @@ impl Dispatcher {
         parts: &Parts,
         error: caucus_router::Error,
     ) -> Response<Body> {
-        let answer = match route.service {
+        match route.service {
             Service::Grpc | Service::Gateway => streamed(self.mounts.refusal(parts, error)),
             _ => whole(Problem::from(error).into_response()),
-        };
-        self.metrics
-            .record(route, &parts.method, answer.status(), Duration::ZERO);
-        answer
+        }
     }
 
     /// Boxes each kind of request separately, so that no future is as large as the largest kind.
@@ -168,13 +171,10 @@ impl Dispatcher {
         match context.route.service {
             // No origin check is needed: a web page cannot send gRPC without a CORS preflight.
             Service::Grpc => {
-                let method = parts.method.clone();
                 let called = self
                     .mounts
                     .grpc(Request::from_parts(parts, body), context.client_frontend);
-                Box::pin(
-                    called.map(move |answer| self.answered(context, &method, streamed(answer))),
-                )
+                Box::pin(called.map(streamed))
             }
             _ if parts.headers.contains_key(ORIGIN) => {
                 Box::pin(self.answer_browser(context, parts, body))
@@ -195,7 +195,7 @@ impl Dispatcher {
             Ok(cross_origin) => cross_origin,
             Err(problem) => {
                 let payload = Payload::new(&parts, body, self.body_timeout);
-                return self.refuse(context, &parts.method, payload, problem).await;
+                return refuse(payload, problem).await;
             }
         };
         let permitted = cross_origin
@@ -221,7 +221,7 @@ impl Dispatcher {
         let mut payload = Payload::new(&parts, body, self.body_timeout);
         // Reject unauthenticated clients first.
         if let Err(problem) = self.allow(context, AuthAction::SignedIn).await {
-            return self.refuse(context, &parts.method, payload, problem).await;
+            return refuse(payload, problem).await;
         }
         if context.route.is_view(&parts) {
             return self.answer_view(context, &parts, &mut payload).await;
@@ -243,10 +243,7 @@ impl Dispatcher {
             problem.closes |= !usable;
             whole(problem.into_response())
         });
-        let (status, took) = (answer.status(), context.started.elapsed());
-        self.metrics
-            .record(context.route, &parts.method, status, took);
-        guard.finish(status, took);
+        guard.finish(answer.status(), context.started.elapsed());
         answer
     }
 
@@ -256,14 +253,13 @@ impl Dispatcher {
         parts: Parts,
         body: Incoming,
     ) -> Response<Body> {
-        let method = parts.method.clone();
         let request = Request::from_parts(parts, body);
         let limit = self.body_timeout + self.frontend.options().timeout_max;
         let answer = self
             .mounts
             .json(request, context.client_frontend, limit)
             .await;
-        self.answered(context, &method, streamed(answer))
+        streamed(answer)
     }
 
     async fn handle(
@@ -333,7 +329,7 @@ impl Dispatcher {
             answer.headers_mut().insert(CONTENT_LENGTH, length.into());
             answer = whole(answer.map(|_| Default::default()));
         }
-        self.answered(context, &parts.method, answer)
+        answer
     }
 
     /// Authorizes an action, unless the route is public.
@@ -349,33 +345,15 @@ impl Dispatcher {
         Ok(self.frontend(context).allow(auth_action, deadline).await?)
     }
 
-    async fn refuse(
-        &self,
-        context: HttpRequestContext<'_>,
-        method: &Method,
-        mut payload: Payload,
-        mut problem: Problem,
-    ) -> Response<Body> {
-        problem.closes |= !payload.drain().await;
-        self.answered(context, method, whole(problem.into_response()))
-    }
-
     /// Returns the frontend of the request's principal, which is anonymous if the client was not authenticated.
     fn frontend<'a>(&'a self, context: HttpRequestContext<'a>) -> &'a Frontend {
         context.client_frontend.unwrap_or(&self.frontend)
     }
+}
 
-    fn answered(
-        &self,
-        context: HttpRequestContext<'_>,
-        method: &Method,
-        answer: Response<Body>,
-    ) -> Response<Body> {
-        let took = context.started.elapsed();
-        self.metrics
-            .record(context.route, method, answer.status(), took);
-        answer
-    }
+async fn refuse(mut payload: Payload, mut problem: Problem) -> Response<Body> {
+    problem.closes |= !payload.drain().await;
+    whole(problem.into_response())
 }
 
 /// The context of a request in flight.
