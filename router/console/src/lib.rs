@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `GET /console` | the HTML page |
 //! | `GET /console/{file}` | its assets |
-//! | `GET /` | redirects clients that accept HTML to the console |
+//! | `GET /` | redirects clients that accept HTML to the console, and gives other clients a short index |
 
 mod assets;
 
@@ -21,13 +21,32 @@ const PATH: &str = "/console";
 /// The content security policy. It allows only same-origin scripts and styles, so keys and values cannot inject code.
 const POLICY: &str = "default-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
                       object-src 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
+/// The response to `GET /` for clients other than browsers.
+const INDEX: &str = r#"{
+  "name": "Caucus",
+  "key": "/v1/kv/{key}",
+  "keys": "/v1/kv?prefix=/",
+  "watch": "/v1/watch?prefix=/",
+  "cluster": "/v1/cluster",
+  "ring": "/v1/ring",
+  "readiness": "/readyz",
+  "metrics": "/metrics",
+  "console": "/console",
+  "docs": "/v1/docs",
+  "openapi": "/v1/openapi.json"
+}
+"#;
 
 /// Whether a request is for the console.
 pub fn is_requested(parts: &Parts) -> bool {
     match parts.uri.path() {
-        "/" => wants_html(&parts.headers),
+        "/" => is_read(parts) || wants_html(&parts.headers),
         path => name(path).is_some(),
     }
+}
+
+fn is_read(parts: &Parts) -> bool {
+    parts.method == Method::GET || parts.method == Method::HEAD
 }
 
 /// Whether the client accepts HTML explicitly. `*/*` does not count.
@@ -46,15 +65,31 @@ fn name(path: &str) -> Option<&str> {
     }
 }
 
-/// Serves an asset, or redirects to the index page.
+/// Redirects a browser to the console, and gives other clients the index of routes.
+fn root(parts: &Parts) -> Answer {
+    if wants_html(&parts.headers) {
+        let mut answer = reply::empty(StatusCode::SEE_OTHER);
+        let location = HeaderValue::from_static(PATH);
+        answer.headers_mut().insert(LOCATION, location);
+        return answer;
+    }
+    // Over HTTP/2, hyper sends the body even in response to `HEAD`.
+    let body = match parts.method {
+        Method::HEAD => "",
+        _ => INDEX,
+    };
+    let json = HeaderValue::from_static("application/json");
+    reply::typed(StatusCode::OK, json, body)
+}
+
+/// Serves an asset or the root path.
 pub fn answer(parts: &Parts) -> Result<Answer, Problem> {
-    if parts.method != Method::GET && parts.method != Method::HEAD {
+    if !is_read(parts) {
         return Err(Problem::method_not_allowed("GET, HEAD"));
     }
     let Some(name) = name(parts.uri.path()) else {
-        let mut answer = reply::empty(StatusCode::SEE_OTHER);
+        let mut answer = root(parts);
         let headers = answer.headers_mut();
-        headers.insert(LOCATION, HeaderValue::from_static(PATH));
         headers.insert(VARY, HeaderValue::from_static("accept"));
         return Ok(answer);
     };
@@ -86,8 +121,8 @@ mod tests {
     fn only_browsers_are_redirected_to_the_console() {
         for (path, accept, expected) in [
             ("/", "text/html,application/xhtml+xml,*/*;q=0.8", true),
-            ("/", "*/*", false),
-            ("/", "application/json", false),
+            ("/", "*/*", true),
+            ("/", "application/json", true),
             ("/console", "*/*", true),
             ("/console/", "*/*", true),
             ("/console/main.js", "*/*", true),
@@ -97,7 +132,10 @@ mod tests {
             let parts = parts(Method::GET, path, &[("accept", accept)]);
             assert_eq!(is_requested(&parts), expected, "{path} {accept}");
         }
-        let answer = answer(&parts(Method::GET, "/", &[])).expect("a way");
+        let index = answer(&parts(Method::GET, "/", &[])).expect("the index");
+        assert_eq!(index.status(), StatusCode::OK);
+        let browser = parts(Method::GET, "/", &[("accept", "text/html")]);
+        let answer = answer(&browser).expect("a redirect");
         assert_eq!(answer.status(), StatusCode::SEE_OTHER);
         assert_eq!(answer.headers()[LOCATION], PATH);
     }

@@ -18,7 +18,7 @@ use super::params::Params;
 use super::problem::{Code, Problem};
 use super::reply::{self, Answer};
 use super::route::KEY_PREFIX;
-use super::{change, history, idempotency, key, media, serializable};
+use super::{change, history, idempotency, key, media, missing_key, serializable};
 
 pub(super) const METHODS: &str = "GET, HEAD, PUT, DELETE";
 const READ_PARAMS: &[&str] = &["raw", "consistency", "revision", "timeout", "key64"];
@@ -171,7 +171,12 @@ async fn get(call: &HttpCall<'_>, path_key: Option<&str>, head: bool) -> Result<
             return Err(Problem::condition_failed(found.unwrap_or(0)));
         }
         (_, None) => {
-            let mut missing = Problem::new(Code::KeyNotFound, "no such key").into_response();
+            // `HEAD` has no body, and a serializable read must not wait for a quorum.
+            let problem = match head || key.starts_with(b"/") || params.wants_serializable() {
+                true => None,
+                false => Box::pin(missing_key::suggestion(call, &key, at, deadline)).await,
+            };
+            let mut missing = problem.unwrap_or_else(missing_key::plain).into_response();
             reply::set_revision(missing.headers_mut(), read.revision);
             reply::set_hint(missing.headers_mut(), hint);
             return Ok(missing);

@@ -40,6 +40,7 @@ mod lease;
 mod listing;
 mod media;
 mod metrics;
+mod missing_key;
 mod openapi;
 mod operator;
 mod params;

@@ -80,3 +80,16 @@ async fn unknown_routes_methods_and_values_are_rejected() {
         .await
         .is_problem(400, "bad_query_value");
 }
+
+#[tokio::test]
+async fn root_path_lists_described_routes() {
+    let server = FrontendServer::open().await;
+    let mut client = server.client().await;
+    let index = client.get("/").await.json();
+    let document = client.get(index["openapi"].as_str().unwrap()).await.json();
+    for (name, target) in index.as_object().unwrap() {
+        let path = target.as_str().unwrap().split('?').next().unwrap();
+        let is_exempt = ["name", "console"].contains(&name.as_str());
+        assert!(is_exempt || document["paths"][path].is_object(), "{path}");
+    }
+}

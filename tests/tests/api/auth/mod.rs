@@ -196,3 +196,26 @@ fn revoked_token_identifies_no_user() {
         assert_eq!(identity(), json!([null, "none"]), "{revocation}");
     }
 }
+
+#[test]
+fn missing_key_suggests_only_an_existing_readable_key() {
+    let cluster = DevCluster::start(Options::nodes(1));
+    let endpoints = cluster.endpoints();
+    for command in [
+        "kv put /app/x 1",
+        "kv put /app/secret 1",
+        "role set app --read app/ --read /app/x",
+        "user set ann --roles app --new-password pw",
+    ] {
+        run_at(&endpoints, command).succeeds();
+    }
+    enable_auth(&endpoints);
+    let node = &mut cluster.client(1);
+    for (key, is_suggested) in [("app/secret", false), ("app/x", true), ("app/xy", false)] {
+        let target = format!("/v1/kv/{key}");
+        let missing = request_as(node, "ann:pw", ("GET", &target), &Value::Null);
+        missing.assert_problem(404, "key_not_found");
+        let text = missing.text();
+        assert_eq!(text.contains(&format!("`/{key}`")), is_suggested, "{text}");
+    }
+}
