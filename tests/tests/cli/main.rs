@@ -3,6 +3,7 @@
 mod commands;
 mod compatibility;
 mod contexts;
+mod dev;
 mod doctor;
 mod follow;
 mod manual;

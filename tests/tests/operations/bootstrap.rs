@@ -306,7 +306,7 @@ fn node_refuses_to_join_a_different_cluster() {
     assert_eq!(refused.code, Some(2), "{refused:?}");
     let last = refused.stderr.lines().last().expect("stderr is not empty");
     assert!(
-        last.contains("`other`") && last.contains("`caucus`"),
+        last.contains("`other`") && last.contains("`caucus`") && last.contains("cluster.name="),
         "{last}"
     );
 }

@@ -18,9 +18,13 @@ use crate::node::{NodeError, Stop};
 use crate::server::ConfigArgs;
 
 /// Parts of the cluster's refusals of a node ID. Refusals are plain text, also from a leader of an earlier release.
-const ID_REFUSALS: [&str; 2] = ["is registered with storage", "was removed from the cluster"];
+pub(crate) const ID_REFUSALS: [&str; 2] = ["is registered with storage", REMOVED];
+/// A part of the error of a node that an operator has removed.
+pub(crate) const REMOVED: &str = "was removed from the cluster";
 /// A part of the error of a node that a group recovery has fenced.
 const FENCED: &str = "was declared lost";
+/// A part of the error of a node whose `cluster.name` differs from that of its seed.
+const OTHER_NAME: &str = "the peer belongs to cluster";
 
 /// Options of `caucus rejoin`.
 #[derive(Debug, clap::Args)]
@@ -182,7 +186,7 @@ fn holds_no_replica(engine: &dyn Engine) -> bool {
     matches!(scan.and_then(|mut scan| scan.next()), Ok(None))
 }
 
-/// Returns the end of the message for an error that a rejoin resolves.
+/// Returns the end of the message for an error that a rejoin or another cluster name resolves.
 fn remedy(error: &NodeError, dir: &Path) -> Option<String> {
     let is_resolved = match error {
         NodeError::RunningNode(RunError::Refused(reason)) if reason.contains(FENCED) => {
@@ -191,6 +195,9 @@ fn remedy(error: &NodeError, dir: &Path) -> Option<String> {
                  node again",
                 dir.display()
             ));
+        }
+        NodeError::RunningNode(RunError::Refused(reason)) if reason.contains(OTHER_NAME) => {
+            return Some("; check the seed, or pass `--set cluster.name=NAME`".to_owned());
         }
         NodeError::RunningNode(RunError::Refused(reason)) => {
             ID_REFUSALS.iter().any(|part| reason.contains(part))

@@ -42,11 +42,11 @@ fn exit_of(node: u32, status: Option<ExitStatus>, error: Option<String>) -> Fata
     }
 }
 
-/// Starts a node and returns its process ID. `ended` receives the node's exit.
+/// Starts a node and returns its process ID. `ended` receives the node's ID and exit.
 pub(super) fn start(
     place: &DevNode,
     stop: watch::Receiver<StopOrder>,
-    ended: mpsc::Sender<Fatal>,
+    ended: mpsc::Sender<(u32, Fatal)>,
 ) -> Result<u32, Fatal> {
     let program = std::env::current_exe().map_err(Fatal::failed)?;
     let mut command = Command::new(program);
@@ -72,7 +72,7 @@ pub(super) fn start(
     tokio::spawn(async move {
         let (error, status) = tokio::join!(relay(node, errors), wait(&mut child, stop));
         // The receiver is gone if this process is itself exiting.
-        let _ = ended.send(exit_of(node, status, error)).await;
+        let _ = ended.send((node, exit_of(node, status, error))).await;
     });
     Ok(pid)
 }

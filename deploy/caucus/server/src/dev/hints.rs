@@ -19,9 +19,10 @@ pub(super) fn next_steps(args: &Args, url: &str) -> String {
     format!(
         "
 Try:
-  {curl} -X PUT {url}/v1/kv/%2Fgreeting -H 'content-type: text/plain' -d hello
-  {curl} {url}/v1/kv/%2Fgreeting
+  {curl} -X PUT {url}/v1/kv//greeting -H 'content-type: text/plain' -d hello
+  {curl} {url}/v1/kv//greeting
 
+`caucus dev --add-node` adds a node.
 The web console is at {url}. Ctrl-C stops the cluster; {data}.
 "
     )

@@ -21,7 +21,7 @@ pub(super) const NODES_MAX: u32 = 100;
 pub(super) struct DevNode {
     /// The node ID, starting at 1.
     pub(super) id: u32,
-    dir: PathBuf,
+    pub(super) dir: PathBuf,
     config: Config,
 }
 
@@ -57,49 +57,69 @@ impl DevNode {
     }
 }
 
-/// Returns the nodes that the options specify.
+/// Returns the nodes that the options specify, and those that were added to the existing cluster.
 pub(super) fn places(args: &Args) -> Result<Vec<DevNode>, Fatal> {
     let root = std::path::absolute(&args.data_dir).map_err(Fatal::failed)?;
-    let nodes = nodes(args.nodes, &root)?;
-    let ports = u32::from(PORTS_BETWEEN_NODES) * (nodes - 1) + 3;
+    let (initial, ids) = node_ids(args.nodes, &root)?;
+    let nodes = ids.len() as u32;
+    ids.into_iter()
+        .map(|id| place(args, &root, initial, nodes, id))
+        .collect()
+}
+
+/// Returns an additional node, unless its ID, directory or ports are in use.
+pub(super) fn vacant_place(args: &Args, id: u32) -> Result<Option<DevNode>, Fatal> {
+    let root = std::path::absolute(&args.data_dir).map_err(Fatal::failed)?;
+    let (initial, ids) = node_ids(args.nodes, &root)?;
+    if ids.contains(&id) || root.join(node_dir(id)).exists() {
+        return Ok(None);
+    }
+    let place = place(args, &root, initial, ids.len() as u32 + 1, id)?;
+    Ok(place.check_ports().is_ok().then_some(place))
+}
+
+/// Returns the number of nodes at the cluster's creation, and the IDs of all nodes.
+fn node_ids(wanted: Option<u32>, root: &Path) -> Result<(u32, Vec<u32>), Fatal> {
+    let initial = match made(root) {
+        0 => wanted.unwrap_or(3),
+        made => made,
+    };
+    let wanted = wanted.unwrap_or(initial);
+    if wanted < initial {
+        return Err(Fatal::setup(format!(
+            "--nodes {wanted}: {} holds a cluster of {initial} nodes; use at least that number, or choose \
+             another --data-dir",
+            root.display()
+        )));
+    }
+    let has = |id: u32, file: &str| root.join(node_dir(id)).join(file).exists();
+    let was_added = |id: u32| has(id, "IDENTITY") && has(id, "caucus.toml");
+    let ids = (1..=NODES_MAX).filter(|id| *id <= wanted || was_added(*id));
+    Ok((initial, ids.collect()))
+}
+
+/// Returns the initial number of nodes of the existing cluster, or 0 if there is none. The number comes from the
+/// configuration, because the first start may have ended before all nodes had data.
+fn made(root: &Path) -> u32 {
+    let dirs = (1..=NODES_MAX).map(|id| root.join(node_dir(id)));
+    let begun: Vec<PathBuf> = dirs.filter(|dir| dir.join("IDENTITY").exists()).collect();
+    let mut files = begun.iter().map(|dir| dir.join("caucus.toml"));
+    let config = files.find_map(|file| Layers::reference().file(&file).ok()?.check().ok());
+    config.map_or(begun.len() as u32, |config| {
+        let members = config.cluster.initial_placement.len() as u32;
+        config.cluster.initial_nodes.max(members)
+    })
+}
+
+/// Returns one of `nodes` nodes, in a cluster that was created with `initial` nodes.
+fn place(args: &Args, root: &Path, initial: u32, nodes: u32, id: u32) -> Result<DevNode, Fatal> {
+    let ports = u32::from(PORTS_BETWEEN_NODES) * (id.max(nodes) - 1) + 3;
     if u32::from(args.port) + ports > u32::from(u16::MAX) || args.port == 0 {
         return Err(Fatal::setup(format!(
             "--port {}: not enough valid ports for {nodes} nodes",
             args.port
         )));
     }
-    (1..=nodes)
-        .map(|id| place(args, &root, nodes, id))
-        .collect()
-}
-
-/// Returns the number of nodes. An existing cluster must be started with the number that it was created with.
-fn nodes(wanted: Option<u32>, root: &Path) -> Result<u32, Fatal> {
-    let made = made(root);
-    match wanted {
-        Some(wanted) if made != 0 && made != wanted => Err(Fatal::setup(format!(
-            "--nodes {wanted}: {} holds a cluster of {made} nodes; use that number, or choose another \
-             --data-dir",
-            root.display()
-        ))),
-        Some(wanted) => Ok(wanted),
-        None if made != 0 => Ok(made),
-        None => Ok(3),
-    }
-}
-
-/// Returns the number of nodes of the existing cluster, or 0 if there is none. The number comes from the configuration,
-/// because the first start may have ended before all nodes had data.
-fn made(root: &Path) -> u32 {
-    let dirs = (1..=NODES_MAX).map(|id| root.join(node_dir(id)));
-    let begun: Vec<PathBuf> = dirs.filter(|dir| dir.join("IDENTITY").exists()).collect();
-    let config = begun.first().map(|dir| dir.join("caucus.toml"));
-    let config = config.and_then(|file| Layers::reference().file(&file).ok()?.check().ok());
-    let named = config.map_or(0, |config| config.cluster.initial_nodes);
-    named.max(begun.len() as u32)
-}
-
-fn place(args: &Args, root: &Path, nodes: u32, id: u32) -> Result<DevNode, Fatal> {
     let dir = root.join(node_dir(id));
     let mut config = Config::default();
     config.node.id = id;
@@ -117,7 +137,7 @@ fn place(args: &Args, root: &Path, nodes: u32, id: u32) -> Result<DevNode, Fatal
     }
     config.cluster.name = "dev".to_owned();
     // Two placement replicas would be worse than one, because the loss of either loses the quorum.
-    let members = if nodes < 3 { 1 } else { 3 };
+    let members = if initial < 3 { 1 } else { 3 };
     config.cluster.initial_placement = (1..=members)
         .map(|id| PlacementMember {
             id,
@@ -125,8 +145,8 @@ fn place(args: &Args, root: &Path, nodes: u32, id: u32) -> Result<DevNode, Fatal
         })
         .collect();
     config.node.roles = vec![NodeRole::Router, NodeRole::Shard, NodeRole::Placement];
-    config.cluster.initial_nodes = nodes;
-    config.cluster.replication = nodes.min(3);
+    config.cluster.initial_nodes = initial;
+    config.cluster.replication = initial.min(3);
     config.cluster.groups = args.groups.unwrap_or(0);
     config.storage.engine = args.engine;
     config.log.filter = LOG_FILTER.to_owned();
@@ -170,6 +190,7 @@ mod tests {
     fn args(root: &Path, nodes: Option<u32>) -> Args {
         Args {
             nodes,
+            add_node: false,
             groups: None,
             data_dir: root.to_owned(),
             port: 7400,
@@ -213,6 +234,20 @@ mod tests {
         assert_eq!(places(&args(dir.path(), None)).unwrap().len(), 5);
         assert_eq!(places(&args(dir.path(), Some(5))).unwrap().len(), 5);
         assert_eq!(places(&args(dir.path(), Some(3))).unwrap_err().code, 2);
+    }
+
+    #[test]
+    fn more_nodes_extend_a_cluster_without_changing_its_initial_members() {
+        let dir = tempfile::tempdir().unwrap();
+        for (wanted, expected) in [(Some(1), 1), (Some(4), 4), (Some(1), 4), (None, 4)] {
+            let places = places(&args(dir.path(), wanted)).unwrap();
+            assert_eq!(places.len(), expected);
+            for place in places {
+                assert_eq!(place.config.cluster.initial_placement.len(), 1);
+                place.write().unwrap();
+                fs::write(place.dir.join("IDENTITY"), "{}").unwrap();
+            }
+        }
     }
 
     #[test]

@@ -1,0 +1,158 @@
+//! Starts the nodes of a development cluster, reports their exits, and stops them.
+
+use std::time::Duration;
+
+use caucus_process::fatal::Fatal;
+use caucus_sdk::{ClientFiles, Endpoints, Identity};
+use tokio::sync::{mpsc, watch};
+use tokio::time::timeout;
+
+use super::add_node::{AddNodeRequests, READY_TIMEOUT};
+use super::child::{self, StopOrder};
+use super::layout::{self, DevNode, NODES_MAX};
+use super::{Args, hints};
+use crate::rejoin::{ID_REFUSALS, REMOVED};
+
+/// The interval between readiness probes.
+const PROBE_INTERVAL: Duration = Duration::from_millis(50);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time that nodes get for a graceful shutdown.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The owner of the child processes.
+pub(super) struct DevSupervisor {
+    args: Args,
+    running: Vec<DevNode>,
+    stop: watch::Sender<StopOrder>,
+    ended: mpsc::Sender<(u32, Fatal)>,
+    ends: mpsc::Receiver<(u32, Fatal)>,
+}
+
+impl DevSupervisor {
+    pub(super) fn new(args: Args) -> DevSupervisor {
+        let (ended, ends) = mpsc::channel(NODES_MAX as usize);
+        DevSupervisor {
+            args,
+            running: Vec::new(),
+            stop: watch::channel(StopOrder::No).0,
+            ended,
+            ends,
+        }
+    }
+
+    /// Runs the cluster. Returns if a member exits during startup, or when all nodes have exited.
+    pub(super) async fn run(&mut self, places: Vec<DevNode>) -> Result<(), Fatal> {
+        let requests = AddNodeRequests::open(&self.args.data_dir);
+        places.into_iter().try_for_each(|place| self.start(place))?;
+        while let Err(error) = self.await_ready(None).await {
+            if !error.message.contains(REMOVED) || self.running.is_empty() {
+                return Err(error);
+            }
+            eprintln!("{}", error.message);
+        }
+        let url = self.running[0].url();
+        println!("ready {url}");
+        eprint!("{}", hints::next_steps(&self.args, &url));
+        while !self.running.is_empty() {
+            tokio::select! {
+                (_, end) = self.next_exit() => eprintln!("{}", end.message),
+                () = requests.receive() => requests.respond(self.add_node().await),
+            }
+        }
+        Err(Fatal::failed("all nodes have exited"))
+    }
+
+    fn start(&mut self, place: DevNode) -> Result<(), Fatal> {
+        let pid = child::start(&place, self.stop.subscribe(), self.ended.clone())?;
+        eprintln!("node {} pid {pid} {}", place.id, place.url());
+        self.running.push(place);
+        Ok(())
+    }
+
+    async fn next_exit(&mut self) -> (u32, Fatal) {
+        let (id, end) = self.ends.recv().await.expect("the supervisor has a sender");
+        self.running.retain(|place| place.id != id);
+        (id, end)
+    }
+
+    /// Waits until one node or all running nodes are ready. Fails if such a node exits first.
+    async fn await_ready(&mut self, only: Option<u32>) -> Result<(), Fatal> {
+        let is_awaited = |id: u32| only.is_none_or(|only| only == id);
+        let awaited = self.running.iter().filter(|place| is_awaited(place.id));
+        let urls = Vec::from_iter(awaited.map(DevNode::url));
+        let files = client_files(&self.args);
+        let endpoints = Endpoints::with_tls(&urls, PROBE_TIMEOUT, &files).map_err(Fatal::setup)?;
+        loop {
+            let (id, end) = tokio::select! {
+                () = all_ready(&endpoints) => return Ok(()),
+                exit = self.next_exit() => exit,
+            };
+            if is_awaited(id) {
+                return Err(end);
+            }
+            eprintln!("{}", end.message);
+        }
+    }
+
+    /// Starts a node under the first ID whose directory and ports are free, and which the cluster accepts.
+    async fn add_node(&mut self) -> Result<String, Fatal> {
+        for id in 1..=NODES_MAX {
+            let Some(place) = layout::vacant_place(&self.args, id)? else {
+                continue;
+            };
+            let (url, dir) = (place.url(), place.dir.clone());
+            place.write()?;
+            self.start(place)?;
+            match timeout(READY_TIMEOUT, self.await_ready(Some(id))).await {
+                Ok(Ok(())) => return Ok(format!("Node {id} is ready at {url}.")),
+                // The ID belongs to a removed node, or to one that `caucus join` has started.
+                Ok(Err(end)) if ID_REFUSALS.iter().any(|part| end.message.contains(part)) => {
+                    std::fs::remove_dir_all(dir).map_err(Fatal::failed)?;
+                }
+                Ok(Err(end)) => return Err(end),
+                Err(_) => {
+                    return Err(Fatal::failed(format!(
+                        "node {id} is running but not ready; check `caucus cluster status`"
+                    )));
+                }
+            }
+        }
+        Err(Fatal::failed(format!(
+            "no node ID up to {NODES_MAX} is unused and has free ports"
+        )))
+    }
+
+    /// Signals all nodes to stop, and kills those that exceed the timeout.
+    pub(super) async fn take_down(mut self) {
+        self.stop.send_replace(StopOrder::Interrupt);
+        if timeout(STOP_TIMEOUT, self.all_exited()).await.is_err() {
+            self.stop.send_replace(StopOrder::Kill);
+            self.all_exited().await;
+        }
+    }
+
+    async fn all_exited(&mut self) {
+        while !self.running.is_empty() {
+            self.next_exit().await;
+        }
+    }
+}
+
+fn client_files(args: &Args) -> ClientFiles {
+    ClientFiles {
+        ca: args.tls.then(|| args.data_dir.join("ca.crt")),
+        revoked: None,
+        identity: args.tls.then(|| Identity {
+            cert: args.data_dir.join("client.crt"),
+            key: args.data_dir.join("client.key"),
+        }),
+    }
+}
+
+async fn all_ready(endpoints: &Endpoints) {
+    for index in 0..endpoints.len() {
+        while !endpoints.is_ready(index).await {
+            tokio::time::sleep(PROBE_INTERVAL).await;
+        }
+    }
+}
