@@ -1,9 +1,11 @@
 //! The examples in the manual work as printed.
 
+use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::time::Duration;
 
 use caucus_tests::process::{self, ChildProcess};
+use caucus_tests::wait::wait_until;
 use caucus_tests::{DevCluster, Options, programs, report_skip, sources};
 
 const COMMAND_LIMIT: Duration = Duration::from_secs(60);
@@ -66,17 +68,65 @@ fn wildcards_match_text_and_lines() {
     assert!(!output_matches(&["a"], &["a", "b"]));
 }
 
+/// Returns the tutorial before its section on rebalancing, and from that section on.
+fn tutorial() -> (String, String) {
+    let mut basics = page("docs/start/tutorial.md");
+    let section = basics.find("## Add a node under load");
+    let rebalancing = basics.split_off(section.expect("the section exists"));
+    (basics, rebalancing)
+}
+
 #[test]
 fn tutorial_commands_print_the_documented_output() {
     if let Err(why) = programs::require(&["curl"]) {
         return report_skip(&why);
     }
-    let tutorial = page("docs/start/tutorial.md");
-    let commands = commands(&tutorial);
+    let (basics, _) = tutorial();
+    let commands = commands(&basics);
     assert!(commands.len() > 10, "only {commands:?}");
+    run_commands(&DevCluster::start(Options::nodes(3)), &commands);
+}
 
-    let cluster = DevCluster::start(Options::nodes(3));
+#[test]
+fn tutorial_adds_and_drains_a_node_without_a_failed_request() {
+    if let Err(why) = programs::require(&["curl"]) {
+        return report_skip(&why);
+    }
+    let (_, section) = tutorial();
+    let commands = commands(&section);
+    let readme = page("README.md");
+    let in_readme = |(command, _): &&(&str, Vec<&str>)| readme.contains(*command);
+    // The tutorial runs the README's four commands, one of them twice.
+    assert_eq!(commands.iter().filter(in_readme).count(), 5);
+
+    let cluster = DevCluster::start(Options::nodes(3).set("cluster.groups=3"));
+    let curl = blocks(&section, "sh")[0].replace("127.0.0.1:7400", &cluster.address(1));
+    assert!(curl.contains(&cluster.address(1)), "{curl}");
+    let mut shell = process::command_of(Path::new("sh"), &[], &["-c", &format!("exec {curl}")]);
+    shell.env("no_proxy", "*");
+    let mut load = ChildProcess::start(shell, cluster.dir(), "load");
+    let mut await_writes = || {
+        let wanted = load.stdout().lines().count() + 20;
+        wait_until("the load to make progress", COMMAND_LIMIT, || {
+            assert_eq!((load.ended(), load.stderr()), (None, String::new()));
+            load.stdout().lines().count() >= wanted
+        });
+        wanted
+    };
+    await_writes();
+    run_commands(&cluster, &commands);
+    let mut client = cluster.client(1);
+    for index in 1..await_writes() {
+        let read = client.request("GET", &format!("/v1/kv//load/{index}/key"), &[], b"");
+        assert_eq!(read.expect("the node responds").status, 200, "key {index}");
+    }
+}
+
+/// Runs commands beside the cluster's data directory, and checks their output.
+fn run_commands(cluster: &DevCluster, commands: &[(&str, Vec<&str>)]) {
     let directory = tempfile::tempdir().expect("a temporary directory");
+    let link = directory.path().join("caucus-dev-data");
+    symlink(cluster.dir().join("data"), link).expect("the directory is writable");
     let binary = process::regular();
     let binaries = binary.parent().expect("the binary is in a directory");
     let inherited = std::env::var("PATH").expect("PATH is set");
@@ -85,7 +135,7 @@ fn tutorial_commands_print_the_documented_output() {
         eprintln!("$ {command}");
         // The tutorial shows the output on a terminal.
         let mut shell =
-            process::command_of(Path::new("script"), &[], &["-qec", command, "/dev/null"]);
+            process::command_of(Path::new("script"), &[], &["-qec", *command, "/dev/null"]);
         shell
             .current_dir(directory.path())
             .envs([("SHELL", "/bin/sh"), ("TERM", "dumb")])
@@ -98,7 +148,7 @@ fn tutorial_commands_print_the_documented_output() {
         let output = child.stdout();
         let lines: Vec<&str> = output.lines().collect();
         assert!(
-            output_matches(&expected, &lines),
+            output_matches(expected, &lines),
             "`{command}` printed:\n{output}\nThe tutorial shows:\n{}",
             expected.join("\n")
         );
