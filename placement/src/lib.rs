@@ -47,7 +47,7 @@ mod view;
 mod work;
 
 pub use machine::{ApplyResult, CatalogMachine, canonical_state, machine};
-pub use metrics::describe as describe_metrics;
+pub use metrics::{describe as describe_metrics, record_gauges};
 pub use oracle::BLOCK_REVISIONS_MAX;
 pub use parts::{Bootstrap, PlacementClock, PlacementParts, Voter};
 pub use service::Placement;

@@ -2,6 +2,8 @@
 
 use metrics::{Counter, Gauge, Histogram};
 
+use crate::Placement;
+
 caucus_metrics::table! {
     /// Revisions granted
     GRANTED = describe_counter "caucus_oracle_granted_revisions_total" in Count;
@@ -17,8 +19,6 @@ caucus_metrics::table! {
     QUEUED = describe_gauge "caucus_oracle_queued_requests" in Count;
     /// Marks that map revisions to times, as stored by this node's placement replica
     TIME_MARKS = describe_gauge "caucus_placement_time_marks" in Count;
-    /// Data groups with a membership change in progress, as seen by this node's placement replica
-    CHANGES = describe_gauge "caucus_placement_changing_groups" in Count;
     /// Automatic rebuilds of corrupt replicas that this node has started as the placement leader
     REBUILDS = describe_counter "caucus_placement_replica_rebuilds_total" in Count;
     /// Moves of contended vnodes into one group that this node has started as the placement leader
@@ -35,14 +35,13 @@ pub(crate) fn count_rebuild() {
     metrics::counter!(REBUILDS).increment(1);
 }
 
-/// Records the number of groups with a membership change in progress.
-pub(crate) fn changing(groups: usize) {
-    metrics::gauge!(CHANGES).set(groups as f64);
-}
-
-/// Records the number of stored time marks.
-pub(crate) fn time_marks(marks: usize) {
+/// Sets the gauges from the current state of the node's placement replica, if it has one.
+pub fn record_gauges(replica: Option<&Placement>) {
+    let marks = replica.map_or(0, |replica| replica.view.times().len());
     metrics::gauge!(TIME_MARKS).set(marks as f64);
+    if replica.is_none() {
+        metrics::gauge!(QUEUED).set(0.0);
+    }
 }
 
 pub(crate) struct Oracle {

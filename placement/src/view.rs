@@ -11,7 +11,6 @@ use caucus_ring::{ClusterMap, Epoch, Revision};
 use tokio::sync::watch;
 
 use crate::catalog::Catalog;
-use crate::metrics;
 use crate::times::TimeTable;
 
 /// This replica's applied log position, and the oracle's ceiling at that position.
@@ -169,7 +168,6 @@ impl CatalogView {
         if catalog.epoch() <= epoch {
             return;
         }
-        metrics::changing(catalog.pending().replicas.len());
         let map = catalog.cluster_map();
         // Publish the catalog first, so that a task woken by the map reads a catalog that is at least as new.
         self.lock().catalog = Arc::new(catalog.clone());

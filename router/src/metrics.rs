@@ -11,8 +11,6 @@ caucus_metrics::table! {
     ROUTER_OPEN_REQUESTS = describe_gauge "caucus_router_open_requests" in Count;
     /// Epoch of the cluster map in use
     ROUTER_MAP_EPOCH = describe_gauge "caucus_router_map_epoch" in Count;
-    /// Open watches
-    ROUTER_WATCHES = describe_gauge "caucus_router_watches" in Count;
     /// Times a slow watch was demoted to catch up from history
     ROUTER_WATCHES_DEMOTED_TOTAL = describe_counter "caucus_router_watches_demoted_total" in Count;
     /// Groups whose watches on this node have made no progress for 5 s
@@ -28,7 +26,6 @@ pub(crate) struct RouterMetrics {
     pub(crate) forwarded: Counter,
     pub(crate) open: Gauge,
     pub(crate) epoch: Gauge,
-    pub(crate) watches: Gauge,
     pub(crate) watch_demoted: Counter,
     pub(crate) watch_events: Counter,
     pub(crate) stalled_watch_groups: Gauge,
@@ -40,7 +37,6 @@ impl RouterMetrics {
             forwarded: counter!(ROUTER_FORWARDED_TOTAL),
             open: gauge!(ROUTER_OPEN_REQUESTS),
             epoch: gauge!(ROUTER_MAP_EPOCH),
-            watches: gauge!(ROUTER_WATCHES),
             watch_demoted: counter!(ROUTER_WATCHES_DEMOTED_TOTAL),
             watch_events: counter!(ROUTER_WATCH_EVENTS_TOTAL),
             stalled_watch_groups: gauge!(ROUTER_STALLED_WATCH_GROUPS),

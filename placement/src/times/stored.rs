@@ -11,7 +11,6 @@ use caucus_engine::{Error, keys};
 use caucus_raft::{StateView, Txn};
 
 use super::table::{MarkWrite, TimeTable};
-use crate::metrics;
 
 /// Reads the table from the records under the [`keys::meta`] number `meta`. Returns `None` if a record is malformed.
 pub(crate) fn load(state: &StateView, meta: u8) -> Result<Option<TimeTable>, Error> {
@@ -25,7 +24,6 @@ pub(crate) fn load(state: &StateView, meta: u8) -> Result<Option<TimeTable>, Err
             return Ok(None);
         }
     }
-    metrics::time_marks(table.len());
     Ok(Some(table))
 }
 
@@ -39,7 +37,6 @@ pub(crate) fn store(txn: &mut Txn, meta: u8, table: &mut TimeTable, marks: Vec<T
             MarkWrite::Delete(revision) => txn.delete(key(revision)),
         }
     }
-    metrics::time_marks(table.len());
 }
 
 fn encode(mark: TimeMark, tier: u8) -> Vec<u8> {

@@ -7,11 +7,13 @@ use caucus_accounts::Access;
 use caucus_ring::Revision;
 use caucus_router::Error;
 use caucus_router::watch::{End, WatchMessage, WatchSpec, WatchUpdate};
+use metrics::{Gauge, gauge};
 use tokio::time::Instant;
 
 use super::AuthAction;
 use super::limits::WatchPermit;
 use crate::Frontend;
+use crate::metrics::{CountedWatch, WATCHES};
 
 /// The router's watches, with permission checks.
 pub struct Watches {
@@ -19,6 +21,7 @@ pub struct Watches {
     watches: caucus_router::watch::Watches,
     /// The key range of each watch, and the accounts version that authorized it.
     seen: HashMap<u64, AuthorizedRange>,
+    gauge: Gauge,
 }
 
 struct AuthorizedRange {
@@ -26,6 +29,7 @@ struct AuthorizedRange {
     end: Option<Bytes>,
     version: u64,
     _ticket: Option<WatchPermit>,
+    _counted: CountedWatch,
 }
 
 impl AuthorizedRange {
@@ -44,6 +48,7 @@ impl Frontend {
             router: self.clone(),
             watches: self.shared.router.watches(),
             seen: HashMap::new(),
+            gauge: gauge!(WATCHES),
         }
     }
 
@@ -71,6 +76,7 @@ impl Watches {
                 end: spec.end.clone(),
                 version: self.router.accounts_version(),
                 _ticket: self.router.acquire_watch_permit()?,
+                _counted: CountedWatch::new(&self.gauge),
             };
             self.router.enter(seen.auth_action(), deadline).await?;
             authorized = Some((watch, seen));

@@ -102,6 +102,14 @@ struct PerCall {
     codes: [OnceLock<Counter>; GRPC_CODES],
 }
 
+impl PerCall {
+    fn completed(&self, call: &'static str, code: Code) -> &Counter {
+        self.codes[code as usize % GRPC_CODES].get_or_init(
+            || counter!(ETCD_REQUESTS_TOTAL, "call" => call, "code" => format!("{code:?}")),
+        )
+    }
+}
+
 impl EtcdServices {
     /// Runs a call and records its metrics.
     ///
@@ -185,14 +193,14 @@ impl Measured<'_> {
 impl Drop for Measured<'_> {
     fn drop(&mut self) {
         let (call, code) = (self.call.name(), self.code);
-        let counter = self.handles.codes[code as usize % GRPC_CODES].get_or_init(
-            || counter!(ETCD_REQUESTS_TOTAL, "call" => call, "code" => format!("{code:?}")),
-        );
-        counter.increment(1);
-        let duration = self
-            .handles
-            .duration
-            .get_or_init(|| histogram!(ETCD_REQUEST_DURATION_SECONDS, "call" => call));
+        self.handles.completed(call, code).increment(1);
+        let duration = self.handles.duration.get_or_init(|| {
+            // The series of an outage start at 0, because `rate` ignores the first sample of a series.
+            for code in [Code::Cancelled, Code::Unavailable] {
+                self.handles.completed(call, code).increment(0);
+            }
+            histogram!(ETCD_REQUEST_DURATION_SECONDS, "call" => call)
+        });
         let took = self.begun.elapsed();
         duration.record(took.as_secs_f64());
         let latency = (!self.call.may_block()).then_some(took);

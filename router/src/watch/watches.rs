@@ -145,7 +145,6 @@ impl Watches {
             reach: None,
         };
         self.open.insert(watch, opened);
-        self.router.shared.metrics.watches.increment(1.0);
         if let Some(stalled) = self.stalled.as_mut().filter(|it| !it.borrow().is_empty()) {
             stalled.mark_changed();
         }
@@ -321,7 +320,6 @@ impl Watches {
         let Some(OpenWatch { open, .. }) = self.open.remove(&watch) else {
             return false;
         };
-        self.router.shared.metrics.watches.decrement(1.0);
         if let WatchSources::GroupWatches(group_watches) = open {
             for GroupWatch { follower, id, .. } in group_watches {
                 // If the follower has exited, the group watch is already removed.
@@ -387,7 +385,6 @@ impl Watches {
                 match self.resume_from(message.watch, message.from, resume) {
                     Ok(()) => continue,
                     Err(error) => {
-                        self.router.shared.metrics.watches.decrement(1.0);
                         let end = End::Refused(error.to_string());
                         message.update = super::WatchUpdate::Ended(end);
                     }

@@ -76,7 +76,7 @@ pub(super) async fn serve_client(
     let (session, seen) = match greeted.unwrap_or_else(timed_out) {
         Ok(Some(greeted)) => greeted,
         Ok(None) => return,
-        Err(failure) => return failure.log_disconnect(from, "session handshake failed: "),
+        Err(failure) => return handshake_failed(&failure, &peer),
     };
     let cut = Disconnector::new(cut);
     let number = tree.count();
@@ -117,6 +117,13 @@ pub(super) async fn serve_client(
     }
     tree.lane.table().leave(number);
     talk.wire.end().await;
+}
+
+fn handshake_failed(failure: &ZkFailure, peer: &Peer) {
+    if matches!(failure, ZkFailure::Store(_)) {
+        super::metrics::count_server_error(None);
+    }
+    failure.log_disconnect(peer.address, "session handshake failed: ");
 }
 
 impl ZkConnection {

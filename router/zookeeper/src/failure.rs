@@ -17,6 +17,8 @@ pub(super) enum ZkFailure {
     Code(Code),
     /// The connection is closed without a response. The client reconnects and determines the request's outcome itself.
     Disconnect(String),
+    /// Like `Disconnect`, because the store is unavailable, overloaded or full.
+    Store(String),
     /// The connection ends in normal operation: the client has closed it, or the node is shutting down.
     Ended(&'static str),
 }
@@ -25,7 +27,7 @@ impl std::fmt::Display for ZkFailure {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             ZkFailure::Code(code) => write!(f, "error code {code:?}"),
-            ZkFailure::Disconnect(why) => f.write_str(why),
+            ZkFailure::Disconnect(why) | ZkFailure::Store(why) => f.write_str(why),
             ZkFailure::Ended(why) => f.write_str(why),
         }
     }
@@ -37,7 +39,7 @@ impl ZkFailure {
         let protocol = ClientProtocol::ZooKeeper.name();
         match self {
             ZkFailure::Ended(why) => log_routine_disconnect(protocol, from, why),
-            ZkFailure::Code(_) | ZkFailure::Disconnect(_) => {
+            ZkFailure::Code(_) | ZkFailure::Disconnect(_) | ZkFailure::Store(_) => {
                 log_disconnect(protocol, from, &format!("{stage}{self}"));
             }
         }
@@ -71,10 +73,7 @@ impl From<Error> for ZkFailure {
             }
             Reason::Following(why) => ZkFailure::Disconnect(why.clone()),
             Reason::Invalid(_) => ZkFailure::Code(Code::BadArguments),
-            _ => {
-                super::metrics::count_server_error();
-                ZkFailure::Disconnect(error.to_string())
-            }
+            _ => ZkFailure::Store(error.to_string()),
         }
     }
 }

@@ -13,7 +13,7 @@ caucus_metrics::table! {
     pub(crate) CONNECTIONS = describe_gauge "caucus_zookeeper_connections" in Count;
     /// Completed ZooKeeper requests, by operation and result
     pub(crate) REQUESTS_TOTAL = describe_counter "caucus_zookeeper_requests_total" in Count by "operation" "result";
-    /// ZooKeeper requests and session handshakes that failed because the store was unavailable, overloaded or full
+    /// ZooKeeper requests and session handshakes that the store failed to serve, and requests whose connection closed first
     pub(crate) SERVER_ERRORS_TOTAL = describe_counter "caucus_zookeeper_server_errors_total" in Count;
     /// Latency of ZooKeeper requests, from the start of execution to the response
     pub(crate) REQUEST_DURATION_SECONDS = describe_histogram "caucus_zookeeper_request_duration_seconds" in Seconds by "operation";
@@ -56,8 +56,7 @@ impl Default for Meters {
 impl Meters {
     /// Counts a completed request.
     pub(super) fn answered(&self, kind: i32, code: Code, took: Duration) {
-        let index = usize::try_from(kind - LOWEST).unwrap_or(0) % OPERATIONS;
-        let handles = &self.operations[index];
+        let handles = self.timed(kind, took);
         let (result, handle) = match code {
             Code::Ok => ("done", &handles.done),
             _ => ("failed", &handles.failed),
@@ -65,17 +64,28 @@ impl Meters {
         let name = Request::name(kind);
         let count = || counter!(REQUESTS_TOTAL, "operation" => name, "result" => result);
         handle.get_or_init(count).increment(1);
-        let time = || histogram!(REQUEST_DURATION_SECONDS, "operation" => name);
-        handles
-            .duration
-            .get_or_init(time)
-            .record(took.as_secs_f64());
         REQUEST_COUNTERS.count(ClientProtocol::ZooKeeper, false, Some(took));
+    }
+
+    /// Counts a request that gets no response.
+    pub(super) fn unanswered(&self, kind: i32, took: Duration) {
+        self.timed(kind, took);
+        count_server_error(Some(took));
+    }
+
+    /// Records the latency of a request, and returns the handles of its operation.
+    fn timed(&self, kind: i32, took: Duration) -> &PerOperation {
+        let index = usize::try_from(kind - LOWEST).unwrap_or(0) % OPERATIONS;
+        let (handles, name) = (&self.operations[index], Request::name(kind));
+        let time = || histogram!(REQUEST_DURATION_SECONDS, "operation" => name);
+        let duration = handles.duration.get_or_init(time);
+        duration.record(took.as_secs_f64());
+        handles
     }
 }
 
-/// Counts a request or a handshake that the store failed to serve. It gets no response.
-pub(super) fn count_server_error() {
+/// Counts a client's request or handshake that gets no response. Failures of background tasks do not count.
+pub(super) fn count_server_error(took: Option<Duration>) {
     counter!(SERVER_ERRORS_TOTAL).increment(1);
-    REQUEST_COUNTERS.count(ClientProtocol::ZooKeeper, true, None);
+    REQUEST_COUNTERS.count(ClientProtocol::ZooKeeper, true, took);
 }

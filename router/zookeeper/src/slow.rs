@@ -1,4 +1,4 @@
-//! Times and traces batches of requests, and records the slow ones.
+//! Times and traces batches of requests, and records the slow and the unanswered ones.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -14,6 +14,7 @@ use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::client::{Client, FinishedZkBatch, ZkBatchResult};
+use super::failure::ZkFailure;
 use super::pipeline::ZkBatch;
 
 /// The error that ZooKeeper clients report for a request without a response.
@@ -24,6 +25,7 @@ pub(super) struct RunningZkBatch {
     client: Arc<Client>,
     /// The operation code of the first request.
     first_kind: i32,
+    requests: usize,
     begun: Instant,
     trace: Option<Arc<Trace>>,
     work: BoxFuture<'static, FinishedZkBatch>,
@@ -35,6 +37,7 @@ impl RunningZkBatch {
         let (first_kind, begun) = (batch.requests()[0].request.kind(), Instant::now());
         RunningZkBatch {
             first_kind,
+            requests: batch.requests().len(),
             begun,
             trace: client.frontend.begin_trace(begun),
             work: client.clone().run(batch, seen),
@@ -53,7 +56,18 @@ impl RunningZkBatch {
         if self.client.frontend.is_slow(took) {
             self.record(&finished, took);
         }
+        if matches!(finished.1, Err(ZkFailure::Store(_))) {
+            self.count_unanswered();
+        }
         (finished, took)
+    }
+
+    #[cold]
+    fn count_unanswered(&self) {
+        let (meters, took) = (&self.client.tree.meters, self.begun.elapsed());
+        for _ in 0..self.requests {
+            meters.unanswered(self.first_kind, took);
+        }
     }
 
     /// Records a batch under its first request, because all of its requests complete together.
@@ -78,8 +92,12 @@ impl RunningZkBatch {
         });
     }
 
-    /// Records a batch that was still running when its connection closed, if it was slow.
+    /// Records a batch that was still running when its connection closed.
     pub(super) fn record_abandoned(&self) {
+        // Some clients never wait for the response to `closeSession`.
+        if self.first_kind != Request::Close.kind() {
+            self.count_unanswered();
+        }
         self.submit(self.begun.elapsed(), true, || SlowRequest {
             operation: Request::name(self.first_kind).to_owned(),
             result: CONNECTION_LOSS.to_owned(),

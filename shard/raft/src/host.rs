@@ -353,6 +353,21 @@ impl Host {
         }
     }
 
+    /// Returns the groups that this node leads. As in the health model, a leader without a quorum does not count.
+    pub fn led_groups(&self) -> Vec<u32> {
+        let leads = |group: &&Group| {
+            let contact = self.contact(group);
+            contact.leads && contact.has_leader
+        };
+        self.groups().iter().filter(leads).map(Group::id).collect()
+    }
+
+    /// Sets the gauges of the replicas from their current state.
+    pub fn record_gauges(&self) {
+        let led = self.led_groups().len();
+        gauge(&self.groups(), led, self.quarantined.count());
+    }
+
     fn lock(&self) -> MutexGuard<'_, BTreeMap<(u32, u64), Group>> {
         self.groups.lock().expect("the mutex is not poisoned")
     }
@@ -361,7 +376,6 @@ impl Host {
         let mut tick = tokio::time::interval(HOUSEKEEPING_EVERY);
         while let Some(_tick) = self.shutdown.run_until_cancelled(tick.tick()).await {
             let groups = self.groups();
-            gauge(&groups, self.quarantined.count());
             self.announce_restarts();
             self.write_marks(groups).await;
         }
@@ -402,13 +416,12 @@ impl Host {
     }
 }
 
-fn gauge(groups: &[Group], quarantined_count: usize) {
+fn gauge(groups: &[Group], led: usize, quarantined_count: usize) {
     let progress: Vec<_> = groups.iter().map(Group::progress).collect();
     let largest =
         |lag: fn(&crate::Progress) -> u64| progress.iter().map(lag).max().unwrap_or(0) as f64;
     let apply = largest(|p| p.committed.saturating_sub(p.applied));
     let commit = largest(|p| p.last.saturating_sub(p.committed));
-    let led = groups.iter().filter(|g| g.leadership().here).count();
     let stopped = progress.iter().filter(|p| p.stopped.is_some()).count();
     ::metrics::gauge!(metrics::GROUP_LAG).set(apply);
     ::metrics::gauge!(metrics::COMMIT_LAG).set(commit);

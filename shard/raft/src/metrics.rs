@@ -47,7 +47,7 @@ caucus_metrics::table! {
     pub(crate) GROUP_LAG = describe_gauge "caucus_raft_apply_lag_entries" in Count;
     /// Appended entries not yet committed, maximum over the replicas on this node
     pub(crate) COMMIT_LAG = describe_gauge "caucus_raft_commit_lag_entries" in Count;
-    /// Groups led by this node
+    /// Groups that this node leads with a quorum
     pub(crate) LED = describe_gauge "caucus_raft_led_groups" in Count;
     /// Replicas on this node
     pub(crate) REPLICAS = describe_gauge "caucus_raft_replicas" in Count;

@@ -25,7 +25,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use ::metrics::Gauge;
 use caucus_api::shard::{Lease, LeaseStep, Operation, Txn};
 use caucus_api::txn::lease_step;
 use caucus_api::{Failure, LeaseStepKind, TxnOp};
@@ -35,7 +34,6 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use self::expiry::{Due, ExpiryQueue};
-use crate::metrics;
 use crate::replica::LocalReplica;
 use crate::txn::TxnCoordinator;
 
@@ -58,8 +56,7 @@ const IDLE: Duration = Duration::from_secs(3600);
 pub(crate) struct Lessor {
     replica: Arc<LocalReplica>,
     txns: TxnCoordinator,
-    alive: Gauge,
-    /// This group's share of the `alive` gauge.
+    /// The number of leases while this replica leads, and otherwise 0.
     counted: AtomicUsize,
     expiry: Mutex<Option<ExpiryQueue>>,
     /// Changes whenever an in-flight operation on a lease finishes.
@@ -74,7 +71,6 @@ pub(crate) struct Lessor {
 impl Lessor {
     pub(crate) fn new(replica: Arc<LocalReplica>, txns: TxnCoordinator) -> Arc<Lessor> {
         Arc::new(Lessor {
-            alive: metrics::leases(),
             counted: AtomicUsize::new(0),
             replica,
             txns,
@@ -213,8 +209,12 @@ impl Lessor {
     }
 
     fn count(&self, leases: usize) {
-        let before = self.counted.swap(leases, Ordering::Relaxed);
-        self.alive.increment(leases as f64 - before as f64);
+        self.counted.store(leases, Ordering::Relaxed);
+    }
+
+    /// Returns the number of leases that this replica times as the leader.
+    pub(crate) fn counted(&self) -> usize {
+        self.counted.load(Ordering::Relaxed)
     }
 
     fn settle(&self) {

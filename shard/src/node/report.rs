@@ -61,12 +61,14 @@ impl Shard {
         all
     }
 
-    /// Updates the queue length gauges.
-    pub fn gauge(&self) {
+    /// Sets the gauges of the queues and the leases from their current state.
+    pub fn record_gauges(&self) {
         let replicas = self.replicas();
         let full = |used: fn(&ReplicaHandle) -> usize| {
             replicas.values().map(|s| used(s)).max().unwrap_or(0)
         };
+        let leases = replicas.values().map(|handle| handle.lessor.counted());
+        metrics::leases().set(leases.sum::<usize>() as f64);
         let (writes, reads) = metrics::queues();
         writes.set(full(|handle| handle.writes.max_capacity() - handle.writes.capacity()) as f64);
         reads.set(full(|handle| handle.reads.max_capacity() - handle.reads.capacity()) as f64);

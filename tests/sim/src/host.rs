@@ -397,8 +397,6 @@ fn hooks() -> NodeHooks {
             entropy::fill(bytes);
             Ok(())
         }),
-        on_stats: Arc::new(|_| ()),
-        on_health: Arc::new(|_| ()),
         rejoin: None,
         backup_failure: Arc::new(|| None),
         is_certificate_expired: Arc::new(|| false),

@@ -146,7 +146,7 @@ fn every_documented_family_is_exported_and_accurate() {
         .for_each(|node| check_documented_metrics(&Scrape::of(&mut cluster.client(node))));
 }
 
-/// Each node updates its gauges once per second, and a follower can apply a write after its response.
+/// An election may be in progress, and a follower can apply a write after its response.
 fn await_replica_metrics(cluster: &DevCluster) {
     // The cluster has six data groups and the placement group.
     const GROUPS: f64 = 7.0;
@@ -269,6 +269,39 @@ fn missing_in(scrape: &Scrape) -> Vec<String> {
     missing.map(|(family, _)| (*family).to_owned()).collect()
 }
 
+#[test]
+fn the_metrics_of_an_outage_match_what_clients_see() {
+    let mut cluster = DevCluster::start(Options::nodes(3).set("cluster.groups=3"));
+    let (mut client, mut scraper) = (cluster.client(1), cluster.client(1));
+    kv::put(&mut client, "/a", &json!(1));
+    // The node's own watches are open by now.
+    assert_eq!(
+        Scrape::of(&mut scraper).sum("caucus_router_watches", &[]),
+        0.0
+    );
+    cluster.kill(2);
+    cluster.kill(3);
+    let mut impatient = cluster.client(1);
+    impatient.set_response_timeout(Duration::from_millis(500));
+    assert!(
+        impatient
+            .request("PUT", &kv::path("/a"), &[], b"2")
+            .is_err()
+    );
+    drop(impatient);
+    let abandoned = [("method", "PUT"), ("code", "499")];
+    wait_until("the metrics to show the outage", LIMIT, || {
+        let scrape = Scrape::of(&mut scraper);
+        scrape.sum("caucus_http_requests_total", &abandoned) == 1.0
+            && scrape.sum("caucus_raft_led_groups", &[]) == 0.0
+            && scrape.sum("caucus_group_leader", &[]) == 0.0
+            && scrape.sum("caucus_cluster_unavailable_groups", &[]) == 4.0
+    });
+    let scrape = Scrape::of(&mut scraper);
+    assert!((scrape.sum("caucus_group_ring_ratio", &[]) - 1.0).abs() < 1e-6);
+    assert_eq!(scrape.sum("caucus_zookeeper_server_errors_total", &[]), 0.0);
+}
+
 /// A client that varies its keys, paths and methods creates no new series.
 #[test]
 fn clients_cannot_increase_label_cardinality() {
@@ -290,6 +323,7 @@ fn clients_cannot_increase_label_cardinality() {
         "code",
         "commit",
         "direction",
+        "group",
         "kind",
         "le",
         "method",

@@ -210,18 +210,21 @@ fn requests(metrics: &NodeMetrics) -> Option<CheckProblem> {
     const ALL: &str = "caucus_http_requests_total";
     // Readiness probes fail by design.
     let is_request = |labels: &str| !labels.contains("route=\"/readyz\"");
-    let has_failed = |labels: &str| is_request(labels) && labels.contains("code=\"5");
+    // Other requests, such as locks and watches, block by design.
+    let of_keys = |labels: &str| {
+        let routes = ["/v1/kv", "/v1/batch", "/v1/txn"];
+        routes.iter().any(|route| labels.contains(route))
+    };
+    let has_failed = |labels: &str| {
+        let is_abandoned = of_keys(labels) && labels.contains("code=\"499");
+        is_abandoned || (is_request(labels) && labels.contains("code=\"5"))
+    };
     let failed = metrics.span.rise(ALL, has_failed);
     if let Some((failed, all)) = many((failed, metrics.span.rise(ALL, is_request))) {
         let why = format!("{failed} of {all} requests failed");
         let remedy = "see the other findings, and the node's caucus_http_requests_total by code";
         return Some((Severity::Critical, why, remedy));
     }
-    // Other requests, such as locks and watches, block by design.
-    let of_keys = |labels: &str| {
-        let routes = ["/v1/kv", "/v1/batch", "/v1/txn"];
-        routes.iter().any(|route| labels.contains(route))
-    };
     let seconds = "caucus_http_request_duration_seconds";
     let (slow, all) = many(metrics.span.above(seconds, REQUEST_S, of_keys))?;
     let why = format!("{slow} of {all} reads and writes took longer than {REQUEST_S} s");

@@ -10,6 +10,7 @@ use caucus_engine::Engine;
 use caucus_peer::{Hello, Listener, Peers, PeersOptions};
 use caucus_raft::{Host, HostError, HostParts};
 use futures::future::BoxFuture;
+use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -21,7 +22,7 @@ use crate::last_known::LastKnown;
 use crate::placement::{OwnPlacement, PlacementProxy};
 use crate::registration::Registration;
 use crate::serving::ServingRoles;
-use crate::{Error, NodeHooks, NodeParts, NodeSettings};
+use crate::{Error, NodeHooks, NodeParts, NodeSettings, ReportedState};
 
 /// The components that the services of a node share. None of them refers back to the context.
 pub(crate) struct NodeContext {
@@ -40,6 +41,7 @@ pub(crate) struct NodeContext {
     pub(crate) registration: Registration,
     pub(crate) roles: Arc<ServingRoles>,
     pub(crate) activity: Arc<ActivityInbox>,
+    pub(crate) reported: watch::Sender<ReportedState>,
     /// Cancelled when the node begins to transfer its leaderships before a stop.
     pub(crate) leaving: CancellationToken,
     /// Cancelled when the node learns that it was removed from the cluster.
@@ -89,6 +91,7 @@ impl NodeContext {
             own,
             roles: Arc::default(),
             activity: ActivityInbox::new(),
+            reported: watch::Sender::default(),
             leaving: CancellationToken::new(),
             removed: CancellationToken::new(),
             shutdown: parts.shutdown,

@@ -22,6 +22,7 @@ mod dispatch;
 mod fencing;
 mod greeting;
 mod last_known;
+mod observer;
 mod parts;
 mod placement;
 mod placement_replica;
@@ -34,6 +35,7 @@ mod topology;
 
 pub use activity::ActivityChannel;
 pub use consistency::{ConsistencyOptions, describe as describe_metrics};
+pub use observer::{GroupUsage, NodeObserver, ReportedState};
 pub use parts::{AutoRejoin, Error, NodeHooks, NodeParts, NodeSettings, RandomSource};
 pub use running::RunningNode;
 pub use serving::Serving;

@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use caucus_api::placement::HealthSummary;
 use caucus_engine::{Engine, Stats};
 use caucus_peer::{Listener, Net};
 use caucus_placement::planner::PlannerLimits;
@@ -89,10 +88,6 @@ pub struct NodeHooks {
     pub commit: &'static str,
     /// Fills a slice with random bytes.
     pub random: RandomSource,
-    /// Receives the engine's statistics about once a second.
-    pub on_stats: Arc<dyn Fn(&Stats) + Send + Sync>,
-    /// Receives the health of the cluster about once a second.
-    pub on_health: Arc<dyn Fn(&HealthSummary) + Send + Sync>,
     /// Replaces a corrupt store; `None` if the process cannot do that.
     pub rejoin: Option<Arc<dyn AutoRejoin>>,
     /// Returns the cause of the last scheduled backup's failure, if it failed.

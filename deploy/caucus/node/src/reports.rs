@@ -1,4 +1,4 @@
-//! The node's report, which is sent to the placement leader every second and also updates the gauges.
+//! The node's report, which is sent to the placement leader every second.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,6 +16,7 @@ use tokio::time::Instant;
 
 use crate::consistency::Checker;
 use crate::context::NodeContext;
+use crate::observer::usage_by_group;
 use crate::{Serving, catch_up};
 
 /// The release version, which all crates of the workspace share.
@@ -66,16 +67,12 @@ impl Reporter {
         for number in 1_u32.. {
             tick.tick().await;
             let stats = context.engine.stats();
-            (context.hooks.on_stats)(&stats);
-            if let Some(shard) = &serving.shard {
-                shard.gauge();
-            }
             let load = match &serving.shard {
                 Some(shard) if number.is_multiple_of(LOAD_EVERY) => {
                     let passed = counted.elapsed();
                     counted = Instant::now();
                     let load = shard.load(passed).await;
-                    context.activity.hot_keys.send_replace(load.keys.clone());
+                    self.publish_load(shard, &load);
                     Some(load)
                 }
                 Some(_) | None => None,
@@ -85,12 +82,27 @@ impl Reporter {
             if is_delivered {
                 delivered = Instant::now();
             } else if delivered.elapsed() >= PLACEMENT_LOST_AFTER {
-                (context.hooks.on_health)(&HealthSummary::without_placement());
+                self.publish_health(HealthSummary::without_placement());
                 serving
                     .router
                     .set_placement_lost(delivered.elapsed() >= UNREADY_AFTER);
             }
         }
+    }
+
+    fn publish_load(&self, shard: &Shard, load: &Load) {
+        let context = &self.context;
+        context.activity.hot_keys.send_replace(load.keys.clone());
+        if let Some(map) = self.serving.router.map() {
+            let led = shard.led().into_iter().map(|led| led.group);
+            let usage = usage_by_group(load, map.owners(), led);
+            context.reported.send_modify(|it| it.usage = usage);
+        }
+    }
+
+    fn publish_health(&self, health: HealthSummary) {
+        let reported = &self.context.reported;
+        reported.send_modify(|it| it.health = Some(health));
     }
 
     fn about(&self, stats: &Stats) -> NodeStatus {
@@ -228,7 +240,7 @@ impl Reporter {
             rejoin.begin(&self.context.client.addrs());
         }
         // A leader of an earlier release sends no summary.
-        (self.context.hooks.on_health)(&reported.health.unwrap_or_default());
+        self.publish_health(reported.health.unwrap_or_default());
         if let (Some(shard), Some(wanted)) = (&self.serving.shard, reported.hand_over) {
             shard.start_transfer(wanted).await;
         }

@@ -22,7 +22,7 @@ use crate::context::{NodeContext, monotonic};
 use crate::dispatch::Dispatch;
 use crate::placement_replica::{self, PlacementLifecycle};
 use crate::reports::Reporter;
-use crate::{ActivityChannel, Error, NodeParts, Serving, placement, topology};
+use crate::{ActivityChannel, Error, NodeObserver, NodeParts, Serving, placement, topology};
 
 /// The maximum number of inbound links from other nodes.
 const PEER_LINKS_MAX: usize = 4096;
@@ -200,6 +200,11 @@ impl RunningNode {
             peers: self.context.peers.clone(),
             book: self.context.book.clone(),
         }
+    }
+
+    /// Returns the source of the node's gauges.
+    pub fn observer(&self) -> NodeObserver {
+        NodeObserver::new(&self.context)
     }
 
     /// Returns the host of the local replicas.

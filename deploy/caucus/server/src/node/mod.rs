@@ -152,19 +152,19 @@ pub(crate) async fn run(
         shutdown: shutdown.clone(),
     })
     .await?;
+    probes.observe(node.observer());
     let failure = watch_for_failure(&node, engine.clone(), shutdown.clone());
     let joined = shutdown.run_until_cancelled(node.join()).await;
     let mut serving = None;
     if let Some((number, cluster_id)) = joined.transpose()? {
         let id = NonZeroU32::new(number.0).expect("a registered node has a nonzero ID");
-        let is_new = data_dir.cluster_id().is_none();
+        let identity = (number, &cluster_id[..], data_dir.cluster_id().is_none());
         data_dir.remember(id, &cluster_id)?;
         caucus_planted::node_started(number.0).map_err(NodeError::System)?;
         let roles = node.start_serving(number).await?;
-        let identity = (number, &cluster_id[..], is_new);
         let recorder = ActivityRecorder::start(&config, identity, (&node, &roles));
         let here = here(&config, number, &engine, (&probes, &schedule));
-        probes.started(node.host().clone(), engine, roles.router.clone());
+        probes.started(number, node.host().clone(), engine, roles.router.clone());
         has_started.cancel();
         let ports = (client_port.await?, probes, audit, zookeeper);
         let (follower, activity) = (follow::follower(&config, &roles), &recorder.activity);
@@ -441,7 +441,7 @@ fn settings(config: &ValidatedConfig, data_dir: &DataDir) -> NodeSettings {
             bytes_per_second: config.storage.check_bytes_per_second,
         },
         liveness: config.balance.liveness(),
-        limits: config.balance.limits(),
+        limits: config.balance.limits(config.raft.snapshot_bytes_per_second),
         leader_zone: config.balance.leader_zone.clone(),
     }
 }
@@ -458,8 +458,6 @@ fn hooks(
     NodeHooks {
         commit,
         random: Arc::new(|bytes| identity::fill_random(bytes).map_err(|error| error.to_string())),
-        on_stats: Arc::new(telemetry::gauge),
-        on_health: Arc::new(telemetry::health::record),
         rejoin: Some(rejoin),
         backup_failure: Arc::new(move || failure.as_ref()?.borrow().clone()),
         is_certificate_expired: Arc::new(move || acceptor.as_deref().is_some_and(is_expired)),

@@ -11,7 +11,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use caucus_engine::Engine;
 use caucus_frontend::http::{CoalescingStream, Code, MetricsText};
+use caucus_node::NodeObserver;
 use caucus_raft::Host;
+use caucus_ring::NodeId;
 use caucus_router::{Readiness, Router};
 use caucus_tls::{Acceptor, ClientAcceptor};
 use http::header::{CONTENT_TYPE, RETRY_AFTER};
@@ -52,6 +54,8 @@ const STARTUP_GRACE: Duration = Duration::from_secs(3);
 pub(super) struct ProbeServer {
     /// Set once the node has started. Even without the role `router`, its internal router provides the readiness.
     node: Arc<OnceLock<MetricSources>>,
+    /// Set before the node joins its cluster, which a corrupt replica can prevent.
+    observer: Arc<OnceLock<NodeObserver>>,
     pub(super) metrics_text: MetricsText,
     pub(super) acceptor: ClientAcceptor,
 }
@@ -64,17 +68,31 @@ impl ProbeServer {
         commit: &'static str,
     ) -> Result<ProbeServer, String> {
         let node = Arc::new(OnceLock::new());
+        let observer = Arc::new(OnceLock::new());
         let acceptors = [acceptor.acceptor().cloned(), peer_acceptor];
         Ok(ProbeServer {
-            metrics_text: telemetry::install(node.clone(), acceptors, commit)?,
+            metrics_text: telemetry::install(node.clone(), observer.clone(), acceptors, commit)?,
             node,
+            observer,
             acceptor,
         })
     }
 
+    /// Adds the gauges of the engine and the replicas to the metrics.
+    pub(super) fn observe(&self, observer: NodeObserver) {
+        self.observer.get_or_init(|| observer);
+    }
+
     /// Switches to the readiness and the metrics of the running node.
-    pub(super) fn started(&self, host: Arc<Host>, engine: Arc<dyn Engine>, router: Router) {
+    pub(super) fn started(
+        &self,
+        id: NodeId,
+        host: Arc<Host>,
+        engine: Arc<dyn Engine>,
+        router: Router,
+    ) {
         self.node.get_or_init(|| MetricSources {
+            id,
             host,
             engine,
             router,

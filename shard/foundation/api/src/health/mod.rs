@@ -21,7 +21,7 @@ mod tests;
 mod view;
 
 pub use caucus_accounts::AlarmKind;
-use caucus_ring::GroupId;
+use caucus_ring::{ClusterMap, GroupId};
 
 pub use self::redundancy::{HealthWarning, Tolerance, spread_gain};
 pub use self::repair::Repair;
@@ -175,6 +175,14 @@ impl HealthSummary {
     /// Whether the cluster has a problem of this kind.
     pub fn has(&self, kind: Kind) -> bool {
         self.kinds.iter().any(|name| name == kind.name())
+    }
+
+    /// The number of a map's groups that are unavailable, including the placement group.
+    pub fn unavailable_in(&self, map: &ClusterMap) -> usize {
+        let groups = map.groups().iter().chain([map.placement()]);
+        groups
+            .filter(|group| self.access(group.id) == Access::Unavailable)
+            .count()
     }
 
     /// The requests that a data group serves. Every write needs the placement group for its revision.

@@ -361,6 +361,7 @@ fn the_cluster_is_unavailable_without_a_placement_leader() {
     assert!(problems[0].advice.contains("1, 2, 3"), "{problems:?}");
     assert_eq!(view.reasons_not_to_stop(NodeId(1), 500).len(), 1);
     let summary = HealthSummary::without_placement();
+    assert_eq!(summary.unavailable_in(&map), 2);
     assert_eq!(summary.status(), Status::Unavailable);
     assert_eq!(summary.access(GROUP), Access::Unavailable);
 }

@@ -4,12 +4,16 @@
 //!   recorder ──▶ text ──┬──────────▶ caucus_*
 //!                       └─ aliases ─▶ etcd_*, grpc_*      the same values
 //!   collected per scrape (state) ──▶ caucus_node_*, process_*, etcd_server_*, etcd_mvcc_*
+//!   collected per scrape (ring) ───▶ caucus_group_*, caucus_placement_*
 //! ```
+//!
+//! A scrape first sets the recorder's gauges from the current state, so that no value outlives the component behind it.
 
 mod aliases;
-pub(super) mod health;
+mod health;
 #[cfg(test)]
 mod page;
+mod ring;
 mod state;
 
 use std::sync::{Arc, OnceLock};
@@ -18,6 +22,7 @@ use std::time::Duration;
 use caucus_engine::Stats;
 use caucus_frontend::http::MetricsText;
 use caucus_metrics::Metric;
+use caucus_node::NodeObserver;
 use caucus_process::clock::unix_ms;
 use caucus_tls::Acceptor;
 use metrics::{counter, gauge};
@@ -98,6 +103,7 @@ const PORTS: [&str; 2] = ["client", "peer"];
 /// runtime that lives as long as the process.
 pub(super) fn install(
     node: Arc<OnceLock<MetricSources>>,
+    observer: Arc<OnceLock<NodeObserver>>,
     acceptors: TlsAcceptors,
     commit: &'static str,
 ) -> Result<MetricsText, String> {
@@ -118,19 +124,28 @@ pub(super) fn install(
                 gauge!(EXPIRES, "port" => *port).set(acceptor.expires_at() as f64);
             }
         }
+        let observed = observer.get().and_then(NodeObserver::observe);
+        if let Some((stats, reported)) = &observed {
+            record_engine(stats);
+            if let Some(summary) = &reported.health {
+                let map = node.get().and_then(|node| node.router.map());
+                health::record(summary, map.as_deref());
+            }
+        }
         recorder.run_upkeep();
         let counted = recorder.render();
         let mut page = MetricsPage(aliases::of(&counted));
         page.process(started_at);
-        if let Some(node) = node.get() {
-            page.node(node, &counted);
+        if let Some((node, (stats, reported))) = node.get().zip(observed) {
+            page.node(node, &stats, &counted);
+            ring::add_led(&mut page, node.id, &node.host.led_groups(), &reported.usage);
         }
         counted + &page.0
     }))
 }
 
 /// Registers the unit and description of every metric, and returns all metrics.
-fn describe_all() -> [&'static [Metric]; 16] {
+fn describe_all() -> [&'static [Metric]; 17] {
     [
         caucus_frontend::metrics::describe(),
         caucus_frontend::zookeeper::describe_metrics(),
@@ -147,6 +162,7 @@ fn describe_all() -> [&'static [Metric]; 16] {
         super::traffic::describe(),
         super::backups::describe(),
         super::holds::describe(),
+        ring::describe(),
         state::describe(),
     ]
 }
@@ -171,7 +187,7 @@ pub(super) fn record_settings(memory: &MemoryPlan, config: &Config) {
 }
 
 /// Sets the gauges of the engine.
-pub(super) fn gauge(stats: &Stats) {
+fn record_engine(stats: &Stats) {
     for (name, value) in [
         (DISK, stats.disk_bytes),
         (WAL, stats.wal_bytes),

@@ -27,7 +27,7 @@ const PARTS: [(&str, &[&str]); 17] = [
     ("Services", &["caucus_services_", "caucus_dns_"]),
     ("Limits", &["caucus_limits_"]),
     ("Router", &["caucus_router_"]),
-    ("Groups", &["caucus_shard_"]),
+    ("Groups", &["caucus_shard_", "caucus_group_"]),
     ("Raft", &["caucus_raft_"]),
     (
         "Placement and revisions",
@@ -45,7 +45,7 @@ const PARTS: [(&str, &[&str]); 17] = [
 ];
 
 /// The description of each label. Label values are bounded, so clients cannot increase the cardinality.
-const LABELS: [(&str, &str); 24] = [
+const LABELS: [(&str, &str); 25] = [
     ("call", "the method of etcd's API, such as `Range`"),
     (
         "cause",
@@ -57,6 +57,7 @@ const LABELS: [(&str, &str); 24] = [
     ),
     ("commit", "the commit that the binary was built from"),
     ("direction", "`sent`, `received`"),
+    ("group", "the ID of a group; 0 is the placement group"),
     ("grpc_code", "the same as `code`, in Go's spelling"),
     ("grpc_method", "the same as `call`"),
     (

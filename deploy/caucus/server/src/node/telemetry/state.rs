@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use caucus_engine::keys::{kind_range, state_kind};
 use caucus_engine::{Engine, Space, Stats};
+use caucus_metrics::Metric;
 use caucus_process::clock::unix_ms;
 use caucus_raft::{Group, Host};
-use caucus_ring::{ClusterMap, GroupId};
+use caucus_ring::{ClusterMap, GroupId, NodeId};
 use caucus_router::Router;
 use caucus_state::live_value_bytes;
 use rustix::process::{Resource, getrlimit};
@@ -18,6 +19,7 @@ use crate::node::facts::database;
 
 /// The components of a node that provide metrics and its readiness once it has started.
 pub(in crate::node) struct MetricSources {
+    pub(in crate::node) id: NodeId,
     pub(in crate::node) host: Arc<Host>,
     pub(in crate::node) engine: Arc<dyn Engine>,
     pub(in crate::node) router: Router,
@@ -77,15 +79,27 @@ pub(super) struct MetricsPage(pub(super) String);
 impl MetricsPage {
     /// Appends a metric from the table above.
     fn add(&mut self, name: &str, value: impl Display) {
-        let Some(metric) = METRICS.iter().find(|metric| metric.name == name) else {
+        self.family(METRICS, name, [("", value)]);
+    }
+
+    /// Appends a metric of `table`. Each sample has its labels in braces, or an empty string.
+    pub(super) fn family<L: Display, V: Display>(
+        &mut self,
+        table: &[Metric],
+        name: &str,
+        samples: impl IntoIterator<Item = (L, V)>,
+    ) {
+        let Some(metric) = table.iter().find(|metric| metric.name == name) else {
             return;
         };
         let (kind, meaning) = (metric.kind.under(name), metric.meaning);
         // Writing to a string cannot fail.
-        let _ = writeln!(
-            self.0,
-            "# HELP {name} {meaning}\n# TYPE {name} {kind}\n{name} {value}"
-        );
+        for (index, (labels, value)) in samples.into_iter().enumerate() {
+            if index == 0 {
+                let _ = writeln!(self.0, "# HELP {name} {meaning}\n# TYPE {name} {kind}");
+            }
+            let _ = writeln!(self.0, "{name}{labels} {value}");
+        }
     }
 
     /// Appends the standard Prometheus process metrics. Values that the system does not provide are omitted.
@@ -110,7 +124,7 @@ impl MetricsPage {
     }
 
     /// Appends the node's metrics, most of which have etcd's names. `counted` is the recorder's rendered output.
-    pub(super) fn node(&mut self, watched: &MetricSources, counted: &str) {
+    pub(super) fn node(&mut self, watched: &MetricSources, stats: &Stats, counted: &str) {
         let groups = watched.host.groups();
         if !groups.is_empty() {
             self.leaders(&watched.host, &groups);
@@ -118,9 +132,10 @@ impl MetricsPage {
             self.data_sizes(&*watched.engine, &groups);
             self.add(FAILED, failed_proposals(counted));
         }
-        self.database(&watched.engine.stats());
+        self.database(stats);
         if let Some(map) = watched.router.map() {
             self.splits(&map);
+            super::ring::add_map(self, &map, watched.id);
         }
     }
 
@@ -141,8 +156,8 @@ impl MetricsPage {
     fn leaders(&mut self, host: &Host, groups: &[Group]) {
         let led = groups.iter().all(|group| host.contact(group).has_leader);
         self.add(HAS_LEADER, u8::from(led));
-        let leads = |group: &Group| group.id() == GroupId::PLACEMENT.0 && group.leadership().here;
-        self.add(IS_LEADER, u8::from(groups.iter().any(leads)));
+        let leads = host.led_groups().contains(&GroupId::PLACEMENT.0);
+        self.add(IS_LEADER, u8::from(leads));
         let changes = groups.iter().map(Group::leader_changes).max();
         self.add(LEADER_CHANGES, changes.unwrap_or(0));
     }

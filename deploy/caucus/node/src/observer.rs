@@ -1,0 +1,100 @@
+//! The state of a node, as a scrape of its metrics reads it.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+use caucus_api::placement::{HealthSummary, Load};
+use caucus_engine::Stats;
+use caucus_ring::GroupId;
+
+use crate::context::NodeContext;
+
+/// The size and the request rates of a group, from its leader's last load report.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+pub struct GroupUsage {
+    /// The estimated size of the keys, the values and their history.
+    pub bytes: u64,
+    /// Keys read per second.
+    pub reads: f32,
+    /// Keys written per second.
+    pub writes: f32,
+}
+
+/// The results of the node's last reports.
+#[derive(Debug, Clone, Default)]
+pub struct ReportedState {
+    /// The health of the cluster, or `None` before the first report.
+    pub health: Option<HealthSummary>,
+    /// The usage of the groups that the node led at its last load report.
+    pub usage: BTreeMap<u32, GroupUsage>,
+}
+
+/// Reads the state of a node, without keeping the node alive.
+pub struct NodeObserver(Weak<NodeContext>);
+
+impl NodeObserver {
+    pub(crate) fn new(context: &Arc<NodeContext>) -> NodeObserver {
+        NodeObserver(Arc::downgrade(context))
+    }
+
+    /// Sets the gauges of the replicas, and returns the state behind the node's other gauges. A stopped node has none.
+    pub fn observe(&self) -> Option<(Stats, ReportedState)> {
+        let context = self.0.upgrade()?;
+        context.host.record_gauges();
+        let placement = context.own.now().clone();
+        caucus_placement::record_gauges(placement.as_deref());
+        let serving = context.roles.0.load_full();
+        if let Some(shard) = serving.as_ref().and_then(|it| it.shard.as_ref()) {
+            shard.record_gauges();
+        }
+        let reported = context.reported.borrow().clone();
+        Some((context.engine.stats(), reported))
+    }
+}
+
+/// Sums a load report for each of the `led` groups. `owners` is indexed by vnode.
+pub(crate) fn usage_by_group(
+    load: &Load,
+    owners: &[GroupId],
+    led: impl IntoIterator<Item = u32>,
+) -> BTreeMap<u32, GroupUsage> {
+    let idle = led.into_iter().map(|group| (group, GroupUsage::default()));
+    let mut usage = BTreeMap::from_iter(idle);
+    for part in &load.vnodes {
+        // Only the parts of a split vnode name their group.
+        let group = match part.group {
+            0 => owners.get(part.vnode as usize).map(|owner| owner.0),
+            group => Some(group),
+        };
+        if let Some(sum) = group.and_then(|group| usage.get_mut(&group)) {
+            sum.bytes += part.bytes;
+            sum.reads += part.reads;
+            sum.writes += part.writes;
+        }
+    }
+    usage
+}
+
+#[cfg(test)]
+mod tests {
+    use caucus_api::placement::VnodeLoad;
+
+    use super::*;
+
+    #[test]
+    fn usage_covers_split_vnodes_and_idle_groups() {
+        let part = |vnode, group, bytes| VnodeLoad {
+            vnode,
+            group,
+            bytes,
+            ..VnodeLoad::default()
+        };
+        let load = Load {
+            vnodes: vec![part(0, 0, 1), part(1, 1, 2), part(1, 2, 4), part(2, 0, 8)],
+            ..Load::default()
+        };
+        let usage = usage_by_group(&load, &[1, 1, 4].map(GroupId), [1, 2, 3]);
+        let bytes = Vec::from_iter(usage.iter().map(|(group, it)| (*group, it.bytes)));
+        assert_eq!(bytes, [(1, 3), (2, 4), (3, 0)]);
+    }
+}
