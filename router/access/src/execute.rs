@@ -118,6 +118,16 @@ impl ExecutedTxn {
         }
     }
 
+    /// Returns the key's revision, or 0 for a missing key, if the condition of [`TxnBuilder::provided`] was false. The
+    /// conditional operations must start with a write.
+    pub fn unmet_at(&self) -> Option<u64> {
+        let Some(TxnOpAnswer::Ranged(ranged)) = &self.answers.first()?.answer else {
+            return None;
+        };
+        let record = ranged.items.first().and_then(|item| item.record.as_ref());
+        Some(record.map_or(0, |record| record.mod_revision))
+    }
+
     /// Whether a znode operation was rejected.
     pub fn has_refused(&self) -> bool {
         self.answers.iter().any(

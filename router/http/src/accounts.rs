@@ -18,10 +18,10 @@ use serde_json::{Value, json};
 
 pub(super) use self::described::operations;
 use self::permission::Permitted;
-use super::body;
 use super::call::{HttpCall, require};
 use super::problem::{Code, Problem, invalid};
 use super::reply::{self, Answer};
+use super::{body, condition};
 
 /// The lifetime of the session cookie, in seconds.
 const SESSION_S: u64 = 12 * 3600;
@@ -213,6 +213,9 @@ async fn set_user(call: HttpCall<'_>, name: &str) -> Result<Answer, Problem> {
         (Some(false) | None, _) => Default::default(),
     };
     let before = known.accounts().user(name);
+    if let Some(condition) = condition::of_write(&call.parts.headers)? {
+        condition::check_existence(condition, before.is_some())?;
+    }
     let roles = wanted.roles.or_else(|| Some(before?.roles.clone()));
     let mut all = roles.iter().flatten();
     if let Some(missing) = all.find(|role| role_of(known.accounts(), role).is_none()) {
@@ -250,6 +253,10 @@ async fn get_role(call: HttpCall<'_>, name: &str) -> Result<Answer, Problem> {
 async fn set_role(call: HttpCall<'_>, name: &str) -> Result<Answer, Problem> {
     let (frontend, deadline) = (call.frontend, call.deadline);
     let wanted: WantedRole = body::parse(&call.payload.read().await?)?;
+    if let Some(condition) = condition::of_write(&call.parts.headers)? {
+        let known = frontend.accounts(AccountSelector::All, deadline).await?;
+        condition::check_existence(condition, role_of(known.accounts(), name).is_some())?;
+    }
     let permissions = wanted.permissions.into_iter().map(Permitted::permission);
     let duty = match wanted.duty {
         WantedDuty::None => ClusterPrivilege::None,

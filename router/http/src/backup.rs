@@ -84,13 +84,13 @@ pub(super) fn restore_operations() -> Vec<Operation> {
     let begin = "Prepares an empty store for a restore";
     let restore = "Applies the puts and deletes of a backup";
     vec![
-        openapi::post("begin_restore", "/v1/restore/begin", begin).handler(prepare)
+        openapi::post("begin_restore", "/v1/restore/begin", begin).repeated().handler(prepare)
             .query(TIMEOUT)
             .takes::<Begin>()
             .example(json!({ "above": 0, "prefix": "/restored/" }))
             .gives(200, fields().numbers("revision"))
             .fails(&[Code::Exists, Code::MixedVersions, Code::InvalidRequest]),
-        openapi::post("restore", "/v1/restore", restore).handler(self::restore)
+        openapi::post("restore", "/v1/restore", restore).repeated().handler(self::restore)
             .query(TIMEOUT)
             .query(&["full", "zxids_up_to"]).unparsed()
             .param(

@@ -16,7 +16,7 @@ use super::openapi::{self, Operation, fields};
 use super::problem::{Code, Problem};
 use super::reply::{self, Answer};
 use super::value::{self, given};
-use super::{body, condition, idempotency, key, kv};
+use super::{body, condition, key, kv};
 
 #[derive(serde::Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -112,6 +112,7 @@ pub(super) fn operations() -> Vec<Operation> {
     let summary = "Executes many independent operations";
     vec![
         openapi::post("batch", "/v1/batch", summary)
+            .idempotency(openapi::IdempotencyUse::Refused)
             .query(TIMEOUT)
             .takes::<BatchBody<'_>>()
             .example(serde_json::json!({ "operations": [
@@ -128,7 +129,6 @@ pub(super) fn operations() -> Vec<Operation> {
 pub(crate) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
     call.only("POST")?;
     let frontend = call.frontend;
-    idempotency::refuse(call.parts, "/v1/batch").map_err(Problem::of_write)?;
     let timeout = call.parse(TIMEOUT).and_then(|it| call.timeout(&it));
     let timeout = timeout.map_err(Problem::of_write)?;
     let body = call.payload.read().await.map_err(Problem::of_write)?;

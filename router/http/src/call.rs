@@ -53,8 +53,7 @@ pub(crate) struct ViewSources {
 impl<'a> HttpCall<'a> {
     /// Whether a query parameter is present, with any value.
     pub(crate) fn has_param(&self, name: &str) -> bool {
-        let mut pairs = self.parts.uri.query().unwrap_or_default().split('&');
-        pairs.any(|pair| pair.split('=').next() == Some(name))
+        has_param(self.parts, name)
     }
 
     pub(crate) fn method(&self) -> &Method {
@@ -109,6 +108,12 @@ impl<'a> HttpCall<'a> {
             false => Err(Problem::method_not_allowed(method)),
         }
     }
+}
+
+/// Whether a query parameter is present, with any value.
+pub(crate) fn has_param(parts: &Parts, name: &str) -> bool {
+    let mut pairs = parts.uri.query().unwrap_or_default().split('&');
+    pairs.any(|pair| pair.split('=').next() == Some(name))
 }
 
 /// Checks that the caller has a cluster privilege.

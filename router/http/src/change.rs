@@ -1,5 +1,6 @@
 //! `POST /v1/kv/{key}/increment` and `/append`: atomic read-modify-write of a value.
 
+use caucus_access::ExecutedTxn;
 use caucus_api::TxnOpAnswer;
 use caucus_api::shard::Record;
 use caucus_api::shard::change::By;
@@ -11,7 +12,7 @@ use super::call::{HttpCall, TIMEOUT};
 use super::openapi::{self, Operation};
 use super::problem::{Code, Problem};
 use super::reply::{self, Answer};
-use super::{body, idempotency, key, kv, txn};
+use super::{body, condition, idempotency, key, kv, txn};
 
 #[derive(serde::Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -25,6 +26,7 @@ pub(super) fn operations() -> Vec<Operation> {
     let change = |id, path, summary| {
         openapi::post(id, path, summary)
             .query(TIMEOUT)
+            .conditional()
             .named()
             .gives(200, kv::record())
             .fails(&[Code::Impossible])
@@ -49,6 +51,8 @@ pub(super) async fn handle(call: HttpCall<'_>, path: Option<&str>) -> Result<Ans
 async fn change(call: HttpCall<'_>, path: &str, how: &str) -> Result<Answer, Problem> {
     let params = call.parse(TIMEOUT)?;
     let key = key::from_path(path)?;
+    let condition = condition::of_write(&call.parts.headers)?;
+    let is_conditional = condition.is_some();
     let timeout = call.timeout(&params)?;
     let body = call.payload.read().await?;
     let scope: [&[u8]; 2] = [how.as_bytes(), &key];
@@ -57,9 +61,15 @@ async fn change(call: HttpCall<'_>, path: &str, how: &str) -> Result<Answer, Pro
         "append" => By::Append(body),
         _ => By::Add(body::parse_any::<IncrementBody>(&body)?.by.unwrap_or(1)),
     };
-    let txn = TxnBuilder::new().change(&key, by).build();
+    let txn = TxnBuilder::new().change(&key, by);
+    let txn = txn.provided(&key, condition).build();
     let deadline = Instant::now() + timeout;
     let transacted = call.frontend.txn(txn, name, deadline).await?;
+    if is_conditional
+        && let Some(found) = ExecutedTxn::new(transacted.clone(), name.is_some())?.unmet_at()
+    {
+        return Err(Problem::condition_failed(found));
+    }
     let done = transacted.done;
     if let Some(problem) = &done.problem {
         return Err(txn::impossible(problem));

@@ -50,6 +50,17 @@ pub(crate) fn of_write(headers: &HeaderMap) -> Result<Option<Condition>, Problem
     Ok(Some(Condition { kind: Some(kind) }))
 }
 
+/// Evaluates the condition of a write whose target has no ETag.
+pub(crate) fn check_existence(condition: Condition, exists: bool) -> Result<(), Problem> {
+    let why = match condition.kind {
+        Some(ConditionKind::RevisionIs(_)) => "the target has no ETag; use `If-Match: *`",
+        Some(ConditionKind::Present(_)) if !exists => "the target does not exist",
+        Some(ConditionKind::Absent(_)) if exists => "the target already exists",
+        Some(_) | None => return Ok(()),
+    };
+    Err(Problem::new(Code::ConditionFailed, why).of_write())
+}
+
 /// Returns the condition that a key is at a revision, or is absent for `None`.
 pub(crate) fn unchanged(revision: Option<u64>) -> Condition {
     let kind = match revision.map(|revision| vec![revision]) {

@@ -23,6 +23,7 @@ use super::problem::{Code, Problem};
 use super::reply::{Body, streamed, whole};
 use super::traces::RequestTracer;
 use super::{Hooks, Mounts, ServerOptions, batch, kv, listing, stream, txn};
+use crate::contract::{IdempotencyUse, ResponseRecorder, set_ignored};
 use crate::handler::Handled;
 use crate::metrics::HttpMetrics;
 use crate::params::Params;
@@ -234,7 +235,7 @@ impl Dispatcher {
             trace: context.trace,
             response: None,
         };
-        let answered = self.handle(context, &parts, &mut payload).await;
+        let answered = self.enforce(context, &parts, &mut payload).await;
         let usable = payload.drain().await;
         let answer = answered.unwrap_or_else(|mut problem| {
             if problem.code.is_validation_error() && context.route.is_recipe_write(&parts.method) {
@@ -260,6 +261,54 @@ impl Dispatcher {
             .json(request, context.client_frontend, limit)
             .await;
         streamed(answer)
+    }
+
+    /// Handles a request other than a view, under the contract of its operation.
+    async fn enforce(
+        &self,
+        context: HttpRequestContext<'_>,
+        parts: &Parts,
+        payload: &mut Payload,
+    ) -> Handled {
+        let frontend = self.frontend(context);
+        if context.route.service == Service::Operator {
+            let deadline = Instant::now() + frontend.options().timeout;
+            require(frontend, ClusterPrivilege::Rebalance, deadline).await?;
+        }
+        let Some(contract) = self.routes.contract(context.route, parts) else {
+            return self.handle(context, parts, payload).await;
+        };
+        let (key_use, mut ignored) = contract
+            .admit(parts, payload)
+            .await
+            .map_err(Problem::of_write)?;
+        let mut answer = match key_use {
+            None => self.handle(context, parts, payload).await?,
+            // This rare path is boxed to keep the common future small.
+            Some(key_use) => {
+                Box::pin(self.handle_once(context, parts, payload, key_use, &mut ignored)).await?
+            }
+        };
+        set_ignored(answer.headers_mut(), &ignored);
+        Ok(answer)
+    }
+
+    /// Replays the recorded response of a write, or handles the write and records its response.
+    async fn handle_once(
+        &self,
+        context: HttpRequestContext<'_>,
+        parts: &Parts,
+        payload: &mut Payload,
+        key_use: IdempotencyUse,
+        ignored: &mut Vec<String>,
+    ) -> Handled {
+        let frontend = self.frontend(context);
+        let recorder = ResponseRecorder::begin(key_use, frontend, parts, payload).await?;
+        if let Some(replayed) = recorder.replay() {
+            return Ok(replayed);
+        }
+        let handled = self.handle(context, parts, payload).await;
+        recorder.finish(handled, ignored).await
     }
 
     async fn handle(
@@ -290,10 +339,6 @@ impl Dispatcher {
             Service::Txn => txn::handle(call).await.map(whole),
             Service::Config => config::handle(call).await,
             Service::Console => self.mounts.console(parts).map(whole),
-            Service::Operator if !context.route.is_view(parts) => {
-                require(call.frontend, ClusterPrivilege::Rebalance, call.deadline).await?;
-                context.route.handle(call).await
-            }
             Service::Plain | Service::Recipe | Service::Operator => {
                 context.route.handle(call).await
             }

@@ -47,13 +47,13 @@ pub(super) fn operations() -> Vec<Operation> {
         openapi::get("get_follow", FOLLOW, "Returns the phase and the lag of follower mode")
             .handler(show)
             .gives(200, status::described()),
-        openapi::post("start_following", FOLLOW, "Starts or resumes following etcd or another cluster")
+        openapi::post("start_following", FOLLOW, "Starts or resumes following etcd or another cluster").repeated()
             .handler(start)
             .takes::<FollowBody>()
             .example(json!({ "kind": "etcd", "endpoints": ["http://etcd.invalid:2379"] }))
             .gives(200, status::described())
             .fails(&[Code::MixedVersions]),
-        openapi::post("promote", "/v1/follow/promote", "Makes this follower the primary")
+        openapi::post("promote", "/v1/follow/promote", "Makes this follower the primary").repeated()
             .handler(promote)
             .more(
                 "The request waits up to 50 s for the outcome. A timeout or a closed connection does not cancel the \
@@ -62,7 +62,7 @@ pub(super) fn operations() -> Vec<Operation> {
             .takes::<PromotionBody>()
             .example(json!({ "force": false }))
             .gives(200, status::described()),
-        openapi::post("stop_following", "/v1/follow/stop", "Stops following")
+        openapi::post("stop_following", "/v1/follow/stop", "Stops following").repeated()
             .handler(stop)
             .gives(200, status::described()),
         openapi::get("verify_follower", "/v1/follow/verify", "Compares a part of the keys with the source's")

@@ -5,7 +5,7 @@ use http::request::Parts;
 
 use super::problem::{Code, Problem};
 
-const HEADER: &str = "idempotency-key";
+pub(crate) const HEADER: &str = "idempotency-key";
 /// The maximum length of an idempotency key.
 const NAME_BYTES_MAX: usize = 255;
 
@@ -39,17 +39,4 @@ pub(crate) fn name(
     ];
     all.extend(content);
     Ok(Some(IdempotencyKey::new(scope, name, &all)))
-}
-
-/// Rejects the header on a route that does not support it.
-pub(crate) fn refuse(parts: &Parts, route: &str) -> Result<(), Problem> {
-    match parts.headers.contains_key(HEADER) {
-        true => Err(Problem::new(
-            Code::InvalidRequest,
-            format!(
-                "{route} does not support Idempotency-Key; use PUT, DELETE or POST on a single key, or /v1/txn"
-            ),
-        )),
-        false => Ok(()),
-    }
 }

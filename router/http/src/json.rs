@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use caucus_api::shard::Record;
 
 use super::lease;
-use super::media::{self, JsonFault, MediaKind};
+use super::media::{self, JsonFault};
 
 /// A writer for one JSON object.
 pub(crate) struct ObjectWriter<'a> {
@@ -88,16 +88,17 @@ impl<'a> ObjectWriter<'a> {
     /// Writes a value and its media type. JSON that many parsers reject is encoded as bytes, because embedding it would
     /// make the whole response unparsable.
     pub(crate) fn typed(&mut self, content_type: &str, value: &[u8]) {
-        let embedded = match media::kind(content_type) {
-            MediaKind::Json | MediaKind::Integer => media::check_json(value),
-            MediaKind::Text | MediaKind::Bytes => Err(JsonFault::Malformed(String::new())),
-        };
-        match embedded {
-            Ok(()) => self.field("value").extend_from_slice(value),
-            Err(JsonFault::Malformed(_)) => self.bytes("value", "value64", value),
-            Err(JsonFault::Unreadable(_)) => self.base64("value64", value),
+        let mut name = media::name(content_type);
+        match media::check_typed(content_type, value) {
+            Some(Ok(())) => self.field("value").extend_from_slice(value),
+            Some(Err(JsonFault::Unreadable(_))) => self.base64("value64", value),
+            Some(Err(JsonFault::Malformed(_))) => {
+                name = media::BYTES;
+                self.bytes("value", "value64", value);
+            }
+            None => self.bytes("value", "value64", value),
         }
-        self.text("content_type", media::name(content_type));
+        self.text("content_type", name);
     }
 
     /// Writes a key and its record, omitting the value if `keys_only` is set.
@@ -189,7 +190,13 @@ mod tests {
         object.end();
         let text = String::from_utf8(out).unwrap();
         let whole: serde_json::Value = serde_json::from_str(&text).expect("valid JSON");
-        assert_eq!(whole["content_type"], content_type);
+        let is_malformed = matches!(value, b"broken" | b"\"\xff\"");
+        let reported = if is_malformed {
+            media::BYTES
+        } else {
+            content_type
+        };
+        assert_eq!(whole["content_type"], reported);
         text.split(",\"content_type\"").next().unwrap()[1..].to_owned()
     }
 

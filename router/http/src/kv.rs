@@ -60,6 +60,7 @@ pub(super) fn operations() -> Vec<Operation> {
     let delete = |id, path, summary| {
         openapi::delete(id, path, summary)
             .query(DELETE_PARAMS)
+            .accepts::<KeyDeleteBody>()
             .conditional()
             .named()
             .gives(200, was_deleted())
@@ -98,7 +99,7 @@ pub(super) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
         Method::POST => change::handle(call, path_key).await,
         Method::HEAD => get(&call, path_key, true).await,
         Method::PUT => put(call, path_key).await.map_err(Problem::of_write),
-        Method::DELETE => delete(&call, path_key).await.map_err(Problem::of_write),
+        Method::DELETE => delete(call, path_key).await.map_err(Problem::of_write),
         _ => Err(Problem::method_not_allowed(METHODS)),
     }
 }
@@ -182,7 +183,7 @@ async fn get(call: &HttpCall<'_>, path_key: Option<&str>, head: bool) -> Result<
             return Ok(missing);
         }
         (PreconditionResult::NotModified, Some(_)) => reply::empty(StatusCode::NOT_MODIFIED),
-        (PreconditionResult::Answer, Some(record)) if raw || head => raw_record(record),
+        (PreconditionResult::Answer, Some(record)) if raw || head => raw_record(record, head),
         (PreconditionResult::Answer, Some(record)) => {
             let mut out = Vec::with_capacity(key.len() + record.value.len() + 192);
             write_record(&mut out, &key, &record);
@@ -199,7 +200,14 @@ async fn get(call: &HttpCall<'_>, path_key: Option<&str>, head: bool) -> Result<
     Ok(answer)
 }
 
-fn raw_record(record: Record) -> Answer {
+fn raw_record(mut record: Record, head: bool) -> Answer {
+    // `HEAD` does not read the value.
+    if !head
+        && let Some(Err(media::JsonFault::Malformed(_))) =
+            media::check_typed(&record.content_type, &record.value)
+    {
+        record.content_type.clear();
+    }
     let content_type = HeaderValue::try_from(media::name(&record.content_type))
         .unwrap_or_else(|_| HeaderValue::from_static(media::BYTES));
     let is_plain = matches!(
@@ -310,12 +318,38 @@ pub(super) fn write_put(out: &mut Vec<u8>, key: &[u8], outcome: &Outcome) -> Res
     }
 }
 
-async fn delete(call: &HttpCall<'_>, path_key: Option<&str>) -> Result<Answer, Problem> {
+/// The optional body of a delete, as in a batch.
+#[derive(serde::Deserialize, schemars::JsonSchema)]
+struct KeyDeleteBody {
+    if_revision: Option<u64>,
+}
+
+/// Returns the condition in the body of a delete. A body that is not a JSON object has none.
+fn if_revision(body: &[u8]) -> Result<Option<u64>, Problem> {
+    let json = crate::body::strip_bom(body).trim_ascii_start();
+    match json.starts_with(b"{") && media::check_json(json).is_ok() {
+        true => Ok(crate::body::parse::<KeyDeleteBody>(json)?.if_revision),
+        false => Ok(None),
+    }
+}
+
+async fn delete(call: HttpCall<'_>, path_key: Option<&str>) -> Result<Answer, Problem> {
     let params = call.parse(DELETE_PARAMS)?;
     let key = key_of(path_key, &params, DELETE_PARAMS)?;
-    let condition = condition::of_write(&call.parts.headers)?;
+    let mut condition = condition::of_write(&call.parts.headers)?;
     let deadline = call.deadline_of(&params)?;
-    let name = idempotency::name(call.parts, &[b"delete", &key], &[])?;
+    let body = call.payload.read().await.unwrap_or_default();
+    let mut content: Vec<&[u8]> = Vec::new();
+    if let Some(revision) = if_revision(&body)? {
+        let wanted = condition::unchanged(Some(revision));
+        if condition.is_some_and(|given| given != wanted) {
+            let why = "`if_revision` and the conditional header differ";
+            return Err(Problem::new(Code::MalformedIfMatch, why));
+        }
+        condition = Some(wanted);
+        content.push(&body);
+    }
+    let name = idempotency::name(call.parts, &[b"delete", &key], &content)?;
     let delete = delete_of(key.clone(), condition);
     let written = call.frontend.write(delete, name, deadline).await?;
     let mut body = Vec::with_capacity(48);

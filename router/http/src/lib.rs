@@ -21,6 +21,7 @@ mod coalescing;
 mod compact;
 mod condition;
 mod connection;
+mod contract;
 mod cors;
 mod discovery;
 mod dispatcher;

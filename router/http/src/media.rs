@@ -70,6 +70,15 @@ pub(crate) fn check_json(value: &[u8]) -> Result<(), JsonFault> {
     check_readable(text).map_err(JsonFault::Unreadable)
 }
 
+/// Checks a stored value whose media type promises JSON. An append can break that promise, and reads then report the value
+/// as bytes.
+pub(crate) fn check_typed(content_type: &str, value: &[u8]) -> Option<Result<(), JsonFault>> {
+    match kind(content_type) {
+        MediaKind::Json | MediaKind::Integer => Some(check_json(value)),
+        MediaKind::Text | MediaKind::Bytes => None,
+    }
+}
+
 /// Checks that grammatically valid JSON is interoperable.
 pub(crate) fn check_readable(json: &str) -> Result<(), &'static str> {
     if has_lone_surrogate(json) {

@@ -25,6 +25,7 @@ pub(crate) struct Payload {
     /// The number of bytes read so far.
     taken: usize,
     broken: bool,
+    peeked: Option<Result<Bytes, Problem>>,
 }
 
 impl Payload {
@@ -37,6 +38,7 @@ impl Payload {
             most: REQUEST_BYTES_MAX,
             taken: 0,
             broken: false,
+            peeked: None,
         }
     }
 
@@ -46,8 +48,18 @@ impl Payload {
         self.read().await
     }
 
+    /// Reads the whole body, and keeps the result for the next read.
+    pub(crate) async fn peek(&mut self) -> Result<Bytes, Problem> {
+        let read = self.read().await;
+        self.peeked = Some(read.clone());
+        read
+    }
+
     /// Reads the whole body.
     pub(crate) async fn read(&mut self) -> Result<Bytes, Problem> {
+        if let Some(peeked) = self.peeked.take() {
+            return peeked;
+        }
         if self.body.is_end_stream() {
             return Ok(Bytes::new());
         }

@@ -10,6 +10,7 @@ use http::request::Parts;
 
 use crate::Mounted;
 use crate::call::{self, HttpCall};
+use crate::contract::WriteContract;
 use crate::handler::Handled;
 use crate::key::percent_decode;
 use crate::openapi::{HandlerSpec, Operation, is_name};
@@ -54,8 +55,8 @@ static CONSOLE: Route = Route::fixed(4, "/console", Service::Console);
 static OTHER: Route = Route::fixed(5, "other", Service::Unknown);
 const FIXED_ROUTES: usize = 6;
 
-/// The other routes, by [`root`].
-pub(crate) struct RoutingTable(BTreeMap<&'static str, Route>);
+/// The other routes, by [`root`], and the operations of the routes for keys.
+pub(crate) struct RoutingTable(BTreeMap<&'static str, Route>, Route);
 
 impl RoutingTable {
     pub(crate) fn get() -> &'static RoutingTable {
@@ -69,10 +70,38 @@ impl RoutingTable {
             let same_root = roots.entry(root(operation.path)).or_default();
             same_root.push((entry, operation));
         }
-        roots.remove(LISTING.name);
+        let keys = roots.remove(LISTING.name).unwrap_or_default();
+        let keys = Route::of(KEY.index, LISTING.name, keys);
         let routes = roots.into_iter().zip(FIXED_ROUTES..);
         let routes = routes.map(|((root, all), index)| (root, Route::of(index, root, all)));
-        RoutingTable(routes.collect())
+        RoutingTable(routes.collect(), keys)
+    }
+
+    /// Returns the contract of a request, or `None` if the request selects no write.
+    pub(crate) fn contract(
+        &'static self,
+        route: &'static Route,
+        parts: &Parts,
+    ) -> Option<&'static WriteContract> {
+        let (method, path) = (parts.method.as_str(), parts.uri.path());
+        if !matches!(method, "PUT" | "POST" | "DELETE") {
+            return None;
+        }
+        let serving = if route.service == Service::Key {
+            // A key may contain slashes, so only the last segment of a `POST` selects the operation.
+            let verb = path.rsplit('/').next();
+            let endpoints = self.1.endpoints.iter();
+            let mut endpoints =
+                endpoints.filter(|it| method != "POST" || it.template.rsplit('/').next() == verb);
+            endpoints.find_map(|it| it.serving(method))?
+        } else if route.service == Service::Config {
+            route
+                .endpoint(without_slash(path), method)?
+                .serving(method)?
+        } else {
+            route.select(parts).ok()?.0
+        };
+        Some(&serving.contract)
     }
 
     /// Returns the number of routes.

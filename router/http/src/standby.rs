@@ -98,23 +98,25 @@ fn write_operations() -> Vec<Operation> {
     let reinstate = "Internal: accepts writes again after an aborted promotion";
     let hand_over = "Internal: records that a standby has taken over";
     vec![
-        with_standby(openapi::post(
-            "standby_retain",
-            "/v1/standby/retain",
-            retain,
-        ))
-        .handler(promotion::retain)
-        .query(&["revision"])
-        .param(
-            "revision",
-            number(),
-            "the oldest revision to keep; without it, the hold is released",
-        )
-        .answers_with(200, MEDIA_TYPE, text())
-        .fails(&[Code::FutureRevision]),
-        step("standby_demote", "/v1/standby/demote", demote).handler(promotion::demote),
-        step("standby_reinstate", "/v1/standby/reinstate", reinstate).handler(promotion::reinstate),
-        step("standby_hand_over", "/v1/standby/hand-over", hand_over).handler(promotion::hand_over),
+        with_standby(openapi::post("standby_retain", "/v1/standby/retain", retain).repeated())
+            .handler(promotion::retain)
+            .query(&["revision"])
+            .param(
+                "revision",
+                number(),
+                "the oldest revision to keep; without it, the hold is released",
+            )
+            .answers_with(200, MEDIA_TYPE, text())
+            .fails(&[Code::FutureRevision]),
+        step("standby_demote", "/v1/standby/demote", demote)
+            .repeated()
+            .handler(promotion::demote),
+        step("standby_reinstate", "/v1/standby/reinstate", reinstate)
+            .repeated()
+            .handler(promotion::reinstate),
+        step("standby_hand_over", "/v1/standby/hand-over", hand_over)
+            .repeated()
+            .handler(promotion::hand_over),
     ]
 }
 

@@ -1,6 +1,8 @@
 //! Transactions: `POST /v1/txn`. The `then` operations are executed if all compares succeed, and the `else` operations
 //! otherwise. They are applied atomically at one revision, except for a lone prefix deletion that exceeds the limits.
 
+mod assertion;
+
 use bytes::Bytes;
 use caucus_api::limits::TXN_OPERATIONS_MAX;
 use caucus_api::range::prefix_end;
@@ -46,6 +48,14 @@ struct SpanBody<'a> {
     key: Option<Text<'a>>,
     key64: Option<Text<'a>>,
     prefix: Option<Text<'a>>,
+    /// A `get` reads at this revision. A `delete` requires that none of its keys is newer.
+    revision: Option<i64>,
+    /// Requires that the key is at this revision, or that no key with the prefix is newer.
+    if_revision: Option<i64>,
+    /// Requires that each key has this version.
+    if_version: Option<i64>,
+    /// Requires that no key exists.
+    if_absent: Option<bool>,
 }
 
 #[derive(Default, serde::Deserialize, schemars::JsonSchema)]
@@ -166,6 +176,7 @@ pub(super) fn operations() -> Vec<Route> {
             .gives(200, done.named("TxnDone"))
             .also([result, branch().named("TxnBranch")])
             .fails(&[Code::Impossible, Code::KeyEmpty, Code::KeyTooLong])
+            .fails(&[Code::ConditionFailed, Code::Compacted, Code::FutureRevision])
             .fails(&[Code::LeaseNotFound, Code::TooManyOperations]),
     ]
 }
@@ -182,7 +193,7 @@ pub(super) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
     let deadline = Instant::now() + timeout;
     let transacted = call.frontend.txn(txn.clone(), name, deadline).await?;
     if let Some(problem) = &transacted.done.problem {
-        return Err(Problem::of_write(impossible(problem)));
+        return Err(assertion::rejection(&mut txn, *problem).of_write());
     }
     let mut answer = reply::object_at(transacted.revision, |object| {
         write_done(object, &txn, &transacted.done);
@@ -209,10 +220,14 @@ fn txn_of(parsed: TxnBody<'_>, body: &Bytes, count: &mut usize) -> Result<Txn, P
     let compares = compares.collect::<Result<Vec<_>, _>>()?;
     *count += compares.len();
     let mut branch = |operations: Vec<OpBody<'_>>| {
+        let mut conditions = Vec::new();
         let operations = operations.into_iter();
-        operations
-            .map(|op| op_of(op, body, count))
-            .collect::<Result<Vec<_>, _>>()
+        let operations = operations.map(|op| op_of(op, body, count, &mut conditions));
+        let mut operations = operations.collect::<Result<Vec<_>, Problem>>()?;
+        if let Some(assertion) = assertion::of(conditions) {
+            operations.insert(0, assertion);
+        }
+        Ok::<_, Problem>(operations)
     };
     let then = branch(parsed.then)?;
     let otherwise = branch(parsed.otherwise)?;
@@ -257,6 +272,7 @@ fn compare_of(compare: CompareBody<'_>, body: &Bytes) -> Result<Compare, Problem
             key: compare.key,
             key64: compare.key64,
             prefix: compare.prefix,
+            ..SpanBody::default()
         },
         body,
     )?;
@@ -295,16 +311,53 @@ fn compare_of(compare: CompareBody<'_>, body: &Bytes) -> Result<Compare, Problem
     })
 }
 
-fn op_of(op: OpBody<'_>, body: &Bytes, count: &mut usize) -> Result<Operation, Problem> {
+/// Returns the span of an operation, and adds the operation's conditions to those of its branch.
+fn conditional_span(
+    given: SpanBody<'_>,
+    body: &Bytes,
+    conditions: &mut Vec<Compare>,
+) -> Result<Span, Problem> {
+    let not_newer = |at: i64| (Relation::Less, Target::ModRevision(at.saturating_add(1)));
+    let equal = |target: Target| (Relation::Equal, target);
+    let wanted = [
+        given.revision.filter(|at| *at > 0).map(not_newer),
+        given.if_revision.map(|at| match given.prefix.is_some() {
+            true => not_newer(at),
+            false => equal(Target::ModRevision(at)),
+        }),
+        given.if_version.map(Target::Version).map(equal),
+        (given.if_absent == Some(true)).then_some(equal(Target::Count(0))),
+    ];
+    let span = span_of(given, body)?;
+    for (relation, target) in wanted.into_iter().flatten() {
+        conditions.push(Compare {
+            span: Some(span.clone()),
+            relation: relation as i32,
+            target: Some(target),
+        });
+    }
+    Ok(span)
+}
+
+fn op_of(
+    op: OpBody<'_>,
+    body: &Bytes,
+    count: &mut usize,
+    conditions: &mut Vec<Compare>,
+) -> Result<Operation, Problem> {
     *count += 1;
     let kind = match op {
         OpBody::Put(put) => TxnOp::Place(place_of(put, body)?),
-        OpBody::Get(span) => TxnOp::Range(RangeRead {
-            span: Some(span_of(span, body)?),
-            ..RangeRead::default()
-        }),
+        OpBody::Get(mut span) => {
+            let revision = span.revision.take().unwrap_or(0);
+            TxnOp::Range(RangeRead {
+                span: Some(conditional_span(span, body, conditions)?),
+                revision: revision.clamp(0, assertion::NEVER - 1),
+                ..RangeRead::default()
+            })
+        }
         OpBody::Delete(span) => TxnOp::Remove(Remove {
-            span: Some(span_of(span, body)?),
+            span: Some(conditional_span(span, body, conditions)?),
             ..Remove::default()
         }),
         OpBody::Increment(change) => number_of(change, By::Add, body)?,
@@ -368,6 +421,8 @@ pub(super) fn impossible(problem: &shard::Problem) -> Problem {
     };
     let code = match problem.kind() {
         ProblemKind::LeaseNotFound | ProblemKind::LeaseNotOpen => Code::LeaseNotFound,
+        ProblemKind::Compacted => Code::Compacted,
+        ProblemKind::FutureRevision => Code::FutureRevision,
         _ => Code::Impossible,
     };
     Problem::new(code, format!("operation {}: {why}", problem.operation))
@@ -394,7 +449,11 @@ fn write_branch(
 ) {
     let succeeded = path.next().unwrap_or(false);
     object.boolean("succeeded", succeeded);
-    let operations = if succeeded { &txn.then } else { &txn.otherwise };
+    let mut operations: &[Operation] = if succeeded { &txn.then } else { &txn.otherwise };
+    if let Some(requested) = assertion::strip(operations) {
+        operations = requested;
+        path.next();
+    }
     object.objects(
         "results",
         operations,

@@ -19,6 +19,7 @@ pub(crate) mod mirror;
 mod outcome;
 mod place;
 pub mod queue;
+pub mod responses;
 pub mod services;
 mod stored;
 pub mod topics;

@@ -43,6 +43,7 @@ fn of_auth() -> Vec<Operation> {
         .handler(super::state)
         .gives(200, state.clone()),
         openapi::put("set_auth", "/v1/auth", "Enables or disables authentication")
+            .repeated()
             .handler(super::set_auth)
             .takes::<Switch>()
             .gives(200, state)
@@ -52,6 +53,7 @@ fn of_auth() -> Vec<Operation> {
             "/v1/auth/token",
             "Issues a token for a user name and password",
         )
+        .read_only()
         .handler(super::sign_in)
         .takes::<SignIn>()
         .example(sign_in.clone())
@@ -62,6 +64,7 @@ fn of_auth() -> Vec<Operation> {
             "/v1/auth/session",
             "Sets a session cookie for a user name and password",
         )
+        .read_only()
         .handler(super::open_session)
         .takes::<SignIn>()
         .example(sign_in)
@@ -72,6 +75,7 @@ fn of_auth() -> Vec<Operation> {
             "/v1/auth/session",
             "Clears the session cookie",
         )
+        .read_only()
         .handler(super::close_session)
         .done(),
     ]
@@ -108,6 +112,8 @@ fn of_users() -> Vec<Operation> {
             .gives(200, user.clone())
             .fails(&[REFUSED, &[Code::UserNotFound][..]].concat()),
         openapi::put("set_user", "/v1/users/{user}", "Creates or updates a user")
+            .conditional()
+            .repeated()
             .handler(super::set_user)
             .takes::<WantedUser>()
             .gives(200, user)
@@ -140,6 +146,8 @@ fn of_roles() -> Vec<Operation> {
             .gives(200, role.clone())
             .fails(&[REFUSED, &[Code::RoleNotFound][..]].concat()),
         openapi::put("set_role", "/v1/roles/{role}", "Creates or updates a role")
+            .conditional()
+            .repeated()
             .handler(super::set_role)
             .takes::<WantedRole>()
             .gives(200, role)

@@ -25,6 +25,7 @@ pub(super) fn operation() -> Operation {
         .texts("token?");
     let (flag, offset) = (json!({ "type": "boolean" }), number());
     openapi::post("restore_metadata", "/v1/restore/metadata", summary)
+        .repeated()
         .handler(restore)
         .query(TIMEOUT)
         .query(&["dry_run", "sequence_offset"])

@@ -21,6 +21,7 @@ pub(crate) use self::schema::{
 };
 use super::reply::Answer;
 use crate::call::HttpCall;
+pub(crate) use crate::contract::{IdempotencyUse, PreconditionUse};
 use crate::problem::{self, Problem};
 use crate::services::operations;
 use crate::static_file::tagged;
@@ -28,7 +29,8 @@ use crate::static_file::tagged;
 const ABOUT: &str = "Every node serves every request. Unknown query parameters are rejected. Errors are RFC 9457 problems: \
  `code` is stable and machine-readable, each status lists its possible codes, and `retryable` indicates \
  whether the same request may succeed later. The `Caucus-Revision` response header is the store revision \
- at which the response is valid. `Caucus-Hint` names the node that serves a key without forwarding. For a streaming response (`text/event-stream` or \
+ at which the response is valid. `Caucus-Hint` names the node that serves a key without forwarding. `Caucus-Ignored` names the \
+ fields of a write that had no effect. For a streaming response (`text/event-stream` or \
  `application/x-ndjson`, selected by `Accept`), the schema describes one event or line.";
 
 async fn document(call: HttpCall<'_>) -> Result<Answer, Problem> {

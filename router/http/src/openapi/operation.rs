@@ -7,6 +7,7 @@ use serde_json::{Map, Value, json};
 
 use super::descriptions;
 use super::schema::{either, fields, range, refer, text};
+use crate::contract::{BodyShapes, IdempotencyUse, PreconditionUse, WriteContract};
 use crate::handler::{BoxedHandler, HandlerFn};
 use crate::media;
 use crate::problem::Code;
@@ -63,6 +64,7 @@ pub(crate) struct HandlerSpec {
     /// The query parameters to parse before the handler is called, or `None` to leave the query to the handler.
     pub(crate) query: Option<Vec<&'static str>>,
     pub(crate) is_view: bool,
+    pub(crate) contract: WriteContract,
 }
 
 /// Whether a path parameter is the name of a recipe object, a user or a role.
@@ -84,7 +86,9 @@ pub(crate) fn post(id: &'static str, path: &'static str, summary: &'static str) 
 }
 
 pub(crate) fn delete(id: &'static str, path: &'static str, summary: &'static str) -> Operation {
-    Operation::new("delete", id, path, summary).fails(OF_WRITES)
+    Operation::new("delete", id, path, summary)
+        .fails(OF_WRITES)
+        .preconditions(PreconditionUse::Existing)
 }
 
 impl Operation {
@@ -110,6 +114,10 @@ impl Operation {
                 handler: None,
                 query: Some(Vec::new()),
                 is_view: false,
+                contract: WriteContract {
+                    body: Some(BodyShapes::without_fields()),
+                    ..WriteContract::default()
+                },
             },
         };
         for name in path.split('{').skip(1) {
@@ -228,8 +236,9 @@ impl Operation {
         self
     }
 
-    /// Adds the `If-Match` and `If-None-Match` headers.
+    /// Declares that the handler evaluates `If-Match` and `If-None-Match`.
     pub(crate) fn conditional(mut self) -> Operation {
+        self.serving.contract.preconditions = PreconditionUse::Evaluated;
         if self.method == "get" {
             let unchanged = json!({ "description": "not modified: `If-None-Match` matches" });
             self.answers.insert("304".to_owned(), unchanged);
@@ -245,8 +254,49 @@ impl Operation {
         .fails(&[Code::ConditionFailed, Code::MalformedIfMatch])
     }
 
-    /// Adds the `Idempotency-Key` header.
+    /// Declares the preconditions that a write satisfies without evaluating them.
+    pub(crate) fn preconditions(mut self, preconditions: PreconditionUse) -> Operation {
+        self.serving.contract.preconditions = preconditions;
+        self
+    }
+
+    /// Declares what a write does with `Idempotency-Key`.
+    pub(crate) fn idempotency(mut self, idempotency: IdempotencyUse) -> Operation {
+        self.serving.contract.idempotency = idempotency;
+        self
+    }
+
+    /// Declares that the handler stores the idempotency key with its write.
     pub(crate) fn named(self) -> Operation {
+        self.idempotency(IdempotencyUse::Atomic)
+    }
+
+    /// Declares that each retry runs again.
+    pub(crate) fn repeated(self) -> Operation {
+        self.idempotency(IdempotencyUse::Repeated)
+    }
+
+    /// Declares that the operation changes nothing, despite its method.
+    pub(crate) fn read_only(self) -> Operation {
+        self.preconditions(PreconditionUse::ReadOnly).repeated()
+    }
+
+    /// Declares a query parameter that selects another write, whose response is recorded.
+    pub(crate) fn variant(
+        mut self,
+        param: &'static str,
+        preconditions: PreconditionUse,
+    ) -> Operation {
+        self.serving.contract.variants.push((param, preconditions));
+        self
+    }
+
+    fn describe_idempotency(mut self) -> Operation {
+        match self.serving.contract.idempotency {
+            IdempotencyUse::Repeated | IdempotencyUse::Refused => return self,
+            IdempotencyUse::AtMostOnce => self.codes.push(Code::InProgress),
+            IdempotencyUse::Atomic | IdempotencyUse::Recorded | IdempotencyUse::Claimed => {}
+        }
         let description = "a unique key for this request, so that one cluster executes it once";
         self.header("Idempotency-Key", description)
             .fails(&[Code::IdempotencyKeyReused])
@@ -260,7 +310,13 @@ impl Operation {
     /// Sets the type of the JSON request body.
     pub(crate) fn takes<T: JsonSchema>(mut self) -> Operation {
         self.takes = BodySchema::Json(SchemaGenerator::subschema_for::<T>);
-        self.fails(OF_BODIES).fails(&[Code::MalformedJson])
+        self.accepts::<T>().fails(OF_BODIES)
+    }
+
+    /// Declares the fields that the handler reads, without adding a request body to the document.
+    pub(crate) fn accepts<T: JsonSchema>(mut self) -> Operation {
+        self.serving.contract.body = BodyShapes::of::<T>();
+        self.fails(&[Code::MalformedJson])
     }
 
     /// Sets an example request body.
@@ -272,6 +328,7 @@ impl Operation {
     /// Accepts a request body of any media type.
     pub(crate) fn takes_value(mut self) -> Operation {
         self.takes = BodySchema::Value;
+        self.serving.contract.body = None;
         self.fails(OF_BODIES).fails(&[
             Code::BadContentType,
             Code::MalformedJson,
@@ -342,7 +399,11 @@ impl Operation {
     }
 
     /// Serializes the operation for the document.
-    pub(super) fn write(self, tag: &str, generator: &mut SchemaGenerator) -> Value {
+    pub(super) fn write(mut self, tag: &str, generator: &mut SchemaGenerator) -> Value {
+        let is_write = self.method != "get";
+        if is_write {
+            self = self.describe_idempotency().fails(&[Code::MalformedIfMatch]);
+        }
         let mut operation = json!({
             "operationId": self.id,
             "tags": [tag],
@@ -350,6 +411,10 @@ impl Operation {
             "parameters": self.params,
             "responses": responses(self.answers, self.codes),
         });
+        if is_write {
+            operation["x-preconditions"] = json!(self.serving.contract.preconditions);
+            operation["x-idempotency-key"] = json!(self.serving.contract.idempotency);
+        }
         if !self.more.is_empty() {
             operation["description"] = self.more.into();
         }

@@ -231,6 +231,7 @@ fn of_groups() -> [openapi::Operation; 4] {
     let (replica, vnodes) = ("/v1/groups/{group}/move-replica", "/v1/vnodes/move");
     [
         openapi::post("add_groups", "/v1/groups", "Adds groups")
+            .idempotency(openapi::IdempotencyUse::AtMostOnce)
             .handler(add_groups)
             .takes::<Groups>(),
         openapi::delete(
@@ -258,6 +259,7 @@ fn of_rebalancing() -> [openapi::Operation; 4] {
             upgrade,
             "Raises the format level to enable a release's new features",
         )
+        .repeated()
         .handler(self::upgrade),
         openapi::post("pause", pause, "Pauses automatic rebalancing").handler(self::pause),
         openapi::post("resume", resume, "Resumes automatic rebalancing").handler(self::resume),

@@ -31,6 +31,7 @@ pub(super) fn operation() -> openapi::Operation {
         .has("consistent_revision", or_null(number()));
     let summary = "Plans or executes the recovery of groups that have lost their quorum";
     openapi::post("recover_groups", "/v1/cluster/recover", summary)
+        .repeated()
         .handler(recover)
         .takes::<GroupsRecover>()
         .gives(200, report.named("GroupRecovery"))

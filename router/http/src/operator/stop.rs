@@ -47,6 +47,7 @@ pub(super) fn view() -> openapi::Operation {
 pub(super) fn reservation() -> openapi::Operation {
     let summary = "Checks whether a node can stop, and if so keeps all others from stopping";
     openapi::post("reserve_stop", PATH, summary)
+        .repeated()
         .handler(reserve)
         .takes::<StopReservationRequest>()
         .gives(200, schema())

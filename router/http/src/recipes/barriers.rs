@@ -67,6 +67,7 @@ pub(crate) fn operations() -> Vec<Operation> {
             .named()
             .done(),
         openapi::post("await_barrier", wait, "Waits until a barrier is open")
+            .read_only()
             .handler(pass)
             .takes::<WaitBody>()
             .gives(200, fields().booleans("open"))
@@ -88,6 +89,7 @@ pub(crate) fn operations() -> Vec<Operation> {
             leave,
             "Leaves a double barrier and waits until all parties have left",
         )
+        .preconditions(openapi::PreconditionUse::Existing)
         .handler(self::leave)
         .takes::<LeaveBody>()
         .gives(200, fields().booleans("left"))

@@ -3,6 +3,7 @@
 use caucus_recipes::counters::{self, Count, Error};
 
 use crate::call::{HttpCall, TIMEOUT, check_count};
+use crate::condition;
 use crate::json::ObjectWriter;
 use crate::openapi::{self, Operation, fields, integer};
 use crate::problem::{Code, Problem};
@@ -55,11 +56,13 @@ pub(crate) fn operations() -> Vec<Operation> {
         .handler(read)
         .gives(200, value()),
         openapi::put("set_counter", COUNTER, "Sets a counter's value")
+            .conditional()
             .handler(set)
             .takes::<SetBody>()
             .named()
             .gives(200, value()),
         openapi::delete("delete_counter", COUNTER, "Removes a counter")
+            .conditional()
             .handler(remove)
             .named()
             .done(),
@@ -68,6 +71,7 @@ pub(crate) fn operations() -> Vec<Operation> {
             add,
             "Adds to a counter and returns the new value",
         )
+        .conditional()
         .handler(self::add)
         .takes::<AddBody>()
         .named()
@@ -77,6 +81,7 @@ pub(crate) fn operations() -> Vec<Operation> {
             next,
             "Allocates the next number or block of a sequence",
         )
+        .conditional()
         .handler(self::next)
         .takes::<NextBody>()
         .named()
@@ -96,22 +101,33 @@ async fn read(call: HttpCall<'_>, counter: &str) -> Result<Answer, Problem> {
 
 async fn set(mut call: HttpCall<'_>, counter: &str) -> Result<Answer, Problem> {
     let (SetBody { value }, body) = call.json().await?;
+    let condition = condition::of_write(&call.parts.headers)?;
     let name = call.idempotency_key(&body)?;
-    let count = counters::set(call.frontend, counter, value, name, call.deadline).await?;
+    let count = counters::set(
+        call.frontend,
+        counter,
+        value,
+        condition,
+        name,
+        call.deadline,
+    )
+    .await?;
     Ok(shown(&count))
 }
 
 async fn remove(call: HttpCall<'_>, counter: &str) -> Result<Answer, Problem> {
+    let condition = condition::of_write(&call.parts.headers)?;
     let name = call.idempotency_key(b"")?;
-    let revision = counters::remove(call.frontend, counter, name, call.deadline).await?;
+    let revision = counters::remove(call.frontend, counter, condition, name, call.deadline).await?;
     Ok(reply::done_at(revision))
 }
 
 async fn add(mut call: HttpCall<'_>, counter: &str) -> Result<Answer, Problem> {
     let (requested, body) = call.json::<AddBody>().await?;
+    let condition = condition::of_write(&call.parts.headers)?;
     let name = call.idempotency_key(&body)?;
     let by = requested.by.unwrap_or(1);
-    let count = counters::add(call.frontend, counter, by, name, call.deadline).await?;
+    let count = counters::add(call.frontend, counter, by, condition, name, call.deadline).await?;
     Ok(shown(&count))
 }
 
@@ -119,8 +135,17 @@ async fn next(mut call: HttpCall<'_>, counter: &str) -> Result<Answer, Problem> 
     let (requested, body) = call.json::<NextBody>().await?;
     let taken = requested.count.unwrap_or(1);
     check_count("count", taken, BLOCK_MAX)?;
+    let condition = condition::of_write(&call.parts.headers)?;
     let name = call.idempotency_key(&body)?;
-    let count = counters::allocate(call.frontend, counter, taken, name, call.deadline).await?;
+    let count = counters::allocate(
+        call.frontend,
+        counter,
+        taken,
+        condition,
+        name,
+        call.deadline,
+    )
+    .await?;
     Ok(answer(&count, |object| {
         // The addition did not overflow, so this cannot either.
         object.integer("first", count.value - (taken - 1));
@@ -143,6 +168,7 @@ impl From<Error> for Problem {
     fn from(error: Error) -> Problem {
         match error {
             Error::Store(error) => error.into(),
+            Error::ConditionFailed(found) => Problem::condition_failed(found).of_write(),
             Error::Overflow | Error::NotANumber => {
                 Problem::new(Code::Impossible, error.to_string()).of_write()
             }

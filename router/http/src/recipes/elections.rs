@@ -90,12 +90,14 @@ pub(crate) fn operations() -> Vec<Operation> {
         .gives(200, elected)
         .fails(&[Code::LeaseNotFound, Code::NotAcquired, Code::SessionExpired]),
         openapi::post("proclaim", proclaim, "Updates the leader's value")
+            .preconditions(openapi::PreconditionUse::Existing)
             .handler(self::proclaim)
             .takes::<CandidateBody<'_>>()
             .named()
             .gives(200, fields().booleans("proclaimed"))
             .fails(&[Code::NotLeading]),
         openapi::post("resign", resign, "Gives up leadership or a candidacy")
+            .preconditions(openapi::PreconditionUse::Existing)
             .handler(self::resign)
             .takes::<CandidateBody<'_>>()
             .named()

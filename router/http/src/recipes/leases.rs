@@ -64,6 +64,7 @@ pub(crate) fn operations() -> Vec<Operation> {
             )
             .gives(200, all),
         openapi::post("grant_lease", LEASES, "Grants a lease")
+            .preconditions(openapi::PreconditionUse::Absent)
             .handler(grant)
             .query(TIMEOUT)
             .takes::<GrantBody>()
@@ -86,6 +87,8 @@ pub(crate) fn operations() -> Vec<Operation> {
         .done()
         .fails(&[Code::LeaseNotFound]),
         openapi::post("keep_lease_alive", one, "Renews a lease")
+            .preconditions(openapi::PreconditionUse::Existing)
+            .repeated()
             .handler(keep_alive)
             .query(TIMEOUT)
             .gives(200, alive())
@@ -95,6 +98,8 @@ pub(crate) fn operations() -> Vec<Operation> {
             many,
             "Renews many leases; a lease that no longer exists has `ttl` 0",
         )
+        .preconditions(openapi::PreconditionUse::Existing)
+        .repeated()
         .handler(keep_alive_many)
         .query(TIMEOUT)
         .takes::<KeepAliveBody>()

@@ -91,12 +91,14 @@ pub(crate) fn operations() -> Vec<Operation> {
             .fails(&[Code::LeaseNotFound, Code::NotAcquired])
             .fails(&[Code::OtherKind, Code::SessionExpired]),
         openapi::post("release_lock", release, "Releases a lock")
+            .preconditions(openapi::PreconditionUse::Existing)
             .handler(self::release)
             .takes::<HeldBody>()
             .named()
             .gives(200, fields().booleans("released"))
             .fails(&[Code::NotHeld]),
         openapi::post("check_lock", check, "Checks that a lock is still held")
+            .read_only()
             .handler(self::check)
             .takes::<HeldBody>()
             .gives(200, fields().booleans("held"))

@@ -68,6 +68,7 @@ pub(crate) fn operations() -> Vec<Operation> {
             .query(TIMEOUT)
             .gives(200, all()),
         openapi::post("join", CLUSTER, "Joins")
+            .preconditions(openapi::PreconditionUse::Absent)
             .handler(join)
             .query(TIMEOUT)
             .takes::<JoinBody>()
@@ -80,6 +81,7 @@ pub(crate) fn operations() -> Vec<Operation> {
             .query(TIMEOUT)
             .streams(messages),
         openapi::put("change_member", MEMBER, "Updates a member's metadata")
+            .preconditions(openapi::PreconditionUse::Existing)
             .handler(change)
             .query(ONE_PARAMS)
             .takes::<ChangeBody>()

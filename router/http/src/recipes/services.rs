@@ -134,6 +134,8 @@ pub(crate) fn operations() -> Vec<Operation> {
             .done()
             .fails(&[Code::InstanceNotFound]),
         openapi::post("heartbeat", beat, "Sends a heartbeat for an instance")
+            .preconditions(openapi::PreconditionUse::Existing)
+            .repeated()
             .handler(heartbeat)
             .query(TIMEOUT)
             .takes::<HeartbeatBody>()

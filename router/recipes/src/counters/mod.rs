@@ -16,7 +16,7 @@ use bytes::Bytes;
 use caucus_access::{ExecutedTxn, Frontend};
 use caucus_api::ProblemKind;
 use caucus_api::limits::NUMBER_TYPE;
-use caucus_api::shard::{Put, Record};
+use caucus_api::shard::{Condition, Put, Record};
 use caucus_api::txn::TxnBuilder;
 use caucus_ring::Revision;
 use caucus_router::IdempotencyKey;
@@ -50,6 +50,9 @@ pub enum Error {
     /// The counter's key holds a value that is not an integer.
     #[error("the value at the counter's key is not an integer")]
     NotANumber,
+    /// The condition is false for the counter's revision, which is 0 if the counter does not exist.
+    #[error("the counter is at revision {0}")]
+    ConditionFailed(u64),
 }
 
 fn key(name: &str) -> Bytes {
@@ -73,6 +76,7 @@ pub async fn allocate(
     frontend: &Frontend,
     counter: &str,
     count: i64,
+    condition: Option<Condition>,
     name: Option<IdempotencyKey>,
     deadline: Instant,
 ) -> Result<Count, Error> {
@@ -81,7 +85,7 @@ pub async fn allocate(
         let offset = i64::try_from(offset).map_err(|_| Error::Overflow)?;
         Box::pin(apply_offset(frontend, counter, offset, deadline)).await?;
     }
-    add(frontend, counter, count, name, deadline).await
+    add(frontend, counter, count, condition, name, deadline).await
 }
 
 /// Advances a sequence by the part of the offset that its value does not include yet.
@@ -107,6 +111,9 @@ async fn apply_offset(
 }
 
 fn check(done: &ExecutedTxn) -> Result<(), Error> {
+    if let Some(found) = done.unmet_at() {
+        return Err(Error::ConditionFailed(found));
+    }
     match done.problem.as_ref().map(|problem| problem.kind()) {
         None => Ok(()),
         Some(ProblemKind::Overflow) => Err(Error::Overflow),
@@ -132,10 +139,12 @@ pub async fn add(
     frontend: &Frontend,
     counter: &str,
     number: i64,
+    condition: Option<Condition>,
     name: Option<IdempotencyKey>,
     deadline: Instant,
 ) -> Result<Count, Error> {
     let steps = TxnBuilder::new().add(&key(counter), number);
+    let steps = steps.provided(&key(counter), condition);
     let mut done = frontend.execute(steps, name, deadline).await?;
     check(&done)?;
     let record = done.changed(0).record.unwrap_or_default();
@@ -146,11 +155,12 @@ pub async fn add(
     })
 }
 
-/// Sets a counter unconditionally.
+/// Sets a counter.
 pub async fn set(
     frontend: &Frontend,
     counter: &str,
     value: i64,
+    condition: Option<Condition>,
     name: Option<IdempotencyKey>,
     deadline: Instant,
 ) -> Result<Count, Error> {
@@ -160,7 +170,9 @@ pub async fn set(
         // A sequence continues exactly from an explicit value.
         steps = steps.put(&offset_key(counter), number_put(offset));
     }
+    let steps = steps.provided(&key(counter), condition);
     let done = frontend.execute(steps, name, deadline).await?;
+    check(&done)?;
     Ok(Count {
         value,
         changed: done.revision,
@@ -172,6 +184,7 @@ pub async fn set(
 pub async fn remove(
     frontend: &Frontend,
     counter: &str,
+    condition: Option<Condition>,
     name: Option<IdempotencyKey>,
     deadline: Instant,
 ) -> Result<Revision, Error> {
@@ -179,7 +192,10 @@ pub async fn remove(
     if frontend.sequence_offset(deadline).await? > 0 {
         steps = steps.remove(&offset_key(counter));
     }
-    Ok(frontend.execute(steps, name, deadline).await?.store)
+    let steps = steps.provided(&key(counter), condition);
+    let done = frontend.execute(steps, name, deadline).await?;
+    check(&done)?;
+    Ok(done.store)
 }
 
 fn number(record: &Record) -> Result<i64, Error> {

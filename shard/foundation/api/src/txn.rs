@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 
-use crate::LeaseStepKind;
 use crate::range::prefix_end;
 use crate::shard::change::By;
 use crate::shard::compare::{Relation, Target};
@@ -10,6 +9,7 @@ use crate::shard::operation::Operation;
 use crate::shard::{
     self, Change, Compare, LeaseStep, Place, Put, RangeRead, Remove, Sequence, Span, Txn,
 };
+use crate::{ConditionKind, LeaseStepKind};
 
 /// A transaction builder. Operations go into the `then` branch until [`otherwise`](Self::otherwise) is called.
 #[derive(Debug, Clone, Default)]
@@ -47,6 +47,31 @@ impl TxnBuilder {
     /// Requires that a field of the key equals `target`.
     pub fn if_equal(self, key: &Bytes, target: Target) -> TxnBuilder {
         self.compare(only(key), Relation::Equal, target)
+    }
+
+    /// Makes a list of operations without compares depend on a key's condition. If the condition is false, the
+    /// transaction only reads the key.
+    pub fn provided(self, key: &Bytes, condition: Option<shard::Condition>) -> TxnBuilder {
+        // Compares form a conjunction, so each condition becomes "the key is at none of these revisions", or its negation.
+        let existing = |listed: shard::Revisions| {
+            Vec::from_iter(listed.revisions.into_iter().filter(|at| *at != 0))
+        };
+        let (revisions, is_negated) = match condition.and_then(|condition| condition.kind) {
+            None => return self,
+            Some(ConditionKind::Present(_)) => (vec![0], false),
+            Some(ConditionKind::Absent(_)) => (vec![0], true),
+            Some(ConditionKind::RevisionIsNot(listed)) => (existing(listed), false),
+            Some(ConditionKind::RevisionIs(listed)) => (existing(listed), true),
+        };
+        let mut built = self.otherwise().read(key);
+        for at in revisions {
+            let target = Target::ModRevision(signed(at));
+            built = built.compare(only(key), Relation::NotEqual, target);
+        }
+        if is_negated {
+            std::mem::swap(&mut built.txn.then, &mut built.txn.otherwise);
+        }
+        built
     }
 
     fn compare(mut self, span: Span, relation: Relation, target: Target) -> TxnBuilder {

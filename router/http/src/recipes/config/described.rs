@@ -157,27 +157,36 @@ fn changes() -> Vec<Operation> {
         .texts("path")
         .booleans("deleted")
         .numbers("revision");
-    let change = |operation: Operation| operation.conditional().named().fails(CHANGES);
+    let change = |operation: Operation| {
+        operation
+            .conditional()
+            .named()
+            .variant("schema", openapi::PreconditionUse::Evaluated)
+            .fails(CHANGES)
+    };
     vec![
-        change(openapi::put("set_config", PATH, "Publishes a new version"))
-            .more(
-                "With `policy`, the request sets a namespace's retention policy and the body is \
+        change(
+            openapi::put("set_config", PATH, "Publishes a new version")
+                .variant("policy", openapi::PreconditionUse::Refused),
+        )
+        .more(
+            "With `policy`, the request sets a namespace's retention policy and the body is \
              `{versions_max, age_seconds_max}`. With `schema`, the body is a JSON Schema.",
-            )
-            .query(change::PARAMS)
-            .query(show::POLICY_PARAMS)
-            .query(schema::SET_PARAMS)
-            .query(schema::VALIDATE_PARAMS)
-            .takes_value()
-            .gives(
-                200,
-                either([
-                    published(),
-                    policy(),
-                    schema_revision(),
-                    validated.named("ConfigValidated"),
-                ]),
-            ),
+        )
+        .query(change::PARAMS)
+        .query(show::POLICY_PARAMS)
+        .query(schema::SET_PARAMS)
+        .query(schema::VALIDATE_PARAMS)
+        .takes_value()
+        .gives(
+            200,
+            either([
+                published(),
+                policy(),
+                schema_revision(),
+                validated.named("ConfigValidated"),
+            ]),
+        ),
         change(openapi::delete(
             "delete_config",
             PATH,

@@ -125,6 +125,7 @@ fn of_consumers() -> Vec<Operation> {
             .gives(200, consumer().named("Consumer"))
             .fails(&[Code::NoConsumer]),
         openapi::put("make_consumer", CONSUMER, "Creates a durable consumer")
+            .preconditions(openapi::PreconditionUse::Absent)
             .handler(consumers::create)
             .takes::<consumers::ConsumerBody>()
             .example(json!({ "from": "first" }))
@@ -168,6 +169,7 @@ fn of_their_work() -> Vec<Operation> {
         .resumed()
         .streams(stream_messages()),
         openapi::post("acknowledge", ack, "Acknowledges messages up to an offset")
+            .preconditions(openapi::PreconditionUse::Existing)
             .handler(consumers::ack)
             .query(TIMEOUT)
             .takes::<consumers::AckBody>()
@@ -175,6 +177,7 @@ fn of_their_work() -> Vec<Operation> {
             .gives(200, acked())
             .fails(&[Code::Acknowledged]),
         openapi::post("seek", seek, "Moves a consumer to another offset")
+            .preconditions(openapi::PreconditionUse::Existing)
             .handler(consumers::seek)
             .query(TIMEOUT)
             .takes::<consumers::SeekBody>()
@@ -185,6 +188,8 @@ fn of_their_work() -> Vec<Operation> {
             fetch,
             "Fetches messages of a shared consumer",
         )
+        .preconditions(openapi::PreconditionUse::Existing)
+        .idempotency(openapi::IdempotencyUse::Claimed)
         .handler(consumers::fetch)
         .query(TIMEOUT)
         .unparsed()

@@ -1,0 +1,130 @@
+//! The contract of a write: what it does with preconditions, with `Idempotency-Key` and with unknown fields.
+//!
+//! Each operation declares its contract, and the dispatcher enforces it. The defaults are safe: an operation that declares
+//! nothing refuses preconditions and has its response recorded.
+
+mod fields;
+mod replay;
+
+use caucus_api::ConditionKind;
+use http::header::HeaderName;
+use http::request::Parts;
+use http::{HeaderMap, HeaderValue};
+
+pub(crate) use self::fields::BodyShapes;
+pub(crate) use self::replay::ResponseRecorder;
+use crate::call::has_param;
+use crate::payload::Payload;
+use crate::problem::{Problem, invalid};
+use crate::{condition, idempotency};
+
+const IGNORED: HeaderName = HeaderName::from_static("caucus-ignored");
+
+/// What a write does with `If-Match` and `If-None-Match`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum PreconditionUse {
+    /// The handler evaluates them.
+    Evaluated,
+    /// The write changes only a target that exists, which satisfies `If-Match: *`.
+    Existing,
+    /// The write only creates its target, which satisfies `If-None-Match: *`.
+    Absent,
+    /// The operation changes nothing, so no instruction can be violated.
+    ReadOnly,
+    #[default]
+    Refused,
+}
+
+/// What a write does with `Idempotency-Key`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum IdempotencyUse {
+    /// The handler stores the key in the transaction of the write.
+    Atomic,
+    /// The dispatcher records a successful response. The write sets a state, so an interrupted request may run again.
+    #[default]
+    Recorded,
+    /// Like `Recorded`, but a claim makes a concurrent retry wait for the response.
+    Claimed,
+    /// Like `Claimed`, but an interrupted request never runs again.
+    AtMostOnce,
+    /// Each retry runs, as a keepalive must.
+    Repeated,
+    Refused,
+}
+
+/// The declarations of one operation.
+#[derive(Default)]
+pub(crate) struct WriteContract {
+    pub(crate) preconditions: PreconditionUse,
+    pub(crate) idempotency: IdempotencyUse,
+    /// The query parameters that select another write, whose response is recorded. The first match applies.
+    pub(crate) variants: Vec<(&'static str, PreconditionUse)>,
+    /// `None` if the body is a value, or if its parser rejects all unknown fields.
+    pub(crate) body: Option<BodyShapes>,
+}
+
+impl WriteContract {
+    /// Refuses the instructions that the write would violate. Returns the use of the request's idempotency key if the
+    /// dispatcher must act on it, and the names of the ignored fields.
+    pub(crate) async fn admit(
+        &self,
+        parts: &Parts,
+        payload: &mut Payload,
+    ) -> Result<(Option<IdempotencyUse>, Vec<String>), Problem> {
+        let variant = self.variants.iter().find(|it| has_param(parts, it.0));
+        let (preconditions, key_use) = match variant {
+            Some((_, preconditions)) => (*preconditions, IdempotencyUse::Recorded),
+            None => (self.preconditions, self.idempotency),
+        };
+        preconditions.check(&parts.headers)?;
+        let mut ignored = Vec::new();
+        // The handler reports a body that cannot be read.
+        if let Some(shapes) = &self.body
+            && let Ok(body) = payload.peek().await
+        {
+            ignored = shapes.unknown_fields(&body, preconditions != PreconditionUse::ReadOnly)?;
+        }
+        if key_use == IdempotencyUse::Atomic || !parts.headers.contains_key(idempotency::HEADER) {
+            return Ok((None, ignored));
+        }
+        if key_use == IdempotencyUse::Refused {
+            return Err(invalid(format!(
+                "{} does not support Idempotency-Key; use PUT, DELETE or POST on a single key, or /v1/txn",
+                parts.uri.path()
+            )));
+        }
+        Ok((Some(key_use), ignored))
+    }
+}
+
+impl PreconditionUse {
+    fn check(self, headers: &HeaderMap) -> Result<(), Problem> {
+        if matches!(self, PreconditionUse::Evaluated | PreconditionUse::ReadOnly) {
+            return Ok(());
+        }
+        let is_satisfied = match condition::of_write(headers)?.and_then(|it| it.kind) {
+            // The target has no ETag, so it matches none.
+            None | Some(ConditionKind::RevisionIsNot(_)) => true,
+            Some(ConditionKind::RevisionIs(_)) => false,
+            Some(ConditionKind::Present(_)) => self == PreconditionUse::Existing,
+            Some(ConditionKind::Absent(_)) => self == PreconditionUse::Absent,
+        };
+        match is_satisfied {
+            true => Ok(()),
+            false => Err(invalid(
+                "this operation cannot evaluate the given If-Match or If-None-Match; omit the header to write unconditionally",
+            )),
+        }
+    }
+}
+
+/// Names the parts of a request that had no effect.
+pub(crate) fn set_ignored(headers: &mut HeaderMap, names: &[String]) {
+    if !names.is_empty()
+        && let Ok(names) = HeaderValue::try_from(names.join(", "))
+    {
+        headers.insert(IGNORED, names);
+    }
+}

@@ -1,0 +1,171 @@
+//! Recorded responses, which give idempotency keys to writes that are not a single transaction.
+//!
+//! ```text
+//!  /@request/d/hour/id       a claim or a response; `d` is the first digit of the id
+//!  /@request/d/hour/bytes    the bytes recorded in that hour
+//! ```
+//!
+//! A lookup reads the previous hour, the current one and, for clock skew, the next one. The first record of an hour removes
+//! the earlier hours of its directory.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use caucus_access::Frontend;
+use caucus_api::TxnOp;
+use caucus_api::shard::{Put, Remove, Span};
+use caucus_api::txn::{TxnBuilder, below};
+use caucus_router::{Error, IdempotencyKey, Outcome, Reason};
+use prost::Message;
+use tokio::time::Instant;
+
+use crate::key_in;
+
+const HOUR_MS: u64 = 3_600_000;
+/// The bytes after which each of the 16 directories admits no further request in an hour.
+const HOUR_BYTES_MAX: i64 = 16 << 20;
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
+/// The bytes that a record counts beyond its body.
+const RECORD_BYTES: i64 = 256;
+
+/// A response. The default is a claim, which marks a request that has started.
+#[derive(Clone, PartialEq, Message)]
+pub struct RecordedResponse {
+    /// The fingerprint of the request, which [`ResponseSlot::store`] sets.
+    #[prost(fixed64, tag = "1")]
+    pub fingerprint: u64,
+    /// The HTTP status, or 0 for a claim.
+    #[prost(uint32, tag = "2")]
+    pub status: u32,
+    /// The headers by name.
+    #[prost(btree_map = "string, string", tag = "3")]
+    pub headers: BTreeMap<String, String>,
+    /// The body.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub body: Bytes,
+}
+
+/// The place of one request's record. A change succeeds only if no other request has changed the record since the lookup.
+#[derive(Debug)]
+pub struct ResponseSlot {
+    /// The record that the lookup found.
+    pub found: Option<RecordedResponse>,
+    system: Frontend,
+    name: IdempotencyKey,
+    hours: [u64; 3],
+    /// The record's revision in each of the hours, or 0.
+    revisions: [u64; 3],
+    /// The index of the hour that has the record, or will have it.
+    at: usize,
+    used_bytes: Option<i64>,
+}
+
+impl ResponseSlot {
+    /// Reads the record of a request as the system principal, so the scope of `name` must include the user.
+    pub async fn look_up(
+        frontend: &Frontend,
+        name: IdempotencyKey,
+        deadline: Instant,
+    ) -> Result<ResponseSlot, Error> {
+        // Hours count from 1, so that a previous hour always exists.
+        let hour = (frontend.options().unix_ms)() / HOUR_MS + 1;
+        let mut slot = ResponseSlot {
+            found: None,
+            system: frontend.as_system(),
+            name,
+            hours: [hour - 1, hour, hour + 1],
+            revisions: [0; 3],
+            at: 1,
+            used_bytes: None,
+        };
+        let reads = (0..3).fold(TxnBuilder::new(), |txn, at| txn.read(&slot.record_key(at)));
+        let reads = reads.read(&slot.usage_key());
+        let mut done = slot.system.execute(reads, None, deadline).await?;
+        for (at, revision) in slot.revisions.iter_mut().enumerate() {
+            if let Some(record) = done.record(at) {
+                (slot.at, *revision) = (at, record.mod_revision);
+                slot.found = RecordedResponse::decode(record.value).ok();
+            }
+        }
+        let used = done.record(3);
+        slot.used_bytes = used.and_then(|it| std::str::from_utf8(&it.value).ok()?.parse().ok());
+        let recorded = slot.found.as_ref().map(|found| found.fingerprint);
+        if recorded.is_some_and(|recorded| recorded != name.fingerprint()) {
+            let (reason, outcome) = (Reason::NameTaken, Outcome::NotApplied);
+            return Err(Error { reason, outcome });
+        }
+        Ok(slot)
+    }
+
+    /// Whether the size limit and the alarms allow another record.
+    pub fn has_room(&self) -> bool {
+        self.used_bytes.unwrap_or(0) < HOUR_BYTES_MAX && self.system.alarms().is_empty()
+    }
+
+    /// Stores a claim or a response. Returns `false` if it is too large, or if another request has changed the record.
+    pub async fn store(
+        &mut self,
+        mut response: RecordedResponse,
+        deadline: Instant,
+    ) -> Result<bool, Error> {
+        if response.body.len() > RESPONSE_BYTES_MAX {
+            return Ok(false);
+        }
+        if self.used_bytes.is_none() {
+            self.remove_expired(deadline).await?;
+            self.used_bytes = Some(0);
+        }
+        response.fingerprint = self.name.fingerprint();
+        let put = Put {
+            value: response.encode_to_vec().into(),
+            ..Put::default()
+        };
+        let bytes = RECORD_BYTES + response.body.len() as i64;
+        let txn = self.if_unchanged().put(&self.record_key(self.at), put);
+        let txn = txn.add(&self.usage_key(), bytes);
+        let done = self.system.execute(txn, None, deadline).await?.possible()?;
+        if done.held {
+            self.revisions[self.at] = done.revision.0;
+        }
+        Ok(done.held)
+    }
+
+    /// Removes the claim, so that a retry executes the request.
+    pub async fn release(&self, deadline: Instant) -> Result<(), Error> {
+        let txn = self.if_unchanged().remove(&self.record_key(self.at));
+        let txn = txn.add(&self.usage_key(), -RECORD_BYTES);
+        self.system.execute(txn, None, deadline).await.map(drop)
+    }
+
+    /// The deletion is a transaction of its own, so that the router can split it into chunks.
+    async fn remove_expired(&self, deadline: Instant) -> Result<(), Error> {
+        let span = Span {
+            end: self.key(self.hours[0], ""),
+            ..below(&self.key(0, ""))
+        };
+        let txn = TxnBuilder::new().operation(TxnOp::Remove(Remove {
+            span: Some(span),
+            ..Remove::default()
+        }));
+        self.system.execute(txn, None, deadline).await.map(drop)
+    }
+
+    fn if_unchanged(&self) -> TxnBuilder {
+        (0..3).fold(TxnBuilder::new(), |txn, at| {
+            txn.if_changed(&self.record_key(at), self.revisions[at])
+        })
+    }
+
+    fn record_key(&self, at: usize) -> Bytes {
+        self.key(self.hours[at], &self.name.hex())
+    }
+
+    fn usage_key(&self) -> Bytes {
+        self.key(self.hours[1], "bytes")
+    }
+
+    fn key(&self, hour: u64, last: &str) -> Bytes {
+        let hour = format!("{hour:08x}/");
+        key_in("request", &self.name.hex()[..1], &[hour.as_str(), last])
+    }
+}
