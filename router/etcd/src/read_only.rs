@@ -129,7 +129,7 @@ fn holds_of(compare: &Compare, record: &Record) -> bool {
         Some(Target::Lease(lease)) => number(record.lease, lease),
         Some(Target::Value(value)) => record.value.cmp(value),
         // etcd has no other comparison targets.
-        Some(Target::Count(_) | Target::Number(_)) | None => return false,
+        Some(Target::Count(_) | Target::Number(_) | Target::Json(_)) | None => return false,
     };
     match compare.relation() {
         Relation::Equal => ordering.is_eq(),

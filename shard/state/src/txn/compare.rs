@@ -7,8 +7,8 @@ use caucus_api::shard::{Compare, Compared, Record, Txn};
 
 use caucus_planted as planted;
 
-use super::tree;
 use super::view::{ExecError, View};
+use super::{json_text, tree};
 use crate::number;
 use crate::versions::Needs;
 
@@ -34,7 +34,10 @@ fn look(compare: &Compare, view: &View<'_>) -> Result<Compared, ExecError> {
     let Some(span) = &compare.span else {
         return Ok(Compared::default());
     };
-    let of_value = matches!(compare.target, Some(Target::Value(_) | Target::Number(_)));
+    let of_value = matches!(
+        compare.target,
+        Some(Target::Value(_) | Target::Json(_) | Target::Number(_))
+    );
     let needs = Needs::value_if(of_value);
     if !span.range {
         let found = match view.mine(&span.start) {
@@ -65,7 +68,7 @@ fn hold(compare: &Compare, found: &Compared) -> bool {
     match &compare.target {
         Some(Target::Count(count)) => related(compare.relation(), found.keys.cmp(count)),
         // A missing key has no value to compare.
-        Some(Target::Value(_) | Target::Number(_)) if found.keys == 0 => false,
+        Some(Target::Value(_) | Target::Json(_) | Target::Number(_)) if found.keys == 0 => false,
         Some(_) if found.keys == 0 => holds_of(compare, &Record::default()),
         Some(_) => !found.failed,
         None => false,
@@ -90,6 +93,9 @@ fn holds_of(compare: &Compare, record: &Record) -> bool {
         Some(Target::ModRevision(revision)) => of(record.mod_revision, *revision),
         Some(Target::Lease(lease)) => of(record.lease, *lease),
         Some(Target::Value(value)) => related(compare.relation(), record.value.cmp(value)),
+        Some(Target::Json(json)) => {
+            related(compare.relation(), json_text::compare(&record.value, json))
+        }
         Some(Target::Number(number)) => number::parse(&record.value)
             .is_some_and(|mine| related(compare.relation(), mine.cmp(number))),
         // A count applies to the whole span, not to one record.

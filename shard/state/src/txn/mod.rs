@@ -18,6 +18,7 @@
 mod compare;
 mod execute;
 mod journal;
+pub(crate) mod json_text;
 mod locks;
 mod merge;
 mod sequence;

@@ -197,7 +197,7 @@ pub(super) fn holds(compare: &Compare, found: &Compared) -> bool {
     match &compare.target {
         None => false,
         Some(Target::Count(count)) => related(compare.relation(), found.keys.cmp(count)),
-        Some(Target::Value(_) | Target::Number(_)) if found.keys == 0 => false,
+        Some(Target::Value(_) | Target::Json(_) | Target::Number(_)) if found.keys == 0 => false,
         // A missing key compares as a record whose fields are all 0.
         Some(_) if found.keys == 0 => fits(compare, &Record::default()),
         Some(_) => !found.failed,
@@ -253,6 +253,7 @@ fn fits(compare: &Compare, record: &Record) -> bool {
         Some(Target::ModRevision(revision)) => of(record.mod_revision, revision),
         Some(Target::Lease(lease)) => of(record.lease, lease),
         Some(Target::Value(value)) => record.value.cmp(value),
+        Some(Target::Json(json)) => crate::txn::json_text::compare(&record.value, json),
         Some(Target::Number(number)) => match number_of(&record.value) {
             Some(mine) => mine.cmp(number),
             None => return false,
