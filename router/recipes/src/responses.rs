@@ -30,7 +30,7 @@ const RECORD_BYTES: i64 = 256;
 
 /// A response. The default is a claim, which marks a request that has started.
 #[derive(Clone, PartialEq, Message)]
-pub struct RecordedResponse {
+pub struct ReplayRecord {
     /// The fingerprint of the request, which [`ResponseSlot::store`] sets.
     #[prost(fixed64, tag = "1")]
     pub fingerprint: u64,
@@ -49,7 +49,7 @@ pub struct RecordedResponse {
 #[derive(Debug)]
 pub struct ResponseSlot {
     /// The record that the lookup found.
-    pub found: Option<RecordedResponse>,
+    pub found: Option<ReplayRecord>,
     system: Frontend,
     name: IdempotencyKey,
     hours: [u64; 3],
@@ -84,7 +84,7 @@ impl ResponseSlot {
         for (at, revision) in slot.revisions.iter_mut().enumerate() {
             if let Some(record) = done.record(at) {
                 (slot.at, *revision) = (at, record.mod_revision);
-                slot.found = RecordedResponse::decode(record.value).ok();
+                slot.found = ReplayRecord::decode(record.value).ok();
             }
         }
         let used = done.record(3);
@@ -105,7 +105,7 @@ impl ResponseSlot {
     /// Stores a claim or a response. Returns `false` if it is too large, or if another request has changed the record.
     pub async fn store(
         &mut self,
-        mut response: RecordedResponse,
+        mut response: ReplayRecord,
         deadline: Instant,
     ) -> Result<bool, Error> {
         if response.body.len() > RESPONSE_BYTES_MAX {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use caucus_access::Frontend;
-use caucus_recipes::responses::{RecordedResponse, ResponseSlot};
+use caucus_recipes::responses::{ReplayRecord, ResponseSlot};
 use caucus_router::{IdempotencyKey, Outcome};
 use http::Response;
 use http::request::Parts;
@@ -129,9 +129,13 @@ async fn acquire(
             Some(0) | None if !slot.has_room() => return Ok(None),
             Some(0) | None => {
                 if key_use == IdempotencyUse::Recorded
-                    || slot.store(RecordedResponse::default(), deadline).await?
+                    || slot.store(ReplayRecord::default(), deadline).await?
                 {
                     return Ok(Some(slot));
+                }
+                if Instant::now() >= wait_until {
+                    let why = "another request with this Idempotency-Key is running; retry";
+                    return Err(Problem::new(Code::Conflict, why));
                 }
             }
         }
@@ -143,7 +147,7 @@ fn is_recorded(header: &str) -> bool {
     header == "etag" || header.starts_with("caucus-")
 }
 
-fn record_of(response: &Response<Body>) -> Option<RecordedResponse> {
+fn record_of(response: &Response<Body>) -> Option<ReplayRecord> {
     let Either::Left(body) = response.body() else {
         return None;
     };
@@ -152,10 +156,10 @@ fn record_of(response: &Response<Body>) -> Option<RecordedResponse> {
     let headers = headers.filter(|(name, _)| is_recorded(name.as_str()));
     let headers = headers
         .filter_map(|(name, value)| Some((name.to_string(), value.to_str().ok()?.to_owned())));
-    Some(RecordedResponse {
+    Some(ReplayRecord {
         status: response.status().as_u16().into(),
         headers: headers.collect(),
         body: body.to_bytes(),
-        ..RecordedResponse::default()
+        ..ReplayRecord::default()
     })
 }
