@@ -7,8 +7,8 @@ use super::change::{Change, HandlerResult};
 use super::state::CatalogCluster;
 use super::{
     Catalog, CatalogOutcome, ChangedRecords, Command, CommandOutput, Refusal, ceiling, groups,
-    holds, init, leaving, level, moves, nodes, plan, rebuilds, replicas, replication, rules,
-    scaling, splits, stops,
+    holds, init, leaving, level, moves, nodes, plan, plan_commands, plan_history, rebuilds,
+    replicas, replication, rules, scaling, splits, stops,
 };
 
 impl Catalog {
@@ -39,6 +39,7 @@ impl Catalog {
                 self.on_cluster(|c| moves::retire(c, retire, epoch_before))
             }
             Command::Plan(made) => self.on_cluster(|c| plan::replace(c, made, epoch_before)),
+            Command::Plans(it) => self.on_cluster(|c| plan_commands::apply(c, it, epoch_before)),
             Command::Pause(paused) => self.on_cluster(|c| moves::pause(c, paused)),
             Command::ChangeNode(node, change) => {
                 self.on_cluster(|c| leaving::change(c, node, change))
@@ -123,6 +124,9 @@ impl Catalog {
         let cluster = self.cluster.as_mut().ok_or(Refusal::NotInitialized)?;
         let done = verb(cluster)?;
         plan::prune(cluster);
+        if done.1 == Change::Map {
+            plan_history::settle(cluster);
+        }
         splits::settle(cluster);
         // Only a new epoch publishes the result.
         if done.1 == Change::Map {

@@ -41,6 +41,8 @@ pub enum Command {
     BeginMove(PlannedMove),
     /// Replaces the planned moves.
     Plan(Plan),
+    /// Starts or aborts an operator's plan.
+    Plans(super::PlanCommand),
     /// Splits, merges or pins a directory.
     Split(SplitCommand),
     /// Advances the move with this number.

@@ -16,6 +16,7 @@ impl Catalog {
                 command,
                 Command::RaiseCeiling(_)
                     | Command::BeginMove(_)
+                    | Command::Plans(super::PlanCommand::MoveVnodes(_))
                     | Command::Split(_)
                     | Command::SetRules(_)
             )

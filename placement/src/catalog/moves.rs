@@ -175,5 +175,12 @@ fn is_retired(cluster: &CatalogCluster, group: GroupId) -> bool {
 pub(super) fn pause(cluster: &mut CatalogCluster, is_paused: bool) -> HandlerResult {
     level::needs(cluster, FormatLevel::Moves)?;
     let before = std::mem::replace(&mut cluster.pending.is_paused, is_paused);
-    Ok((CommandOutput::Done, Change::of_map(before != is_paused)))
+    let mut change = Change::of_map(before != is_paused);
+    // Another pause also suspends a plan that was applied during the first one.
+    for plan in &mut cluster.plans.records {
+        if std::mem::take(&mut plan.ignores_pause) && change == Change::Nothing {
+            change = Change::Hidden;
+        }
+    }
+    Ok((CommandOutput::Done, change))
 }

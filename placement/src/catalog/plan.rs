@@ -19,19 +19,21 @@ pub(super) fn replace(cluster: &mut CatalogCluster, plan: Plan, now: Epoch) -> H
         return Ok((CommandOutput::Done, Change::Nothing));
     }
     if !moves.is_empty() {
-        if epoch != now {
+        // An operator's plan can start without a new epoch.
+        if epoch != now || cluster.plans.applied().is_some() {
             return Err(Refusal::StalePlan { made: epoch, now });
         }
         if cluster.pending.is_paused {
             return Err(Refusal::Paused);
         }
         check(cluster, &moves)?;
+        cluster.plans.supersede();
     }
     cluster.pending.planned = moves;
     Ok((CommandOutput::Done, Change::Map))
 }
 
-fn check(cluster: &CatalogCluster, moves: &[PlannedMove]) -> Result<(), Refusal> {
+pub(super) fn check(cluster: &CatalogCluster, moves: &[PlannedMove]) -> Result<(), Refusal> {
     let mut seen = VnodeSet::new();
     for planned in moves {
         cluster.check_active(planned.from)?;

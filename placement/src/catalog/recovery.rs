@@ -49,6 +49,7 @@ impl Catalog {
             reduce(cluster, survivor, ReplicaId(recovery.next_replica));
         }
         plan::prune(cluster);
+        super::plan_history::settle(cluster);
         let accounts = AccountsDelta::decode(recovery.accounts.clone()).map_err(invalid)?;
         if accounts.version() > next.accounts.version() {
             next.accounts.take(accounts);
@@ -95,6 +96,8 @@ fn adopt(cluster: &mut CatalogCluster, map: &ClusterMap, recovery: &CatalogRecov
     cluster.placement = content.placement.replicas.clone();
     cluster.owners = content.owners.clone();
     cluster.splits = content.splits.clone();
+    // The map does not contain the plans, and this replica may have missed their outcomes.
+    cluster.plans = Default::default();
     let pending = &content.pending;
     cluster.pending = PendingChanges {
         next_replica: ReplicaId(0),

@@ -50,7 +50,7 @@ pub(super) struct CatalogCluster {
     /// Like `next_node`, for replicas.
     pub(super) next_replica: ReplicaId,
     pub(super) pending: PendingChanges,
-    /// Greater than the number of every membership change and vnode move.
+    /// Greater than the number of every membership change, vnode move and plan.
     pub(super) next_change: u64,
     /// The replicas that have been rebuilt in place.
     pub(super) rebuilds: BTreeMap<(GroupId, NodeId), RebuildRecord>,
@@ -59,6 +59,7 @@ pub(super) struct CatalogCluster {
     /// The nodes that a group recovery has fenced, until their replicas are replaced and they are removed.
     pub(super) lost: BTreeSet<NodeId>,
     pub(super) holds: caucus_api::holds::HistoryHolds,
+    pub(super) plans: super::plan_history::PlanHistory,
 }
 
 impl CatalogCluster {

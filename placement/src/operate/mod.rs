@@ -3,6 +3,7 @@
 mod accounts;
 mod follow;
 mod holds;
+mod plans;
 mod rebuild;
 mod routes;
 mod splits;
@@ -91,6 +92,8 @@ impl Placement {
             Operation::Explain(_) => return Ok(self.explain(term)),
             Operation::Abort(_) => Command::Pause(true),
             Operation::Plan(request) => return self.plan(request, term).await,
+            Operation::CheckPlan(request) => return self.check_plan(request, term),
+            Operation::ListPlans(_) => return Ok(self.list_plans()),
             Operation::SetRoute(request) => return self.set_route(request).await,
             Operation::ChangeAccounts(request) => return self.change_accounts(request).await,
             Operation::Holds(request) => return self.holds(request).await,
@@ -108,13 +111,9 @@ impl Placement {
         match operation {
             Operation::Abort(_) => self.abort_moves().await?,
             // Rebalancing has just become possible. Without this call the groups would stay imbalanced for minutes.
-            Operation::Pause(false) | Operation::EmptyGroup(EmptyGroup { undo: true, .. })
-                if self.limits.is_auto =>
-            {
-                // The operation has succeeded even if the plan is rejected.
-                if let Err(Failed(error)) = self.even_out(term).await {
-                    return Err(Failed(error));
-                }
+            Operation::Pause(false) => self.even_out(None, term).await?,
+            Operation::EmptyGroup(EmptyGroup { group, undo: true }) => {
+                self.even_out(Some(GroupId(group)), term).await?;
             }
             _ => {}
         }
@@ -174,8 +173,10 @@ impl Placement {
             CommandOutput::Changing(change) | CommandOutput::Moving(change) => change,
             _ => 0,
         };
+        let is_plan = matches!(command, Some(Command::Plans(_)));
         let catalog = self.view.catalog();
         Ok(OperationResult {
+            plan: if is_plan { change } else { 0 },
             level: catalog.pending().level,
             epoch: catalog.epoch().0,
             change,

@@ -1,18 +1,15 @@
-//! Handles operator requests on vnodes, and forecasts automatic moves.
+//! Handles operator requests on vnodes.
 
 use std::collections::BTreeMap;
 
-use caucus_api::placement::{self, Blocker, Error, MoveReplica, MoveVnodes, OperationResult};
-use caucus_ring::{Epoch, FormatLevel, GroupId, NodeId, PlannedMove, Vnode, VnodeSet};
+use caucus_api::placement::{Blocker, Error, MoveVnodes, OperationResult};
+use caucus_ring::{Epoch, FormatLevel, GroupId, PlannedMove, Vnode, VnodeSet};
 
 use super::{OperatorError, OperatorResult, Rejected};
-use crate::catalog::{Catalog, Command, MoveStep, Plan, Refusal, SplitCommand};
+use crate::catalog::{Catalog, Command, MoveStep, Plan, PlanCommand, SplitCommand};
 use crate::controller::adjust;
 use crate::service::Placement;
 use crate::{planner, scheduler};
-
-/// The maximum number of planning attempts when each plan is stale by the time it is applied.
-const PLANS_MAX: usize = 20;
 
 impl Placement {
     pub(super) fn explain(&self, term: u64) -> OperationResult {
@@ -61,80 +58,24 @@ impl Placement {
         }
     }
 
-    pub(super) fn forecast(&self, term: u64) -> OperationResult {
-        let catalog = self.view.catalog();
-        let health = self.reports.health(term, &catalog);
-        let forecast = scheduler::forecast(&catalog, &health, self.limits);
-        let number = |node: Option<NodeId>| node.map_or(0, |node| node.0);
-        let replicas = forecast.replicas.into_iter().map(|change| MoveReplica {
-            group: change.group.0,
-            from: number(change.from),
-            to: number(change.to),
-        });
-        OperationResult {
-            level: catalog.pending().level,
-            epoch: catalog.epoch().0,
-            planned: forecast.moves.iter().map(encode_move).collect(),
-            planned_replicas: replicas.collect(),
-            detail: forecast.waits_for.unwrap_or_default(),
-            ..OperationResult::default()
-        }
-    }
-
-    /// Applies the given plan, or computes and applies a new one.
-    pub(super) async fn plan(&self, request: &placement::Plan, term: u64) -> OperatorResult {
-        let plan = match request.epoch {
-            0 => self.even_out(term).await?,
-            epoch => Plan {
-                epoch: Epoch(epoch),
-                moves: Result::from_iter(request.moves.iter().map(planned_move))?,
-            },
-        };
-        let planned = plan.moves.iter().map(encode_move).collect();
-        // A plan computed here is already in the catalog and needs no second proposal.
-        let command = (request.epoch != 0).then_some(Command::Plan(plan));
-        let result = self.done(command).await?;
-        Ok(OperationResult { planned, ..result })
-    }
-
-    /// Computes and commits a plan that balances the groups, and returns it.
-    pub(super) async fn even_out(&self, term: u64) -> OperatorResult<Plan> {
-        for _ in 0..PLANS_MAX {
-            let catalog = self.view.catalog();
-            let weights = self.reports.health(term, &catalog).weights;
-            let plan = Plan {
-                epoch: catalog.epoch(),
-                moves: planner::balance(&catalog, &weights),
-            };
-            if plan.moves.is_empty() {
-                return Ok(plan);
-            }
-            match self.try_propose(&Command::Plan(plan.clone())).await? {
-                Ok(_) => return Ok(plan),
-                // The map changed in the meantime, so plan again.
-                Err(Refusal::StalePlan { .. }) => {}
-                Err(refusal) => return Err(refusal.into()),
-            }
-        }
-        let why = "the cluster changes faster than a plan can be made: try again";
-        Err(Rejected("in_progress", why.to_owned()))
-    }
-
     /// Clears the plan and the targets of splits, and aborts the moves that have not flipped. No new moves may be
     /// starting. Groups learn of the abort from the next map.
     pub(super) async fn abort_moves(&self) -> Result<(), Error> {
         let pending = self.view.catalog().pending();
         // An earlier release cannot decode the command.
         let has_splits = pending.supports(FormatLevel::Splits);
-        let nothing = Command::Plan(Plan {
-            epoch: Epoch(0),
-            moves: Vec::new(),
-        });
+        let abort = match pending.supports(FormatLevel::Plans) {
+            true => Command::Plans(PlanCommand::Abort),
+            false => Command::Plan(Plan {
+                epoch: Epoch(0),
+                moves: Vec::new(),
+            }),
+        };
         let moves = pending.moves.into_keys();
         let taken_back = moves.map(|number| Command::StepMove(number, MoveStep::Abort));
         let cancel = Command::Split(SplitCommand::Cancel);
         let cancel = has_splits.then_some(cancel);
-        for command in std::iter::once(nothing).chain(cancel).chain(taken_back) {
+        for command in std::iter::once(abort).chain(cancel).chain(taken_back) {
             drop(self.try_propose(&command).await?);
         }
         Ok(())
@@ -161,8 +102,12 @@ impl Placement {
         let mut moved = moved.into_iter();
         match (moved.next(), moved.next()) {
             (Some((from, vnodes)), None) => {
-                let command = Command::BeginMove(PlannedMove { from, to, vnodes });
-                self.admit(command, &catalog, &health)
+                let step = PlannedMove { from, to, vnodes };
+                let command = self.admit(Command::BeginMove(step.clone()), &catalog, &health)?;
+                Ok(match catalog.pending().supports(FormatLevel::Plans) {
+                    true => Command::Plans(PlanCommand::MoveVnodes(step)),
+                    false => command,
+                })
             }
             (None, _) => Err(Rejected(
                 "bad_target",
@@ -187,28 +132,6 @@ fn owned(catalog: &Catalog, vnode: u32) -> OperatorResult<(Vnode, GroupId)> {
     }
 }
 
-fn no_vnode(vnode: u32) -> OperatorError {
+pub(super) fn no_vnode(vnode: u32) -> OperatorError {
     Rejected("vnode_not_found", format!("there is no vnode {vnode}"))
-}
-
-fn encode_move(planned: &PlannedMove) -> placement::PlannedMove {
-    placement::PlannedMove {
-        from: planned.from.0,
-        to: planned.to.0,
-        vnodes: planned.vnodes.iter().map(|vnode| vnode.0.into()).collect(),
-    }
-}
-
-fn planned_move(reported: &placement::PlannedMove) -> OperatorResult<PlannedMove> {
-    let vnodes = reported.vnodes.iter();
-    let vnodes = vnodes.map(|vnode| {
-        u16::try_from(*vnode)
-            .map(Vnode)
-            .map_err(|_| no_vnode(*vnode))
-    });
-    Ok(PlannedMove {
-        from: GroupId(reported.from),
-        to: GroupId(reported.to),
-        vnodes: vnodes.collect::<Result<_, _>>()?,
-    })
 }

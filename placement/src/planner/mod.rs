@@ -12,6 +12,7 @@
 //! The planner executes nothing and reads no clock.
 
 pub mod assign;
+mod estimate;
 mod even;
 mod explain;
 mod initial;
@@ -26,13 +27,14 @@ mod split_points;
 pub mod spread;
 mod weights;
 
+pub(crate) use estimate::estimate;
 pub use even::even;
 pub use explain::{Blocker, explain, group_name, heaviest};
 pub use initial::{GROUPS_PER_NODE_DEFAULT, PlanningError, initial, more_groups};
 pub use leader_zone::{preferred_nodes, zone_transfers};
 pub use leads::lead;
 pub use readiness::{receiving_groups, unready_groups};
-pub use rebalance::{balance, empty_groups, is_uneven};
+pub use rebalance::{balance, balance_automatically, empty_groups, is_uneven};
 pub use repair::repair;
 pub use scaling::{GroupTarget, group_target, scale_groups};
 pub use shrink::shrink;
@@ -53,6 +55,10 @@ pub struct PlannerLimits {
     pub moves: usize,
     /// The maximum number of concurrent membership changes. Each copy loads two nodes.
     pub replica_changes: usize,
+    /// The copy rate of a vnode move, for estimates.
+    pub move_bytes_per_second: u64,
+    /// The copy rate of a new replica, for estimates. 0 means no limit.
+    pub snapshot_bytes_per_second: u64,
 }
 
 impl Default for PlannerLimits {
@@ -63,6 +69,8 @@ impl Default for PlannerLimits {
             colocate_waiters: 8,
             moves: 2,
             replica_changes: 2,
+            move_bytes_per_second: estimate::BYTES_PER_SECOND_MAX,
+            snapshot_bytes_per_second: estimate::BYTES_PER_SECOND_MAX,
         }
     }
 }

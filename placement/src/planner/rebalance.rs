@@ -127,6 +127,22 @@ pub fn balance(catalog: &Catalog, weights: &Weights) -> Vec<PlannedMove> {
         .collect()
 }
 
+/// Like [`balance`], but respects an operator's recent moves: their vnodes stay, and only groups that `need_share` get others.
+pub fn balance_automatically(
+    catalog: &Catalog,
+    weights: &Weights,
+    need_share: impl Fn(GroupId) -> bool,
+) -> Vec<PlannedMove> {
+    let Some(manual) = catalog.manual_placement() else {
+        return balance(catalog, weights);
+    };
+    let mut weights = weights.clone();
+    weights.colocated.union_with(&manual.vnodes);
+    let mut moves = balance(catalog, &weights);
+    moves.retain(|planned| need_share(planned.to));
+    moves
+}
+
 /// Whether a group deviates enough from its share to need rebalancing if that persists.
 pub fn is_uneven(catalog: &Catalog, weights: &Weights) -> bool {
     GroupShares::of(catalog, weights).is_some_and(|shares| shares.is_off(UNEVEN))

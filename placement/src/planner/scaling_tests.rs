@@ -23,7 +23,7 @@ fn apply(catalog: &mut Catalog, command: Command) {
     assert_eq!(stored.group_ratio(), catalog.group_ratio());
 }
 
-fn join(catalog: &mut Catalog, id: u32, address: u32) {
+pub(crate) fn join(catalog: &mut Catalog, id: u32, address: u32) {
     let node = RegisterNode {
         id: NodeId(id),
         storage: StorageUuid([id as u8; 16]),

@@ -268,7 +268,11 @@ fn new_groups_get_their_share_and_no_vnode_moves_twice() {
         more(&mut catalog, command);
         let planned = forecast(&catalog, &arcs_alone());
         assert_eq!(planned.waits_for, None);
-        let planned = planned.moves.iter().flat_map(|moved| moved.vnodes.iter());
+        let planned = planned
+            .steps
+            .moves
+            .iter()
+            .flat_map(|moved| moved.vnodes.iter());
         let planned: u128 = planned.map(|vnode| length(&ring, vnode)).sum();
         let mut moved = settle(&mut catalog, &arcs_alone());
         let arc: u128 = moved.iter().map(|vnode| length(&ring, *vnode)).sum();
@@ -423,7 +427,8 @@ fn replicas_move_to_new_nodes_and_keep_zone_diversity() {
     }
     let nodes = all(&catalog);
     let planned = forecast(&catalog, &Weights::default());
-    let planned = planned.replicas.len();
+    let planned = planned.steps.replicas.iter();
+    let planned = planned.filter(|it| it.group != GroupId::PLACEMENT).count();
     let mut moved = 0;
     while let Some(command) = move_replica(&catalog) {
         let Command::ChangeReplicas(change) = command else {

@@ -57,6 +57,8 @@ pub struct Weights {
     bytes: Vec<u64>,
     /// The weight of each group's parts of split vnodes, which vnode moves cannot balance.
     ranges: BTreeMap<GroupId, u64>,
+    /// The group and the size of each of those parts.
+    range_bytes: Vec<(GroupId, u64)>,
     /// The vnodes that stay in their groups, and are not split, because their transactions would otherwise span groups.
     pub(crate) colocated: VnodeSet,
 }
@@ -108,6 +110,7 @@ impl Weights {
             vnodes,
             bytes,
             ranges: by_group,
+            range_bytes: ranges.iter().map(|(id, it)| (*id, it.bytes)).collect(),
             colocated: VnodeSet::new(),
         }
     }
@@ -121,6 +124,20 @@ impl Weights {
     pub fn of(&self, vnode: Vnode) -> u64 {
         let weight = self.vnodes.get(usize::from(vnode.0));
         weight.copied().unwrap_or(0)
+    }
+
+    /// Returns the size of vnodes, without those that are split.
+    pub(super) fn bytes_of(&self, vnodes: impl Iterator<Item = Vnode>) -> u64 {
+        let sizes = vnodes.filter_map(|vnode| self.bytes.get(usize::from(vnode.0)));
+        sizes.sum()
+    }
+
+    /// Returns the size of everything that a group owns.
+    pub(super) fn group_bytes(&self, catalog: &Catalog, group: GroupId) -> u64 {
+        let owners = catalog.owners().iter().copied();
+        let vnodes = owners.zip(self.bytes.iter().copied());
+        let parts = vnodes.chain(self.range_bytes.iter().copied());
+        parts.filter(|it| it.0 == group).map(|it| it.1).sum()
     }
 
     /// Returns as many of the leading vnodes as fit into one move.

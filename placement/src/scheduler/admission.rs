@@ -73,10 +73,11 @@ impl<'a> Constraints<'a> {
         let mut conditions = rules.waits_for.iter().copied();
         self.safety(action)
             .or_else(|| self.pin(proposal))
-            .or_else(|| self.switch(rules.stopped_by))
+            .or_else(|| self.switch(proposal.policy))
             .or_else(|| self.fitness(action))
             .or_else(|| conditions.find(|it| self.is_in(*it)).map(Hold::Waits))
             .or_else(|| self.concurrency(action))
+            .or_else(|| self.operator_priority(proposal))
             .or_else(|| self.health.timers.hold(proposal))
     }
 
@@ -123,7 +124,33 @@ impl<'a> Constraints<'a> {
         }
     }
 
-    fn switch(&self, stopped_by: StoppedBy) -> Option<Hold> {
+    /// Keeps automatic changes from disturbing an operator's plan, and from reversing an operator's moves.
+    fn operator_priority(&self, proposal: &Proposal) -> Option<Hold> {
+        let Action::Command(command) = &proposal.action else {
+            return None;
+        };
+        let is_automatic = proposal.policy.rules().stopped_by == StoppedBy::PauseOrSetting;
+        // A split changes neither the owner of a vnode nor a replica.
+        if !is_automatic || proposal.policy == Policy::Splits {
+            return None;
+        }
+        if let Some(plan) = self.catalog.applied_plan() {
+            return Some(Hold::AppliedPlan(plan.id));
+        }
+        let placed = &self.catalog.manual_placement()?.vnodes;
+        let moves_placed =
+            matches!(command, Command::BeginMove(it) if !it.vnodes.intersection(placed).is_empty());
+        (moves_placed || proposal.policy == Policy::Balance).then_some(Hold::ManualPlacement)
+    }
+
+    fn switch(&self, policy: Policy) -> Option<Hold> {
+        if let Some(plan) = self.catalog.applied_plan().filter(|it| it.ignores_pause)
+            && (matches!(policy, Policy::PlannedReplicas | Policy::PlannedMoves)
+                || (policy == Policy::Ranges && plan.remaining.has_range_moves))
+        {
+            return None;
+        }
+        let stopped_by = policy.rules().stopped_by;
         if stopped_by == StoppedBy::PauseOrSetting && !self.limits.is_auto {
             return Some(Hold::AutoDisabled);
         }
@@ -171,6 +198,10 @@ impl<'a> Constraints<'a> {
     fn concurrency(&self, action: &Action) -> Option<Hold> {
         let (pending, limits) = (&self.pending, self.limits);
         if let Some((from, to)) = action.moved_between() {
+            let target = self.catalog.group(to);
+            if target.is_some_and(|it| it.state != GroupState::Active) {
+                return Some(Hold::Waits(Condition::GroupStart));
+            }
             let busy = [from, to]
                 .into_iter()
                 .find(|it| pending.move_of(*it).is_some());

@@ -1,94 +1,149 @@
-//! Predicts the automatic moves before they happen.
+//! Predicts the automatic changes before they happen.
 
 use std::collections::BTreeMap;
 
-use caucus_ring::{FormatLevel, GroupId, PlannedMove, VnodeSet};
+use caucus_ring::{FormatLevel, GroupId, PlannedMove, Vnode, VnodeSet};
 
 use super::{Constraints, Decision, Health, Hold, Policy, Timers, admit, proposals};
-use crate::catalog::{Catalog, ChangeId, ChangeReplicas, Command, MoveStep};
-use crate::planner::PlannerLimits;
+use crate::catalog::{
+    Catalog, ChangeId, Command, MoveStep, PLAN_STEPS_MAX, PlanCommand, PlanSteps, RetireGroup,
+    RulesStep, ScaleGroups,
+};
+use crate::planner::{self, PlannerLimits};
 
-/// The policies whose moves a forecast shows.
-const FORECAST: [Policy; 5] = [
-    Policy::Replicas,
-    Policy::FillGroups,
-    Policy::EmptyGroup,
-    Policy::PlannedMoves,
-    Policy::Balance,
-];
-
-/// The moves that lead to a balanced cluster, if nothing else changes.
+/// The changes that lead to a balanced cluster, if nothing else changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Forecast {
-    /// The replica moves to nodes with fewer replicas.
-    pub(crate) replicas: Vec<ChangeReplicas>,
-    /// The vnode moves that have not started. They may run in smaller batches.
-    pub(crate) moves: Vec<PlannedMove>,
-    /// The reason why the moves are blocked, and the remedy. `None` if they are proceeding.
+    /// The changes that have not started.
+    pub(crate) steps: PlanSteps,
+    /// The reason why the changes are blocked, and the remedy. `None` if they are proceeding.
     pub(crate) waits_for: Option<String>,
 }
 
-/// Simulates the scheduler without changing the catalog, as if nothing held its proposals back.
+/// Whether a forecast shows the changes of a policy.
+fn is_forecast(policy: Policy, scales_groups: bool) -> bool {
+    match policy {
+        Policy::Shrink
+        | Policy::PlannedReplicas
+        | Policy::Replicas
+        | Policy::Ranges
+        | Policy::FillGroups
+        | Policy::EmptyGroup
+        | Policy::PlannedMoves
+        | Policy::Balance => true,
+        Policy::AddGroups | Policy::RemoveGroup => scales_groups,
+        // These depend on future requests.
+        Policy::Operator | Policy::Colocation | Policy::Splits => false,
+        // These move no data.
+        Policy::OracleZone | Policy::LeaderZone | Policy::Leaders => false,
+    }
+}
+
+/// Simulates repairs and the scheduler without changing the catalog, as if nothing held the proposals back.
 pub(crate) fn forecast(catalog: &Catalog, health: &Health, limits: PlannerLimits) -> Forecast {
-    let unhindered = Health {
+    let mut unhindered = Health {
         usable: health.usable.clone(),
+        dead: health.dead.clone(),
+        reporting: health.reporting.clone(),
+        oracle: health.oracle,
         weights: health.weights.clone(),
-        timers: Timers::ignored(),
+        steady_since: health.steady_since,
+        timers: health.timers.clone(),
         ..Health::default()
     };
-    let (mut future, mut replicas) = (settled(catalog), Vec::new());
-    let mut moves = BTreeMap::<(GroupId, GroupId), VnodeSet>::new();
-    while let Some(command) = decisions(&future, &future, &unhindered, PlannerLimits::default())
-        .iter()
-        .find_map(Decision::command)
-    {
-        if let Command::ChangeReplicas(change) = command {
-            replicas.push(*change);
-        } else if let Command::BeginMove(begin) = command {
-            moves
-                .entry((begin.from, begin.to))
-                .or_default()
-                .union_with(&begin.vnodes);
-        }
-        if future.apply(command.clone()).answer.is_err() {
-            break;
-        }
-        future = settled(&future);
+    let (pending, start) = (catalog.pending(), settled(catalog));
+    // A plan cannot include a vnode that is moving.
+    let mut moving = VnodeSet::new();
+    for known in pending.moves.values() {
+        moving.union_with(&known.vnodes.homes());
     }
-    let moves = moves.into_iter();
-    let moves = Vec::from_iter(moves.map(|((from, to), vnodes)| PlannedMove { from, to, vnodes }));
+    unhindered.weights.colocated.union_with(&moving);
+    // The changes that are due precede those that wait for a timer.
+    let (mut future, mut steps) = (start.clone(), PlanSteps::default());
+    simulate(&mut future, &unhindered, limits, &mut steps);
+    unhindered.timers = Timers::ignored();
+    if let Some(manual) = catalog.manual_placement() {
+        future.apply(Command::Plans(PlanCommand::Release(manual.plan)));
+    }
+    simulate(&mut future, &unhindered, limits, &mut steps);
+    steps.moves = net_moves(&start, &future, &moving);
+    steps.has_range_moves = catalog.has_range_moves();
+    let kept = Vec::from_iter(planner::receiving_groups(&future));
+    let groups = planner::receiving_groups(&start);
+    steps.removed_groups = groups.filter(|id| !kept.contains(id)).collect();
+
     // Groups that are still starting have no proposals yet.
-    let current = decisions(&settled(catalog), catalog, health, limits);
+    let constraints = Constraints::new(catalog, health, limits);
+    let current = decisions(&start, health, &constraints, limits.is_auto);
     let proceeds = current.iter().any(|it| it.hold.is_none_or(Hold::is_queued));
-    let has_changes = !moves.is_empty() || !replicas.is_empty();
-    let held = current.first().filter(|_| has_changes && !proceeds);
+    // Below format level 13, only this text announces a change of the number of groups.
+    let is_relevant =
+        |it: &&Decision| steps.changes() > 0 || !is_forecast(it.proposal.policy, false);
+    let held = current.iter().find(is_relevant).filter(|_| !proceeds);
     let waits_for =
         held.map(Decision::explain)
             .map(|held| match held.remedy.starts_with("caucus ") {
                 true => format!("{}: run `{}`", held.why, held.remedy),
                 false => held.why,
             });
-    Forecast {
-        replicas,
-        moves,
-        waits_for,
+    Forecast { steps, waits_for }
+}
+
+/// Runs the controller until it is idle, and records its new groups and membership changes.
+fn simulate(future: &mut Catalog, health: &Health, limits: PlannerLimits, steps: &mut PlanSteps) {
+    let scales_groups = limits.is_auto && future.pending().supports(FormatLevel::Plans);
+    let repair = |it: &Catalog| planner::repair(it, &health.usable, &health.dead, limits);
+    for _ in 0..PLAN_STEPS_MAX / 2 {
+        let next = repair(future).or_else(|| {
+            let constraints = Constraints::new(future, health, PlannerLimits::default());
+            let decisions = decisions(future, health, &constraints, scales_groups);
+            decisions.iter().find_map(Decision::command).cloned()
+        });
+        let Some(command) = next else { return };
+        if future.apply(command.clone()).answer.is_err() {
+            return;
+        }
+        if let Command::ChangeReplicas(change) = command {
+            steps.replicas.push(change);
+        } else if let Command::ScaleGroups(ScaleGroups::Add(groups)) = command {
+            for group in groups {
+                let nodes = group.replicas.iter().map(|it| it.node).collect();
+                steps.new_groups.push((group.id, nodes));
+            }
+        }
+        // Repairs run concurrently, which affects their destinations.
+        if repair(future).is_none() {
+            *future = settled(future);
+        }
     }
 }
 
-/// Decides on the proposals for `future` under the constraints of `catalog`.
+/// Returns the moves that take each vnode directly to its last owner.
+fn net_moves(start: &Catalog, end: &Catalog, except: &VnodeSet) -> Vec<PlannedMove> {
+    let mut moves = BTreeMap::<(GroupId, GroupId), VnodeSet>::new();
+    let owners = start.owners().iter().zip(end.owners());
+    for (vnode, (from, to)) in (0..=u16::MAX).map(Vnode).zip(owners) {
+        if from != to && !except.contains(vnode) {
+            moves.entry((*from, *to)).or_default().insert(vnode);
+        }
+    }
+    let moves = moves.into_iter();
+    Vec::from_iter(moves.map(|((from, to), vnodes)| PlannedMove { from, to, vnodes }))
+}
+
 fn decisions(
     future: &Catalog,
-    catalog: &Catalog,
     health: &Health,
-    limits: PlannerLimits,
+    constraints: &Constraints<'_>,
+    scales_groups: bool,
 ) -> Vec<Decision> {
     let mut proposals = proposals::propose(future, health);
-    proposals.retain(|proposal| FORECAST.contains(&proposal.policy));
-    admit(proposals, &Constraints::new(catalog, health, limits))
+    proposals.retain(|proposal| is_forecast(proposal.policy, scales_groups));
+    admit(proposals, constraints)
 }
 
 /// Returns the catalog as it would be with all changes in progress completed and nothing blocking new ones.
-fn settled(catalog: &Catalog) -> Catalog {
+pub(super) fn settled(catalog: &Catalog) -> Catalog {
     let mut future = catalog.clone();
     let pending = catalog.pending();
     let replicas = pending.replicas.iter().map(|(group, change)| {
@@ -104,11 +159,21 @@ fn settled(catalog: &Catalog) -> Catalog {
     let groups: Vec<GroupId> = catalog.groups().map(|group| group.id).collect();
     let begun = groups.into_iter().map(Command::ActivateGroup);
     let free = [
-        Command::RaiseLevel(FormatLevel::LATEST.number()),
+        Command::RaiseLevel(FormatLevel::Moves.number()),
         Command::Pause(false),
     ];
     for command in free.into_iter().chain(replicas).chain(moves).chain(begun) {
         future.apply(command);
+    }
+    if let Some(change) = &pending.rules.change {
+        future.apply(Command::StepRules(
+            change.rules.version(),
+            RulesStep::GiveUp,
+        ));
+    }
+    for group in future.pending().emptying {
+        let epoch = future.epoch();
+        future.apply(Command::RetireGroup(RetireGroup { group, epoch }));
     }
     future
 }

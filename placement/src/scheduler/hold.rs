@@ -22,6 +22,9 @@ pub(crate) enum Hold {
     SplitsDisabled,
     AutoDisabled,
     Paused,
+    /// The plan with this ID must run exactly as the operator has reviewed it.
+    AppliedPlan(u64),
+    ManualPlacement,
     UnfitNode(NodeId),
     /// A replica on the new node would prevent it from replacing the old one.
     Reserved {
@@ -59,6 +62,8 @@ impl Hold {
             Hold::SplitsDisabled => "automatic splits are disabled",
             Hold::AutoDisabled => "`balance.auto` is off",
             Hold::Paused => "rebalancing is paused",
+            Hold::AppliedPlan(id) => return format!("plan {id} is running"),
+            Hold::ManualPlacement => "an operator has moved vnodes within the last hour",
             Hold::UnfitNode(node) => return format!("node {node} is not sending heartbeats"),
             Hold::Reserved { new, old } => {
                 return format!(
@@ -99,6 +104,9 @@ impl Decision {
             (Some(Hold::Delay(_)), Policy::Balance) => {
                 "rebalancing starts when a group has been 10% off its share for ten minutes of steady load".to_owned()
             }
+            (Some(Hold::Delay(time)), Policy::AddGroups | Policy::RemoveGroup) => {
+                format!("the number of groups changes {} s after the number of nodes", time.as_secs())
+            }
             (Some(hold), _) => hold.why(),
         };
         let remedy = self.hold.map(|hold| self.remedy(hold)).unwrap_or_default();
@@ -126,9 +134,11 @@ impl Decision {
                 "repair the group's nodes, or run `caucus rebalance abort`"
             }
             (
-                Hold::AutoDisabled | Hold::Delay(_) | Hold::Cooldown(_),
+                Hold::AutoDisabled | Hold::ManualPlacement | Hold::Delay(_) | Hold::Cooldown(_),
                 Policy::Balance | Policy::FillGroups,
             ) => "caucus rebalance apply",
+            (Hold::AutoDisabled, Policy::Replicas) => "caucus rebalance apply",
+            (Hold::AppliedPlan(_), _) => "caucus rebalance history",
             (Hold::AutoDisabled, Policy::Splits) => "caucus split PREFIX",
             (Hold::AutoDisabled, _) => match &self.proposal.action {
                 Action::Command(Command::ScaleGroups(ScaleGroups::Add(groups))) => {
@@ -139,6 +149,7 @@ impl Decision {
             (
                 Hold::UnfitNode(_)
                 | Hold::Reserved { .. }
+                | Hold::ManualPlacement
                 | Hold::Waits(_)
                 | Hold::BusyGroup(_)
                 | Hold::Limit(_)

@@ -36,4 +36,6 @@ pub(crate) fn schedule(catalog: &Catalog, health: &Health, limits: PlannerLimits
 #[cfg(test)]
 mod convergence_tests;
 #[cfg(test)]
+mod plan_tests;
+#[cfg(test)]
 pub(crate) mod tests;

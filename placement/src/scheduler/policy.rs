@@ -13,6 +13,8 @@ pub(crate) enum Policy {
     Operator,
     /// Removes replicas after the replication factor was lowered.
     Shrink,
+    /// Starts the membership changes of an operator's plan.
+    PlannedReplicas,
     AddGroups,
     RemoveGroup,
     /// Spreads replicas over zones and nodes.
@@ -153,6 +155,7 @@ impl Policy {
                 0,
                 0,
             ),
+            Policy::PlannedReplicas => (Pause, &[ReplicaChange, Move, GroupStart, NodeDown], 0, 0),
             Policy::Ranges | Policy::PlannedMoves => (Pause, MOVING, 0, 0),
             Policy::FillGroups => (PauseOrSetting, MOVING, 0, 0),
             Policy::EmptyGroup => (Nothing, MOVING, 0, 0),

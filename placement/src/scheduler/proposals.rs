@@ -7,7 +7,10 @@ use crate::catalog::{Catalog, ChangeReplicas, Command, Plan, SplitCommand};
 use crate::planner::{self, group_name};
 
 pub(super) fn propose(catalog: &Catalog, health: &Health) -> Vec<Proposal> {
+    let applied = catalog.applied_plan();
+    let planned = applied.and_then(|it| it.remaining.replicas.first().copied());
     let replicas = [
+        (Policy::PlannedReplicas, planned),
         (Policy::Shrink, planner::shrink(catalog, &health.reporting)),
         (Policy::Replicas, planner::even(catalog, &health.live())),
     ];
@@ -87,14 +90,22 @@ fn of_vnodes(catalog: &Catalog, health: &Health) -> Vec<Proposal> {
             PlannedMove { vnodes, ..*planned },
         )
     }));
-    let (epoch, moves) = (catalog.epoch(), planner::balance(catalog, weights));
+    let (epoch, manual) = (catalog.epoch(), catalog.manual_placement());
     let is_new = |group: GroupId| {
         let targets = pending.moves.values().map(|it| it.to);
         let mut targets = targets.chain(pending.planned.iter().map(|it| it.to));
-        !catalog.owners().contains(&group) && !targets.any(|to| to == group)
+        !catalog.owners().contains(&group)
+            && !targets.any(|to| to == group)
+            && manual.is_none_or(|it| !it.sources.contains(&group))
     };
+    let mut moves = planner::balance_automatically(catalog, weights, is_new);
+    let fills = moves.iter().any(|planned| is_new(planned.to));
+    if !fills && manual.is_some() {
+        // Admission holds this proposal back, and explains the reason.
+        moves = planner::balance(catalog, weights);
+    }
     // The plan for new groups replaces any earlier one, so that no vnode moves twice.
-    let (policy, what) = match moves.iter().any(|planned| is_new(planned.to)) {
+    let (policy, what) = match fills {
         true => (Policy::FillGroups, "the vnodes of new groups"),
         false if moves.is_empty() || !pending.planned.is_empty() => return all,
         false => (Policy::Balance, "vnodes of overloaded groups"),

@@ -3,11 +3,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use caucus_api::placement::plan_status::PlanOrigin;
+
 use super::{Decision, Hold, Policy, Proposal};
-use crate::catalog::{Catalog, Command, RulesStep};
+use crate::catalog::{Catalog, Command, PlanCommand, RulesStep};
 
 /// The maximum time for which a routing rule change may freeze vnodes.
 const RULES_TIMEOUT: Duration = Duration::from_secs(3);
+/// The time for which automatic rebalancing respects an operator's moves. A new leader starts it again.
+const MANUAL_PLACEMENT_TIME: Duration = Duration::from_secs(3600);
 
 /// The subject of a timer. A timer runs while its subject keeps the same key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -15,6 +19,7 @@ enum Timed {
     Proposal(Policy),
     RuleChange,
     Stop,
+    ManualPlacement,
 }
 
 /// The times that admission depends on. They live in the placement leader's memory.
@@ -26,6 +31,13 @@ pub(crate) struct Timers {
     /// The start of each cool-down.
     acted_at: BTreeMap<Policy, Duration>,
     are_ignored: bool,
+}
+
+/// Returns the ID of the last plan that has placed vnodes manually, once no operator's plan is running.
+fn finished_manual_plan(catalog: &Catalog) -> Option<u64> {
+    let mut running = catalog.plans().filter(|it| it.is_running());
+    let is_over = running.all(|it| it.origin == PlanOrigin::Automatic);
+    is_over.then_some(catalog.manual_placement()?.plan)
 }
 
 impl Timers {
@@ -46,6 +58,7 @@ impl Timers {
         let rules = pending.rules.change.filter(|_| pending.moves.is_empty());
         let keys = proposals.chain([
             (Timed::RuleChange, rules.map(|it| it.rules.version())),
+            (Timed::ManualPlacement, finished_manual_plan(catalog)),
             (Timed::Stop, pending.stop.map(|it| it.number)),
         ]);
         let running = keys.filter_map(|(timed, key)| Some((timed, (key?, self.since(timed, key)))));
@@ -56,7 +69,7 @@ impl Timers {
         }
     }
 
-    /// Returns the command that ends a routing rule change, or a reservation to stop a node, whose time is up.
+    /// Returns the command that ends a routing rule change, a manual placement or a reservation to stop a node whose time is up.
     pub(crate) fn expired(&self, catalog: &Catalog) -> Option<Command> {
         let pending = catalog.pending();
         let has_run = |timed, key, time| self.now >= self.since(timed, Some(key)) + time;
@@ -65,6 +78,11 @@ impl Timers {
             && has_run(Timed::RuleChange, version, RULES_TIMEOUT)
         {
             return Some(Command::StepRules(version, RulesStep::GiveUp));
+        }
+        if let Some(plan) = finished_manual_plan(catalog)
+            && has_run(Timed::ManualPlacement, plan, MANUAL_PLACEMENT_TIME)
+        {
+            return Some(Command::Plans(PlanCommand::Release(plan)));
         }
         let stop = pending.stop?;
         let time = Duration::from_secs(stop.seconds.into());

@@ -354,7 +354,10 @@ impl Frontend {
         deadline: Instant,
     ) -> Result<OperationResult, PlacementError> {
         let duty = match &operation {
-            Operation::Forecast(_) | Operation::Explain(_) => ClusterPrivilege::Status,
+            Operation::Forecast(_)
+            | Operation::Explain(_)
+            | Operation::CheckPlan(_)
+            | Operation::ListPlans(_) => ClusterPrivilege::Status,
             Operation::ChangeAccounts(_) | Operation::Holds(_) => ClusterPrivilege::Admin,
             Operation::Follow(_) => {
                 let why = "only the cluster's nodes may send the commands of a follower";

@@ -86,6 +86,7 @@ pub(crate) fn move_vnodes(world: &SimWorld, host: HostId, mut random: fastrand::
                     // The epoch is occasionally stale.
                     epoch: map.epoch().0 - random.u64(0..4) / 3,
                     moves: moves.collect(),
+                    ..Plan::default()
                 })
             }
             _ => Operation::MoveVnodes(MoveVnodes {

@@ -249,9 +249,13 @@ fn plans_are_applied_and_undone(cluster: &DevCluster) {
     };
     let some = vnodes(2)[..200].join(" ");
     at(cluster, &format!("vnode move {some} --to 3 --wait")).succeeds();
+    // A resume must not reverse the move.
+    at(cluster, "rebalance resume").succeeds();
     let plan = shown(cluster, "rebalance plan");
     let held_up = plan["waits_for"].as_str().unwrap_or("nothing");
     assert!(held_up.contains("caucus rebalance apply"), "{plan}");
+    at(cluster, "rebalance pause").succeeds();
+    let plan = shown(cluster, "rebalance plan");
     let file = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(file.path(), plan.to_string()).expect("failed to write the plan");
     let (before, apply) = (
@@ -260,6 +264,7 @@ fn plans_are_applied_and_undone(cluster: &DevCluster) {
     );
     at(cluster, &format!("{apply} --wait")).succeeds();
     assert!(vnodes(3).len() < before);
+    assert_eq!(shown(cluster, "rebalance history")[0]["state"], "completed");
     at(cluster, &apply).fails(1, &["stale_plan", "make a new plan"]);
     at(cluster, &format!("{apply} --undo --wait")).succeeds();
     assert_eq!(vnodes(3).len(), before);

@@ -12,14 +12,14 @@ use super::super::{
 };
 use super::rebuilds::RebuildArgs;
 use super::splits::SplitArgs;
-use super::{ClusterSettings, DecodeError, all, storage};
+use super::{ClusterSettings, DecodeError, all, plans, storage};
 
 /// One entry of the log.
 #[derive(Clone, PartialEq, Message)]
 struct CommandEnvelope {
     #[prost(
         oneof = "Verb",
-        tags = "1, 2, 3, 4, 5, 6, 8, 9, 10, 11, 16, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 50, 60, 65"
+        tags = "1, 2, 3, 4, 5, 6, 8, 9, 10, 11, 16, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 50, 60, 65"
     )]
     verb: Option<Verb>,
     // Reserved: 7, 12 to 15, 17 compaction. Also reserved: 100 principal and 101 auth_version, for permission checks in
@@ -90,6 +90,8 @@ enum Verb {
     Holds(HoldRequest),
     #[prost(message, tag = "33")]
     Follow(caucus_accounts::FollowEnvelope),
+    #[prost(message, tag = "34")]
+    Plans(plans::PlanCommandArgs),
     #[prost(message, tag = "50")]
     Recover(caucus_api::recovery::CatalogRecovery),
 }
@@ -275,6 +277,7 @@ impl Command {
                 group: group.0,
                 is_emptied: *is_emptied,
             }),
+            Command::Plans(command) => Verb::Plans(plans::encode_command(command)),
             Command::Recover(recovery) => Verb::Recover(recovery.clone()),
             Command::Split(split) => Verb::Split(split.into()),
             Command::Pause(is_paused) => Verb::Pause(*is_paused),
@@ -344,6 +347,7 @@ impl Command {
                 Command::EmptyGroup(GroupId(group), is_emptied)
             }
             Verb::MarkTimes(args) => Command::MarkTimes(args.marks),
+            Verb::Plans(args) => Command::Plans(plans::decode_command(args)?),
             Verb::Recover(recovery) => Command::Recover(recovery),
             Verb::Split(split) => Command::Split(split.try_into()?),
             Verb::Pause(is_paused) => Command::Pause(is_paused),

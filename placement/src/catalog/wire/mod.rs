@@ -5,6 +5,7 @@
 //! (`caucus_ring::wire`).
 
 mod command;
+mod plans;
 mod rebuilds;
 mod splits;
 mod state;

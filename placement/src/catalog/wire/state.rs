@@ -6,7 +6,7 @@ use prost::Message;
 
 use super::super::state::CatalogCluster;
 use super::super::{Catalog, GroupRatio, NodeRecord};
-use super::{ClusterSettings, DecodeError, all, rebuilds, storage};
+use super::{ClusterSettings, DecodeError, all, plans, rebuilds, storage};
 
 #[derive(Clone, PartialEq, Message)]
 struct State {
@@ -71,6 +71,9 @@ struct State {
     /// Absent below format level 12.
     #[prost(message, optional, tag = "28")]
     holds: Option<HistoryHolds>,
+    /// Absent below format level 13.
+    #[prost(message, optional, tag = "29")]
+    plans: Option<plans::StoredPlans>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -137,6 +140,7 @@ impl From<&CatalogCluster> for State {
             stop: cluster.pending.stop.map(Into::into),
             holds: Some(cluster.holds.clone()).filter(|it| *it != HistoryHolds::default()),
             planned: wire::planned(&cluster.pending.planned),
+            plans: plans::encode(&cluster.plans),
             splits: wire::splits(&cluster.splits),
             group_ratio: cluster.group_ratio,
             next_rules: wire::next_rules(&cluster.pending),
@@ -184,6 +188,7 @@ impl TryFrom<State> for CatalogCluster {
             removed: state.removed.into_iter().map(NodeId).collect(),
             lost: state.lost.into_iter().map(NodeId).collect(),
             holds: state.holds.unwrap_or_default(),
+            plans: plans::decode(state.plans.unwrap_or_default())?,
         })
     }
 }

@@ -8,7 +8,7 @@ import { ring } from './picture.js';
 import { moving, vnodesOf } from './ring.js';
 import { permissions } from './session.js';
 import { rangeMoves } from './splits.js';
-import { Pager, act, button, labelled, percentage, cliHint, formValues, table } from './ui.js';
+import { Pager, act, button, labelled, percentage, cliHint, formValues, size, table } from './ui.js';
 import { h, patch } from './view.js';
 
 const REFRESH = 1_000;
@@ -19,7 +19,9 @@ export async function show(page) {
   const read = vnodesOf(signal);
   const view = new View(page);
   await every(page, REFRESH, async () => {
-    const [state, held] = await Promise.all([get('/v1/rebalance', signal), get('/v1/rebalance/explain', signal)]);
+    const paths = ['/v1/rebalance', '/v1/rebalance/explain', '/v1/rebalance/history'];
+    const [state, held, history] = await Promise.all(paths.map((path) => get(path, signal)));
+    view.history = history;
     view.take(state, held, await read(state.epoch));
   });
 }
@@ -34,6 +36,8 @@ class View {
     this.state = null;
     /** @type {any[]} */
     this.held = [];
+    /** @type {any[]} */
+    this.history = [];
     /** @type {any[]} */
     this.vnodes = [];
     /** The plan under review. @type {any} */
@@ -61,7 +65,9 @@ class View {
       this.controls(),
       this.state.moves.length + this.state.planned.length > 0 && moving(this.state),
       rangeMoves(this.state.range_moves),
+      replicaMoves('Running replica moves', this.state.replica_moves),
       this.review(),
+      this.outcomes(),
       h('section', null, h('h2', null, 'Pending work'), this.explained()),
       h('section', null, h('h2', null, 'Groups'), this.groups()),
     );
@@ -73,7 +79,9 @@ class View {
     const done =
       this.state.moves.length > 0 ? 'All keys have moved; the source groups are cleaning up.' : 'No moves in progress.';
     const ranges = this.state.range_moves?.length ?? 0;
-    const parts = [left > 0 && `${left} vnodes`, ranges > 0 && `${ranges} key ranges`].filter(Boolean);
+    const replicas = this.state.replica_moves?.length ?? 0;
+    const counts = { vnodes: left, 'key ranges': ranges, replicas };
+    const parts = Object.entries(counts).flatMap(([what, count]) => (count > 0 ? [`${count} ${what}`] : []));
     const words = parts.length === 0 ? done : `${parts.join(' and ')} left to move.`;
     return h(
       'section',
@@ -124,15 +132,13 @@ class View {
     return act(null, async () => {
       this.plan = await get('/v1/rebalance/plan', this.signal);
       this.draw();
-      const steps = this.plan.steps.length;
-      return steps ? `The plan moves ${vnodesIn(this.plan.steps)} vnodes.` : 'No moves are needed.';
+      return summary(this.plan);
     });
   }
 
   apply() {
-    const vnodes = vnodesIn(this.plan.steps);
     const text = [
-      h('p', null, `${vnodes} vnodes will move to other groups. All keys remain available.`),
+      h('p', null, `${summary(this.plan)} All keys remain available.`),
       cliHint('caucus rebalance apply plan.json'),
     ];
     return act({ title: 'Apply this plan?', text, yes: 'Apply' }, async () => {
@@ -160,7 +166,7 @@ class View {
       { class: 'box', 'aria-label': 'Plan' },
       h('h2', null, 'Plan'),
       plan.waits_for && h('p', null, `The plan is waiting: ${plan.waits_for}.`),
-      plan.steps.length === 0 && h('p', null, 'No moves are needed.'),
+      h('p', null, summary(plan)),
       plan.steps.length > 0 &&
         h(
           'div',
@@ -176,31 +182,38 @@ class View {
             { head: 'To', cell: (step) => [swatch(step.to), step.to] },
             { head: 'Vnodes', isNumber: true, cell: (step) => step.vnodes.length },
             { head: 'Share of the ring', isNumber: true, cell: (step) => percentage(step.arc_share) },
+            { head: 'Size', isNumber: true, cell: (step) => size(step.bytes ?? 0) },
           ],
           plan.steps.slice(0, 100),
           (step) => `${step.from}-${step.to}-${step.vnodes[0]}`,
         ),
-      plan.replicas.length > 0 &&
-        table(
-          'Replica moves',
-          [
-            { head: 'Group', cell: (moved) => moved.group },
-            { head: 'From node', cell: (moved) => moved.from },
-            { head: 'To node', cell: (moved) => moved.to },
-          ],
-          plan.replicas.slice(0, 100),
-          (moved) => `${moved.group}-${moved.from}`,
-        ),
+      replicaMoves('Replica moves', plan.replicas),
       h(
         'div',
         { class: 'row' },
         this.canChange &&
-          plan.steps.length > 0 &&
+          changesOf(plan).length > 0 &&
           h('button', { type: 'button', class: 'main', onclick: () => void this.apply() }, 'Apply'),
         h('button', { type: 'button', onclick: drop }, 'Discard'),
       ),
       cliHint('caucus rebalance plan', curl('/v1/rebalance/plan')),
     );
+  }
+
+  outcomes() {
+    const plans = table(
+      'Running and recent plans',
+      [
+        { head: 'Plan', cell: (plan) => plan.plan },
+        { head: 'Origin', cell: (plan) => plan.origin.replace('_', ' ') },
+        { head: 'State', cell: (plan) => plan.state },
+        { head: 'Changes done', isNumber: true, cell: (plan) => `${plan.changes - plan.changes_left} of ${plan.changes}` },
+      ],
+      this.history.filter((plan, index) => index < 10 || plan.state === 'running'),
+      (plan) => plan.plan,
+      'No plans are recorded.',
+    );
+    return h('section', null, h('h2', null, 'History'), plans, cliHint('caucus rebalance history', curl('/v1/rebalance/history')));
   }
 
   explained() {
@@ -286,6 +299,41 @@ class View {
       h('button', { type: 'button', class: 'small', 'aria-label': question.title.slice(0, -1), onclick }, question.yes),
     ];
   }
+}
+
+/** @param {string} caption @param {any[]} moves */
+function replicaMoves(caption, moves = []) {
+  if (moves.length === 0) return null;
+  return table(
+    caption,
+    [
+      { head: 'Group', cell: (moved) => moved.group },
+      { head: 'From node', cell: (moved) => `${moved.from || 'none'}${moved.drain ? ' (draining)' : ''}` },
+      { head: 'To node', cell: (moved) => moved.to || 'none' },
+      'bytes' in moves[0] && { head: 'Size', isNumber: true, cell: (moved) => size(moved.bytes) },
+    ],
+    moves.slice(0, 100),
+    (moved) => `${moved.group}-${moved.from}-${moved.to}`,
+  );
+}
+
+/** Returns a phrase for each kind of change in a plan. @param {any} plan */
+function changesOf({ steps, replicas, range_moves: ranges = [], new_groups: added = [], removed_groups: removed = [] }) {
+  return [
+    steps.length > 0 && `moves ${vnodesIn(steps)} vnodes`,
+    replicas.length > 0 && `moves ${replicas.length} replicas`,
+    ranges.length > 0 && `moves ${ranges.length} key ranges`,
+    ...added.map((/** @type {any} */ group) => `adds group ${group.group}`),
+    ...removed.map((/** @type {number} */ group) => `removes group ${group}`),
+  ].filter(Boolean);
+}
+
+/** @param {any} plan */
+function summary(plan) {
+  const changes = changesOf(plan);
+  if (changes.length === 0) return 'No moves are needed.';
+  const cost = 'bytes' in plan ? ` It copies ${size(plan.bytes)} in about ${plan.estimated_seconds} s.` : '';
+  return `The plan ${changes.join(', ')}.${cost}`;
 }
 
 /** @param {any[]} steps */

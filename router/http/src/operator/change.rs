@@ -3,18 +3,18 @@
 use caucus_api::placement::leaving_node::Change;
 use caucus_api::placement::operate::Operation;
 use caucus_api::placement::{
-    Abort, EmptyGroup, LeavingNode, MoveReplica, MoveVnodes, OperationResult, Plan, PlannedMove,
-    RebuildReplica, Upgrade,
+    Abort, EmptyGroup, LeavingNode, MoveReplica, MoveVnodes, OperationResult, RebuildReplica,
+    Upgrade,
 };
 use caucus_ring::{GroupId, NodeId};
 use caucus_router::PlacementError;
 use http::StatusCode;
-use serde_json::json;
 
-use super::{any_group, lead, missing, no_map, number_of, recover, ring, stop};
+use super::plans::{Planned, apply_plan, with_change_fields};
+use super::{any_group, lead, missing, no_map, number_of, recover, stop};
 use crate::body;
 use crate::call::{HttpCall, TIMEOUT};
-use crate::openapi::{self, decimal, fields, list, number};
+use crate::openapi::{self, fields};
 use crate::problem::{Code, Problem, invalid};
 use crate::reply::{self, Answer};
 
@@ -59,45 +59,6 @@ struct Vnodes {
     vnodes: Vec<u32>,
     /// The destination group.
     to: u32,
-}
-
-/// A plan as returned by `GET /v1/rebalance/plan`. Its other fields are informational and ignored.
-#[derive(Default, serde::Deserialize, schemars::JsonSchema)]
-#[schemars(rename = "PlanToApply")]
-struct Planned {
-    #[serde(default)]
-    epoch: u64,
-    #[serde(default)]
-    steps: Vec<PlannedStep>,
-}
-
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[schemars(rename = "PlanStep")]
-struct PlannedStep {
-    from: u32,
-    to: u32,
-    vnodes: Vec<u32>,
-}
-
-impl Planned {
-    fn plan(self) -> Result<Plan, Problem> {
-        let steps = self.steps.into_iter();
-        let moves = steps.map(|step| PlannedMove {
-            from: step.from,
-            to: step.to,
-            vnodes: step.vnodes,
-        });
-        let moves: Vec<PlannedMove> = moves.collect();
-        match self.epoch == 0 && !moves.is_empty() {
-            true => Err(invalid(
-                "a plan with steps must include the `epoch` that it was made for",
-            )),
-            false => Ok(Plan {
-                epoch: self.epoch,
-                moves,
-            }),
-        }
-    }
 }
 
 #[derive(Default, serde::Deserialize, schemars::JsonSchema)]
@@ -145,12 +106,6 @@ pub(super) const REFUSALS: &[Code] = &[
     Code::BadTarget,
 ];
 
-/// Returns the schema of a plan step, as [`ring::steps`] writes it.
-pub(super) fn step() -> serde_json::Value {
-    let step = fields().numbers("from to").has("arc_share", decimal());
-    step.has("vnodes", list(number())).named("Step")
-}
-
 pub(super) fn operations() -> Vec<openapi::Operation> {
     let operations = of_nodes().into_iter().chain(of_groups());
     let operations = operations.chain([
@@ -170,13 +125,13 @@ pub(super) fn operations() -> Vec<openapi::Operation> {
         .takes::<ReplicationChange>(),
     ]);
     // Generated clients derive a type name from the released name of this schema.
-    let done = || fields().numbers("level change?").named("Operated");
+    let done = || fields().numbers("level change? plan?").named("Operated");
     let operations = operations
         .chain(of_rebalancing())
         .map(|it| it.gives(200, done()).gives(202, done()));
     let (apply, transfer) = ("/v1/rebalance/apply", "/v1/groups/{group}/transfer-leader");
-    let applied = fields().numbers("level epoch").list("steps", step());
-    let applied = applied.named("Applied");
+    let applied = fields().numbers("level epoch plan?").booleans("dry_run?");
+    let applied = with_change_fields(applied).named("Applied");
     let operations = operations.chain([
         openapi::post("apply_plan", apply, "Applies a rebalancing plan")
             .handler(apply_plan)
@@ -379,20 +334,10 @@ async fn operate(call: HttpCall<'_>, operation: Operation) -> Result<Answer, Pro
         if operated.change != 0 {
             object.number("change", operated.change);
         }
+        if operated.plan != 0 {
+            object.number("plan", operated.plan);
+        }
     }))
-}
-
-async fn apply_plan(mut call: HttpCall<'_>) -> Result<Answer, Problem> {
-    let map = call.frontend.map().ok_or_else(no_map)?;
-    let plan = Operation::Plan(call.json::<Planned>().await?.0.plan()?);
-    let operated = done(call.frontend.operate(plan, call.deadline).await)?;
-    let status = match operated.planned.is_empty() {
-        true => StatusCode::OK,
-        false => StatusCode::ACCEPTED,
-    };
-    let steps = ring::steps(&map, &operated.planned);
-    let body = json!({ "level": operated.level, "epoch": operated.epoch, "steps": steps });
-    Ok(reply::value(status, &body))
 }
 
 /// Converts a failed or rejected operation into a problem.

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{change, routes, splits, stop, top};
+use super::{change, plans, routes, splits, stop, top};
 use crate::openapi::{
     ObjectSchema, Operation, decimal, either, fields, get, list, number, or_null, text, word,
 };
@@ -199,15 +199,16 @@ fn of_rebalancing() -> Vec<Operation> {
         .list("planned", fields().numbers("from to vnodes"))
         .list("range_moves?", splits::range_move_schema())
         .list("emptying", number())
+        .list("draining?", fields().numbers("node replicas"))
+        .list("replica_moves?", fields().numbers("group from to"))
         .list("groups", share());
     let planned = fields().numbers("group");
     let planned = fields()
         .numbers("epoch")
         .has("waits_for", or_null(text()))
-        .list("replicas", fields().numbers("group from to"))
-        .list("steps", change::step())
         .list("range_moves?", splits::range_move_schema())
         .list("groups", planned.has("arc_share planned_share", decimal()));
+    let planned = plans::with_change_fields(planned);
     let held = fields().texts("what why").has("remedy", or_null(text()));
     let held = held.booleans("skew?");
     let codes = &[Code::MixedVersions, Code::BadTarget];
@@ -215,14 +216,19 @@ fn of_rebalancing() -> Vec<Operation> {
         get(
             "get_rebalance",
             "/v1/rebalance",
-            "Returns the vnode and range moves in progress",
+            "Returns the moves and drains in progress",
         )
         .shows(super::rebalance)
         .gives(200, rebalance.named("Rebalance")),
-        get("get_plan", plan, "Returns the planned moves")
-            .shows(super::plan)
-            .gives(200, planned.named("RebalancePlan"))
-            .fails(codes),
+        plans::history_view(),
+        get(
+            "get_plan",
+            plan,
+            "Returns the changes that would balance the cluster",
+        )
+        .shows(super::plan)
+        .gives(200, planned.named("RebalancePlan"))
+        .fails(codes),
         get(
             "explain_rebalance",
             explain,

@@ -7,6 +7,7 @@ mod health;
 mod key;
 mod key_names;
 mod lead;
+mod plans;
 mod recover;
 mod ring;
 mod routes;

@@ -1,9 +1,9 @@
 //! JSON views of ring ownership and moves.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use caucus_api::placement::{Load, OperationResult, PlannedMove, VnodeLoad};
-use caucus_ring::{ClusterMap, GroupId, Vnode, VnodeMove};
+use caucus_ring::{ClusterMap, GroupId, NodeId, ReplicaId, Vnode, VnodeMove};
 use serde_json::{Value, json};
 
 use super::top::rounded;
@@ -163,12 +163,29 @@ pub(super) fn rebalance(map: &ClusterMap, names: &KeyNames) -> Value {
         "emptying": pending.emptying,
         "groups": group_shares(map),
     });
-    with_list(described, "range_moves", splits::range_moves(map, names))
+    let groups = || map.groups().iter().chain([map.placement()]);
+    let replicas = groups().filter_map(|group| {
+        let change = pending.replicas.get(&group.id)?;
+        let node = |id: Option<ReplicaId>| Some(group.replica(id?)?.node.0);
+        let [from, to] = [change.leaves, change.joins].map(|id| node(id).unwrap_or(0));
+        Some(json!({ "group": group.id.0, "from": from, "to": to }))
+    });
+    let draining = pending.draining.iter().filter_map(|node| {
+        let left = groups().filter(|it| it.replica_on(*node).is_some()).count();
+        (left > 0).then(|| json!({ "node": node.0, "replicas": left }))
+    });
+    let described = with_list(described, "range_moves", splits::range_moves(map, names));
+    let described = with_list(described, "replica_moves", replicas.collect());
+    with_list(described, "draining", draining.collect())
 }
 
-/// Describes the steps of a plan, in the format that `POST /v1/rebalance/apply` accepts.
-pub(super) fn steps(map: &ClusterMap, planned: &[PlannedMove]) -> Value {
-    let steps = planned.iter().map(|planned| {
+/// Adds the changes of a plan and their cost, in the format that `POST /v1/rebalance/apply` accepts.
+pub(super) fn with_changes(
+    mut described: Value,
+    map: &ClusterMap,
+    plan: &OperationResult,
+) -> Value {
+    let mut steps = Vec::from_iter(plan.planned.iter().map(|planned| {
         let arcs = known(map, planned).map(|vnode| arc(map, vnode));
         json!({
             "from": planned.from,
@@ -176,8 +193,26 @@ pub(super) fn steps(map: &ClusterMap, planned: &[PlannedMove]) -> Value {
             "arc_share": arcs.sum::<f64>(),
             "vnodes": planned.vnodes,
         })
-    });
-    steps.collect()
+    }));
+    let mut replicas = Vec::from_iter(plan.planned_replicas.iter().map(|moved| {
+        let is_drain = map.pending().draining.contains(&NodeId(moved.from));
+        json!({ "group": moved.group, "from": moved.from, "to": moved.to, "drain": is_drain })
+    }));
+    if let Some(estimate) = &plan.estimate {
+        let rows = steps.iter_mut().zip(&estimate.move_bytes);
+        for (row, bytes) in rows.chain(replicas.iter_mut().zip(&estimate.replica_bytes)) {
+            row["bytes"] = json!(bytes);
+        }
+        described["bytes"] = estimate.bytes.into();
+        described["estimated_seconds"] = estimate.seconds.into();
+    }
+    described["replicas"] = replicas.into();
+    described["steps"] = steps.into();
+    let new = plan.new_groups.iter();
+    let new = new.map(|it| json!({ "group": it.group, "nodes": it.nodes }));
+    let described = with_list(described, "new_groups", new.collect());
+    let removed = plan.removed_groups.iter().map(|group| json!(group));
+    with_list(described, "removed_groups", removed.collect())
 }
 
 fn known(map: &ClusterMap, planned: &PlannedMove) -> impl Iterator<Item = Vnode> {
@@ -201,26 +236,21 @@ pub(super) fn plan(map: &ClusterMap, forecast: &OperationResult, names: &KeyName
     for step in &forecast.planned {
         known(map, step).for_each(|vnode| carry(vnode, GroupId(step.to)));
     }
-    let groups = map.groups().iter().map(|group| {
-        let share = now.get(&group.id).map_or(0.0, |share| share.1);
-        let change = planned.get(&group.id).copied().unwrap_or(0.0);
+    let mut ids = BTreeSet::from_iter(map.groups().iter().map(|group| group.id));
+    ids.extend(forecast.new_groups.iter().map(|it| GroupId(it.group)));
+    let groups = ids.iter().map(|id| {
+        let share = now.get(id).map_or(0.0, |share| share.1);
+        let change = planned.get(id).copied().unwrap_or(0.0);
         json!({
-            "group": group.id.0,
+            "group": id.0,
             "arc_share": share,
             "planned_share": (share + change).max(0.0),
         })
     });
     let waits_for = Some(&forecast.detail).filter(|reason| !reason.is_empty());
-    let replicas = forecast.planned_replicas.iter();
-    let replicas =
-        replicas.map(|moved| json!({ "group": moved.group, "from": moved.from, "to": moved.to }));
-    let described = json!({
-        "epoch": forecast.epoch,
-        "waits_for": waits_for,
-        "replicas": replicas.collect::<Vec<_>>(),
-        "steps": steps(map, &forecast.planned),
-        "groups": groups.collect::<Vec<_>>(),
-    });
+    let described = json!({ "epoch": forecast.epoch, "waits_for": waits_for });
+    let mut described = with_changes(described, map, forecast);
+    described["groups"] = Value::from_iter(groups);
     with_list(described, "range_moves", splits::range_moves(map, names))
 }
 

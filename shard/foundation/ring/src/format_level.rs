@@ -35,11 +35,13 @@ pub enum FormatLevel {
     /// The formats of release 0.4.0. The cluster records restores and imports, has history holds, and can follow
     /// another store.
     HoldsAndFollowing = 12,
+    /// The formats of release 0.5.0. The catalog records rebalancing plans and their outcomes.
+    Plans = 13,
 }
 
 impl FormatLevel {
     /// The highest level that this release supports.
-    pub const LATEST: FormatLevel = FormatLevel::HoldsAndFollowing;
+    pub const LATEST: FormatLevel = FormatLevel::Plans;
 
     /// The number that represents the level on disk and on the wire.
     pub const fn number(self) -> u32 {

@@ -3,6 +3,7 @@
 pub mod events;
 mod health;
 mod names;
+mod outcome;
 mod progress;
 pub mod rebalance;
 mod rebuild;
@@ -339,19 +340,31 @@ async fn wait_for(
     path: &str,
     left: impl Fn(&Value) -> Option<u64>,
 ) -> Result<(), Fatal> {
+    let left = |shown: &Value| left(shown).ok_or_else(|| unexpected_response(path));
+    poll(what, target, path, left).await
+}
+
+fn unexpected_response(path: &str) -> Fatal {
+    Fatal::failed(format!(
+        "unexpected response to `GET {path}`; the operation may still be running"
+    ))
+}
+
+/// Like [`wait_for`], for an operation that can fail.
+async fn poll(
+    what: &'static str,
+    target: &ClientArgs,
+    path: &str,
+    mut left: impl FnMut(&Value) -> Result<u64, Fatal>,
+) -> Result<(), Fatal> {
     let endpoints = target.cluster.connect()?;
     let mut progress = MoveProgressBar::of(what);
     let begun = tokio::time::Instant::now();
     loop {
         match endpoints.send_for_json(&get(path)).await {
-            Ok(shown) => match left(&shown) {
-                Some(0) => break,
-                Some(left) => progress.show(left),
-                None => {
-                    return Err(Fatal::failed(format!(
-                        "unexpected response to `GET {path}`; the operation may still be running"
-                    )));
-                }
+            Ok(shown) => match left(&shown)? {
+                0 => break,
+                left => progress.show(left),
             },
             Err(error) if error.is_retryable() => {}
             Err(error) => return Err(error.into()),

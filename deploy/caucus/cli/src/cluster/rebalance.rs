@@ -6,13 +6,14 @@ use clap::ValueEnum;
 use hyper::Method;
 use serde_json::Value;
 
-use super::{print_response, show, wait_for};
+use super::{outcome, print_response, show};
 use crate::client_args::ClientArgs;
 use crate::endpoints::Ask;
 use crate::fatal::Fatal;
 use crate::notice;
 use crate::output::OutputFormat;
 use crate::request::get;
+use crate::terminal::items;
 use crate::text;
 
 /// Options of `caucus rebalance`.
@@ -26,7 +27,7 @@ pub struct Rebalance {
     /// For `apply`: move the plan's vnodes back to their previous groups.
     #[arg(long, requires = "plan")]
     undo: bool,
-    /// For `apply`: wait until all moves are complete.
+    /// For `apply`: wait until the plan ends, and fail if it was aborted or superseded.
     #[arg(long)]
     wait: bool,
     #[command(flatten)]
@@ -36,12 +37,14 @@ pub struct Rebalance {
 /// An action of `caucus rebalance`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum RebalanceAction {
-    /// Show the moves in progress.
+    /// Show the moves and drains in progress.
     Status,
-    /// Show the planned moves and what blocks them.
+    /// Show the changes that would balance the cluster, their cost, and what blocks them.
     Plan,
-    /// Start the moves of a plan.
+    /// Start a plan, even while automatic rebalancing is paused.
     Apply,
+    /// List the running and the recent plans with their outcomes.
+    History,
     /// Show where the placement differs from the goal or the load is skewed, and why.
     Explain,
     /// Pause automatic rebalancing: start no new moves.
@@ -63,6 +66,7 @@ pub(crate) async fn rebalance(args: Rebalance) -> Result<(), Fatal> {
     let request = match args.what {
         RebalanceAction::Status => get("/v1/rebalance"),
         RebalanceAction::Plan => get("/v1/rebalance/plan"),
+        RebalanceAction::History => get(outcome::HISTORY),
         RebalanceAction::Explain => get("/v1/rebalance/explain"),
         RebalanceAction::Apply => return apply(&args).await,
         RebalanceAction::Pause => change("pause"),
@@ -85,8 +89,7 @@ async fn apply(args: &Rebalance) -> Result<(), Fatal> {
         wanted = wanted.body(plan.to_string());
     }
     let response = target.fetch(&wanted).await?;
-    let epoch = response["epoch"].as_u64();
-    show(response, target.output)?;
+    show(response.clone(), target.output)?;
     if let (Some(file), false, OutputFormat::Table) = (&args.plan, args.undo, target.output) {
         notice!(
             "to revert the plan, run `caucus rebalance apply {} --undo`",
@@ -94,14 +97,7 @@ async fn apply(args: &Rebalance) -> Result<(), Fatal> {
         );
     }
     match args.wait {
-        true => {
-            // The responding node may not have learned of the plan yet.
-            let left = |shown: &Value| match Some(shown["epoch"].as_u64()?) < epoch {
-                true => Some(1),
-                false => Some(left(shown)),
-            };
-            wait_for("vnodes", target, "/v1/rebalance", left).await
-        }
+        true => outcome::wait(target, &response, items(&response["steps"])).await,
         false => Ok(()),
     }
 }
@@ -125,25 +121,17 @@ fn parse(text: &str) -> Result<Value, String> {
 
 /// Inverts a plan, keeping only the vnodes that have reached their destination. `vnodes` lists the current owners.
 fn reverse(plan: &mut Value, epoch: &Value, vnodes: &Value) {
-    plan["epoch"] = epoch.clone();
-    let owner = |vnode: &Value| vnodes.get(vnode.as_u64()? as usize)?.get("group");
+    *plan = serde_json::json!({ "epoch": epoch, "steps": plan["steps"] });
     for step in plan["steps"].as_array_mut().into_iter().flatten() {
         let (from, to) = (step["from"].take(), step["to"].take());
         if let Some(moved) = step["vnodes"].as_array_mut() {
-            moved.retain(|vnode| owner(vnode) == Some(&to));
+            moved.retain(|vnode| outcome::owner(vnodes, vnode) == Some(&to));
         }
         (step["from"], step["to"]) = (to, from);
     }
     if let Some(steps) = plan["steps"].as_array_mut() {
         steps.retain(|step| step["vnodes"] != Value::Array(Vec::new()));
     }
-}
-
-/// Returns the number of vnodes that have not reached their destination.
-fn left(shown: &Value) -> u64 {
-    let all = ["moves", "planned"].map(|name| shown[name].as_array());
-    let steps = all.into_iter().flatten().flatten();
-    steps.filter_map(|step| step["vnodes"].as_u64()).sum()
 }
 
 #[cfg(test)]
@@ -167,10 +155,9 @@ mod tests {
     fn undo_reverses_only_completed_moves() {
         let mut plan = json!({"epoch": 7, "steps": [{"from": 1, "to": 4, "vnodes": [0, 1]}]});
         let vnodes = json!([{"vnode": 0, "group": 4}, {"vnode": 1, "group": 1}]);
+        plan["replicas"] = json!([{"group": 1, "from": 2, "to": 4}]);
         reverse(&mut plan, &json!(9), &vnodes);
         let back = json!({"epoch": 9, "steps": [{"from": 4, "to": 1, "vnodes": [0]}]});
         assert_eq!(plan, back);
-        let shown = json!({"moves": [{"vnodes": 32}], "planned": [{"vnodes": 3}, {"vnodes": 4}]});
-        assert_eq!(left(&shown), 39);
     }
 }

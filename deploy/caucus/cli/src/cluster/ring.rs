@@ -3,11 +3,12 @@
 use clap::Subcommand;
 use serde_json::{Value, json};
 
-use super::{print, print_response, wait_for};
+use super::{outcome, poll, print, show, unexpected_response};
 use crate::client_args::ClientArgs;
 use crate::fatal::Fatal;
 use crate::request::{Query, post};
 use crate::targeted::Targeted;
+use crate::terminal::items;
 
 /// `caucus vnode`.
 #[derive(Debug, Subcommand)]
@@ -26,7 +27,7 @@ pub enum Vnode {
         /// The destination group.
         #[arg(long)]
         to: u32,
-        /// Wait until the destination group owns the vnodes.
+        /// Wait until the move ends, and fail if it was aborted.
         #[arg(long)]
         wait: bool,
     },
@@ -55,10 +56,12 @@ pub(crate) async fn vnode(Targeted(command, target): Targeted<Vnode>) -> Result<
             print(target, path.0).await
         }
         Vnode::Move { vnodes, to, wait } => {
-            let request = post("/v1/vnodes/move", json!({ "vnodes": vnodes, "to": to }));
-            print_response(&target, &request.repeatable()).await?;
+            let step = json!({ "vnodes": vnodes, "to": to });
+            let request = post("/v1/vnodes/move", step.clone()).repeatable();
+            let response = target.fetch(&request).await?;
+            show(response.clone(), target.output)?;
             match wait {
-                true => moved(&target, &vnodes, to).await,
+                true => outcome::wait(&target, &response, &[step]).await,
                 false => Ok(()),
             }
         }
@@ -74,23 +77,24 @@ pub(crate) async fn ring(
 
 /// Waits until a group is removed, which happens shortly after its last vnode has moved.
 pub(super) async fn emptied(target: &ClientArgs, group: u32) -> Result<(), Fatal> {
-    let left = |groups: &Value| {
-        let mut groups = groups.as_array()?.iter();
-        let found = groups.find(|known| known["group"] == json!(group));
-        found.map_or(Some(0), |known| Some(known["vnodes"].as_u64()?.max(1)))
+    const PATH: &str = "/v1/rebalance";
+    // The responding node may not have learned of the removal yet.
+    let mut seen_at = None;
+    let left = |status: &Value| {
+        let groups = status["groups"].as_array();
+        let groups = groups.ok_or_else(|| unexpected_response(PATH))?;
+        let Some(known) = groups.iter().find(|it| it["group"] == group) else {
+            return Ok(0);
+        };
+        let epoch = status["epoch"].as_u64();
+        if items(&status["emptying"]).contains(&known["group"]) {
+            seen_at = epoch;
+        } else if seen_at.is_some() && seen_at < epoch {
+            return Err(Fatal::failed(format!(
+                "the removal of group {group} was cancelled"
+            )));
+        }
+        Ok(known["vnodes"].as_u64().unwrap_or(0).max(1))
     };
-    wait_for("vnodes", target, "/v1/groups", left).await
-}
-
-/// Waits until the group `to` owns all of these vnodes.
-async fn moved(target: &ClientArgs, vnodes: &[u32], to: u32) -> Result<(), Fatal> {
-    let left = |there: &Value| {
-        let there = there.as_array()?.iter();
-        let there: Vec<u64> = there.filter_map(|one| one["vnode"].as_u64()).collect();
-        let missing = vnodes
-            .iter()
-            .filter(|vnode| !there.contains(&u64::from(**vnode)));
-        Some(missing.count() as u64)
-    };
-    wait_for("vnodes", target, &format!("/v1/vnodes?group={to}"), left).await
+    poll("vnodes", target, PATH, left).await
 }

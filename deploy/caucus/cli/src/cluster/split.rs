@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::ValueEnum;
 use serde_json::{Value, json};
 
-use super::{print, show, wait_for};
+use super::{poll, print, show};
 use crate::client_args::ClientArgs;
 use crate::endpoints::Ask;
 use crate::fatal::Fatal;
@@ -139,13 +139,36 @@ async fn send(target: &ClientArgs, request: Ask, awaited: Option<&str>) -> Resul
     let response = progress::during("planning the ranges", target.fetch(&request)).await?;
     let epoch = response["epoch"].as_u64();
     show(response, target.output)?;
-    match awaited {
-        Some(prefix) => {
-            let left = |splits: &Value| ranges_left(splits, prefix, epoch);
-            wait_for("ranges", target, PATH, left).await
+    let Some(prefix) = awaited else {
+        return Ok(());
+    };
+    let (mut wanted, mut reached) = (None, Vec::new());
+    let left = |splits: &Value| {
+        let directories = crate::terminal::items(&splits["directories"]);
+        let found = directories.iter().find(|it| it["prefix"] == prefix);
+        if wanted.is_none() && splits["epoch"].as_u64() >= epoch {
+            let changing = found.filter(|it| it["changing"] == true);
+            wanted = changing.map(|it| boundaries(&it["target"]));
         }
-        None => Ok(()),
+        reached = found
+            .map(|it| boundaries(&it["ranges"]))
+            .unwrap_or_default();
+        ranges_left(splits, prefix, epoch).ok_or_else(|| super::unexpected_response(PATH))
+    };
+    poll("ranges", target, PATH, left).await?;
+    match wanted.is_none_or(|wanted| wanted == reached) {
+        true => Ok(()),
+        false => Err(Fatal::failed(
+            "the change was aborted or superseded: `caucus split` shows the current ranges",
+        )),
     }
+}
+
+/// Returns the keys at which the owner changes.
+fn boundaries(ranges: &Value) -> Vec<Value> {
+    let pairs = crate::terminal::items(ranges).windows(2);
+    let changes = pairs.filter(|pair| pair[0]["group"] != pair[1]["group"]);
+    changes.map(|pair| pair[1]["start"].clone()).collect()
 }
 
 /// Estimates the number of ranges that must still move. Returns 0 only if the change at `epoch` is complete.
@@ -174,6 +197,13 @@ fn ranges_left(splits: &Value, prefix: &str, epoch: Option<u64>) -> Option<u64> 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_change_of_owner_is_a_boundary() {
+        let range = |start: &str, group: u32| json!({ "start": start, "group": group });
+        let ranges = json!([range("/a/", 1), range("/a/h", 1), range("/a/q", 3)]);
+        assert_eq!(boundaries(&ranges), [json!("/a/q")]);
+    }
 
     #[test]
     fn the_wait_ends_when_a_current_map_shows_no_change() {

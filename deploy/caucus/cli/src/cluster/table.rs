@@ -22,12 +22,29 @@ pub(super) fn status_text(cluster: &Value) -> String {
 pub(super) fn shorten(response: &mut Value) {
     flatten_directories(response, "directories");
     flatten_directories(response, "splits");
+    omit_plan_details(response);
     match response {
         Value::Array(items) => items.iter_mut().for_each(shorten_item),
         _ if response.get("groups").or(response.get("steps")).is_some() => {
             shorten_cluster(response)
         }
         _ => {}
+    }
+}
+
+/// Keeps the lines and columns that scripts expect of a plan or a move.
+fn omit_plan_details(response: &mut Value) {
+    let omit = |item: &mut Value| {
+        if let Some(fields) = item.as_object_mut() {
+            fields.retain(|name, _| {
+                !["plan", "bytes", "estimated_seconds", "drain"].contains(&&**name)
+            });
+        }
+    };
+    if response.get("steps").or(response.get("plan")).is_some() {
+        list(response, "steps").for_each(omit);
+        list(response, "replicas").for_each(omit);
+        omit(response);
     }
 }
 

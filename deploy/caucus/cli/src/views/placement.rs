@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::cluster::{FOLLOW_MOVES, replica_nodes};
 use super::health::{bullet, remedy};
 use super::view::{CommandView, Renderer};
-use crate::terminal::CellFormat::{Bytes, Count, Name, Rate, Share, With};
+use crate::terminal::CellFormat::{Bytes, Count, Name, Rate, Seconds, Share, With};
 use crate::terminal::{Column, Tone, items, plain};
 
 pub(super) const VIEWS: &[(&str, Renderer)] = &[
@@ -60,11 +60,38 @@ const MOVES: &[Column] = &[
     ("To group", "to", Name),
     ("Vnodes", "vnodes", With(vnode_count)),
     ("Share", "arc_share", Share),
+    ("Size", "bytes", Bytes),
     ("Directory", "prefix", Name),
     ("Start", "start", Name),
     ("End", "end", Name),
     ("State", "state", Name),
 ];
+
+const REPLICA_MOVES: &[Column] = &[
+    ("Group", "group", Name),
+    ("From node", "from", With(node_or_none)),
+    ("To node", "to", With(node_or_none)),
+    ("Size", "bytes", Bytes),
+    ("Drain", "drain", Name),
+];
+
+const NEW_GROUPS: &[Column] = &[("Group", "group", Name), ("Nodes", "nodes", Name)];
+const DRAINS: &[Column] = &[("Node", "node", Name), ("Replicas left", "replicas", Count)];
+
+const PLANS: &[Column] = &[
+    ("Plan", "plan", Name),
+    ("Origin", "origin", Name),
+    ("State", "state", Name),
+    ("Changes", "changes", Count),
+    ("Left", "changes_left", Count),
+];
+
+fn node_or_none(node: &Value) -> String {
+    match node.as_u64() {
+        Some(0) => "none".to_owned(),
+        _ => plain(node),
+    }
+}
 
 fn vnode_count(vnodes: &Value) -> String {
     vnodes
@@ -109,6 +136,15 @@ fn rebalance(v: &mut CommandView<'_>) {
         "resume" => v.say("Automatic rebalancing has resumed."),
         "abort" => v.say("Automatic rebalancing is paused, and unfinished moves are rolling back."),
         "explain" => explain(v),
+        "history" => v.list("", PLANS, "No plans are recorded."),
+        "apply" if v.response["dry_run"] == true => moves(v),
+        "apply" if v.response["plan"].is_u64() => {
+            v.started(
+                "Plan {plan} has started.",
+                "`caucus rebalance history` shows its outcome.",
+            );
+            moves(v);
+        }
         "apply" if v.rows("steps").is_empty() => v.say("The plan moves no vnodes."),
         "apply" => {
             v.started("The plan has started.", FOLLOW_MOVES);
@@ -129,21 +165,29 @@ fn moves(v: &mut CommandView<'_>) {
     if !v.rows("emptying").is_empty() {
         v.say("These groups are being removed: {emptying}.");
     }
-    let replicas = [
-        ("Group", "group", Name),
-        ("From node", "from", Name),
-        ("To node", "to", Name),
-    ];
+    if !v.rows("removed_groups").is_empty() {
+        v.say("The plan removes these groups: {removed_groups}.");
+    }
+    if v.response["estimated_seconds"].as_u64() > Some(0) {
+        v.fields(&[
+            ("Data to copy", "bytes", Bytes),
+            ("Estimated duration", "estimated_seconds", Seconds),
+        ]);
+    }
     let sections = [
+        ("New groups", "new_groups", NEW_GROUPS),
         ("Running moves", "moves", MOVES),
         ("Queued moves", "planned", MOVES),
         ("Planned moves", "steps", MOVES),
         ("Key range moves", "range_moves", MOVES),
-        ("Replica moves", "replicas", &replicas),
+        ("Replica moves", "replicas", REPLICA_MOVES),
+        ("Running replica moves", "replica_moves", REPLICA_MOVES),
+        ("Draining nodes", "draining", DRAINS),
     ];
     if sections.iter().all(|(_, path, _)| v.rows(path).is_empty()) {
         match v.argument("what").as_str() {
             "plan" => v.say("No new moves are planned."),
+            "apply" => {}
             _ => v.say("No keys are moving between groups."),
         }
     }

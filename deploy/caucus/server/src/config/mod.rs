@@ -227,13 +227,15 @@ pub(crate) struct Balance {
 
 impl Balance {
     /// Returns these settings as the planner's limits.
-    pub(crate) fn limits(&self) -> PlannerLimits {
+    pub(crate) fn limits(&self, snapshot_bytes_per_second: u64) -> PlannerLimits {
         PlannerLimits {
             is_auto: self.auto,
             auto_rebuild: self.auto_rebuild,
             colocate_waiters: self.colocate_waiters,
             moves: self.moves,
             replica_changes: self.replica_changes,
+            move_bytes_per_second: self.bytes_per_second,
+            snapshot_bytes_per_second,
         }
     }
 

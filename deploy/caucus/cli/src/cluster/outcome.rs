@@ -1,0 +1,111 @@
+//! Waits for a plan or a manual move, and fails unless it has completed.
+
+use serde_json::Value;
+
+use super::{poll, unexpected_response};
+use crate::client_args::ClientArgs;
+use crate::fatal::Fatal;
+use crate::request::get;
+use crate::terminal::items;
+
+pub(super) const HISTORY: &str = "/v1/rebalance/history";
+const STATUS: &str = "/v1/rebalance";
+
+/// Waits for the operation that `response` has started. Each of its `steps` has the fields `vnodes` and `to`.
+pub(super) async fn wait(
+    target: &ClientArgs,
+    response: &Value,
+    steps: &[Value],
+) -> Result<(), Fatal> {
+    if let Some(id) = response["plan"].as_u64() {
+        let left = |history: &Value| changes_left(history, id).map_err(Fatal::failed);
+        return poll("changes", target, HISTORY, left).await;
+    }
+    // Below format level 13, plans have no record, so the owners of the vnodes show the outcome.
+    let (epoch, lists): (_, &[&str]) = match response["epoch"].as_u64() {
+        Some(epoch) => (Some(epoch), &["moves", "planned"]),
+        None if response["change"].is_null() => return Ok(()),
+        None => {
+            let current = target.fetch(&get("/v1/rebalance/plan")).await?;
+            (current["epoch"].as_u64(), &["moves"])
+        }
+    };
+    let left = |status: &Value| {
+        vnodes_left(status, epoch, lists).ok_or_else(|| unexpected_response(STATUS))
+    };
+    poll("vnodes", target, STATUS, left).await?;
+    let vnodes = target.fetch(&get("/v1/vnodes")).await?;
+    match misplaced(steps, &vnodes) {
+        0 => Ok(()),
+        count => Err(Fatal::failed(format!(
+            "the moves were aborted or superseded: {count} of the vnodes did not reach their group"
+        ))),
+    }
+}
+
+/// Returns 0 only for a completed plan, and an error for any other outcome.
+fn changes_left(history: &Value, id: u64) -> Result<u64, String> {
+    let Some(plan) = items(history).iter().find(|plan| plan["plan"] == id) else {
+        return Err(format!(
+            "the cluster has no record of plan {id}: check the result with `caucus rebalance plan`"
+        ));
+    };
+    let (left, all) = (plan["changes_left"].as_u64().unwrap_or(0), &plan["changes"]);
+    match plan["state"].as_str().unwrap_or("interrupted") {
+        "completed" => Ok(0),
+        "running" => Ok(left.max(1)),
+        outcome => Err(format!(
+            "plan {id} was {outcome} with {left} of {all} changes left: `caucus rebalance history` lists the plans"
+        )),
+    }
+}
+
+fn vnodes_left(status: &Value, epoch: Option<u64>, lists: &[&str]) -> Option<u64> {
+    // The responding node may not have learned of the moves yet.
+    if Some(status["epoch"].as_u64()?) < epoch {
+        return Some(1);
+    }
+    let moves = lists.iter().flat_map(|name| items(&status[*name]));
+    Some(moves.filter_map(|it| it["vnodes"].as_u64()).sum())
+}
+
+/// Returns the group that owns a vnode. `vnodes` is the response to `GET /v1/vnodes`.
+pub(super) fn owner<'a>(vnodes: &'a Value, vnode: &Value) -> Option<&'a Value> {
+    vnodes.get(vnode.as_u64()? as usize)?.get("group")
+}
+
+fn misplaced(steps: &[Value], vnodes: &Value) -> usize {
+    let of_step = |step: &Value| {
+        let moved = items(&step["vnodes"]).iter();
+        moved
+            .filter(|it| owner(vnodes, it) != step.get("to"))
+            .count()
+    };
+    steps.iter().map(of_step).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_a_completed_plan_ends_the_wait_with_success() {
+        let left = |state: &str| changes_left(&json!([{"plan": 7, "state": state}]), 7);
+        assert_eq!([left("running"), left("completed")], [Ok(1), Ok(0)]);
+        for outcome in ["aborted", "superseded"] {
+            assert!(left(outcome).unwrap_err().contains(outcome));
+        }
+        assert!(changes_left(&json!([]), 7).is_err());
+    }
+
+    #[test]
+    fn without_a_record_the_owners_show_the_outcome() {
+        let status = json!({"epoch": 5, "moves": [{"vnodes": 32}], "planned": [{"vnodes": 7}]});
+        let left = |epoch| vnodes_left(&status, Some(epoch), &["moves", "planned"]);
+        assert_eq!([left(5), left(6)], [Some(39), Some(1)]);
+        let vnodes = json!([{"group": 4}, {"group": 1}]);
+        assert_eq!(misplaced(&[json!({"to": 4, "vnodes": [0, 1]})], &vnodes), 1);
+    }
+}

@@ -1,0 +1,220 @@
+//! Handles operator requests on plans.
+
+use std::cmp::Reverse;
+
+use caucus_api::placement::{self, OperationResult};
+use caucus_ring::{Epoch, FormatLevel, GroupId, NodeId};
+
+use super::vnodes::no_vnode;
+use super::{OperatorResult, Rejected};
+use crate::catalog::{Catalog, Command, CommandOutput, Plan, PlanCommand, PlanSteps, Refusal};
+use crate::planner::{self, PlannerLimits};
+use crate::scheduler::{self, Health, Hold};
+use crate::service::Placement;
+
+/// The maximum number of planning attempts when each plan is stale by the time it is applied.
+const PLANS_MAX: usize = 20;
+
+impl Placement {
+    pub(super) fn forecast(&self, term: u64) -> OperationResult {
+        let (catalog, health) = self.adjusted_health(term);
+        let forecast = scheduler::forecast(&catalog, &health, self.limits);
+        OperationResult {
+            detail: forecast.waits_for.unwrap_or_default(),
+            ..self.describe_plan(&catalog, &health, &forecast.steps)
+        }
+    }
+
+    pub(super) fn list_plans(&self) -> OperationResult {
+        let catalog = self.view.catalog();
+        let mut plans = Vec::from_iter(catalog.plans().map(|it| it.status()));
+        plans.sort_by_key(|it| Reverse(it.id));
+        OperationResult {
+            epoch: catalog.epoch().0,
+            plans,
+            ..OperationResult::default()
+        }
+    }
+
+    /// Responds as [`plan`](Self::plan) would, and changes nothing.
+    pub(super) fn check_plan(&self, request: &placement::Plan, term: u64) -> OperatorResult {
+        let (catalog, health) = self.adjusted_health(term);
+        let (steps, command) = prepare(request, &catalog, &health, self.limits)?;
+        if let Some(command) = command {
+            Catalog::clone(&catalog).apply(command).answer?;
+        }
+        Ok(self.describe_plan(&catalog, &health, &steps))
+    }
+
+    /// Applies the given plan, or computes and applies a new one.
+    pub(super) async fn plan(&self, request: &placement::Plan, term: u64) -> OperatorResult {
+        for _ in 0..PLANS_MAX {
+            let (catalog, health) = self.adjusted_health(term);
+            let (steps, command) = prepare(request, &catalog, &health, self.limits)?;
+            let mut result = self.describe_plan(&catalog, &health, &steps);
+            let Some(command) = command else {
+                return Ok(result);
+            };
+            let answer = self.try_propose(&command).await?;
+            if request.epoch == 0 && matches!(answer, Err(Refusal::StalePlan { .. })) {
+                continue;
+            }
+            tracing::info!(?command, ?answer, "operator applied a plan");
+            if let CommandOutput::Moving(id) = answer? {
+                result.plan = id;
+            }
+            result.epoch = self.view.catalog().epoch().0;
+            return Ok(result);
+        }
+        let why = "the cluster changes faster than a plan can be made: try again";
+        Err(Rejected("in_progress", why.to_owned()))
+    }
+
+    /// Starts the automatic moves without their delay. `kept` is a group whose removal was cancelled.
+    pub(super) async fn even_out(&self, kept: Option<GroupId>, term: u64) -> OperatorResult<()> {
+        for _ in 0..PLANS_MAX {
+            let (catalog, health) = self.adjusted_health(term);
+            let (epoch, weights) = (catalog.epoch(), &health.weights);
+            let moves = planner::balance_automatically(&catalog, weights, |id| Some(id) == kept);
+            if !self.limits.is_auto || moves.is_empty() || catalog.applied_plan().is_some() {
+                break;
+            }
+            // The operator's request has succeeded even if the plan is rejected.
+            let command = Command::Plan(Plan { epoch, moves });
+            let answer = self.try_propose(&command).await?;
+            if !matches!(answer, Err(Refusal::StalePlan { .. })) {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn describe_plan(
+        &self,
+        catalog: &Catalog,
+        health: &Health,
+        steps: &PlanSteps,
+    ) -> OperationResult {
+        let plan = steps.to_message(catalog.epoch());
+        let range_bytes = health.move_bytes.values().sum();
+        let estimate = planner::estimate(catalog, steps, &health.weights, range_bytes, self.limits);
+        OperationResult {
+            level: catalog.pending().level,
+            epoch: plan.epoch,
+            planned: plan.moves,
+            planned_replicas: plan.replicas,
+            new_groups: plan.new_groups,
+            removed_groups: plan.removed_groups,
+            estimate: Some(estimate),
+            ..OperationResult::default()
+        }
+    }
+}
+
+/// Returns the steps that a request starts, and their command. A plan without steps has none, and so cancels nothing.
+fn prepare(
+    request: &placement::Plan,
+    catalog: &Catalog,
+    health: &Health,
+    limits: PlannerLimits,
+) -> OperatorResult<(PlanSteps, Option<Command>)> {
+    let (pending, now) = (catalog.pending(), catalog.epoch());
+    let has_plans = pending.supports(FormatLevel::Plans);
+    let forecast = || scheduler::forecast(catalog, health, limits).steps;
+    let (epoch, mut steps) = match request.epoch {
+        0 if has_plans => (now, forecast()),
+        0 => (
+            now,
+            PlanSteps::of_moves(planner::balance(catalog, &health.weights)),
+        ),
+        epoch => (
+            Epoch(epoch),
+            PlanSteps::from_message(request).map_err(no_vnode)?,
+        ),
+    };
+    if !has_plans {
+        // Automatic rebalancing makes the replica moves, unless it is disabled.
+        let has_groups = !steps.new_groups.is_empty() || !steps.removed_groups.is_empty();
+        let is_drain = |node: NodeId| pending.draining.contains(&node);
+        let only_drains = steps.replicas.iter().all(|it| it.from.is_none_or(is_drain));
+        if has_groups || !(limits.is_auto || only_drains) {
+            let (needed, level) = (FormatLevel::Plans.number(), pending.level);
+            return Err(Refusal::Level { needed, level }.into());
+        }
+        steps = PlanSteps::of_moves(steps.moves);
+    }
+    if steps.changes() == 0 {
+        let is_running = !pending.planned.is_empty() || catalog.applied_plan().is_some();
+        return match is_running && epoch != now {
+            true => Err(Refusal::StalePlan { made: epoch, now }.into()),
+            false => Ok((steps, None)),
+        };
+    }
+    if !has_plans {
+        let moves = steps.moves.clone();
+        return Ok((steps, Some(Command::Plan(Plan { epoch, moves }))));
+    }
+    // A client of an earlier release returns only the vnode moves of a plan.
+    let is_new = |group: GroupId| group >= catalog.next_group();
+    if steps.new_groups.is_empty() && steps.moves.iter().any(|it| is_new(it.to)) {
+        steps.new_groups = forecast().new_groups;
+    }
+    let created = steps.new_groups.iter().filter(|(id, _)| is_new(*id));
+    let nodes = Vec::from_iter(created.flat_map(|(_, nodes)| nodes).copied());
+    if let Some(node) = nodes.into_iter().find(|it| !health.usable.contains(it)) {
+        return Err(Rejected("bad_target", Hold::UnfitNode(node).why()));
+    }
+    let command = Command::Plans(PlanCommand::Apply(epoch, steps.clone()));
+    Ok((steps, Some(command)))
+}
+
+#[cfg(test)]
+mod tests {
+    use caucus_ring::Ring;
+
+    use super::*;
+    use crate::planner::Weights;
+    use crate::planner::scaling_tests::{cluster_of, join};
+    use crate::scheduler::tests::healthy;
+
+    fn joined(level: FormatLevel) -> (Catalog, Health) {
+        let mut catalog = cluster_of(64, 3, 3, level);
+        join(&mut catalog, 4, 4);
+        let weights = Weights::new(&Ring::new(64).unwrap(), &Default::default(), &[], 3);
+        let health = healthy(&catalog, &weights);
+        (catalog, health)
+    }
+
+    #[test]
+    fn an_empty_plan_never_cancels_the_running_one() {
+        for level in [FormatLevel::HoldsAndFollowing, FormatLevel::Plans] {
+            let ((mut catalog, health), limits) = (joined(level), PlannerLimits::default());
+            let old = PlanSteps::default().to_message(catalog.epoch());
+            let groups = planner::more_groups(&catalog, &health.usable, None, 1).unwrap();
+            catalog.apply(Command::CreateGroups(groups));
+            catalog.apply(Command::ActivateGroup(GroupId(4)));
+            let result = prepare(&old, &catalog, &health, limits);
+            assert!(matches!(result, Ok((_, None))));
+            let result = prepare(&placement::Plan::default(), &catalog, &health, limits);
+            let command = result.ok().and_then(|it| it.1).unwrap();
+            catalog.apply(command).answer.unwrap();
+            let result = prepare(&old, &catalog, &health, limits);
+            assert!(matches!(result, Err(Rejected("stale_plan", _))));
+            let current = PlanSteps::default().to_message(catalog.epoch());
+            let result = prepare(&current, &catalog, &health, limits);
+            assert!(matches!(result, Ok((_, None))));
+        }
+    }
+
+    #[test]
+    fn the_vnode_moves_of_a_plan_imply_its_new_groups() {
+        let ((mut catalog, health), limits) =
+            (joined(FormatLevel::Plans), PlannerLimits::default());
+        let moves = scheduler::forecast(&catalog, &health, limits).steps.moves;
+        let request = PlanSteps::of_moves(moves).to_message(catalog.epoch());
+        let result = prepare(&request, &catalog, &health, limits);
+        let command = result.ok().and_then(|it| it.1).unwrap();
+        catalog.apply(command).answer.unwrap();
+        assert_eq!(catalog.groups().count(), 4);
+    }
+}

@@ -1,0 +1,236 @@
+//! Tests plans from the forecast to the outcome, with the real catalog and scheduler.
+
+use std::time::Duration;
+
+use caucus_api::placement::plan_status::PlanState::{
+    self, Aborted, Completed, Running, Superseded,
+};
+use caucus_ring::{FormatLevel, GroupId, NodeId, PlannedMove, Ring, Vnode};
+
+use super::forecast::settled;
+use super::tests::healthy;
+use super::{Decision, Health, Timers, forecast, schedule};
+use crate::catalog::{
+    Catalog, Command, CommandOutput, MoveStep, NodeChange, Plan, PlanCommand, PlanSteps,
+};
+use crate::planner::scaling_tests::{cluster_of, join};
+use crate::planner::{self, PlannerLimits, VnodeLoad, Weights};
+
+const VNODE_BYTES: u64 = 1000;
+
+fn health(catalog: &Catalog) -> Health {
+    let ring = Ring::new(256).unwrap();
+    let load = VnodeLoad {
+        bytes: VNODE_BYTES,
+        ..VnodeLoad::default()
+    };
+    let loads = ring.iter().map(|vnode| (vnode, load)).collect();
+    healthy(catalog, &Weights::new(&ring, &loads, &[], 3))
+}
+
+/// Applies a command, checks the encodings, and returns the number of the plan or move that has started.
+fn apply(catalog: &mut Catalog, command: Command) -> u64 {
+    assert_eq!(Command::decode(&command.encode()).as_ref(), Ok(&command));
+    let before = catalog.encode();
+    let outcome = catalog.apply(command);
+    assert_eq!(outcome.changed.catalog, before != catalog.encode());
+    let stored = Catalog::decode(&catalog.encode(), catalog.ceiling());
+    assert_eq!(stored.as_ref(), Ok(&*catalog));
+    match outcome.answer.unwrap() {
+        CommandOutput::Moving(id) => id,
+        _ => 0,
+    }
+}
+
+fn start(catalog: &mut Catalog, steps: PlanSteps) -> u64 {
+    let command = PlanCommand::Apply(catalog.epoch(), steps);
+    apply(catalog, Command::Plans(command))
+}
+
+fn start_move(catalog: &mut Catalog, step: PlannedMove) -> u64 {
+    apply(catalog, Command::Plans(PlanCommand::MoveVnodes(step)))
+}
+
+fn next(catalog: &Catalog, limits: PlannerLimits) -> Option<Command> {
+    let decisions = schedule(catalog, &health(catalog), limits);
+    decisions.iter().find_map(Decision::command).cloned()
+}
+
+/// Runs the scheduler without delays until it is idle.
+fn run(catalog: &mut Catalog, is_auto: bool) {
+    let limits = PlannerLimits {
+        is_auto,
+        ..PlannerLimits::default()
+    };
+    for _ in 0..100 {
+        *catalog = settled(catalog);
+        let Some(command) = next(catalog, limits) else {
+            return;
+        };
+        apply(catalog, command);
+    }
+    panic!("the scheduler does not converge");
+}
+
+fn planned(catalog: &Catalog) -> PlanSteps {
+    forecast(catalog, &health(catalog), PlannerLimits::default()).steps
+}
+
+fn state(catalog: &Catalog, id: u64) -> PlanState {
+    catalog.plans().find(|it| it.id == id).unwrap().state
+}
+
+fn step(catalog: &Catalog, from: u32, to: u32, count: usize) -> PlannedMove {
+    let (from, to) = (GroupId(from), GroupId(to));
+    let owned = (0..256_u16).filter(|it| catalog.owners()[usize::from(*it)] == from);
+    let vnodes = owned.take(count).map(Vnode).collect();
+    PlannedMove { from, to, vnodes }
+}
+
+fn cluster() -> Catalog {
+    cluster_of(256, 3, 3, FormatLevel::Plans)
+}
+
+#[test]
+fn a_plan_lists_and_makes_the_changes_for_a_new_node() {
+    let mut catalog = cluster();
+    join(&mut catalog, 4, 4);
+    let (steps, mut automatic) = (planned(&catalog), catalog.clone());
+    assert_eq!(steps.new_groups.len(), 1);
+    assert!(steps.replicas.iter().any(|it| it.from.is_some()));
+    let id = start(&mut catalog, steps.clone());
+    assert_eq!(start(&mut catalog, steps), id, "a retry is the same plan");
+    run(&mut catalog, false);
+    run(&mut automatic, true);
+    assert_eq!(state(&catalog, id), Completed);
+    assert_eq!(catalog.owners(), automatic.owners());
+    assert_eq!(planned(&catalog), PlanSteps::default());
+}
+
+#[test]
+fn a_plan_lists_a_drain_with_its_cost() {
+    let mut catalog = cluster();
+    join(&mut catalog, 4, 4);
+    apply(
+        &mut catalog,
+        Command::ChangeNode(NodeId(3), NodeChange::Drain),
+    );
+    let (steps, weights) = (planned(&catalog), health(&catalog).weights);
+    let limits = PlannerLimits {
+        snapshot_bytes_per_second: VNODE_BYTES,
+        ..PlannerLimits::default()
+    };
+    let estimate = planner::estimate(&catalog, &steps, &weights, 0, limits);
+    assert_eq!(
+        estimate.replica_bytes.iter().sum::<u64>(),
+        256 * VNODE_BYTES
+    );
+    assert!((256..270).contains(&estimate.seconds), "{estimate:?}");
+}
+
+#[test]
+fn a_plan_removes_its_groups_last() {
+    let mut catalog = cluster();
+    let mut steps = PlanSteps::of_moves(vec![step(&catalog, 3, 1, 256)]);
+    steps.removed_groups.push(GroupId(3));
+    let id = start(&mut catalog, steps);
+    assert!(catalog.pending().emptying.is_empty());
+    run(&mut catalog, false);
+    assert_eq!(
+        (state(&catalog, id), catalog.groups().count()),
+        (Completed, 2)
+    );
+}
+
+#[test]
+fn a_plan_that_is_applied_during_a_pause_runs_until_the_next_pause() {
+    let (mut catalog, limits) = (cluster(), PlannerLimits::default());
+    apply(&mut catalog, Command::Pause(true));
+    join(&mut catalog, 4, 4);
+    let wanted = step(&catalog, 1, 2, 3);
+    start(&mut catalog, PlanSteps::of_moves(vec![wanted.clone()]));
+    assert_eq!(next(&catalog, limits), Some(Command::BeginMove(wanted)));
+    apply(&mut catalog, Command::Pause(true));
+    assert_eq!(next(&catalog, limits), None);
+}
+
+#[test]
+fn every_plan_ends_with_its_outcome() {
+    let mut catalog = cluster();
+    let [to_second, to_third] = [2, 3].map(|to| step(&catalog, 1, to, 3));
+    let first = start(&mut catalog, PlanSteps::of_moves(vec![to_third.clone()]));
+    let second = start(&mut catalog, PlanSteps::of_moves(vec![to_second.clone()]));
+    apply(&mut catalog, Command::Plans(PlanCommand::Abort));
+    let restarted = start_move(&mut catalog, to_third.clone());
+    apply(&mut catalog, Command::StepMove(restarted, MoveStep::Again));
+    assert_eq!(state(&catalog, restarted), Running);
+    apply(&mut catalog, Command::Plans(PlanCommand::Abort));
+    let displaced = start(&mut catalog, PlanSteps::of_moves(vec![to_second]));
+    let moved = start_move(&mut catalog, to_third);
+    catalog = settled(&catalog);
+    let back = step(&catalog, 3, 1, 1);
+    let flipped = start_move(&mut catalog, back);
+    apply(&mut catalog, Command::StepMove(flipped, MoveStep::Flip));
+    apply(&mut catalog, Command::Plans(PlanCommand::Abort));
+    apply(&mut catalog, Command::StepMove(flipped, MoveStep::End));
+    assert_eq!(
+        [first, second, restarted, displaced, moved, flipped].map(|id| state(&catalog, id)),
+        [
+            Superseded, Aborted, Aborted, Superseded, Completed, Completed
+        ]
+    );
+    for count in 0..110 {
+        let steps = PlanSteps::of_moves(vec![step(&catalog, 1, 2, 1 + count % 2)]);
+        start(&mut catalog, steps);
+    }
+    assert_eq!(catalog.plans().count(), 101);
+}
+
+#[test]
+fn an_emptied_group_stays_empty_for_an_hour() {
+    let mut catalog = cluster();
+    let undo = PlanSteps::of_moves(vec![step(&catalog, 3, 1, 256)]);
+    start(&mut catalog, undo);
+    run(&mut catalog, true);
+    assert!(!catalog.owners().contains(&GroupId(3)));
+    let mut timers = Timers::default();
+    timers.record(&catalog, &[]);
+    timers.now = Duration::from_secs(3599);
+    assert_eq!(timers.expired(&catalog), None);
+    timers.now = Duration::from_secs(3600);
+    let release = timers.expired(&catalog).unwrap();
+    apply(&mut catalog, release);
+    run(&mut catalog, true);
+    assert!(catalog.owners().contains(&GroupId(3)));
+}
+
+#[test]
+fn neither_a_resume_nor_a_new_group_reverses_a_manual_move() {
+    let mut catalog = cluster();
+    let manual = step(&catalog, 1, 2, 40);
+    start_move(&mut catalog, manual.clone());
+    run(&mut catalog, true);
+    let weights = health(&catalog).weights;
+    assert!(planner::balance_automatically(&catalog, &weights, |_| false).is_empty());
+    join(&mut catalog, 4, 4);
+    run(&mut catalog, true);
+    assert!(catalog.owners().contains(&GroupId(4)));
+    assert!(manual.vnodes.is_subset(&step(&catalog, 2, 1, 256).vnodes));
+}
+
+#[test]
+fn the_upgrade_to_level_13_adopts_the_queued_moves() {
+    let mut catalog = cluster_of(256, 3, 3, FormatLevel::HoldsAndFollowing);
+    let (epoch, moves) = (catalog.epoch(), vec![step(&catalog, 1, 2, 3)]);
+    apply(&mut catalog, Command::Plan(Plan { epoch, moves }));
+    let refused = catalog.apply(Command::Plans(PlanCommand::Abort));
+    assert!(refused.answer.is_err());
+    assert_eq!(catalog.plans().count(), 0);
+    apply(
+        &mut catalog,
+        Command::RaiseLevel(FormatLevel::Plans.number()),
+    );
+    let id = catalog.plans().next().unwrap().id;
+    run(&mut catalog, false);
+    assert_eq!(state(&catalog, id), Completed);
+}
