@@ -12,6 +12,7 @@ use caucus_api::shard::{
     self, Change, Compare, Operation, Place, RangeRead, Remove, Span, Txn, TxnDone,
 };
 use caucus_api::{ProblemKind, TxnOp, TxnOpAnswer};
+use caucus_ring::FormatLevel;
 use caucus_router::{NODE_OF_TREE, smallest_key};
 use serde_json::value::RawValue;
 use tokio::time::Instant;
@@ -25,7 +26,7 @@ use super::openapi::{self, Operation as Route, fields};
 use super::problem::{Code, Problem, invalid};
 use super::reply::{self, Answer};
 use super::value::{self, given};
-use super::{idempotency, kv};
+use super::{idempotency, kv, media};
 
 #[derive(serde::Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -188,6 +189,9 @@ pub(super) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
     let timeout = timeout.map_err(Problem::of_write)?;
     let body = call.payload.read().await.map_err(Problem::of_write)?;
     let mut txn = parse(&body).map_err(Problem::of_write)?;
+    if !call.frontend.supports(FormatLevel::Plans) {
+        compare_bytes(&mut txn);
+    }
     let smallest = smallest_key(&mut txn);
     let name = idempotency::name(call.parts, &[b"txn", &smallest], &[&body])?;
     let deadline = Instant::now() + timeout;
@@ -200,6 +204,20 @@ pub(super) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
     });
     reply::set_position(answer.headers_mut(), transacted.position);
     Ok(answer)
+}
+
+/// Replaces the comparisons of JSON, which the replicas of earlier releases do not know.
+fn compare_bytes(txn: &mut Txn) {
+    for compare in &mut txn.compares {
+        if let Some(Target::Json(json)) = &compare.target {
+            compare.target = Some(Target::Value(json.clone()));
+        }
+    }
+    for operation in txn.then.iter_mut().chain(&mut txn.otherwise) {
+        if let Some(TxnOp::Txn(inner)) = &mut operation.operation {
+            compare_bytes(inner);
+        }
+    }
 }
 
 fn parse(body: &Bytes) -> Result<Txn, Problem> {
@@ -289,8 +307,13 @@ fn compare_of(compare: CompareBody<'_>, body: &Bytes) -> Result<Compare, Problem
     let value = value.filter(|value| targets.is_empty() || value.get() != "null");
     if value.is_some() || compare.value64.is_some() {
         let named = compare.content_type.as_ref().map(|text| &*text.0);
-        let (value, _) = value::of((value, compare.value64), named, body)?;
-        targets.push(Target::Value(value));
+        let is_exact = compare.value64.is_some() || matches!(compare.is, Is::Less | Is::Greater);
+        let (value, content_type) = value::of((value, compare.value64), named, body)?;
+        let is_json = !is_exact && media::kind(content_type) == media::MediaKind::Json;
+        targets.push(match is_json {
+            true => Target::Json(value),
+            false => Target::Value(value),
+        });
     }
     let mut targets = targets.into_iter();
     let (Some(target), None) = (targets.next(), targets.next()) else {
@@ -504,5 +527,23 @@ fn write_answer(
             }
         }
         (_, _) => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn earlier_format_levels_compare_json_as_bytes() {
+        let parsed = |value: &str| {
+            let compares = format!(r#""if": [{{"key": "a", {value}}}]"#);
+            let body = format!(r#"{{{compares}, "else": [{{"txn": {{{compares}}}}}]}}"#);
+            parse(&Bytes::from(body)).expect("a transaction")
+        };
+        let (mut json, bytes) = (parsed(r#""value": {}"#), parsed(r#""value64": "e30=""#));
+        assert_ne!(json, bytes);
+        compare_bytes(&mut json);
+        assert_eq!(json, bytes);
     }
 }

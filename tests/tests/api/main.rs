@@ -9,6 +9,7 @@ mod console;
 mod elections;
 mod hints;
 mod idempotency;
+mod instructions;
 mod leases;
 mod locks;
 mod malformed_records;

@@ -138,7 +138,7 @@ fn a_message_is_a_line(cluster: &DevCluster, client: &mut Client) {
     }
 }
 
-/// A compare uses the value exactly as it is written in the transaction.
+/// A compare uses the tokens exactly as they are written in the transaction.
 fn comparisons(client: &mut Client) {
     done(client, ("PUT", "/v1/kv/same"), r#"{"v":1.10}"#);
     done(client, ("PUT", "/v1/kv/text"), r#""x""#);
