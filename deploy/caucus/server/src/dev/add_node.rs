@@ -67,7 +67,7 @@ pub(super) async fn request(dir: &Path) -> Result<String, Fatal> {
     }
     let path = dir.join(FILE);
     let failed = |error: std::io::Error| Fatal::failed(format!("{}: {error}", path.display()));
-    // Concurrent commands run one after the other.
+    // The lock serializes concurrent commands.
     let file = File::options().create(true).append(true).open(&path);
     let file = file.map_err(failed)?;
     file.lock().map_err(failed)?;
