@@ -183,13 +183,16 @@ impl<'a> Sender<'a> {
         if self.is_busy {
             sleep(DROP_DELAY).await;
         }
+        // An outdated map repeats these steps for a move that has ended. Its vnodes must not count again.
+        let here = self.mover.replica.published.moves();
+        let is_first = here.frozen.contains_key(&self.number);
         let gone = CommandBody::LetGo(self.number);
         self.mover.settle(self.term, gone).await?;
         planted::at(planted::MOVE_DROPPED);
-        let meters = &self.mover.replica.meters;
-        meters
-            .moved_vnodes
-            .increment(self.known.vnodes.homes().len() as u64);
+        if is_first {
+            let moved = self.known.vnodes.homes().len() as u64;
+            self.mover.replica.meters.moved_vnodes.increment(moved);
+        }
         match self.mover.placement.step_move(self.number, Step::End).await {
             Some(_) => Ok(()),
             None => Err(no_placement()),
