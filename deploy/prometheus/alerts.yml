@@ -116,7 +116,7 @@ groups:
           description: "Requests for the keys of that group fail."
           runbook_url: docs/operate/monitoring.md#caucusgroupwithoutleader
       - alert: CaucusReplicaStopped
-        expr: caucus_raft_stopped_replicas{job="caucus"} + caucus_raft_doubted_replicas{job="caucus"} > 0
+        expr: instance:caucus_raft_stopped_replicas:sum > 0
         for: 1m
         labels:
           severity: critical
@@ -179,7 +179,10 @@ groups:
           description: "The disk cannot keep up with the write rate."
           runbook_url: docs/operate/monitoring.md#caucuswritesheldup
       - alert: CaucusLeadersChange
-        expr: increase(caucus_raft_leader_changes_total{job="caucus"}[10m]) > 5 * caucus_raft_replicas{job="caucus"}
+        # A drained node has seen the changes of replicas that it no longer has.
+        expr: >-
+          increase(caucus_raft_leader_changes_total{job="caucus"}[10m])
+          > 5 * clamp_min(max_over_time(caucus_raft_replicas{job="caucus"}[10m]), 2)
         for: 5m
         labels:
           severity: warning
@@ -187,7 +190,7 @@ groups:
           summary: "Groups on node {{ $labels.instance }} change leaders frequently"
           runbook_url: docs/operate/monitoring.md#caucusleaderschange
       - alert: CaucusReplicasMissing
-        expr: max by (job) (caucus_placement_changing_groups{job="caucus"}) > 0
+        expr: job:caucus_placement_changing_groups:max > 0
         for: 1h
         labels:
           severity: warning

@@ -8,7 +8,7 @@ rule_files:
   - alerts.yml
 
 scrape_configs:
-  # The rules and dashboards depend on this job name.
+  # The rules depend on this job name.
   - job_name: caucus
     static_configs:
       - targets:

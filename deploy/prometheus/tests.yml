@@ -683,6 +683,39 @@ tests:
       - eval_time: 20m
         alertname: CaucusRequestsFail
         exp_alerts: []
+  # An abandoned write is a failure, unlike an abandoned wait for a lock.
+  - interval: 15s
+    input_series:
+      - series: 'caucus_http_requests_total{job="caucus",instance="a:1",route="/v1/kv/{key}",code="499"}'
+        values: "0+15x90"
+      - series: 'caucus_http_requests_total{job="caucus",instance="a:1",route="/v1/locks",code="499"}'
+        values: "0+15x90"
+    promql_expr_test:
+      - eval_time: 20m
+        expr: job:caucus_failed_requests:ratio_rate5m
+        exp_samples:
+          - labels: 'job:caucus_failed_requests:ratio_rate5m{job="caucus"}'
+            value: 0.5
+  # A drained node, whose cluster map is then outdated.
+  - interval: 15s
+    input_series:
+      - series: 'caucus_raft_leader_changes_total{job="caucus",instance="a:1"}'
+        values: "0x20 30x280"
+      - series: 'caucus_raft_replicas{job="caucus",instance="a:1"}'
+        values: "30x20 0x280"
+      - series: 'caucus_placement_changing_groups{job="caucus",instance="a:1"}'
+        values: "1x300"
+      - series: 'caucus_router_map_epoch{job="caucus",instance="a:1"}'
+        values: "8x300"
+      - series: 'caucus_router_map_epoch{job="caucus",instance="b:1"}'
+        values: "9x300"
+    alert_rule_test:
+      - eval_time: 13m
+        alertname: CaucusLeadersChange
+        exp_alerts: []
+      - eval_time: 70m
+        alertname: CaucusReplicasMissing
+        exp_alerts: []
   # Slow etcd calls.
   - interval: 15s
     input_series:

@@ -123,7 +123,7 @@ def check_monitoring(manifests: str) -> Iterator[str]:
     alerts = re.findall(r"alert: \w+\n", (ROOT / "deploy/prometheus/alerts.yml").read_text())
     dashboards = [f"caucus-{file.name}:" for file in (ROOT / "deploy/grafana/dashboards").iterdir()]
     yield from (f"the chart lacks {name.strip()}" for name in alerts + dashboards if name not in manifests)
-    if re.search(r'job=\\?"caucus|expr: \w+:[\w:]+ ', manifests):
+    if re.search(r'job=\\?"caucus|"(text|value)": "caucus"|expr: \w+:[\w:]+ ', manifests):
         yield "monitoring.job does not apply to every rule and dashboard"
 
 

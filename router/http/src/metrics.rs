@@ -126,3 +126,21 @@ fn method_index(method: &Method) -> usize {
     let known = METHODS.iter().position(|known| *known == method.as_str());
     known.unwrap_or(METHODS.len() - 1)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_recording_rules_select_exactly_the_timed_routes() {
+        let rules = include_str!("../../../deploy/prometheus/rules.yml");
+        let (_, rest) = rules.split_once("route=~\"/v1/(").expect("a matcher");
+        let (names, _) = rest.split_once(')').expect("the end of the matcher");
+        let names = Vec::from_iter(names.split('|').map(|it| it.trim_end_matches(".*")));
+        for ((_, _, traffic), operation) in crate::services::operations() {
+            let name = operation.path.split('/').nth(2).unwrap_or_default();
+            let is_timed = traffic == TrafficClass::Timed;
+            assert_eq!(names.contains(&name), is_timed, "{}", operation.path);
+        }
+    }
+}

@@ -16,8 +16,12 @@ use serde_json::{Value, json};
 const LIMIT: Duration = Duration::from_secs(60);
 /// The prefix of the metrics that exist only if TLS is enabled.
 const OF_TLS: &str = "caucus_tls_";
-/// Substitutions for the dashboard variables: the rate interval and the node selector.
-const VARIABLES: [(&str, &str); 2] = [("$__rate_interval", "1m"), ("$instance", ".*")];
+/// Substitutions for the dashboard variables.
+const VARIABLES: [(&str, &str); 3] = [
+    ("$job", "caucus"),
+    ("$__rate_interval", "1m"),
+    ("$instance", ".*"),
+];
 
 fn deployed(name: &str) -> PathBuf {
     let repository = Path::new(env!("CARGO_MANIFEST_DIR")).parent();

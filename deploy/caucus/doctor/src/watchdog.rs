@@ -346,6 +346,11 @@ mod tests {
                 "caucus_http_requests_total{route=\"/v1/kv\",code=\"503\"} 9",
             ),
             (
+                requests,
+                "caucus_http_requests_total{route=\"/v1/locks\",code=\"499\"} 9",
+                "caucus_http_requests_total{route=\"/v1/kv\",code=\"499\"} 9",
+            ),
+            (
                 leaders,
                 "caucus_raft_leader_changes_total 1",
                 "caucus_raft_leader_changes_total 7",

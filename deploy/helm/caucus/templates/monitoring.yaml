@@ -62,7 +62,7 @@ metadata:
 data:
   {{- range $path, $_ := $.Files.Glob "dashboards/*.json" }}
   caucus-{{ base $path }}: |
-    {{- $.Files.Get $path | replace "job=\\\"caucus\\\"" (printf "job=\\\"%s\\\"" $job) | trim | nindent 4 }}
+    {{- $.Files.Get $path | replace ": \"caucus\"" (printf ": %q" $job) | trim | nindent 4 }}
   {{- else }}
   {{- fail "the dashboards are missing; the chart requires symbolic links" }}
   {{- end }}
