@@ -41,6 +41,7 @@ mod recovery;
 mod restore;
 mod role_filter;
 mod sasl;
+mod seal;
 mod standby;
 mod tokens;
 mod watches;
@@ -74,6 +75,7 @@ pub use self::progress::PendingProgress;
 pub use self::restore::RestoredMetadata;
 pub use self::role_filter::{ReadScope, RoleFilter};
 pub use self::sasl::{SASL_REALM, SaslSignIn, sasl_digest};
+pub use self::seal::RequestSeal;
 pub use self::watches::Watches;
 
 impl Frontend {

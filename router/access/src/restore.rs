@@ -18,7 +18,7 @@ use caucus_accounts::{Access, AccountRefusal, Accounts, Change, ClusterPrivilege
 use caucus_api::backup::{ClusterMetadata, Lease};
 use caucus_api::placement::SetRoute;
 use caucus_api::placement::operate::Operation;
-use caucus_api::range::prefix_end;
+use caucus_api::range::{RESPONSES, prefix_end};
 use caucus_api::znode;
 use caucus_ring::{ClusterMap, FormatLevel, Revision, RuleEntry, Rules, wire};
 use caucus_router::{Error, LeaseError, Listing, Outcome};
@@ -148,7 +148,7 @@ impl MetadataPlan {
 
 impl Frontend {
     /// Returns the first key with a prefix. The built-in znodes do not count, because a ZooKeeper client creates them
-    /// merely by connecting.
+    /// merely by connecting. Recorded responses do not count either.
     pub async fn first_client_key(
         &self,
         prefix: &[u8],
@@ -165,8 +165,13 @@ impl Frontend {
             let first = page
                 .items
                 .into_iter()
-                .find(|item| !znode::is_built_in(item));
+                .find(|item| !znode::is_built_in(item) && !item.key.starts_with(RESPONSES));
             match (first, page.next) {
+                (None, Some(next))
+                    if next.starts_with(RESPONSES) && !prefix.starts_with(RESPONSES) =>
+                {
+                    listing.start = prefix_end(RESPONSES).unwrap_or(next);
+                }
                 (None, Some(next)) => listing.start = next,
                 (first, _) => return Ok((first.map(|item| item.key), page.revision)),
             }

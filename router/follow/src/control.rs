@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use caucus_api::range::{RESPONSES, prefix_end};
 use caucus_ring::{FormatLevel, Revision};
 use caucus_router::Listing;
 
@@ -67,19 +68,19 @@ impl Follower {
         }
     }
 
+    /// Recorded responses do not count, and the copy removes them.
     pub(crate) async fn check_empty(&self) -> FollowResult {
-        let listing = Listing {
+        let mut listing = Listing {
             limit: 1,
             keys_only: true,
             ..Listing::default()
         };
-        match self
-            .router
-            .list(&listing, Revision(0), deadline())
-            .await?
-            .items
-            .first()
-        {
+        let mut page = self.router.list(&listing, Revision(0), deadline()).await?;
+        if page.items.iter().any(|it| it.key.starts_with(RESPONSES)) {
+            listing.start = prefix_end(RESPONSES).unwrap_or_default();
+            page = self.router.list(&listing, Revision(0), deadline()).await?;
+        }
+        match page.items.first() {
             None => Ok(()),
             Some(item) => refused(format!(
                 "only an empty cluster can follow a store, and this one has the key \"{}\"",

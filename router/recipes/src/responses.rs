@@ -1,7 +1,7 @@
 //! Recorded responses, which give idempotency keys to writes that are not a single transaction.
 //!
 //! ```text
-//!  /@request/d/hour/id       a claim or a response; `d` is the first digit of the id
+//!  /@request/d/hour/id       an encrypted claim or response; `d` is the first digit of the id
 //!  /@request/d/hour/bytes    the bytes recorded in that hour
 //! ```
 //!
@@ -11,15 +11,14 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use caucus_access::Frontend;
+use caucus_access::{Frontend, RequestSeal};
 use caucus_api::TxnOp;
+use caucus_api::range::RESPONSES;
 use caucus_api::shard::{Put, Remove, Span};
 use caucus_api::txn::{TxnBuilder, below};
-use caucus_router::{Error, IdempotencyKey, Outcome, Reason};
+use caucus_router::Error;
 use prost::Message;
 use tokio::time::Instant;
-
-use crate::key_in;
 
 const HOUR_MS: u64 = 3_600_000;
 /// The bytes after which each of the 16 directories admits no further request in an hour.
@@ -31,27 +30,23 @@ const RECORD_BYTES: i64 = 256;
 /// A response. The default is a claim, which marks a request that has started.
 #[derive(Clone, PartialEq, Message)]
 pub struct ReplayRecord {
-    /// The fingerprint of the request, which [`ResponseSlot::store`] sets.
-    #[prost(fixed64, tag = "1")]
-    pub fingerprint: u64,
     /// The HTTP status, or 0 for a claim.
-    #[prost(uint32, tag = "2")]
+    #[prost(uint32, tag = "1")]
     pub status: u32,
     /// The headers by name.
-    #[prost(btree_map = "string, string", tag = "3")]
+    #[prost(btree_map = "string, string", tag = "2")]
     pub headers: BTreeMap<String, String>,
     /// The body.
-    #[prost(bytes = "bytes", tag = "4")]
+    #[prost(bytes = "bytes", tag = "3")]
     pub body: Bytes,
 }
 
 /// The place of one request's record. A change succeeds only if no other request has changed the record since the lookup.
-#[derive(Debug)]
 pub struct ResponseSlot {
     /// The record that the lookup found.
     pub found: Option<ReplayRecord>,
     system: Frontend,
-    name: IdempotencyKey,
+    seal: RequestSeal,
     hours: [u64; 3],
     /// The record's revision in each of the hours, or 0.
     revisions: [u64; 3],
@@ -61,10 +56,10 @@ pub struct ResponseSlot {
 }
 
 impl ResponseSlot {
-    /// Reads the record of a request as the system principal, so the scope of `name` must include the user.
+    /// Reads the record of a request as the system principal.
     pub async fn look_up(
         frontend: &Frontend,
-        name: IdempotencyKey,
+        seal: RequestSeal,
         deadline: Instant,
     ) -> Result<ResponseSlot, Error> {
         // Hours count from 1, so that a previous hour always exists.
@@ -72,7 +67,7 @@ impl ResponseSlot {
         let mut slot = ResponseSlot {
             found: None,
             system: frontend.as_system(),
-            name,
+            seal,
             hours: [hour - 1, hour, hour + 1],
             revisions: [0; 3],
             at: 1,
@@ -84,16 +79,12 @@ impl ResponseSlot {
         for (at, revision) in slot.revisions.iter_mut().enumerate() {
             if let Some(record) = done.record(at) {
                 (slot.at, *revision) = (at, record.mod_revision);
-                slot.found = ReplayRecord::decode(record.value).ok();
+                let decrypted = slot.seal.decrypt(&record.value);
+                slot.found = decrypted.and_then(|it| ReplayRecord::decode(&it[..]).ok());
             }
         }
         let used = done.record(3);
         slot.used_bytes = used.and_then(|it| std::str::from_utf8(&it.value).ok()?.parse().ok());
-        let recorded = slot.found.as_ref().map(|found| found.fingerprint);
-        if recorded.is_some_and(|recorded| recorded != name.fingerprint()) {
-            let (reason, outcome) = (Reason::NameTaken, Outcome::NotApplied);
-            return Err(Error { reason, outcome });
-        }
         Ok(slot)
     }
 
@@ -105,7 +96,7 @@ impl ResponseSlot {
     /// Stores a claim or a response. Returns `false` if it is too large, or if another request has changed the record.
     pub async fn store(
         &mut self,
-        mut response: ReplayRecord,
+        response: ReplayRecord,
         deadline: Instant,
     ) -> Result<bool, Error> {
         if response.body.len() > RESPONSE_BYTES_MAX {
@@ -115,9 +106,11 @@ impl ResponseSlot {
             self.remove_expired(deadline).await?;
             self.used_bytes = Some(0);
         }
-        response.fingerprint = self.name.fingerprint();
+        let Some(value) = self.seal.encrypt(response.encode_to_vec()) else {
+            return Ok(false);
+        };
         let put = Put {
-            value: response.encode_to_vec().into(),
+            value: value.into(),
             ..Put::default()
         };
         let bytes = RECORD_BYTES + response.body.len() as i64;
@@ -130,10 +123,9 @@ impl ResponseSlot {
         Ok(done.held)
     }
 
-    /// Removes the claim, so that a retry executes the request.
+    /// Removes the claim, so that a retry executes the request. Its bytes still count, because the history keeps it.
     pub async fn release(&self, deadline: Instant) -> Result<(), Error> {
         let txn = self.if_unchanged().remove(&self.record_key(self.at));
-        let txn = txn.add(&self.usage_key(), -RECORD_BYTES);
         self.system.execute(txn, None, deadline).await.map(drop)
     }
 
@@ -157,7 +149,7 @@ impl ResponseSlot {
     }
 
     fn record_key(&self, at: usize) -> Bytes {
-        self.key(self.hours[at], &self.name.hex())
+        self.key(self.hours[at], &self.seal.id)
     }
 
     fn usage_key(&self) -> Bytes {
@@ -165,7 +157,7 @@ impl ResponseSlot {
     }
 
     fn key(&self, hour: u64, last: &str) -> Bytes {
-        let hour = format!("{hour:08x}/");
-        key_in("request", &self.name.hex()[..1], &[hour.as_str(), last])
+        let rest = format!("{}/{hour:08x}/{last}", &self.seal.id[..1]);
+        [RESPONSES, rest.as_bytes()].concat().into()
     }
 }

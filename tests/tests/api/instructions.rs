@@ -11,8 +11,7 @@ const SCRIPT: &str = include_str!("instructions.txt");
 const OTHER_REVISION: u64 = 4_000_000_000;
 const READ_ONLY: &str = "await_barrier check_lock close_session open_session sign_in";
 /// The other successful operations of the walk whose retries run again.
-const REPEATED: &str =
-    "heartbeat keep_lease_alive keep_leases_alive set_role set_user take_hold upgrade";
+const REPEATED: &str = "heartbeat keep_lease_alive keep_leases_alive take_hold upgrade";
 /// A retry of these operations rewrites its queue entry, to take it over.
 const QUEUED: &str = "acquire_lock campaign enter_barrier";
 
@@ -255,10 +254,6 @@ fn conditions_revisions_and_json_values_are_evaluated() {
     conditional_updates(&mut client);
     conditional_operations(&mut client);
     json_values(&mut client);
-    let request = ("PUT", "/v1/topics/a/consumers/b");
-    client.send_as("key", request, &json!({})).done();
-    let reused = client.send_as("key", request, &json!({"shared": true}));
-    reused.assert_problem(422, "idempotency_key_reused");
 }
 
 fn conditional_updates(client: &mut Client) {

@@ -15,6 +15,7 @@ mod locks;
 mod malformed_records;
 mod openapi;
 mod packages;
+mod recorded_responses;
 mod refusals;
 mod registry;
 mod topics;

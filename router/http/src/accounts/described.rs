@@ -113,7 +113,6 @@ fn of_users() -> Vec<Operation> {
             .fails(&[REFUSED, &[Code::UserNotFound][..]].concat()),
         openapi::put("set_user", "/v1/users/{user}", "Creates or updates a user")
             .conditional()
-            .repeated()
             .handler(super::set_user)
             .takes::<WantedUser>()
             .gives(200, user)
@@ -147,7 +146,6 @@ fn of_roles() -> Vec<Operation> {
             .fails(&[REFUSED, &[Code::RoleNotFound][..]].concat()),
         openapi::put("set_role", "/v1/roles/{role}", "Creates or updates a role")
             .conditional()
-            .repeated()
             .handler(super::set_role)
             .takes::<WantedRole>()
             .gives(200, role)

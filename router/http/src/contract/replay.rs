@@ -2,15 +2,18 @@
 
 use std::time::Duration;
 
-use caucus_access::Frontend;
+use caucus_access::{Frontend, RequestSeal};
 use caucus_recipes::responses::{ReplayRecord, ResponseSlot};
-use caucus_router::{IdempotencyKey, Outcome};
+use caucus_ring::FormatLevel;
+use caucus_router::Outcome;
 use http::Response;
 use http::request::Parts;
 use http_body_util::{BodyExt, Either, Full};
+use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 use super::IdempotencyUse;
+use crate::body::strip_bom;
 use crate::handler::Handled;
 use crate::idempotency;
 use crate::payload::Payload;
@@ -36,13 +39,14 @@ impl ResponseRecorder {
         parts: &Parts,
         payload: &mut Payload,
     ) -> Result<ResponseRecorder, Problem> {
-        let name = match key_use == IdempotencyUse::Repeated {
-            true => None,
-            false => name_of(frontend, parts, &payload.peek().await?),
-        };
         let mut slot = None;
-        if let Some(name) = name {
-            match acquire(key_use, frontend, name).await {
+        // The handler reports a body that cannot be read.
+        if key_use != IdempotencyUse::Repeated
+            && frontend.supports(FormatLevel::Plans)
+            && let Ok(body) = payload.peek().await
+            && let Some(seal) = seal_of(frontend, parts, &body)
+        {
+            match acquire(key_use, frontend, seal).await {
                 Ok(acquired) => slot = acquired,
                 Err(problem) if stops_write(key_use, problem.code) => return Err(problem),
                 Err(_) => {}
@@ -68,7 +72,7 @@ impl ResponseRecorder {
     pub(crate) async fn finish(mut self, handled: Handled, ignored: &mut Vec<String>) -> Handled {
         let (response, is_refused) = match &handled {
             Ok(response) => (record_of(response), false),
-            Err(problem) => (None, problem.code.status().is_client_error()),
+            Err(problem) => (None, is_not_applied(problem)),
         };
         let mut is_stored = false;
         if let Some(slot) = &mut self.slot {
@@ -90,33 +94,54 @@ impl ResponseRecorder {
     }
 }
 
-/// Returns the idempotency key, unless it is malformed.
-fn name_of(frontend: &Frontend, parts: &Parts, body: &[u8]) -> Option<IdempotencyKey> {
-    let user = frontend.user_name().unwrap_or_default();
-    let scope = [parts.method.as_str(), parts.uri.path(), user].map(str::as_bytes);
+/// Returns the identity of a request, or `None` if it must not be recorded. The identity covers the whole request, so a
+/// different request with the same key has its own record.
+fn seal_of(frontend: &Frontend, parts: &Parts, body: &[u8]) -> Option<RequestSeal> {
+    // An empty or oversized key identifies no request.
+    idempotency::name(parts, &[], &[]).ok()?;
+    let (method, path) = (parts.method.as_str(), parts.uri.path());
+    let mut request = vec![method.as_bytes(), path.as_bytes(), body];
+    for name in [idempotency::HEADER, "if-match", "if-none-match"] {
+        request.push(name.as_bytes());
+        request.extend(parts.headers.get_all(name).iter().map(|it| it.as_bytes()));
+    }
     let query = parts.uri.query().unwrap_or_default().split('&');
     let query = query.filter(|pair| !pair.is_empty() && !pair.starts_with("timeout="));
-    let content: Vec<&[u8]> = query.map(str::as_bytes).chain([body]).collect();
-    idempotency::name(parts, &scope, &content).ok().flatten()
+    request.extend(query.map(str::as_bytes));
+    let seal = frontend.seal_request(&request)?;
+    // Without a secret, the record's name would be a fast hash of the password.
+    (seal.is_secret || !may_set_password(path, body)).then_some(seal)
+}
+
+fn may_set_password(path: &str, body: &[u8]) -> bool {
+    let has_none = |user: Value| user.is_object() && user["password"].is_null();
+    path.starts_with("/v1/users/")
+        && !serde_json::from_slice::<Value>(strip_bom(body)).is_ok_and(has_none)
+}
+
+fn is_not_applied(problem: &Problem) -> bool {
+    match problem.outcome {
+        Some(outcome) => !matches!(outcome, Outcome::Unknown),
+        None => problem.code.status().is_client_error(),
+    }
 }
 
 /// Whether a failed access to the record fails the request. The records must not block the repair of a cluster, a standby
-/// or a full disk, so only a write that needs a claim waits for them, and only for a transient failure.
+/// or a full disk, so only a write that must never run twice depends on them, and only for a transient failure.
 fn stops_write(key_use: IdempotencyUse, code: Code) -> bool {
-    let is_transient = code.is_retryable() && code != Code::LimitReached;
-    code == Code::IdempotencyKeyReused || key_use != IdempotencyUse::Recorded && is_transient
+    key_use == IdempotencyUse::AtMostOnce && code.is_retryable() && code != Code::LimitReached
 }
 
 /// Returns a slot that has a response, or that this request may fill. Returns `None` if there is no room.
 async fn acquire(
     key_use: IdempotencyUse,
     frontend: &Frontend,
-    name: IdempotencyKey,
+    seal: RequestSeal,
 ) -> Result<Option<ResponseSlot>, Problem> {
     let wait_until = Instant::now() + STEP_TIMEOUT;
     loop {
         let deadline = Instant::now() + STEP_TIMEOUT;
-        let mut slot = ResponseSlot::look_up(frontend, name, deadline).await?;
+        let mut slot = ResponseSlot::look_up(frontend, seal.clone(), deadline).await?;
         match slot.found.as_ref().map(|found| found.status) {
             Some(1..) => return Ok(Some(slot)),
             Some(0) if Instant::now() < wait_until => sleep(POLL_INTERVAL).await,
@@ -160,6 +185,27 @@ fn record_of(response: &Response<Body>) -> Option<ReplayRecord> {
         status: response.status().as_u16().into(),
         headers: headers.collect(),
         body: body.to_bytes(),
-        ..ReplayRecord::default()
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unavailable_record_stops_only_a_write_that_must_not_run_twice() {
+        assert!(stops_write(IdempotencyUse::AtMostOnce, Code::Deadline));
+        assert!(!stops_write(IdempotencyUse::AtMostOnce, Code::NoSpace));
+        assert!(!stops_write(IdempotencyUse::Claimed, Code::Deadline));
+        assert!(!stops_write(IdempotencyUse::Recorded, Code::Deadline));
+    }
+
+    #[test]
+    fn the_outcome_decides_whether_a_claim_is_released() {
+        let mut problem = Problem::new(Code::Deadline, "");
+        problem.outcome = Some(Outcome::NotApplied);
+        assert!(is_not_applied(&problem));
+        problem.outcome = Some(Outcome::Unknown);
+        assert!(!is_not_applied(&problem));
+    }
 }

@@ -295,11 +295,11 @@ impl Operation {
         match self.serving.contract.idempotency {
             IdempotencyUse::Repeated | IdempotencyUse::Refused => return self,
             IdempotencyUse::AtMostOnce => self.codes.push(Code::InProgress),
-            IdempotencyUse::Atomic | IdempotencyUse::Recorded | IdempotencyUse::Claimed => {}
+            IdempotencyUse::Atomic => self.codes.push(Code::IdempotencyKeyReused),
+            IdempotencyUse::Recorded | IdempotencyUse::Claimed => {}
         }
         let description = "a unique key for this request, so that one cluster executes it once";
         self.header("Idempotency-Key", description)
-            .fails(&[Code::IdempotencyKeyReused])
     }
 
     /// Adds the `Last-Event-ID` header, for resuming a stream.

@@ -2,6 +2,9 @@
 
 use bytes::Bytes;
 
+/// The prefix of the recorded HTTP responses. A cluster with only these keys counts as empty.
+pub const RESPONSES: &[u8] = b"/@request/";
+
 /// Returns the first key after all keys that begin with `prefix`, or `None` if there is none.
 pub fn prefix_end(prefix: &[u8]) -> Option<Bytes> {
     let last = prefix.iter().rposition(|byte| *byte != 0xff)?;

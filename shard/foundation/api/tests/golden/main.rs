@@ -44,6 +44,7 @@ const IF_ABSENT: &str = "0a00";
 const IF_PRESENT: &str = "1200";
 const IF_REVISION_IS: &str = "1a050a0305ac02";
 const IF_REVISION_IS_NOT: &str = "22030a0109";
+const COMPARE_JSON: &str = "52027b7d";
 const RECORD: &str = "080510ac021802204d2a0a746578742f706c61696e32026869";
 const OUTCOME: &str = "080110f1a2041805200228ac02";
 const OUTCOME_DELETED: &str = "080210f1a204";
@@ -507,4 +508,13 @@ fn failures() {
         let read = Error::decode(&bytes(hex)[..]).expect("readable");
         assert_eq!(Failure::from(read), failure);
     }
+}
+
+#[test]
+fn json_comparisons() {
+    let compare = Compare {
+        target: Some(Target::Json(text("{}"))),
+        ..Compare::default()
+    };
+    check(compare, COMPARE_JSON);
 }

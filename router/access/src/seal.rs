@@ -1,0 +1,97 @@
+//! The name and the encryption of a request's recorded response.
+//!
+//! Records are ordinary keys, which a role with a short prefix can read and write. The name and the encryption key therefore
+//! derive from the request and from the token secret, so that no other user can read or forge a response.
+
+use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
+use aws_lc_rs::hmac;
+
+use crate::Frontend;
+
+/// The identity of one request of one user in one cluster.
+#[derive(Clone)]
+pub struct RequestSeal {
+    /// The name of the record, as 32 hexadecimal digits.
+    pub id: String,
+    /// Whether the seal depends on a secret. Otherwise, `id` lets a reader test guesses of the request.
+    pub is_secret: bool,
+    key: [u8; 32],
+}
+
+impl Frontend {
+    /// Returns the seal of the principal's request, or `None` until the node has loaded the map and the accounts.
+    pub fn seal_request(&self, request: &[&[u8]]) -> Option<RequestSeal> {
+        let known = self.shared.auth_cache.now().clone()?;
+        let secret: &[u8] = match known.accounts().is_on() {
+            true => known.accounts().secret(),
+            false => &[],
+        };
+        let cluster = self.map()?.cluster_id().0;
+        let user = self.user_name().unwrap_or_default();
+        RequestSeal::new(&cluster, secret, user, request)
+    }
+}
+
+impl RequestSeal {
+    fn new(cluster: &[u8], secret: &[u8], user: &str, request: &[&[u8]]) -> Option<RequestSeal> {
+        let key = hmac::Key::new(hmac::HMAC_SHA384, &[cluster, secret].concat());
+        let mut context = hmac::Context::with_key(&key);
+        for part in request.iter().copied().chain([user.as_bytes()]) {
+            context.update(&(part.len() as u64).to_be_bytes());
+            context.update(part);
+        }
+        let digest = context.sign();
+        let digest: &[u8] = digest.as_ref();
+        let (id, key) = digest.split_first_chunk::<16>()?;
+        Some(RequestSeal {
+            id: format!("{:032x}", u128::from_be_bytes(*id)),
+            is_secret: !secret.is_empty(),
+            key: key.try_into().ok()?,
+        })
+    }
+
+    /// Returns the ciphertext, its tag and a random nonce.
+    pub fn encrypt(&self, mut record: Vec<u8>) -> Option<Vec<u8>> {
+        let key = RandomizedNonceKey::new(&AES_256_GCM, &self.key).ok()?;
+        let nonce = key
+            .seal_in_place_append_tag(Aad::empty(), &mut record)
+            .ok()?;
+        let nonce: &[u8; NONCE_LEN] = nonce.as_ref();
+        record.extend_from_slice(nonce);
+        Some(record)
+    }
+
+    /// Returns the record, unless it is modified or belongs to another request.
+    pub fn decrypt(&self, stored: &[u8]) -> Option<Vec<u8>> {
+        let key = RandomizedNonceKey::new(&AES_256_GCM, &self.key).ok()?;
+        let (record, nonce) = stored.split_last_chunk::<NONCE_LEN>()?;
+        let (mut record, nonce) = (record.to_vec(), Nonce::assume_unique_for_key(*nonce));
+        let opened = key.open_in_place(nonce, Aad::empty(), &mut record).ok()?;
+        Some(opened.to_vec())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_same_request_finds_and_decrypts_a_record() {
+        let seal = |[cluster, secret, user, key, body]: [&str; 5]| {
+            let request = [key.as_bytes(), body.as_bytes()];
+            RequestSeal::new(cluster.as_bytes(), secret.as_bytes(), user, &request).unwrap()
+        };
+        let own = seal(["a"; 5]);
+        let mut stored = own.encrypt(b"response".to_vec()).unwrap();
+        assert_eq!(seal(["a"; 5]).decrypt(&stored).unwrap(), b"response");
+        for changed in 0..5 {
+            let other = seal(std::array::from_fn(
+                |at| if at == changed { "b" } else { "a" },
+            ));
+            assert_ne!(other.id, own.id);
+            assert_eq!(other.decrypt(&stored), None);
+        }
+        stored[0] ^= 1;
+        assert_eq!(own.decrypt(&stored), None);
+    }
+}
