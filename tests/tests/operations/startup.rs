@@ -411,6 +411,7 @@ fn dev_starts_quietly_and_its_hints_work() {
         wait_until("the hints", STOP_LIMIT, || dev.stderr().contains("Ctrl-C"));
         let output = dev.stderr();
         assert!(!output.contains("INFO"), "{output}");
+        assert!(output.contains("--add-node --data-dir '"), "{output}");
         let hints = output.lines().filter(|line| line.starts_with("  curl"));
         let run_hint = |hint| finish(Command::new("sh").args(["-c", hint])).succeeds();
         let responses: Vec<String> = hints.map(run_hint).collect();

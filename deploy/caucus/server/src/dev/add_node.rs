@@ -2,7 +2,7 @@
 //!
 //! The command writes its request to a file in that directory, and the supervisor replaces the request with its response. A
 //! socket would limit the length of the path, and would make copies of the directory fail. The supervisor holds a lock on
-//! the directory, which shows that it is running.
+//! the directory, and the command holds one on the file, so each can tell whether the other is running.
 
 use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
@@ -14,6 +14,8 @@ use tokio::time::{Instant, sleep};
 const FILE: &str = "add-node";
 const REQUEST: &str = "requested";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How long a supervisor waits for its directory, which `is_locked` locks briefly.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time that a new node has to become ready.
 pub(super) const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -24,23 +26,37 @@ pub(super) struct AddNodeRequests {
 }
 
 impl AddNodeRequests {
-    /// Discards any request to an earlier supervisor. Without directory locks, the cluster runs but receives no requests.
-    pub(super) fn open(dir: &Path) -> AddNodeRequests {
+    /// Creates and locks the data directory. Without directory locks, the cluster runs but receives no requests.
+    pub(super) async fn open(dir: &Path) -> Result<AddNodeRequests, Fatal> {
+        fs::create_dir_all(dir)
+            .map_err(|error| Fatal::failed(format!("{}: {error}", dir.display())))?;
+        let lock = File::open(dir).ok();
+        let deadline = Instant::now() + LOCK_TIMEOUT;
+        while let Some(Err(TryLockError::WouldBlock)) = lock.as_ref().map(File::try_lock) {
+            if Instant::now() >= deadline {
+                return Err(Fatal::setup(format!(
+                    "data directory {} is in use by another process; choose another --data-dir",
+                    dir.display()
+                )));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
         let file = dir.join(FILE);
-        let _ = fs::remove_file(&file);
-        let _lock = File::open(dir).ok().filter(|dir| dir.lock_shared().is_ok());
-        AddNodeRequests { file, _lock }
+        Ok(AddNodeRequests { file, _lock: lock })
     }
 
     /// Waits for a request, and consumes it.
     pub(super) async fn receive(&self) {
-        loop {
-            let is_requested = fs::read_to_string(&self.file).is_ok_and(|text| text == REQUEST);
-            if is_requested && fs::write(&self.file, "").is_ok() {
-                return;
-            }
+        while !self.take() {
             sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Consumes the pending request, unless its command has exited.
+    fn take(&self) -> bool {
+        fs::read_to_string(&self.file).is_ok_and(|text| text == REQUEST)
+            && is_locked(&self.file)
+            && fs::write(&self.file, "").is_ok()
     }
 
     /// Sends the text that the command prints, or its error.
@@ -54,7 +70,13 @@ impl AddNodeRequests {
 
 /// Whether a supervisor is running in the data directory.
 pub(super) fn is_running(dir: &Path) -> bool {
-    File::open(dir).is_ok_and(|dir| matches!(dir.try_lock(), Err(TryLockError::WouldBlock)))
+    is_locked(dir)
+}
+
+/// Whether a path has an exclusive lock. The probe is shared, so that concurrent probes do not detect each other.
+fn is_locked(path: &Path) -> bool {
+    File::open(path)
+        .is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
 }
 
 /// Asks the supervisor for another node, and returns its response.
@@ -83,4 +105,30 @@ pub(super) async fn request(dir: &Path) -> Result<String, Fatal> {
     Err(Fatal::failed(
         "`caucus dev` did not respond; check its output",
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn directory_has_one_supervisor() {
+        let dir = tempfile::tempdir().unwrap();
+        let _first = AddNodeRequests::open(dir.path()).await.unwrap();
+        assert!(is_running(dir.path()));
+        let second = AddNodeRequests::open(dir.path()).await;
+        assert!(second.is_err_and(|error| error.code == 2));
+    }
+
+    #[tokio::test]
+    async fn request_of_an_exited_command_is_ignored() {
+        let dir = tempfile::tempdir().unwrap();
+        let requests = AddNodeRequests::open(dir.path()).await.unwrap();
+        fs::write(&requests.file, REQUEST).unwrap();
+        assert!(!requests.take());
+        let command = File::open(&requests.file).unwrap();
+        command.lock().unwrap();
+        assert!(requests.take());
+        assert!(!requests.take());
+    }
 }

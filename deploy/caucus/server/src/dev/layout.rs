@@ -22,6 +22,8 @@ pub(super) struct DevNode {
     /// The node ID, starting at 1.
     pub(super) id: u32,
     pub(super) dir: PathBuf,
+    /// Whether the node was added after the cluster's creation.
+    pub(super) is_added: bool,
     config: Config,
 }
 
@@ -92,8 +94,7 @@ fn node_ids(wanted: Option<u32>, root: &Path) -> Result<(u32, Vec<u32>), Fatal> 
             root.display()
         )));
     }
-    let has = |id: u32, file: &str| root.join(node_dir(id)).join(file).exists();
-    let was_added = |id: u32| has(id, "IDENTITY") && has(id, "caucus.toml");
+    let was_added = |id: u32| root.join(node_dir(id)).join("IDENTITY").exists();
     let ids = (1..=NODES_MAX).filter(|id| *id <= wanted || was_added(*id));
     Ok((initial, ids.collect()))
 }
@@ -158,7 +159,12 @@ fn place(args: &Args, root: &Path, initial: u32, nodes: u32, id: u32) -> Result<
         layers = layers.assignment(assignment)?;
     }
     let config = (*layers.check()?).clone();
-    Ok(DevNode { id, dir, config })
+    Ok(DevNode {
+        id,
+        dir,
+        is_added: id > initial,
+        config,
+    })
 }
 
 /// Returns the address if it is free, and otherwise an empty string. A port that the user did not request is optional.
@@ -248,6 +254,18 @@ mod tests {
                 fs::write(place.dir.join("IDENTITY"), "{}").unwrap();
             }
         }
+    }
+
+    #[test]
+    fn restart_includes_a_joined_node_without_a_configuration_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let args = args(dir.path(), None);
+        places(&args).unwrap()[0].write().unwrap();
+        for node in [1, 4].map(|id| dir.path().join(node_dir(id))) {
+            fs::create_dir_all(&node).unwrap();
+            fs::write(node.join("IDENTITY"), "{}").unwrap();
+        }
+        assert_eq!(places(&args).unwrap().len(), 4);
     }
 
     #[test]

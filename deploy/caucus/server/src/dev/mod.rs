@@ -27,6 +27,7 @@ use crate::server::exit_with_parent;
 use layout::DevNode;
 use supervisor::DevSupervisor;
 
+const DEFAULT_DATA_DIR: &str = "./caucus-dev-data";
 /// The validity of the certificates, which are regenerated at every start.
 const CERTS_VALID: time::Duration = time::Duration::days(365);
 
@@ -53,7 +54,7 @@ pub struct Args {
     pub(crate) groups: Option<u32>,
 
     /// The directory for the data of all nodes.
-    #[arg(long, default_value = "./caucus-dev-data", value_name = "DIR")]
+    #[arg(long, default_value = DEFAULT_DATA_DIR, value_name = "DIR")]
     pub(crate) data_dir: PathBuf,
 
     /// The client port of the first node. Each further node adds 10. A node uses the next three ports for peers,
@@ -96,6 +97,7 @@ pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
         }
         return Err(error);
     }
+    let requests = add_node::AddNodeRequests::open(&args.data_dir).await?;
     if args.tls {
         cert::make(&args.data_dir, &[], "client", CERTS_VALID)?;
     }
@@ -104,7 +106,7 @@ pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
     }
     let mut supervisor = DevSupervisor::new(args);
     let outcome = tokio::select! {
-        outcome = supervisor.run(places) => outcome,
+        outcome = supervisor.run(places, &requests) => outcome,
         _ = interrupt.recv() => Ok(()),
         _ = terminate.recv() => Ok(()),
     };

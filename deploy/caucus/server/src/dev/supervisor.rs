@@ -41,11 +41,19 @@ impl DevSupervisor {
     }
 
     /// Runs the cluster. Returns if a member exits during startup, or when all nodes have exited.
-    pub(super) async fn run(&mut self, places: Vec<DevNode>) -> Result<(), Fatal> {
-        let requests = AddNodeRequests::open(&self.args.data_dir);
+    pub(super) async fn run(
+        &mut self,
+        places: Vec<DevNode>,
+        requests: &AddNodeRequests,
+    ) -> Result<(), Fatal> {
+        let added = places.iter().filter(|place| place.is_added);
+        let added = Vec::from_iter(added.map(|place| place.id));
         places.into_iter().try_for_each(|place| self.start(place))?;
-        while let Err(error) = self.await_ready(None).await {
-            if !error.message.contains(REMOVED) || self.running.is_empty() {
+        while let Some((id, error)) = self.await_ready(None).await? {
+            // An interrupted `add_node` can leave the directory of a refused node.
+            let is_leftover = added.contains(&id) && is_id_refusal(&error);
+            let is_member = !is_leftover && !error.message.contains(REMOVED);
+            if is_member || self.running.is_empty() {
                 return Err(error);
             }
             eprintln!("{}", error.message);
@@ -75,8 +83,8 @@ impl DevSupervisor {
         (id, end)
     }
 
-    /// Waits until one node or all running nodes are ready. Fails if such a node exits first.
-    async fn await_ready(&mut self, only: Option<u32>) -> Result<(), Fatal> {
+    /// Waits until one node or all running nodes are ready. If such a node exits first, returns that exit.
+    async fn await_ready(&mut self, only: Option<u32>) -> Result<Option<(u32, Fatal)>, Fatal> {
         let is_awaited = |id: u32| only.is_none_or(|only| only == id);
         let awaited = self.running.iter().filter(|place| is_awaited(place.id));
         let urls = Vec::from_iter(awaited.map(DevNode::url));
@@ -84,11 +92,11 @@ impl DevSupervisor {
         let endpoints = Endpoints::with_tls(&urls, PROBE_TIMEOUT, &files).map_err(Fatal::setup)?;
         loop {
             let (id, end) = tokio::select! {
-                () = all_ready(&endpoints) => return Ok(()),
+                () = all_ready(&endpoints) => return Ok(None),
                 exit = self.next_exit() => exit,
             };
             if is_awaited(id) {
-                return Err(end);
+                return Ok(Some((id, end)));
             }
             eprintln!("{}", end.message);
         }
@@ -101,15 +109,18 @@ impl DevSupervisor {
                 continue;
             };
             let (url, dir) = (place.url(), place.dir.clone());
+            // The creation is exclusive, so the removal below never deletes an existing directory.
+            std::fs::create_dir(&dir)
+                .map_err(|error| Fatal::failed(format!("{}: {error}", dir.display())))?;
             place.write()?;
             self.start(place)?;
             match timeout(READY_TIMEOUT, self.await_ready(Some(id))).await {
-                Ok(Ok(())) => return Ok(format!("Node {id} is ready at {url}.")),
+                Ok(Ok(None)) => return Ok(format!("Node {id} is ready at {url}.")),
                 // The ID belongs to a removed node, or to one that `caucus join` has started.
-                Ok(Err(end)) if ID_REFUSALS.iter().any(|part| end.message.contains(part)) => {
+                Ok(Ok(Some((_, end)))) if is_id_refusal(&end) => {
                     std::fs::remove_dir_all(dir).map_err(Fatal::failed)?;
                 }
-                Ok(Err(end)) => return Err(end),
+                Ok(Ok(Some((_, end))) | Err(end)) => return Err(end),
                 Err(_) => {
                     return Err(Fatal::failed(format!(
                         "node {id} is running but not ready; check `caucus cluster status`"
@@ -136,6 +147,10 @@ impl DevSupervisor {
             self.next_exit().await;
         }
     }
+}
+
+fn is_id_refusal(exit: &Fatal) -> bool {
+    ID_REFUSALS.iter().any(|part| exit.message.contains(part))
 }
 
 fn client_files(args: &Args) -> ClientFiles {
