@@ -3,6 +3,7 @@
 //! A plan is committed once and survives leader changes. Each move starts when both of its groups are free. Moves that
 //! have become impossible are pruned automatically.
 
+use caucus_api::placement::plan_status::PlanState;
 use caucus_ring::{Epoch, FormatLevel, GroupId, PlannedMove, VnodeSet};
 
 use super::change::{Change, HandlerResult};
@@ -27,7 +28,7 @@ pub(super) fn replace(cluster: &mut CatalogCluster, plan: Plan, now: Epoch) -> H
             return Err(Refusal::Paused);
         }
         check(cluster, &moves)?;
-        cluster.plans.supersede();
+        cluster.plans.end_current(PlanState::Superseded);
     }
     cluster.pending.planned = moves;
     Ok((CommandOutput::Done, Change::Map))

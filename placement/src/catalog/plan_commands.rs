@@ -25,6 +25,8 @@ pub enum PlanCommand {
     Abort,
     /// Returns the manually placed vnodes to automatic rebalancing, unless another plan has followed the one with this ID.
     Release(u64),
+    /// Aborts the applied plan with this ID, because it needs a dead node. Its running moves continue.
+    Abandon(u64),
 }
 
 pub(super) fn apply(
@@ -40,6 +42,13 @@ pub(super) fn apply(
         PlanCommand::MoveVnodes(step) => move_vnodes(&mut next, step)?,
         PlanCommand::Abort => {
             abort(&mut next);
+            CommandOutput::Done
+        }
+        PlanCommand::Abandon(id) => {
+            if next.plans.applied().is_some_and(|it| it.id == id) {
+                next.pending.planned.clear();
+                next.plans.end_current(PlanState::Aborted);
+            }
             CommandOutput::Done
         }
         PlanCommand::Release(id) => {
@@ -79,6 +88,9 @@ fn start(
     // The undo of an earlier release's command line repeats the groups of the original plan.
     steps.new_groups.retain(|(id, _)| *id >= cluster.next_group);
     if steps.changes() == 0 {
+        if !std::mem::take(&mut cluster.pending.planned).is_empty() {
+            cluster.plans.end_current(PlanState::Superseded);
+        }
         return Ok(CommandOutput::Done);
     }
     for (id, nodes) in &steps.new_groups {
@@ -95,7 +107,7 @@ fn start(
         to: known.to,
         vnodes: known.vnodes.homes(),
     }));
-    cluster.plans.supersede();
+    cluster.plans.end_current(PlanState::Superseded);
     cluster.plans.records.push(PlanRecord {
         ignores_pause: is_paused,
         ..PlanRecord::new(id, PlanOrigin::Apply, steps)

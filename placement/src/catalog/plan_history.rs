@@ -9,7 +9,7 @@ use caucus_api::placement::plan_status::{PlanOrigin, PlanState};
 use caucus_ring::{FormatLevel, GroupId, NodeId, PlannedMove, Vnode, VnodeSet};
 
 use super::state::CatalogCluster;
-use super::{Catalog, ChangeReplicas, Refusal, moves, replicas};
+use super::{Catalog, ChangeReplicas, Command, PlanCommand, Refusal, moves, replicas};
 
 /// The number of finished plans that the catalog retains. Only one plan runs, apart from one manual move per group.
 const FINISHED_PLANS_MAX: usize = 100;
@@ -110,10 +110,10 @@ impl PlanHistory {
         records.find(|it| it.is_running() && it.origin == PlanOrigin::Apply)
     }
 
-    /// Ends the plan whose queued moves are about to be replaced.
-    pub(super) fn supersede(&mut self) {
+    /// Ends the plan that owns the queue of planned moves.
+    pub(super) fn end_current(&mut self, outcome: PlanState) {
         for record in self.records.iter_mut().filter(|it| it.owns_queue()) {
-            record.end(PlanState::Superseded);
+            record.end(outcome);
         }
     }
 }
@@ -126,6 +126,15 @@ impl Catalog {
     /// Returns the running plan, if an operator has applied it.
     pub(crate) fn applied_plan(&self) -> Option<&PlanRecord> {
         self.cluster.as_ref()?.plans.applied()
+    }
+
+    /// Returns the command that ends the applied plan, if that plan still has to place a replica on a `dead` node.
+    pub(crate) fn abandon_plan(&self, dead: &BTreeSet<NodeId>) -> Option<Command> {
+        let plan = self.applied_plan()?;
+        let moved = plan.remaining.replicas.iter().filter_map(|it| it.to);
+        let created = plan.remaining.new_groups.iter().flat_map(|it| &it.1);
+        let is_blocked = moved.chain(created.copied()).any(|it| dead.contains(&it));
+        is_blocked.then_some(Command::Plans(PlanCommand::Abandon(plan.id)))
     }
 
     pub(crate) fn manual_placement(&self) -> Option<&ManualPlacement> {

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use caucus_api::placement::{self, OperationResult};
-use caucus_ring::{Epoch, FormatLevel, GroupId, NodeId};
+use caucus_ring::{Epoch, FormatLevel, GroupId};
 
 use super::vnodes::no_vnode;
 use super::{OperatorResult, Rejected};
@@ -111,7 +111,7 @@ impl Placement {
     }
 }
 
-/// Returns the steps that a request starts, and their command. A plan without steps has none, and so cancels nothing.
+/// Returns the steps that a request starts, and their command. A request that changes nothing has no command.
 fn prepare(
     request: &placement::Plan,
     catalog: &Catalog,
@@ -133,11 +133,8 @@ fn prepare(
         ),
     };
     if !has_plans {
-        // Automatic rebalancing makes the replica moves, unless it is disabled.
-        let has_groups = !steps.new_groups.is_empty() || !steps.removed_groups.is_empty();
-        let is_drain = |node: NodeId| pending.draining.contains(&node);
-        let only_drains = steps.replicas.iter().all(|it| it.from.is_none_or(is_drain));
-        if has_groups || !(limits.is_auto || only_drains) {
+        // Plans of earlier releases list replica moves too. The response omits them, because they do not start.
+        if !steps.new_groups.is_empty() || !steps.removed_groups.is_empty() {
             let (needed, level) = (FormatLevel::Plans.number(), pending.level);
             return Err(Refusal::Level { needed, level }.into());
         }
@@ -145,10 +142,13 @@ fn prepare(
     }
     if steps.changes() == 0 {
         let is_running = !pending.planned.is_empty() || catalog.applied_plan().is_some();
-        return match is_running && epoch != now {
-            true => Err(Refusal::StalePlan { made: epoch, now }.into()),
-            false => Ok((steps, None)),
-        };
+        if is_running && epoch != now {
+            return Err(Refusal::StalePlan { made: epoch, now }.into());
+        }
+        // An undo before the first flip has no steps, but must still replace the queued moves.
+        if request.epoch == 0 || pending.planned.is_empty() {
+            return Ok((steps, None));
+        }
     }
     if !has_plans {
         let moves = steps.moves.clone();
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_plan_never_cancels_the_running_one() {
+    fn only_a_current_empty_plan_replaces_the_running_one() {
         for level in [FormatLevel::HoldsAndFollowing, FormatLevel::Plans] {
             let ((mut catalog, health), limits) = (joined(level), PlannerLimits::default());
             let old = PlanSteps::default().to_message(catalog.epoch());
@@ -202,8 +202,25 @@ mod tests {
             assert!(matches!(result, Err(Rejected("stale_plan", _))));
             let current = PlanSteps::default().to_message(catalog.epoch());
             let result = prepare(&current, &catalog, &health, limits);
-            assert!(matches!(result, Ok((_, None))));
+            let command = result.ok().and_then(|it| it.1).unwrap();
+            catalog.apply(command).answer.unwrap();
+            assert!(catalog.pending().planned.is_empty());
+            assert!(catalog.applied_plan().is_none());
         }
+    }
+
+    #[test]
+    fn below_level_13_a_plan_with_replica_moves_is_accepted() {
+        let (catalog, health) = joined(FormatLevel::HoldsAndFollowing);
+        let limits = PlannerLimits {
+            is_auto: false,
+            ..PlannerLimits::default()
+        };
+        let saved = scheduler::forecast(&catalog, &health, limits).steps;
+        assert!(saved.replicas.iter().any(|it| it.from.is_some()));
+        let request = saved.to_message(catalog.epoch());
+        let result = prepare(&request, &catalog, &health, limits);
+        assert!(matches!(result, Ok((started, _)) if started.replicas.is_empty()));
     }
 
     #[test]

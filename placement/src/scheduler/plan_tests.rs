@@ -129,6 +129,23 @@ fn a_plan_lists_a_drain_with_its_cost() {
 }
 
 #[test]
+fn a_plan_that_needs_a_dead_node_is_aborted() {
+    let mut catalog = cluster();
+    join(&mut catalog, 4, 4);
+    let steps = planned(&catalog);
+    let id = start(&mut catalog, steps);
+    assert_eq!(catalog.abandon_plan(&[NodeId(5)].into()), None);
+    let abandon = catalog.abandon_plan(&[NodeId(4)].into()).unwrap();
+    apply(&mut catalog, abandon.clone());
+    assert_eq!(state(&catalog, id), Aborted);
+    assert!(catalog.pending().planned.is_empty());
+    let steps = PlanSteps::of_moves(vec![step(&catalog, 1, 2, 3)]);
+    let later = start(&mut catalog, steps);
+    apply(&mut catalog, abandon);
+    assert_eq!(state(&catalog, later), Running);
+}
+
+#[test]
 fn a_plan_removes_its_groups_last() {
     let mut catalog = cluster();
     let mut steps = PlanSteps::of_moves(vec![step(&catalog, 3, 1, 256)]);

@@ -10,7 +10,7 @@ use super::DecodeError;
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct PlanCommandArgs {
-    #[prost(oneof = "PlanVerb", tags = "1, 2, 3, 4")]
+    #[prost(oneof = "PlanVerb", tags = "1, 2, 3, 4, 5")]
     verb: Option<PlanVerb>,
 }
 
@@ -24,6 +24,8 @@ enum PlanVerb {
     Abort(placement::Abort),
     #[prost(uint64, tag = "4")]
     Release(u64),
+    #[prost(uint64, tag = "5")]
+    Abandon(u64),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -51,6 +53,7 @@ pub(super) fn encode_command(command: &PlanCommand) -> PlanCommandArgs {
         PlanCommand::MoveVnodes(step) => PlanVerb::MoveVnodes(step.into()),
         PlanCommand::Abort => PlanVerb::Abort(placement::Abort {}),
         PlanCommand::Release(id) => PlanVerb::Release(*id),
+        PlanCommand::Abandon(id) => PlanVerb::Abandon(*id),
     };
     PlanCommandArgs { verb: Some(verb) }
 }
@@ -62,6 +65,7 @@ pub(super) fn decode_command(args: PlanCommandArgs) -> Result<PlanCommand, Decod
         PlanVerb::MoveVnodes(step) => PlanCommand::MoveVnodes(step.try_into()?),
         PlanVerb::Abort(_) => PlanCommand::Abort,
         PlanVerb::Release(id) => PlanCommand::Release(id),
+        PlanVerb::Abandon(id) => PlanCommand::Abandon(id),
     })
 }
 

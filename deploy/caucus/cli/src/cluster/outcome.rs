@@ -9,7 +9,7 @@ use crate::request::get;
 use crate::terminal::items;
 
 pub(super) const HISTORY: &str = "/v1/rebalance/history";
-const STATUS: &str = "/v1/rebalance";
+pub(super) const STATUS: &str = "/v1/rebalance";
 
 /// Waits for the operation that `response` has started. Each of its `steps` has the fields `vnodes` and `to`.
 pub(super) async fn wait(

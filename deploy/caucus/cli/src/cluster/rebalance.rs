@@ -78,6 +78,7 @@ pub(crate) async fn rebalance(args: Rebalance) -> Result<(), Fatal> {
 
 async fn apply(args: &Rebalance) -> Result<(), Fatal> {
     let target = &args.target;
+    let mut has_replica_moves = false;
     let mut wanted = Ask::new(Method::POST, "/v1/rebalance/apply".to_owned());
     if let Some(file) = &args.plan {
         let mut plan = read(file)?;
@@ -86,10 +87,14 @@ async fn apply(args: &Rebalance) -> Result<(), Fatal> {
             let vnodes = target.fetch(&get("/v1/vnodes")).await?;
             reverse(&mut plan, &now["epoch"], &vnodes);
         }
+        has_replica_moves = !items(&plan["replicas"]).is_empty();
         wanted = wanted.body(plan.to_string());
     }
     let response = target.fetch(&wanted).await?;
     show(response.clone(), target.output)?;
+    if has_replica_moves && items(&response["replicas"]).is_empty() {
+        notice!("below format level 13, a plan moves no replicas: run `caucus cluster upgrade`");
+    }
     if let (Some(file), false, OutputFormat::Table) = (&args.plan, args.undo, target.output) {
         notice!(
             "to revert the plan, run `caucus rebalance apply {} --undo`",

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::{outcome, poll, print, show, unexpected_response};
 use crate::client_args::ClientArgs;
 use crate::fatal::Fatal;
-use crate::request::{Query, post};
+use crate::request::{Query, get, post};
 use crate::targeted::Targeted;
 use crate::terminal::items;
 
@@ -77,24 +77,37 @@ pub(crate) async fn ring(
 
 /// Waits until a group is removed, which happens shortly after its last vnode has moved.
 pub(super) async fn emptied(target: &ClientArgs, group: u32) -> Result<(), Fatal> {
-    const PATH: &str = "/v1/rebalance";
-    // The responding node may not have learned of the removal yet.
-    let mut seen_at = None;
-    let left = |status: &Value| {
-        let groups = status["groups"].as_array();
-        let groups = groups.ok_or_else(|| unexpected_response(PATH))?;
-        let Some(known) = groups.iter().find(|it| it["group"] == group) else {
-            return Ok(0);
-        };
-        let epoch = status["epoch"].as_u64();
-        if items(&status["emptying"]).contains(&known["group"]) {
-            seen_at = epoch;
-        } else if seen_at.is_some() && seen_at < epoch {
-            return Err(Fatal::failed(format!(
-                "the removal of group {group} was cancelled"
-            )));
-        }
-        Ok(known["vnodes"].as_u64().unwrap_or(0).max(1))
+    // The placement leader answers this request, so its epoch includes the start of the removal.
+    let epoch = target.fetch(&get("/v1/rebalance/plan")).await?["epoch"].as_u64();
+    let left = |status: &Value| left_to_remove(status, group, epoch);
+    poll("vnodes", target, outcome::STATUS, left).await
+}
+
+/// Returns 0 once the group is gone, and an error if a map of at least `epoch` keeps the group.
+fn left_to_remove(status: &Value, group: u32, epoch: Option<u64>) -> Result<u64, Fatal> {
+    let groups = status["groups"].as_array();
+    let groups = groups.ok_or_else(|| unexpected_response(outcome::STATUS))?;
+    let is_current = status["epoch"].as_u64() >= epoch;
+    let Some(known) = groups.iter().find(|it| it["group"] == group) else {
+        return Ok(u64::from(!is_current));
     };
-    poll("vnodes", target, PATH, left).await
+    if is_current && !items(&status["emptying"]).contains(&known["group"]) {
+        let why = format!("the removal of group {group} was cancelled");
+        return Err(Fatal::failed(why));
+    }
+    Ok(known["vnodes"].as_u64().unwrap_or(0).max(1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cancelled_removal_fails_at_the_first_current_map() {
+        let groups = json!([{"group": 1, "vnodes": 9}, {"group": 2, "vnodes": 0}]);
+        let status = json!({"epoch": 5, "emptying": [2], "groups": groups});
+        let left = |epoch| [1, 2, 3].map(|it| left_to_remove(&status, it, Some(epoch)).ok());
+        assert_eq!(left(5), [None, Some(1), Some(0)]);
+        assert_eq!(left(6), [Some(9), Some(1), Some(1)]);
+    }
 }
