@@ -52,7 +52,16 @@ pub(crate) fn enable_from_environment() -> Result<(), String> {
 
 fn visit(location: &'static Location<'static>) {
     let [sleeping, shortest, rare, boost, decay, hot, odds] = *TUNING.get_or_init(|| {
-        [("SLEEPING", 200), ("SHORTEST", 2000), ("RARE", 500_000), ("BOOST", 8), ("DECAY", 50), ("HOT", 0), ("ODDS", ODDS)].map(|(name, default)| {
+        [
+            ("SLEEPING", 200),
+            ("SHORTEST", 2000),
+            ("RARE", 500_000),
+            ("BOOST", 8),
+            ("DECAY", 50),
+            ("HOT", 0),
+            ("ODDS", ODDS),
+        ]
+        .map(|(name, default)| {
             let text = std::env::var(format!("PAUSES_{name}"));
             text.ok().and_then(|it| it.parse().ok()).unwrap_or(default)
         })
@@ -64,8 +73,16 @@ fn visit(location: &'static Location<'static>) {
     let interval = now.saturating_sub(LAST_VISITS[site as usize % SITES].swap(now, Relaxed));
     let budget = now.saturating_sub(SPENT_UNTIL.load(Relaxed));
     let (previous, previous_own, previous_weight) = PREVIOUS.get();
-    let own = if interval < hot { 0 } else { interval.min(rare) };
-    let inherited = if previous == site { previous_own * boost } else { previous_weight * decay / 100 };
+    let own = if interval < hot {
+        0
+    } else {
+        interval.min(rare)
+    };
+    let inherited = if previous == site {
+        previous_own * boost
+    } else {
+        previous_weight * decay / 100
+    };
     let weight = own.max(inherited);
     PREVIOUS.set((site, own, weight));
     let weight = weight * budget.min(BUDGET_MICROS_MAX);

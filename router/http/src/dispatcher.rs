@@ -23,6 +23,7 @@ use super::problem::{Code, Problem};
 use super::reply::{Body, streamed, whole};
 use super::traces::RequestTracer;
 use super::{Hooks, Mounts, ServerOptions, batch, kv, listing, stream, txn};
+use crate::contract::{IdempotencyUse, ResponseRecorder, set_ignored};
 use crate::handler::Handled;
 use crate::metrics::HttpMetrics;
 use crate::params::Params;
@@ -88,6 +89,7 @@ impl Dispatcher {
         let started = Instant::now();
         let (mut parts, body) = request.into_parts();
         let route = self.routes.route(&parts, |parts| self.mounts.select(parts));
+        let meter = self.metrics.begin(route, &parts.method, started);
         if peer.is_encrypted && route.name == AUTH {
             parts.extensions.insert(Encrypted);
         }
@@ -96,6 +98,7 @@ impl Dispatcher {
             Some((_, Ok(charge))) => Some(charge),
             Some((budget, Err(error))) => {
                 let refusal = self.over_budget(route, &parts, error);
+                meter.finish(refusal.status());
                 return match budget.refusal() {
                     None => (whole(refusal.map(|_| Default::default())), None),
                     charge => (refusal, charge),
@@ -118,12 +121,16 @@ impl Dispatcher {
         };
         let method = parts.method.clone();
         let answering = pin!(self.answer_at(context, parts, body));
-        let Some(request_trace) = &request_trace else {
-            return (answering.await, charge);
+        let answer = match &request_trace {
+            None => answering.await,
+            Some(request_trace) => {
+                let answer = request_trace.trace.watch(answering).await;
+                let (name, took) = ((&method, route.name), started.elapsed());
+                self.tracer.end(request_trace, name, answer.status(), took);
+                answer
+            }
         };
-        let answer = request_trace.trace.watch(answering).await;
-        let (name, took) = ((&method, context.route.name), started.elapsed());
-        self.tracer.end(request_trace, name, answer.status(), took);
+        meter.finish(answer.status());
         (answer, charge)
     }
 
@@ -149,13 +156,10 @@ impl Dispatcher {
         parts: &Parts,
         error: caucus_router::Error,
     ) -> Response<Body> {
-        let answer = match route.service {
+        match route.service {
             Service::Grpc | Service::Gateway => streamed(self.mounts.refusal(parts, error)),
             _ => whole(Problem::from(error).into_response()),
-        };
-        self.metrics
-            .record(route, &parts.method, answer.status(), Duration::ZERO);
-        answer
+        }
     }
 
     /// Boxes each kind of request separately, so that no future is as large as the largest kind.
@@ -168,13 +172,10 @@ impl Dispatcher {
         match context.route.service {
             // No origin check is needed: a web page cannot send gRPC without a CORS preflight.
             Service::Grpc => {
-                let method = parts.method.clone();
                 let called = self
                     .mounts
                     .grpc(Request::from_parts(parts, body), context.client_frontend);
-                Box::pin(
-                    called.map(move |answer| self.answered(context, &method, streamed(answer))),
-                )
+                Box::pin(called.map(streamed))
             }
             _ if parts.headers.contains_key(ORIGIN) => {
                 Box::pin(self.answer_browser(context, parts, body))
@@ -195,7 +196,7 @@ impl Dispatcher {
             Ok(cross_origin) => cross_origin,
             Err(problem) => {
                 let payload = Payload::new(&parts, body, self.body_timeout);
-                return self.refuse(context, &parts.method, payload, problem).await;
+                return refuse(payload, problem).await;
             }
         };
         let permitted = cross_origin
@@ -221,7 +222,7 @@ impl Dispatcher {
         let mut payload = Payload::new(&parts, body, self.body_timeout);
         // Reject unauthenticated clients first.
         if let Err(problem) = self.allow(context, AuthAction::SignedIn).await {
-            return self.refuse(context, &parts.method, payload, problem).await;
+            return refuse(payload, problem).await;
         }
         if context.route.is_view(&parts) {
             return self.answer_view(context, &parts, &mut payload).await;
@@ -234,7 +235,7 @@ impl Dispatcher {
             trace: context.trace,
             response: None,
         };
-        let answered = self.handle(context, &parts, &mut payload).await;
+        let answered = self.enforce(context, &parts, &mut payload).await;
         let usable = payload.drain().await;
         let answer = answered.unwrap_or_else(|mut problem| {
             if problem.code.is_validation_error() && context.route.is_recipe_write(&parts.method) {
@@ -243,10 +244,7 @@ impl Dispatcher {
             problem.closes |= !usable;
             whole(problem.into_response())
         });
-        let (status, took) = (answer.status(), context.started.elapsed());
-        self.metrics
-            .record(context.route, &parts.method, status, took);
-        guard.finish(status, took);
+        guard.finish(answer.status(), context.started.elapsed());
         answer
     }
 
@@ -256,14 +254,61 @@ impl Dispatcher {
         parts: Parts,
         body: Incoming,
     ) -> Response<Body> {
-        let method = parts.method.clone();
         let request = Request::from_parts(parts, body);
         let limit = self.body_timeout + self.frontend.options().timeout_max;
         let answer = self
             .mounts
             .json(request, context.client_frontend, limit)
             .await;
-        self.answered(context, &method, streamed(answer))
+        streamed(answer)
+    }
+
+    /// Handles a request other than a view, under the contract of its operation.
+    async fn enforce(
+        &self,
+        context: HttpRequestContext<'_>,
+        parts: &Parts,
+        payload: &mut Payload,
+    ) -> Handled {
+        let frontend = self.frontend(context);
+        if context.route.service == Service::Operator {
+            let deadline = Instant::now() + frontend.options().timeout;
+            require(frontend, ClusterPrivilege::Rebalance, deadline).await?;
+        }
+        let Some(contract) = self.routes.contract(context.route, parts) else {
+            return self.handle(context, parts, payload).await;
+        };
+        let (key_use, mut ignored) = contract
+            .admit(parts, payload)
+            .await
+            .map_err(Problem::of_write)?;
+        let mut answer = match key_use {
+            None => self.handle(context, parts, payload).await?,
+            // This rare path is boxed to keep the common future small.
+            Some(key_use) => {
+                Box::pin(self.handle_once(context, parts, payload, key_use, &mut ignored)).await?
+            }
+        };
+        set_ignored(answer.headers_mut(), &ignored);
+        Ok(answer)
+    }
+
+    /// Replays the recorded response of a write, or handles the write and records its response.
+    async fn handle_once(
+        &self,
+        context: HttpRequestContext<'_>,
+        parts: &Parts,
+        payload: &mut Payload,
+        key_use: IdempotencyUse,
+        ignored: &mut Vec<String>,
+    ) -> Handled {
+        let frontend = self.frontend(context);
+        let recorder = ResponseRecorder::begin(key_use, frontend, parts, payload).await?;
+        if let Some(replayed) = recorder.replay() {
+            return Ok(replayed);
+        }
+        let handled = self.handle(context, parts, payload).await;
+        recorder.finish(handled, ignored).await
     }
 
     async fn handle(
@@ -294,10 +339,6 @@ impl Dispatcher {
             Service::Txn => txn::handle(call).await.map(whole),
             Service::Config => config::handle(call).await,
             Service::Console => self.mounts.console(parts).map(whole),
-            Service::Operator if !context.route.is_view(parts) => {
-                require(call.frontend, ClusterPrivilege::Rebalance, call.deadline).await?;
-                context.route.handle(call).await
-            }
             Service::Plain | Service::Recipe | Service::Operator => {
                 context.route.handle(call).await
             }
@@ -333,7 +374,7 @@ impl Dispatcher {
             answer.headers_mut().insert(CONTENT_LENGTH, length.into());
             answer = whole(answer.map(|_| Default::default()));
         }
-        self.answered(context, &parts.method, answer)
+        answer
     }
 
     /// Authorizes an action, unless the route is public.
@@ -349,33 +390,15 @@ impl Dispatcher {
         Ok(self.frontend(context).allow(auth_action, deadline).await?)
     }
 
-    async fn refuse(
-        &self,
-        context: HttpRequestContext<'_>,
-        method: &Method,
-        mut payload: Payload,
-        mut problem: Problem,
-    ) -> Response<Body> {
-        problem.closes |= !payload.drain().await;
-        self.answered(context, method, whole(problem.into_response()))
-    }
-
     /// Returns the frontend of the request's principal, which is anonymous if the client was not authenticated.
     fn frontend<'a>(&'a self, context: HttpRequestContext<'a>) -> &'a Frontend {
         context.client_frontend.unwrap_or(&self.frontend)
     }
+}
 
-    fn answered(
-        &self,
-        context: HttpRequestContext<'_>,
-        method: &Method,
-        answer: Response<Body>,
-    ) -> Response<Body> {
-        let took = context.started.elapsed();
-        self.metrics
-            .record(context.route, method, answer.status(), took);
-        answer
-    }
+async fn refuse(mut payload: Payload, mut problem: Problem) -> Response<Body> {
+    problem.closes |= !payload.drain().await;
+    whole(problem.into_response())
 }
 
 /// The context of a request in flight.

@@ -1,6 +1,8 @@
 //! Transactions: `POST /v1/txn`. The `then` operations are executed if all compares succeed, and the `else` operations
 //! otherwise. They are applied atomically at one revision, except for a lone prefix deletion that exceeds the limits.
 
+mod assertion;
+
 use bytes::Bytes;
 use caucus_api::limits::TXN_OPERATIONS_MAX;
 use caucus_api::range::prefix_end;
@@ -10,6 +12,7 @@ use caucus_api::shard::{
     self, Change, Compare, Operation, Place, RangeRead, Remove, Span, Txn, TxnDone,
 };
 use caucus_api::{ProblemKind, TxnOp, TxnOpAnswer};
+use caucus_ring::FormatLevel;
 use caucus_router::{NODE_OF_TREE, smallest_key};
 use serde_json::value::RawValue;
 use tokio::time::Instant;
@@ -23,7 +26,7 @@ use super::openapi::{self, Operation as Route, fields};
 use super::problem::{Code, Problem, invalid};
 use super::reply::{self, Answer};
 use super::value::{self, given};
-use super::{idempotency, kv};
+use super::{idempotency, kv, media};
 
 #[derive(serde::Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -46,6 +49,14 @@ struct SpanBody<'a> {
     key: Option<Text<'a>>,
     key64: Option<Text<'a>>,
     prefix: Option<Text<'a>>,
+    /// A `get` reads at this revision. A `delete` requires that none of its keys is newer.
+    revision: Option<i64>,
+    /// Requires that the key is at this revision, or that no key with the prefix is newer.
+    if_revision: Option<i64>,
+    /// Requires that each key has this version.
+    if_version: Option<i64>,
+    /// Requires that no key exists.
+    if_absent: Option<bool>,
 }
 
 #[derive(Default, serde::Deserialize, schemars::JsonSchema)]
@@ -166,6 +177,7 @@ pub(super) fn operations() -> Vec<Route> {
             .gives(200, done.named("TxnDone"))
             .also([result, branch().named("TxnBranch")])
             .fails(&[Code::Impossible, Code::KeyEmpty, Code::KeyTooLong])
+            .fails(&[Code::ConditionFailed, Code::Compacted, Code::FutureRevision])
             .fails(&[Code::LeaseNotFound, Code::TooManyOperations]),
     ]
 }
@@ -177,18 +189,35 @@ pub(super) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
     let timeout = timeout.map_err(Problem::of_write)?;
     let body = call.payload.read().await.map_err(Problem::of_write)?;
     let mut txn = parse(&body).map_err(Problem::of_write)?;
+    if !call.frontend.supports(FormatLevel::Plans) {
+        compare_bytes(&mut txn);
+    }
     let smallest = smallest_key(&mut txn);
     let name = idempotency::name(call.parts, &[b"txn", &smallest], &[&body])?;
     let deadline = Instant::now() + timeout;
     let transacted = call.frontend.txn(txn.clone(), name, deadline).await?;
     if let Some(problem) = &transacted.done.problem {
-        return Err(Problem::of_write(impossible(problem)));
+        return Err(assertion::rejection(&mut txn, *problem).of_write());
     }
     let mut answer = reply::object_at(transacted.revision, |object| {
         write_done(object, &txn, &transacted.done);
     });
     reply::set_position(answer.headers_mut(), transacted.position);
     Ok(answer)
+}
+
+/// Replaces the comparisons of JSON, which the replicas of earlier releases do not know.
+fn compare_bytes(txn: &mut Txn) {
+    for compare in &mut txn.compares {
+        if let Some(Target::Json(json)) = &compare.target {
+            compare.target = Some(Target::Value(json.clone()));
+        }
+    }
+    for operation in txn.then.iter_mut().chain(&mut txn.otherwise) {
+        if let Some(TxnOp::Txn(inner)) = &mut operation.operation {
+            compare_bytes(inner);
+        }
+    }
 }
 
 fn parse(body: &Bytes) -> Result<Txn, Problem> {
@@ -209,10 +238,14 @@ fn txn_of(parsed: TxnBody<'_>, body: &Bytes, count: &mut usize) -> Result<Txn, P
     let compares = compares.collect::<Result<Vec<_>, _>>()?;
     *count += compares.len();
     let mut branch = |operations: Vec<OpBody<'_>>| {
+        let mut conditions = Vec::new();
         let operations = operations.into_iter();
-        operations
-            .map(|op| op_of(op, body, count))
-            .collect::<Result<Vec<_>, _>>()
+        let operations = operations.map(|op| op_of(op, body, count, &mut conditions));
+        let mut operations = operations.collect::<Result<Vec<_>, Problem>>()?;
+        if let Some(assertion) = assertion::of(conditions) {
+            operations.insert(0, assertion);
+        }
+        Ok::<_, Problem>(operations)
     };
     let then = branch(parsed.then)?;
     let otherwise = branch(parsed.otherwise)?;
@@ -257,6 +290,7 @@ fn compare_of(compare: CompareBody<'_>, body: &Bytes) -> Result<Compare, Problem
             key: compare.key,
             key64: compare.key64,
             prefix: compare.prefix,
+            ..SpanBody::default()
         },
         body,
     )?;
@@ -273,8 +307,13 @@ fn compare_of(compare: CompareBody<'_>, body: &Bytes) -> Result<Compare, Problem
     let value = value.filter(|value| targets.is_empty() || value.get() != "null");
     if value.is_some() || compare.value64.is_some() {
         let named = compare.content_type.as_ref().map(|text| &*text.0);
-        let (value, _) = value::of((value, compare.value64), named, body)?;
-        targets.push(Target::Value(value));
+        let is_exact = compare.value64.is_some() || matches!(compare.is, Is::Less | Is::Greater);
+        let (value, content_type) = value::of((value, compare.value64), named, body)?;
+        let is_json = !is_exact && media::kind(content_type) == media::MediaKind::Json;
+        targets.push(match is_json {
+            true => Target::Json(value),
+            false => Target::Value(value),
+        });
     }
     let mut targets = targets.into_iter();
     let (Some(target), None) = (targets.next(), targets.next()) else {
@@ -295,16 +334,53 @@ fn compare_of(compare: CompareBody<'_>, body: &Bytes) -> Result<Compare, Problem
     })
 }
 
-fn op_of(op: OpBody<'_>, body: &Bytes, count: &mut usize) -> Result<Operation, Problem> {
+/// Returns the span of an operation, and adds the operation's conditions to those of its branch.
+fn conditional_span(
+    given: SpanBody<'_>,
+    body: &Bytes,
+    conditions: &mut Vec<Compare>,
+) -> Result<Span, Problem> {
+    let not_newer = |at: i64| (Relation::Less, Target::ModRevision(at.saturating_add(1)));
+    let equal = |target: Target| (Relation::Equal, target);
+    let wanted = [
+        given.revision.filter(|at| *at > 0).map(not_newer),
+        given.if_revision.map(|at| match given.prefix.is_some() {
+            true => not_newer(at),
+            false => equal(Target::ModRevision(at)),
+        }),
+        given.if_version.map(Target::Version).map(equal),
+        (given.if_absent == Some(true)).then_some(equal(Target::Count(0))),
+    ];
+    let span = span_of(given, body)?;
+    for (relation, target) in wanted.into_iter().flatten() {
+        conditions.push(Compare {
+            span: Some(span.clone()),
+            relation: relation as i32,
+            target: Some(target),
+        });
+    }
+    Ok(span)
+}
+
+fn op_of(
+    op: OpBody<'_>,
+    body: &Bytes,
+    count: &mut usize,
+    conditions: &mut Vec<Compare>,
+) -> Result<Operation, Problem> {
     *count += 1;
     let kind = match op {
         OpBody::Put(put) => TxnOp::Place(place_of(put, body)?),
-        OpBody::Get(span) => TxnOp::Range(RangeRead {
-            span: Some(span_of(span, body)?),
-            ..RangeRead::default()
-        }),
+        OpBody::Get(mut span) => {
+            let revision = span.revision.take().unwrap_or(0);
+            TxnOp::Range(RangeRead {
+                span: Some(conditional_span(span, body, conditions)?),
+                revision: revision.clamp(0, assertion::NEVER - 1),
+                ..RangeRead::default()
+            })
+        }
         OpBody::Delete(span) => TxnOp::Remove(Remove {
-            span: Some(span_of(span, body)?),
+            span: Some(conditional_span(span, body, conditions)?),
             ..Remove::default()
         }),
         OpBody::Increment(change) => number_of(change, By::Add, body)?,
@@ -368,6 +444,8 @@ pub(super) fn impossible(problem: &shard::Problem) -> Problem {
     };
     let code = match problem.kind() {
         ProblemKind::LeaseNotFound | ProblemKind::LeaseNotOpen => Code::LeaseNotFound,
+        ProblemKind::Compacted => Code::Compacted,
+        ProblemKind::FutureRevision => Code::FutureRevision,
         _ => Code::Impossible,
     };
     Problem::new(code, format!("operation {}: {why}", problem.operation))
@@ -394,7 +472,11 @@ fn write_branch(
 ) {
     let succeeded = path.next().unwrap_or(false);
     object.boolean("succeeded", succeeded);
-    let operations = if succeeded { &txn.then } else { &txn.otherwise };
+    let mut operations: &[Operation] = if succeeded { &txn.then } else { &txn.otherwise };
+    if let Some(requested) = assertion::strip(operations) {
+        operations = requested;
+        path.next();
+    }
     object.objects(
         "results",
         operations,
@@ -445,5 +527,23 @@ fn write_answer(
             }
         }
         (_, _) => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn earlier_format_levels_compare_json_as_bytes() {
+        let parsed = |value: &str| {
+            let compares = format!(r#""if": [{{"key": "a", {value}}}]"#);
+            let body = format!(r#"{{{compares}, "else": [{{"txn": {{{compares}}}}}]}}"#);
+            parse(&Bytes::from(body)).expect("a transaction")
+        };
+        let (mut json, bytes) = (parsed(r#""value": {}"#), parsed(r#""value64": "e30=""#));
+        assert_ne!(json, bytes);
+        compare_bytes(&mut json);
+        assert_eq!(json, bytes);
     }
 }

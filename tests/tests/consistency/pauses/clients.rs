@@ -128,7 +128,9 @@ pub(super) fn watch_idle_key(scene: &RunContext, number: u64, residents: &[Strin
 }
 
 fn think(name: &str) {
-    std::thread::sleep(Duration::from_micros(crate::soak::number(name).unwrap_or(2000)));
+    std::thread::sleep(Duration::from_micros(
+        crate::soak::number(name).unwrap_or(2000),
+    ));
 }
 
 fn open_watch(scene: &RunContext, at: u64, query: &str) -> Option<NdjsonMessages> {

@@ -60,7 +60,10 @@ impl WorkloadMix {
                 (clients::put, 2),
                 (clients::put_elsewhere, 1),
                 (clients::watch_idle_key, residents.len() as u64),
-                (clients::resume_watch, crate::soak::number("WATCHES").unwrap_or(6)),
+                (
+                    clients::resume_watch,
+                    crate::soak::number("WATCHES").unwrap_or(6),
+                ),
             ],
             Self::Znodes => vec![(znodes, 1)],
             Self::Listings => vec![

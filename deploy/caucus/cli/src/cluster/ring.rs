@@ -3,11 +3,12 @@
 use clap::Subcommand;
 use serde_json::{Value, json};
 
-use super::{print, print_response, wait_for};
+use super::{outcome, poll, print, show, unexpected_response};
 use crate::client_args::ClientArgs;
 use crate::fatal::Fatal;
-use crate::request::{Query, post};
+use crate::request::{Query, get, post};
 use crate::targeted::Targeted;
+use crate::terminal::items;
 
 /// `caucus vnode`.
 #[derive(Debug, Subcommand)]
@@ -26,7 +27,7 @@ pub enum Vnode {
         /// The destination group.
         #[arg(long)]
         to: u32,
-        /// Wait until the destination group owns the vnodes.
+        /// Wait until the move ends, and fail if it was aborted.
         #[arg(long)]
         wait: bool,
     },
@@ -55,10 +56,12 @@ pub(crate) async fn vnode(Targeted(command, target): Targeted<Vnode>) -> Result<
             print(target, path.0).await
         }
         Vnode::Move { vnodes, to, wait } => {
-            let request = post("/v1/vnodes/move", json!({ "vnodes": vnodes, "to": to }));
-            print_response(&target, &request.repeatable()).await?;
+            let step = json!({ "vnodes": vnodes, "to": to });
+            let request = post("/v1/vnodes/move", step.clone()).repeatable();
+            let response = target.fetch(&request).await?;
+            show(response.clone(), target.output)?;
             match wait {
-                true => moved(&target, &vnodes, to).await,
+                true => outcome::wait(&target, &response, &[step]).await,
                 false => Ok(()),
             }
         }
@@ -74,23 +77,37 @@ pub(crate) async fn ring(
 
 /// Waits until a group is removed, which happens shortly after its last vnode has moved.
 pub(super) async fn emptied(target: &ClientArgs, group: u32) -> Result<(), Fatal> {
-    let left = |groups: &Value| {
-        let mut groups = groups.as_array()?.iter();
-        let found = groups.find(|known| known["group"] == json!(group));
-        found.map_or(Some(0), |known| Some(known["vnodes"].as_u64()?.max(1)))
-    };
-    wait_for("vnodes", target, "/v1/groups", left).await
+    // The placement leader answers this request, so its epoch includes the start of the removal.
+    let epoch = target.fetch(&get("/v1/rebalance/plan")).await?["epoch"].as_u64();
+    let left = |status: &Value| left_to_remove(status, group, epoch);
+    poll("vnodes", target, outcome::STATUS, left).await
 }
 
-/// Waits until the group `to` owns all of these vnodes.
-async fn moved(target: &ClientArgs, vnodes: &[u32], to: u32) -> Result<(), Fatal> {
-    let left = |there: &Value| {
-        let there = there.as_array()?.iter();
-        let there: Vec<u64> = there.filter_map(|one| one["vnode"].as_u64()).collect();
-        let missing = vnodes
-            .iter()
-            .filter(|vnode| !there.contains(&u64::from(**vnode)));
-        Some(missing.count() as u64)
+/// Returns 0 once the group is gone, and an error if a map of at least `epoch` keeps the group.
+fn left_to_remove(status: &Value, group: u32, epoch: Option<u64>) -> Result<u64, Fatal> {
+    let groups = status["groups"].as_array();
+    let groups = groups.ok_or_else(|| unexpected_response(outcome::STATUS))?;
+    let is_current = status["epoch"].as_u64() >= epoch;
+    let Some(known) = groups.iter().find(|it| it["group"] == group) else {
+        return Ok(u64::from(!is_current));
     };
-    wait_for("vnodes", target, &format!("/v1/vnodes?group={to}"), left).await
+    if is_current && !items(&status["emptying"]).contains(&known["group"]) {
+        let why = format!("the removal of group {group} was cancelled");
+        return Err(Fatal::failed(why));
+    }
+    Ok(known["vnodes"].as_u64().unwrap_or(0).max(1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cancelled_removal_fails_at_the_first_current_map() {
+        let groups = json!([{"group": 1, "vnodes": 9}, {"group": 2, "vnodes": 0}]);
+        let status = json!({"epoch": 5, "emptying": [2], "groups": groups});
+        let left = |epoch| [1, 2, 3].map(|it| left_to_remove(&status, it, Some(epoch)).ok());
+        assert_eq!(left(5), [None, Some(1), Some(0)]);
+        assert_eq!(left(6), [Some(9), Some(1), Some(1)]);
+    }
 }

@@ -51,11 +51,11 @@ pub(super) fn is_crash(end: &Fatal) -> bool {
     signal.is_some_and(|signal| !stops.contains(&signal))
 }
 
-/// Starts a node and returns its process ID. `ended` receives the node's exit.
+/// Starts a node and returns its process ID. `ended` receives the node's ID and exit.
 pub(super) fn start(
     place: &DevNode,
     stop: watch::Receiver<StopOrder>,
-    ended: mpsc::Sender<Fatal>,
+    ended: mpsc::Sender<(u32, Fatal)>,
 ) -> Result<u32, Fatal> {
     let program = std::env::current_exe().map_err(Fatal::failed)?;
     let mut command = Command::new(program);
@@ -81,7 +81,7 @@ pub(super) fn start(
     tokio::spawn(async move {
         let (error, status) = tokio::join!(relay(node, errors), wait(&mut child, stop));
         // The receiver is gone if this process is itself exiting.
-        let _ = ended.send(exit_of(node, status, error)).await;
+        let _ = ended.send((node, exit_of(node, status, error))).await;
     });
     Ok(pid)
 }

@@ -1,0 +1,211 @@
+//! Records and replays responses, for the writes whose handler does not store the idempotency key.
+
+use std::time::Duration;
+
+use caucus_access::{Frontend, RequestSeal};
+use caucus_recipes::responses::{ReplayRecord, ResponseSlot};
+use caucus_ring::FormatLevel;
+use caucus_router::Outcome;
+use http::Response;
+use http::request::Parts;
+use http_body_util::{BodyExt, Either, Full};
+use serde_json::Value;
+use tokio::time::{Instant, sleep};
+
+use super::IdempotencyUse;
+use crate::body::strip_bom;
+use crate::handler::Handled;
+use crate::idempotency;
+use crate::payload::Payload;
+use crate::problem::{Code, Problem};
+use crate::reply::{self, Body};
+
+/// The timeout of each access to a record, and of the wait for a concurrent request's response.
+const STEP_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The record of one request with an idempotency key.
+pub(crate) struct ResponseRecorder {
+    key_use: IdempotencyUse,
+    /// `None` if the request runs without a record.
+    slot: Option<ResponseSlot>,
+}
+
+impl ResponseRecorder {
+    /// Looks up the request, and claims it if `key_use` requires that.
+    pub(crate) async fn begin(
+        key_use: IdempotencyUse,
+        frontend: &Frontend,
+        parts: &Parts,
+        payload: &mut Payload,
+    ) -> Result<ResponseRecorder, Problem> {
+        let mut slot = None;
+        // The handler reports a body that cannot be read.
+        if key_use != IdempotencyUse::Repeated
+            && frontend.supports(FormatLevel::Plans)
+            && let Ok(body) = payload.peek().await
+            && let Some(seal) = seal_of(frontend, parts, &body)
+        {
+            match acquire(key_use, frontend, seal).await {
+                Ok(acquired) => slot = acquired,
+                Err(problem) if stops_write(key_use, problem.code) => return Err(problem),
+                Err(_) => {}
+            }
+        }
+        Ok(ResponseRecorder { key_use, slot })
+    }
+
+    /// Returns the response of an earlier request with the same key.
+    pub(crate) fn replay(&self) -> Option<Response<Body>> {
+        let found = self.slot.as_ref()?.found.as_ref();
+        let found = found.filter(|found| found.status != 0)?;
+        let mut response = Response::builder().status(u16::try_from(found.status).ok()?);
+        for (name, value) in found.headers.iter().filter(|it| is_recorded(it.0)) {
+            response = response.header(name.as_str(), value.as_str());
+        }
+        let json = response.header("content-type", "application/json");
+        let response = json.body(Full::new(found.body.clone()));
+        response.ok().map(reply::whole)
+    }
+
+    /// Records a successful response, or else adds the header's name to `ignored`.
+    pub(crate) async fn finish(mut self, handled: Handled, ignored: &mut Vec<String>) -> Handled {
+        let (response, is_refused) = match &handled {
+            Ok(response) => (record_of(response), false),
+            Err(problem) => (None, is_not_applied(problem)),
+        };
+        let mut is_stored = false;
+        if let Some(slot) = &mut self.slot {
+            let deadline = Instant::now() + STEP_TIMEOUT;
+            if let Some(response) = response {
+                is_stored = slot.store(response, deadline).await.unwrap_or(false);
+            }
+            let may_run_again = self.key_use == IdempotencyUse::Claimed
+                || self.key_use == IdempotencyUse::AtMostOnce && is_refused;
+            if !is_stored && may_run_again {
+                // A claim that remains looks like an interrupted request, which is safe.
+                let _ = slot.release(deadline).await;
+            }
+        }
+        if !is_stored {
+            ignored.push("Idempotency-Key".to_owned());
+        }
+        handled
+    }
+}
+
+/// Returns the identity of a request, or `None` if it must not be recorded. The identity covers the whole request, so a
+/// different request with the same key has its own record.
+fn seal_of(frontend: &Frontend, parts: &Parts, body: &[u8]) -> Option<RequestSeal> {
+    // An empty or oversized key identifies no request.
+    idempotency::name(parts, &[], &[]).ok()?;
+    let (method, path) = (parts.method.as_str(), parts.uri.path());
+    let mut request = vec![method.as_bytes(), path.as_bytes(), body];
+    for name in [idempotency::HEADER, "if-match", "if-none-match"] {
+        request.push(name.as_bytes());
+        request.extend(parts.headers.get_all(name).iter().map(|it| it.as_bytes()));
+    }
+    let query = parts.uri.query().unwrap_or_default().split('&');
+    let query = query.filter(|pair| !pair.is_empty() && !pair.starts_with("timeout="));
+    request.extend(query.map(str::as_bytes));
+    let seal = frontend.seal_request(&request)?;
+    // Without a secret, the record's name would be a fast hash of the password.
+    (seal.is_secret || !may_set_password(path, body)).then_some(seal)
+}
+
+fn may_set_password(path: &str, body: &[u8]) -> bool {
+    let has_none = |user: Value| user.is_object() && user["password"].is_null();
+    path.starts_with("/v1/users/")
+        && !serde_json::from_slice::<Value>(strip_bom(body)).is_ok_and(has_none)
+}
+
+fn is_not_applied(problem: &Problem) -> bool {
+    match problem.outcome {
+        Some(outcome) => !matches!(outcome, Outcome::Unknown),
+        None => problem.code.status().is_client_error(),
+    }
+}
+
+/// Whether a failed access to the record fails the request. The records must not block the repair of a cluster, a standby
+/// or a full disk, so only a write that must never run twice depends on them, and only for a transient failure.
+fn stops_write(key_use: IdempotencyUse, code: Code) -> bool {
+    key_use == IdempotencyUse::AtMostOnce && code.is_retryable() && code != Code::LimitReached
+}
+
+/// Returns a slot that has a response, or that this request may fill. Returns `None` if there is no room.
+async fn acquire(
+    key_use: IdempotencyUse,
+    frontend: &Frontend,
+    seal: RequestSeal,
+) -> Result<Option<ResponseSlot>, Problem> {
+    let wait_until = Instant::now() + STEP_TIMEOUT;
+    loop {
+        let deadline = Instant::now() + STEP_TIMEOUT;
+        let mut slot = ResponseSlot::look_up(frontend, seal.clone(), deadline).await?;
+        match slot.found.as_ref().map(|found| found.status) {
+            Some(1..) => return Ok(Some(slot)),
+            Some(0) if Instant::now() < wait_until => sleep(POLL_INTERVAL).await,
+            Some(0) if key_use == IdempotencyUse::AtMostOnce => {
+                let why = "a request with this Idempotency-Key is running or was interrupted; check its effect before you use a new key";
+                let mut problem = Problem::new(Code::InProgress, why);
+                problem.outcome = Some(Outcome::Unknown);
+                return Err(problem);
+            }
+            Some(0) | None if !slot.has_room() => return Ok(None),
+            Some(0) | None => {
+                if key_use == IdempotencyUse::Recorded
+                    || slot.store(ReplayRecord::default(), deadline).await?
+                {
+                    return Ok(Some(slot));
+                }
+                if Instant::now() >= wait_until {
+                    let why = "another request with this Idempotency-Key is running; retry";
+                    return Err(Problem::new(Code::Conflict, why));
+                }
+            }
+        }
+    }
+}
+
+/// A record is an ordinary key, so its writer must not be able to set a cookie or a media type.
+fn is_recorded(header: &str) -> bool {
+    header == "etag" || header.starts_with("caucus-")
+}
+
+fn record_of(response: &Response<Body>) -> Option<ReplayRecord> {
+    let Either::Left(body) = response.body() else {
+        return None;
+    };
+    let body = futures::FutureExt::now_or_never(body.clone().collect())?.ok()?;
+    let headers = response.headers().iter();
+    let headers = headers.filter(|(name, _)| is_recorded(name.as_str()));
+    let headers = headers
+        .filter_map(|(name, value)| Some((name.to_string(), value.to_str().ok()?.to_owned())));
+    Some(ReplayRecord {
+        status: response.status().as_u16().into(),
+        headers: headers.collect(),
+        body: body.to_bytes(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unavailable_record_stops_only_a_write_that_must_not_run_twice() {
+        assert!(stops_write(IdempotencyUse::AtMostOnce, Code::Deadline));
+        assert!(!stops_write(IdempotencyUse::AtMostOnce, Code::NoSpace));
+        assert!(!stops_write(IdempotencyUse::Claimed, Code::Deadline));
+        assert!(!stops_write(IdempotencyUse::Recorded, Code::Deadline));
+    }
+
+    #[test]
+    fn the_outcome_decides_whether_a_claim_is_released() {
+        let mut problem = Problem::new(Code::Deadline, "");
+        problem.outcome = Some(Outcome::NotApplied);
+        assert!(is_not_applied(&problem));
+        problem.outcome = Some(Outcome::Unknown);
+        assert!(!is_not_applied(&problem));
+    }
+}
