@@ -188,7 +188,7 @@ impl<'a> Sender<'a> {
             sleep(DROP_DELAY).await;
         }
         // An outdated map repeats these steps for a move that has ended. Its vnodes must not count again.
-        let here = self.mover.replica.published.moves();
+        let here = self.mover.replica.published.view().moves.clone();
         let is_first = here.frozen.contains_key(&self.number);
         let gone = CommandBody::LetGo(self.number);
         self.mover.settle(self.term, gone).await?;
