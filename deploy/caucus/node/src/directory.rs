@@ -7,14 +7,14 @@
 //! quorum again.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, RwLockReadGuard, Weak};
 
 use caucus_client::PlacementClient;
 use caucus_engine::{Engine, Error, Space, WriteBatch, keys};
 use caucus_peer::Link;
 use caucus_raft::Directory;
 use caucus_ring::ClusterMap;
-use caucus_sync::{ArcSwap, watch};
+use caucus_sync::{RwLock, watch};
 use prost::Message;
 
 use crate::NodeSettings;
@@ -40,7 +40,6 @@ struct KnownNode {
 }
 
 /// An address that a node has announced, and that the cluster map does not have yet.
-#[derive(Clone)]
 struct Announcement {
     peer_addr: String,
     link: Weak<Link>,
@@ -52,15 +51,60 @@ impl Announcement {
     }
 }
 
+/// The addresses of one node.
+struct AddressEntry {
+    /// The address in the last map, or else in the configuration.
+    mapped: String,
+    announced: Option<Announcement>,
+}
+
+impl AddressEntry {
+    fn current_announcement(&self) -> Option<&String> {
+        let announced = self.announced.as_ref().filter(|it| it.is_current());
+        announced.map(|it| &it.peer_addr)
+    }
+
+    fn current(&self) -> &String {
+        self.current_announcement().unwrap_or(&self.mapped)
+    }
+}
+
+/// The addresses of all known nodes.
+#[derive(Default)]
+struct AddressTable(RwLock<HashMap<u32, AddressEntry>>);
+
+impl AddressTable {
+    fn read(&self) -> RwLockReadGuard<'_, HashMap<u32, AddressEntry>> {
+        self.0.read().expect("the lock is not poisoned")
+    }
+
+    /// Takes the addresses of a map. It drops the announcements that they confirm, so that later maps take precedence.
+    fn update(&self, addresses: impl Iterator<Item = (u32, String)>) {
+        let mut entries = self.0.write().expect("the lock is not poisoned");
+        for (node, mapped) in addresses {
+            let announced = entries.remove(&node).and_then(|it| it.announced);
+            let announced = announced.filter(|it| it.peer_addr != mapped);
+            entries.insert(node, AddressEntry { mapped, announced });
+        }
+    }
+
+    /// Records an announcement. Returns the node's previous address, or `None` if the node is unknown.
+    fn announce(&self, node: u32, peer_addr: String, link: Weak<Link>) -> Option<String> {
+        let mut entries = self.0.write().expect("the lock is not poisoned");
+        let entry = entries.get_mut(&node)?;
+        let before = entry.current().clone();
+        entry.announced = (peer_addr != entry.mapped).then_some(Announcement { peer_addr, link });
+        Some(before)
+    }
+}
+
 /// Peer addresses by node.
 pub(crate) struct AddressBook {
-    addresses: ArcSwap<HashMap<u32, String>>,
-    /// At most one for each node in `addresses`.
-    announcements: ArcSwap<HashMap<u32, Announcement>>,
+    addresses: AddressTable,
     /// This node's ID and configured address, if the ID is known.
     own: Option<(u32, String)>,
     engine: Arc<dyn Engine>,
-    /// A copy of the record in the engine.
+    /// A copy of the record in the engine. Its lock is taken before that of `addresses`.
     known: caucus_sync::Mutex<KnownNodes>,
 }
 
@@ -82,9 +126,10 @@ impl AddressBook {
             .map(|v| (v.node, v.peer_addr.clone()));
         let later = known.nodes.iter();
         let later = later.map(|node| (node.node, node.peer_addr.clone()));
+        let addresses = AddressTable::default();
+        addresses.update(first.chain(later));
         Ok(AddressBook {
-            addresses: ArcSwap::from_pointee(first.chain(later).collect()),
-            announcements: ArcSwap::default(),
+            addresses,
             own: settings
                 .node
                 .map(|node| (node.get(), settings.peer_addr.clone())),
@@ -93,16 +138,13 @@ impl AddressBook {
         })
     }
 
-    /// The current addresses of the nodes that held the placement group in the last map.
-    pub(crate) fn placement(&self) -> Vec<String> {
+    /// Passes the current addresses of the placement members of the last map to the client.
+    pub(crate) fn teach(&self, client: &PlacementClient) {
+        // The lock is held to the end, so that an older list cannot replace a newer one.
         let known = self.known.lock().expect("the mutex is not poisoned");
         let members = known.nodes.iter().filter(|node| node.has_placement);
-        members.filter_map(|it| self.current(it.node)).collect()
-    }
-
-    /// Passes the current addresses of the placement members to the client.
-    pub(crate) fn teach(&self, client: &PlacementClient) {
-        client.learn(self.placement().iter().map(String::as_str));
+        let addresses: Vec<String> = members.filter_map(|it| self.current(it.node)).collect();
+        client.learn(addresses.iter().map(String::as_str));
     }
 
     /// Returns the current address of a node, including this one.
@@ -122,14 +164,17 @@ impl AddressBook {
 
     /// Returns the announced addresses that the map does not have yet.
     pub(crate) fn announced(&self) -> Vec<String> {
-        let announcements = self.announcements.load();
-        let current = announcements.values().filter(|it| it.is_current());
-        current.map(|it| it.peer_addr.clone()).collect()
+        let entries = self.addresses.read();
+        let current = entries
+            .values()
+            .filter_map(AddressEntry::current_announcement);
+        current.cloned().collect()
     }
 
     /// Records the address that a known node has announced on `link`; returns whether its address has changed.
     pub(crate) fn announce(&self, node: u32, peer_addr: String, link: &Arc<Link>) -> bool {
-        let Some(before) = self.peer_addr(node) else {
+        let link = Arc::downgrade(link);
+        let Some(before) = self.addresses.announce(node, peer_addr.clone(), link) else {
             return false;
         };
         let has_changed = before != peer_addr;
@@ -141,31 +186,7 @@ impl AddressBook {
                 "node announced a new peer address"
             );
         }
-        let is_in_map = self.addresses.load().get(&node) == Some(&peer_addr);
-        let announcement = Announcement {
-            peer_addr,
-            link: Arc::downgrade(link),
-        };
-        self.announcements.rcu(|announcements| {
-            let mut announcements = HashMap::clone(announcements);
-            match is_in_map {
-                true => announcements.remove(&node),
-                false => announcements.insert(node, announcement.clone()),
-            };
-            announcements
-        });
         has_changed
-    }
-
-    /// Drops the announcements that the map has confirmed, so that later maps take precedence again.
-    fn drop_confirmed(&self) {
-        let addresses = self.addresses.load();
-        self.announcements.rcu(|announcements| {
-            let mut announcements = HashMap::clone(announcements);
-            announcements
-                .retain(|node, announced| addresses.get(node) != Some(&announced.peer_addr));
-            announcements
-        });
     }
 
     /// Updates and persists the addresses from each new cluster map.
@@ -177,12 +198,9 @@ impl AddressBook {
         loop {
             let map = maps.borrow_and_update().clone();
             if let Some(map) = map {
-                let mut addresses = HashMap::clone(&self.addresses.load());
-                for node in map.nodes() {
-                    addresses.insert(node.id.0, node.peer_address.clone());
-                }
-                self.addresses.store(Arc::new(addresses));
-                self.drop_confirmed();
+                let nodes = map.nodes().iter();
+                let addresses = nodes.map(|node| (node.id.0, node.peer_address.clone()));
+                self.addresses.update(addresses);
                 if let Err(error) = self.keep(&map) {
                     tracing::warn!(%error, "failed to persist node addresses");
                 }
@@ -217,9 +235,44 @@ impl AddressBook {
 
 impl Directory for AddressBook {
     fn peer_addr(&self, node: u32) -> Option<String> {
-        match self.announcements.load().get(&node) {
-            Some(announced) if announced.is_current() => Some(announced.peer_addr.clone()),
-            Some(_) | None => self.addresses.load().get(&node).cloned(),
+        let entries = self.addresses.read();
+        entries.get(&node).map(|entry| entry.current().clone())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+    use std::iter::once;
+
+    use super::*;
+
+    #[test]
+    fn a_concurrent_map_confirms_an_announcement() {
+        thread_local! {
+            static ACCESSES_LEFT: Cell<i64> = const { Cell::new(-1) };
+            static TABLE: AddressTable = AddressTable::default();
+        }
+        fn map(address: &str) {
+            TABLE.with(|table| table.update(once((1, address.to_owned()))));
+        }
+        caucus_sync::set_pause_hook(|_| {
+            if ACCESSES_LEFT.replace(ACCESSES_LEFT.get() - 1) == 0 {
+                map("new");
+            }
+        });
+        let is_announced = || TABLE.with(|table| table.read()[&1].announced.is_some());
+        for accesses in 0..6 {
+            map("old");
+            ACCESSES_LEFT.set(accesses);
+            let before = TABLE.with(|table| table.announce(1, "new".to_owned(), Weak::new()));
+            assert!(before.is_some());
+            if ACCESSES_LEFT.replace(-1) >= 0 {
+                map("old");
+                assert!(is_announced());
+                map("new");
+            }
+            assert!(!is_announced());
         }
     }
 }
