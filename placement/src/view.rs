@@ -165,7 +165,9 @@ impl CatalogView {
         }
         let map = catalog.cluster_map();
         // Publish the catalog first, so that a task woken by the map reads a catalog that is at least as new.
-        self.lock().catalog = Arc::new(catalog.clone());
+        let mut catalog = Arc::new(catalog.clone());
+        // Every grant takes this lock, so the previous catalog is freed outside it.
+        std::mem::swap(&mut self.lock().catalog, &mut catalog);
         self.map.send_replace(map.map(Arc::new));
     }
 
