@@ -9,7 +9,10 @@ use caucus_ring::{
 use super::change::{Change, HandlerResult, bounds};
 use super::plan_history::{self, PlanRecord, PlanSteps};
 use super::state::CatalogCluster;
-use super::{ChangeId, CommandOutput, GroupRecord, Refusal, groups, level, moves, plan, replicas};
+use super::{
+    ChangeId, ChangeReplicas, CommandOutput, GroupRecord, Refusal, groups, level, moves, plan,
+    replicas,
+};
 
 /// The maximum number of membership changes and group removals in a plan.
 pub(crate) const PLAN_STEPS_MAX: usize = 10_000;
@@ -21,9 +24,11 @@ pub enum PlanCommand {
     Apply(Epoch, PlanSteps),
     /// Starts a manual move, as a plan of its own.
     MoveVnodes(PlannedMove),
+    /// Starts a manual membership change. It has no plan record.
+    MoveReplica(ChangeReplicas),
     /// Aborts all plans, and all moves that have not flipped.
     Abort,
-    /// Returns the manually placed vnodes to automatic rebalancing, unless another plan has followed the one with this ID.
+    /// Ends the manual placement, unless another plan or move has followed the one with this ID.
     Release(u64),
     /// Aborts the applied plan with this ID, because it needs a dead node. Its running moves continue.
     Abandon(u64),
@@ -40,6 +45,7 @@ pub(super) fn apply(
     let output = match command {
         PlanCommand::Apply(made, steps) => start(&mut next, steps, made, now)?,
         PlanCommand::MoveVnodes(step) => move_vnodes(&mut next, step)?,
+        PlanCommand::MoveReplica(step) => move_replica(&mut next, step)?,
         PlanCommand::Abort => {
             abort(&mut next);
             CommandOutput::Done
@@ -173,6 +179,21 @@ fn move_vnodes(cluster: &mut CatalogCluster, step: PlannedMove) -> Result<Comman
     let record = PlanRecord::new(id, PlanOrigin::VnodeMove, steps);
     cluster.plans.records.push(record);
     Ok(CommandOutput::Moving(id))
+}
+
+fn move_replica(
+    cluster: &mut CatalogCluster,
+    step: ChangeReplicas,
+) -> Result<CommandOutput, Refusal> {
+    let (output, _) = replicas::change(cluster, step)?;
+    if let CommandOutput::Changing(number) = output {
+        let manual = cluster.plans.manual.get_or_insert_default();
+        manual.plan = number;
+        let exists = |id: &GroupId| *id == GroupId::PLACEMENT || cluster.groups.contains_key(id);
+        manual.memberships.retain(exists);
+        manual.memberships.insert(step.group);
+    }
+    Ok(output)
 }
 
 /// Keeps automatic rebalancing from reversing an operator's moves.

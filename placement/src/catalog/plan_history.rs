@@ -90,11 +90,13 @@ impl PlanRecord {
 /// The result of recent operator plans and moves, which automatic rebalancing must not reverse.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ManualPlacement {
-    /// The ID of the last of those plans.
+    /// The ID of the last of those plans and moves.
     pub(crate) plan: u64,
     pub(crate) vnodes: VnodeSet,
     /// The groups that have lost vnodes. Such a group is not new, even if it is empty.
     pub(crate) sources: BTreeSet<GroupId>,
+    /// The groups whose replicas an operator has moved.
+    pub(crate) memberships: BTreeSet<GroupId>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -139,6 +141,16 @@ impl Catalog {
 
     pub(crate) fn manual_placement(&self) -> Option<&ManualPlacement> {
         self.cluster.as_ref()?.plans.manual.as_ref()
+    }
+
+    /// Returns the manual placement, if it includes vnode moves.
+    pub(crate) fn manual_vnodes(&self) -> Option<&ManualPlacement> {
+        self.manual_placement().filter(|it| !it.sources.is_empty())
+    }
+
+    pub(crate) fn has_manual_replicas(&self, group: GroupId) -> bool {
+        let manual = self.manual_placement();
+        manual.is_some_and(|it| it.memberships.contains(&group))
     }
 
     /// Whether a split or a merge is unfinished.

@@ -25,7 +25,7 @@ use caucus_ring::{FormatLevel, GroupId, NodeId};
 use self::OperatorError::{Failed, Rejected};
 use crate::catalog::{
     Catalog, ChangeId, ChangeReplicas, Command, CommandOutput, GroupFault, MoveState, MoveStep,
-    NodeChange, Refusal,
+    NodeChange, PlanCommand, Refusal,
 };
 use crate::controller::{adjust, takeover};
 use crate::planner;
@@ -173,7 +173,7 @@ impl Placement {
             CommandOutput::Changing(change) | CommandOutput::Moving(change) => change,
             _ => 0,
         };
-        let is_plan = matches!(command, Some(Command::Plans(_)));
+        let is_plan = matches!(command, Some(Command::Plans(PlanCommand::MoveVnodes(_))));
         let catalog = self.view.catalog();
         Ok(OperationResult {
             plan: if is_plan { change } else { 0 },
@@ -234,8 +234,12 @@ impl Placement {
             return Err(Rejected("replica_exists", detail));
         }
         let (catalog, health) = self.adjusted_health(term);
-        let command = Command::ChangeReplicas(ChangeReplicas { group, to, from });
-        self.admit(command, &catalog, &health)
+        let change = ChangeReplicas { group, to, from };
+        let command = self.admit(Command::ChangeReplicas(change), &catalog, &health)?;
+        Ok(match catalog.pending().supports(FormatLevel::Plans) {
+            true => Command::Plans(PlanCommand::MoveReplica(change)),
+            false => command,
+        })
     }
 
     fn add_groups(&self, count: u32, term: u64) -> OperatorResult<Command> {

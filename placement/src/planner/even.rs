@@ -32,14 +32,21 @@ pub fn even(catalog: &Catalog, usable: &BTreeSet<NodeId>) -> Option<ChangeReplic
         counts.entry(replica.node).and_modify(|count| *count += 1);
     }
     let placement = catalog.placement().filter(is_well);
-    let mut groups = placement.iter().chain(catalog.groups()).filter(is_movable);
-    groups
-        .find_map(|group| to_other_zone(catalog, group, &counts))
-        .or_else(|| to_emptier_node(catalog, &counts))
+    // Manually placed groups come last, because admission holds their moves back.
+    [false, true].into_iter().find_map(|is_manual| {
+        let is_candidate =
+            |it: &&Group| is_movable(it) && catalog.has_manual_replicas(it.id) == is_manual;
+        let data = Vec::from_iter(catalog.groups().filter(is_candidate));
+        let groups = placement.iter().filter(is_candidate);
+        groups
+            .chain(data.iter().copied())
+            .find_map(|group| to_other_zone(catalog, group, &counts))
+            .or_else(|| to_emptier_node(catalog, &data, &counts))
+    })
 }
 
 /// A move needs room for one more replica.
-fn is_movable(group: &&Group) -> bool {
+fn is_movable(group: &Group) -> bool {
     group.replicas.len() < REPLICAS_PER_GROUP_MAX as usize
 }
 
@@ -78,7 +85,11 @@ fn to_other_zone(
     })
 }
 
-fn to_emptier_node(catalog: &Catalog, counts: &ReplicaCounts) -> Option<ChangeReplicas> {
+fn to_emptier_node(
+    catalog: &Catalog,
+    candidates: &[&Group],
+    counts: &ReplicaCounts,
+) -> Option<ChangeReplicas> {
     let shards = catalog
         .nodes()
         .map(|it| &it.node)
@@ -99,7 +110,7 @@ fn to_emptier_node(catalog: &Catalog, counts: &ReplicaCounts) -> Option<ChangeRe
             is_there && spread_gain(&members(catalog, group), from, to) >= 0
         };
         // Avoid moving a preferred leader if another replica qualifies.
-        let groups = catalog.groups().filter(is_movable).filter(fits);
+        let groups = candidates.iter().copied().filter(fits);
         let group =
             groups.min_by_key(|group| (group.preferred_leader() == Some(from.id), group.id));
         group.map(|group| ChangeReplicas {

@@ -133,7 +133,7 @@ pub fn balance_automatically(
     weights: &Weights,
     need_share: impl Fn(GroupId) -> bool,
 ) -> Vec<PlannedMove> {
-    let Some(manual) = catalog.manual_placement() else {
+    let Some(manual) = catalog.manual_vnodes() else {
         return balance(catalog, weights);
     };
     let mut weights = weights.clone();

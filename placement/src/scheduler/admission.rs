@@ -137,7 +137,11 @@ impl<'a> Constraints<'a> {
         if let Some(plan) = self.catalog.applied_plan() {
             return Some(Hold::AppliedPlan(plan.id));
         }
-        let placed = &self.catalog.manual_placement()?.vnodes;
+        if let (Policy::Replicas, Command::ChangeReplicas(change)) = (proposal.policy, command) {
+            let is_placed = self.catalog.has_manual_replicas(change.group);
+            return is_placed.then_some(Hold::ManualPlacement);
+        }
+        let placed = &self.catalog.manual_vnodes()?.vnodes;
         let moves_placed =
             matches!(command, Command::BeginMove(it) if !it.vnodes.intersection(placed).is_empty());
         (moves_placed || proposal.policy == Policy::Balance).then_some(Hold::ManualPlacement)

@@ -63,7 +63,9 @@ impl Hold {
             Hold::AutoDisabled => "`balance.auto` is off",
             Hold::Paused => "rebalancing is paused",
             Hold::AppliedPlan(id) => return format!("plan {id} is running"),
-            Hold::ManualPlacement => "an operator has moved vnodes within the last hour",
+            Hold::ManualPlacement => {
+                "an operator has moved vnodes or replicas within the last hour"
+            }
             Hold::UnfitNode(node) => return format!("node {node} is not sending heartbeats"),
             Hold::Reserved { new, old } => {
                 return format!(
@@ -137,7 +139,9 @@ impl Decision {
                 Hold::AutoDisabled | Hold::ManualPlacement | Hold::Delay(_) | Hold::Cooldown(_),
                 Policy::Balance | Policy::FillGroups,
             ) => "caucus rebalance apply",
-            (Hold::AutoDisabled, Policy::Replicas) => "caucus rebalance apply",
+            (Hold::AutoDisabled | Hold::ManualPlacement, Policy::Replicas) => {
+                "caucus rebalance apply"
+            }
             (Hold::AppliedPlan(_), _) => "caucus rebalance history",
             (Hold::AutoDisabled, Policy::Splits) => "caucus split PREFIX",
             (Hold::AutoDisabled, _) => match &self.proposal.action {

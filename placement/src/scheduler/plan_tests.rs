@@ -9,9 +9,10 @@ use caucus_ring::{FormatLevel, GroupId, NodeId, PlannedMove, Ring, Vnode};
 
 use super::forecast::settled;
 use super::tests::healthy;
-use super::{Decision, Health, Timers, forecast, schedule};
+use super::{Decision, Health, Hold, Policy, Timers, forecast, schedule};
 use crate::catalog::{
-    Catalog, Command, CommandOutput, MoveStep, NodeChange, Plan, PlanCommand, PlanSteps,
+    Catalog, ChangeReplicas, Command, CommandOutput, MoveStep, NodeChange, Plan, PlanCommand,
+    PlanSteps,
 };
 use crate::planner::scaling_tests::{cluster_of, join};
 use crate::planner::{self, PlannerLimits, VnodeLoad, Weights};
@@ -233,6 +234,43 @@ fn neither_a_resume_nor_a_new_group_reverses_a_manual_move() {
     run(&mut catalog, true);
     assert!(catalog.owners().contains(&GroupId(4)));
     assert!(manual.vnodes.is_subset(&step(&catalog, 2, 1, 256).vnodes));
+}
+
+#[test]
+fn manual_replica_moves_stay_for_an_hour_but_yield_to_a_drain() {
+    let (mut catalog, limits) = (cluster(), PlannerLimits::default());
+    join(&mut catalog, 4, 4);
+    let (from, to) = (Some(NodeId(3)), Some(NodeId(4)));
+    for group in (1..=3).map(GroupId) {
+        let command = PlanCommand::MoveReplica(ChangeReplicas { group, to, from });
+        apply(&mut catalog, Command::Plans(command));
+    }
+    let after_an_hour = |catalog: &Catalog| {
+        let mut timers = Timers::default();
+        timers.record(catalog, &[]);
+        timers.now = Duration::from_secs(3600);
+        timers.expired(catalog)
+    };
+    let is_held = |catalog: &Catalog| {
+        let decisions = schedule(catalog, &health(catalog), limits);
+        let back = decisions
+            .iter()
+            .find(|it| it.proposal.policy == Policy::Replicas);
+        back.unwrap().hold == Some(Hold::ManualPlacement)
+    };
+    assert_eq!(after_an_hour(&catalog), None, "the copies are running");
+    catalog = settled(&catalog);
+    assert!(is_held(&catalog));
+    assert_eq!(catalog.manual_vnodes(), None);
+    let (mut drained, nodes) = (catalog.clone(), health(&catalog));
+    apply(
+        &mut drained,
+        Command::ChangeNode(NodeId(4), NodeChange::Drain),
+    );
+    assert!(planner::repair(&drained, &nodes.usable, &nodes.dead, limits).is_some());
+    let release = after_an_hour(&catalog).unwrap();
+    apply(&mut catalog, release);
+    assert!(!is_held(&catalog));
 }
 
 #[test]

@@ -90,7 +90,7 @@ fn of_vnodes(catalog: &Catalog, health: &Health) -> Vec<Proposal> {
             PlannedMove { vnodes, ..*planned },
         )
     }));
-    let (epoch, manual) = (catalog.epoch(), catalog.manual_placement());
+    let (epoch, manual) = (catalog.epoch(), catalog.manual_vnodes());
     let is_new = |group: GroupId| {
         let targets = pending.moves.values().map(|it| it.to);
         let mut targets = targets.chain(pending.planned.iter().map(|it| it.to));

@@ -33,10 +33,12 @@ pub(crate) struct Timers {
     are_ignored: bool,
 }
 
-/// Returns the ID of the last plan that has placed vnodes manually, once no operator's plan is running.
+/// Returns the ID of the last manual plan or move, once none is running.
 fn finished_manual_plan(catalog: &Catalog) -> Option<u64> {
     let mut running = catalog.plans().filter(|it| it.is_running());
-    let is_over = running.all(|it| it.origin == PlanOrigin::Automatic);
+    let mut changing = catalog.pending().replicas.into_keys();
+    let is_over = running.all(|it| it.origin == PlanOrigin::Automatic)
+        && !changing.any(|group| catalog.has_manual_replicas(group));
     is_over.then_some(catalog.manual_placement()?.plan)
 }
 

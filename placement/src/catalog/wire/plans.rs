@@ -10,7 +10,7 @@ use super::DecodeError;
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct PlanCommandArgs {
-    #[prost(oneof = "PlanVerb", tags = "1, 2, 3, 4, 5")]
+    #[prost(oneof = "PlanVerb", tags = "1, 2, 3, 4, 5, 6")]
     verb: Option<PlanVerb>,
 }
 
@@ -26,6 +26,8 @@ enum PlanVerb {
     Release(u64),
     #[prost(uint64, tag = "5")]
     Abandon(u64),
+    #[prost(message, tag = "6")]
+    MoveReplica(MoveReplica),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -45,12 +47,15 @@ struct StoredManualPlacement {
     vnodes: Vec<u8>,
     #[prost(uint32, repeated, packed = "true", tag = "3")]
     sources: Vec<u32>,
+    #[prost(uint32, repeated, packed = "true", tag = "4")]
+    memberships: Vec<u32>,
 }
 
 pub(super) fn encode_command(command: &PlanCommand) -> PlanCommandArgs {
     let verb = match command {
         PlanCommand::Apply(epoch, steps) => PlanVerb::Apply(steps.to_message(*epoch)),
         PlanCommand::MoveVnodes(step) => PlanVerb::MoveVnodes(step.into()),
+        PlanCommand::MoveReplica(step) => PlanVerb::MoveReplica(encode_change(*step)),
         PlanCommand::Abort => PlanVerb::Abort(placement::Abort {}),
         PlanCommand::Release(id) => PlanVerb::Release(*id),
         PlanCommand::Abandon(id) => PlanVerb::Abandon(*id),
@@ -63,6 +68,7 @@ pub(super) fn decode_command(args: PlanCommandArgs) -> Result<PlanCommand, Decod
     Ok(match verb {
         PlanVerb::Apply(plan) => PlanCommand::Apply(Epoch(plan.epoch), decode_steps(&plan)?),
         PlanVerb::MoveVnodes(step) => PlanCommand::MoveVnodes(step.try_into()?),
+        PlanVerb::MoveReplica(step) => PlanCommand::MoveReplica(decode_change(step)),
         PlanVerb::Abort(_) => PlanCommand::Abort,
         PlanVerb::Release(id) => PlanCommand::Release(id),
         PlanVerb::Abandon(id) => PlanCommand::Abandon(id),
@@ -78,6 +84,7 @@ pub(super) fn encode(plans: &PlanHistory) -> Option<StoredPlans> {
         plan: it.plan,
         vnodes: it.vnodes.to_packed(),
         sources: it.sources.iter().map(|group| group.0).collect(),
+        memberships: it.memberships.iter().map(|group| group.0).collect(),
     });
     let records = records.collect();
     (*plans != PlanHistory::default()).then_some(StoredPlans { records, manual })
@@ -101,9 +108,27 @@ pub(super) fn decode(stored: StoredPlans) -> Result<PlanHistory, DecodeError> {
             plan: manual.plan,
             vnodes: VnodeSet::from_packed(&manual.vnodes)?,
             sources: manual.sources.into_iter().map(GroupId).collect(),
+            memberships: manual.memberships.into_iter().map(GroupId).collect(),
         });
     }
     Ok(plans)
+}
+
+fn encode_change(step: ChangeReplicas) -> MoveReplica {
+    MoveReplica {
+        group: step.group.0,
+        from: step.from.map_or(0, |node| node.0),
+        to: step.to.map_or(0, |node| node.0),
+    }
+}
+
+fn decode_change(step: MoveReplica) -> ChangeReplicas {
+    let named = |node: u32| (node != 0).then_some(NodeId(node));
+    ChangeReplicas {
+        group: GroupId(step.group),
+        to: named(step.to),
+        from: named(step.from),
+    }
 }
 
 fn decode_steps(plan: &placement::Plan) -> Result<PlanSteps, DecodeError> {
@@ -132,11 +157,7 @@ impl PlanSteps {
             to: step.to.0,
             vnodes: step.vnodes.iter().map(|it| u32::from(it.0)).collect(),
         });
-        let replicas = self.replicas.iter().map(|step| MoveReplica {
-            group: step.group.0,
-            from: step.from.map_or(0, |node| node.0),
-            to: step.to.map_or(0, |node| node.0),
-        });
+        let replicas = self.replicas.iter().copied().map(encode_change);
         let new_groups = self.new_groups.iter().map(|(id, nodes)| PlannedGroup {
             group: id.0,
             nodes: nodes.iter().map(|node| node.0).collect(),
@@ -163,12 +184,7 @@ impl PlanSteps {
                 vnodes: vnodes?,
             });
         }
-        let named = |node: u32| (node != 0).then_some(NodeId(node));
-        let replicas = plan.replicas.iter().map(|step| ChangeReplicas {
-            group: GroupId(step.group),
-            to: named(step.to),
-            from: named(step.from),
-        });
+        let replicas = plan.replicas.iter().copied().map(decode_change);
         let new_groups = plan.new_groups.iter().map(|it| {
             let nodes = Vec::from_iter(it.nodes.iter().copied().map(NodeId));
             (GroupId(it.group), nodes)
