@@ -15,7 +15,7 @@ caucus_metrics::table! {
     GRANT_SECONDS = describe_histogram "caucus_oracle_grant_seconds" in Seconds;
     /// Raises of the oracle's ceiling, by result
     RAISES = describe_counter "caucus_oracle_ceiling_raises_total" in Count by "result";
-    /// Requests waiting for the next quorum round of the oracle
+    /// Requests waiting for a quorum round of the oracle
     QUEUED = describe_gauge "caucus_oracle_queued_requests" in Count;
     /// Marks that map revisions to times, as stored by this node's placement replica
     TIME_MARKS = describe_gauge "caucus_placement_time_marks" in Count;
@@ -39,9 +39,6 @@ pub(crate) fn count_rebuild() {
 pub fn record_gauges(replica: Option<&Placement>) {
     let marks = replica.map_or(0, |replica| replica.view.times().len());
     metrics::gauge!(TIME_MARKS).set(marks as f64);
-    if replica.is_none() {
-        metrics::gauge!(QUEUED).set(0.0);
-    }
 }
 
 pub(crate) struct Oracle {

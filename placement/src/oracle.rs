@@ -16,6 +16,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
+use caucus_metrics::GaugeGuard;
 use caucus_planted as planted;
 use caucus_raft::{ConfirmError, Confirmed, Group};
 use caucus_ring::Revision;
@@ -70,6 +71,7 @@ struct QueuedOracleRequest {
     wanted: OracleRequest,
     arrived: Duration,
     answer: OracleCallback,
+    _counted: GaugeGuard,
 }
 
 /// The state shared by the quorum rounds and the fast path.
@@ -199,6 +201,7 @@ impl Oracle {
             wanted,
             arrived: (self.clock)(),
             answer,
+            _counted: GaugeGuard::new(&self.stock.meters.queued),
         };
         if let Err(refused) = self.queue.try_send(question) {
             let (reason, question) = match refused {
@@ -265,8 +268,6 @@ impl Rounds {
             }
             self.waiting.extend(self.arrived.drain(..));
             self.round().await;
-            let queued = self.queue.len() + self.waiting.len();
-            self.stock.meters.queued.set(queued as f64);
         }
     }
 

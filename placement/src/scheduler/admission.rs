@@ -75,6 +75,7 @@ impl<'a> Constraints<'a> {
             .or_else(|| self.pin(proposal))
             .or_else(|| self.switch(proposal.policy))
             .or_else(|| self.fitness(action))
+            .or_else(|| self.planned_removal(proposal))
             .or_else(|| conditions.find(|it| self.is_in(*it)).map(Hold::Waits))
             .or_else(|| self.concurrency(action))
             .or_else(|| self.operator_priority(proposal))
@@ -180,6 +181,23 @@ impl<'a> Constraints<'a> {
             return Some(Hold::Reserved { new: to, old });
         }
         (self.catalog.node(to).is_some() && !self.live.contains(&to)).then_some(Hold::UnfitNode(to))
+    }
+
+    /// A removal cannot be undone, and a node may have failed since the plan chose the replicas that stay.
+    fn planned_removal(&self, proposal: &Proposal) -> Option<Hold> {
+        let Action::Command(Command::ChangeReplicas(change)) = &proposal.action else {
+            return None;
+        };
+        if proposal.policy != Policy::PlannedReplicas || change.to.is_some() {
+            return None;
+        }
+        let placement = self.catalog.placement();
+        let mut groups = self.catalog.groups().chain(&placement);
+        let group = groups.find(|it| it.id == change.group)?;
+        let mut nodes = group.replicas.iter().map(|it| it.node);
+        let silent =
+            nodes.find(|it| Some(*it) != change.from && !self.health.reporting.contains(it));
+        silent.map(Hold::UnfitNode)
     }
 
     fn is_in(&self, condition: Condition) -> bool {

@@ -8,7 +8,7 @@ use caucus_api::placement::plan_status::PlanState::{
 use caucus_ring::{FormatLevel, GroupId, NodeId, PlannedMove, Ring, Vnode};
 
 use super::forecast::settled;
-use super::tests::healthy;
+use super::tests::{healthy, next_of};
 use super::{Decision, Health, Hold, Policy, Timers, forecast, schedule};
 use crate::catalog::{
     Catalog, ChangeReplicas, Command, CommandOutput, MoveStep, NodeChange, Plan, PlanCommand,
@@ -271,6 +271,25 @@ fn manual_replica_moves_stay_for_an_hour_but_yield_to_a_drain() {
     let release = after_an_hour(&catalog).unwrap();
     apply(&mut catalog, release);
     assert!(!is_held(&catalog));
+}
+
+#[test]
+fn a_planned_removal_waits_for_reports_from_the_remaining_replicas() {
+    let (mut catalog, limits) = (cluster(), PlannerLimits::default());
+    apply(&mut catalog, Command::SetReplication(1));
+    let (group, to, from) = (GroupId(1), None, Some(NodeId(3)));
+    let replicas = vec![ChangeReplicas { group, to, from }];
+    let steps = PlanSteps {
+        replicas,
+        ..PlanSteps::default()
+    };
+    start(&mut catalog, steps);
+    let mut nodes = health(&catalog);
+    for (node, starts) in [(3, false), (2, false), (1, true)] {
+        nodes.reporting.insert(NodeId(node));
+        let command = next_of(&[Policy::PlannedReplicas], &catalog, &nodes, limits);
+        assert_eq!(command.is_some(), starts);
+    }
 }
 
 #[test]
