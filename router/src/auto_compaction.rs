@@ -109,7 +109,6 @@ impl Router {
         loop {
             sleep(COLLECT_INTERVAL).await;
             let Some(state) = as_leader() else {
-                self.report_holds(HoldReport::default());
                 term = CollectorTerm::default();
                 continue;
             };
@@ -135,8 +134,6 @@ impl Router {
         deadline: Instant,
     ) -> Result<(), Error> {
         self.report_holds(HoldReport {
-            holds: state.holds.len(),
-            held_revisions: state.floor.saturating_sub(state.removable),
             events: tracker.observe(state, Instant::now()),
         });
         for checkpoint in tracker.checkpoints(Instant::now()) {

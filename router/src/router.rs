@@ -272,6 +272,12 @@ impl Router {
         }
     }
 
+    /// Sets the gauge of the map's epoch.
+    pub fn record_gauges(&self) {
+        let epoch = self.map().map_or(0, |map| map.epoch().0);
+        self.shared.metrics.epoch.set(epoch as f64);
+    }
+
     /// Returns the routing table of the latest map.
     pub(crate) fn table(&self) -> Option<Arc<RoutingTable>> {
         let shared = &*self.shared;
@@ -293,7 +299,6 @@ impl Router {
             return before;
         }
         planted::at(planted::ROUTER_MAP);
-        shared.metrics.epoch.set(map.epoch().0 as f64);
         let table = Arc::new(RoutingTable::new(map, &shared.links, before.as_deref()));
         shared.table.store(Some(table.clone()));
         Some(table)

@@ -23,7 +23,7 @@ caucus_metrics::table! {
     SCANS_CANCELLED = describe_counter "caucus_shard_cancelled_scans_total" in Count;
     /// Scans waiting for the node's scan budget
     SCAN_QUEUE = describe_gauge "caucus_shard_scan_queue_requests" in Count;
-    /// Share of the time granted to the latest scan or move step; 1 is full speed
+    /// Share of the time granted to running scans and moves; 1 at full speed or without any
     BACKGROUND_SHARE = describe_gauge "caucus_shard_background_share_ratio" in Count;
     /// Delayed requests that made scans and moves back off
     BACKGROUND_BACKOFFS = describe_counter "caucus_shard_background_backoffs_total" in Count;

@@ -67,6 +67,7 @@ pub use self::execute::ExecutedTxn;
 pub use self::forwarding::{ForwardPermit, ForwardedAction};
 pub use self::frontend::Frontend;
 pub use self::leases::is_index_key;
+pub use self::limits::QuotaObserver;
 pub(crate) use self::limits::UsageTracker;
 pub use self::metrics::describe as describe_metrics;
 pub(crate) use self::passwords::Passwords;

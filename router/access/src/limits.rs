@@ -4,7 +4,7 @@
 //! burst can therefore exceed a quota, and deleted keys still count briefly.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,7 +19,8 @@ use caucus_sync::Mutex;
 use tokio::time::{Instant, timeout_at};
 
 use super::Principal;
-use crate::metrics::{LIMITS_REFUSALS_TOTAL, show_used};
+use crate::frontend::FrontendShared;
+use crate::metrics::LIMITS_REFUSALS_TOTAL;
 use crate::{Frontend, not_applied};
 
 /// The burst allowance of an idle user, as a duration at the allowed rate.
@@ -291,18 +292,32 @@ impl Frontend {
 
     /// Returns the most recently counted usage under a quota's prefix.
     async fn used(&self, quota: &Quota, deadline: Instant) -> Result<Used, Error> {
-        let meter = self.shared.account.meter(&quota.prefix);
+        let meter = self.quota_meter(quota);
         let known = meter.known();
         if let Some(used) = known {
-            // Recount in the background. This write uses the stale count, and later writes the new one.
-            if used.until <= Instant::now() && meter.counting.try_lock().is_ok() {
-                let (frontend, quota) = (self.as_system(), quota.clone());
-                let deadline = Instant::now() + self.options().timeout_max;
-                tokio::spawn(async move { frontend.count(&meter, &quota, deadline).await });
-            }
+            // This write uses the stale count, and later writes the new one.
+            self.recount_if_due(meter, quota, used);
             return Ok(used);
         }
         self.count(&meter, quota, deadline).await
+    }
+
+    /// Starts a count in the background, unless `used` is recent or a count is in progress.
+    fn recount_if_due(&self, meter: Arc<Meter>, quota: &Quota, used: Used) {
+        if used.until <= Instant::now() && meter.counting.try_lock().is_ok() {
+            let (frontend, quota) = (self.as_system(), quota.clone());
+            let deadline = Instant::now() + self.options().timeout_max;
+            tokio::spawn(async move { frontend.count(&meter, &quota, deadline).await });
+        }
+    }
+
+    fn quota_meter(&self, quota: &Quota) -> Arc<Meter> {
+        let account = &self.shared.account;
+        account.meter(&quota.prefix).unwrap_or_else(|| {
+            let known = self.shared.auth_cache.now().clone();
+            let quotas = known.as_ref().map(|known| known.accounts().quotas());
+            account.add_meter(&quota.prefix, quotas.unwrap_or_default())
+        })
     }
 
     /// Counts the usage, or waits for a count in progress.
@@ -328,16 +343,48 @@ impl Frontend {
             bytes: page.bytes,
             until: begun + COUNT_INTERVAL_MIN.max(begun.elapsed() * COUNTING_PART),
         };
-        show_used(&quota.prefix, used.keys, used.bytes);
         *meter.used.lock().expect("the mutex is not poisoned") = Some(used);
         Ok(used)
     }
 
     /// Returns the number of keys and bytes under a quota's prefix.
     pub async fn used_below(&self, quota: &Quota, deadline: Instant) -> Result<(u64, u64), Error> {
-        let meter = self.shared.account.meter(&quota.prefix);
+        let meter = self.quota_meter(quota);
         let used = self.count(&meter, quota, deadline).await?;
         Ok((used.keys, used.bytes))
+    }
+}
+
+/// Reads the usage under quotas for a scrape. It does not keep the frontend, and thus the audit log, open.
+pub struct QuotaObserver(Weak<FrontendShared>);
+
+impl QuotaObserver {
+    /// Observes the counts of a frontend and its clones.
+    pub fn new(frontend: &Frontend) -> QuotaObserver {
+        QuotaObserver(Arc::downgrade(&frontend.shared))
+    }
+
+    /// Returns the prefix, the keys and the bytes of each current quota that this node has counted.
+    ///
+    /// The call also refreshes the most overdue count in the background, because deletions and writes through other nodes
+    /// start no count. A count is a scan, so one call starts at most one.
+    pub fn observe(&self) -> Option<Vec<(Bytes, u64, u64)>> {
+        let frontend = Frontend {
+            shared: self.0.upgrade()?,
+            caller: Arc::default(),
+        };
+        let known = frontend.shared.auth_cache.now().clone()?;
+        let counted = Vec::from_iter(known.accounts().quotas().iter().filter_map(|quota| {
+            let meter = frontend.shared.account.meter(&quota.prefix)?;
+            Some((quota, meter.known()?, meter))
+        }));
+        if let Some((quota, used, meter)) = counted.iter().min_by_key(|(_, used, _)| used.until) {
+            frontend.recount_if_due(meter.clone(), quota, *used);
+        }
+        let usage = counted
+            .into_iter()
+            .map(|(quota, used, _)| (quota.prefix.clone(), used.keys, used.bytes));
+        Some(usage.collect())
     }
 }
 
@@ -346,10 +393,17 @@ impl UsageTracker {
         self.users.lock().expect("the mutex is not poisoned")
     }
 
-    fn meter(&self, prefix: &[u8]) -> Arc<Meter> {
+    fn meter(&self, prefix: &[u8]) -> Option<Arc<Meter>> {
+        let meters = self.meters.lock().expect("the mutex is not poisoned");
+        meters.get(prefix).cloned()
+    }
+
+    /// Adds a meter, and drops those of removed quotas, so that the number of quotas bounds the number of meters.
+    fn add_meter(&self, prefix: &[u8], quotas: &[Quota]) -> Arc<Meter> {
+        let current: HashSet<&[u8]> = quotas.iter().map(|quota| &quota.prefix[..]).collect();
         let mut meters = self.meters.lock().expect("the mutex is not poisoned");
-        let known = meters.get(prefix).cloned();
-        known.unwrap_or_else(|| meters.entry(prefix.into()).or_default().clone())
+        meters.retain(|metered, _| current.contains(&metered[..]));
+        meters.entry(prefix.into()).or_default().clone()
     }
 }
 
@@ -416,6 +470,21 @@ mod tests {
         assert_eq!(growth.over(Some(40)), (0, 0));
         growth.appends = true;
         assert_eq!(growth.over(Some(40)), (0, 10));
+    }
+
+    #[test]
+    fn the_meters_of_removed_quotas_do_not_accumulate() {
+        let quota = |prefix: &'static str| Quota {
+            prefix: Bytes::from(prefix),
+            keys: 1,
+            bytes: 0,
+        };
+        let (tracker, prefixes) = (UsageTracker::default(), ["/kept/", "/old/", "/new/"]);
+        for prefix in prefixes {
+            tracker.add_meter(prefix.as_bytes(), &[quota("/kept/"), quota(prefix)]);
+        }
+        let exists = prefixes.map(|prefix| tracker.meter(prefix.as_bytes()).is_some());
+        assert_eq!(exists, [true, false, true]);
     }
 
     #[test]

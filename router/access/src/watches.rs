@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 use caucus_accounts::Access;
+use caucus_metrics::GaugeGuard;
 use caucus_ring::Revision;
 use caucus_router::Error;
 use caucus_router::watch::{End, WatchMessage, WatchSpec, WatchUpdate};
@@ -13,7 +14,7 @@ use tokio::time::Instant;
 use super::AuthAction;
 use super::limits::WatchPermit;
 use crate::Frontend;
-use crate::metrics::{CountedWatch, WATCHES};
+use crate::metrics::WATCHES;
 
 /// The router's watches, with permission checks.
 pub struct Watches {
@@ -29,7 +30,7 @@ struct AuthorizedRange {
     end: Option<Bytes>,
     version: u64,
     _ticket: Option<WatchPermit>,
-    _counted: CountedWatch,
+    _counted: GaugeGuard,
 }
 
 impl AuthorizedRange {
@@ -76,7 +77,7 @@ impl Watches {
                 end: spec.end.clone(),
                 version: self.router.accounts_version(),
                 _ticket: self.router.acquire_watch_permit()?,
-                _counted: CountedWatch::new(&self.gauge),
+                _counted: GaugeGuard::new(&self.gauge),
             };
             self.router.enter(seen.auth_action(), deadline).await?;
             authorized = Some((watch, seen));

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use caucus_access::Frontend;
+use caucus_metrics::GaugeGuard;
 use caucus_recipes::services::{RegistryChange, RegistryScan, RegistryWatch};
 use caucus_ring::Revision;
 use caucus_router::Error;
@@ -32,8 +33,8 @@ pub(crate) struct Follower {
 impl Follower {
     pub(crate) async fn run(self) {
         let mut has_failed = false;
+        gauge!(WATCHES).increment(0);
         loop {
-            gauge!(WATCHES).set(0);
             // A stale snapshot is better than none, but must not replace a cache that may be newer.
             let allows_stale = has_failed && !self.loaded.is_cancelled();
             match self.load(allows_stale).await {
@@ -67,6 +68,7 @@ impl Follower {
         while let Some(page) = scan.next(deadline()).await? {
             apply(&mut cache, page);
         }
+        record_gauges(&cache);
         // The old cache is freed after the lock is released.
         let _old = self
             .cache
@@ -80,7 +82,7 @@ impl Follower {
     /// Applies changes until the watch ends, or until the cache has room for instances that it has omitted.
     async fn follow(&self, after: Revision) -> Result<(), Error> {
         let mut watch = RegistryWatch::open(&self.frontend, after, deadline()).await?;
-        gauge!(WATCHES).set(1);
+        let _counted = GaugeGuard::new(&gauge!(WATCHES));
         let reload_at = Instant::now() + OVERFLOW_RELOAD_AFTER;
         let mut needs_reload = self.update(Vec::new());
         loop {
@@ -96,10 +98,14 @@ impl Follower {
         let mut cache = self.cache.write().expect("the lock is not poisoned");
         let cache = cache.as_mut().expect("a snapshot precedes the watch");
         apply(cache, changes);
-        gauge!(INSTANCES).set(cache.instances() as f64);
-        gauge!(OMITTED).set(cache.omitted_changes() as f64);
+        record_gauges(cache);
         cache.has_overflowed() && cache.instances() < self.instances_max
     }
+}
+
+fn record_gauges(cache: &Cache) {
+    gauge!(INSTANCES).set(cache.instances() as f64);
+    gauge!(OMITTED).set(cache.omitted_changes() as f64);
 }
 
 fn apply(cache: &mut Cache, changes: Vec<RegistryChange>) {

@@ -9,6 +9,7 @@ use caucus_access::{CachedAuth, Frontend, Peer, log_disconnect};
 use caucus_etcd_server::{EtcdOptions, Mount, NodeFacts};
 use caucus_http::traces::Traces;
 use caucus_http::{Backups, Hooks, MetricsText, Server, ServerOptions};
+use caucus_metrics::GaugeGuard;
 use caucus_tls::{ClientAcceptor, Stream};
 use metrics::gauge;
 use rustix::net::sockopt;
@@ -102,15 +103,14 @@ async fn accept_all(
     let open = gauge!(HTTP_CONNECTIONS);
     let grace_ended = CancellationToken::new();
     let serve = |(stream, address, permit): Accepted| {
-        open.increment(1.0);
+        let counted = GaugeGuard::new(&open);
         let (server, options) = (server.clone(), options.clone());
-        let open = open.clone();
         // Use child tokens: polling the shared ones at every wakeup would contend with all other connections on their
         // locks.
         let ends = (shutdown.child_token(), grace_ended.child_token());
         tasks.spawn(async move {
             serve_connection((stream, address), &server, &options, ends).await;
-            open.decrement(1.0);
+            drop(counted);
             drop(permit);
         });
     };

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use caucus_access::Frontend;
+use caucus_metrics::GaugeGuard;
 pub use caucus_zookeeper_server::{
     FOUR_LETTER_COMMANDS, HAS_KERBEROS, KerberosOptions, Options, check_keytab, describe_metrics,
 };
@@ -47,9 +48,9 @@ async fn accept_all(
             Ok((stream, address, permit)) => {
                 let (server, shutdown) = (server.clone(), shutdown.child_token());
                 tasks.spawn(async move {
-                    server.connections().increment(1.0);
+                    let counted = GaugeGuard::new(server.connections());
                     handle_connection((stream, address), &server, shutdown).await;
-                    server.connections().decrement(1.0);
+                    drop(counted);
                     drop(permit);
                 });
             }

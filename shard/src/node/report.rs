@@ -61,8 +61,9 @@ impl Shard {
         all
     }
 
-    /// Sets the gauges of the queues and the leases from their current state.
+    /// Sets the gauges of the throttle, the queues and the leases from their current state.
     pub fn record_gauges(&self) {
+        self.throttle().record_gauges();
         let replicas = self.replicas();
         let full = |used: fn(&ReplicaHandle) -> usize| {
             replicas.values().map(|s| used(s)).max().unwrap_or(0)

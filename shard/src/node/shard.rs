@@ -134,6 +134,10 @@ impl Shard {
         self.inner.replicas.load_full()
     }
 
+    pub(super) fn throttle(&self) -> &Throttle {
+        &self.inner.throttle
+    }
+
     #[cfg(test)]
     pub(crate) fn published(&self, group: u32) -> Arc<caucus_state::PublishedState> {
         self.replicas()[&group].replica.published.clone()

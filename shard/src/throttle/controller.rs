@@ -79,6 +79,8 @@ impl UsualLatency {
 pub(super) struct ShareController {
     /// Valid once background work has started.
     share: f64,
+    /// The share of the latest background step, or `None` if it ran at full speed.
+    pub(super) granted: Option<f64>,
     writes: UsualLatency,
     point_reads: UsualLatency,
     revision: u64,
@@ -135,6 +137,12 @@ impl ShareController {
         self.last_backoff = Some(now);
         self.share = (self.share * BACKOFF_FACTOR).max(Urgency::Low.share_min());
         true
+    }
+
+    /// Returns the share of the running background work, or 1 if there is none.
+    pub(super) fn current_share(&self, now: Instant) -> f64 {
+        let is_running = is_recent(self.last_background, BACKGROUND_WINDOW, now);
+        self.granted.filter(|_| is_running).unwrap_or(1.0)
     }
 
     /// Returns the share of background work, or `None` if the node is idle.

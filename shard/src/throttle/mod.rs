@@ -33,7 +33,6 @@ pub(crate) struct Throttle {
 
 impl Throttle {
     pub(crate) fn new(meters: Arc<Meters>) -> Arc<Throttle> {
-        meters.background_share.set(1.0);
         Arc::new(Throttle {
             controller: Mutex::default(),
             is_timing: AtomicBool::new(false),
@@ -70,8 +69,14 @@ impl Throttle {
         }
         controller.note_background(now);
         let share = controller.share(urgency, now);
-        self.meters.background_share.set(share.unwrap_or(1.0));
+        controller.granted = share;
         share
+    }
+
+    /// Sets the gauge of the share from the current state.
+    pub(crate) fn record_gauges(&self) {
+        let share = self.lock().current_share(Instant::now());
+        self.meters.background_share.set(share);
     }
 
     /// Returns the pause that must follow a background step of this duration.

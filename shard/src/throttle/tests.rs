@@ -142,3 +142,14 @@ async fn a_request_without_a_reply_does_not_end_the_sampling() {
         assert_eq!(throttle.share(Urgency::Low), Some(expected));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_exported_share_returns_to_full_speed_after_background_work() {
+    let throttle = Throttle::new(Arc::new(Meters::new()));
+    let exported = || Some(throttle.lock().current_share(Instant::now()));
+    throttle.note_revision(7);
+    assert_eq!(throttle.share(Urgency::Low), Some(0.5));
+    assert_eq!(exported(), Some(0.5));
+    advance(BACKGROUND_WINDOW).await;
+    assert_eq!(exported(), Some(1.0));
+}

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
+use caucus_api::holds::HistoryHolds;
 use caucus_api::placement::{HealthSummary, Load};
 use caucus_engine::Stats;
 use caucus_ring::GroupId;
@@ -49,6 +50,14 @@ impl NodeObserver {
         }
         let reported = context.reported.borrow().clone();
         Some((context.engine.stats(), reported))
+    }
+
+    /// Returns the history holds if the node leads the placement group with a quorum.
+    pub fn holds(&self) -> Option<HistoryHolds> {
+        let context = self.0.upgrade()?;
+        let placement = context.own.now().clone()?;
+        let leads = context.host.led_groups().contains(&GroupId::PLACEMENT.0);
+        leads.then(|| placement.view().holds())
     }
 }
 

@@ -132,13 +132,9 @@ pub struct HoldEvent {
     pub message: String,
 }
 
-/// What the collector on the placement leader has observed in one round. It is empty on the other nodes.
+/// What the collector on the placement leader has observed in one round.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct HoldReport {
-    /// The number of holds.
-    pub holds: usize,
-    /// The number of revisions below the floor that are not removable yet.
-    pub held_revisions: u64,
     /// The changes since the last round.
     pub events: Vec<HoldEvent>,
 }

@@ -66,6 +66,25 @@ impl MetricKind {
     }
 }
 
+/// Adds 1 to a gauge until it is dropped, so that the count stays correct after a cancellation or a panic.
+#[derive(Debug)]
+#[must_use]
+pub struct GaugeGuard(metrics::Gauge);
+
+impl GaugeGuard {
+    /// Increments the gauge.
+    pub fn new(gauge: &metrics::Gauge) -> GaugeGuard {
+        gauge.increment(1.0);
+        GaugeGuard(gauge.clone())
+    }
+}
+
+impl Drop for GaugeGuard {
+    fn drop(&mut self) {
+        self.0.decrement(1.0);
+    }
+}
+
 /// Defines a name constant for each metric, a `METRICS` table, and a `describe` function that registers units and help
 /// texts.
 #[macro_export]

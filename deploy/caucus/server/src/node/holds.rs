@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use caucus_activity::Activity;
 use caucus_activity::events::{ClusterEvent, ClusterEventKind};
-use caucus_api::holds::{BACKUP_HOLD, HOLD_TTL_S_MAX, HoldCommand, NewHold};
+use caucus_api::holds::{BACKUP_HOLD, HOLD_TTL_S_MAX, HistoryHolds, HoldCommand, NewHold};
 use caucus_ring::NodeId;
 use caucus_router::{Error, Reason, Router};
 use metrics::{counter, gauge};
@@ -101,13 +101,17 @@ pub(super) async fn release_backup_hold(router: &Router, node: NodeId) {
     }
 }
 
+/// Sets the gauges. Only the placement leader has a `state`.
+pub(super) fn record_gauges(state: Option<HistoryHolds>) {
+    let state = state.unwrap_or_default();
+    gauge!(HOLDS).set(state.holds.len() as f64);
+    gauge!(HELD).set(state.floor.saturating_sub(state.removable) as f64);
+}
+
 /// Publishes the collector's reports as metrics and events.
 pub(super) async fn publish_reports(router: &Router, activity: &Activity) {
     let (mut reports, lost) = (router.hold_reports(), counter!(LOST));
-    let (holds, held) = (gauge!(HOLDS), gauge!(HELD));
     while let Some(report) = reports.recv().await {
-        holds.set(report.holds as f64);
-        held.set(report.held_revisions as f64);
         for event in report.events {
             let mut kind = ClusterEventKind::HoldChanged;
             if event.is_loss {

@@ -348,6 +348,7 @@ async fn serve_clients(
     let (audit, log) = audit.map(|file| file.start(router.clone())).unzip();
     let sampler = tokio::spawn(router.clone().sample_revisions());
     let frontend = Frontend::new(router, roles.auth_cache.clone(), audit);
+    probes.observe_quotas(&frontend);
     frontend.set_activity(activity.clone());
     _ = frontend.extension::<FollowerSlot>().0.set(follower.clone());
     let checks = tokio::spawn(services::check::run(

@@ -10,7 +10,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_engine::Engine;
+use caucus_frontend::Frontend;
 use caucus_frontend::http::{CoalescingStream, Code, MetricsText};
+use caucus_frontend::metrics::QuotaObserver;
 use caucus_node::NodeObserver;
 use caucus_raft::Host;
 use caucus_ring::NodeId;
@@ -96,7 +98,15 @@ impl ProbeServer {
             host,
             engine,
             router,
+            quotas: OnceLock::new(),
         });
+    }
+
+    /// Adds the usage under quotas to the metrics of a started node.
+    pub(super) fn observe_quotas(&self, frontend: &Frontend) {
+        if let Some(node) = self.node.get() {
+            node.quotas.get_or_init(|| QuotaObserver::new(frontend));
+        }
     }
 
     /// Serves `listen.probes`, if it is set, over plain HTTP: its callers cannot present a client certificate.

@@ -13,6 +13,7 @@ mod aliases;
 mod health;
 #[cfg(test)]
 mod page;
+mod quotas;
 mod ring;
 mod state;
 
@@ -124,6 +125,10 @@ pub(super) fn install(
                 gauge!(EXPIRES, "port" => *port).set(acceptor.expires_at() as f64);
             }
         }
+        if let Some(node) = node.get() {
+            node.router.record_gauges();
+            super::holds::record_gauges(observer.get().and_then(NodeObserver::holds));
+        }
         let observed = observer.get().and_then(NodeObserver::observe);
         if let Some((stats, reported)) = &observed {
             record_engine(stats);
@@ -145,7 +150,7 @@ pub(super) fn install(
 }
 
 /// Registers the unit and description of every metric, and returns all metrics.
-fn describe_all() -> [&'static [Metric]; 17] {
+fn describe_all() -> [&'static [Metric]; 18] {
     [
         caucus_frontend::metrics::describe(),
         caucus_frontend::zookeeper::describe_metrics(),
@@ -162,6 +167,7 @@ fn describe_all() -> [&'static [Metric]; 17] {
         super::traffic::describe(),
         super::backups::describe(),
         super::holds::describe(),
+        quotas::describe(),
         ring::describe(),
         state::describe(),
     ]

@@ -1,10 +1,11 @@
 //! Metrics that are collected on each scrape: those of the process, the data sizes, the splits, and etcd's names.
 
 use std::fmt::{Display, Write as _};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use caucus_engine::keys::{kind_range, state_kind};
 use caucus_engine::{Engine, Space, Stats};
+use caucus_frontend::metrics::QuotaObserver;
 use caucus_metrics::Metric;
 use caucus_process::clock::unix_ms;
 use caucus_raft::{Group, Host};
@@ -23,6 +24,8 @@ pub(in crate::node) struct MetricSources {
     pub(in crate::node) host: Arc<Host>,
     pub(in crate::node) engine: Arc<dyn Engine>,
     pub(in crate::node) router: Router,
+    /// Set once the node serves clients.
+    pub(in crate::node) quotas: OnceLock<QuotaObserver>,
 }
 
 caucus_metrics::table! {
@@ -129,10 +132,13 @@ impl MetricsPage {
         if !groups.is_empty() {
             self.leaders(&watched.host, &groups);
             self.proposals(&groups);
-            self.data_sizes(&*watched.engine, &groups);
+            self.data_sizes(&*watched.engine, stats, &groups);
             self.add(FAILED, failed_proposals(counted));
         }
         self.database(stats);
+        if let Some(usage) = watched.quotas.get().and_then(QuotaObserver::observe) {
+            super::quotas::add(self, &usage);
+        }
         if let Some(map) = watched.router.map() {
             self.splits(&map);
             super::ring::add_map(self, &map, watched.id);
@@ -178,7 +184,7 @@ impl MetricsPage {
     }
 
     /// The engine estimates the sizes from the indexes of its tables, and reads no data.
-    fn data_sizes(&mut self, engine: &dyn Engine, groups: &[Group]) {
+    fn data_sizes(&mut self, engine: &dyn Engine, stats: &Stats, groups: &[Group]) {
         let is_data = |group: &&Group| group.id() != GroupId::PLACEMENT.0;
         let storages = || groups.iter().filter(is_data).map(|g| g.view().storage());
         let bytes = |kind: u8| -> u64 {
@@ -189,7 +195,7 @@ impl MetricsPage {
                 .sum()
         };
         // Current and historical values share their files, so the state machines' own counts apportion them.
-        let values = bytes(state_kind::VALUE) + engine.stats().blob_bytes;
+        let values = bytes(state_kind::VALUE) + stats.blob_bytes;
         let live = storages().filter_map(|storage| live_value_bytes(engine, storage).ok());
         let live_values = live.sum::<u64>().min(values);
         self.add(LIVE, bytes(state_kind::CURRENT) + live_values);
