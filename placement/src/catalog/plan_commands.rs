@@ -91,7 +91,7 @@ fn start(
     if made != now && steps != PlanSteps::of_moves(cluster.pending.planned.clone()) {
         return Err(Refusal::StalePlan { made, now });
     }
-    // The undo of an earlier release's command line repeats the groups of the original plan.
+    // An earlier attempt may have created the groups.
     steps.new_groups.retain(|(id, _)| *id >= cluster.next_group);
     if steps.changes() == 0 {
         if !std::mem::take(&mut cluster.pending.planned).is_empty() {

@@ -32,6 +32,10 @@ pub(super) struct Planned {
     /// Unless this list is empty, the plan includes all unfinished splits and merges.
     #[serde(default, deserialize_with = "or_default")]
     range_moves: Vec<PlanRangeMove>,
+    /// If `epoch` differs from the original or all `steps` were removed, the plan moves only vnodes.
+    original: Option<OriginalPlan>,
+    /// With this field and without `original`, the plan predates release 0.5.0, and moves only vnodes.
+    groups: Option<Value>,
     /// Validates the plan and returns its steps, without starting it.
     #[serde(default, deserialize_with = "or_default")]
     dry_run: bool,
@@ -66,8 +70,29 @@ struct PlanRangeMove {
     to: u32,
 }
 
+/// The epoch and the number of steps with which the server returned a plan.
+#[derive(serde::Deserialize, schemars::JsonSchema)]
+struct OriginalPlan {
+    epoch: u64,
+    steps: u64,
+}
+
 impl Planned {
-    fn operation(self) -> Result<Operation, Problem> {
+    /// Detects the undo of release 0.4.0, which rewrites `epoch` and `steps`, and repeats the other changes unreversed.
+    fn moves_only_vnodes(&self) -> bool {
+        match &self.original {
+            Some(it) => it.epoch != self.epoch || (it.steps > 0 && self.steps.is_empty()),
+            None => self.groups.is_some(),
+        }
+    }
+
+    fn operation(mut self) -> Result<Operation, Problem> {
+        if self.moves_only_vnodes() {
+            self.replicas.clear();
+            self.new_groups.clear();
+            self.removed_groups.clear();
+            self.range_moves.clear();
+        }
         let moves = self.steps.into_iter().map(|step| PlannedMove {
             from: step.from,
             to: step.to,
@@ -117,6 +142,7 @@ pub(super) fn with_change_fields(schema: ObjectSchema) -> ObjectSchema {
             fields().numbers("group").list("nodes", number()),
         )
         .list("removed_groups?", number())
+        .has("original?", fields().numbers("epoch steps"))
         .numbers("bytes? estimated_seconds?")
 }
 
@@ -192,6 +218,24 @@ fn describe(plan: &PlanStatus) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_undo_of_an_earlier_release_moves_only_vnodes() {
+        let other_changes = |original: Value| {
+            let mut body = json!({"epoch": 7, "groups": [], "removed_groups": [4]});
+            body["replicas"] = json!([{"group": 1, "from": 2, "to": 4}]);
+            body["original"] = original;
+            let planned: Planned = serde_json::from_str(&body.to_string()).unwrap();
+            let Ok(Operation::Plan(plan)) = planned.operation() else {
+                panic!("the plan was refused");
+            };
+            plan.replicas.len() + plan.removed_groups.len()
+        };
+        assert_eq!(other_changes(json!({"epoch": 7, "steps": 0})), 2);
+        assert_eq!(other_changes(json!({"epoch": 5, "steps": 0})), 0);
+        assert_eq!(other_changes(json!({"epoch": 7, "steps": 1})), 0);
+        assert_eq!(other_changes(Value::Null), 0);
+    }
 
     #[test]
     fn replica_moves_and_dry_runs_reach_the_placement_leader() {

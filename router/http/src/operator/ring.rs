@@ -206,6 +206,7 @@ pub(super) fn with_changes(
         described["bytes"] = estimate.bytes.into();
         described["estimated_seconds"] = estimate.seconds.into();
     }
+    described["original"] = json!({ "epoch": plan.epoch, "steps": steps.len() });
     described["replicas"] = replicas.into();
     described["steps"] = steps.into();
     let new = plan.new_groups.iter();

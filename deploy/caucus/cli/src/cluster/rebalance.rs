@@ -93,7 +93,7 @@ async fn apply(args: &Rebalance) -> Result<(), Fatal> {
     let response = target.fetch(&wanted).await?;
     show(response.clone(), target.output)?;
     if has_replica_moves && items(&response["replicas"]).is_empty() {
-        notice!("below format level 13, a plan moves no replicas: run `caucus cluster upgrade`");
+        notice!("no replicas move: that requires an unedited plan from format level 13");
     }
     if let (Some(file), false, OutputFormat::Table) = (&args.plan, args.undo, target.output) {
         notice!(
