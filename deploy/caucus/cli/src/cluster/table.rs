@@ -37,7 +37,7 @@ fn omit_plan_details(response: &mut Value) {
     let omit = |item: &mut Value| {
         if let Some(fields) = item.as_object_mut() {
             fields.retain(|name, _| {
-                !["plan", "bytes", "estimated_seconds", "drain"].contains(&&**name)
+                !["plan", "bytes", "estimated_seconds", "drain", "original"].contains(&&**name)
             });
         }
     };
