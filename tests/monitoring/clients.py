@@ -5,6 +5,7 @@ import contextlib
 import itertools
 import json
 import random
+import subprocess
 import threading
 import time
 import urllib.request
@@ -63,11 +64,12 @@ class Clients:
     def requests(self) -> dict[str, Callable[[], None]]:
         first, second = self.directories[1], self.directories[2]
         txn = {"success": [{"request_put": {"key": encoded(it + "txn"), "value": "MQ=="}} for it in (first, second)]}
+        etcd_puts = itertools.cycle((self.put_by_grpc, self.put_by_gateway))
         return {
             "put": lambda: self.send("PUT", f"/v1/kv/{first}key", b"1"),
             "get": lambda: self.send("GET", f"/v1/kv/{first}key"),
             "txn": lambda: self.post("/v3/kv/txn", txn),
-            "etcd": lambda: self.post("/v3/kv/put", {"key": encoded(second + "key"), "value": "MQ=="}),
+            "etcd": lambda: next(etcd_puts)(second + "key"),
             "zookeeper": self.read_znode,
             "keepalive": lambda: self.post(f"/v1/leases/{self.lease}/keepalive", {}),
             "lock": lambda: self.wait_for_lock(PATIENT_S),
@@ -92,6 +94,13 @@ class Clients:
 
     def post(self, path: str, body: object, timeout_s: float = 0) -> None:
         self.send("POST", path, json.dumps(body).encode(), timeout_s)
+
+    def put_by_gateway(self, key: str) -> None:
+        self.post("/v3/kv/put", {"key": encoded(key), "value": "MQ=="})
+
+    def put_by_grpc(self, key: str) -> None:
+        command = ["etcdctl", f"--endpoints={self.url}", f"--command-timeout={self.timeout_s}s", "put", key, "1"]
+        subprocess.run(command, capture_output=True, check=False)
 
     def wait_for_lock(self, timeout_s: float) -> None:
         self.post("/v1/locks/held/acquire", {"lease": next(self.waiters), "wait": LOCK_WAIT_S}, timeout_s)

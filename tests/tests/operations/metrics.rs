@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use caucus_tests::http::Client;
 use caucus_tests::metrics::Scrape;
+use caucus_tests::process::run_at;
 use caucus_tests::wait::{wait_for, wait_until};
 use caucus_tests::{DevCluster, Options, kv, sources};
 use serde_json::json;
@@ -300,6 +301,33 @@ fn the_metrics_of_an_outage_match_what_clients_see() {
     let scrape = Scrape::of(&mut scraper);
     assert!((scrape.sum("caucus_group_ring_ratio", &[]) - 1.0).abs() < 1e-6);
     assert_eq!(scrape.sum("caucus_zookeeper_server_errors_total", &[]), 0.0);
+}
+
+#[test]
+fn gauges_follow_deleted_keys_removed_quotas_and_new_holds() {
+    const KEYS: &str = "caucus_limits_quota_keys";
+    let cluster = DevCluster::start(Options::nodes(1));
+    let (mut client, endpoints) = (cluster.client(1), cluster.endpoints());
+    let await_keys = |expected: Option<f64>| {
+        wait_until("the gauge to match the quota", LIMIT, || {
+            let scrape = Scrape::of(&mut cluster.client(1));
+            let shown = scrape.find(KEYS, &[("prefix", "/app/")]).next();
+            shown.map(|sample| sample.value) == expected
+        });
+    };
+    kv::put(&mut client, "/app/a", &json!(1));
+    run_at(&endpoints, "quota set /app/ --keys 2").succeeds();
+    run_at(&endpoints, "quota list").succeeds();
+    await_keys(Some(1.0));
+    client.delete(&kv::path("/app/a")).done();
+    await_keys(Some(0.0));
+    run_at(&endpoints, "quota remove /app/").succeeds();
+    await_keys(None);
+
+    run_at(&endpoints, "hold enable").succeeds();
+    run_at(&endpoints, "hold take audit").succeeds();
+    let scrape = Scrape::of(&mut client);
+    assert_eq!(scrape.sum("caucus_history_holds", &[]), 1.0);
 }
 
 /// A client that varies its keys, paths and methods creates no new series.
