@@ -90,7 +90,7 @@ pub(super) fn restore_operations() -> Vec<Operation> {
             .example(json!({ "above": 0, "prefix": "/restored/" }))
             .gives(200, fields().numbers("revision"))
             .fails(&[Code::Exists, Code::MixedVersions, Code::InvalidRequest]),
-        openapi::post("restore", "/v1/restore", restore).repeated().handler(self::restore)
+        openapi::post("restore", "/v1/restore", restore).body_bytes_max(RESTORED_BYTES_MAX).handler(self::restore)
             .query(TIMEOUT)
             .query(&["full", "zxids_up_to"]).unparsed()
             .param(
@@ -202,7 +202,7 @@ async fn put_all(
     payload: &mut Payload,
     deadline: Instant,
 ) -> Result<Answer, Problem> {
-    let mut arrived = BytesMut::from(payload.read_up_to(RESTORED_BYTES_MAX).await?);
+    let mut arrived = BytesMut::from(payload.read().await?);
     let (mut ops, mut leased) = (Vec::new(), Vec::new());
     let bad = |error: backup::BadEntry| invalid(error.to_string());
     while let Some(entry) = backup::take(&mut arrived).map_err(bad)? {

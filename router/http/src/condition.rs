@@ -52,13 +52,31 @@ pub(crate) fn of_write(headers: &HeaderMap) -> Result<Option<Condition>, Problem
 
 /// Evaluates the condition of a write whose target has no ETag.
 pub(crate) fn check_existence(condition: Condition, exists: bool) -> Result<(), Problem> {
-    let why = match condition.kind {
-        Some(ConditionKind::RevisionIs(_)) => "the target has no ETag; use `If-Match: *`",
-        Some(ConditionKind::Present(_)) if !exists => "the target does not exist",
-        Some(ConditionKind::Absent(_)) if exists => "the target already exists",
-        Some(_) | None => return Ok(()),
+    match required_existence(Some(condition))? {
+        Some(required) if required != exists => Err(wrong_existence(exists)),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Returns whether a target without an ETag must exist or be absent, or `None` if the condition allows both.
+pub(crate) fn required_existence(condition: Option<Condition>) -> Result<Option<bool>, Problem> {
+    match condition.and_then(|condition| condition.kind) {
+        Some(ConditionKind::RevisionIs(_)) => {
+            let why = "the target has no ETag; use `If-Match: *`";
+            Err(Problem::new(Code::ConditionFailed, why).of_write())
+        }
+        Some(ConditionKind::Present(_)) => Ok(Some(true)),
+        Some(ConditionKind::Absent(_)) => Ok(Some(false)),
+        Some(ConditionKind::RevisionIsNot(_)) | None => Ok(None),
+    }
+}
+
+pub(crate) fn wrong_existence(exists: bool) -> Problem {
+    let why = match exists {
+        true => "the target already exists",
+        false => "the target does not exist",
     };
-    Err(Problem::new(Code::ConditionFailed, why).of_write())
+    Problem::new(Code::ConditionFailed, why).of_write()
 }
 
 /// Returns the condition that a key is at a revision, or is absent for `None`.

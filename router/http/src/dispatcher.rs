@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use caucus_access::{AuthAction, ConnectionBudget, Frontend, Peer, RequestCharge};
 use caucus_accounts::ClusterPrivilege;
-use caucus_router::Trace;
+use caucus_router::{Outcome, Trace};
 use futures::future::{BoxFuture, FutureExt};
 use http::header::{CONTENT_LENGTH, ORIGIN};
 use http::request::Parts;
@@ -23,7 +23,9 @@ use super::problem::{Code, Problem};
 use super::reply::{Body, streamed, whole};
 use super::traces::RequestTracer;
 use super::{Hooks, Mounts, ServerOptions, batch, kv, listing, stream, txn};
-use crate::contract::{IdempotencyUse, ResponseRecorder, set_ignored};
+use crate::contract::{
+    AbandonedWrites, ClientDisconnect, IdempotencyUse, ResponseRecorder, set_ignored,
+};
 use crate::handler::Handled;
 use crate::metrics::HttpMetrics;
 use crate::params::Params;
@@ -45,6 +47,7 @@ pub(super) struct Dispatcher {
     tracer: RequestTracer,
     sites: AllowedOrigins,
     body_timeout: Duration,
+    abandoned: AbandonedWrites,
     shutdown: CancellationToken,
 }
 
@@ -63,6 +66,8 @@ impl Dispatcher {
         };
         Arc::new(Dispatcher {
             mounts: here.mounts,
+            // A retry may wait for one timeout, and then run for another.
+            abandoned: AbandonedWrites::new(2 * frontend.options().timeout_max),
             frontend,
             routes,
             views,
@@ -81,7 +86,7 @@ impl Dispatcher {
 
     /// Handles a request. With a `budget`, also returns the request's share of it, which the response must keep.
     pub(super) async fn answer(
-        &self,
+        self: &Arc<Self>,
         request: Request<Incoming>,
         peer: &Peer,
         budget: Option<&ConnectionBudget>,
@@ -164,7 +169,7 @@ impl Dispatcher {
 
     /// Boxes each kind of request separately, so that no future is as large as the largest kind.
     fn answer_at<'a>(
-        &'a self,
+        self: &'a Arc<Self>,
         context: HttpRequestContext<'a>,
         parts: Parts,
         body: Incoming,
@@ -187,7 +192,7 @@ impl Dispatcher {
 
     /// Handles a request with an `Origin` header, applying CORS and rejecting cross-site writes.
     async fn answer_browser(
-        &self,
+        self: &Arc<Self>,
         context: HttpRequestContext<'_>,
         parts: Parts,
         body: Incoming,
@@ -214,7 +219,7 @@ impl Dispatcher {
     }
 
     async fn answer_own(
-        &self,
+        self: &Arc<Self>,
         context: HttpRequestContext<'_>,
         parts: Parts,
         body: Incoming,
@@ -265,7 +270,7 @@ impl Dispatcher {
 
     /// Handles a request other than a view, under the contract of its operation.
     async fn enforce(
-        &self,
+        self: &Arc<Self>,
         context: HttpRequestContext<'_>,
         parts: &Parts,
         payload: &mut Payload,
@@ -286,11 +291,57 @@ impl Dispatcher {
             None => self.handle(context, parts, payload).await?,
             // This rare path is boxed to keep the common future small.
             Some(key_use) => {
-                Box::pin(self.handle_once(context, parts, payload, key_use, &mut ignored)).await?
+                Box::pin(self.handle_detached(context, parts, payload, key_use, &mut ignored))
+                    .await?
             }
         };
         set_ignored(answer.headers_mut(), &ignored);
         Ok(answer)
+    }
+
+    /// Runs a recorded write in its own task, because a disconnect drops the future of the request.
+    async fn handle_detached(
+        self: &Arc<Self>,
+        context: HttpRequestContext<'_>,
+        parts: &Parts,
+        payload: &mut Payload,
+        key_use: IdempotencyUse,
+        ignored: &mut Vec<String>,
+    ) -> Handled {
+        let mut payload = payload.buffered().await;
+        let (mut parts, disconnect) = (parts.clone(), ClientDisconnect::default());
+        parts.extensions.insert(disconnect.clone());
+        let _connected = disconnect.0.clone().drop_guard();
+        let (this, frontend) = (Arc::clone(self), self.frontend(context).clone());
+        let (route, started, trace) = (context.route, context.started, Trace::current());
+        let task = tokio::spawn(async move {
+            let context = HttpRequestContext {
+                route,
+                started,
+                client_frontend: Some(&frontend),
+                trace: trace.as_deref(),
+            };
+            let mut ignored = Vec::new();
+            let handled = {
+                let write = this.handle_once(context, &parts, &mut payload, key_use, &mut ignored);
+                let write = pin!(
+                    this.abandoned
+                        .run(write.boxed(), &disconnect, &this.shutdown)
+                );
+                match &trace {
+                    Some(trace) => trace.watch(write).await,
+                    None => write.await,
+                }
+            };
+            handled.map(|handled| (handled, ignored))
+        });
+        let Ok(Some((handled, names))) = task.await else {
+            let mut problem = Problem::new(Code::Unavailable, "the request was interrupted");
+            problem.outcome = Some(Outcome::Unknown);
+            return Err(problem);
+        };
+        ignored.extend(names);
+        handled
     }
 
     /// Replays the recorded response of a write, or handles the write and records its response.

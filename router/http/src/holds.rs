@@ -59,7 +59,6 @@ pub(super) fn operations() -> Vec<Operation> {
             .gives(200, holds.clone())
             .fails(codes),
         openapi::put("take_hold", HOLD, "Creates, moves or renews a history hold")
-            .repeated()
             .handler(take)
             .query(TIMEOUT)
             .takes::<HoldBody>()

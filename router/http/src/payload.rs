@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use caucus_access::RequestCharge;
 use caucus_api::limits::REQUEST_BYTES_MAX;
 use http::request::Parts;
-use http_body_util::BodyExt;
+use http_body_util::{BodyExt, Either, Empty};
 use hyper::body::{Body, Incoming};
 use tokio::time::timeout;
 
@@ -17,7 +17,7 @@ const DRAINED_BYTES_MAX: usize = 4 << 20;
 
 /// The body of one request.
 pub(crate) struct Payload {
-    body: Incoming,
+    body: Either<Incoming, Empty<Bytes>>,
     charge: Option<RequestCharge>,
     limit: Duration,
     /// The maximum body size in bytes.
@@ -32,7 +32,7 @@ impl Payload {
     /// Wraps a body that must arrive within `limit`.
     pub(crate) fn new(parts: &Parts, body: Incoming, limit: Duration) -> Payload {
         Payload {
-            body,
+            body: Either::Left(body),
             charge: parts.extensions.get().cloned(),
             limit,
             most: REQUEST_BYTES_MAX,
@@ -40,6 +40,21 @@ impl Payload {
             broken: false,
             peeked: None,
         }
+    }
+
+    /// Returns a payload that yields the result of reading this one, and that does not depend on the connection.
+    pub(crate) async fn buffered(&mut self) -> Payload {
+        let peeked = Some(self.read().await);
+        Payload {
+            body: Either::Right(Empty::new()),
+            charge: None,
+            peeked,
+            ..*self
+        }
+    }
+
+    pub(crate) fn set_bytes_max(&mut self, most: usize) {
+        self.most = most;
     }
 
     /// Reads the whole body, with a size limit other than the default.

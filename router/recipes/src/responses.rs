@@ -27,7 +27,7 @@ const RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// The bytes that a record counts beyond its body.
 const RECORD_BYTES: i64 = 256;
 
-/// A response. The default is a claim, which marks a request that has started.
+/// A response or a claim, which marks a request that has started.
 #[derive(Clone, PartialEq, Message)]
 pub struct ReplayRecord {
     /// The HTTP status, or 0 for a claim.
@@ -39,6 +39,9 @@ pub struct ReplayRecord {
     /// The body.
     #[prost(bytes = "bytes", tag = "3")]
     pub body: Bytes,
+    /// The Unix time after which a claim counts as interrupted.
+    #[prost(uint64, tag = "4")]
+    pub expires_ms: u64,
 }
 
 /// The place of one request's record. A change succeeds only if no other request has changed the record since the lookup.
@@ -91,6 +94,12 @@ impl ResponseSlot {
     /// Whether the size limit and the alarms allow another record.
     pub fn has_room(&self) -> bool {
         self.used_bytes.unwrap_or(0) < HOUR_BYTES_MAX && self.system.alarms().is_empty()
+    }
+
+    /// Whether the cluster is still at revision 1. A record would then reserve revisions, which can prevent the cluster
+    /// from following a source.
+    pub async fn is_cluster_new(&self, deadline: Instant) -> Result<bool, Error> {
+        Ok(self.system.highest().0 <= 1 && self.system.granted(deadline).await?.0 <= 1)
     }
 
     /// Stores a claim or a response. Returns `false` if it is too large, or if another request has changed the record.

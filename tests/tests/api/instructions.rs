@@ -11,7 +11,7 @@ const SCRIPT: &str = include_str!("instructions.txt");
 const OTHER_REVISION: u64 = 4_000_000_000;
 const READ_ONLY: &str = "await_barrier check_lock close_session open_session sign_in";
 /// The other successful operations of the walk whose retries run again.
-const REPEATED: &str = "heartbeat keep_lease_alive keep_leases_alive take_hold upgrade";
+const REPEATED: &str = "heartbeat keep_lease_alive keep_leases_alive upgrade";
 /// A retry of these operations rewrites its queue entry, to take it over.
 const QUEUED: &str = "acquire_lock campaign enter_barrier";
 

@@ -37,7 +37,6 @@ struct RestoreStateChange {
 pub(super) fn operation() -> Operation {
     let summary = "Records the start or the end of a restore or an import";
     openapi::post("set_restore_state", "/v1/restore/state", summary)
-        .repeated()
         .handler(record)
         .query(TIMEOUT)
         .takes::<RestoreStateChange>()

@@ -3,6 +3,7 @@
 //! Each operation declares its contract, and the dispatcher enforces it. The defaults are safe: an operation that declares
 //! nothing refuses preconditions and has its response recorded.
 
+mod detached;
 mod fields;
 mod replay;
 
@@ -11,6 +12,7 @@ use http::header::HeaderName;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue};
 
+pub(crate) use self::detached::{AbandonedWrites, ClientDisconnect};
 pub(crate) use self::fields::BodyShapes;
 pub(crate) use self::replay::ResponseRecorder;
 use crate::call::has_param;
@@ -42,12 +44,10 @@ pub(crate) enum PreconditionUse {
 pub(crate) enum IdempotencyUse {
     /// The handler stores the key in the transaction of the write.
     Atomic,
-    /// The dispatcher records a successful response. The write sets a state, so an interrupted request may run again.
+    /// The dispatcher claims the request and records a successful response. A retry runs if the claim has expired.
     #[default]
     Recorded,
-    /// Like `Recorded`, but a claim makes a concurrent retry wait for the response.
-    Claimed,
-    /// Like `Claimed`, but an interrupted request never runs again.
+    /// Like `Recorded`, but an interrupted request never runs again.
     AtMostOnce,
     /// Each retry runs, as a keepalive must.
     Repeated,
@@ -63,6 +63,8 @@ pub(crate) struct WriteContract {
     pub(crate) variants: Vec<(&'static str, PreconditionUse)>,
     /// `None` if the body is a value, or if its parser rejects all unknown fields.
     pub(crate) body: Option<BodyShapes>,
+    /// The size limit of the body, if it is not the default.
+    pub(crate) body_bytes_max: Option<usize>,
 }
 
 impl WriteContract {
@@ -79,6 +81,9 @@ impl WriteContract {
             None => (self.preconditions, self.idempotency),
         };
         preconditions.check(&parts.headers)?;
+        if let Some(most) = self.body_bytes_max {
+            payload.set_bytes_max(most);
+        }
         let mut ignored = Vec::new();
         // The handler reports a body that cannot be read.
         if let Some(shapes) = &self.body
@@ -94,6 +99,10 @@ impl WriteContract {
                 "{} does not support Idempotency-Key; use PUT, DELETE or POST on a single key, or /v1/txn",
                 parts.uri.path()
             )));
+        }
+        if key_use == IdempotencyUse::Repeated {
+            ignored.push("Idempotency-Key".to_owned());
+            return Ok((None, ignored));
         }
         Ok((Some(key_use), ignored))
     }

@@ -14,45 +14,101 @@ use tokio::time::{Instant, sleep};
 
 use super::IdempotencyUse;
 use crate::body::strip_bom;
+use crate::call::TIMEOUT;
 use crate::handler::Handled;
 use crate::idempotency;
+use crate::params::Params;
 use crate::payload::Payload;
 use crate::problem::{Code, Problem};
 use crate::reply::{self, Body};
 
-/// The timeout of each access to a record, and of the wait for a concurrent request's response.
+/// The timeout of each access to a record.
 const STEP_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The record of one request with an idempotency key.
 pub(crate) struct ResponseRecorder {
     key_use: IdempotencyUse,
+    /// Whether the request has no claim, because the cluster has assigned no revision.
+    is_cluster_new: bool,
     /// `None` if the request runs without a record.
     slot: Option<ResponseSlot>,
 }
 
 impl ResponseRecorder {
-    /// Looks up the request, and claims it if `key_use` requires that.
+    /// Looks up the request, and claims it unless it has a response.
     pub(crate) async fn begin(
         key_use: IdempotencyUse,
         frontend: &Frontend,
         parts: &Parts,
         payload: &mut Payload,
     ) -> Result<ResponseRecorder, Problem> {
-        let mut slot = None;
+        let mut recorder = ResponseRecorder {
+            key_use,
+            is_cluster_new: false,
+            slot: None,
+        };
         // The handler reports a body that cannot be read.
-        if key_use != IdempotencyUse::Repeated
-            && frontend.supports(FormatLevel::Plans)
+        if frontend.supports(FormatLevel::Plans)
             && let Ok(body) = payload.peek().await
             && let Some(seal) = seal_of(frontend, parts, &body)
         {
-            match acquire(key_use, frontend, seal).await {
-                Ok(acquired) => slot = acquired,
+            match recorder
+                .acquire(frontend, seal, timeout_of(frontend, parts))
+                .await
+            {
+                Ok(acquired) => recorder.slot = acquired,
                 Err(problem) if stops_write(key_use, problem.code) => return Err(problem),
                 Err(_) => {}
             }
         }
-        Ok(ResponseRecorder { key_use, slot })
+        Ok(recorder)
+    }
+
+    /// Returns a slot that has a response, or that this request may fill. Returns `None` if there is no room.
+    async fn acquire(
+        &mut self,
+        frontend: &Frontend,
+        seal: RequestSeal,
+        timeout: Duration,
+    ) -> Result<Option<ResponseSlot>, Problem> {
+        // A claim covers its own write, the handler and the write of the response.
+        let lifetime = timeout + 2 * STEP_TIMEOUT;
+        let wait_until = Instant::now() + timeout;
+        let may_run_again = self.key_use == IdempotencyUse::Recorded;
+        let mut is_contended = false;
+        loop {
+            let deadline = Instant::now() + STEP_TIMEOUT;
+            let failed = move |error: caucus_router::Error| match is_contended {
+                true => in_progress(),
+                false => Problem::from(error),
+            };
+            let slot = ResponseSlot::look_up(frontend, seal.clone(), deadline).await;
+            let mut slot = slot.map_err(failed)?;
+            let now_ms = (frontend.options().unix_ms)();
+            match slot.found.as_ref().map(|it| (it.status, it.expires_ms)) {
+                Some((1.., _)) => return Ok(Some(slot)),
+                Some((0, expires_ms)) if now_ms < expires_ms => {}
+                Some(_) if !may_run_again => return Err(in_progress()),
+                Some(_) | None if !slot.has_room() => return Ok(None),
+                Some(_) | None => {
+                    self.is_cluster_new =
+                        may_run_again && slot.is_cluster_new(deadline).await.map_err(failed)?;
+                    let claim = ReplayRecord {
+                        expires_ms: now_ms + lifetime.as_millis() as u64,
+                        ..ReplayRecord::default()
+                    };
+                    if self.is_cluster_new || slot.store(claim, deadline).await.map_err(failed)? {
+                        return Ok(Some(slot));
+                    }
+                }
+            }
+            if Instant::now() >= wait_until {
+                return Err(in_progress());
+            }
+            is_contended = true;
+            sleep(POLL_INTERVAL).await;
+        }
     }
 
     /// Returns the response of an earlier request with the same key.
@@ -77,12 +133,13 @@ impl ResponseRecorder {
         let mut is_stored = false;
         if let Some(slot) = &mut self.slot {
             let deadline = Instant::now() + STEP_TIMEOUT;
-            if let Some(response) = response {
+            if let Some(response) = response
+                && !(self.is_cluster_new && slot.is_cluster_new(deadline).await.unwrap_or(true))
+            {
                 is_stored = slot.store(response, deadline).await.unwrap_or(false);
             }
-            let may_run_again = self.key_use == IdempotencyUse::Claimed
-                || self.key_use == IdempotencyUse::AtMostOnce && is_refused;
-            if !is_stored && may_run_again {
+            let may_run_again = self.key_use == IdempotencyUse::Recorded || is_refused;
+            if !is_stored && may_run_again && !self.is_cluster_new {
                 // A claim that remains looks like an interrupted request, which is safe.
                 let _ = slot.release(deadline).await;
             }
@@ -128,43 +185,25 @@ fn is_not_applied(problem: &Problem) -> bool {
 
 /// Whether a failed access to the record fails the request. The records must not block the repair of a cluster, a standby
 /// or a full disk, so only a write that must never run twice depends on them, and only for a transient failure.
+/// Another request's claim stops every write.
 fn stops_write(key_use: IdempotencyUse, code: Code) -> bool {
-    key_use == IdempotencyUse::AtMostOnce && code.is_retryable() && code != Code::LimitReached
+    let is_transient = code.is_retryable() && code != Code::LimitReached;
+    code == Code::InProgress || key_use == IdempotencyUse::AtMostOnce && is_transient
 }
 
-/// Returns a slot that has a response, or that this request may fill. Returns `None` if there is no room.
-async fn acquire(
-    key_use: IdempotencyUse,
-    frontend: &Frontend,
-    seal: RequestSeal,
-) -> Result<Option<ResponseSlot>, Problem> {
-    let wait_until = Instant::now() + STEP_TIMEOUT;
-    loop {
-        let deadline = Instant::now() + STEP_TIMEOUT;
-        let mut slot = ResponseSlot::look_up(frontend, seal.clone(), deadline).await?;
-        match slot.found.as_ref().map(|found| found.status) {
-            Some(1..) => return Ok(Some(slot)),
-            Some(0) if Instant::now() < wait_until => sleep(POLL_INTERVAL).await,
-            Some(0) if key_use == IdempotencyUse::AtMostOnce => {
-                let why = "a request with this Idempotency-Key is running or was interrupted; check its effect before you use a new key";
-                let mut problem = Problem::new(Code::InProgress, why);
-                problem.outcome = Some(Outcome::Unknown);
-                return Err(problem);
-            }
-            Some(0) | None if !slot.has_room() => return Ok(None),
-            Some(0) | None => {
-                if key_use == IdempotencyUse::Recorded
-                    || slot.store(ReplayRecord::default(), deadline).await?
-                {
-                    return Ok(Some(slot));
-                }
-                if Instant::now() >= wait_until {
-                    let why = "another request with this Idempotency-Key is running; retry";
-                    return Err(Problem::new(Code::Conflict, why));
-                }
-            }
-        }
-    }
+fn in_progress() -> Problem {
+    let why = "a request with this Idempotency-Key is running or was interrupted; retry, or check its effect before you use a new key";
+    let mut problem = Problem::new(Code::InProgress, why);
+    problem.outcome = Some(Outcome::Unknown);
+    problem
+}
+
+/// Returns the request's timeout. The handler reports a malformed one.
+fn timeout_of(frontend: &Frontend, parts: &Parts) -> Duration {
+    let mut pairs = parts.uri.query().unwrap_or_default().split('&');
+    let params = Params::parse(pairs.find(|pair| pair.starts_with("timeout=")), TIMEOUT);
+    let timeout = params.and_then(|it| it.timeout(parts, frontend.options()));
+    timeout.unwrap_or(frontend.options().timeout)
 }
 
 /// A record is an ordinary key, so its writer must not be able to set a cookie or a media type.
@@ -185,6 +224,7 @@ fn record_of(response: &Response<Body>) -> Option<ReplayRecord> {
         status: response.status().as_u16().into(),
         headers: headers.collect(),
         body: body.to_bytes(),
+        expires_ms: 0,
     })
 }
 
@@ -196,7 +236,7 @@ mod tests {
     fn an_unavailable_record_stops_only_a_write_that_must_not_run_twice() {
         assert!(stops_write(IdempotencyUse::AtMostOnce, Code::Deadline));
         assert!(!stops_write(IdempotencyUse::AtMostOnce, Code::NoSpace));
-        assert!(!stops_write(IdempotencyUse::Claimed, Code::Deadline));
+        assert!(stops_write(IdempotencyUse::Recorded, Code::InProgress));
         assert!(!stops_write(IdempotencyUse::Recorded, Code::Deadline));
     }
 

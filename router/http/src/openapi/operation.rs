@@ -271,6 +271,12 @@ impl Operation {
         self.idempotency(IdempotencyUse::Atomic)
     }
 
+    /// Sets the size limit of the body.
+    pub(crate) fn body_bytes_max(mut self, most: usize) -> Operation {
+        self.serving.contract.body_bytes_max = Some(most);
+        self
+    }
+
     /// Declares that each retry runs again.
     pub(crate) fn repeated(self) -> Operation {
         self.idempotency(IdempotencyUse::Repeated)
@@ -294,9 +300,10 @@ impl Operation {
     fn describe_idempotency(mut self) -> Operation {
         match self.serving.contract.idempotency {
             IdempotencyUse::Repeated | IdempotencyUse::Refused => return self,
-            IdempotencyUse::AtMostOnce => self.codes.push(Code::InProgress),
+            IdempotencyUse::Recorded | IdempotencyUse::AtMostOnce => {
+                self.codes.push(Code::InProgress)
+            }
             IdempotencyUse::Atomic => self.codes.push(Code::IdempotencyKeyReused),
-            IdempotencyUse::Recorded | IdempotencyUse::Claimed => {}
         }
         let description = "a unique key for this request, so that one cluster executes it once";
         self.header("Idempotency-Key", description)

@@ -10,6 +10,7 @@ use http::HeaderValue;
 
 use crate::body::or_default;
 use crate::call::{HttpCall, TIMEOUT, check_length};
+use crate::condition;
 use crate::frames::{self, Frames, MessageSource};
 use crate::json::{self, ObjectWriter};
 use crate::lease::ttl;
@@ -123,6 +124,7 @@ pub(crate) fn operations() -> Vec<Operation> {
             .gives(200, described())
             .fails(&[Code::InstanceNotFound]),
         openapi::put("register_instance", INSTANCE, "Registers an instance")
+            .conditional()
             .handler(register)
             .query(TIMEOUT)
             .takes::<RegisterBody>()
@@ -225,7 +227,12 @@ async fn register(mut call: HttpCall<'_>, service: &str, id: &str) -> Result<Ans
     let (requested, _) = call.json::<RegisterBody>().await?;
     let (instance, health) = instance(requested)?;
     let (frontend, deadline) = (call.frontend, call.deadline);
-    let revision = services::register(frontend, service, id, &instance, &health, deadline).await?;
+    let must_exist = condition::required_existence(condition::of_write(&call.parts.headers)?)?;
+    let revision = services::register(
+        frontend, service, id, &instance, &health, must_exist, deadline,
+    )
+    .await?;
+    let revision = revision.ok_or_else(|| condition::wrong_existence(must_exist == Some(false)))?;
     let mut answer = reply::done_at(revision);
     for warning in warnings(service, &instance) {
         let warning = HeaderValue::try_from(warning).expect("a warning is printable ASCII");

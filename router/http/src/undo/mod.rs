@@ -72,7 +72,7 @@ pub(super) fn operations() -> Vec<Operation> {
         .texts("to_time? cursor?")
         .list("changes", change.named("UndoChange"));
     vec![
-        openapi::post("undo", "/v1/undo", "Returns the keys of a prefix to an earlier state").idempotency(openapi::IdempotencyUse::Claimed).handler(undo)
+        openapi::post("undo", "/v1/undo", "Returns the keys of a prefix to an earlier state").handler(undo)
             .more("Each request handles one page. Repeat it with the response's `to_revision`, `revision` and `cursor` until the response has no `cursor`.")
             .query(TIMEOUT)
             .takes::<UndoBody>()

@@ -74,18 +74,23 @@ async fn find(
     })
 }
 
-/// Registers or replaces an instance. `health` applies until the first heartbeat or check.
+/// Registers or replaces an instance. `health` applies until the first heartbeat or check. Returns `None` if the
+/// instance's existence differs from `must_exist`.
 pub async fn register(
     frontend: &Frontend,
     service: &str,
     id: &str,
     instance: &Instance,
     health: &Health,
+    must_exist: Option<bool>,
     deadline: Instant,
-) -> Result<Revision, Error> {
+) -> Result<Option<Revision>, Error> {
     let keys = InstanceKeys::of(service, id);
     for _ in 0..ATTEMPTS_MAX {
         let found = find(frontend, &keys, deadline).await?;
+        if must_exist == Some(found.instance.is_none()) {
+            return Ok(None);
+        }
         let mut steps = TxnBuilder::new().if_changed(&keys.instance, found.created());
         let lease = match instance.lease_s() {
             None => 0,
@@ -128,11 +133,11 @@ pub async fn register(
                 },
             ),
             None if found.has_check() => still.remove(&index),
-            None => return Ok(done.store),
+            None => return Ok(Some(done.store)),
         };
         let indexed = frontend.as_system().execute(index, None, deadline).await;
         indexed.map_err(after_write)?;
-        return Ok(done.store);
+        return Ok(Some(done.store));
     }
     Err(Error::Contended)
 }

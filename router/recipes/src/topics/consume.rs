@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use caucus_access::Frontend;
 use tokio::time::{Instant, sleep_until};
+use tokio_util::sync::CancellationToken;
 
 use super::batch::StoredMessage;
 use super::consumer::{ATTEMPTS_MAX, Consumer, FetchedRange, read_state, write};
@@ -144,7 +145,7 @@ pub async fn fetch(
     topic: &str,
     name: &str,
     (member, count, visible): (&str, u64, Duration),
-    until: Instant,
+    (until, stop_waiting): (Instant, &CancellationToken),
 ) -> Result<Fetched, Error> {
     let deadline = || Instant::now() + frontend.options().timeout;
     let mut mirror: Option<Mirror> = None;
@@ -200,10 +201,9 @@ pub async fn fetch(
         });
         let turn = free.map_or(until, |free| free.min(until));
         tokio::select! {
-            changed = watched.next() => {
-                changed?;
-            }
+            changed = watched.next() => _ = changed?,
             () = sleep_until(turn) => {}
+            () = stop_waiting.cancelled() => return Ok(none),
         }
     }
 }

@@ -253,18 +253,30 @@ pub async fn show(
     Ok(read_state(frontend, topic, deadline).await?.0)
 }
 
-/// Sets the retention policy.
+/// Sets the retention policy. Returns `None` if the topic's existence differs from `must_exist`. A topic exists from its
+/// first policy or message.
 pub async fn set_policy(
     frontend: &Frontend,
     topic: &str,
     policy: &Policy,
+    must_exist: Option<bool>,
     deadline: Instant,
-) -> Result<Revision, Error> {
-    let steps = TxnBuilder::new().put(&inside(topic, "p"), encode(policy, 0));
+) -> Result<Option<Revision>, Error> {
+    let (key, next) = (inside(topic, "p"), inside(topic, "n"));
+    let if_absent = || TxnBuilder::new().if_created(&key, 0).if_created(&next, 0);
+    let steps = match must_exist {
+        None => TxnBuilder::new(),
+        Some(false) => if_absent(),
+        Some(true) => if_absent().otherwise(),
+    };
+    let steps = steps.put(&key, encode(policy, 0));
     let done = frontend.execute(steps, None, deadline).await?;
+    if must_exist == Some(done.held) {
+        return Ok(None);
+    }
     let trimmed = trim(frontend, topic, deadline).await;
     trimmed.map_err(Error::after_write)?;
-    Ok(done.revision)
+    Ok(Some(done.revision))
 }
 
 /// Removes a topic with its consumers, which resets its offsets. If the topic is too large for one transaction, its

@@ -11,8 +11,9 @@ use super::begin_of;
 use super::messages::{PAGE_MAX, read_page, write_message};
 use crate::body::or_default;
 use crate::call::{self, HttpCall, TIMEOUT, check_count, wait};
+use crate::contract::ClientDisconnect;
 use crate::json::ObjectWriter;
-use crate::problem::{Problem, invalid};
+use crate::problem::{Code, Problem, invalid};
 use crate::reply::{self, Answer};
 
 /// The maximum visibility timeout in seconds.
@@ -188,7 +189,15 @@ pub(super) async fn fetch(
     })?;
     let until = Instant::now() + wait(requested.wait)?;
     let request = (&requested.member[..], count as u64, visible);
-    let fetched = topics::fetch(call.frontend, topic, name, request, until).await?;
+    let disconnect = ClientDisconnect::of(call.parts).0;
+    let fetched = topics::fetch(call.frontend, topic, name, request, (until, &disconnect)).await?;
+    if fetched.messages.is_empty() && disconnect.is_cancelled() {
+        // An error is not recorded, so a retry waits for messages again.
+        return Err(Problem::new(
+            Code::Unavailable,
+            "the client has disconnected",
+        ));
+    }
     Ok(reply::object_at(call.frontend.highest(), |object| {
         object.objects("messages", &fetched.messages, write_message);
         object.number("times", u64::from(fetched.times));

@@ -34,6 +34,7 @@ fn of_topics() -> Vec<Operation> {
         .query(TIMEOUT)
         .gives(200, status()),
         openapi::put("set_topic", TOPIC, "Sets a topic's retention policy")
+            .conditional()
             .handler(super::set)
             .query(TIMEOUT)
             .takes::<TopicBody>()
@@ -189,7 +190,6 @@ fn of_their_work() -> Vec<Operation> {
             "Fetches messages of a shared consumer",
         )
         .preconditions(openapi::PreconditionUse::Existing)
-        .idempotency(openapi::IdempotencyUse::Claimed)
         .handler(consumers::fetch)
         .query(TIMEOUT)
         .unparsed()

@@ -9,6 +9,7 @@ use caucus_recipes::topics::{self, Error, Policy, StartOffset};
 
 use crate::body::or_default;
 use crate::call::HttpCall;
+use crate::condition;
 use crate::json::ObjectWriter;
 use crate::params::{Params, impossible};
 use crate::problem::{Code, Problem, invalid};
@@ -26,7 +27,10 @@ struct TopicBody {
 
 async fn set(mut call: HttpCall<'_>, topic: &str) -> Result<Answer, Problem> {
     let (requested, _) = call.json::<TopicBody>().await?;
-    topics::set_policy(call.frontend, topic, &requested.retention, call.deadline).await?;
+    let must_exist = condition::required_existence(condition::of_write(&call.parts.headers)?)?;
+    let policy = &requested.retention;
+    let set = topics::set_policy(call.frontend, topic, policy, must_exist, call.deadline).await?;
+    set.ok_or_else(|| condition::wrong_existence(must_exist == Some(false)))?;
     show(call, topic).await
 }
 
