@@ -35,10 +35,12 @@ class MixedCluster(Cluster):
         """The file is complete, and an old release may not know the harness's default settings."""
         return []
 
-    def ask(self, node: int, method: str, path: str, body: str | None = None) -> tuple[int, str]:
+    def ask(self, node: int, method: str, path: str, body: str | None = None,
+            headers: dict[str, str] | None = None) -> tuple[int, str]:
         data = None if body is None else body.encode()
         request = urllib.request.Request(
-            f"http://{self.endpoints[node - 1]}{path}", data, {"content-type": "application/json"}, method=method)
+            f"http://{self.endpoints[node - 1]}{path}", data, {"content-type": "application/json", **(headers or {})},
+            method=method)
         try:
             with urllib.request.urlopen(request, timeout=10) as answer:
                 return answer.status, answer.read().decode()

@@ -8,6 +8,7 @@ import time
 
 from harness.system import Failed
 from upgrade.cluster import MixedCluster
+from upgrade.conditions import check_conditions
 from upgrade.plans import check_plans
 from upgrade.transfers import Transfers
 
@@ -63,6 +64,7 @@ def upgrade(cluster: MixedCluster, load: Transfers, old: pathlib.Path, new: path
             cluster.write()
             cluster.read()
             load.await_progress()
+        check_conditions(cluster, node, old_level)
         check_plans(cluster, node, old_level)
         print(f"node {node} runs the new release; rollback verified", flush=True)
     status, text = cluster.ask(1, "POST", "/v1/cluster/upgrade", "")
@@ -76,6 +78,7 @@ def upgrade(cluster: MixedCluster, load: Transfers, old: pathlib.Path, new: path
     status, text = cluster.ask(3, "GET", "/v1/times")
     if status != 200 or not json.loads(text)["marks"]:
         raise Failed(f"the revisions have no times: {text}")
+    check_conditions(cluster, 3, level)
     check_plans(cluster, 3, level)
     cluster.kill(3, signal.SIGTERM)
     if level > old_level:

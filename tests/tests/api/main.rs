@@ -16,6 +16,7 @@ mod malformed_records;
 mod openapi;
 mod packages;
 mod recorded_responses;
+mod recorded_retries;
 mod refusals;
 mod registry;
 mod topics;

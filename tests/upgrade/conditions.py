@@ -1,0 +1,45 @@
+"""Sends conditional and keyed writes through a node of the new release, and reads their effects through every node."""
+
+import json
+import uuid
+from typing import Any
+
+from harness.system import Failed
+from upgrade.cluster import MixedCluster
+from upgrade.plans import PLANS_LEVEL
+
+
+def check_conditions(cluster: MixedCluster, node: int, level: int) -> None:
+    name = uuid.uuid4().hex
+    key = f"/v1/kv/{name}"
+
+    def send(method: str, path: str, body: Any, headers: dict[str, str] | None = None, *, holds: bool = True) -> Any:
+        status, text = cluster.ask(node, method, path, body if isinstance(body, str) else json.dumps(body), headers)
+        if status not in ({200, 201} if holds else {412}):
+            raise Failed(f"{method} {path} with {body} got status {status} on node {node}: {text}")
+        return json.loads(text)
+
+    def expect(path: str, field: str, value: Any) -> None:
+        for reader in cluster.nodes:
+            status, text = cluster.ask(reader, "GET", path)
+            if status != (404 if value is None else 200) or json.loads(text).get(field) != value:
+                raise Failed(f"node {reader} does not show {value} for {path}: {text}")
+
+    old = send("PUT", key, 1)["revision"]
+    new = send("POST", f"{key}/increment", {}, {"if-match": f'"{old}"'})["revision"]
+    send("POST", f"{key}/increment", {}, {"if-match": f'"{old}"'}, holds=False)
+    send("POST", "/v1/txn", {"then": [{"delete": {"key": name, "if_revision": old}}]}, holds=False)
+    expect(key, "value", 2)
+    send("POST", "/v1/txn", {"then": [{"delete": {"key": name, "if_revision": new}}]})
+    expect(key, "value", None)
+
+    # The comparison has whitespace that the stored value lacks.
+    send("PUT", key, '{"a":1}')
+    send("POST", "/v1/txn", {"if": [{"key": name, "value": {"a": 1}}], "then": [{"delete": {"key": name}}]})
+    expect(key, "value", None if level >= PLANS_LEVEL else {"a": 1})
+
+    # The late retry runs again until the format level records responses.
+    topic = f"/v1/topics/{name}"
+    for count, headers in ((1, {"idempotency-key": name}), (2, None), (1, {"idempotency-key": name})):
+        send("PUT", topic, {"retention": {"messages_max": count}}, headers)
+    expect(topic, "retention", {"messages_max": 2 if level >= PLANS_LEVEL else 1})
