@@ -36,7 +36,7 @@ pub(super) fn write(scene: &RunContext, client: &mut Client<'_>, keys: &[String]
 }
 
 /// Repeats the transactions, each of which writes its keys, until the run is over.
-fn write_repeatedly(scene: &RunContext, number: u64, transactions: &[Vec<String>]) {
+fn write_repeatedly(scene: &RunContext, number: u64, transactions: &[Vec<String>], rest: fn()) {
     let mut client = Client::new(scene, number as usize);
     for keys in transactions
         .iter()
@@ -44,28 +44,41 @@ fn write_repeatedly(scene: &RunContext, number: u64, transactions: &[Vec<String>
         .take_while(|_| !scene.recorder.is_over())
     {
         write(scene, &mut client, keys);
-        think(if keys.len() > 1 { "TXN" } else { "PUT" });
+        rest();
     }
 }
 
 pub(super) fn put(scene: &RunContext, number: u64, _: &[String]) {
-    write_repeatedly(scene, number, &[vec![format!("{DIRECTORY}w{number}")]]);
+    write_repeatedly(scene, number, &[vec![format!("{DIRECTORY}w{number}")]], pause);
 }
 
 /// Advances the revisions of all groups with keys that have no watch.
 pub(super) fn put_elsewhere(scene: &RunContext, number: u64, residents: &[String]) {
     let puts = residents.iter().map(|it| vec![format!("{it}w{number}")]);
-    write_repeatedly(scene, number, &Vec::from_iter(puts));
+    write_repeatedly(scene, number, &Vec::from_iter(puts), pause);
 }
 
 /// Writes to the directory and to every group in one transaction.
 pub(super) fn transact(scene: &RunContext, number: u64, residents: &[String]) {
     let directories = residents.iter().map(String::as_str).chain([DIRECTORY]);
     let keys = directories.map(|it| format!("{it}t{number}"));
-    write_repeatedly(scene, number, &[keys.collect()]);
+    write_repeatedly(scene, number, &[keys.collect()], pause);
 }
 
-/// Whether a transaction is one of `transact`.
+/// Writes, lists and locks all resident directories at a high rate, so that a whole transaction fits into a short pause.
+pub(super) fn contend(scene: &RunContext, _: u64, residents: &[String]) {
+    std::thread::scope(|scope| {
+        for (number, directory) in (0..).zip(residents) {
+            let put = [vec![format!("{directory}w")]];
+            scope.spawn(move || write_repeatedly(scene, number, &put, || think("PUT")));
+            scope.spawn(move || list_repeatedly(scene, number, directory, || think("LIST")));
+        }
+        let keys = residents.iter().map(|it| format!("{it}t"));
+        write_repeatedly(scene, 0, &[keys.collect()], || think("TXN"));
+    });
+}
+
+/// Whether a transaction writes to all resident directories.
 pub(super) fn spans_groups(line: &Line) -> bool {
     line.value[1][1]
         .as_str()
@@ -73,10 +86,14 @@ pub(super) fn spans_groups(line: &Line) -> bool {
 }
 
 pub(super) fn list(scene: &RunContext, number: u64, _: &[String]) {
+    list_repeatedly(scene, number, DIRECTORY, pause);
+}
+
+fn list_repeatedly(scene: &RunContext, number: u64, directory: &str, rest: fn()) {
     let mut reader = RecordingReader::new(scene, 900 + number);
     while !scene.recorder.is_over() {
-        reader.list(json!({"prefix": DIRECTORY, "directory": true}), "");
-        think("LIST");
+        reader.list(json!({"prefix": directory, "directory": true}), "");
+        rest();
     }
 }
 
@@ -85,7 +102,7 @@ pub(super) fn resume_watch(scene: &RunContext, number: u64, _: &[String]) {
     let mut random = Random::nth(scene.seed, 910 + number);
     let (name, mut last) = (format!("resumer-{number}"), 0);
     while !scene.recorder.is_over() {
-        (0..=random.below(crate::soak::number("AWAY").unwrap_or(20))).for_each(|_| pause());
+        (0..=random.below(20)).for_each(|_| pause());
         let (query, resumed) = (format!("prefix={DIRECTORY}&from={}", last + 1), last > 0);
         let Some(mut stream) = open_watch(scene, random.below(60), &query) else {
             continue;

@@ -3,9 +3,11 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use caucus_history::history::{History, Line, Type};
 use caucus_tests::layout::LayoutChanger;
+use caucus_tests::wait::Stopwatch;
 
 use super::clients::{self, DIRECTORY};
 use crate::client::Client;
@@ -14,6 +16,8 @@ use crate::{NODES, etcd_watchers, leases, nodes, readers, registers, spawn, znod
 
 /// The number of successful responses that a run needs of each kind.
 const RESPONSES_MIN: usize = 3;
+/// The time between the rule changes of the listing mix, each of which interrupts the transactions.
+const RULE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The narrow mixes concentrate the pauses on less code, and leave some groups or feeds idle, which a mix of all
 /// workloads never does.
@@ -57,17 +61,13 @@ impl WorkloadMix {
                 (clients::resume_watch, 2),
             ],
             Self::Watches => vec![
-                (clients::put, 2),
+                (clients::put, 1),
                 (clients::put_elsewhere, 1),
                 (clients::watch_idle_key, residents.len() as u64),
-                (clients::resume_watch, crate::soak::number("WATCHES").unwrap_or(6)),
+                (clients::resume_watch, 12),
             ],
             Self::Znodes => vec![(znodes, 1)],
-            Self::Listings => vec![
-                (clients::put, 2),
-                (clients::transact, crate::soak::number("TXNS").unwrap_or(1)),
-                (clients::list, 4),
-            ],
+            Self::Listings => vec![(clients::contend, 1)],
         };
         let mut actors = Vec::new();
         for (play, count) in workloads {
@@ -104,18 +104,12 @@ impl WorkloadMix {
             znodes::around_move(scene, write_to_all, || layout.move_vnode(nodes::PREFIX));
         }
         if self == Self::Listings {
-            // Changes block transactions, so they alternate with undisturbed traffic.
-            let writes = || scene.recorder.count("txn", Type::Ok);
-            let goal = writes() + 3000;
-            layout.await_condition("writes between the changes", || writes() >= goal);
+            let begun = Stopwatch::start();
+            layout.await_condition("the next change", || begun.elapsed() >= RULE_INTERVAL);
         }
-        if self != Self::Znodes {
-            layout.move_vnode(DIRECTORY);
-        }
-        if self == Self::Watches {
-            (0..5).for_each(|_| layout.move_vnode(DIRECTORY));
-        }
-        if self != Self::Znodes {
+        if self.includes(Self::Watches) {
+            let moves = if self == Self::All { 1 } else { 5 };
+            (0..moves).for_each(|_| layout.move_vnode(DIRECTORY));
             layout.split(DIRECTORY, "t1");
             layout.merge(DIRECTORY);
         }
