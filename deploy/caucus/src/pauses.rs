@@ -30,9 +30,11 @@ static STARTED: OnceLock<Instant> = OnceLock::new();
 static RANDOM: AtomicU64 = AtomicU64::new(0);
 /// The time up to which the budget is spent. All times are microseconds since `STARTED`.
 static SPENT_UNTIL: AtomicU64 = AtomicU64::new(0);
+static VISITS: AtomicU64 = AtomicU64::new(0);
+static REPEATS: [AtomicU64; SITES] = [const { AtomicU64::new(0) }; SITES];
 static LAST_VISITS: [AtomicU64; SITES] = [const { AtomicU64::new(0) }; SITES];
 /// The sleeping threads in percent, the halvings of a pause, and the interval of a rare site.
-static TUNING: OnceLock<[u64; 7]> = OnceLock::new();
+static TUNING: OnceLock<[u64; 10]> = OnceLock::new();
 
 thread_local! {
     /// This variable lies at a fixed distance from the stack base of a spawned thread.
@@ -51,8 +53,8 @@ pub(crate) fn enable_from_environment() -> Result<(), String> {
 }
 
 fn visit(location: &'static Location<'static>) {
-    let [sleeping, shortest, rare, boost, decay, hot, odds] = *TUNING.get_or_init(|| {
-        [("SLEEPING", 200), ("SHORTEST", 2000), ("RARE", 500_000), ("BOOST", 8), ("DECAY", 50), ("HOT", 0), ("ODDS", ODDS)].map(|(name, default)| {
+    let [sleeping, shortest, rare, boost, decay, hot, odds, focus, streak, busy] = *TUNING.get_or_init(|| {
+        [("SLEEPING", 200), ("SHORTEST", 2000), ("RARE", 500_000), ("BOOST", 8), ("DECAY", 50), ("HOT", 0), ("ODDS", ODDS), ("FOCUS", 0), ("STREAK", 1), ("BUSY", 50)].map(|(name, default)| {
             let text = std::env::var(format!("PAUSES_{name}"));
             text.ok().and_then(|it| it.parse().ok()).unwrap_or(default)
         })
@@ -69,7 +71,11 @@ fn visit(location: &'static Location<'static>) {
     let weight = own.max(inherited);
     PREVIOUS.set((site, own, weight));
     let weight = weight * budget.min(BUDGET_MICROS_MAX);
-    if random() % (rare * BUDGET_MICROS_MAX * odds) >= weight {
+    let visits = VISITS.fetch_add(1, Relaxed);
+    let repeats = &REPEATS[site as usize % SITES];
+    let is_repeat = repeats.swap(0, Relaxed) == 1
+        || (u64::from(location.line()) == focus && location.file().contains("rocks/") && random() % 20 == 0);
+    if !is_repeat && random() % (rare * BUDGET_MICROS_MAX * odds) >= weight {
         return;
     }
     // Most races need only a short pause.
@@ -79,7 +85,13 @@ fn visit(location: &'static Location<'static>) {
     let line = format!("pause of {micros} us at {now} us in {location}, depth {depth}\n");
     _ = std::io::stdout().write_all(line.as_bytes());
     wake_another_worker();
-    std::thread::sleep(Duration::from_micros(micros));
+    std::thread::sleep(Duration::from_micros(micros / 2));
+    let before = VISITS.load(Relaxed);
+    std::thread::sleep(Duration::from_micros(micros / 2));
+    let during = VISITS.load(Relaxed) - before;
+    if during * 200 * now > visits * micros * busy && random() % streak != 0 {
+        repeats.store(1, Relaxed);
+    }
 }
 
 /// Keeps the rest of the node running. If all other workers of tokio are parked, no thread polls sockets and timers, and no

@@ -97,6 +97,22 @@ fn list_repeatedly(scene: &RunContext, number: u64, directory: &str, rest: fn())
     }
 }
 
+/// Writes at intervals in which the followers catch up with their leaders.
+pub(super) fn put_slowly(scene: &RunContext, number: u64, residents: &[String]) {
+    let puts = residents.iter().map(|it| vec![format!("{it}w{number}")]);
+    write_repeatedly(scene, number, &Vec::from_iter(puts), || think("SLOW"));
+}
+
+/// Reads from the replicas of a random node.
+pub(super) fn list_serializably(scene: &RunContext, number: u64, _: &[String]) {
+    let mut reader = RecordingReader::new(scene, 930 + number);
+    while !scene.recorder.is_over() {
+        let listing = json!({"prefix": "/p/resident", "near": true});
+        reader.list(listing, "&consistency=serializable");
+        pause();
+    }
+}
+
 /// Receives a few messages, disconnects for up to 200 ms, and resumes with `from` on a random node.
 pub(super) fn resume_watch(scene: &RunContext, number: u64, _: &[String]) {
     let mut random = Random::nth(scene.seed, 910 + number);

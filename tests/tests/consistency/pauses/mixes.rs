@@ -27,13 +27,14 @@ pub(super) enum WorkloadMix {
     Watches,
     Znodes,
     Listings,
+    Followers,
 }
 
 impl WorkloadMix {
     /// Returns the mix and the number of nodes. A single node completes several times as many changes.
     pub(super) fn of_seed(seed: u64) -> (WorkloadMix, u32) {
-        let mix = [Self::All, Self::Watches, Self::Znodes, Self::Listings][(seed % 4) as usize];
-        let is_replicated = mix == Self::All || seed / 4 % 3 == 2;
+        let mix = [Self::All, Self::Watches, Self::Znodes, Self::Listings, Self::Followers][(seed % 5) as usize];
+        let is_replicated = matches!(mix, Self::All | Self::Followers) || seed / 5 % 4 == 3;
         (mix, if is_replicated { NODES } else { 1 })
     }
 
@@ -66,6 +67,7 @@ impl WorkloadMix {
                 (clients::watch_idle_key, residents.len() as u64),
                 (clients::resume_watch, 12),
             ],
+            Self::Followers => vec![(clients::put_slowly, 1), (clients::list_serializably, 3)],
             Self::Znodes => vec![(znodes, 1)],
             Self::Listings => vec![(clients::contend, 1)],
         };
@@ -103,7 +105,7 @@ impl WorkloadMix {
             let write_to_all = || residents.iter().for_each(write);
             znodes::around_move(scene, write_to_all, || layout.move_vnode(nodes::PREFIX));
         }
-        if self == Self::Listings {
+        if matches!(self, Self::Listings | Self::Followers) {
             let begun = Stopwatch::start();
             layout.await_condition("the next change", || begun.elapsed() >= RULE_INTERVAL);
         }
@@ -116,7 +118,7 @@ impl WorkloadMix {
         if self.includes(Self::Listings) {
             readers::around_rule(scene, |directory| layout.set_rule(directory));
         }
-        if self == Self::All {
+        if self.includes(Self::Followers) {
             layout.transfer_leader();
         }
     }
@@ -148,6 +150,7 @@ impl WorkloadMix {
         require(Self::Znodes, "znode reads", "znode", |it| {
             !it.value["children"].is_null()
         });
+        require(Self::Followers, "serializable listings", "list", |it| it.value["near"] == true);
         require(Self::All, "serializable reads", "txn", |it| it.stale);
         require(Self::All, "leased writes", "lessee", |it| {
             it.value["do"] == "attach"
