@@ -73,22 +73,10 @@ pub(super) fn contend(scene: &RunContext, _: u64, residents: &[String]) {
             scope.spawn(move || write_repeatedly(scene, number, &put, || think("PUT")));
             scope.spawn(move || list_repeatedly(scene, number, directory, || think("LIST")));
         }
-        let count = crate::soak::number("TXNS").unwrap_or(4);
-        let mut clients = Vec::from_iter((0..count).map(|at| Client::new(scene, at as usize)));
-        while !scene.recorder.is_over() {
-            transact_together(scene, &mut clients, residents);
-            think("TXN");
-        }
-    });
-}
-
-/// Runs one transaction for each client. Without the gaps between such bursts, the locks would starve the listings.
-fn transact_together(scene: &RunContext, clients: &mut [Client<'_>], residents: &[String]) {
-    std::thread::scope(|scope| {
-        for (number, client) in clients.iter_mut().enumerate() {
-            let keys = Vec::from_iter(residents.iter().map(|it| format!("{it}t{number}")));
-            scope.spawn(move || write(scene, client, &keys));
-        }
+        let wide = crate::soak::number("WIDE").unwrap_or(0);
+        let keys = residents.iter().map(|it| format!("{it}t"));
+        let keys = keys.chain((0..wide).map(|number| format!("/p/bulk/t{number}")));
+        write_repeatedly(scene, 0, &[keys.collect()], || think("TXN"));
     });
 }
 
