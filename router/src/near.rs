@@ -81,33 +81,31 @@ impl Router {
         found.borrow().clone()
     }
 
-    /// Returns the revision at which the ranges can be read without a quorum, using
-    /// [`Listing::near`](crate::Listing::near). Returns `None` if the caller must use a quorum read, because the
-    /// leaders run an earlier release that lacks support or this node has just started.
+    /// Returns the revision of a serializable read, and whether the ranges can be read at it without a quorum, using
+    /// [`Listing::near`](crate::Listing::near). A quorum is necessary if the leaders run an earlier release that lacks
+    /// support, or if this node has just started.
     pub async fn near_revision(
         &self,
         spans: &[Span],
         deadline: Instant,
-    ) -> Result<Option<Revision>, Error> {
+    ) -> Result<(Revision, bool), Error> {
         let found = self.round_soon().await;
         if found.common > 0 {
             let table = self.table();
             let groups = table.map_or_else(BTreeSet::new, |table| groups_of(&table, spans));
             // The first successful round may have begun before a read that was served without one.
-            let mut floor = self.shared.near.floor();
-            if std::mem::take(&mut floor.used_quorum_read) {
-                floor.lowest = floor.lowest.max(self.highest().0);
-            }
-            return Ok(Some(Revision(found.common_of(&groups).max(floor.lowest))));
+            let floor = self.shared.near.floor();
+            return Ok((Revision(found.common_of(&groups).max(floor)), true));
         }
         match found.ended == 0 || found.has_oracle {
             true => {
-                self.shared.near.floor().used_quorum_read = true;
-                Ok(None)
+                let granted = self.granted(deadline).await?;
+                self.shared.near.raise_floor(granted.0);
+                Ok((granted, false))
             }
             false => {
                 let local = self.lowest_local_revision(deadline).await;
-                self.lowest_up_to(spans, local, deadline).await.map(Some)
+                Ok((self.lowest_up_to(spans, local, deadline).await?, true))
             }
         }
     }
@@ -143,11 +141,7 @@ impl Router {
     ) -> Result<Revision, Error> {
         let table = self.serving_table(deadline).await?;
         let near = &self.shared.near;
-        let seen = *near.floor();
-        let floor = match seen.used_quorum_read {
-            true => seen.lowest.max(self.highest().0),
-            false => seen.lowest,
-        };
+        let floor = near.floor();
         let body = RequestBody::Resolve(Resolve { revision: floor });
         let groups = groups_of(&table, spans);
         let calls = groups.iter();
@@ -159,8 +153,7 @@ impl Router {
         let lowest = replies.iter().map(|reply| reply.revision).min();
         let lowest = lowest.map(|lowest| lowest.min(ceiling.max(floor)));
         if let Some(lowest) = lowest {
-            let mut floor = near.floor();
-            floor.lowest = floor.lowest.max(lowest);
+            near.raise_floor(lowest);
         }
         Ok(lowest.map_or(self.highest(), Revision))
     }

@@ -105,7 +105,9 @@ impl Servers {
             _permit: turn,
         };
         let mounts: Vec<PathBuf> = all.clone().map(|node| servers.mount(node)).collect();
-        servers.disks = Disks::mount(&mounts, DISK).ok().filter(|_| std::env::var_os("NODISK").is_none());
+        servers.disks = Disks::mount(&mounts, DISK)
+            .ok()
+            .filter(|_| std::env::var_os("NODISK").is_none());
         for node in all {
             let config = servers.config(node, settings);
             std::fs::write(servers.config_file(node), config)

@@ -53,8 +53,31 @@ pub(crate) fn enable_from_environment() -> Result<(), String> {
 }
 
 fn visit(location: &'static Location<'static>) {
-    let [sleeping, shortest, rare, boost, decay, hot, odds, focus, streak, busy] = *TUNING.get_or_init(|| {
-        [("SLEEPING", 200), ("SHORTEST", 2000), ("RARE", 500_000), ("BOOST", 8), ("DECAY", 50), ("HOT", 0), ("ODDS", ODDS), ("FOCUS", 0), ("STREAK", 1), ("BUSY", 50)].map(|(name, default)| {
+    let [
+        sleeping,
+        shortest,
+        rare,
+        boost,
+        decay,
+        hot,
+        odds,
+        focus,
+        streak,
+        busy,
+    ] = *TUNING.get_or_init(|| {
+        [
+            ("SLEEPING", 200),
+            ("SHORTEST", 2000),
+            ("RARE", 500_000),
+            ("BOOST", 8),
+            ("DECAY", 50),
+            ("HOT", 0),
+            ("ODDS", ODDS),
+            ("FOCUS", 0),
+            ("STREAK", 1),
+            ("BUSY", 50),
+        ]
+        .map(|(name, default)| {
             let text = std::env::var(format!("PAUSES_{name}"));
             text.ok().and_then(|it| it.parse().ok()).unwrap_or(default)
         })
@@ -66,15 +89,25 @@ fn visit(location: &'static Location<'static>) {
     let interval = now.saturating_sub(LAST_VISITS[site as usize % SITES].swap(now, Relaxed));
     let budget = now.saturating_sub(SPENT_UNTIL.load(Relaxed));
     let (previous, previous_own, previous_weight) = PREVIOUS.get();
-    let own = if interval < hot { 0 } else { interval.min(rare) };
-    let inherited = if previous == site { previous_own * boost } else { previous_weight * decay / 100 };
+    let own = if interval < hot {
+        0
+    } else {
+        interval.min(rare)
+    };
+    let inherited = if previous == site {
+        previous_own * boost
+    } else {
+        previous_weight * decay / 100
+    };
     let weight = own.max(inherited);
     PREVIOUS.set((site, own, weight));
     let weight = weight * budget.min(BUDGET_MICROS_MAX);
     let visits = VISITS.fetch_add(1, Relaxed);
     let repeats = &REPEATS[site as usize % SITES];
     let is_repeat = repeats.swap(0, Relaxed) == 1
-        || (u64::from(location.line()) == focus && location.file().contains("rocks/") && random() % 20 == 0);
+        || (u64::from(location.line()) == focus
+            && location.file().contains("rocks/")
+            && random() % 20 == 0);
     if !is_repeat && random() % (rare * BUDGET_MICROS_MAX * odds) >= weight {
         return;
     }

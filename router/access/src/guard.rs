@@ -470,7 +470,7 @@ unrestricted! {
     /// Rejects a revision that the oracle has not granted.
     async fn check_granted(at: Revision, deadline: Instant) -> Result<(), Error>;
     /// A revision at which nearby replicas can serve the spans, if one is known.
-    async fn near_revision(spans: &[Span], deadline: Instant) -> Result<Option<Revision>, Error>;
+    async fn near_revision(spans: &[Span], deadline: Instant) -> Result<(Revision, bool), Error>;
     /// The revision up to which a replica of every group of the spans is complete.
     async fn lowest_revision(spans: &[Span], deadline: Instant) -> Result<Revision, Error>;
     /// Whether the oracle answers a request that is sent now.

@@ -48,20 +48,18 @@ impl EtcdServices {
         (at, serializable): (i64, bool),
         deadline: Instant,
     ) -> Result<ReadPoint, Status> {
-        let near = match serializable {
-            true => self.frontend.near_revision(spans, deadline).await,
-            false => Ok(None),
-        };
-        let near = match near.map_err(refused)?.map(|current| current.max(EMPTY)) {
-            // The client has seen a newer revision through another node than the nearby replicas have.
-            Some(current) if at > current.0 as i64 && self.frontend.had_oracle().await => None,
-            near => near,
-        };
-        let current = match near {
-            Some(current) => current,
-            None => self.frontend.granted(deadline).await.map_err(refused)?,
-        };
-        let (at, near) = (named_revision(at, current)?, near.is_some());
+        if serializable {
+            let found = self.frontend.near_revision(spans, deadline).await;
+            let (current, near) = found.map_err(refused)?;
+            let current = current.max(EMPTY);
+            // The client may have seen a newer revision through another node than the nearby replicas have.
+            if at <= current.0 as i64 || !self.frontend.had_oracle().await {
+                let at = named_revision(at, current)?;
+                return Ok(ReadPoint { at, current, near });
+            }
+        }
+        let current = self.frontend.granted(deadline).await.map_err(refused)?;
+        let (at, near) = (named_revision(at, current)?, false);
         Ok(ReadPoint { at, current, near })
     }
 

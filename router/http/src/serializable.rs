@@ -20,7 +20,14 @@ pub(super) async fn get(
         ..Span::default()
     };
     match near_revision(frontend, span, at, deadline).await? {
-        Some(at) => frontend.get_near(key, head, at, deadline).await,
+        Some((at, true)) => frontend.get_near(key, head, at, deadline).await,
+        Some((revision, false)) => {
+            let read = frontend.get_at(key, head, Some(revision), revision, deadline);
+            Ok(Read {
+                revision,
+                ..read.await?
+            })
+        }
         None => frontend.get_at(key, head, at, Revision(0), deadline).await,
     }
 }
@@ -37,23 +44,23 @@ pub(super) async fn pin(
         range: true,
         ..Span::default()
     };
-    let near = near_revision(frontend, span, listing.revision, deadline).await?;
-    listing.near = near.is_some();
-    listing.revision = match near.or(listing.revision) {
+    let found = near_revision(frontend, span, listing.revision, deadline).await?;
+    listing.near = found.is_some_and(|(_, near)| near);
+    listing.revision = match found.map(|(at, _)| at).or(listing.revision) {
         Some(revision) => Some(revision),
         None => Some(frontend.granted(deadline).await?),
     };
     Ok(())
 }
 
-/// Returns the revision to read at, or `None` if only a quorum can serve the read.
+/// Returns the revision to read at and whether nearby replicas can serve it, or `None` if `wanted` is newer.
 async fn near_revision(
     frontend: &Frontend,
     span: Span,
     wanted: Option<Revision>,
     deadline: Instant,
-) -> Result<Option<Revision>, Error> {
-    let latest = frontend.near_revision(&[span], deadline).await?;
-    let latest = latest.filter(|latest| latest.0 > 0 && Some(*latest) >= wanted);
-    Ok(latest.map(|latest| wanted.unwrap_or(latest)))
+) -> Result<Option<(Revision, bool)>, Error> {
+    let (latest, near) = frontend.near_revision(&[span], deadline).await?;
+    let is_known = latest.0 > 0 && Some(latest) >= wanted;
+    Ok(is_known.then(|| (wanted.unwrap_or(latest), near)))
 }

@@ -14,21 +14,18 @@ pub(crate) const BEHIND_MAX: u32 = 4;
 pub(crate) struct Near {
     pub(crate) found: watch::Sender<RoundResult>,
     rounds: Mutex<Rounds>,
-    floor: Mutex<NearFloor>,
-}
-
-/// The lower bound of the revisions that later reads return.
-#[derive(Default, Clone, Copy)]
-pub(crate) struct NearFloor {
-    /// The highest revision returned without a round.
-    pub(crate) lowest: u64,
-    /// Whether a read fell back to a quorum, and so may have exposed a revision that the replicas have not reached.
-    pub(crate) used_quorum_read: bool,
+    /// The highest revision returned without a round, which later reads must not fall below.
+    floor: Mutex<u64>,
 }
 
 impl Near {
-    pub(crate) fn floor(&self) -> MutexGuard<'_, NearFloor> {
-        self.floor.lock().expect("the mutex is not poisoned")
+    pub(crate) fn floor(&self) -> u64 {
+        *self.floor.lock().expect("the mutex is not poisoned")
+    }
+
+    pub(crate) fn raise_floor(&self, revision: u64) {
+        let mut floor = self.floor.lock().expect("the mutex is not poisoned");
+        *floor = revision.max(*floor);
     }
 
     pub(crate) fn rounds(&self) -> MutexGuard<'_, Rounds> {

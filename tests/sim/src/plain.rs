@@ -222,18 +222,13 @@ pub(crate) async fn list_directory(scene: &Scene, router: &Router, prefix: &str)
 async fn listed(router: &Router, near: bool) -> Result<(Vec<Value>, u64), Error> {
     let deadline = deadline();
     let span = below(&PREFIX.into());
-    let revision = match near {
+    let (revision, near) = match near {
         true => {
             router
                 .near_revision(std::slice::from_ref(&span), deadline)
                 .await?
         }
-        false => None,
-    };
-    let near = revision.is_some();
-    let revision = match revision {
-        Some(revision) => revision,
-        None => router.granted(deadline).await?,
+        false => (router.granted(deadline).await?, false),
     };
     let listing = Listing {
         start: span.start,

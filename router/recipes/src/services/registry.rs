@@ -88,8 +88,8 @@ impl<'a> RegistryScan<'a> {
     pub async fn serializable(frontend: &'a Frontend, deadline: Instant) -> Result<Self, Error> {
         let span = below(&PREFIX.into());
         match frontend.near_revision(&[span], deadline).await? {
-            None | Some(Revision(0)) => Self::latest(frontend, None, deadline).await,
-            Some(revision) => Ok(Self::at(frontend, None, revision, true)),
+            (Revision(0), _) => Self::latest(frontend, None, deadline).await,
+            (revision, near) => Ok(Self::at(frontend, None, revision, near)),
         }
     }
 

@@ -49,7 +49,12 @@ fn write_repeatedly(scene: &RunContext, number: u64, transactions: &[Vec<String>
 }
 
 pub(super) fn put(scene: &RunContext, number: u64, _: &[String]) {
-    write_repeatedly(scene, number, &[vec![format!("{DIRECTORY}w{number}")]], pause);
+    write_repeatedly(
+        scene,
+        number,
+        &[vec![format!("{DIRECTORY}w{number}")]],
+        pause,
+    );
 }
 
 /// Advances the revisions of all groups with keys that have no watch.

@@ -33,7 +33,13 @@ pub(super) enum WorkloadMix {
 impl WorkloadMix {
     /// Returns the mix and the number of nodes. A single node completes several times as many changes.
     pub(super) fn of_seed(seed: u64) -> (WorkloadMix, u32) {
-        let mix = [Self::All, Self::Watches, Self::Znodes, Self::Listings, Self::Followers][(seed % 5) as usize];
+        let mix = [
+            Self::All,
+            Self::Watches,
+            Self::Znodes,
+            Self::Listings,
+            Self::Followers,
+        ][(seed % 5) as usize];
         let is_replicated = matches!(mix, Self::All | Self::Followers) || seed / 5 % 4 == 3;
         (mix, if is_replicated { NODES } else { 1 })
     }
@@ -150,7 +156,9 @@ impl WorkloadMix {
         require(Self::Znodes, "znode reads", "znode", |it| {
             !it.value["children"].is_null()
         });
-        require(Self::Followers, "serializable listings", "list", |it| it.value["near"] == true);
+        require(Self::Followers, "serializable listings", "list", |it| {
+            it.value["near"] == true
+        });
         require(Self::All, "serializable reads", "txn", |it| it.stale);
         require(Self::All, "leased writes", "lessee", |it| {
             it.value["do"] == "attach"
