@@ -105,7 +105,7 @@ impl Servers {
             _permit: turn,
         };
         let mounts: Vec<PathBuf> = all.clone().map(|node| servers.mount(node)).collect();
-        servers.disks = Disks::mount(&mounts, DISK).ok().filter(|_| std::env::var_os("NODISK").is_none());
+        servers.disks = Disks::mount(&mounts, DISK).ok();
         for node in all {
             let config = servers.config(node, settings);
             std::fs::write(servers.config_file(node), config)
@@ -258,7 +258,7 @@ impl Servers {
         let binary = self.pause_seed.map_or_else(caucus, |_| planted());
         let mut command = command_of(&binary, &before, &["server", "--config", &config]);
         if let Some(seed) = self.pause_seed {
-            let seed = (seed << 8) + u64::from(node);
+            let seed = seed ^ (u64::from(node) << 48);
             command.env("CAUCUS_PAUSES", seed.to_string());
             command.env(caucus_planted::POINTS_VARIABLE, "");
             command.args(["--set", "node.threads=8", "--set", "cluster.groups=3"]);

@@ -1,10 +1,8 @@
 //! The pause policy of `caucus-planted`: with `CAUCUS_PAUSES=SEED`, threads sleep at random where they access shared state.
 //!
-//! A site is a source location at one stack depth, so the callers of a shared getter count separately. The probability of a
-//! pause is proportional to the time since the site's last visit. A step of a move therefore pauses as many times per minute
-//! as a step of every request. A budget scales all probabilities, so that the node keeps working.
-//!
-//! Each pause prints one line to standard output.
+//! A site is a source location at one stack depth, so the callers of a shared getter count separately. A node has thousands
+//! of sites. The policy knows none of them, and weights each by its behaviour. A budget scales all probabilities, so that
+//! the node keeps working. Each pause prints one line to standard output.
 #![allow(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -15,83 +13,133 @@ use std::cell::Cell;
 use std::io::Write;
 use std::panic::Location;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 const VARIABLE: &str = "CAUCUS_PAUSES";
 const PAUSE_MICROS_MAX: u64 = 200_000;
-/// The unused budget that a node can accumulate.
+/// The average number of sleeping threads that the budget allows.
+const SLEEPERS: u64 = 2;
+/// The time for which a node can save its budget.
 const BUDGET_MICROS_MAX: u64 = 8_000_000;
-/// With a full budget, a rare site pauses at one in this many visits.
+/// With a full budget, a site of full weight pauses at one in this many visits.
 const ODDS: u64 = 4;
+/// The extra weight of a thread's second visit in a row to a location, which follows a store or repeats a load.
+const SECOND_VISIT_FACTOR: u64 = 8;
 const SITES: usize = 1 << 18;
 
-static STARTED: OnceLock<Instant> = OnceLock::new();
+/// The sites that a process prefers. A site's weight is the time since its last visit.
+struct PauseEmphasis {
+    /// A shorter interval has no weight.
+    interval_micros_min: u64,
+    /// A longer interval adds no weight.
+    interval_micros_max: u64,
+    pause_micros_min: u64,
+    /// The average number of pauses in a row at a site that does not hold up the other threads.
+    series: u64,
+}
+
+/// Even seeds prefer rare steps, such as those of a move. The pauses outlast the backoff of a retried request.
+const RARE_SITES: PauseEmphasis = PauseEmphasis {
+    interval_micros_min: 100_000,
+    interval_micros_max: 500_000,
+    pause_micros_min: 10_000,
+    series: 1,
+};
+/// Odd seeds prefer the steps of ordinary requests.
+const FREQUENT_SITES: PauseEmphasis = PauseEmphasis {
+    interval_micros_min: 0,
+    interval_micros_max: 10_000,
+    pause_micros_min: 4_000,
+    series: 32,
+};
+
+/// All times are microseconds since this start.
+static STARTED: OnceLock<(Instant, PauseEmphasis)> = OnceLock::new();
 static RANDOM: AtomicU64 = AtomicU64::new(0);
-/// The time up to which the budget is spent. All times are microseconds since `STARTED`.
-static SPENT_UNTIL: AtomicU64 = AtomicU64::new(0);
+static BUDGET_SPENT_UNTIL: AtomicU64 = AtomicU64::new(0);
 static VISITS: AtomicU64 = AtomicU64::new(0);
-static REPEATS: [AtomicU64; SITES] = [const { AtomicU64::new(0) }; SITES];
 static LAST_VISITS: [AtomicU64; SITES] = [const { AtomicU64::new(0) }; SITES];
-/// The sleeping threads in percent, the halvings of a pause, and the interval of a rare site.
-static TUNING: OnceLock<[u64; 10]> = OnceLock::new();
+static IS_IN_SERIES: [AtomicBool; SITES] = [const { AtomicBool::new(false) }; SITES];
 
 thread_local! {
-    /// This variable lies at a fixed distance from the stack base of a spawned thread.
-    static ANCHOR: u8 = const { 0 };
-    static PREVIOUS: Cell<(u64, u64, u64)> = const { Cell::new((0, 0, 0)) };
+    /// The location and the weight of the thread's last visit. The variable lies at a fixed distance from the stack base.
+    static PREVIOUS: Cell<(usize, u64)> = const { Cell::new((0, 0)) };
 }
 
 pub(crate) fn enable_from_environment() -> Result<(), String> {
     let Ok(seed) = std::env::var(VARIABLE) else {
         return Ok(());
     };
-    let seed = seed.parse().map_err(|why| format!("{VARIABLE}: {why}"))?;
+    let seed: u64 = seed.parse().map_err(|why| format!("{VARIABLE}: {why}"))?;
+    let emphasis = match seed % 2 {
+        0 => RARE_SITES,
+        _ => FREQUENT_SITES,
+    };
+    STARTED.get_or_init(|| (Instant::now(), emphasis));
     RANDOM.store(mix(seed), Relaxed);
     caucus_sync::set_pause_hook(visit);
     Ok(())
 }
 
 fn visit(location: &'static Location<'static>) {
-    let [sleeping, shortest, rare, boost, decay, hot, odds, focus, streak, busy] = *TUNING.get_or_init(|| {
-        [("SLEEPING", 200), ("SHORTEST", 2000), ("RARE", 500_000), ("BOOST", 8), ("DECAY", 50), ("HOT", 0), ("ODDS", ODDS), ("FOCUS", 0), ("STREAK", 1), ("BUSY", 50)].map(|(name, default)| {
-            let text = std::env::var(format!("PAUSES_{name}"));
-            text.ok().and_then(|it| it.parse().ok()).unwrap_or(default)
-        })
-    });
-    let anchor = ANCHOR.with(|anchor| std::ptr::from_ref(anchor).addr());
-    let depth = anchor.wrapping_sub((&raw const anchor).addr());
-    let site = mix(mix(std::ptr::from_ref(location).addr() as u64) ^ depth as u64);
-    let now = STARTED.get_or_init(Instant::now).elapsed().as_micros() as u64;
-    let interval = now.saturating_sub(LAST_VISITS[site as usize % SITES].swap(now, Relaxed));
-    let budget = now.saturating_sub(SPENT_UNTIL.load(Relaxed));
-    let (previous, previous_own, previous_weight) = PREVIOUS.get();
-    let own = if interval < hot { 0 } else { interval.min(rare) };
-    let inherited = if previous == site { previous_own * boost } else { previous_weight * decay / 100 };
-    let weight = own.max(inherited);
-    PREVIOUS.set((site, own, weight));
-    let weight = weight * budget.min(BUDGET_MICROS_MAX);
+    let (started, emphasis) = STARTED.get().expect("the hook is installed last");
+    let now = started.elapsed().as_micros() as u64;
     let visits = VISITS.fetch_add(1, Relaxed);
-    let repeats = &REPEATS[site as usize % SITES];
-    let is_repeat = repeats.swap(0, Relaxed) == 1
-        || (u64::from(location.line()) == focus && location.file().contains("rocks/") && random() % 20 == 0);
-    if !is_repeat && random() % (rare * BUDGET_MICROS_MAX * odds) >= weight {
+    let (site, weight) = weigh(location, emphasis, now);
+    let budget = now.saturating_sub(BUDGET_SPENT_UNTIL.load(Relaxed));
+    let scale = emphasis.interval_micros_max * BUDGET_MICROS_MAX * ODDS;
+    let is_drawn = random() % scale < weight * budget.min(BUDGET_MICROS_MAX);
+    if !IS_IN_SERIES[site].swap(false, Relaxed) && !is_drawn {
         return;
     }
-    // Most races need only a short pause.
-    let micros = shortest * PAUSE_MICROS_MAX / (shortest + random() % PAUSE_MICROS_MAX);
-    SPENT_UNTIL.fetch_max(now.saturating_sub(BUDGET_MICROS_MAX), Relaxed);
-    SPENT_UNTIL.fetch_add(micros * 100 / sleeping, Relaxed);
-    let line = format!("pause of {micros} us at {now} us in {location}, depth {depth}\n");
+    // One in N pauses lasts about N times the minimum, or longer.
+    let shortest = emphasis.pause_micros_min;
+    let micros =
+        shortest * PAUSE_MICROS_MAX / (shortest + random() % (PAUSE_MICROS_MAX - shortest));
+    BUDGET_SPENT_UNTIL.fetch_max(now.saturating_sub(BUDGET_MICROS_MAX), Relaxed);
+    BUDGET_SPENT_UNTIL.fetch_add(micros / SLEEPERS, Relaxed);
+    let line = format!("pause of {micros} us at {now} us in {location}\n");
     _ = std::io::stdout().write_all(line.as_bytes());
+    let visits_per_second = sleep(micros);
+    let stayed_busy = 2 * visits_per_second > visits * 1_000_000 / now.max(1);
+    IS_IN_SERIES[site].store(
+        stayed_busy && !random().is_multiple_of(emphasis.series),
+        Relaxed,
+    );
+}
+
+/// Records a visit, and returns its site and its weight.
+fn weigh(location: &Location<'_>, emphasis: &PauseEmphasis, now: u64) -> (usize, u64) {
+    let location = std::ptr::from_ref(location).addr();
+    let anchor = PREVIOUS.with(|anchor| anchor.as_ptr().addr());
+    let depth = anchor.wrapping_sub((&raw const anchor).addr());
+    let (previous, previous_weight) = PREVIOUS.get();
+    let factor = if previous == location {
+        SECOND_VISIT_FACTOR
+    } else {
+        1
+    };
+    let site = mix(mix(location as u64 + factor) ^ depth as u64) as usize % SITES;
+    let interval = now.saturating_sub(LAST_VISITS[site].swap(now, Relaxed));
+    let own = match interval < emphasis.interval_micros_min {
+        true => 0,
+        false => factor * interval.min(emphasis.interval_micros_max),
+    };
+    // A frequent site is in a rare state just after a rare one.
+    let weight = own.max(previous_weight / 2);
+    PREVIOUS.set((location, weight));
+    (site, weight)
+}
+
+/// Sleeps, and returns the visits per second of the other threads in the second half of the pause.
+fn sleep(micros: u64) -> u64 {
+    let half = micros / 2;
     wake_another_worker();
-    std::thread::sleep(Duration::from_micros(micros / 2));
+    std::thread::sleep(Duration::from_micros(half));
     let before = VISITS.load(Relaxed);
-    std::thread::sleep(Duration::from_micros(micros / 2));
-    let during = VISITS.load(Relaxed) - before;
-    if during * 200 * now > visits * micros * busy && random() % streak != 0 {
-        repeats.store(1, Relaxed);
-    }
+    std::thread::sleep(Duration::from_micros(half));
+    (VISITS.load(Relaxed) - before) * 1_000_000 / half
 }
 
 /// Keeps the rest of the node running. If all other workers of tokio are parked, no thread polls sockets and timers, and no

@@ -35,8 +35,8 @@ pub(super) fn write(scene: &RunContext, client: &mut Client<'_>, keys: &[String]
     );
 }
 
-/// Repeats the transactions, each of which writes its keys, until the run is over.
-fn write_repeatedly(scene: &RunContext, number: u64, transactions: &[Vec<String>], rest: fn()) {
+/// Repeats the transactions, each of which writes its keys, until the run is over. `rests` pauses follow each one.
+fn write_repeatedly(scene: &RunContext, number: u64, transactions: &[Vec<String>], rests: u32) {
     let mut client = Client::new(scene, number as usize);
     for keys in transactions
         .iter()
@@ -44,25 +44,25 @@ fn write_repeatedly(scene: &RunContext, number: u64, transactions: &[Vec<String>
         .take_while(|_| !scene.recorder.is_over())
     {
         write(scene, &mut client, keys);
-        rest();
+        (0..rests).for_each(|_| pause());
     }
 }
 
 pub(super) fn put(scene: &RunContext, number: u64, _: &[String]) {
-    write_repeatedly(scene, number, &[vec![format!("{DIRECTORY}w{number}")]], pause);
+    write_repeatedly(scene, number, &[vec![format!("{DIRECTORY}w{number}")]], 1);
 }
 
 /// Advances the revisions of all groups with keys that have no watch.
 pub(super) fn put_elsewhere(scene: &RunContext, number: u64, residents: &[String]) {
     let puts = residents.iter().map(|it| vec![format!("{it}w{number}")]);
-    write_repeatedly(scene, number, &Vec::from_iter(puts), pause);
+    write_repeatedly(scene, number, &Vec::from_iter(puts), 1);
 }
 
 /// Writes to the directory and to every group in one transaction.
 pub(super) fn transact(scene: &RunContext, number: u64, residents: &[String]) {
     let directories = residents.iter().map(String::as_str).chain([DIRECTORY]);
     let keys = directories.map(|it| format!("{it}t{number}"));
-    write_repeatedly(scene, number, &[keys.collect()], pause);
+    write_repeatedly(scene, number, &[keys.collect()], 1);
 }
 
 /// Writes, lists and locks all resident directories at a high rate, so that a whole transaction fits into a short pause.
@@ -70,13 +70,11 @@ pub(super) fn contend(scene: &RunContext, _: u64, residents: &[String]) {
     std::thread::scope(|scope| {
         for (number, directory) in (0..).zip(residents) {
             let put = [vec![format!("{directory}w")]];
-            scope.spawn(move || write_repeatedly(scene, number, &put, || think("PUT")));
-            scope.spawn(move || list_repeatedly(scene, number, directory, || think("LIST")));
+            scope.spawn(move || write_repeatedly(scene, number, &put, 0));
+            scope.spawn(move || list_repeatedly(scene, number, directory, 0));
         }
-        let wide = crate::soak::number("WIDE").unwrap_or(0);
         let keys = residents.iter().map(|it| format!("{it}t"));
-        let keys = keys.chain((0..wide).map(|number| format!("/p/bulk/t{number}")));
-        write_repeatedly(scene, 0, &[keys.collect()], || think("TXN"));
+        write_repeatedly(scene, 0, &[keys.collect()], 0);
     });
 }
 
@@ -88,21 +86,21 @@ pub(super) fn spans_groups(line: &Line) -> bool {
 }
 
 pub(super) fn list(scene: &RunContext, number: u64, _: &[String]) {
-    list_repeatedly(scene, number, DIRECTORY, pause);
+    list_repeatedly(scene, number, DIRECTORY, 1);
 }
 
-fn list_repeatedly(scene: &RunContext, number: u64, directory: &str, rest: fn()) {
+fn list_repeatedly(scene: &RunContext, number: u64, directory: &str, rests: u32) {
     let mut reader = RecordingReader::new(scene, 900 + number);
     while !scene.recorder.is_over() {
         reader.list(json!({"prefix": directory, "directory": true}), "");
-        rest();
+        (0..rests).for_each(|_| pause());
     }
 }
 
 /// Writes at intervals in which the followers catch up with their leaders.
 pub(super) fn put_slowly(scene: &RunContext, number: u64, residents: &[String]) {
     let puts = residents.iter().map(|it| vec![format!("{it}w{number}")]);
-    write_repeatedly(scene, number, &Vec::from_iter(puts), || think("SLOW"));
+    write_repeatedly(scene, number, &Vec::from_iter(puts), 10);
 }
 
 /// Reads from the replicas of a random node.
@@ -160,10 +158,6 @@ pub(super) fn watch_idle_key(scene: &RunContext, number: u64, residents: &[Strin
     while !scene.recorder.is_over() {
         pause();
     }
-}
-
-fn think(name: &str) {
-    std::thread::sleep(Duration::from_micros(crate::soak::number(name).unwrap_or(2000)));
 }
 
 fn open_watch(scene: &RunContext, at: u64, query: &str) -> Option<NdjsonMessages> {

@@ -16,8 +16,8 @@ use crate::{NODES, etcd_watchers, leases, nodes, readers, registers, spawn, znod
 
 /// The number of successful responses that a run needs of each kind.
 const RESPONSES_MIN: usize = 3;
-/// The time between the rule changes of the listing mix, each of which interrupts the transactions.
-const RULE_INTERVAL: Duration = Duration::from_secs(2);
+/// The time between the changes of a mix without moves.
+const CHANGE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The narrow mixes concentrate the pauses on less code, and leave some groups or feeds idle, which a mix of all
 /// workloads never does.
@@ -33,8 +33,16 @@ pub(super) enum WorkloadMix {
 impl WorkloadMix {
     /// Returns the mix and the number of nodes. A single node completes several times as many changes.
     pub(super) fn of_seed(seed: u64) -> (WorkloadMix, u32) {
-        let mix = [Self::All, Self::Watches, Self::Znodes, Self::Listings, Self::Followers][(seed % 5) as usize];
-        let is_replicated = matches!(mix, Self::All | Self::Followers) || seed / 5 % 4 == 3;
+        // The even seed of each pair pauses at rare sites, and the odd one at frequent sites.
+        let pairs = [
+            [Self::All, Self::Listings],
+            [Self::Watches, Self::Listings],
+            [Self::Znodes, Self::Znodes],
+            [Self::Followers, Self::Listings],
+            [Self::Watches, Self::All],
+        ];
+        let mix = pairs.as_flattened()[(seed % 10) as usize];
+        let is_replicated = matches!(mix, Self::All | Self::Followers) || seed / 10 % 4 == 3;
         (mix, if is_replicated { NODES } else { 1 })
     }
 
@@ -107,7 +115,7 @@ impl WorkloadMix {
         }
         if matches!(self, Self::Listings | Self::Followers) {
             let begun = Stopwatch::start();
-            layout.await_condition("the next change", || begun.elapsed() >= RULE_INTERVAL);
+            layout.await_condition("the next change", || begun.elapsed() >= CHANGE_INTERVAL);
         }
         if self.includes(Self::Watches) {
             let moves = if self == Self::All { 1 } else { 5 };
@@ -150,7 +158,9 @@ impl WorkloadMix {
         require(Self::Znodes, "znode reads", "znode", |it| {
             !it.value["children"].is_null()
         });
-        require(Self::Followers, "serializable listings", "list", |it| it.value["near"] == true);
+        require(Self::Followers, "serializable listings", "list", |it| {
+            it.value["near"] == true
+        });
         require(Self::All, "serializable reads", "txn", |it| it.stale);
         require(Self::All, "leased writes", "lessee", |it| {
             it.value["do"] == "attach"
