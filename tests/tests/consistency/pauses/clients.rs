@@ -65,20 +65,28 @@ pub(super) fn transact(scene: &RunContext, number: u64, residents: &[String]) {
     write_repeatedly(scene, number, &[keys.collect()], 1);
 }
 
-/// Writes, lists and locks all resident directories at a high rate, so that a whole transaction fits into a short pause.
+/// Writes, lists and locks directories at a high rate, so that a whole transaction fits into a short pause.
 pub(super) fn contend(scene: &RunContext, _: u64, residents: &[String]) {
+    // The group of the smallest key coordinates a transaction.
+    let first = residents.iter().min().expect("the cluster has groups");
     std::thread::scope(|scope| {
-        for (number, directory) in (0..).zip(residents) {
-            let put = [vec![format!("{directory}w")]];
-            scope.spawn(move || write_repeatedly(scene, number, &put, 0));
-            scope.spawn(move || list_repeatedly(scene, number, directory, 0));
+        for (number, directory) in (0..).zip(residents).filter(|(_, it)| *it != first) {
+            let both = vec![format!("{first}t{number}"), format!("{directory}t")];
+            for keys in [
+                both,
+                vec![format!("{directory}v")],
+                vec![format!("{directory}w")],
+            ] {
+                scope.spawn(move || write_repeatedly(scene, number, &[keys], 0));
+            }
+            for reader in [2 * number, 2 * number + 1] {
+                scope.spawn(move || list_repeatedly(scene, reader, directory, 0));
+            }
         }
-        let keys = residents.iter().map(|it| format!("{it}t"));
-        write_repeatedly(scene, 0, &[keys.collect()], 0);
     });
 }
 
-/// Whether a transaction writes to all resident directories.
+/// Whether a transaction writes to several resident directories.
 pub(super) fn spans_groups(line: &Line) -> bool {
     line.value[1][1]
         .as_str()

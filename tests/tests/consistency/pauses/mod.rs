@@ -53,8 +53,8 @@ fn histories_are_consistent_while_threads_pause() {
     scene.recorder.end();
     actors.into_iter().for_each(join);
 
-    let last = AtomicU64::new(ending::last(&servers, &scene));
-    until.store(last.load(Ordering::Acquire), Ordering::Release);
+    until.store(ending::last(&servers, &scene), Ordering::Release);
+    let last = Arc::clone(&until);
     // This watch reveals the writes with an unknown outcome. During the run, it would keep every group's feed busy.
     let reveal = move |scene: &RunContext| watchers::watch(scene, 9, "/p/", &last);
     observers.push(spawn(&scene, reveal));
