@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 const VARIABLE: &str = "CAUCUS_PAUSES";
 const PAUSE_MICROS_MAX: u64 = 200_000;
-/// The time for which a node can save its budget.
+/// The budget allows one sleeping thread on average. A node can save it for this time.
 const BUDGET_MICROS_MAX: u64 = 8_000_000;
 /// With a full budget, a site of full weight pauses at one in this many visits.
 const ODDS: u64 = 4;
@@ -33,8 +33,6 @@ struct PauseEmphasis {
     /// A longer interval adds no weight.
     interval_micros_max: u64,
     pause_micros_min: u64,
-    /// The average number of sleeping threads that the budget allows.
-    sleepers: u64,
     /// The average number of pauses in a row at a site that does not hold up the other threads.
     series: u64,
 }
@@ -44,7 +42,6 @@ const RARE_SITES: PauseEmphasis = PauseEmphasis {
     interval_micros_min: 100_000,
     interval_micros_max: 500_000,
     pause_micros_min: 10_000,
-    sleepers: 2,
     series: 1,
 };
 /// Odd seeds prefer the steps of ordinary requests.
@@ -52,7 +49,6 @@ const FREQUENT_SITES: PauseEmphasis = PauseEmphasis {
     interval_micros_min: 0,
     interval_micros_max: 10_000,
     pause_micros_min: 2_000,
-    sleepers: 1,
     series: 32,
 };
 
@@ -100,7 +96,7 @@ fn visit(location: &'static Location<'static>) {
     let micros =
         shortest * PAUSE_MICROS_MAX / (shortest + random() % (PAUSE_MICROS_MAX - shortest));
     BUDGET_SPENT_UNTIL.fetch_max(now.saturating_sub(BUDGET_MICROS_MAX), Relaxed);
-    BUDGET_SPENT_UNTIL.fetch_add(micros / emphasis.sleepers, Relaxed);
+    BUDGET_SPENT_UNTIL.fetch_add(micros, Relaxed);
     let line = format!("pause of {micros} us at {now} us in {location}\n");
     _ = std::io::stdout().write_all(line.as_bytes());
     let visits_per_second = sleep(micros);
