@@ -2,8 +2,6 @@
 
 use metrics::{Counter, Gauge, Histogram};
 
-use crate::Placement;
-
 caucus_metrics::table! {
     /// Revisions granted
     GRANTED = describe_counter "caucus_oracle_granted_revisions_total" in Count;
@@ -35,9 +33,7 @@ pub(crate) fn count_rebuild() {
     metrics::counter!(REBUILDS).increment(1);
 }
 
-/// Sets the gauges from the current state of the node's placement replica, if it has one.
-pub fn record_gauges(replica: Option<&Placement>) {
-    let marks = replica.map_or(0, |replica| replica.view.times().len());
+pub(crate) fn set_time_marks(marks: usize) {
     metrics::gauge!(TIME_MARKS).set(marks as f64);
 }
 

@@ -43,6 +43,11 @@ pub struct Placement {
     pub(crate) shutdown: CancellationToken,
 }
 
+/// Sets the gauges from the current state of the node's placement replica, if it has one.
+pub fn record_gauges(replica: Option<&Placement>) {
+    crate::metrics::set_time_marks(replica.map_or(0, |replica| replica.view.times().len()));
+}
+
 impl Placement {
     /// Starts the oracle and the controller. Both are idle until this replica becomes the leader.
     pub fn start(parts: PlacementParts) -> Arc<Placement> {

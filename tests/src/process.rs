@@ -166,6 +166,13 @@ impl ChildProcess {
         self.allow_exit_of(self.pid(), reason);
     }
 
+    /// Like `allow_exit`, for a node that this `caucus dev` has started.
+    pub fn allow_node_exit(&mut self, node: u32, reason: &'static str) {
+        for (_, pid) in crate::exits::dev_nodes(&self.stderr()).filter(|(id, _)| *id == node) {
+            self.allow_exit_of(pid, reason);
+        }
+    }
+
     /// Like `allow_exit`, but `pid` may also be a node of this `caucus dev`.
     pub(crate) fn allow_exit_of(&mut self, pid: u32, reason: &'static str) {
         let monitor = self.monitor.as_mut().expect("the process runs nodes");

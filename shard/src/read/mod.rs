@@ -364,7 +364,7 @@ impl Reads {
                 versions::read(reader, (view.storage, vnode), key, when, needs)
             };
             let found = match when {
-                ReadAt::Now => view.cached(key, || view.engine.read(find)),
+                ReadAt::Now => view.records().get(key, || view.engine.read(find)),
                 ReadAt::Revision(_) => find(view.engine.snapshot().as_ref()),
             };
             Ok::<_, Failure>(found.map_err(engine_failure)?.map(|found| found.record))

@@ -83,7 +83,7 @@ fn look(
             occupied: &replica.occupied,
             compacted: replica.history_floor,
             cache: None,
-            records: Some(replica),
+            records: Some(replica.records()),
             needs_response: true,
             leases: None,
         };

@@ -97,7 +97,7 @@ pub use machine::offline::VnodeHolding;
 pub use machine::{GroupState, NO_REVISION, layout, rules};
 pub use prepared::{PreparedTxns, WriteKeys};
 pub use published::PublishedState;
-pub use read_cache::NodeReadCache;
+pub use read_cache::{CachedRecords, NodeReadCache};
 pub use recent_commits::RecentCommits;
 pub use replica_view::{LocalMoves, ReplicaView};
 pub use scope::Scope;

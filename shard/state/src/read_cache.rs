@@ -111,6 +111,21 @@ pub(crate) struct ReadCache {
     round: u64,
 }
 
+/// The cached records of one view.
+#[derive(Clone, Copy)]
+pub struct CachedRecords<'a>(pub(crate) &'a ReadCache, pub(crate) &'a EngineView);
+
+impl CachedRecords<'_> {
+    /// Returns the current record of a key. On a miss, `read` must look it up in the same view.
+    pub fn get(
+        self,
+        key: &[u8],
+        read: impl FnOnce() -> Result<Option<StoredRecord>, Error>,
+    ) -> Result<Option<StoredRecord>, Error> {
+        self.0.get(self.1, key, read)
+    }
+}
+
 impl Default for ReadCache {
     fn default() -> ReadCache {
         ReadCache::new(NodeReadCache::new(BYTES_DEFAULT))
@@ -128,7 +143,7 @@ impl ReadCache {
 
     /// Returns the record of a key in `view`, calling `read` on a miss. Only a record that `read` returns with its value
     /// is cached.
-    pub(crate) fn get(
+    fn get(
         &self,
         view: &EngineView,
         key: &[u8],

@@ -4,15 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use caucus_api::shard;
-use caucus_engine::{Error, keys};
+use caucus_engine::keys;
 use caucus_ring::{VnodeRanges, VnodeSet};
 
 use crate::engine_view::EngineView;
 use crate::idempotency_keys::IdempotencyKeys;
-use crate::read_cache::ReadCache;
+use crate::read_cache::{CachedRecords, ReadCache};
 use crate::scope::Scope;
 use crate::txn::ReadBlockers;
-use crate::values::StoredRecord;
 
 /// The state of a replica at one log position. A reader loads it once, and takes everything from it. A superseded view
 /// pins an engine snapshot, so a task must not keep one while it waits.
@@ -124,12 +123,8 @@ impl ReplicaView {
         }
     }
 
-    /// Returns the current record of a key from the read cache. On a miss, `read` must look it up in this view.
-    pub fn cached(
-        &self,
-        key: &[u8],
-        read: impl FnOnce() -> Result<Option<StoredRecord>, Error>,
-    ) -> Result<Option<StoredRecord>, Error> {
-        self.cache.get(&self.engine, key, read)
+    /// Returns the part of the read cache that is valid for this view.
+    pub fn records(&self) -> CachedRecords<'_> {
+        CachedRecords(&self.cache, &self.engine)
     }
 }

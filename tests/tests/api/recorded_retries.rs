@@ -119,9 +119,12 @@ fn topics_and_instances_evaluate_existence_conditions() {
     let cluster = DevCluster::start(Options::nodes(1));
     let client = &mut cluster.client(1);
     let instance = json!({"address": "127.0.0.1", "port": 1, "ttl": 600});
-    for (target, body) in [("/v1/topics/t", json!({})), ("/v1/services/s/i", instance)] {
+    for (target, body, ok) in [
+        ("/v1/topics/t", json!({}), 200),
+        ("/v1/services/s/i", instance, 204),
+    ] {
         let statuses = ["if-match", "if-none-match", "if-none-match", "if-match"]
             .map(|name| send(client, ("PUT", target), &[(name, "*")], &body).status);
-        assert_eq!(statuses, [412, 200, 412, 200], "{target}");
+        assert_eq!(statuses, [412, ok, 412, ok], "{target}");
     }
 }

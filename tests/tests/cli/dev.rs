@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use caucus_tests::exits::REMOVED;
 use caucus_tests::process::{ChildProcess, command, run, run_at};
 use caucus_tests::wait::wait_until;
 use caucus_tests::{DevCluster, Options};
@@ -18,18 +19,21 @@ fn restart_keeps_added_nodes_and_omits_removed_ones() {
     assert!(add_node().succeeds().starts_with("Node 2 is ready"));
     assert!(add_node().succeeds().starts_with("Node 3 is ready"));
     run_at(&cluster.endpoints(), "node drain 2 --wait").succeeds();
+    cluster.dev().allow_node_exit(2, REMOVED);
     run_at(&cluster.endpoints(), "node remove 2").succeeds();
     cluster.down();
     add_node().fails(2, &["no `caucus dev` is running"]);
 
     cluster.up();
     cluster.await_ready(3);
+    cluster.dev().allow_node_exit(2, REMOVED);
     cluster.down();
 
     // Only the cluster remembers the removed ID.
     std::fs::remove_dir_all(cluster.node_dir(2)).expect("the directory exists");
     cluster.up();
     assert!(add_node().succeeds().starts_with("Node 4 is ready"));
+    cluster.dev().allow_node_exit(2, REMOVED);
     assert!(!cluster.node_dir(2).exists());
 }
 
@@ -51,5 +55,6 @@ fn refused_added_node_does_not_prevent_a_restart() {
         assert_eq!(dev.ended(), None, "{}", dev.stderr());
         dev.stdout().contains("ready ")
     });
+    dev.allow_node_exit(2, "is registered with storage");
     assert!(dev.stderr().contains("is registered with storage"));
 }

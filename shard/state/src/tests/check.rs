@@ -67,7 +67,7 @@ pub(super) fn check(rig: &StateHarness, history: &GeneratedHistory) -> Result<()
             let place = (view.storage(), vnode);
             versions::read(&**view.engine(), place, key, ReadAt::Now, Needs::Value)
         };
-        let found = rig.published.view().cached(key, read);
+        let found = rig.published.view().records().get(key, read);
         let found = found.map_err(|error| error.to_string())?;
         let found = found.map(|found| found.record);
         same!(found.as_ref(), model.keys.get(key), "the cached read");

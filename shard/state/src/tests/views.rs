@@ -20,7 +20,7 @@ use crate::{GroupState, MoveStep, PublishedState, ReplicaView, compaction};
 fn current(view: &ReplicaView, key: &[u8]) -> Option<u64> {
     let place = (view.storage, view.scope.routing.as_ref()?.vnode(key));
     let find = |reader: &dyn Reader| versions::read(reader, place, key, ReadAt::Now, Needs::Value);
-    let found = view.cached(key, || view.engine.read(find)).unwrap();
+    let found = view.records().get(key, || view.engine.read(find)).unwrap();
     found.map(|found| found.record.mod_revision)
 }
 

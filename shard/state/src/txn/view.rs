@@ -13,7 +13,7 @@ use caucus_ring::{Vnode, VnodeRanges, VnodeSet};
 use crate::directories;
 use crate::leases::{self, LeaseChanges, LeaseTable};
 use crate::range_scan::{FirstKeys, KeyRange, RangeScan};
-use crate::replica_view::ReplicaView;
+use crate::read_cache::CachedRecords;
 use crate::scope::Routing;
 use crate::values::StoredRecord;
 use crate::versions::{self, Needs, ReadAt};
@@ -77,8 +77,8 @@ pub struct LocalStore<'a> {
     pub compacted: u64,
     /// The write cache, consistent with `reader`; `None` outside the state machine.
     pub cache: Option<&'a WriteCache>,
-    /// The view that `reader` belongs to, for callers that use the read cache.
-    pub records: Option<&'a ReplicaView>,
+    /// The read cache of the view that `reader` belongs to.
+    pub records: Option<CachedRecords<'a>>,
     /// Whether a caller is waiting for the responses. If not, reads that only serve the responses are skipped.
     pub needs_response: bool,
     /// The current leases; `None` for historical reads, whose lease operations are known to have succeeded.
@@ -101,7 +101,7 @@ impl LocalStore<'_> {
         }
         let read = || versions::find(self.reader, self.storage, vnode, key, when);
         match self.records.filter(|_| when == ReadAt::Now) {
-            Some(records) => records.cached(key, read),
+            Some(records) => records.get(key, read),
             None => read(),
         }
     }

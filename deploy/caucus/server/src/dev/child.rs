@@ -92,8 +92,9 @@ fn foreign_variables() -> impl Iterator<Item = OsString> {
     let names = std::env::vars_os().map(|(name, _)| name);
     names.filter(|name| {
         let is_ours = name.to_string_lossy().starts_with("CAUCUS_");
-        let is_of_tests =
-            name == caucus_planted::VARIABLE || name == caucus_planted::POINTS_VARIABLE;
+        let is_of_tests = name == caucus_planted::VARIABLE
+            || name == caucus_planted::POINTS_VARIABLE
+            || name == "CAUCUS_PAUSES";
         is_ours && !(caucus_planted::COMPILED_IN && is_of_tests)
     })
 }

@@ -5,7 +5,7 @@ use toml::Table;
 const PREFIX: &str = "CAUCUS_";
 
 /// Variables of the command line and of test builds, without the prefix.
-const OTHER_NAMES: [&str; 15] = [
+const OTHER_NAMES: [&str; 16] = [
     "CACERT",
     "CERT",
     "CONFIG",
@@ -18,6 +18,7 @@ const OTHER_NAMES: [&str; 15] = [
     "IMPORT_AUTH",
     "KEY",
     "PASSWORD",
+    "PAUSES",
     "PLAIN",
     "PLANTED",
     "USER",
