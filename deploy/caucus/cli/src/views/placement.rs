@@ -137,6 +137,11 @@ fn rebalance(v: &mut CommandView<'_>) {
         "abort" => v.say("Automatic rebalancing is paused, and unfinished moves are rolling back."),
         "explain" => explain(v),
         "history" => v.list("", PLANS, "No plans are recorded."),
+        "plan" => {
+            moves(v);
+            v.hint("`caucus rebalance apply` starts a plan, even during a pause.");
+            v.hint("`caucus rebalance` shows the running moves and drains.");
+        }
         "apply" if v.response["dry_run"] == true => moves(v),
         "apply" if v.response["plan"].is_u64() => {
             v.started(
