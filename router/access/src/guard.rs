@@ -469,7 +469,7 @@ unrestricted! {
     async fn time_marks(query: TimesQuery, deadline: Instant) -> Result<Option<TimeMarks>, Error>;
     /// Rejects a revision that the oracle has not granted.
     async fn check_granted(at: Revision, deadline: Instant) -> Result<(), Error>;
-    /// A revision at which nearby replicas can serve the spans, if one is known.
+    /// The revision of a serializable read of the spans, and whether nearby replicas can serve it.
     async fn near_revision(spans: &[Span], deadline: Instant) -> Result<(Revision, bool), Error>;
     /// The revision up to which a replica of every group of the spans is complete.
     async fn lowest_revision(spans: &[Span], deadline: Instant) -> Result<Revision, Error>;

@@ -10,7 +10,7 @@
 //! Invariants: a write to a vnode that the group does not own changes nothing; a request id executes at most once;
 //! revisions increase along the log; all changes of a round of entries are written to the engine as one batch.
 //! In-memory state (vnode records, heads, the de-duplication table) is derived from the engine and reloaded when a
-//! snapshot is installed.
+//! snapshot is installed. Each round publishes one immutable [`ReplicaView`], which a reader loads once.
 //!
 //! This example applies a put to it without a log:
 //!

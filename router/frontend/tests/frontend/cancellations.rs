@@ -29,9 +29,9 @@ use crate::support::map;
 const LIMIT: Duration = Duration::from_secs(10);
 
 /// Groups whose responses come from a function. `None` keeps the request open.
-struct CallbackGroups<F> {
-    respond: F,
-    open: Mutex<Vec<ReplyTo>>,
+pub(crate) struct CallbackGroups<F> {
+    pub(crate) respond: F,
+    pub(crate) open: Mutex<Vec<ReplyTo>>,
 }
 
 impl<F: Fn(RequestBody) -> Option<ReplyBody> + Send + Sync + 'static> Groups for CallbackGroups<F> {
@@ -81,7 +81,10 @@ impl<F: Fn() + Send + Sync + 'static> LocalPlacement for CallbackOracle<F> {
     }
 }
 
-fn router(groups: Arc<dyn Groups>, on_oracle_request: impl Fn() + Send + Sync + 'static) -> Router {
+pub(crate) fn router(
+    groups: Arc<dyn Groups>,
+    on_oracle_request: impl Fn() + Send + Sync + 'static,
+) -> Router {
     let hello = Hello::new("test", 0);
     let peers = Peers::new(Arc::new(TcpNet::default()), hello, PeersOptions::default());
     let local = Some((NodeId(1), groups));

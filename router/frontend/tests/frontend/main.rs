@@ -13,4 +13,5 @@ mod malformed;
 mod operators;
 mod redirects;
 mod schemas;
+mod serializable;
 mod support;

@@ -1,0 +1,30 @@
+//! Tests of the revisions that a router chooses for serializable reads.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use caucus_api::shard::Span;
+use caucus_api::{Failure, ReplyBody, RequestBody};
+use caucus_ring::Revision;
+use tokio::time::Instant;
+
+use crate::cancellations::{CallbackGroups, router};
+
+#[tokio::test]
+async fn a_read_without_a_quorum_is_no_older_than_an_earlier_quorum_read() {
+    // No local replica resolves a revision, so reads need a quorum until the rounds stop waiting for the replicas.
+    let respond = |_: RequestBody| Some(ReplyBody::Error(Failure::NoReplica.into()));
+    let open = Mutex::default();
+    let router = router(Arc::new(CallbackGroups { respond, open }), || ());
+    let spans = [Span {
+        start: "key".into(),
+        ..Span::default()
+    }];
+    let mut chosen = Vec::new();
+    for _ in 0..10 {
+        let deadline = Instant::now() + Duration::from_secs(10);
+        chosen.push(router.near_revision(&spans, deadline).await.unwrap());
+    }
+    chosen.dedup();
+    assert_eq!(chosen, [(Revision(5), false), (Revision(5), true)]);
+}
