@@ -41,6 +41,22 @@ async fn a_write_is_retried_with_the_same_id_and_applied_once() {
 }
 
 #[tokio::test]
+async fn a_leadership_transfer_is_retried_with_a_newer_map() {
+    let server = FrontendServer::open().await;
+    let mut client = server.client().await;
+    let failures = [
+        Failure::Moved { epoch: 1 },
+        Failure::Invalid("x".to_owned()),
+    ];
+    server.groups.fail(failures.map(Some));
+    let answer = client
+        .send("POST", "/v1/groups/1/transfer-leader", &[], "")
+        .await;
+    let problem = answer.is_problem(503, "unavailable").to_string();
+    assert!(problem.contains("older release"), "{problem}");
+}
+
+#[tokio::test]
 async fn final_failures_report_their_outcome() {
     let server = FrontendServer::open().await;
     let mut client = server.client().await;

@@ -7,12 +7,16 @@ use caucus_api::shard::{LeadTransfer, TransferLead};
 use caucus_api::{Failure, ReplyBody, RequestBody};
 use caucus_ring::GroupId;
 use http::StatusCode;
+use tokio::time::{Duration, Instant, sleep};
 
 use super::{any_group, change};
 use crate::body;
 use crate::call::HttpCall;
 use crate::problem::{Code, Problem};
 use crate::reply::{self, Answer};
+
+/// The wait for a newer map.
+const MAP_PAUSE: Duration = Duration::from_millis(50);
 
 #[derive(Default, serde::Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -37,7 +41,16 @@ pub(super) async fn transfer(call: HttpCall<'_>, named: &str) -> Result<Answer, 
         return Ok(leads(group, operated.leader));
     }
     let request = RequestBody::TransferLead(TransferLead { to });
-    let answered = frontend.call_group(group, &request, deadline).await?;
+    let answered = loop {
+        match frontend.call_group(group, &request, deadline).await? {
+            // This node's map does not show the group as serving yet, or the group has just been removed.
+            Err(Failure::Moved { .. }) if Instant::now() < deadline => {
+                sleep(MAP_PAUSE).await;
+                any_group(frontend, named)?;
+            }
+            answered => break answered,
+        }
+    };
     match answered.map(|reply| reply.body) {
         Ok(Some(ReplyBody::LeadTransfer(reported))) => described(group, to, reported),
         // The leader does not recognize the request type.
