@@ -68,7 +68,7 @@ impl BodyShapes {
         match found.restriction {
             None => Ok(found.names),
             Some(name) => Err(invalid(format!(
-                "this operation does not support `{name}`; omit the field to write unconditionally"
+                "this operation does not support `{name}`; nothing was changed"
             ))),
         }
     }

@@ -589,3 +589,27 @@ fn commit_events_are_published_before_locks_are_released() {
     scenario.one(8, write((1, 1), 0, WriteAction::Commit(commit)));
     assert_eq!(*waiter.notified.lock().unwrap(), [[7]]);
 }
+
+/// A listing that finds no lock must not show a write that has overtaken a commit.
+#[test]
+fn a_view_has_the_locks_of_its_own_records() {
+    let (locked, other) = (keys().0, keys().1);
+    let mut scenario = CheckedHistory::new();
+    let published = scenario.rig().published.clone();
+    let before = published.view();
+    scenario.one(5, write((1, 1), 0, prepare(txn([place(locked)]), 6, 4)));
+    scenario.one(8, write((1, 2), 0, WriteAction::Txn(txn([place(other)]))));
+    let overtaken = published.view();
+    let commit = Commit {
+        attempt: 4,
+        revision: 7,
+        path: vec![true],
+    };
+    scenario.one(9, write((1, 1), 0, WriteAction::Commit(commit)));
+    let seen = [before, overtaken, published.view()].map(|view| {
+        let stored = crate::highest(&*view.engine.snapshot(), view.storage).unwrap();
+        assert_eq!(stored, view.highest);
+        (stored >= 8, view.locks.stops_range(b"", b"", None))
+    });
+    assert_eq!(seen, [(false, None), (true, Some(4)), (true, None)]);
+}

@@ -163,6 +163,30 @@ impl Wake for ViewObserver {
     }
 }
 
+fn observe(group: &MoveGroup) -> Arc<ViewObserver> {
+    let observer = Arc::new(ViewObserver {
+        published: group.rig.published.clone(),
+        seen: Mutex::default(),
+        waiting: Mutex::default(),
+    });
+    observer.clone().wake();
+    observer
+}
+
+/// A follower raises its resolved revision as soon as it sees the leader's index.
+#[test]
+fn an_index_appears_together_with_the_changes_of_its_entry() {
+    let mut group = MoveGroup::new(1, 0..16);
+    let observer = observe(&group);
+    group.done(2, &put(1, &key(3, 0), "a", 0));
+    let mut seen = std::mem::take(&mut *observer.seen.lock().unwrap());
+    seen.retain(|(view, _)| view.applied.index == group.rig.applied());
+    assert!(!seen.is_empty());
+    for (_, since) in seen {
+        assert!(matches!(since, Since::Changes(changes, 2) if changes.len() == 1));
+    }
+}
+
 #[test]
 fn moved_keys_appear_together_with_their_revision_and_a_reset_feed() {
     let (mut from, mut to) = (MoveGroup::new(1, 0..8), MoveGroup::new(2, 8..16));
@@ -170,12 +194,7 @@ fn moved_keys_appear_together_with_their_revision_and_a_reset_feed() {
     from.done(2, &put(1, &moved, "a", 0));
     to.done(3, &put(2, &key(9, 0), "b", 0));
     from.done(4, &delete(3, &moved));
-    let observer = Arc::new(ViewObserver {
-        published: to.rig.published.clone(),
-        seen: Mutex::default(),
-        waiting: Mutex::default(),
-    });
-    observer.clone().wake();
+    let observer = observe(&to);
     move_vnodes(&mut from, &mut to, &VnodeSet::single(Vnode(3)), 5);
     let mut seen = std::mem::take(&mut *observer.seen.lock().unwrap());
     seen.retain(|(view, _)| view.scope.vnode(&moved, 0).is_ok());
