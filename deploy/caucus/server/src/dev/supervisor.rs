@@ -115,7 +115,11 @@ impl DevSupervisor {
                 .map_err(|error| Fatal::failed(format!("{}: {error}", dir.display())))?;
             place.write()?;
             self.start(place)?;
-            match timeout(READY_TIMEOUT, self.await_ready(Some(id))).await {
+            let started = timeout(READY_TIMEOUT, self.await_ready(Some(id))).await;
+            if let Ok(Ok(Some((_, end)))) = &started {
+                eprintln!("{}", end.message);
+            }
+            match started {
                 Ok(Ok(None)) => return Ok(format!("Node {id} is ready at {url}.")),
                 // The ID belongs to a removed node, or to one that `caucus join` has started.
                 Ok(Ok(Some((_, end)))) if is_id_refusal(&end) => {
