@@ -51,14 +51,17 @@ impl RunningNode {
             context,
             provisional: Provisional::default(),
         };
-        node.open_port(listener).await?;
+        node.open_port(listener);
+        let greeter = node.dispatch.greeter.clone();
+        greeter.check_not_a_copy().await?;
+        node.context.spawn(async move { greeter.run().await });
         let own = placement_replica::start_first(&node.context).await?;
         node.context.own.set(own);
         Ok(node)
     }
 
-    /// Serves the peer port, and announces this node's address.
-    async fn open_port(&self, listener: Box<dyn Listener>) -> Result<(), Error> {
+    /// Serves the peer port, and monitors the peers.
+    fn open_port(&self, listener: Box<dyn Listener>) {
         let context = &self.context;
         let options = ServerOptions {
             cluster_name: context.settings.cluster_name.clone(),
@@ -69,10 +72,6 @@ impl RunningNode {
         context.tasks.spawn(server);
         context.spawn(context.fence.clone().run());
         context.spawn(context.peers.clone().monitor());
-        let greeter = self.dispatch.greeter.clone();
-        greeter.check_not_a_copy().await?;
-        context.spawn(async move { greeter.run().await });
-        Ok(())
     }
 
     /// Registers this node with the cluster, and retries until the placement group responds. Returns the node ID and
