@@ -99,7 +99,10 @@ impl InstructionWalk {
     fn require(&mut self, holds: bool, id: &str, what: &str, response: &HttpResponse) {
         if !holds {
             let (status, text) = (response.status, response.text());
-            self.findings.push(format!("{id}, {what}: {status} {text}"));
+            let finding = format!("{id}, {what}: {status} {text}");
+            // A write that ignored its condition can block a later one, which ends the walk early.
+            eprintln!("{finding}");
+            self.findings.push(finding);
         }
     }
 
