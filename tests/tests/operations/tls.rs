@@ -103,6 +103,8 @@ fn renewed_under_load(endpoints: &str, files: &Files<'_>) {
                 "mixed",
                 "--clients",
                 "8",
+                "--keys",
+                "500",
                 "--duration",
                 "6",
                 "-o",
