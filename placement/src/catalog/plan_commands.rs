@@ -39,7 +39,7 @@ pub(super) fn apply(
     command: PlanCommand,
     now: Epoch,
 ) -> HandlerResult {
-    level::needs(cluster, FormatLevel::Plans)?;
+    level::needs(cluster, FormatLevel::Release0_5)?;
     // A step can be rejected after another one has taken effect.
     let mut next = cluster.clone();
     let output = match command {

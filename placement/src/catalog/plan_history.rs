@@ -168,7 +168,7 @@ fn has_range_moves(cluster: &CatalogCluster) -> bool {
 
 /// Records the progress and the outcomes of the running plans. This can change the map.
 pub(super) fn settle(cluster: &mut CatalogCluster) {
-    if !cluster.pending.supports(FormatLevel::Plans) {
+    if !cluster.pending.supports(FormatLevel::Release0_5) {
         return;
     }
     let mut records = std::mem::take(&mut cluster.plans.records);

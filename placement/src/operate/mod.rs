@@ -236,7 +236,7 @@ impl Placement {
         let (catalog, health) = self.adjusted_health(term);
         let change = ChangeReplicas { group, to, from };
         let command = self.admit(Command::ChangeReplicas(change), &catalog, &health)?;
-        Ok(match catalog.pending().supports(FormatLevel::Plans) {
+        Ok(match catalog.pending().supports(FormatLevel::Release0_5) {
             true => Command::Plans(PlanCommand::MoveReplica(change)),
             false => command,
         })

@@ -119,7 +119,7 @@ fn prepare(
     limits: PlannerLimits,
 ) -> OperatorResult<(PlanSteps, Option<Command>)> {
     let (pending, now) = (catalog.pending(), catalog.epoch());
-    let has_plans = pending.supports(FormatLevel::Plans);
+    let has_plans = pending.supports(FormatLevel::Release0_5);
     let forecast = || scheduler::forecast(catalog, health, limits).steps;
     let (epoch, mut steps) = match request.epoch {
         0 if has_plans => (now, forecast()),
@@ -135,7 +135,7 @@ fn prepare(
     if !has_plans {
         // Plans of earlier releases list replica moves too. The response omits them, because they do not start.
         if !steps.new_groups.is_empty() || !steps.removed_groups.is_empty() {
-            let (needed, level) = (FormatLevel::Plans.number(), pending.level);
+            let (needed, level) = (FormatLevel::Release0_5.number(), pending.level);
             return Err(Refusal::Level { needed, level }.into());
         }
         steps = PlanSteps::of_moves(steps.moves);
@@ -187,7 +187,7 @@ mod tests {
 
     #[test]
     fn only_a_current_empty_plan_replaces_the_running_one() {
-        for level in [FormatLevel::HoldsAndFollowing, FormatLevel::Plans] {
+        for level in [FormatLevel::HoldsAndFollowing, FormatLevel::Release0_5] {
             let ((mut catalog, health), limits) = (joined(level), PlannerLimits::default());
             let old = PlanSteps::default().to_message(catalog.epoch());
             let groups = planner::more_groups(&catalog, &health.usable, None, 1).unwrap();
@@ -226,7 +226,7 @@ mod tests {
     #[test]
     fn the_vnode_moves_of_a_plan_imply_its_new_groups() {
         let ((mut catalog, health), limits) =
-            (joined(FormatLevel::Plans), PlannerLimits::default());
+            (joined(FormatLevel::Release0_5), PlannerLimits::default());
         let moves = scheduler::forecast(&catalog, &health, limits).steps.moves;
         let request = PlanSteps::of_moves(moves).to_message(catalog.epoch());
         let result = prepare(&request, &catalog, &health, limits);

@@ -64,7 +64,7 @@ impl Placement {
         let pending = self.view.catalog().pending();
         // An earlier release cannot decode the command.
         let has_splits = pending.supports(FormatLevel::Splits);
-        let abort = match pending.supports(FormatLevel::Plans) {
+        let abort = match pending.supports(FormatLevel::Release0_5) {
             true => Command::Plans(PlanCommand::Abort),
             false => Command::Plan(Plan {
                 epoch: Epoch(0),
@@ -104,7 +104,7 @@ impl Placement {
             (Some((from, vnodes)), None) => {
                 let step = PlannedMove { from, to, vnodes };
                 let command = self.admit(Command::BeginMove(step.clone()), &catalog, &health)?;
-                Ok(match catalog.pending().supports(FormatLevel::Plans) {
+                Ok(match catalog.pending().supports(FormatLevel::Release0_5) {
                     true => Command::Plans(PlanCommand::MoveVnodes(step)),
                     false => command,
                 })

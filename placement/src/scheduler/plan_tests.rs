@@ -89,7 +89,7 @@ fn step(catalog: &Catalog, from: u32, to: u32, count: usize) -> PlannedMove {
 }
 
 fn cluster() -> Catalog {
-    cluster_of(256, 3, 3, FormatLevel::Plans)
+    cluster_of(256, 3, 3, FormatLevel::Release0_5)
 }
 
 #[test]
@@ -302,7 +302,7 @@ fn the_upgrade_to_level_13_adopts_the_queued_moves() {
     assert_eq!(catalog.plans().count(), 0);
     apply(
         &mut catalog,
-        Command::RaiseLevel(FormatLevel::Plans.number()),
+        Command::RaiseLevel(FormatLevel::Release0_5.number()),
     );
     let id = catalog.plans().next().unwrap().id;
     run(&mut catalog, false);

@@ -189,7 +189,7 @@ pub(super) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
     let timeout = timeout.map_err(Problem::of_write)?;
     let body = call.payload.read().await.map_err(Problem::of_write)?;
     let mut txn = parse(&body).map_err(Problem::of_write)?;
-    if !call.frontend.supports(FormatLevel::Plans) {
+    if !call.frontend.supports(FormatLevel::Release0_5) {
         compare_bytes(&mut txn);
     }
     let smallest = smallest_key(&mut txn);

@@ -49,7 +49,7 @@ impl ResponseRecorder {
             slot: None,
         };
         // The handler reports a body that cannot be read.
-        if frontend.supports(FormatLevel::Plans)
+        if frontend.supports(FormatLevel::Release0_5)
             && let Ok(body) = payload.peek().await
             && let Some(seal) = seal_of(frontend, parts, &body)
         {

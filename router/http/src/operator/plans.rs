@@ -183,7 +183,7 @@ pub(super) async fn apply_plan(mut call: HttpCall<'_>) -> Result<Answer, Problem
 async fn history(call: HttpCall<'_>) -> Result<Value, Problem> {
     let frontend = &call.views.system;
     let map = frontend.map().ok_or_else(no_map)?;
-    if !map.pending().supports(FormatLevel::Plans) {
+    if !map.pending().supports(FormatLevel::Release0_5) {
         return Ok(json!([]));
     }
     let requested = Operation::ListPlans(ListPlans {});

@@ -36,12 +36,12 @@ pub enum FormatLevel {
     /// another store.
     HoldsAndFollowing = 12,
     /// The formats of release 0.5.0. The catalog records rebalancing plans and their outcomes.
-    Plans = 13,
+    Release0_5 = 13,
 }
 
 impl FormatLevel {
     /// The highest level that this release supports.
-    pub const LATEST: FormatLevel = FormatLevel::Plans;
+    pub const LATEST: FormatLevel = FormatLevel::Release0_5;
 
     /// The number that represents the level on disk and on the wire.
     pub const fn number(self) -> u32 {
