@@ -11,6 +11,7 @@ use std::time::Duration;
 use caucus_access::{
     ConnectionBudget, Frontend, Peer, is_closed_by_client, log_disconnect, log_routine_disconnect,
 };
+use caucus_http_wire::{CoalescingStream, HEADERS_BYTES_MAX};
 use caucus_tls::Stream;
 use http::header::CONNECTION;
 use http::{HeaderValue, Request, Response, Version};
@@ -21,10 +22,9 @@ use hyper_util::server::conn::auto::Builder;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::coalescing::CoalescingStream;
+use super::Hooks;
 use super::dispatcher::Dispatcher;
 use super::idle::{ConnectionActivity, TrackedBody};
-use super::{Hooks, wire};
 
 /// The HTTP/2 connection window. h2 closes a connection whose unread small DATA frames exceed a budget of half this window,
 /// at up to 256 bytes a frame. With this size the 1 MiB window of a stream throttles a burst of lease keepalives first.
@@ -101,7 +101,7 @@ fn builder(options: &ServerOptions) -> Builder<TokioExecutor> {
         .max_pending_accept_reset_streams(options.streams_max as usize)
         .max_local_error_reset_streams(options.streams_max as usize)
         // The limit fits the longest key twice, fully escaped: once itself and once in a cursor.
-        .max_header_list_size(wire::HEADERS_BYTES_MAX)
+        .max_header_list_size(HEADERS_BYTES_MAX)
         .keep_alive_interval(options.header_read_timeout);
     builder
 }

@@ -68,7 +68,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     // The protocols do not depend on each other.
     (
         "caucus-http",
-        "access accounts activity api client follow metrics recipes ring router tls",
+        "access accounts activity api client follow http-wire metrics recipes ring router tls",
     ),
     (
         "caucus-etcd-server",
@@ -79,6 +79,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
         "access accounts activity api metrics ring router tls zookeeper",
     ),
     ("caucus-dns", "access metrics recipes ring router"),
+    ("caucus-http-wire", "access client tls"),
     ("caucus-console", "http"),
     (
         "caucus-frontend",

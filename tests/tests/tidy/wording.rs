@@ -34,7 +34,7 @@ const TERMS: &[(&str, &str)] = &[
 /// The path prefixes under which a phrase is allowed.
 const EXCEPTIONS: &[(&str, &str)] = &[
     // HTTP/2 defines the term.
-    ("router/http/src/wire/", "authority"),
+    ("router/http/wire/", "authority"),
     // The common name in generated certificates, which clients may depend on.
     ("deploy/caucus/server/src/cert.rs", "laboratory"),
 ];

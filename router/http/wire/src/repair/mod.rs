@@ -20,5 +20,5 @@ mod frames;
 mod huffman;
 mod reader;
 
-pub(super) use frames::HEADERS_BYTES_MAX;
+pub use frames::HEADERS_BYTES_MAX;
 pub(super) use reader::RepairingReader;

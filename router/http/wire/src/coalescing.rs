@@ -16,7 +16,7 @@ use caucus_client::Batching;
 use caucus_tls::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::wire::RepairingReader;
+use super::repair::RepairingReader;
 
 /// The buffer size. Larger writes bypass the buffer.
 const BUFFER_BYTES: usize = 32 << 10;

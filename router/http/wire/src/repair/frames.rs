@@ -13,7 +13,7 @@ const PRIORITY_BYTES: usize = 5;
 /// The default maximum frame size. The server advertises no larger one, so `h2` rejects larger frames.
 const FRAME_BYTES_MAX: usize = 16 << 10;
 /// The maximum header list size of a request, as HTTP/2 counts it. It also roughly bounds a header block.
-pub(crate) const HEADERS_BYTES_MAX: u32 = 64 << 10;
+pub const HEADERS_BYTES_MAX: u32 = 64 << 10;
 /// The maximum size of a header block, including frame headers and padding. A longer block passes through unchanged.
 const BLOCK_BYTES_MAX: usize = HEADERS_BYTES_MAX as usize + FRAME_BYTES_MAX;
 /// The maximum number of frames of a header block. Each read scans an incomplete block again, and `h2` accepts fewer.
