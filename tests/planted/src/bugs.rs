@@ -165,6 +165,8 @@ bugs! {
     SNAPSHOT_READ_PASSES_GRANTS = "snapshot-read-passes-grants", breaks [7, 4], seen by ["replay", "elle"];
     /// A read does not wait for prepared transactions on its keys.
     READ_PASSES_PREPARED = "read-passes-prepared", breaks [4, 7], seen by ["replay", "elle"];
+    /// A read also waits for transactions that were prepared after it arrived, so overlapping transactions starve it.
+    READ_WAITS_FOR_LATER_TXNS = "read-waits-for-later-txns", breaks [14], seen by ["fairness"];
 
     // ---- Cross-group transactions (shard) ----
 
