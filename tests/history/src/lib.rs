@@ -42,6 +42,7 @@ pub mod causal;
 pub mod counters;
 pub mod coverage;
 pub mod elle;
+pub mod expiry;
 pub mod history;
 pub mod last;
 pub mod leases;
