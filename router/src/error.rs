@@ -23,6 +23,18 @@ impl Error {
         }
     }
 
+    /// Whether a group did not serve the request in time, so that a retry can succeed without any action by a user.
+    pub fn is_transient(&self) -> bool {
+        matches!(
+            self.reason,
+            Reason::Busy(_)
+                | Reason::Unavailable(_)
+                | Reason::Deadline
+                | Reason::Conflict
+                | Reason::Expired
+        )
+    }
+
     pub(crate) fn unavailable(why: impl ToString, outcome: Outcome) -> Error {
         let reason = Reason::Unavailable(why.to_string());
         Error { reason, outcome }

@@ -16,7 +16,7 @@ use caucus_api::{TxnOp, WriteAction, ZnodeStepKind, znode};
 use caucus_ring::Revision;
 use caucus_router::{Error, LeaseError, Listing, Op, OpAnswer, Outcome, Reason};
 use caucus_sync::Mutex;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Principal;
 use crate::frontend::FrontendShared;
@@ -126,14 +126,31 @@ impl Frontend {
 
     /// Counts a request against the principal's rate limit.
     pub(super) fn spend(&self, is_write: bool) -> Result<(), Error> {
+        self.reserve_request(is_write, Duration::ZERO).map(drop)
+    }
+
+    /// Counts a read that its client cannot retry, and delays it to keep the principal's rate. Fails if other delayed reads
+    /// have used up the next second too.
+    pub async fn wait_for_rate_limit(&self) -> Result<(), Error> {
+        let delay = self.reserve_request(false, BURST)?;
+        if !delay.is_zero() {
+            sleep(delay).await;
+        }
+        Ok(())
+    }
+
+    /// Counts a request, and returns the delay after which the rate limit admits it.
+    #[inline]
+    fn reserve_request(&self, is_write: bool, delay_max: Duration) -> Result<Duration, Error> {
         let Some((name, limits)) = self.limits().filter(|(_, limits)| limits.requests > 0) else {
-            return Ok(());
+            return Ok(Duration::ZERO);
         };
         let now = Instant::now();
         let mut users = self.shared.account.users();
         let usage = users.entry(name.clone()).or_default();
         let due = usage.due.map_or(now, |due| due.max(now));
-        if due > now + BURST {
+        let delay = due.saturating_duration_since(now + BURST);
+        if delay > delay_max {
             let why = format!(
                 "the user `{name}` is limited to {} requests per second per node",
                 limits.requests
@@ -141,7 +158,7 @@ impl Frontend {
             return Err(limited("requests", is_write, why));
         }
         usage.due = Some(due + Duration::from_secs(1) / limits.requests);
-        Ok(())
+        Ok(delay)
     }
 
     /// Counts a watch against the principal's limit until the ticket is dropped.

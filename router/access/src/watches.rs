@@ -23,6 +23,7 @@ pub struct Watches {
     /// The key range of each watch, and the accounts version that authorized it.
     seen: HashMap<u64, AuthorizedRange>,
     gauge: Gauge,
+    waits_for_rate_limit: bool,
 }
 
 struct AuthorizedRange {
@@ -35,10 +36,14 @@ struct AuthorizedRange {
 
 impl AuthorizedRange {
     fn auth_action(&self) -> AuthAction<'_> {
-        match &self.end {
-            Some(end) => AuthAction::Range(Access::Read, &self.start, end),
-            None => AuthAction::Key(Access::Read, &self.start),
-        }
+        read_of(&self.start, self.end.as_ref())
+    }
+}
+
+fn read_of<'a>(start: &'a Bytes, end: Option<&'a Bytes>) -> AuthAction<'a> {
+    match end {
+        Some(end) => AuthAction::Range(Access::Read, start, end),
+        None => AuthAction::Key(Access::Read, start),
     }
 }
 
@@ -50,7 +55,15 @@ impl Frontend {
             watches: self.shared.router.watches(),
             seen: HashMap::new(),
             gauge: gauge!(WATCHES),
+            waits_for_rate_limit: false,
         }
+    }
+
+    /// Fails if the principal lacks the permission for a watch, or has reached its limit of watches.
+    pub async fn check_watch(&self, spec: &WatchSpec, deadline: Instant) -> Result<(), Error> {
+        drop(self.acquire_watch_permit()?);
+        self.allow(read_of(&spec.start, spec.end.as_ref()), deadline)
+            .await
     }
 
     pub(super) fn accounts_version(&self) -> u64 {
@@ -79,12 +92,23 @@ impl Watches {
                 _ticket: self.router.acquire_watch_permit()?,
                 _counted: GaugeGuard::new(&self.gauge),
             };
-            self.router.enter(seen.auth_action(), deadline).await?;
+            if self.waits_for_rate_limit {
+                self.router.allow(seen.auth_action(), deadline).await?;
+                self.router.check_readable()?;
+                self.router.wait_for_rate_limit().await?;
+            } else {
+                self.router.enter(seen.auth_action(), deadline).await?;
+            }
             authorized = Some((watch, seen));
         }
         let from = self.watches.open(watch, spec, deadline).await?;
         self.seen.extend(authorized);
         Ok(from)
+    }
+
+    /// Makes the rate limit delay a new watch instead of refusing it, for clients that reopen all watches at once.
+    pub fn wait_for_rate_limit(&mut self) {
+        self.waits_for_rate_limit = true;
     }
 
     /// Makes a watch end if one of its groups makes no progress.

@@ -12,7 +12,7 @@ use caucus_recipes::elections::{self, ElectionCandidate, Observer};
 use caucus_ring::Revision;
 use caucus_router::{Outcome, Reason};
 use futures::future::ready;
-use futures::stream::{StreamExt as _, TryStreamExt as _, try_unfold};
+use futures::stream::{TryStreamExt as _, try_unfold};
 use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
 
@@ -127,13 +127,13 @@ impl Election for EtcdServices {
             }?;
             Ok::<_, Status>(Some((change, (observer, unreadable))))
         });
-        let (this, shutdown) = (self.clone(), self.shutdown.clone().cancelled_owned());
+        let (this, shutdown) = (self.clone(), self.shutdown.clone());
         // Like etcd, send nothing while there is no leader.
         let leaders = changes.try_filter_map(move |(revision, leader)| {
             let response = leader.map(|leader| this.leader_response(leader, revision));
             ready(Ok(response))
         });
-        Ok(Response::new(Box::pin(leaders.take_until(shutdown))))
+        Ok(Response::new(reply::until_stopped(leaders, shutdown)))
     }
 
     async fn resign(&self, request: Request<ResignRequest>) -> RpcResult<ResignResponse> {

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::{Arc, MutexGuard};
+use std::time::Duration;
 
 use caucus_access::ConnectionBudget;
 use caucus_etcd::etcdserverpb::lease_server::Lease;
@@ -14,12 +15,13 @@ use caucus_etcd::{Refusal, check};
 use caucus_router::LeaseError;
 use caucus_sync::Mutex;
 use futures::future::ready;
+use futures::stream::once;
 use futures::{StreamExt as _, TryStreamExt as _};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 use tonic::codegen::BoxStream;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Code, Request, Response, Status, Streaming};
 
-use super::reply::refused;
+use super::reply::{refused, until_stopped};
 use super::{EtcdServices, RpcResult};
 use crate::metrics::EtcdCall;
 
@@ -30,8 +32,37 @@ const KEEPALIVES_MAX: usize = 1024;
 /// The maximum number of in-flight keepalives per lease. A client that gets no response keeps retrying.
 const KEEPALIVES_OF_LEASE_MAX: u32 = 4;
 
+/// The time for which a stream still serves its other leases after a refusal. Go's client repeats the refused keepalive on
+/// each new stream until that lease's TTL has passed, so an immediate end could withhold all other responses.
+const REFUSAL_DELAY: Duration = Duration::from_millis(500);
+
+/// The reason why a keepalive has no response.
+enum KeepaliveFailure {
+    /// The lease's group is unavailable, and the client's next keepalive may succeed.
+    Transient(Status),
+    Refused(Status),
+}
+
+impl From<Status> for KeepaliveFailure {
+    fn from(status: Status) -> KeepaliveFailure {
+        KeepaliveFailure::Refused(status)
+    }
+}
+
+impl From<LeaseError> for KeepaliveFailure {
+    fn from(error: LeaseError) -> KeepaliveFailure {
+        match error {
+            LeaseError::Store(error) if error.is_transient() => {
+                KeepaliveFailure::Transient(refused(error))
+            }
+            error => KeepaliveFailure::Refused(not_leased(error)),
+        }
+    }
+}
+
 /// The in-flight keepalives of one stream. A client's leases share the stream, so a lease in an unavailable group gets
-/// no response instead of failing the stream for the others.
+/// no response instead of failing the stream for the others. Any other failure ends the stream, as in etcd, because a
+/// response has no field for an error.
 #[derive(Default)]
 struct KeepaliveTracker(Mutex<Leases>);
 
@@ -41,6 +72,8 @@ struct Leases {
     /// The first lease seen on the stream. `has_others` records whether any other lease followed.
     first: Option<i64>,
     has_others: bool,
+    /// The last transient failure, which becomes the status of the stream after the last request.
+    unanswered: Option<Status>,
 }
 
 impl KeepaliveTracker {
@@ -58,8 +91,40 @@ impl KeepaliveTracker {
         begins
     }
 
-    /// Finishes a keepalive. An error is suppressed if other leases share the stream.
-    fn end<T>(&self, id: i64, answer: Result<T, Status>) -> Result<Option<T>, Status> {
+    /// Finishes a keepalive, and returns its response, if any, or the error that ends the stream.
+    async fn end<T>(
+        &self,
+        id: i64,
+        answer: Result<T, KeepaliveFailure>,
+    ) -> Result<Option<T>, Status> {
+        let is_shared = self.release(id);
+        match answer {
+            Ok(answer) => Ok(Some(answer)),
+            Err(KeepaliveFailure::Transient(status)) if is_shared => {
+                self.lock().unanswered = Some(status);
+                Ok(None)
+            }
+            Err(KeepaliveFailure::Transient(status) | KeepaliveFailure::Refused(status)) => {
+                if is_shared
+                    && matches!(
+                        status.code(),
+                        Code::PermissionDenied | Code::ResourceExhausted
+                    )
+                {
+                    sleep(REFUSAL_DELAY).await;
+                }
+                Err(status)
+            }
+        }
+    }
+
+    /// Fails if a keepalive has received no response.
+    fn finish(&self) -> Result<(), Status> {
+        self.lock().unanswered.take().map_or(Ok(()), Err)
+    }
+
+    /// Deregisters a keepalive, and returns whether several leases share the stream.
+    fn release(&self, id: i64) -> bool {
         let mut leases = self.lock();
         if let Some(in_flight) = leases.in_flight.get_mut(&id) {
             *in_flight -= 1;
@@ -67,10 +132,7 @@ impl KeepaliveTracker {
                 leases.in_flight.remove(&id);
             }
         }
-        match answer {
-            Err(_) if leases.has_others => Ok(None),
-            answer => answer.map(Some),
-        }
+        leases.has_others
     }
 }
 
@@ -135,7 +197,7 @@ impl Lease for EtcdServices {
         let this = self.clone();
         let shutdown = self.shutdown.clone();
         let tracker = Arc::new(KeepaliveTracker::default());
-        let beginning = tracker.clone();
+        let (beginning, ending) = (tracker.clone(), tracker.clone());
         let budget = ConnectionBudget::of(request.extensions(), &self.frontend);
         let answers = request
             .into_inner()
@@ -147,13 +209,13 @@ impl Lease for EtcdServices {
                     let _charge = charge.map_err(refused)?;
                     let id = request.id;
                     let answer = this.keep_lease_alive(request).await;
-                    tracker.end(id, answer)
+                    tracker.end(id, answer).await
                 }
             })
             .try_buffer_unordered(KEEPALIVES_MAX)
-            .try_filter_map(|answer| ready(Ok(answer)))
-            .take_until(async move { shutdown.cancelled().await });
-        Ok(Response::new(Box::pin(answers)))
+            .chain(once(async move { ending.finish().map(|()| None) }))
+            .try_filter_map(|answer| ready(Ok(answer)));
+        Ok(Response::new(until_stopped(answers, shutdown)))
     }
 
     async fn lease_time_to_live(
@@ -229,7 +291,7 @@ impl EtcdServices {
     async fn keep_lease_alive(
         &self,
         request: LeaseKeepAliveRequest,
-    ) -> Result<LeaseKeepAliveResponse, Status> {
+    ) -> Result<LeaseKeepAliveResponse, KeepaliveFailure> {
         let deadline = Instant::now() + self.frontend.options().timeout;
         if self.frontend.may_follow()
             && let Some(response) = self.forward(&request, deadline).await?
@@ -244,7 +306,7 @@ impl EtcdServices {
             Ok(ttl) => ttl.as_secs() as i64,
             // A missing lease is not an error, because other leases share this stream.
             Err(LeaseError::NotFound) => 0,
-            Err(error) => return Err(not_leased(error)),
+            Err(error) => return Err(error.into()),
         };
         Ok(LeaseKeepAliveResponse {
             header: Some(self.header(self.frontend.highest())),
@@ -260,5 +322,55 @@ pub(super) fn not_leased(error: LeaseError) -> Status {
         LeaseError::Store(error) => refused(error),
         LeaseError::NotFound => Refusal::LeaseNotFound.into(),
         LeaseError::Exists => Refusal::LeaseExists.into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use caucus_router::{Denial, Error, Outcome, Reason};
+    use futures::stream::{empty, pending};
+    use tokio_util::sync::CancellationToken;
+
+    use super::*;
+
+    fn failed(reason: Reason) -> Result<(), KeepaliveFailure> {
+        let outcome = Outcome::Read;
+        Err(LeaseError::Store(Error { reason, outcome }).into())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_shared_stream_survives_only_an_unavailable_group() {
+        let tracker = KeepaliveTracker::default();
+        assert!(tracker.begin(1) && tracker.begin(2));
+        assert_eq!(
+            tracker.end(1, failed(Reason::Deadline)).await.unwrap(),
+            None
+        );
+        assert_eq!(tracker.finish().unwrap_err().code(), Code::Unavailable);
+        for (denial, code, is_delayed) in [
+            (Denial::BadToken, Code::Unauthenticated, false),
+            (Denial::NoRight(String::new()), Code::PermissionDenied, true),
+        ] {
+            let begun = Instant::now();
+            let ended = tracker.end(2, failed(Reason::Denied(denial))).await;
+            assert_eq!(ended.unwrap_err().code(), code);
+            assert_eq!(begun.elapsed() >= REFUSAL_DELAY, is_delayed);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_stream_ends_with_an_error_at_shutdown() {
+        let shutdown = CancellationToken::new();
+        assert!(
+            until_stopped::<()>(empty(), shutdown.clone())
+                .next()
+                .await
+                .is_none()
+        );
+        let mut stream = until_stopped::<()>(pending(), shutdown.clone());
+        shutdown.cancel();
+        let status = stream.next().await.unwrap().unwrap_err();
+        assert_eq!(status.message(), "etcdserver: server stopped");
+        assert!(stream.next().await.is_none());
     }
 }

@@ -13,6 +13,9 @@ use caucus_etcd::etcdserverpb::{
 };
 use caucus_etcd::mvccpb::KeyValue;
 use caucus_router::{Denial, Error, NODE_OF_TREE, Outcome, Reason};
+use futures::stream::{Stream, StreamExt as _, unfold};
+use tokio_util::sync::CancellationToken;
+use tonic::codegen::BoxStream;
 use tonic::{Code, Status};
 
 /// Converts an access denial to etcd's error.
@@ -55,6 +58,24 @@ pub(super) fn refused(error: Error) -> Status {
         Reason::Invalid(why) => return Status::invalid_argument(format!("caucus: {why}")),
     };
     refusal.into()
+}
+
+/// Ends a stream with an error at shutdown. A client would take the status OK as final, and not try another node.
+pub(super) fn until_stopped<T: Send + 'static>(
+    responses: impl Stream<Item = Result<T, Status>> + Send + 'static,
+    shutdown: CancellationToken,
+) -> BoxStream<T> {
+    let responses: BoxStream<T> = Box::pin(responses);
+    let responses = responses.take_until(Box::pin(shutdown.cancelled_owned()));
+    Box::pin(unfold(Some(responses), |responses| async move {
+        let mut responses = responses?;
+        match responses.next().await {
+            Some(response) => Some((response, Some(responses))),
+            None => responses
+                .take_result()
+                .map(|()| (Err(Status::from(Refusal::Stopped)), None)),
+        }
+    }))
 }
 
 /// Converts a failed transaction operation to a gRPC status.

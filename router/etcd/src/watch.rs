@@ -53,6 +53,7 @@ impl Watch for EtcdServices {
     ) -> RpcResult<Self::WatchStream> {
         let wants_leader = request.metadata().get(REQUIRE_LEADER);
         let (mut watches, mut leader_gone) = (self.frontend.watches(), OracleLoss::never());
+        watches.wait_for_rate_limit();
         if wants_leader.is_some_and(|wants| wants == "true") {
             watches.require_progress();
             leader_gone = OracleLoss::clone(&self.oracle_loss);
@@ -198,15 +199,13 @@ impl EtcdWatchStream {
             id => id,
         };
         let opened = self.watches.open(id as u64, &wanted.spec, deadline).await;
-        if let Err(Error {
-            reason: Reason::Denied(denial),
-            ..
-        }) = opened
-        {
-            self.reject(denied(denial).to_string(), current);
-            return Ok(());
-        }
-        let from = opened.map_err(interrupted)?;
+        let from = match opened {
+            Ok(from) => from,
+            Err(error) => {
+                self.reject(cancel_reason(error)?, current);
+                return Ok(());
+            }
+        };
         // A client applies a progress response to all watches that it has at that time, including this one.
         self.progress.add(id, from.0 - 1, current.0);
         self.join_requests(id);
@@ -316,8 +315,10 @@ impl EtcdWatchStream {
         (spec.from, spec.strict) = (Some(Revision(from)), false);
         let spec = spec.clone();
         let opened = self.watches.open(id as u64, &spec, self.deadline()).await;
-        opened.map_err(interrupted)?;
-        self.join_requests(id);
+        match opened {
+            Ok(_) => self.join_requests(id),
+            Err(error) => self.ended(id, 0, cancel_reason(error)?),
+        }
         Ok(())
     }
 
@@ -378,10 +379,50 @@ impl EtcdWatchStream {
     }
 }
 
-/// Returns an error after which clients resume their watches. On most other errors they abandon all watches.
+/// Returns the reason for cancelling a watch that cannot be opened. Only a failure that a retry or another node can avoid
+/// ends the stream, because clients then reopen all of its watches, indefinitely.
+fn cancel_reason(error: Error) -> Result<String, Status> {
+    if error.is_transient() || matches!(error.reason, Reason::Following(_)) {
+        return Err(interrupted(error));
+    }
+    Ok(refused(error).message().to_owned())
+}
+
+/// Returns an error after which clients resume their watches. Go's client abandons all watches after `NoLeader`, and after
+/// any code except `Unavailable` and `Internal`.
 fn interrupted(error: Error) -> Status {
     match error.reason {
         Reason::Following(_) => refused(error),
-        _ => Refusal::Timeout.into(),
+        Reason::Unavailable(_) | Reason::Deadline => Refusal::Timeout.into(),
+        _ => Status::unavailable(format!("caucus: {error}")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use caucus_router::{Denial, Outcome};
+
+    use super::*;
+
+    #[test]
+    fn a_refusal_cancels_one_watch_and_an_outage_ends_the_stream() {
+        let outcome = Outcome::Read;
+        let of = |reason| cancel_reason(Error { reason, outcome });
+        assert_eq!(
+            of(Reason::Limited("2 watches".to_owned())).unwrap(),
+            "caucus: 2 watches"
+        );
+        assert_eq!(
+            of(Reason::Denied(Denial::BadToken)).unwrap(),
+            "etcdserver: invalid auth token"
+        );
+        for reason in [
+            Reason::Unavailable(String::new()),
+            Reason::Busy(String::new()),
+        ] {
+            let status = of(reason).unwrap_err();
+            assert_eq!(status.code(), tonic::Code::Unavailable);
+            assert_ne!(status.message(), Refusal::NoLeader.to_string());
+        }
     }
 }

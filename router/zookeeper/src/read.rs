@@ -195,6 +195,21 @@ impl Client {
         Ok(ZkResponse::Multi(done.collect()))
     }
 
+    /// Returns the stat of a znode if its ACL allows reading, and sets the revisions as in a [`ZkReadResult`].
+    pub(super) async fn readable_stat(
+        &self,
+        path: &str,
+        seen: u64,
+        deadline: Instant,
+        revisions: (&mut u64, &mut u64),
+    ) -> Result<Stat, ZkFailure> {
+        let node = self
+            .node(path, self.source(seen), deadline, revisions)
+            .await?;
+        self.may(&node.znode, permission::READ)?;
+        Ok(node.stat())
+    }
+
     /// Builds the response for a znode that was read, after checking its ACL.
     fn shown(&self, request: &Request, node: &LoadedZnode) -> Result<ZkResponse, Code> {
         if let Request::GetAcl(_) = request {

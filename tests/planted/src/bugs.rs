@@ -229,10 +229,6 @@ bugs! {
     LEASE_STEP_OF_OLD_TERM = "lease-step-of-old-term", breaks [9], seen by ["lease"];
     /// The time in which a leader could not receive keepalives counts against its leases.
     LEASE_EXPIRED_BY_STALL = "lease-expired-by-stall", breaks [13], seen by ["liveness"];
-    /// A leader suspends expiry for as long as its quorum is slow, although it confirms keepalives.
-    SLOW_QUORUM_SUSPENDS_EXPIRY = "slow-quorum-suspends-expiry", breaks [9], seen by ["liveness"];
-    /// The deletion of a lease's keys joins the end of a lock queue, so all waiting transactions pass the lease's fence.
-    LEASE_END_QUEUES_LAST = "lease-end-queues-last", breaks [9], seen by ["lock_liveness"];
     /// Revoking a lease does not delete its keys in other groups.
     LEASE_LEAVES_KEYS = "lease-leaves-keys", breaks [9], seen by ["lease", "replay"];
     /// Fencing tokens wrap around after a while.
@@ -262,6 +258,11 @@ bugs! {
     HOLD_IGNORED = "hold-ignored", breaks [7], seen by ["holds"];
     /// A cross-group listing at one revision reads each group's latest state instead.
     LISTING_NOT_AT_REVISION = "listing-not-at-revision", breaks [7, 4], seen by ["replay", "elle"];
+
+    // ---- The ZooKeeper server ----
+
+    /// `setWatches` drops the watch of a znode that the client may not read at that moment.
+    UNREADABLE_WATCH_DROPPED = "unreadable-watch-dropped", breaks [8], seen by ["watched"];
 
     // ---- Follower mode (router/follow, shard) ----
 

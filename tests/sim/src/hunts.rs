@@ -45,10 +45,6 @@ const NEEDS: &[(Bug, SimFaultKind)] = &[
     (planted::TOLD_BEFORE_DECIDED, SimFaultKind::NoMajority),
     (planted::KEEPALIVE_NOT_CONFIRMED, SimFaultKind::Deposed),
     (planted::GRANTED_ABOVE_CEILING, SimFaultKind::YoungLeader),
-    (
-        planted::SLOW_QUORUM_SUSPENDS_EXPIRY,
-        SimFaultKind::SlowLinks,
-    ),
     (planted::HOLD_IGNORED, SimFaultKind::Hold),
 ];
 
@@ -67,6 +63,10 @@ const ELSEWHERE: &[(Bug, &str)] = &[
         "tests/tests/faults/corruption.rs",
     ),
     (planted::CONTENT_NOT_FENCED, "model N"),
+    (
+        planted::UNREADABLE_WATCH_DROPPED,
+        "tests/tests/compat/zookeeper/permissions.rs",
+    ),
     (planted::SCOPE_BEFORE_FEED, "tests/pauses/run"),
     (planted::REVISION_OF_EARLIER_VIEW, "tests/pauses/run"),
     (planted::LOCKS_OF_EARLIER_VIEW, "tests/pauses/run"),

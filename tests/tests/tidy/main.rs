@@ -76,7 +76,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ),
     (
         "caucus-zookeeper-server",
-        "access accounts activity api metrics ring router tls zookeeper",
+        "access accounts activity api metrics planted ring router tls zookeeper",
     ),
     ("caucus-dns", "access metrics recipes ring router"),
     ("caucus-http-wire", "access client tls"),

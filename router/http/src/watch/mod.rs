@@ -135,6 +135,8 @@ impl HttpWatch {
     async fn open(&mut self, deadline: Instant) -> Result<Revision, Error> {
         let HttpWatchRequest { spec, initial, .. } = &mut self.request;
         if let Some(listing) = initial {
+            // An `EventSource` stops after an error status, but reconnects after any stream that has ended.
+            self.frontend.check_watch(spec, deadline).await?;
             let revision = self.frontend.granted(deadline).await?;
             listing.revision = Some(revision);
             spec.from = Some(Revision(revision.0 + 1));

@@ -1,6 +1,10 @@
 //! Restores a client's watches after a reconnect, and reports the changes that it missed.
 
-use caucus_zookeeper::{Code, EventType, Read, Request, SetWatches, SetWatches2, Stat, ZkResponse};
+use caucus_access::AuthAction;
+use caucus_accounts::Access;
+use caucus_api::znode;
+use caucus_planted as planted;
+use caucus_zookeeper::{Code, EventType, SetWatches, SetWatches2, Stat};
 use futures::stream::{StreamExt as _, TryStreamExt as _, iter};
 use tokio::time::Instant;
 
@@ -14,7 +18,7 @@ const LOOKS_MAX: usize = 64;
 const PREPARED_MAX: usize = 4096;
 
 /// Clients ignore the error code of `setWatches`, so only a closed connection shows that watches are missing.
-fn not_restored(error: caucus_router::Error) -> ZkFailure {
+fn not_restored(error: impl std::fmt::Display) -> ZkFailure {
     ZkFailure::Disconnect(format!("cannot restore the watches: {error}"))
 }
 
@@ -58,7 +62,17 @@ impl Client {
         set: SetWatches,
         deadline: Instant,
     ) -> Result<Vec<Notification>, ZkFailure> {
-        self.tree.lane.ensure_started(deadline).await?;
+        // The request counts once against the rate limit, so its reads run as the system.
+        self.frontend
+            .wait_for_rate_limit()
+            .await
+            .map_err(not_restored)?;
+        let system = Client {
+            frontend: self.frontend.as_system(),
+            ..self.clone()
+        };
+        let started = self.tree.lane.ensure_started(deadline).await;
+        started.map_err(|error| ZkFailure::Store(error.to_string()))?;
         // The missed events precede those that arrive from now on.
         self.reader.events.hold();
         let seen = set.seen;
@@ -75,7 +89,7 @@ impl Client {
         while let Some(first) = all.next() {
             let mut looks = Vec::new();
             for (of, path) in std::iter::once(first).chain(all.by_ref().take(PREPARED_MAX - 1)) {
-                looks.push(self.restore_watch(of, path, seen, deadline));
+                looks.push(self.restore_watch(&system, of, path, seen, deadline));
             }
             let missed: Vec<_> = iter(looks).buffered(LOOKS_MAX).try_collect().await?;
             notifications.extend(missed.into_iter().flatten());
@@ -100,6 +114,7 @@ impl Client {
 
     async fn restore_watch(
         &self,
+        system: &Client,
         of: WatchedState,
         path: String,
         seen: i64,
@@ -108,31 +123,50 @@ impl Client {
         let lane = &self.tree.lane;
         let watch = lane.table().add_pending(&self.reader, &path, of.kind());
         let watch = watch.map_err(not_restored)?;
-        let exists = Request::Exists(Read { path, watch: false });
-        let found = self.look(&exists, seen.cast_unsigned(), deadline).await?;
-        let Request::Exists(Read { path, .. }) = exists else {
-            return Ok(None);
+        let (mut at, mut shown) = (seen.cast_unsigned(), 0);
+        let key = znode::key(&self.tree.root, path.as_bytes());
+        let allowed = self
+            .frontend
+            .allow(AuthAction::Key(Access::Read, &key), deadline);
+        let found = match allowed.await {
+            Ok(()) => {
+                Box::pin(system.readable_stat(
+                    &path,
+                    seen.cast_unsigned(),
+                    deadline,
+                    (&mut at, &mut shown),
+                ))
+                .await
+            }
+            Err(error) => Err(error.into()),
         };
-        let now = match &found.answer {
-            Ok(ZkResponse::Stat(stat)) => Some(stat),
-            Err(Code::NoNode) | Ok(_) => None,
-            Err(_) => {
+        let missed = match found {
+            Ok(stat) => of.since(seen, Some(&stat)),
+            // No znode has a path that the store refuses.
+            Err(ZkFailure::Code(Code::NoNode | Code::BadArguments)) => of.since(seen, None),
+            Err(ZkFailure::Code(Code::NoAuth))
+                if planted::is(planted::UNREADABLE_WATCH_DROPPED) =>
+            {
                 lane.table().give_up(&self.reader, watch);
                 return Ok(None);
             }
+            // The watch remains, and each delivery checks the permission. A disconnect would repeat at every reconnect.
+            Err(ZkFailure::Code(Code::NoAuth)) => None,
+            Err(refusal @ ZkFailure::Code(_)) => return Err(not_restored(refusal)),
+            Err(failure) => return Err(failure),
         };
-        match of.since(seen, now) {
+        match missed {
             Some(what) => {
                 lane.table().give_up(&self.reader, watch);
                 Ok(Some(Notification {
-                    revision: found.shown,
+                    revision: shown,
                     sequence: 0,
                     what,
                     path: path.into(),
                 }))
             }
             None => {
-                lane.table().settle(&self.reader, watch, found.at);
+                lane.table().settle(&self.reader, watch, at);
                 Ok(None)
             }
         }

@@ -8,6 +8,7 @@ use caucus_accounts::Access;
 use caucus_api::limits::KEY_BYTES_MAX;
 use caucus_api::shard::{ZnodeAcl, ZnodeId};
 use caucus_api::znode::{self, permission};
+use caucus_router::Denial;
 use caucus_sync::atomic::{AtomicUsize, Ordering};
 use caucus_zookeeper::EventType;
 use metrics::{Gauge, gauge};
@@ -60,6 +61,11 @@ pub(crate) trait ZkWatchPrincipal: Send + Sync + 'static {
     /// Whether the principal has read permission on a key.
     fn may_read(&self, key: &[u8]) -> bool;
 
+    /// Whether the user was deleted or has changed its password since the connection authenticated.
+    fn is_revoked(&self) -> bool {
+        false
+    }
+
     /// Raises the limits of a connection if the principal is trusted.
     fn raise_limits(&self, budget: &ConnectionBudget);
 }
@@ -70,6 +76,10 @@ impl ZkWatchPrincipal for Frontend {
             self.judge(&AuthAction::Key(Access::Read, key)),
             Some(Err(_))
         )
+    }
+
+    fn is_revoked(&self) -> bool {
+        self.judge(&AuthAction::SignedIn) == Some(Err(Denial::BadToken))
     }
 
     fn raise_limits(&self, budget: &ConnectionBudget) {
@@ -135,6 +145,10 @@ impl WatchSubscriber {
         };
         // A one-time watch is consumed even if the client lacks permission to see the event.
         let may_see = self.may_see(happened.key, happened.acl);
+        if !may_see && self.principal.is_revoked() {
+            self.events
+                .fail("the user has changed, so the client must authenticate again");
+        }
         if let Some((_, buffered)) = watch.pending.as_deref_mut() {
             match buffered.len() < KEPT_MAX {
                 true => buffered.extend(may_see.then_some(notification)),

@@ -53,6 +53,8 @@ fn role_limits_are_enforced() {
     let (first, head) = watch();
     assert!(head.contains("200"), "{head}");
     assert!(watch().1.contains("429"));
+    let initial = ("GET", "/v1/watch?prefix=/&initial");
+    request_as(node, "ann:pw", initial, &Value::Null).assert_problem(429, "limit_reached");
     drop(first);
     wait_for("the closed watch to free its slot", LIMIT, || {
         watch().1.contains("200").then_some(())

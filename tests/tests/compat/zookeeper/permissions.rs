@@ -3,9 +3,9 @@
 use caucus_tests::process::run_at;
 use caucus_tests::{DevCluster, Options};
 use caucus_zookeeper::client::Client;
-use caucus_zookeeper::{Code, Request, ZkResponse};
+use caucus_zookeeper::{Acl, Code, Request, SetAcl, SetWatches, ZkResponse};
 
-use crate::zookeeper::calls::{call, create, read};
+use crate::zookeeper::calls::{call, create, read, set};
 use crate::zookeeper::script::show;
 use crate::zookeeper::{SESSION_MS, address, run};
 
@@ -37,5 +37,69 @@ fn client_has_the_permissions_of_its_user() {
         assert!(call(client, read()).await.is_ok());
         assert_eq!(call(client, create("/other", 0)).await, Err(Code::NoAuth));
         assert_eq!(call(client, Request::Close).await, Ok(ZkResponse::Empty));
+    });
+}
+
+fn set_acl(path: &str, permissions: u8) -> Request {
+    let (scheme, id) = ("world".to_owned(), "anyone".to_owned());
+    Request::SetAcl(SetAcl {
+        path: path.to_owned(),
+        acl: vec![Acl {
+            permissions: permissions.into(),
+            scheme,
+            id,
+        }],
+        version: -1,
+    })
+}
+
+#[test]
+fn restored_watches_fire_or_their_connection_closes() {
+    let cluster = DevCluster::start(Options::nodes(1));
+    let endpoints = cluster.endpoints();
+    for args in [
+        "user set root --roles root --new-password secret",
+        "role set app --read /@zk/ --requests-per-s 2",
+        "user set ann --roles app --new-password secret",
+        "auth enable",
+    ] {
+        run_at(&endpoints, args).succeeds();
+    }
+    run(async {
+        let here = address(&cluster, 1);
+        let writer = &mut Client::open(&here, SESSION_MS).await.expect("a session");
+        let reader = &mut Client::open(&here, SESSION_MS).await.expect("a session");
+        call(writer, show("root:secret")).await.unwrap();
+        call(reader, show("ann:secret")).await.unwrap();
+        let paths: Vec<String> = (0..10).map(|number| format!("/{number}")).collect();
+        for path in &paths {
+            call(writer, create(path, 0)).await.unwrap();
+        }
+        // The watches exceed the rate limit, and one znode is unreadable.
+        call(writer, set_acl("/0", 30)).await.unwrap();
+        let watches = SetWatches {
+            seen: writer.zxid(),
+            data: paths.clone(),
+            ..SetWatches::default()
+        };
+        call(reader, Request::SetWatches(watches)).await.unwrap();
+        call(writer, set_acl("/0", 31)).await.unwrap();
+        for path in &paths[..9] {
+            call(writer, set(path, b"new")).await.unwrap();
+        }
+        for path in &paths[..9] {
+            assert_eq!(reader.event().await.expect(path).1.path, *path);
+        }
+        run_at(
+            &endpoints,
+            "--user root:secret user set ann --new-password other",
+        )
+        .succeeds();
+        call(writer, set("/9", b"new")).await.unwrap();
+        // Pings keep the session alive, so only the withheld event can close the connection.
+        while reader.call(Request::Ping).await.is_ok() {
+            tokio::task::yield_now().await;
+        }
+        assert!(reader.take_events().is_empty());
     });
 }
