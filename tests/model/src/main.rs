@@ -22,6 +22,7 @@ mod moves;
 mod oracle;
 mod promotion;
 mod ranges;
+mod read_waits;
 mod recovery;
 mod replicas;
 mod requests;
@@ -56,7 +57,7 @@ macro_rules! families {
     };
 }
 
-families!(oracle store lease entries attempts requests ranges history feed marks revoke moves moved_leases replicas routing_rules settle recovery splits follower_reads global_reads lock_waits unnumbered_steps early_grants lock_fairness holds followed_changes promotion);
+families!(oracle store lease entries attempts requests ranges history feed marks revoke moves moved_leases replicas routing_rules settle recovery splits follower_reads global_reads lock_waits unnumbered_steps early_grants lock_fairness holds followed_changes promotion read_waits);
 
 fn main() {
     let filter = std::env::args().nth(1).unwrap_or_default();
