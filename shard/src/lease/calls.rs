@@ -6,6 +6,7 @@ use caucus_api::shard::lease_call::Call;
 use caucus_api::shard::{Attached, AttachedKey, AttachedTo, LeaseCall, LeaseNow, Leases, Outcome};
 use caucus_api::{Failure, LeaseStepKind, ReplyBody, limits};
 use caucus_planted as planted;
+use caucus_state::txn::ReadWriteSet;
 use caucus_state::versions::{self, ReadAt};
 use caucus_state::{last_left, leases};
 use futures::future::try_join_all;
@@ -239,14 +240,12 @@ impl Lessor {
         })
     }
 
-    /// Waits until no prepared transaction attaches a key to the lease. The client of such a transaction may already
-    /// have seen it commit.
+    /// Waits for the currently prepared transactions that attach a key to the lease. The client of such a transaction may
+    /// already have seen it commit.
     async fn wait_for_attaches(&self, id: u64) {
-        let lock = leases::lock_key(id);
-        let prepared = self.replica.published.prepared();
-        while let Some(attempt) = prepared.holds_key(&lock) {
-            prepared.unlocked(attempt).await;
-        }
+        let (lock, published) = (leases::lock_key(id), &self.replica.published);
+        let attaches = |set: &ReadWriteSet| set.names_key(&lock);
+        published.await_current_locks(None, attaches).await;
     }
 
     fn attached(&self, request: &AttachedTo) -> Result<ReplyBody, Failure> {

@@ -18,6 +18,7 @@ impl Reads {
     pub(super) fn list(
         &self,
         list: &List,
+        when: ReadAt,
         job: &ReadJob,
         view: &ReplicaView,
     ) -> Option<Result<(ReplyBody, u64), Failure>> {
@@ -40,7 +41,7 @@ impl Reads {
         let shortened = job.permit.as_ref().and_then(|it| it.shorten(list));
         let list = shortened.as_ref().unwrap_or(list);
         let mut budget = job.budget();
-        let mut listed = match self.read_page(view, &requested_vnodes, (list, job), &mut budget) {
+        let mut listed = match self.read_page(view, &requested_vnodes, (list, when), &mut budget) {
             Ok(listed) => listed,
             Err(interrupted) => return scan_failure(interrupted).map(Err),
         };
@@ -65,13 +66,13 @@ impl Reads {
         &self,
         view: &ReplicaView,
         requested_vnodes: &VnodeRanges,
-        (list, job): (&List, &ReadJob),
+        (list, when): (&List, ReadAt),
         budget: &mut Budget,
     ) -> Result<Listed, Interrupted> {
         let (scope, storage, snapshot) = (&view.scope, view.storage, view.engine.snapshot());
         let snapshot = snapshot.as_ref();
         let occupied = requested_vnodes.within(&view.occupied);
-        let when = match job.what.when() {
+        let when = match when {
             // The snapshot has nothing newer, so the current records suffice.
             ReadAt::Revision(at) if view.highest <= at => ReadAt::Now,
             when => when,

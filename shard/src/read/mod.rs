@@ -4,9 +4,11 @@
 //! flight on arrival is resolved, and then the current state is read. A leader that cannot learn the outcome of such a
 //! write returns `NotLeader`, never data.
 //!
-//! Reads that need no confirmation are in `unconfirmed`, and reads on followers are in `local`.
+//! The wait for locks is in `barrier`, reads that need no confirmation are in `unconfirmed`, and reads on followers are in
+//! `local`.
 
 mod admission;
+pub(crate) mod barrier;
 mod evaluation;
 mod listing;
 mod local;
@@ -28,10 +30,11 @@ use caucus_state::budget::Interrupted;
 use caucus_state::paging::Pages;
 use caucus_state::txn::ReadWriteSet;
 use caucus_state::versions::{self, Needs, ReadAt};
-use caucus_state::{COPY_LOCK, ReplicaView, Scope, is_staged_batch};
+use caucus_state::{COPY_LOCK, ReplicaView, Scope};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;
 
+use self::barrier::{ReadBarrier, ReadStep};
 pub(crate) use self::local::{LocalReads, read_index};
 use crate::caller::Caller;
 use crate::failure::{blocked_by_transaction, confirm_failure, engine_failure, following};
@@ -56,9 +59,8 @@ pub(crate) struct ReadJob {
     class: Class,
     /// Held while the read runs on a blocking thread.
     permit: Option<Permit>,
-    /// The last staged batch of a followed store when the read first met one. Later batches were decided after its arrival,
-    /// and a steady stream of them would starve it.
-    last_staged: Option<u64>,
+    /// Set once the read meets a lock or has to wait.
+    barrier: Option<Box<ReadBarrier>>,
     /// The term in which this replica confirmed its leadership for the read, or 0.
     confirmed_term: u64,
 }
@@ -73,13 +75,20 @@ impl ReadJob {
         ReadJob {
             class: admission::class_of(&what),
             permit: None,
-            last_staged: None,
+            barrier: None,
             confirmed_term: 0,
             caller,
             rules_version,
             what,
             deadline,
         }
+    }
+
+    /// Advances the read's wait for locks, which starts with the first call.
+    fn advance(&mut self, view: &ReplicaView) -> ReadStep {
+        let start = || Box::new(ReadBarrier::new(view, self.caller.at_least));
+        let barrier = self.barrier.get_or_insert_with(start);
+        barrier.advance(&self.what, view)
     }
 }
 
@@ -103,35 +112,6 @@ impl ReadRequest {
             ReadRequest::History(_) | ReadRequest::CheckTxn(_) | ReadRequest::Replay(_) => 0,
         };
         Some(at).filter(|at| *at > 0)
-    }
-
-    /// Returns a prepared transaction that may still change the result of the read.
-    fn stopped_by(&self, view: &ReplicaView) -> Option<u64> {
-        if planted::is(planted::READ_PASSES_PREPARED) {
-            return None;
-        }
-        let (locks, at) = (&view.locks, self.at());
-        let beside = |key: &Bytes| match key.is_empty() {
-            true => None,
-            false => locks.stops_key(key, at),
-        };
-        match self {
-            ReadRequest::Get(get) => {
-                let stops = locks.stops_key(&get.key, at);
-                stops.or_else(|| beside(&get.beside))
-            }
-            ReadRequest::List(list) => {
-                let stops = locks.stops_range(&list.start, &list.end, at);
-                stops.or_else(|| beside(&list.beside))
-            }
-            ReadRequest::History(history) => locks.stops_key(&history.key, None),
-            ReadRequest::Evaluate(_, set) => locks.stops_all(set, at),
-            ReadRequest::CheckTxn(_) | ReadRequest::Replay(_) => None,
-        }
-    }
-
-    fn when(&self) -> ReadAt {
-        self.at().map_or(ReadAt::Now, ReadAt::Revision)
     }
 }
 
@@ -219,7 +199,7 @@ impl Reads {
         if wait.is_settled() && job.class == Class::Inline {
             match self.serve(job) {
                 None => return,
-                Some(Stopped::Locked(stopped, _) | Stopped::Long(stopped)) => job = stopped,
+                Some(stopped) => job = stopped,
             }
         }
         let Ok(place) = self.waiting.clone().try_acquire_owned() else {
@@ -244,7 +224,16 @@ impl Reads {
 
     async fn serve_when_unlocked(self: &Arc<Self>, mut job: ReadJob) {
         loop {
-            let served = if job.class == Class::Inline {
+            let step = job.advance(&self.replica.published.view());
+            if let ReadStep::Wait(holder) = step {
+                self.replica.meters.read_locked.increment(1);
+                let unlocked = self.replica.published.unlocked(holder);
+                match tokio::time::timeout_at(job.deadline, unlocked).await {
+                    Ok(()) => continue,
+                    Err(_) => return self.fail(job, blocked_by_transaction()),
+                }
+            }
+            let stopped = if job.class == Class::Inline {
                 self.serve(job)
             } else {
                 let Some(job) = self.admit(job).await else {
@@ -257,47 +246,33 @@ impl Reads {
                     .await
                     .unwrap_or(None)
             };
-            let by;
-            (job, by) = match served {
-                None => return,
-                Some(Stopped::Locked(locked, by)) => (locked, by),
-                Some(Stopped::Long(long)) => {
-                    job = long;
-                    continue;
-                }
-            };
-            self.replica.meters.read_locked.increment(1);
-            let unlocked = self.replica.published.unlocked(by);
-            if tokio::time::timeout_at(job.deadline, unlocked)
-                .await
-                .is_err()
-            {
-                return self.fail(job, blocked_by_transaction());
-            }
+            let Some(stopped) = stopped else { return };
+            job = stopped;
         }
     }
 
     /// Serves a read. Returns the job if a prepared transaction blocks it or if it exceeds the inline budget.
-    fn serve(&self, mut job: ReadJob) -> Option<Stopped> {
+    fn serve(&self, mut job: ReadJob) -> Option<ReadJob> {
         let mut view = self.replica.published.view();
-        if let Some(by) = job.what.stopped_by(&view)
-            && (!is_staged_batch(by)
-                || by <= *job.last_staged.get_or_insert(view.locks.last_holder()))
-        {
+        let step = match job.what.current_blocker(&view) {
+            Some(_) => job.advance(&view),
+            None => ReadStep::Read(None),
+        };
+        let ReadStep::Read(pinned) = step else {
             job.permit = None;
-            return Some(Stopped::Locked(job, by));
-        }
+            return Some(job);
+        };
         if planted::is(planted::LOCKS_OF_EARLIER_VIEW) {
             view = self.replica.published.view();
         }
         let position = job.what.at().is_none().then(|| view.position());
-        match self.execute(&job, &view) {
-            None => return Some(Stopped::Long(job.into_long())),
+        match self.execute(&job, pinned, &view) {
+            None => return Some(job.into_long()),
             Some(Ok((body, revision))) => {
                 self.replica.meters.read.increment(1);
                 job.charge(&body);
-                job.caller
-                    .answer_at(position, body, view.highest.max(revision));
+                let revision = pinned.unwrap_or(view.highest).max(revision);
+                job.caller.answer_at(position, body, revision);
             }
             Some(Err(failure)) => self.fail(job, failure),
         }
@@ -308,18 +283,21 @@ impl Reads {
     fn execute(
         &self,
         job: &ReadJob,
+        pinned: Option<u64>,
         view: &ReplicaView,
     ) -> Option<Result<(ReplyBody, u64), Failure>> {
         let (scope, rules_version) = (&view.scope, job.rules_version);
+        let at = job.what.at().or(pinned);
+        let when = at.map_or(ReadAt::Now, ReadAt::Revision);
         let read = match &job.what {
             ReadRequest::Get(get) => {
                 let vnode = scope.vnode(&get.key, rules_version);
-                vnode.and_then(|vnode| self.get(get, job.what.when(), vnode, view))
+                vnode.and_then(|vnode| self.get(get, when, vnode, view))
             }
-            ReadRequest::List(list) => self.list(list, job, view)?,
+            ReadRequest::List(list) => self.list(list, when, job, view)?,
             ReadRequest::History(request) => {
                 let vnode = scope.vnode(&request.key, rules_version);
-                vnode.and_then(|vnode| history(request, vnode, view))
+                vnode.and_then(|vnode| history(request, pinned, vnode, view))
             }
             ReadRequest::CheckTxn(check) => Ok((self.txn_status(check, job.confirmed_term), 0)),
             ReadRequest::Evaluate(evaluate, set) => {
@@ -332,11 +310,10 @@ impl Reads {
         // These refusals come last, because they apply only to keys that the group owns.
         let below_floor = matches!(&job.what, ReadRequest::List(list) if list.below_floor);
         let revision = view.oldest_readable(below_floor);
-        let is_compacted = job.what.at().is_some_and(|at| at < revision);
+        let is_compacted = at.is_some_and(|at| at < revision);
+        let holder = || job.what.current_blocker(view).map(|it| it.holder);
         Some(match read {
-            Ok(_) if view.is_following && job.what.stopped_by(view) == Some(COPY_LOCK) => {
-                Err(following())
-            }
+            Ok(_) if view.is_following && holder() == Some(COPY_LOCK) => Err(following()),
             Ok(_) if is_compacted => Err(Failure::Compacted { revision }),
             read => read,
         })
@@ -426,6 +403,7 @@ impl Reads {
 
 fn history(
     history: &History,
+    pinned: Option<u64>,
     vnode: Vnode,
     view: &ReplicaView,
 ) -> Result<(ReplyBody, u64), Failure> {
@@ -435,6 +413,7 @@ fn history(
         0 => u64::MAX,
         below => below,
     };
+    let below = pinned.map_or(below, |pinned| below.min(pinned.saturating_add(1)));
     let limit = (history.limit as usize).clamp(1, limits::PAGE_KEYS_MAX);
     let found = versions::changes(
         snapshot.as_ref(),
@@ -480,14 +459,6 @@ async fn gather(queue: &mut mpsc::Receiver<ReadJob>, jobs: &mut Vec<ReadJob>) ->
     let room = ROUND_READS_MAX - jobs.len();
     jobs.extend(std::iter::from_fn(|| queue.try_recv().ok()).take(room));
     true
-}
-
-/// A read that has to wait.
-enum Stopped {
-    /// The read waits for the prepared transaction of this attempt.
-    Locked(ReadJob, u64),
-    /// The read waits for the scan budget.
-    Long(ReadJob),
 }
 
 /// Converts an interrupted scan into a failure. Returns `None` if the scan is long and must wait for the scan budget.

@@ -135,7 +135,7 @@ impl Reads {
             self.fail(job, Failure::Invalid(why.to_owned()));
             return None;
         }
-        match self.execute(&job, &self.replica.published.view()) {
+        match self.execute(&job, None, &self.replica.published.view()) {
             None => return Some(job.into_long()),
             Some(Ok((body, _))) => {
                 self.replica.meters.read.increment(1);

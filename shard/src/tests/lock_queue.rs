@@ -28,7 +28,7 @@ async fn with_reservation_timeout(timeout: Duration) -> TestShardCluster {
 }
 
 #[track_caller]
-fn assert_prepared(reply: Reply) {
+pub(super) fn assert_prepared(reply: Reply) {
     assert!(
         matches!(reply.body, Some(ReplyBody::Prepared(_))),
         "{reply:?}"
@@ -37,7 +37,7 @@ fn assert_prepared(reply: Reply) {
 
 impl TestShardCluster {
     /// Builds a step that the other group, as the coordinator, sends to `group`.
-    fn step(&self, group: u32, home: &Bytes, action: WriteAction) -> Request {
+    pub(super) fn step(&self, group: u32, home: &Bytes, action: WriteAction) -> Request {
         let write = self.write(home, action).encode_to_vec();
         Request {
             group,
@@ -56,7 +56,7 @@ impl TestShardCluster {
         self.prepare_step((2, home), TxnBuilder::new().read(key), [attempt; 2], waits)
     }
 
-    fn prepare_step(
+    pub(super) fn prepare_step(
         &self,
         (group, home): (u32, &Bytes),
         txn: TxnBuilder,
@@ -80,11 +80,11 @@ impl TestShardCluster {
     }
 
     /// Keeps participants from learning that no coordinator knows the attempts of [`lock`](Self::lock).
-    fn block_status_queries(&self) {
+    pub(super) fn block_status_queries(&self) {
         (self.reach).gate(|_, body| !matches!(body, RequestBody::CheckTxn(_)));
     }
 
-    async fn unlock(&self, group: u32, home: &Bytes, attempt: u64) {
+    pub(super) async fn unlock(&self, group: u32, home: &Bytes, attempt: u64) {
         let abort = self.step(group, home, WriteAction::Abort(Abort { attempt }));
         self.send(1, abort).reply().await;
     }

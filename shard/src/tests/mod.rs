@@ -14,6 +14,7 @@ mod oracle;
 mod oracle_outage;
 mod order;
 mod other_groups;
+mod read_waits;
 mod reads;
 mod replicas;
 mod requests;

@@ -1,12 +1,13 @@
 //! Resolves a revision: proves that no change at or below it follows.
 //!
 //! Three conditions must hold: all writes whose revisions were requested, granted or proposed before the call are
-//! settled; a quorum has confirmed the leadership since the call; and no prepared transaction can still commit at or
-//! below the revision. Any later write is granted a higher revision (protocols.md §7). A snapshot read of all keys at
-//! that revision waits for the same conditions.
+//! settled; a quorum has confirmed the leadership since the call; and no transaction that was prepared by then can still
+//! commit at or below the revision. Any later write or Prepare leads to a higher revision (protocols.md §7). A snapshot
+//! read of all keys at that revision waits for the same conditions.
 
 use caucus_api::Failure;
 use caucus_planted as planted;
+use caucus_state::txn::ReadWriteSet;
 
 use crate::replica::LocalReplica;
 use crate::replica::inflight::Settled;
@@ -21,10 +22,8 @@ pub(crate) async fn resolve_up_to(replica: &LocalReplica, revision: u64) -> Resu
         return Err(Failure::NotLeader { leader: None });
     }
     let published = &replica.published;
-    let blocker = || published.view().locks.stops_range(b"", b"", Some(revision));
-    while let Some(holder) = blocker() {
-        published.unlocked(holder).await;
-    }
+    let writes = |set: &ReadWriteSet| set.writes_in(b"", b"");
+    published.await_current_locks(Some(revision), writes).await;
     if planted::fails(planted::WATCH_MARKING) {
         return Err(Failure::NotLeader { leader: None });
     }

@@ -91,7 +91,6 @@ mod write_cache;
 
 pub use engine_view::EngineView;
 pub use idempotency_keys::IdempotencyKeys;
-pub use machine::ingest::{COPY_LOCK, is_staged_batch};
 pub use machine::moves::{MoveStep, last_left};
 pub use machine::offline::VnodeHolding;
 pub use machine::{GroupState, NO_REVISION, layout, rules};
@@ -101,7 +100,7 @@ pub use read_cache::{CachedRecords, NodeReadCache};
 pub use recent_commits::RecentCommits;
 pub use replica_view::{LocalMoves, ReplicaView};
 pub use scope::Scope;
-pub use txn::Holder;
+pub use txn::{COPY_LOCK, Holder};
 pub use verdict::{AppliedBatch, WriteRejection, WriteVerdict};
 
 /// Returns the highest applied revision in the state that a reader sees.

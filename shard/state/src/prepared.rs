@@ -308,24 +308,10 @@ impl PreparedTxns {
         }
     }
 
-    /// Returns an attempt that locks a key. The attempt counts until its end is applied.
-    pub fn holds_key(&self, key: &[u8]) -> Option<u64> {
-        self.lock().locks.holds_key(key)
-    }
-
-    /// Waits until an attempt holds no locks in this group.
-    pub async fn unlocked(&self, attempt: u64) {
-        self.over(|locks| !locks.holds(attempt)).await;
-    }
-
     /// Waits until a write may follow an attempt into the log.
     pub async fn unlocked_for_writes(&self, attempt: u64) {
-        self.over(|locks| !locks.stops_writes(attempt)).await;
-    }
-
-    async fn over(&self, is_over: impl Fn(&Locks) -> bool) {
         let mut changed = self.watch();
-        while !is_over(&self.lock().locks) {
+        while self.lock().locks.stops_writes(attempt) {
             if changed.changed().await.is_err() {
                 return;
             }

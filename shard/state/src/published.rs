@@ -13,6 +13,7 @@ use crate::load::RequestCounters;
 use crate::prepared::PreparedTxns;
 use crate::removal_gate::RemovalGate;
 use crate::replica_view::ReplicaView;
+use crate::txn::ReadWriteSet;
 
 /// The read side of one replica. Reads and watches use only its [`ReplicaView`] and the feed, which change together. The
 /// tables serve the leader's tasks. They may be one apply round ahead of the view, and show only committed entries.
@@ -134,6 +135,17 @@ impl PublishedState {
     pub async fn unlocked(&self, holder: u64) {
         let is_unlocked = |view: &ReplicaView| !view.locks.holds(holder);
         self.until(&self.unlocked, is_unlocked).await;
+    }
+
+    /// Waits for the current locks that conflict with a read at a revision, or of the latest state, and for no later ones.
+    pub async fn await_current_locks(
+        &self,
+        at: Option<u64>,
+        conflicts: impl Fn(&ReadWriteSet) -> bool,
+    ) {
+        let mark = self.view().locks.mark();
+        let is_free = |view: &ReplicaView| view.locks.blocker(mark, at, &conflicts).is_none();
+        self.until(&self.unlocked, is_free).await;
     }
 
     async fn until(&self, changes: &watch::Sender<()>, is_met: impl Fn(&ReplicaView) -> bool) {

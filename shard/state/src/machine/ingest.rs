@@ -25,16 +25,8 @@ use crate::changes;
 use crate::leases::LeaseChanges;
 use crate::record::{META_INGEST, META_STAGED, corrupt};
 use crate::scope::Routing;
-use crate::txn::{ReadBlocker, ReadWriteSet};
+use crate::txn::{COPY_LOCK, ReadBlocker, ReadWriteSet};
 use crate::values::{self, StoredRecord};
-
-/// The lock ID of a copy, above the IDs of all attempts. A batch adds its last revision.
-pub const COPY_LOCK: u64 = 1 << 63;
-
-/// Whether the holder of a lock is a staged batch of a followed store's changes.
-pub fn is_staged_batch(holder: u64) -> bool {
-    holder > COPY_LOCK
-}
 
 /// The progress of the drivers in one group.
 #[derive(Clone, Copy, PartialEq, Message)]

@@ -9,7 +9,6 @@ use super::GroupState;
 use crate::engine_view::EngineView;
 use crate::replica_view::{Hashed, ReplicaView};
 use crate::scope::Scope;
-use crate::txn::ReadBlockers;
 
 impl GroupState {
     /// Isolates the readers of the published view. Must be called before the stored state changes.
@@ -68,6 +67,7 @@ impl GroupState {
             };
             (old.scope.clone(), old.moves.clone(), old.cache.after(stale))
         };
+        let blockers = self.attempts.blockers().chain(self.ingest.lock.clone());
         ReplicaView {
             engine: EngineView::new(self.engine.clone()),
             storage: self.storage,
@@ -82,7 +82,7 @@ impl GroupState {
             resolved: self.attempts.resolved(self.highest),
             compacted: self.compacted,
             history_floor: self.history_floor,
-            locks: ReadBlockers::new(self.attempts.blockers().chain(self.ingest.lock.clone())),
+            locks: old.locks.successor(blockers),
             moves,
             taken: self.arrivals.taken,
             names: self.idempotent.names(),

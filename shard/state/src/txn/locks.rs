@@ -112,6 +112,11 @@ impl ReadWriteSet {
         self.keys.contains_key(key) || self.ranges.iter().any(|range| range.holds(key))
     }
 
+    /// Whether a key is read or written as a single key, and not only as part of a range.
+    pub fn names_key(&self, key: &[u8]) -> bool {
+        self.keys.contains_key(key)
+    }
+
     /// Whether a key is written.
     pub fn writes_key(&self, key: &[u8]) -> bool {
         self.keys.get(key).copied().unwrap_or(false)
@@ -269,11 +274,6 @@ impl Locks {
         Some(self.held.get(&attempt)?.holder(attempt))
     }
 
-    /// Returns the first attempt that locks a key in any mode, including one that is ending.
-    pub(crate) fn holds_key(&self, key: &[u8]) -> Option<u64> {
-        self.first_on_key(key, |_| true)
-    }
-
     /// Returns the lowest matching attempt, regardless of locking order: every replica must report the same one, also
     /// after a restart.
     fn first_on_key(&self, key: &[u8], counts: impl Fn(&HeldLocks) -> bool) -> Option<u64> {
@@ -317,7 +317,7 @@ mod tests {
     use crate::txn::ReadBlockers;
 
     fn reads(locks: &Locks) -> ReadBlockers {
-        ReadBlockers::new(locks.blockers())
+        ReadBlockers::default().successor(locks.blockers())
     }
 
     /// Parses a set: `a` reads a key, `a!` writes it, `a-c` and `a-c!` are ranges, and `a-` is unbounded.
@@ -397,7 +397,6 @@ mod tests {
             assert_eq!(locks.conflicting_holder(&read_write_set("a!")), None);
             assert_eq!(locks.conflicting_holder(&read_write_set("a-b")), None);
             assert_eq!(reads(&locks).stops_key(b"a", None), Some(7));
-            assert_eq!(locks.holds_key(b"a"), Some(7));
             assert!(locks.holds(7) && !locks.stops_writes(7));
             locks.ends(7, false);
             assert!(locks.conflicting_holder_of_key(b"a").is_some() && locks.stops_writes(7));
