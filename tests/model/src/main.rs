@@ -13,6 +13,7 @@ mod follower_reads;
 mod global_reads;
 mod history;
 mod holds;
+mod latches;
 mod lease;
 mod lock_fairness;
 mod lock_waits;
@@ -57,7 +58,7 @@ macro_rules! families {
     };
 }
 
-families!(oracle store lease entries attempts requests ranges history feed marks revoke moves moved_leases replicas routing_rules settle recovery splits follower_reads global_reads lock_waits unnumbered_steps early_grants lock_fairness holds followed_changes promotion read_waits);
+families!(oracle store lease entries attempts requests ranges history feed marks revoke moves moved_leases replicas routing_rules settle recovery splits follower_reads global_reads lock_waits unnumbered_steps early_grants lock_fairness latches holds followed_changes promotion read_waits);
 
 fn main() {
     let filter = std::env::args().nth(1).unwrap_or_default();
