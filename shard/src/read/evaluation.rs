@@ -53,6 +53,7 @@ fn evaluate_on(
         cache: None,
         records: None,
         needs_response: true,
+        charges_unused_values: false,
         leases: None,
     };
     if request.guess {

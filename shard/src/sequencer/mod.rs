@@ -277,6 +277,7 @@ impl Sequencer {
             false => job.encoded.clone(),
         };
         let batch = Batch {
+            level: self.txns.batch_level(),
             replace_max,
             first_revision,
             writes: jobs.iter().map(logged).collect(),

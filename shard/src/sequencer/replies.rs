@@ -89,12 +89,15 @@ fn answer(
         // Rejections carry the revision too, because a caller whose request has expired needs it.
         job.caller.at_least = job.caller.at_least.max(applied.highest);
         match verdict {
-            // Another attempt executed the request, so the driver reconstructs its response.
-            WriteVerdict::Done(outcome) if matches!(job.step, Some(Step::Settle { .. })) => {
-                reply_committed(job, outcome.revision, Vec::new(), None);
-            }
-            WriteVerdict::Done(outcome) if outcome.kind() == OutcomeKind::Txn => {
-                txns.replay(job, outcome)
+            WriteVerdict::Repeated(stored) => replay(job, stored, txns),
+            WriteVerdict::Done(outcome)
+                if outcome.kind() == OutcomeKind::Txn || is_settle(&job) =>
+            {
+                let stored = TxnDone {
+                    revision: outcome.revision,
+                    ..TxnDone::default()
+                };
+                replay(job, stored, txns);
             }
             WriteVerdict::Done(outcome) => {
                 meters.written.increment(1);
@@ -136,6 +139,21 @@ fn answer(
             WriteVerdict::Refused(refusal) => refuse(job, refusal, txns, meters),
         }
     }
+}
+
+fn is_settle(job: &WriteJob) -> bool {
+    matches!(job.step, Some(Step::Settle { .. }))
+}
+
+/// Responds to a transaction that an earlier attempt executed.
+fn replay(job: WriteJob, mut stored: TxnDone, txns: &TxnCoordinator) {
+    if !is_settle(&job) {
+        return txns.replay(job, stored);
+    }
+    // The flag tells the local driver that its own attempt did not commit. The driver completes the response.
+    stored.forgotten = true;
+    let revision = stored.revision;
+    job.caller.answer(ReplyBody::Txn(stored), revision);
 }
 
 /// Replies that a transaction has committed. `None` means that its responses are unavailable.

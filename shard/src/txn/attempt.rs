@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use caucus_api::shard::{
-    Answer, Commit, EarlyGrant, Forget, Part, Prepare, Problem, RequestId, TxnDone, Write,
+    Answer, Commit, EarlyGrant, Forget, Part, Prepare, Problem, RequestId, Txn, TxnDone, Write,
 };
 use caucus_api::{Failure, ReplyBody, RequestBody, WriteAction};
 use caucus_planted as planted;
@@ -110,7 +110,7 @@ impl TxnCoordinator {
         write: &Write,
         prepare: &Prepare,
         attempt: u64,
-        decided: TxnDone,
+        (decided, votes): (TxnDone, &[Part]),
         deadline: Instant,
     ) -> AttemptOutcome {
         planted::at(planted::TXN_DECIDED);
@@ -151,25 +151,44 @@ impl TxnCoordinator {
                 return AttemptOutcome::Lost(Failure::Deadline { unknown: true });
             }
         };
-        let all: Option<Vec<Vec<Answer>>> = answers.into_iter().collect();
-        let done = TxnDone {
+        let all = answers.into_iter().collect();
+        self.merge_response(write, (prepare, tree), (decided, votes), all, deadline)
+            .await
+    }
+
+    /// Builds the response of a committed attempt. `all` has the other participants' results, unless one is missing.
+    async fn merge_response(
+        &self,
+        write: &Write,
+        (prepare, tree): (&Prepare, &Txn),
+        (decided, votes): (TxnDone, &[Part]),
+        all: Option<Vec<Vec<Answer>>>,
+        deadline: Instant,
+    ) -> AttemptOutcome {
+        let (revision, path) = (decided.revision, decided.path);
+        let answers = match all {
+            Some(_) | None if decided.forgotten => None,
+            Some(mut parts) => {
+                parts.insert(0, decided.answers);
+                Some(txn::merge_answers(tree, &path, parts))
+            }
+            // Up to format level 4, the votes are not retained.
+            None if votes.is_empty() => None,
+            // A participant's response is lost, or the history that it had to read is compacted.
+            None => txn::answers_from_votes(tree, &path, revision, decided.answers, votes),
+        };
+        let mut done = TxnDone {
             revision,
+            path,
             ..TxnDone::default()
         };
-        match all {
-            Some(mut parts) if !forgotten => {
-                parts.insert(0, decided.answers);
-                AttemptOutcome::Answer(TxnDone {
-                    answers: txn::merge_answers(tree, &path, parts),
-                    path,
-                    ..done
-                })
-            }
-            // An earlier driver received the responses, so reconstruct them from the history.
-            Some(_) | None => match self.read_again(write, prepare, revision, deadline).await {
-                Ok(done) => AttemptOutcome::Answer(done),
-                Err(failure) => AttemptOutcome::Lost(unknown(failure)),
-            },
+        if let Some(answers) = answers {
+            done.answers = answers;
+            return AttemptOutcome::Answer(done);
+        }
+        match self.read_again(write, prepare, done, deadline).await {
+            Ok(done) => AttemptOutcome::Answer(done),
+            Err(failure) => AttemptOutcome::Lost(unknown(failure)),
         }
     }
 

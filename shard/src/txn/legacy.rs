@@ -117,7 +117,10 @@ impl TxnCoordinator {
             }),
         );
         match self.propose_step(decided, deadline).await {
-            Ok(ReplyBody::Txn(done)) => self.finish(write, prepare, attempt, done, deadline).await,
+            Ok(ReplyBody::Txn(done)) => {
+                self.finish(write, prepare, attempt, (done, &[]), deadline)
+                    .await
+            }
             Ok(_) => AttemptOutcome::Lost(Failure::Internal(
                 "unexpected response to a commit decision".to_owned(),
             )),
@@ -130,6 +133,7 @@ impl TxnCoordinator {
             Err(_) if planted::is(planted::TOLD_BEFORE_DECIDED) => {
                 AttemptOutcome::Answer(TxnDone {
                     revision: attempt,
+                    path,
                     forgotten: true,
                     ..TxnDone::default()
                 })
@@ -191,7 +195,9 @@ impl TxnCoordinator {
         let deadline = Instant::now() + END_WAIT;
         match self.propose_step(aborted, deadline).await {
             Ok(ReplyBody::Txn(done)) => {
-                return self.finish(write, prepare, attempt, done, deadline).await;
+                return self
+                    .finish(write, prepare, attempt, (done, &[]), deadline)
+                    .await;
             }
             Ok(_) => {}
             Err(failure) => return AttemptOutcome::Lost(unknown(failure)),

@@ -26,7 +26,7 @@ mod settle;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use caucus_api::shard::{Outcome, Reply, RequestId, Txn, TxnDone, Write};
+use caucus_api::shard::{Reply, RequestId, Txn, TxnDone, Write};
 use caucus_api::{Failure, ReplyBody, RequestBody, WriteAction};
 use caucus_planted as planted;
 use caucus_ring::{ClusterMap, FormatLevel};
@@ -122,9 +122,9 @@ impl TxnCoordinator {
     }
 
     /// Reconstructs the response to a transaction that was already executed.
-    pub(crate) fn replay(&self, job: WriteJob, outcome: Outcome) {
+    pub(crate) fn replay(&self, job: WriteJob, stored: TxnDone) {
         let this = self.clone();
-        tokio::spawn(async move { this.replay_response(job, outcome.revision).await });
+        tokio::spawn(async move { this.replay_response(job, stored).await });
     }
 
     /// Returns the group's prepared and decided cross-group transactions.
@@ -137,6 +137,14 @@ impl TxnCoordinator {
         let map = self.parts.maps.borrow();
         map.as_ref()
             .is_some_and(|map| map.pending().supports(level))
+    }
+
+    /// Returns the format level for a new batch, or 0 while batches name none.
+    pub(crate) fn batch_level(&self) -> u32 {
+        match self.supports(FormatLevel::Release0_5) {
+            true => FormatLevel::Release0_5.number(),
+            false => 0,
+        }
     }
 
     fn take(&self, attempt: u64) -> Option<AttemptGuard> {

@@ -254,7 +254,7 @@ impl TxnCoordinator {
         let priority = prepare.priority;
         let settled = WriteAction::Settle(Settle {
             prepare: Some(own),
-            parts,
+            parts: parts.clone(),
         });
         let encoded = step(write, settled).encode_to_vec().into();
         let home = write.key.clone();
@@ -262,13 +262,13 @@ impl TxnCoordinator {
         let answered = self.propose(encoded, keys, step, Some(term), early_grant, deadline);
         match answered.await {
             Ok(ReplyBody::Txn(done)) if done.problem.is_none() && !done.forgotten => {
-                self.finish(write, prepare, live.attempt, done, deadline)
+                self.finish(write, prepare, live.attempt, (done, &parts), deadline)
                     .await
             }
             Err(failure) if is_unknown(&failure) => {
                 self.hold(live);
                 if planted::is(planted::TOLD_BEFORE_DECIDED) {
-                    return AttemptOutcome::Answer(replay::forgotten(attempt));
+                    return AttemptOutcome::Answer(replay::forgotten(attempt, vec![true]));
                 }
                 AttemptOutcome::Lost(unknown(failure))
             }
@@ -280,7 +280,7 @@ impl TxnCoordinator {
                     }
                     // Another attempt of the same request committed first.
                     Ok(ReplyBody::Txn(done)) => {
-                        let again = self.read_again(write, prepare, done.revision, deadline);
+                        let again = self.read_again(write, prepare, done, deadline);
                         match again.await {
                             Ok(done) => AttemptOutcome::Answer(done),
                             Err(failure) => AttemptOutcome::Lost(unknown(failure)),

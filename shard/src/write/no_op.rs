@@ -85,6 +85,7 @@ fn look(
             cache: None,
             records: Some(replica.records()),
             needs_response: true,
+            charges_unused_values: true,
             leases: None,
         };
         at(&View::new(store, ReadAt::Now, u64::MAX).within(NO_OP_CHECK_BYTES_MAX)).ok()

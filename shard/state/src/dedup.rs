@@ -14,6 +14,7 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use caucus_api::shard::{Outcome, RequestId, SessionProgress};
 use caucus_engine::keys;
 use caucus_planted as planted;
@@ -117,6 +118,29 @@ impl Dedup {
         }
     }
 
+    /// Reads the stored results of an executed request, which are not kept in memory.
+    pub(super) fn results(&self, txn: &Txn, id: &RequestId) -> Result<Bytes, caucus_engine::Error> {
+        let find = |items: &[DedupItem]| {
+            let mut items = items.iter();
+            let item = items.find(|it| (it.session, it.sequence) == (id.session, id.sequence));
+            item.map(|item| item.results.clone())
+        };
+        let session = self.sessions.get(&id.session);
+        let Some(item) = session.and_then(|session| session.items.get(&id.sequence)) else {
+            return Ok(Bytes::new());
+        };
+        let results = match txn.get(&keys::dedup(txn.storage(), item.entry))? {
+            Some(stored) => {
+                let record =
+                    DedupRecord::decode(stored).map_err(|_| corrupt("a request record"))?;
+                find(&record.items)
+            }
+            // The current entry executed the request.
+            None => find(&self.noted),
+        };
+        Ok(results.unwrap_or_default())
+    }
+
     /// Raises the floor, below which requests are treated as expired.
     pub(super) fn raise_floor(&mut self, floor: u64) {
         self.floor = self.floor.max(floor);
@@ -124,7 +148,9 @@ impl Dedup {
 
     /// Records the requests that the entry at `index` executed.
     pub(super) fn record(&mut self, index: u64, record: &DedupRecord) {
-        record.items.iter().for_each(|item| self.note(index, *item));
+        for item in &record.items {
+            self.note(index, item.clone());
+        }
         self.close(index);
     }
 
@@ -300,6 +326,7 @@ mod tests {
             session: *session,
             sequence: *sequence,
             vnode: 0,
+            results: Bytes::new(),
             outcome: Outcome {
                 kind: OutcomeKind::Put as i32,
                 revision: *revision,

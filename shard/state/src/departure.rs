@@ -378,13 +378,14 @@ impl Departure {
         let executed = DedupRecord::decode(value).map_err(|_| corrupt("a request record"))?;
         for item in executed.items {
             if self.is_moving(item.vnode) {
-                part.add(0);
+                part.add(item.results.len());
                 part.content.requests.push(MovedRequest {
                     session: item.session,
                     sequence: item.sequence,
                     vnode: item.vnode,
                     outcome: Some(item.outcome),
                     fingerprint: 0,
+                    results: item.results,
                 });
             }
         }
@@ -398,13 +399,14 @@ impl Departure {
         self.time = time;
         let record = IdempotentRecord::decode(value).map_err(|_| corrupt("a name"))?;
         if self.is_moving(record.vnode) {
-            part.add(0);
+            part.add(record.results.len());
             part.content.requests.push(MovedRequest {
                 session,
                 sequence,
                 vnode: record.vnode,
                 outcome: Some(record.outcome),
                 fingerprint: record.fingerprint,
+                results: record.results,
             });
         }
         Ok(())

@@ -6,11 +6,12 @@
 //! none early, because evicting a key within its window would let a retry execute twice.
 //!
 //! ```text
-//!  IDEMPOTENT  time | session | sequence  ▶  home vnode, fingerprint, outcome
+//!  IDEMPOTENT  time | session | sequence  ▶  home vnode, fingerprint, outcome, results
 //! ```
 
 use std::collections::{BTreeSet, HashMap};
 
+use bytes::Bytes;
 use caucus_api::shard::{MovedRequest, Outcome, RequestId};
 use caucus_engine::{Error, keys};
 use caucus_planted as planted;
@@ -57,6 +58,7 @@ pub(super) struct IdempotencyTable {
 
 #[derive(Debug, Clone, Copy)]
 struct IdempotencyEntry {
+    time: u64,
     fingerprint: u64,
     outcome: Outcome,
     is_copy: bool,
@@ -102,6 +104,18 @@ impl IdempotencyTable {
         }
     }
 
+    /// Reads the stored results of an executed request, which are not kept in memory.
+    pub(super) fn results(&self, txn: &Txn, id: &RequestId) -> Result<Bytes, Error> {
+        let Some(entry) = self.names.get(&(id.session, id.sequence)) else {
+            return Ok(Bytes::new());
+        };
+        let key = keys::idempotent(txn.storage(), entry.time, id.session, id.sequence);
+        let record = IdempotentRecord::decode(txn.get(&key)?.unwrap_or_default());
+        Ok(record
+            .map_err(|_| corrupt("an idempotency record"))?
+            .results)
+    }
+
     /// Records the key of an executed request.
     pub(super) fn record(
         &mut self,
@@ -109,13 +123,14 @@ impl IdempotencyTable {
         time: u64,
         id: &RequestId,
         fingerprint: u64,
-        (home, outcome): (Vnode, Outcome),
+        (home, outcome, results): (Vnode, Outcome, Bytes),
     ) {
         let record = IdempotentRecord {
             vnode: u32::from(home.0),
             fingerprint,
             outcome,
             is_copy: false,
+            results,
         };
         self.store(txn, time, (id.session, id.sequence), &record);
     }
@@ -135,6 +150,7 @@ impl IdempotencyTable {
                 fingerprint: request.fingerprint,
                 outcome: request.outcome.unwrap_or_default(),
                 is_copy,
+                results: request.results.clone(),
             };
             self.store(txn, time, id, &record);
         }
@@ -161,6 +177,7 @@ impl IdempotencyTable {
 
     fn insert(&mut self, time: u64, id: IdempotencyId, record: &IdempotentRecord) {
         let entry = IdempotencyEntry {
+            time,
             fingerprint: record.fingerprint,
             outcome: record.outcome,
             is_copy: record.is_copy,

@@ -184,7 +184,7 @@ pub(super) struct DedupRecord {
 }
 
 /// One executed request id.
-#[derive(Clone, Copy, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message)]
 pub(super) struct DedupItem {
     #[prost(fixed64, tag = "1")]
     pub(super) session: u64,
@@ -195,10 +195,13 @@ pub(super) struct DedupItem {
     pub(super) vnode: u32,
     #[prost(message, required, tag = "4")]
     pub(super) outcome: Outcome,
+    /// The stored results of a transaction: an encoded `TxnDone`. Requires format level 13.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub(super) results: Bytes,
 }
 
 /// The outcome of a request with an idempotency key.
-#[derive(Clone, Copy, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message)]
 pub(super) struct IdempotentRecord {
     /// The home vnode: the record moves with it.
     #[prost(uint32, tag = "1")]
@@ -210,6 +213,9 @@ pub(super) struct IdempotentRecord {
     /// Whether the record came with a key range, which requires format level 9.
     #[prost(bool, tag = "4")]
     pub(super) is_copy: bool,
+    /// The stored results of a transaction: an encoded `TxnDone`. Requires format level 13.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub(super) results: Bytes,
 }
 
 /// The progress of a session.
@@ -347,6 +353,7 @@ mod tests {
         };
         assert_eq!(session.encode_to_vec(), [8, 172, 2, 16, 5]);
         let item = DedupItem {
+            results: Bytes::new(),
             session: 1,
             sequence: 2,
             vnode: 3,

@@ -35,8 +35,10 @@ impl AppliedBatch {
 pub enum WriteVerdict {
     /// The write was executed, either now or on an earlier attempt.
     Done(Outcome),
-    /// A transaction was executed now. A transaction that was executed earlier yields `Done`.
+    /// A transaction was executed now. A transaction that was executed earlier yields `Repeated` or `Done`.
     Txn(TxnDone),
+    /// A transaction was executed earlier, and its path is stored. `answers` is empty unless the results are stored too.
+    Repeated(TxnDone),
     /// A cross-group transaction is prepared in this group.
     Prepared {
         /// The attempt id.

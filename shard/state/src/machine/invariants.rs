@@ -55,10 +55,12 @@ impl GroupState {
                 keeps_keys || outcome.revision == start.revision,
                 "a duplicate request must not execute again (protocols.md §3)"
             ),
-            WriteVerdict::Prepared { .. } | WriteVerdict::Stepped => invariant!(
-                keeps_keys,
-                "a transaction must change keys only when it commits (protocols.md §6)"
-            ),
+            WriteVerdict::Prepared { .. } | WriteVerdict::Stepped | WriteVerdict::Repeated(_) => {
+                invariant!(
+                    keeps_keys,
+                    "a transaction must change keys only when it commits (protocols.md §6)"
+                )
+            }
             WriteVerdict::Txn(_) | WriteVerdict::Committed { .. } => {}
         }
         self.assert_revisions(start, write);

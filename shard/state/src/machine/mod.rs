@@ -6,6 +6,7 @@ pub mod layout;
 pub(crate) mod moves;
 pub(crate) mod offline;
 mod publish;
+mod requests;
 pub mod rules;
 mod settle;
 mod transact;
@@ -14,18 +15,18 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use caucus_api::limits::TXN_BYTES_MAX;
-use caucus_api::shard::{Batch, Bootstrap, Command, Outcome, Problem, RequestId, Write};
+use caucus_api::shard::{Batch, Bootstrap, Command, Problem, Write};
 use caucus_api::{CommandBody, ProblemKind, WriteAction};
 use caucus_engine::{Engine, keys};
 use caucus_planted as planted;
 use caucus_raft::{Position, Reply, StateMachine, StateView, Txn};
-use caucus_ring::{Vnode, VnodeRanges, VnodeSet};
+use caucus_ring::{FormatLevel, VnodeRanges, VnodeSet};
 use prost::Message;
 
 use crate::changes;
-use crate::dedup::{self, Dedup, DedupStatus, Forgotten, ITEMS_MAX};
+use crate::dedup::{self, Dedup, Forgotten, ITEMS_MAX};
 use crate::feed::FeedChange;
-use crate::idempotency_keys::{IdempotencyStatus, IdempotencyTable};
+use crate::idempotency_keys::IdempotencyTable;
 use crate::leases::LeaseChanges;
 use crate::ownership::Ownership;
 use crate::packing::PackedValues;
@@ -33,8 +34,7 @@ use crate::prepared::TxnTable;
 use crate::published::PublishedState;
 use crate::read_cache::{NodeReadCache, ReadCache};
 use crate::record::{
-    self, ArrivalsRecord, DedupItem, GroupRecord, META_GROUP, META_POSITION, PositionRecord,
-    corrupt,
+    self, ArrivalsRecord, GroupRecord, META_GROUP, META_POSITION, PositionRecord, corrupt,
 };
 use crate::replica_view::ReplicaView;
 use crate::scope::Routing;
@@ -94,6 +94,8 @@ pub struct GroupState {
     replaced: usize,
     /// The maximum bytes that a transaction in the current entry may read and replace.
     room: usize,
+    /// The format level of the current batch, or 0 below level 13.
+    level: u32,
     /// Whether a local caller is waiting for the entry's result.
     needs_response: bool,
 }
@@ -150,6 +152,7 @@ impl GroupState {
             is_cached: false,
             replaced: 0,
             room: TXN_BYTES_MAX,
+            level: 0,
             needs_response: true,
         };
         (state, published)
@@ -208,6 +211,7 @@ impl GroupState {
         self.idempotent.forget(txn, batch.forget_before_ms);
         let changed_before = self.changes.len();
         self.replaced = 0;
+        self.level = batch.level;
         self.room = match usize::try_from(batch.replace_max) {
             Ok(max @ 1..TXN_BYTES_MAX) => max,
             Ok(_) | Err(_) => TXN_BYTES_MAX,
@@ -222,7 +226,7 @@ impl GroupState {
                     let start = self.write_start(block_end);
                     let verdict = self.write(txn, at, write, block_end)?;
                     self.assert_applied(start, write, &verdict);
-                    verdict
+                    self.with_stored_results(txn, write, verdict)?
                 }
                 None => WriteVerdict::Refused(WriteRejection::Malformed),
             });
@@ -347,40 +351,13 @@ impl GroupState {
             .effects(txn)
             .execute(vnode, write, revision, lease_grant)?;
         self.highest = revision;
-        self.remember(txn, &id, write.fingerprint, (vnode, outcome));
+        self.remember(txn, &id, write.fingerprint, (vnode, outcome, Bytes::new()));
         Ok(WriteVerdict::Done(outcome))
     }
 
-    /// Returns the verdict for a duplicate or expired request id, or `None` for a new one.
-    fn seen(&self, id: &RequestId, fingerprint: u64) -> Option<WriteVerdict> {
-        if fingerprint != 0 {
-            return match self.idempotent.look_up(id, fingerprint) {
-                IdempotencyStatus::Fresh => None,
-                IdempotencyStatus::Done(outcome) => Some(WriteVerdict::Done(outcome)),
-                IdempotencyStatus::Mismatch => {
-                    Some(WriteVerdict::Refused(WriteRejection::NameTaken))
-                }
-            };
-        }
-        match self.dedup.look_up(id) {
-            DedupStatus::Done(outcome) => Some(WriteVerdict::Done(outcome)),
-            DedupStatus::Expired => Some(WriteVerdict::Refused(WriteRejection::Expired)),
-            DedupStatus::Fresh => None,
-        }
-    }
-
-    /// Records the outcome of a request under its home vnode.
-    fn remember(
-        &mut self,
-        txn: &mut Txn,
-        id: &RequestId,
-        fingerprint: u64,
-        done: (Vnode, Outcome),
-    ) {
-        match fingerprint {
-            0 => self.dedup.note(self.round_end, item(id, done.0, done.1)),
-            print => self.idempotent.record(txn, self.time, id, print, done),
-        }
+    /// Whether the rules of a format level, which must be 13 or later, apply to the current batch.
+    fn applies(&self, level: FormatLevel) -> bool {
+        self.level >= level.number()
     }
 
     fn effects<'a>(&'a mut self, txn: &'a mut Txn) -> Effects<'a> {
@@ -406,16 +383,6 @@ fn unknown(at: Position, what: &str) -> caucus_engine::Error {
         context: format!(
             "log entry {index} was written by a newer release ({what}); start this node with that release"
         ),
-    }
-}
-
-/// Builds the de-duplication item of an executed request.
-fn item(id: &RequestId, home: Vnode, outcome: Outcome) -> DedupItem {
-    DedupItem {
-        session: id.session,
-        sequence: id.sequence,
-        vnode: u32::from(home.0),
-        outcome,
     }
 }
 

@@ -249,6 +249,7 @@ impl GroupState {
             sequence: request.sequence,
             vnode: request.vnode,
             outcome: request.outcome.unwrap_or_default(),
+            results: request.results.clone(),
         });
         // Skip finished requests: a restarted replica would evict them, and a running replica would not.
         let new_items = items.filter(|item| {

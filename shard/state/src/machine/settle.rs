@@ -45,15 +45,16 @@ impl GroupState {
             return refused(refusal);
         }
         let evaluated = self.evaluate(txn, &routing, &vnodes, (tree, &settle.parts), revision);
-        let (path, answers, written) = match evaluated {
+        let (path, answers, mut written) = match evaluated {
             Ok(evaluated) => evaluated,
             Err(ExecError::Problem(problem)) => return refused(WriteRejection::Problem(problem)),
             Err(ExecError::Engine(error)) => return Err(error),
         };
+        let results = std::mem::take(&mut written.results);
         self.install(txn, (&routing, tree), written, revision)?;
         let commit = CrossGroupCommit::new(prepare, prepare.attempt, revision, &path);
         self.attempts.commits.push(commit);
-        let did = (home, outcome(revision));
+        let did = (home, outcome(revision), results);
         self.remember(txn, &id, write.fingerprint, did);
         let decided = PreparedTxn {
             id: write.id,

@@ -18,7 +18,7 @@ use caucus_api::shard::{
 use caucus_engine::Error;
 use caucus_planted as planted;
 use caucus_raft::Txn;
-use caucus_ring::{VnodeRanges, VnodeSet};
+use caucus_ring::{FormatLevel, VnodeRanges, VnodeSet};
 
 use super::{GroupState, NO_REVISION};
 use crate::leases::LeaseChanges;
@@ -37,6 +37,8 @@ pub(super) struct TxnWrites {
     /// The same writes by operation, if each operation has its own revision.
     layers: Option<Vec<BTreeMap<Bytes, Option<api::Record>>>>,
     leases: LeaseChanges,
+    /// The results to store with the request's outcome.
+    pub(super) results: Bytes,
 }
 
 impl GroupState {
@@ -56,12 +58,7 @@ impl GroupState {
         if let Some(verdict) = self.seen(&id, write.fingerprint) {
             return Ok(verdict);
         }
-        let verdict = self.execute_alone(txn, &routing, &vnodes, tree, revision)?;
-        if let WriteVerdict::Txn(_) = verdict {
-            let did = (routing.home_vnode(&write.key), outcome(revision));
-            self.remember(txn, &id, write.fingerprint, did);
-        }
-        Ok(verdict)
+        self.execute_alone(txn, &routing, &vnodes, (tree, Some(write)), revision)
     }
 
     /// Executes an internal transaction of the leader, without de-duplication.
@@ -73,7 +70,9 @@ impl GroupState {
         revision: u64,
     ) -> Result<WriteVerdict, Error> {
         match self.place(write, tree) {
-            Ok((routing, vnodes)) => self.execute_alone(txn, &routing, &vnodes, tree, revision),
+            Ok((routing, vnodes)) => {
+                self.execute_alone(txn, &routing, &vnodes, (tree, None), revision)
+            }
             Err(refusal) => Ok(WriteVerdict::Refused(refusal)),
         }
     }
@@ -110,25 +109,31 @@ impl GroupState {
         txn::attaching(tree).find_map(|put| self.lacks_lease(routing, put))
     }
 
+    /// Executes a single-group transaction, and records the outcome of its request, if it has one.
     fn execute_alone(
         &mut self,
         txn: &mut Txn,
         routing: &Routing,
         vnodes: &VnodeRanges,
-        tree: &api::Txn,
+        (tree, request): (&api::Txn, Option<&Write>),
         revision: u64,
     ) -> Result<WriteVerdict, Error> {
         if let Some(refusal) = self.check_conflicts(|| txn::read_write_set(tree), revision) {
             return Ok(WriteVerdict::Refused(refusal));
         }
         let evaluated = self.evaluate(txn, routing, vnodes, (tree, &[]), revision);
-        let (path, answers, written) = match evaluated {
+        let (path, answers, mut written) = match evaluated {
             Ok(evaluated) => evaluated,
             Err(ExecError::Problem(problem)) => {
                 return Ok(WriteVerdict::Refused(WriteRejection::Problem(problem)));
             }
             Err(ExecError::Engine(error)) => return Err(error),
         };
+        if let Some(write) = request {
+            let results = std::mem::take(&mut written.results);
+            let did = (routing.home_vnode(&write.key), outcome(revision), results);
+            self.remember(txn, &write.id.unwrap_or_default(), write.fingerprint, did);
+        }
         let count = written.layers.as_ref().map_or(1, Vec::len) as u64;
         self.install(txn, (routing, tree), written, revision)?;
         self.highest = revision + (count - 1);
@@ -204,7 +209,7 @@ impl GroupState {
             others => {
                 let own = Part {
                     compared,
-                    problems: Vec::new(),
+                    ..Part::default()
                 };
                 txn::merge_parts(others.iter().chain([&own]))
             }
@@ -224,6 +229,13 @@ impl GroupState {
             return Err(ExecError::Problem(problem));
         }
         let written = TxnWrites {
+            results: match self.applies(FormatLevel::Release0_5) {
+                true => {
+                    let own = view.is_response_replicated().then_some(&answers[..]);
+                    txn::stored_results(tree, &path, revision, own, others)
+                }
+                false => Bytes::new(),
+            },
             keys: view.written,
             event_orders: view.event_orders,
             layers: view.layers,
@@ -249,6 +261,7 @@ impl GroupState {
             cache: Some(&self.cache),
             records: None,
             needs_response: self.needs_response,
+            charges_unused_values: !self.applies(FormatLevel::Release0_5),
             leases: Some(self.published.leases()),
         }
     }
@@ -368,14 +381,13 @@ impl GroupState {
         let occupied = self.occupied.clone();
         let store = self.store(txn, routing, vnodes, &occupied);
         let mut view = View::new(store, ReadAt::Now, revision).within(self.room);
-        Ok(Part {
-            compared: txn::survey(tree, &view)?,
-            problems: match self.needs_response {
-                true => txn::trial_problems(tree, &mut view)?,
-                // Only the deciding coordinator needs the problems.
-                false => Vec::new(),
-            },
-        })
+        let compared = txn::survey(tree, &view)?;
+        let tried = match self.needs_response {
+            true => txn::try_all_paths(tree, &mut view, self.applies(FormatLevel::Release0_5))?,
+            // Only the deciding coordinator needs the problems and the results.
+            false => Part::default(),
+        };
+        Ok(Part { compared, ..tried })
     }
 
     /// The commit point: the transaction commits at this revision.
@@ -413,7 +425,7 @@ impl GroupState {
         let answers = self.execute(txn, &attempt, &decide.path, revision)?;
         if let Some(routing) = self.routing.clone() {
             let home = routing.home_vnode(&attempt.key);
-            let did = (home, outcome(revision));
+            let did = (home, outcome(revision), Bytes::new());
             self.remember(txn, &id, attempt.fingerprint, did);
         }
         let path = decide.path.clone();

@@ -175,7 +175,7 @@ fn histories_cover_all_verdicts() {
 
 fn kind(verdict: &WriteVerdict) -> String {
     match verdict {
-        WriteVerdict::Done(_) => "Done".to_owned(),
+        WriteVerdict::Done(_) | WriteVerdict::Repeated(_) => "Done".to_owned(),
         WriteVerdict::Txn(_) => "Txn".to_owned(),
         WriteVerdict::Prepared { .. } => "Prepared".to_owned(),
         WriteVerdict::Committed { answers: None, .. } => "Committed before".to_owned(),

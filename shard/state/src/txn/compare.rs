@@ -41,7 +41,7 @@ fn look(compare: &Compare, view: &View<'_>) -> Result<Compared, ExecError> {
     let needs = Needs::value_if(of_value);
     if !span.range {
         let found = match view.mine(&span.start) {
-            Some(vnode) => view.get_needed(vnode, &span.start, needs)?,
+            Some(vnode) => view.charging(needs, || view.get_needed(vnode, &span.start, needs))?,
             None => None,
         };
         return Ok(Compared {
@@ -49,7 +49,7 @@ fn look(compare: &Compare, view: &View<'_>) -> Result<Compared, ExecError> {
             failed: found.is_some_and(|record| !holds_of(compare, &record)),
         });
     }
-    let found = view.collect(span, None, None, needs)?;
+    let found = view.charging(needs, || view.collect(span, None, None, needs))?;
     Ok(Compared {
         keys: found.len() as u64,
         failed: !found.values().all(|record| holds_of(compare, record)),

@@ -9,10 +9,11 @@ use caucus_api::shard::{
     Answer, Change, Changed, Item, Place, Placed, Problem, Put, RangeRead, Ranged, Record, Remove,
     Removed, Span, Txn,
 };
+use caucus_api::txn::only;
 use caucus_api::{ProblemKind, TxnOp, TxnOpAnswer};
 
 use super::tree::{self, NumberedOp};
-use super::view::{ExecError, View};
+use super::view::{ExecError, Unread, View};
 use super::znode;
 use super::{sequence, series};
 use crate::versions::Needs;
@@ -58,6 +59,7 @@ pub fn first_problem<'p>(
 fn check(step: &NumberedOp<'_>, view: &View<'_>) -> Result<(), ExecError> {
     match &step.operation.operation {
         Some(TxnOp::Range(range)) if range.aside => {}
+        Some(TxnOp::Range(range)) if !view.store.charges_unused_values => _ = read(range, view)?,
         Some(TxnOp::Range(range)) => {
             let at = Some(range.revision).filter(|revision| *revision != 0);
             if let Some(span) = &range.span {
@@ -191,36 +193,69 @@ pub fn would_write(txn: &Txn, path: &[bool], view: &View<'_>) -> Result<bool, Ex
     Ok(false)
 }
 
+/// Reads a span. If its values exceed the budget, a limit or a filter selects the keys before their values are charged.
 fn read(range: &RangeRead, view: &View<'_>) -> Result<Ranged, ExecError> {
+    let room = view.room.get();
+    let scanned = scan(range, view);
+    let is_too_large =
+        matches!(&scanned, Err(ExecError::Problem(it)) if it.kind() == ProblemKind::TooManyBytes);
+    let selects = (range.limit > 0 || range.filter.is_some()) && range.target() != Target::Value;
+    if !is_too_large || !selects || view.store.charges_unused_values {
+        return scanned;
+    }
+    view.room.set(room);
+    let keys = RangeRead {
+        keys_only: true,
+        ..range.clone()
+    };
+    let mut ranged = scan(&keys, view)?;
+    for item in std::mem::take(&mut ranged.items) {
+        let one = RangeRead {
+            span: Some(only(&item.key)),
+            revision: range.revision,
+            ..RangeRead::default()
+        };
+        ranged.items.extend(scan(&one, view)?.items);
+    }
+    Ok(ranged)
+}
+
+fn scan(range: &RangeRead, view: &View<'_>) -> Result<Ranged, ExecError> {
     let Some(span) = &range.span else {
         return Ok(Ranged::default());
     };
     let at = Some(range.revision).filter(|revision| *revision != 0);
-    let (found, mut unread) = view.collect_heads(span, at, enough(range))?;
+    let sorts_by_value = range.target() == Target::Value;
+    let uses_values = !range.count_only && (!range.keys_only || sorts_by_value);
+    let collect = || view.collect_heads(span, at, enough(range));
+    let (found, mut unread) = view.charging(Needs::value_if(uses_values), collect)?;
     let count = found.len() as u64;
     let items = found.into_iter().map(|(key, record)| Item {
         key,
         record: Some(record),
     });
     let mut items: Vec<Item> = items.collect();
-    let mut add_values = |items: &mut [Item]| {
+    let add_values = |unread: &mut Unread, items: &mut [Item]| {
         let mut records = items
             .iter_mut()
             .filter_map(|i| Some((&i.key, i.record.as_mut()?)));
-        records.try_for_each(|(key, record)| view.add_value(&mut unread, key, record))
+        records.try_for_each(|(key, record)| view.add_value(unread, key, record))
     };
     // Values are read after the filter and the limit, unless they decide the order. Followers discard the response.
     let is_wanted = view.store.needs_response && !range.count_only;
-    let sorts_by_value = range.target() == Target::Value;
     if is_wanted && sorts_by_value {
-        add_values(&mut items)?;
+        add_values(&mut unread, &mut items)?;
     }
     let mut ranged = part(range, items, count);
+    let lacks_value = |item: &Item| unread.contains_key(&item.key);
+    if uses_values && (sorts_by_value || ranged.items.iter().any(lacks_value)) {
+        view.is_response_local.set(true);
+    }
     if range.keys_only && !sorts_by_value {
         let records = ranged.items.iter_mut().flat_map(|item| &mut item.record);
         records.for_each(|record| record.value.clear());
     } else if is_wanted {
-        add_values(&mut ranged.items)?;
+        add_values(&mut unread, &mut ranged.items)?;
     }
     Ok(ranged)
 }

@@ -6,20 +6,34 @@
 //! key that any of those paths may write.
 
 use bytes::Bytes;
-use caucus_api::shard::{Operation, Problem, Txn};
+use caucus_api::shard::{Answer, Operation, Part, Problem, Txn, VotedAnswer};
+use caucus_api::txn::reads_only;
 use caucus_api::{ProblemKind, TxnOp};
 use caucus_engine::Error;
+use prost::Message;
 
 use super::execute::execute;
 use super::locks::ReadWriteSet;
+use super::results::{self, VOTE_BYTES_MAX};
 use super::tree::{self, NumberedOp};
 use super::view::{ExecError, View};
 
-/// Returns the problems of a tree's operations on all paths.
-pub(crate) fn trial_problems(txn: &Txn, view: &mut View<'_>) -> Result<Vec<Problem>, Error> {
-    let mut trial = Trial::default();
+/// Returns the problems of a tree's operations on all paths. `with_answers` adds their small results.
+pub(crate) fn try_all_paths(
+    txn: &Txn,
+    view: &mut View<'_>,
+    with_answers: bool,
+) -> Result<Part, Error> {
+    let mut trial = Trial {
+        room: if with_answers { VOTE_BYTES_MAX } else { 0 },
+        ..Trial::default()
+    };
     trial.all(txn, view, &mut ReadWriteSet::default())?;
-    Ok(trial.problems)
+    Ok(Part {
+        compared: Vec::new(),
+        problems: trial.problems,
+        answers: trial.answers,
+    })
 }
 
 #[derive(Default)]
@@ -27,6 +41,11 @@ struct Trial {
     /// The number of the next operation.
     number: u32,
     problems: Vec<Problem>,
+    answers: Vec<VotedAnswer>,
+    /// The bytes that remain for `answers`.
+    room: usize,
+    /// Whether the next operation follows a conditional write that the view lacks.
+    is_view_partial: bool,
 }
 
 impl Trial {
@@ -49,7 +68,9 @@ impl Trial {
             }
             match view.fork() {
                 Some(mut fork) => {
+                    let was_partial = self.is_view_partial;
                     self.branch(operations, &mut fork, &mut unsure.clone())?;
+                    self.is_view_partial = was_partial;
                     view.join(&fork);
                 }
                 None => self.refuse(operations),
@@ -57,6 +78,7 @@ impl Trial {
         }
         if has_way {
             unsure.extend(&tree::read_write_set(txn));
+            self.is_view_partial |= !reads_only(txn);
         }
         Ok(())
     }
@@ -83,12 +105,23 @@ impl Trial {
                 Some(_) | None => execute(&NumberedOp { number, operation }, view),
             };
             match tried.map_err(|failure| failure.of(number)) {
-                Ok(_) => {}
+                Ok(answer) => self.keep(&NumberedOp { number, operation }, answer, view.revision),
                 Err(ExecError::Engine(error)) => return Err(error),
                 Err(ExecError::Problem(problem)) => self.problems.push(problem),
             }
         }
         Ok(())
+    }
+
+    /// Adds a result to the vote, if it is certain and fits.
+    fn keep(&mut self, step: &NumberedOp<'_>, answer: Answer, revision: u64) {
+        if !self.is_view_partial
+            && let Some(voted) = results::voted(step, answer, revision)
+            && let Some(room) = self.room.checked_sub(voted.encoded_len())
+        {
+            self.room = room;
+            self.answers.push(voted);
+        }
     }
 
     /// Reports `TooManyBytes` for operations that cannot be tried within the limit.

@@ -12,6 +12,7 @@ use caucus_ring::{Vnode, VnodeRanges, VnodeSet};
 
 use crate::directories;
 use crate::leases::{self, LeaseChanges, LeaseTable};
+use crate::packing::SEPARATE_BYTES_MIN;
 use crate::range_scan::{FirstKeys, KeyRange, RangeScan};
 use crate::read_cache::CachedRecords;
 use crate::scope::Routing;
@@ -81,6 +82,8 @@ pub struct LocalStore<'a> {
     pub records: Option<CachedRecords<'a>>,
     /// Whether a caller is waiting for the responses. If not, reads that only serve the responses are skipped.
     pub needs_response: bool,
+    /// Whether the budget also counts the values that a read or a compare does not use, as it does below format level 13.
+    pub charges_unused_values: bool,
     /// The current leases; `None` for historical reads, whose lease operations are known to have succeeded.
     pub leases: Option<&'a LeaseTable>,
 }
@@ -159,7 +162,11 @@ pub struct View<'a> {
     /// The transaction's lease changes.
     pub leases: LeaseChanges,
     /// The remaining read budget, in bytes of keys and values.
-    room: Cell<usize>,
+    pub(super) room: Cell<usize>,
+    /// Whether the current read neither charges values nor retains large ones.
+    skips_values: Cell<bool>,
+    /// Whether a result depends on a read that only the responding replica executes.
+    pub(super) is_response_local: Cell<bool>,
 }
 
 impl<'a> View<'a> {
@@ -174,6 +181,8 @@ impl<'a> View<'a> {
             layers: None,
             leases: LeaseChanges::default(),
             room: Cell::new(TXN_BYTES_MAX),
+            skips_values: Cell::new(false),
+            is_response_local: Cell::new(false),
         }
     }
 
@@ -213,6 +222,8 @@ impl<'a> View<'a> {
             layers: self.layers.clone(),
             leases: self.leases.clone(),
             room: Cell::new(room),
+            skips_values: Cell::new(false),
+            is_response_local: Cell::new(false),
             ..*self
         })
     }
@@ -233,16 +244,33 @@ impl<'a> View<'a> {
     /// Runs a read that is not charged to the budget.
     pub(super) fn aside<T>(&self, read: impl FnOnce() -> T) -> T {
         let room = self.room.replace(TXN_BYTES_MAX);
+        let was_local = self.is_response_local.get();
         let read = read();
         self.room.set(room);
+        self.is_response_local.set(was_local);
         read
     }
 
-    /// Charges a record to the transaction's budget. The value counts even if it is not read: the limit is part of the
-    /// replicated behaviour, so it must not depend on the layout.
+    /// Runs a read that is charged for values only if it needs them.
+    pub(super) fn charging<T>(&self, needs: Needs, read: impl FnOnce() -> T) -> T {
+        let skips = needs == Needs::Head && !self.store.charges_unused_values;
+        self.skips_values.set(skips);
+        let read = read();
+        self.skips_values.set(false);
+        read
+    }
+
+    /// Whether all replicas compute the same results, apart from the reads that are executed aside.
+    pub(crate) fn is_response_replicated(&self) -> bool {
+        !self.is_response_local.get()
+    }
+
+    /// Charges a record to the transaction's budget. A separately stored value counts like an inline one: the limit is
+    /// part of the replicated behaviour, so it must not depend on the layout.
     fn take(&self, key: &[u8], stored: &StoredRecord) -> Result<(), ExecError> {
         let content_type = &stored.record.content_type;
-        let bytes = RECORD_BYTES + key.len() + stored.value_bytes() + content_type.len();
+        let value_bytes = usize::from(!self.skips_values.get()) * stored.value_bytes();
+        let bytes = RECORD_BYTES + key.len() + value_bytes + content_type.len();
         let rest = self.room.get().checked_sub(bytes);
         self.room.set(rest.unwrap_or(0));
         match rest {
@@ -293,6 +321,7 @@ impl<'a> View<'a> {
 
     /// Returns a record for the response only. No decision may depend on it, not even on its size.
     pub(super) fn get_for_response(&self, key: &[u8]) -> Result<Option<Record>, Error> {
+        self.is_response_local.set(true);
         let vnode = self.mine(key).filter(|_| self.store.needs_response);
         match (vnode, self.written.get(key)) {
             (None, _) => Ok(None),
@@ -398,13 +427,17 @@ impl<'a> View<'a> {
                 RecordSource::Engine(range.scan(wanted, &FirstKeys::new())?.into())
             }
         };
-        let mut last = None;
+        let (mut last, mut has_values) = (None, true);
         while let Some((key, stored)) = source.next()? {
             if found.len() >= TXN_KEYS_MAX {
                 return Err(ExecError::problem(ProblemKind::TooManyKeys));
             }
             self.take(&key, &stored)?;
-            let record = defer(&mut unread, &key, stored);
+            let mut record = defer(&mut unread, &key, stored);
+            if self.skips_values.get() && record.value.len() >= SEPARATE_BYTES_MIN {
+                // The value awaits its conversion, and the budget does not bound its memory.
+                (record.value, has_values) = (Bytes::new(), false);
+            }
             let cut = found.len() + 1 == wanted;
             last = cut.then(|| key.clone());
             found.insert(key, record);
@@ -412,7 +445,7 @@ impl<'a> View<'a> {
                 break;
             }
         }
-        let is_whole = last.is_none() && unread.is_empty();
+        let is_whole = last.is_none() && unread.is_empty() && has_values;
         if let Some((cache, name)) = directory.filter(|_| !is_known && is_whole) {
             cache.keep_directory(name, &found);
         }

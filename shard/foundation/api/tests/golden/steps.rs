@@ -103,6 +103,7 @@ fn transactions_without_a_coordinator_prepare() {
         parts: vec![Part {
             compared: vec![found],
             problems: Vec::new(),
+            answers: Vec::new(),
         }],
     };
     check_steps([

@@ -210,6 +210,7 @@ impl GroupModel {
         let part = Part {
             compared: compared.unwrap_or_default(),
             problems: problems(&sight, tree, &world),
+            answers: Vec::new(),
         };
         if !stands {
             let prepared = PreparedTxn {
