@@ -38,6 +38,15 @@ def check_conditions(cluster: MixedCluster, node: int, level: int) -> None:
     send("POST", "/v1/txn", {"if": [{"key": name, "value": {"a": 1}}], "then": [{"delete": {"key": name}}]})
     expect(key, "value", None if level >= PLANS_LEVEL else {"a": 1})
 
+    # A checked instance and its index entry change in one transaction. The check connects to the node itself.
+    host, port = cluster.endpoints[node - 1].rsplit(":", 1)
+    instance = {"address": host, "port": int(port), "check": {"tcp": int(port), "interval": 1}, "critical_after": 60}
+    for method, content, version in (("PUT", json.dumps(instance), 1), ("DELETE", None, None)):
+        status, text = cluster.ask(node, method, f"/v1/services/{name}/one", content)
+        if status != 204:
+            raise Failed(f"{method} of a checked instance got status {status} on node {node}: {text}")
+        expect(f"/v1/kv//@checks/all/{name}%00one", "version", version)
+
     # The late retry runs again until the format level records responses.
     topic = f"/v1/topics/{name}"
     for count, headers in ((1, {"idempotency-key": name}), (2, None), (1, {"idempotency-key": name})):

@@ -8,6 +8,7 @@ use caucus_ring::Revision;
 use caucus_router::{Error, IdempotencyKey, Outcome, Reason};
 use tokio::time::Instant;
 
+use crate::audit::audited;
 use crate::{AuthAction, Frontend, not_applied};
 
 impl Frontend {
@@ -37,6 +38,22 @@ impl Frontend {
         txn.compares.extend(system.compares);
         txn.then.extend(system.then);
         ExecutedTxn::new(self.authorized_txn(txn, None, deadline).await?, false)?.within_limits()
+    }
+
+    /// Like [`execute`](Self::execute), but appends the operations of `index`, which maintain the server's own index of
+    /// the written keys. They need no permission, and count toward no quota.
+    pub async fn execute_with_index(
+        &self,
+        txn: TxnBuilder,
+        index: TxnBuilder,
+        deadline: Instant,
+    ) -> Result<ExecutedTxn, Error> {
+        let mut txn = txn.build();
+        self.enter(AuthAction::Txn(&txn), deadline).await?;
+        let line = self.admit_txn(&mut txn, deadline).await?;
+        txn.then.extend(index.build().then);
+        let work = self.shared.router.txn(txn, None, deadline);
+        ExecutedTxn::new(audited(line, work.await)?, false)?.within_limits()
     }
 }
 

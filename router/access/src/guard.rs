@@ -215,12 +215,21 @@ impl Frontend {
         name: Option<IdempotencyKey>,
         deadline: Instant,
     ) -> Result<Transacted, Error> {
-        self.check_effect(|| StoreEffect::of_txn(&txn))?;
-        self.allow_leases_of_txn(&mut txn, deadline).await?;
-        self.check_quota_for_txn(&txn, deadline).await?;
-        let line = self.admit_change(self.draft_of(&txn), deadline).await?;
+        let line = self.admit_txn(&mut txn, deadline).await?;
         let work = self.shared.router.txn(txn, name, deadline);
         audited(line, work.await)
+    }
+
+    /// Checks a transaction against alarms, lease permissions and quotas, and begins its audit line.
+    pub(crate) async fn admit_txn(
+        &self,
+        txn: &mut Txn,
+        deadline: Instant,
+    ) -> Result<Option<PendingAuditLine>, Error> {
+        self.check_effect(|| StoreEffect::of_txn(txn))?;
+        self.allow_leases_of_txn(txn, deadline).await?;
+        self.check_quota_for_txn(txn, deadline).await?;
+        self.admit_change(self.draft_of(txn), deadline).await
     }
 
     /// Like [`txn`](Self::txn), but a transaction in one group that changes nothing consumes no revision.

@@ -202,6 +202,36 @@ fn health_checks_survive_node_failure() {
 }
 
 #[test]
+fn the_index_of_checks_changes_with_its_instance_and_is_reconciled() {
+    let mut cluster = DevCluster::start(Options::nodes(1));
+    let mut client = cluster.client(1);
+    let port = serve(Arc::new(AtomicU16::new(200)));
+    let check = json!({"tcp": port, "interval": 1});
+    let body = json!({"address": "127.0.0.1", "port": port, "check": check, "critical_after": 600});
+    let entry = |service: &str| format!("/v1/kv//@checks/all/{service}%00one");
+    // Several services cover both the index's group and the others.
+    for service in ["a", "b", "c", "d", "a"] {
+        let target = format!("/v1/services/{service}/one");
+        client.put(&target, &body).done();
+        let instance = client.get(&format!("/v1/kv//@service/{service}/i/one"));
+        let revision = instance.header("etag").expect("the instance exists");
+        assert_eq!(client.get(&entry(service)).header("etag"), Some(revision));
+    }
+    client.delete("/v1/services/b/one").done();
+    assert_eq!(client.get(&entry("b")).status, 404);
+
+    // An earlier release could leave an entry missing or stale.
+    client.delete(&entry("a")).done();
+    client.put(&entry("b"), &json!(1)).done();
+    cluster.kill(1);
+    cluster.revive(1);
+    let mut client = cluster.client(1);
+    wait_until("the index to match the registry", LIMIT, || {
+        ["a", "b", "c"].map(|service| client.get(&entry(service)).status) == [200, 404, 200]
+    });
+}
+
+#[test]
 fn members_join_in_order() {
     let cluster = DevCluster::start(Options::nodes(3));
     let mut client = cluster.client(1);

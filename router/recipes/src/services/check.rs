@@ -15,16 +15,13 @@ use tokio::time::{Instant, interval_at, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
+use super::index::{KIND, NAME, parse_index_key, reconcile_periodically};
 use super::networks::{Network, connect};
 use super::{Error, Health, Instance, InstanceCheck, Probe, Status, heartbeat, instance_key};
 use crate::elections::{self, Candidacy};
 use crate::metrics::SERVICES_CHECK_SECONDS;
-use crate::{Mirror, directory, key_in};
+use crate::{Mirror, directory};
 
-/// The `kind` segment of the index's directory.
-const KIND: &str = "checks";
-/// The name of the index and of the checker election.
-const NAME: &str = "all";
 /// The TTL of the checker's lease, in seconds.
 const LEASE_S: u64 = 10;
 /// The retry delay after a failure.
@@ -32,22 +29,11 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The read limit for the status line of a response.
 const ANSWER_BYTES_MAX: usize = 1024;
 
-/// Returns an instance's key in the index. The separator is a zero byte, which names cannot contain.
-pub(super) fn index_key(service: &str, id: &str) -> Bytes {
-    key_in(KIND, NAME, &[service, "\0", id])
-}
-
-fn parse_index_key(key: &[u8]) -> Option<(String, String)> {
-    let rest = key.strip_prefix(&directory(KIND, NAME)[..])?;
-    let (service, id) = std::str::from_utf8(rest).ok()?.split_once('\0')?;
-    Some((service.to_owned(), id.to_owned()))
-}
-
 /// Runs the health checks whenever this router is the elected checker, until `shutdown`. Checks connect only to the
 /// `allowed` networks; an empty list allows all but link-local addresses.
 pub async fn run(frontend: Frontend, allowed: Arc<[Network]>, shutdown: CancellationToken) {
     let frontend = frontend.as_system();
-    let work = async move {
+    let checks = async {
         loop {
             if let Err(error) = turn(&frontend, &allowed).await {
                 tracing::debug!(%error, "health checker failed; restarting");
@@ -55,6 +41,7 @@ pub async fn run(frontend: Frontend, allowed: Arc<[Network]>, shutdown: Cancella
             sleep(RETRY_DELAY).await;
         }
     };
+    let work = futures::future::join(checks, reconcile_periodically(&frontend));
     _ = shutdown.run_until_cancelled(work).await;
 }
 
@@ -236,6 +223,7 @@ fn status_code(answer: &[u8]) -> Option<u16> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::services::index::index_key;
 
     #[test]
     fn lease_authorization_recognizes_index_keys() {

@@ -13,6 +13,7 @@
 
 pub mod check;
 pub mod discovery;
+mod index;
 mod instance;
 mod networks;
 mod register;

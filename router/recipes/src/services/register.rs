@@ -1,15 +1,14 @@
 //! Registration, heartbeats and deregistration of instances.
 
 use bytes::Bytes;
-use caucus_access::Frontend;
-use caucus_api::shard::{Put, Record};
+use caucus_access::{AuthAction, Frontend};
+use caucus_api::shard::Record;
 use caucus_api::txn::TxnBuilder;
 use caucus_ring::Revision;
-use caucus_router::LeaseError;
+use caucus_router::{LeaseError, Outcome};
 use tokio::time::Instant;
 
-use super::check::index_key;
-use super::{Error, Health, Instance, KIND, Status, instance_key};
+use super::{Error, Health, Instance, KIND, Status, index, instance_key};
 use crate::stored::encode;
 use crate::{after_write, key_in};
 
@@ -91,55 +90,82 @@ pub async fn register(
         if must_exist == Some(found.instance.is_none()) {
             return Ok(None);
         }
-        let mut steps = TxnBuilder::new().if_changed(&keys.instance, found.created());
-        let lease = match instance.lease_s() {
-            None => 0,
-            Some(ttl_s) => {
-                let lease = frontend
-                    .draw_for_key(&keys.instance, None, deadline)
-                    .await?;
-                steps = steps.grant(lease, ttl_s);
-                lease
+        let is_healthy = health.status != Status::Critical;
+        let ttls = [instance.lease_s(), is_healthy.then_some(instance.ttl)];
+        let (grants, [lease, alive]) = draw_leases(frontend, &keys, ttls, deadline).await?;
+        let write = |steps: TxnBuilder| {
+            let steps = steps.if_changed(&keys.instance, found.created());
+            let steps = steps.put(&keys.instance, encode(instance, lease));
+            let (old, new, lease) = match is_healthy {
+                true => (&keys.why, &keys.health, alive),
+                false => (&keys.health, &keys.why, lease),
+            };
+            steps.remove(old).put(new, encode(health, lease))
+        };
+        let stored = if instance.check.is_some() || found.has_check() {
+            let entry = index::update(service, id, instance.check.as_ref().map(|_| lease));
+            let steps = [grants, write(TxnBuilder::new()), entry];
+            store_with_index(frontend, steps, [lease, alive], deadline).await?
+        } else {
+            let done = frontend.execute(write(grants), None, deadline).await?;
+            (done.held && done.problem.is_none()).then_some(done.store)
+        };
+        if stored.is_some() {
+            for before in found.leases() {
+                frontend.revoke_released(before, deadline).await?;
             }
-        };
-        steps = steps.put(&keys.instance, encode(instance, lease));
-        steps = match health.status {
-            Status::Critical => steps
-                .remove(&keys.health)
-                .put(&keys.why, encode(health, lease)),
-            Status::Passing | Status::Warning => {
-                let alive = frontend.draw_for_key(&keys.health, None, deadline).await?;
-                let steps = steps.remove(&keys.why).grant(alive, instance.ttl);
-                steps.put(&keys.health, encode(health, alive))
-            }
-        };
-        let done = frontend.execute(steps, None, deadline).await?;
-        if !done.held || done.problem.is_some() {
-            continue;
+            return Ok(stored);
         }
-        for before in found.leases() {
-            frontend.revoke_released(before, deadline).await?;
-        }
-        // Only nodes write the index, so it is updated as the system principal.
-        let index = index_key(service, id);
-        // Update the index only if the instance has not been replaced since.
-        let still = TxnBuilder::new().if_changed(&keys.instance, done.revision.0);
-        let index = match &instance.check {
-            Some(_) => still.put(
-                &index,
-                Put {
-                    lease,
-                    ..Put::default()
-                },
-            ),
-            None if found.has_check() => still.remove(&index),
-            None => return Ok(Some(done.store)),
-        };
-        let indexed = frontend.as_system().execute(index, None, deadline).await;
-        indexed.map_err(after_write)?;
-        return Ok(Some(done.store));
     }
     Err(Error::Contended)
+}
+
+/// Chooses the leases of an instance and of its health, or 0 without a TTL. Returns their grants and their ids.
+async fn draw_leases(
+    frontend: &Frontend,
+    keys: &InstanceKeys,
+    ttls: [Option<u64>; 2],
+    deadline: Instant,
+) -> Result<(TxnBuilder, [u64; 2]), Error> {
+    let (system, mut grants, mut ids) = (frontend.as_system(), TxnBuilder::new(), [0; 2]);
+    for (at, key) in [&keys.instance, &keys.health].into_iter().enumerate() {
+        if let Some(ttl_s) = ttls[at] {
+            ids[at] = system.draw_for_key(key, None, deadline).await?;
+            grants = grants.grant(ids[at], ttl_s);
+        }
+    }
+    Ok((grants, ids))
+}
+
+/// Writes an instance and its index entry in one transaction. Returns `None` after a conflict. A cross-group transaction
+/// cannot grant leases, so the grants come first. After an interruption, these leases expire without keys.
+async fn store_with_index(
+    frontend: &Frontend,
+    [grants, steps, entry]: [TxnBuilder; 3],
+    leases: [u64; 2],
+    deadline: Instant,
+) -> Result<Option<Revision>, Error> {
+    if leases != [0; 2] {
+        let txn = steps.clone().build();
+        frontend.allow(AuthAction::Txn(&txn), deadline).await?;
+        let granted = frontend.execute(grants, None, deadline).await?;
+        if granted.problem.is_some() {
+            return Ok(None);
+        }
+    }
+    let refused = match frontend.execute_with_index(steps, entry, deadline).await {
+        Ok(done) if done.held && done.problem.is_none() => return Ok(Some(done.store)),
+        Ok(_) => Ok(None),
+        Err(error) if error.outcome == Outcome::NotApplied => Err(error.into()),
+        Err(error) => return Err(error.into()),
+    };
+    for lease in leases {
+        if lease != 0 {
+            // If this fails, the lease expires.
+            _ = frontend.revoke_released(lease, deadline).await;
+        }
+    }
+    refused
 }
 
 /// Records a heartbeat with the instance's health.
@@ -213,17 +239,13 @@ pub async fn deregister(
         .remove(&keys.instance)
         .remove(&keys.health)
         .remove(&keys.why);
-    let done = frontend.execute(steps, None, deadline).await?;
+    let entry = match found.has_check() {
+        true => index::update(service, id, None),
+        false => TxnBuilder::new(),
+    };
+    let done = frontend.execute_with_index(steps, entry, deadline).await?;
     for lease in found.leases() {
         frontend.revoke_released(lease, deadline).await?;
-    }
-    // If the instance is gone, an earlier attempt may have failed before removing the index entry.
-    if found.instance.is_none() || found.has_check() {
-        // The instance may have been registered again meanwhile.
-        let steps = TxnBuilder::new().if_created(&keys.instance, 0);
-        let steps = steps.remove(&index_key(service, id));
-        let removed = frontend.as_system().execute(steps, None, deadline).await;
-        removed.map_err(after_write)?;
     }
     match found.instance {
         Some(_) if done.held => Ok(done.store),

@@ -1,0 +1,111 @@
+//! The index of the instances that have a health check.
+//!
+//! An entry changes in the same transaction as its instance. Releases up to 0.4.0 wrote it separately, so their data and
+//! their backups can lack an entry or have a stale one. Every router therefore reconciles the index with the registry.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use caucus_access::Frontend;
+use caucus_api::shard::Put;
+use caucus_api::txn::TxnBuilder;
+use caucus_ring::Revision;
+use caucus_router::Error;
+use tokio::time::{Instant, sleep};
+
+use super::{Instance, InstanceUpdate, RegistryScan, instance_key};
+use crate::mirror::scan_prefix;
+use crate::{directory, key_in};
+
+/// The `kind` segment of the index's directory.
+pub(super) const KIND: &str = "checks";
+/// The name of the index and of the checker election.
+pub(super) const NAME: &str = "all";
+const RECONCILE_INTERVAL: Duration = Duration::from_secs(600);
+const RETRY_DELAY: Duration = Duration::from_secs(10);
+
+/// Returns an instance's key in the index. The separator is a zero byte, which names cannot contain.
+pub(super) fn index_key(service: &str, id: &str) -> Bytes {
+    key_in(KIND, NAME, &[service, "\0", id])
+}
+
+pub(super) fn parse_index_key(key: &[u8]) -> Option<(String, String)> {
+    let rest = key.strip_prefix(&directory(KIND, NAME)[..])?;
+    let (service, id) = std::str::from_utf8(rest).ok()?.split_once('\0')?;
+    Some((service.to_owned(), id.to_owned()))
+}
+
+/// Returns the operation that writes an entry under the lease of its instance, which may be 0. `None` removes the entry.
+pub(super) fn update(service: &str, id: &str, lease: Option<u64>) -> TxnBuilder {
+    let key = index_key(service, id);
+    let Some(lease) = lease else {
+        return TxnBuilder::new().remove(&key);
+    };
+    let put = Put {
+        lease,
+        ..Put::default()
+    };
+    TxnBuilder::new().put(&key, put)
+}
+
+/// Reconciles the index at once, and then at intervals.
+pub(super) async fn reconcile_periodically(system: &Frontend) {
+    loop {
+        let delay = match reconcile(system).await {
+            Ok(()) => RECONCILE_INTERVAL,
+            // No client waits for the result, and the next pass finds the same differences.
+            Err(error) => {
+                tracing::debug!(%error, "failed to reconcile the index of health checks");
+                RETRY_DELAY
+            }
+        };
+        sleep(delay).await;
+    }
+}
+
+async fn reconcile(system: &Frontend) -> Result<(), Error> {
+    let deadline = || Instant::now() + system.options().timeout;
+    system.check_primary()?;
+    let (prefix, mut indexed) = (directory(KIND, NAME), BTreeSet::new());
+    scan_prefix(system, &prefix, deadline(), |item| {
+        indexed.extend(parse_index_key(&item.key));
+    })
+    .await?;
+    let mut scan = RegistryScan::latest(system, None, deadline()).await?;
+    while let Some(changes) = scan.next(deadline()).await? {
+        for change in changes {
+            let has_check = matches!(
+                &change.update,
+                InstanceUpdate::Registration(Some(instance)) if instance.check.is_some()
+            );
+            let name = (change.service, change.id);
+            if has_check && !indexed.remove(&name) {
+                repair(system, name, deadline()).await?;
+            }
+        }
+    }
+    for stale in indexed {
+        repair(system, stale, deadline()).await?;
+    }
+    Ok(())
+}
+
+/// Makes an entry match its instance. If the instance changes or expires meanwhile, nothing is written.
+async fn repair(
+    system: &Frontend,
+    (service, id): (String, String),
+    deadline: Instant,
+) -> Result<(), Error> {
+    // A restore writes the index before the instances.
+    if system.unfinished_restore_count() > 0 {
+        return Ok(());
+    }
+    let key = instance_key(&service, &id);
+    let found = system.get(key.clone(), false, Revision(0), deadline);
+    let record = found.await?.record.unwrap_or_default();
+    let check = Instance::read(&record).and_then(|instance| instance.check);
+    let steps = update(&service, &id, check.map(|_| record.lease));
+    let steps = steps.if_changed(&key, record.mod_revision);
+    system.execute(steps, None, deadline).await.map(drop)
+}
