@@ -38,6 +38,15 @@ impl IdempotencyKey {
         }
     }
 
+    /// Returns the key of one step of a request. Step 0 occupies the request's own id with another fingerprint, so that
+    /// the group then refuses to execute the request as a whole.
+    pub(crate) fn step(&self, step: u8) -> IdempotencyKey {
+        IdempotencyKey {
+            id: self.id ^ u128::from(step),
+            fingerprint: self.fingerprint.wrapping_add(1).max(1),
+        }
+    }
+
     /// Returns the key as 32 hexadecimal digits.
     pub fn hex(&self) -> String {
         format!("{:032x}", self.id)

@@ -9,6 +9,8 @@ caucus_metrics::table! {
     ROUTER_FORWARDED_TOTAL = describe_counter "caucus_router_forwarded_requests_total" in Count;
     /// Operations waiting for a data group
     ROUTER_OPEN_REQUESTS = describe_gauge "caucus_router_open_requests" in Count;
+    /// Large deletions in progress, with or without a client
+    ROUTER_LARGE_DELETIONS = describe_gauge "caucus_router_large_deletions" in Count;
     /// Epoch of the cluster map in use
     ROUTER_MAP_EPOCH = describe_gauge "caucus_router_map_epoch" in Count;
     /// Times a slow watch was demoted to catch up from history
@@ -25,6 +27,7 @@ caucus_metrics::table! {
 pub(crate) struct RouterMetrics {
     pub(crate) forwarded: Counter,
     pub(crate) open: Gauge,
+    pub(crate) large_deletions: Gauge,
     pub(crate) epoch: Gauge,
     pub(crate) watch_demoted: Counter,
     pub(crate) watch_events: Counter,
@@ -36,6 +39,7 @@ impl RouterMetrics {
         RouterMetrics {
             forwarded: counter!(ROUTER_FORWARDED_TOTAL),
             open: gauge!(ROUTER_OPEN_REQUESTS),
+            large_deletions: gauge!(ROUTER_LARGE_DELETIONS),
             epoch: gauge!(ROUTER_MAP_EPOCH),
             watch_demoted: counter!(ROUTER_WATCHES_DEMOTED_TOTAL),
             watch_events: counter!(ROUTER_WATCH_EVENTS_TOTAL),

@@ -12,6 +12,7 @@ use caucus_planted as planted;
 use caucus_ring::{ClusterMap, Epoch, GroupId, NodeId, Revision};
 use caucus_sync::atomic::AtomicBool;
 use caucus_sync::{ArcSwapOption, Mutex, PublishedU64};
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
 use crate::fan_out::GroupFollowers;
@@ -24,6 +25,8 @@ use crate::{Error, Outcome};
 
 /// The maximum number of request ids tried for a write whose stamp is rejected as too old.
 pub(crate) const IDS_MAX: u32 = 4;
+/// The maximum number of large deletions that a router runs at a time. Further ones wait in order.
+pub(crate) const LARGE_DELETIONS_MAX: usize = 64;
 
 /// The router's configuration.
 #[derive(Debug, Clone)]
@@ -72,6 +75,7 @@ pub(crate) struct RouterShared {
     pub(crate) maps: Maps,
     pub(crate) followers: GroupFollowers,
     pub(crate) opened: Opened,
+    pub(crate) large_deletions: Arc<Semaphore>,
     pub(crate) auto_compaction: Mutex<AutoCompaction>,
     table: ArcSwapOption<RoutingTable>,
     /// Held while a table is built, so that each map's table is built once.
@@ -133,6 +137,7 @@ impl Router {
                 maps,
                 followers: GroupFollowers::default(),
                 opened: Opened::default(),
+                large_deletions: Arc::new(Semaphore::new(LARGE_DELETIONS_MAX)),
                 table: ArcSwapOption::empty(),
                 making: Mutex::new(()),
                 session: Mutex::new(SequenceAllocator::new()),

@@ -54,8 +54,7 @@ impl Router {
     /// This method fills in the vnodes of the spans. Every attempt uses the same request id, so retries do not execute
     /// the transaction again.
     ///
-    /// If a transaction has no idempotency key and only deletes a range that exceeds the transaction limits, the range
-    /// is deleted in chunks.
+    /// If a transaction only deletes a range that exceeds the transaction limits, a task deletes the range in chunks.
     pub async fn txn(
         &self,
         txn: Txn,
@@ -80,20 +79,19 @@ impl Router {
 
     async fn txn_as(
         &self,
-        txn: Txn,
+        mut txn: Txn,
         name: Option<IdempotencyKey>,
         no_op_mode: NoOpMode,
         next: DeadlineFn<'_>,
     ) -> Result<Transacted, Error> {
-        let removal = pieces::lone_removal(&txn).filter(|_| name.is_none());
-        let removal = removal.cloned();
-        let transacted = self.txn_whole(txn, name, no_op_mode, next()).await?;
+        let removal = pieces::lone_removal(&mut txn);
+        let whole = self.txn_whole(txn, name, no_op_mode, next()).await;
         match removal {
-            Some(removal) if pieces::exceeds_txn_limits(&transacted.done) => {
+            Some(removal) if pieces::needs_chunks(&whole) => {
                 // This rare path is boxed to keep the common future small.
-                Box::pin(self.remove_in_pieces(removal, next)).await
+                Box::pin(self.remove_in_pieces(removal, name, next)).await
             }
-            Some(_) | None => Ok(transacted),
+            Some(_) | None => whole,
         }
     }
 

@@ -1,41 +1,66 @@
-//! Chunked deletion of ranges that are too large for one transaction.
+//! Chunked deletion of ranges that are too large for one transaction (`router/PROTOCOLS.md`).
 //!
 //! A transaction may touch only a bounded number of keys and bytes, because every replica holds it in memory at once. A
-//! larger range is deleted in chunks in key order, each at its own revision. Every key that existed at the start is
-//! deleted. Keys written concurrently into an already deleted chunk remain.
+//! task deletes a larger range in chunks, in key order, and outlives its request. The task lists only the keys that were
+//! created up to its *start revision*, so it ends under steady writers. A task that may run late or twice spares all
+//! newer keys.
+
+use std::sync::Arc;
 
 use bytes::Bytes;
-use caucus_api::shard::{Answer, Item, NoOpMode, Remove, Removed, Span, Txn, TxnDone};
-use caucus_api::txn::TxnBuilder;
+use caucus_api::limits::KEY_BYTES_MAX;
+use caucus_api::shard::compare::{Relation, Target};
+use caucus_api::shard::{
+    Answer, Compare, Filter, Item, NoOpMode, Remove, Removed, Span, Txn, TxnDone,
+};
+use caucus_api::txn::{TxnBuilder, only};
 use caucus_api::{ProblemKind, TxnOp, TxnOpAnswer};
 use caucus_ring::Revision;
-use tokio::time::Instant;
+use tokio::sync::{Notify, OwnedSemaphorePermit};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::{DeadlineFn, Transacted};
-use crate::router::unexpected_reply;
-use crate::{Error, Listing, Outcome, Reason, Router};
+use super::{DeadlineFn, Transacted, smallest_key};
+use crate::router::{LARGE_DELETIONS_MAX, unexpected_reply};
+use crate::{Error, IdempotencyKey, Listing, Outcome, Reason, Router};
 
 /// The initial number of keys per chunk, which is halved if a chunk is too large.
 const PIECE_KEYS: usize = 5000;
+/// The number of keys per chunk where newer keys lie between them, so that each needs its own comparison.
+const SINGLE_KEYS: usize = 256;
 /// The maximum size of the deleted keys and values in one response.
 const PREVIOUS_BYTES_MAX: usize = 256 << 20;
 
-/// Returns the range deletion if it is the transaction's only operation.
-pub(super) fn lone_removal(txn: &Txn) -> Option<&Remove> {
-    match (&txn.compares[..], &txn.then[..]) {
-        ([], [only]) => match &only.operation {
-            Some(TxnOp::Remove(remove)) if remove.lease == 0 => {
-                let span = remove.span.as_ref()?;
-                span.range.then_some(remove)
-            }
-            Some(_) | None => None,
-        },
-        _ => None,
+/// A range deletion that is the only operation of its transaction.
+pub(super) struct LoneRemoval {
+    span: Span,
+    previous: bool,
+    /// The transaction's home, whose group stores the idempotency key.
+    home: Bytes,
+}
+
+pub(super) fn lone_removal(txn: &mut Txn) -> Option<LoneRemoval> {
+    let ([], [operation]) = (&txn.compares[..], &txn.then[..]) else {
+        return None;
+    };
+    match &operation.operation {
+        Some(TxnOp::Remove(remove)) if remove.lease == 0 => Some(LoneRemoval {
+            span: remove.span.as_ref().filter(|span| span.range)?.clone(),
+            previous: remove.previous,
+            home: smallest_key(txn),
+        }),
+        Some(_) | None => None,
     }
 }
 
-/// Returns whether a transaction was rejected for its size.
-pub(super) fn exceeds_txn_limits(done: &TxnDone) -> bool {
+/// Returns whether a deletion is too large, or may repeat one that was.
+pub(super) fn needs_chunks(whole: &Result<Transacted, Error>) -> bool {
+    match whole {
+        Ok(transacted) => exceeds_txn_limits(&transacted.done),
+        Err(error) => error.reason == Reason::NameTaken,
+    }
+}
+
+fn exceeds_txn_limits(done: &TxnDone) -> bool {
     let kind = done.problem.map(|problem| problem.kind());
     matches!(
         kind,
@@ -44,114 +69,184 @@ pub(super) fn exceeds_txn_limits(done: &TxnDone) -> bool {
 }
 
 impl Router {
-    /// Deletes a range of any size and returns the exact count, with the revision of the last chunk. `next` returns the
-    /// deadline for each step.
+    /// Deletes a range of any size. `next` returns the time until which the caller waits for the next step.
     ///
     /// # Errors
     ///
     /// Fails with [`Reason::Invalid`] before deleting anything if the previous records are requested and too large for
-    /// one response. Any other error has an unknown outcome once a chunk has been deleted; a retry deletes the rest.
-    pub(crate) async fn remove_in_pieces(
+    /// one response. After [`Reason::Deadline`], the deletion usually continues.
+    pub(super) async fn remove_in_pieces(
         &self,
-        remove: Remove,
+        removal: LoneRemoval,
+        name: Option<IdempotencyKey>,
         next: DeadlineFn<'_>,
     ) -> Result<Transacted, Error> {
-        if remove.previous {
-            let span = remove.span.clone().unwrap_or_default();
-            self.check_previous(&span, next).await?;
-        }
-        let mut all = Removed::default();
-        let done = self.remove_each(remove, next, &mut all).await;
-        match (done, all.count) {
-            (Ok(mut transacted), _) if transacted.done.problem.is_none() => {
-                let answer = Some(TxnOpAnswer::Removed(all));
-                transacted.done.answers = vec![Answer { answer }];
-                // The deletion spans several log entries.
-                transacted.position = None;
-                Ok(transacted)
-            }
-            (done, 0) => done,
-            (Ok(_), _) => Err(unexpected_reply(Outcome::Unknown)),
-            (Err(error), _) => Err(Error {
-                outcome: Outcome::Unknown,
-                ..error
-            }),
-        }
-    }
-
-    /// Deletes the chunks sequentially, accumulating results in `all`, and returns the result of the last chunk.
-    async fn remove_each(
-        &self,
-        remove: Remove,
-        next: DeadlineFn<'_>,
-        all: &mut Removed,
-    ) -> Result<Transacted, Error> {
-        let span = remove.span.clone().unwrap_or_default();
-        let (mut start, mut keys) = (span.start.clone(), PIECE_KEYS);
-        loop {
-            let end = self.piece_end(&start, &span.end, keys, next()).await?;
-            let piece = Remove {
-                span: Some(Span {
-                    start: start.clone(),
-                    end: end.clone().unwrap_or_else(|| span.end.clone()),
-                    ..span.clone()
-                }),
-                ..remove.clone()
-            };
-            let txn = TxnBuilder::new().operation(TxnOp::Remove(piece));
-            let mut transacted = self
-                .txn_whole(txn.build(), None, NoOpMode::Execute, next())
-                .await?;
-            if exceeds_txn_limits(&transacted.done) && keys > 1 {
-                keys /= 2;
-                continue;
-            }
-            if transacted.done.problem.is_some() {
-                return Ok(transacted);
-            }
-            let done = transacted.done.answers.pop().and_then(|did| did.answer);
-            let Some(TxnOpAnswer::Removed(removed)) = done else {
-                return Err(unexpected_reply(Outcome::Unknown));
-            };
-            all.count += removed.count;
-            all.previous.extend(removed.previous);
-            match end {
-                Some(end) => start = end,
-                None => return Ok(transacted),
-            }
-        }
-    }
-
-    /// Returns the key that follows the first `keys` keys from `start`, or `None` if there are no more.
-    async fn piece_end(
-        &self,
-        start: &Bytes,
-        end: &Bytes,
-        keys: usize,
-        deadline: Instant,
-    ) -> Result<Option<Bytes>, Error> {
-        let listing = Listing {
-            start: start.clone(),
-            end: end.clone(),
-            limit: keys,
-            keys_only: true,
-            ..Listing::default()
+        let permit = self.shared.large_deletions.clone().acquire_owned();
+        let Ok(Ok(permit)) = timeout_at(next(), permit).await else {
+            let why = format!("this node already runs {LARGE_DELETIONS_MAX} large deletions");
+            return Err(Error {
+                reason: Reason::Busy(why),
+                // An earlier request with the same key may have started.
+                outcome: name.map_or(Outcome::NotApplied, |_| Outcome::Unknown),
+            });
         };
-        Ok(self.list(&listing, Revision(0), deadline).await?.next)
+        let progress = Arc::new(Notify::new());
+        self.shared.metrics.large_deletions.increment(1.0);
+        let deletion = LargeDeletion {
+            router: self.clone(),
+            removal,
+            name,
+            progress: progress.clone(),
+            has_deleted: false,
+            result: Some(Removed::default()),
+            _permit: permit,
+        };
+        let mut task = tokio::spawn(deletion.run());
+        let stopped = |_| Error::unavailable("the node is stopping", Outcome::Unknown);
+        loop {
+            tokio::select! {
+                biased;
+                done = &mut task => return done.map_err(stopped)?,
+                () = sleep_until(next()) => break,
+                () = progress.notified() => {}
+            }
+        }
+        Err(Error {
+            reason: Reason::Deadline,
+            outcome: Outcome::Unknown,
+        })
+    }
+}
+
+/// The task of one large deletion.
+struct LargeDeletion {
+    router: Router,
+    removal: LoneRemoval,
+    name: Option<IdempotencyKey>,
+    /// The caller holds the other reference while it waits.
+    progress: Arc<Notify>,
+    has_deleted: bool,
+    /// `None` if a compaction has removed a part of the result.
+    result: Option<Removed>,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl Drop for LargeDeletion {
+    fn drop(&mut self) {
+        self.router.shared.metrics.large_deletions.decrement(1.0);
+    }
+}
+
+impl LargeDeletion {
+    async fn run(mut self) -> Result<Transacted, Error> {
+        let done = self.execute().await.map_err(|mut error| {
+            let is_refusal = matches!(error.reason, Reason::Invalid(_) | Reason::NameTaken);
+            if self.has_deleted || (self.name.is_some() && !is_refusal) {
+                // The client may have left.
+                tracing::warn!(%error, "a large deletion has stopped and must be repeated");
+                error.outcome = Outcome::Unknown;
+            }
+            error
+        })?;
+        Ok(Transacted {
+            revision: self.router.highest().max(Revision(done.revision)),
+            done,
+            // The deletion spans several log entries.
+            position: None,
+        })
     }
 
-    /// Checks that the deleted records would fit in one response, before anything is deleted.
-    async fn check_previous(&self, span: &Span, deadline: DeadlineFn<'_>) -> Result<(), Error> {
-        let mut listing = Listing {
-            start: span.start.clone(),
-            end: span.end.clone(),
+    async fn execute(&mut self) -> Result<TxnDone, Error> {
+        let start = match self.name {
+            Some(name) => self.mark(name.step(0)).await?,
+            None => self.router.granted(self.next_step()).await?,
+        };
+        if self.name.is_some() {
+            // Repeated requests may share the chunks, so only the snapshot gives all of them the same result.
+            self.result = match self.read(Some(start)).await {
+                Ok(all) => Some(all),
+                Err(error) => error.unless_compacted().map(|()| None)?,
+            };
+        } else if self.removal.previous {
+            self.read(None).await?;
+        }
+        let last = self.remove_all(start).await?;
+        if let Some(problem) = last.problem {
+            let why = format!("a chunk of the deletion failed: {:?}", problem.kind());
+            return match self.has_deleted {
+                true => Err(Error::unavailable(why, Outcome::Unknown)),
+                false => Ok(last),
+            };
+        }
+        let revision = match self.name {
+            Some(name) => self.mark(name.step(1)).await?.0,
+            None => last.revision,
+        };
+        let answer = self.result.take().map(|all| Answer {
+            answer: Some(TxnOpAnswer::Removed(all)),
+        });
+        Ok(TxnDone {
+            revision,
+            path: vec![true],
+            forgotten: answer.is_none(),
+            answers: Vec::from_iter(answer),
+            ..TxnDone::default()
+        })
+    }
+
+    /// Reports progress to the caller, and returns the deadline of a step.
+    fn next_step(&self) -> Instant {
+        self.progress.notify_one();
+        Instant::now() + self.router.options().timeout_max
+    }
+
+    async fn send(&self, txn: Txn, name: Option<IdempotencyKey>) -> Result<TxnDone, Error> {
+        let (router, deadline) = (&self.router, self.next_step());
+        let sent = router.txn_whole(txn, name, NoOpMode::Execute, deadline);
+        Ok(Box::pin(sent).await?.done)
+    }
+
+    /// Stores an idempotency key in the home group, and returns the revision of its first use.
+    async fn mark(&self, name: IdempotencyKey) -> Result<Revision, Error> {
+        let home = &self.removal.home;
+        let mut span = only(home);
+        // The start of a range need not be a valid key.
+        if !(1..=KEY_BYTES_MAX).contains(&home.len()) {
+            (span.range, span.end) = (true, [&home[..], &[0]].concat().into());
+        }
+        let txn = if_created_by(span, Revision(0));
+        let done = self.send(txn, Some(name)).await?;
+        match done.problem {
+            None => Ok(Revision(done.revision)),
+            Some(_) => Err(unexpected_reply(Outcome::Unknown)),
+        }
+    }
+
+    fn listing(&self) -> Listing {
+        Listing {
+            start: self.removal.span.start.clone(),
+            end: self.removal.span.end.clone(),
             limit: PIECE_KEYS,
             ..Listing::default()
+        }
+    }
+
+    /// Returns what a deletion at a revision would report. Fails if that does not fit in one response.
+    async fn read(&self, revision: Option<Revision>) -> Result<Removed, Error> {
+        let mut listing = Listing {
+            revision,
+            keys_only: !self.removal.previous,
+            ..self.listing()
         };
-        let mut bytes = 0;
+        let (mut all, mut bytes) = (Removed::default(), 0);
         loop {
-            let page = self.list(&listing, Revision(0), deadline()).await?;
-            bytes += page.items.iter().map(size).sum::<usize>();
+            let page = self.router.list(&listing, Revision(0), self.next_step());
+            let page = page.await?;
+            all.count += page.items.len() as u64;
+            if self.removal.previous {
+                bytes += page.items.iter().map(size).sum::<usize>();
+                all.previous.extend(page.items);
+            }
             if bytes > PREVIOUS_BYTES_MAX {
                 return Err(Error {
                     reason: Reason::Invalid(format!(
@@ -163,9 +258,114 @@ impl Router {
             }
             match page.next {
                 Some(next) => listing.start = next,
-                None => return Ok(()),
+                None => return Ok(all),
             }
         }
+    }
+
+    /// Deletes the keys that were created up to `start`. Returns a problem, or a revision at which they are gone.
+    async fn remove_all(&mut self, start: Revision) -> Result<TxnDone, Error> {
+        let mut listing = Listing {
+            keys_only: true,
+            filter: Some(Filter {
+                create_max: start.0,
+                ..Filter::default()
+            }),
+            ..self.listing()
+        };
+        loop {
+            let page = self.router.list(&listing, start, self.next_step()).await?;
+            if page.items.is_empty() {
+                return Ok(TxnDone {
+                    revision: self.router.granted(self.next_step()).await?.0,
+                    ..TxnDone::default()
+                });
+            }
+            let span = Span {
+                start: listing.start.clone(),
+                end: page.next.clone().unwrap_or_else(|| listing.end.clone()),
+                ..self.removal.span.clone()
+            };
+            let mut txn = self.guarded(span, start);
+            // While the only caller waits, a newer key is concurrent with the request, and may be deleted too.
+            if self.name.is_none() && Arc::strong_count(&self.progress) > 1 {
+                txn.compares.clear();
+            }
+            let mut done = self.remove(txn).await?;
+            let may_halve = page.items.len() > 1;
+            let has_newer_keys = match done.problem {
+                None => done.path.first() != Some(&true),
+                Some(_) => exceeds_txn_limits(&done) && !may_halve,
+            };
+            if has_newer_keys {
+                done = self.remove_singly(&page.items, start).await?;
+                listing.limit = PIECE_KEYS.min(2 * listing.limit);
+            }
+            match page.next {
+                _ if exceeds_txn_limits(&done) && may_halve => listing.limit = page.items.len() / 2,
+                Some(next) if done.problem.is_none() => listing.start = next,
+                Some(_) | None => return Ok(done),
+            }
+        }
+    }
+
+    async fn remove_singly(&mut self, items: &[Item], start: Revision) -> Result<TxnDone, Error> {
+        let mut done = TxnDone::default();
+        for chunk in items.chunks(SINGLE_KEYS) {
+            let mut txn = TxnBuilder::new();
+            for item in chunk {
+                txn = txn.operation(TxnOp::Txn(self.guarded(only(&item.key), start)));
+            }
+            done = self.remove(txn.build()).await?;
+            if done.problem.is_some() {
+                break;
+            }
+        }
+        Ok(done)
+    }
+
+    /// Returns a transaction that deletes a span, unless one of its keys was created after `start`.
+    fn guarded(&self, span: Span, start: Revision) -> Txn {
+        let remove = TxnOp::Remove(Remove {
+            span: Some(span.clone()),
+            previous: self.removal.previous && self.name.is_none(),
+            ..Remove::default()
+        });
+        Txn {
+            then: vec![remove.into()],
+            ..if_created_by(span, start)
+        }
+    }
+
+    /// Executes a chunk. Without an idempotency key, the chunks add up to the result.
+    async fn remove(&mut self, txn: Txn) -> Result<TxnDone, Error> {
+        let mut done = self.send(txn, None).await?;
+        self.has_deleted |= done.forgotten || !done.answers.is_empty();
+        if self.name.is_none() {
+            self.result.take_if(|_| done.forgotten);
+            for did in done.answers.drain(..) {
+                if let Some(all) = &mut self.result
+                    && let Some(TxnOpAnswer::Removed(removed)) = did.answer
+                {
+                    all.count += removed.count;
+                    all.previous.extend(removed.previous);
+                }
+            }
+        }
+        Ok(done)
+    }
+}
+
+/// Returns a transaction without operations that succeeds if no key of the span was created after a revision.
+fn if_created_by(span: Span, revision: Revision) -> Txn {
+    let after = 1_i64.saturating_add_unsigned(revision.0);
+    Txn {
+        compares: vec![Compare {
+            span: Some(span),
+            relation: Relation::Less as i32,
+            target: Some(Target::CreateRevision(after)),
+        }],
+        ..Txn::default()
     }
 }
 

@@ -54,8 +54,11 @@ fn a_range_of_any_size_is_deleted() {
     let mut client = cluster.client(3);
     let removal = json!({"then": [{"delete": {"prefix": "/large/one/"}}]});
     let path = format!("/v1/txn?timeout={}", LIMIT.as_secs());
-    let done = client.request("POST", &path, &[], removal.to_string().as_bytes());
-    let done = done.expect("the node responds");
-    assert_eq!(done.status, 200, "{}", done.text());
-    assert_eq!(done.json()["results"][0]["delete"]["deleted"], LARGE);
+    let done = client.send_as("once", ("POST", &path), &removal).done();
+    assert_eq!(done["results"][0]["delete"]["deleted"], LARGE);
+    let later = "/v1/kv//large/one/000";
+    client.put(later, &json!(1)).done();
+    let repeated = cluster.client(1).send_as("once", ("POST", &path), &removal);
+    assert_eq!(repeated.done(), done);
+    assert_eq!(client.get(later).status, 200);
 }
