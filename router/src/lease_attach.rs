@@ -16,9 +16,7 @@ use caucus_api::{
     LeaseStepKind, ProblemKind, ReplyBody, RequestBody, TxnOp, TxnOpAnswer, WriteAction,
 };
 use caucus_ring::GroupId;
-use futures::future::BoxFuture;
 use prost::Message;
-use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use crate::attempt::{RequestError, RouteTarget};
@@ -26,7 +24,7 @@ use crate::retry::Retry;
 use crate::route::RoutingTable;
 use crate::router::unexpected_reply;
 use crate::state::AttachRevisions;
-use crate::{Error, Outcome, Reason, Router};
+use crate::{Completion, Error, Outcome, Reason, Router};
 
 /// The maximum number of times that a write is retried after reopening its leases.
 pub(crate) const OPENINGS_MAX: usize = 4;
@@ -38,20 +36,6 @@ pub(crate) struct Openings {
     pub(crate) leases: BTreeSet<u64>,
     /// The leases that do not exist.
     pub(crate) missing: BTreeSet<u64>,
-}
-
-/// An opening that continues in a task if its caller is dropped. Until then, its steps belong to the caller's trace.
-struct OpeningGuard(Option<BoxFuture<'static, Result<AttachRevisions, RequestError>>>);
-
-impl Drop for OpeningGuard {
-    fn drop(&mut self) {
-        if let Some(steps) = self.0.take()
-            && !std::thread::panicking()
-            && let Ok(runtime) = Handle::try_current()
-        {
-            runtime.spawn(steps);
-        }
-    }
 }
 
 impl Router {
@@ -147,10 +131,7 @@ impl Router {
             this.open_and_register(&table, lease, &key, group, deadline)
                 .await
         };
-        let mut guard = OpeningGuard(None);
-        let opened = guard.0.insert(Box::pin(steps)).await;
-        drop(guard.0.take());
-        opened
+        Completion::new(steps).await
     }
 
     async fn open_and_register(

@@ -15,8 +15,8 @@ use caucus_api::{Failure, RequestBody, WriteAction};
 use caucus_client::PlacementError;
 use caucus_ring::{ClusterMap, Epoch, GroupId, NodeId, Revision};
 use caucus_router::{
-    AgeLookup, Error, IdempotencyKey, Listing, Op, OpAnswer, Page, PlacementFacts, Read, Readiness,
-    RouterOptions, Transacted, Written,
+    AgeLookup, Completion, Error, IdempotencyKey, Listing, Op, OpAnswer, Page, PlacementFacts,
+    Read, Readiness, RouterOptions, Transacted, Written,
 };
 use tokio::time::Instant;
 
@@ -325,8 +325,9 @@ impl Frontend {
     /// Discards history up to a revision. Compaction requires its own privilege.
     pub async fn compact(&self, revision: Revision, deadline: Instant) -> Result<(), Error> {
         let line = self.admit_compaction(revision, deadline).await?;
-        let work = self.shared.router.compact(revision, deadline);
-        audited(line, work.await)
+        let router = self.shared.router.clone();
+        let steps = async move { audited(line, router.compact(revision, deadline).await) };
+        Completion::new(steps).await
     }
 
     /// Authorizes a compaction, and begins its audit line.

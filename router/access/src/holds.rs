@@ -3,7 +3,7 @@
 use caucus_accounts::ClusterPrivilege;
 use caucus_api::holds::{HistoryHolds, HoldCommand};
 use caucus_ring::Revision;
-use caucus_router::Error;
+use caucus_router::{Completion, Error};
 use tokio::time::Instant;
 
 use super::audit::audited;
@@ -37,11 +37,12 @@ impl Frontend {
         deadline: Instant,
     ) -> Result<(), Error> {
         let line = self.admit_compaction(revision, deadline).await?;
-        let work = self
-            .shared
-            .router
-            .raise_floor(revision, is_physical, deadline);
-        audited(line, work.await)
+        let router = self.shared.router.clone();
+        let steps = async move {
+            let work = router.raise_floor(revision, is_physical, deadline);
+            audited(line, work.await)
+        };
+        Completion::new(steps).await
     }
 
     /// Whether the principal's undo may read below the history floor.

@@ -21,7 +21,7 @@ use caucus_api::shard::{Put, Txn, Write};
 use caucus_api::txn::for_each_operation;
 use caucus_api::{LeaseStepKind, TxnOp, WriteAction};
 use caucus_ring::Revision;
-use caucus_router::{Error, Granted, IdempotencyKey, LeaseError, LeaseStatus, Outcome};
+use caucus_router::{Completion, Error, Granted, IdempotencyKey, LeaseError, LeaseStatus, Outcome};
 use futures::future::{join_all, try_join_all};
 use tokio::time::Instant;
 
@@ -128,10 +128,15 @@ impl Frontend {
         self.enter(AuthAction::SignedIn, deadline).await?;
         self.check_effect(|| StoreEffect::Adds)?;
         self.check_lease_limit(deadline).await?;
-        let (router, owner) = (&self.shared.router, self.new_owner());
-        let granted = router.grant_to(owner, id, ttl_s, name, deadline).await?;
-        self.count_lease(granted.id);
-        Ok(granted)
+        // The lease of a cancelled request counts against the limit too.
+        let this = self.clone();
+        let steps = async move {
+            let (router, owner) = (&this.shared.router, this.new_owner());
+            let granted = router.grant_to(owner, id, ttl_s, name, deadline).await?;
+            this.count_lease(granted.id);
+            Ok::<_, LeaseError>(granted)
+        };
+        Completion::new(steps).await
     }
 
     /// Chooses a lease id that belongs to the group of a key.

@@ -10,7 +10,7 @@ use caucus_etcd::v3electionpb::{
 use caucus_etcd::{Refusal, check};
 use caucus_recipes::elections::{self, ElectionCandidate, Observer};
 use caucus_ring::Revision;
-use caucus_router::{Outcome, Reason};
+use caucus_router::{Completion, Outcome, Reason};
 use futures::future::ready;
 use futures::stream::{TryStreamExt as _, try_unfold};
 use tonic::codegen::BoxStream;
@@ -61,29 +61,33 @@ impl Election for EtcdServices {
             self.learn_term(deadline).await?;
             let leader = request.leader.unwrap_or_default();
             let steps = TxnBuilder::new().if_created(&leader.key, created(&leader)?);
-            let lease = self.session(leader.lease, deadline).await?;
-            let put = Put {
-                value: request.value,
-                lease,
-                ..Put::default()
+            let (this, value) = (self.clone(), request.value);
+            let proclaiming = async move {
+                let lease = this.session(leader.lease, deadline).await?;
+                let put = Put {
+                    value,
+                    lease,
+                    ..Put::default()
+                };
+                let steps = steps.put(&leader.key, put);
+                let refusal = match this.frontend.execute(steps, None, deadline).await {
+                    Ok(done) if done.problem.is_some() => Refusal::LeaseNotFound.relayed(),
+                    Ok(done) if !done.held => Refusal::ElectionNotLeader.relayed(),
+                    Ok(done) => {
+                        let header = Some(this.header(done.revision));
+                        return Ok(ProclaimResponse { header });
+                    }
+                    // The leader's key may be attached to the lease.
+                    Err(error) if error.outcome == Outcome::Unknown => return Err(refused(error)),
+                    Err(error) if error.reason == Reason::LeaseNotFound => {
+                        Refusal::LeaseNotFound.relayed()
+                    }
+                    Err(error) => refused(error),
+                };
+                this.end_session(leader.lease, lease).await;
+                Err::<ProclaimResponse, Status>(refusal)
             };
-            let steps = steps.put(&leader.key, put);
-            let refusal = match self.frontend.execute(steps, None, deadline).await {
-                Ok(done) if done.problem.is_some() => Refusal::LeaseNotFound.relayed(),
-                Ok(done) if !done.held => Refusal::ElectionNotLeader.relayed(),
-                Ok(done) => {
-                    let header = Some(self.header(done.revision));
-                    return Ok(ProclaimResponse { header });
-                }
-                // The leader's key may be attached to the lease.
-                Err(error) if error.outcome == Outcome::Unknown => return Err(refused(error)),
-                Err(error) if error.reason == Reason::LeaseNotFound => {
-                    Refusal::LeaseNotFound.relayed()
-                }
-                Err(error) => refused(error),
-            };
-            self.end_session(leader.lease, lease).await;
-            Err(refusal)
+            Completion::new(proclaiming).await
         };
         self.measured(EtcdCall::Proclaim, work).await
     }

@@ -14,6 +14,7 @@ use caucus_recipes::queue::{
     AttemptFailure, HeldEntry, HoldMode, QueueAttempt, QueueEntry, WaitQueue,
 };
 use caucus_ring::Revision;
+use caucus_router::Completion;
 use tokio::time::{Instant, sleep_until};
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Status};
@@ -78,7 +79,13 @@ impl EtcdServices {
         (deadline, until): (Instant, Option<Instant>),
     ) -> Result<HeldEntry, Status> {
         self.learn_term(deadline).await?;
-        let lease = self.session(requested_lease, deadline).await?;
+        let this = self.clone();
+        let granting = async move {
+            let lease = this.session(requested_lease, deadline).await?;
+            let revocation = async move { this.end_session(requested_lease, lease).await };
+            Ok::<_, Status>((lease, Completion::new(revocation)))
+        };
+        let (lease, revocation) = Completion::new(granting).await?;
         let put = Put {
             value: value.clone().unwrap_or_default(),
             ..Put::default()
@@ -95,15 +102,18 @@ impl EtcdServices {
             let entered = QueueAttempt::enter(&self.frontend, queue, entry, false, None, deadline);
             let (mut attempt, seen) = entered.await?;
             if value.is_some_and(|value| value != attempt.value) {
-                attempt.set_value(put, deadline).await?;
+                attempt = attempt.set_value(put, deadline).await?;
             }
             attempt.wait(seen, until.map(withdrawal_time)).await
         };
         let failure = match held.await {
-            Ok(held) => return Ok(held),
+            Ok(held) => {
+                revocation.discard();
+                return Ok(held);
+            }
             Err(failure) => failure,
         };
-        self.end_session(requested_lease, lease).await;
+        revocation.await;
         if let (AttemptFailure::Late { .. }, Some(until)) = (&failure, until) {
             // Go's client reports `context.DeadlineExceeded` only if its own deadline has passed.
             sleep_until(until).await;

@@ -254,6 +254,11 @@ bugs! {
     RETRIED_UNDER_NEW_ID = "retried-under-new-id", breaks [5], seen by ["once", "replay"];
     /// A write with an unknown outcome is reported as not applied.
     UNKNOWN_TOLD_AS_FAILED = "unknown-told-as-failed", breaks [3, 5], seen by ["last", "replay"];
+    /// A cancellation interrupts the steps that must complete together, so a lock's queue keeps the entry of a client that
+    /// has left.
+    CANCELLED_STEPS_DROPPED = "cancelled-steps-dropped", breaks [10], seen by ["cancellation"];
+    /// A cancelled retry removes the queue entry that the original request has returned as held.
+    CANCELLED_RETRY_RELEASES = "cancelled-retry-releases", breaks [10], seen by ["cancellation"];
     /// The collector removes history up to the floor, although a hold needs it.
     HOLD_IGNORED = "hold-ignored", breaks [7], seen by ["holds"];
     /// A cross-group listing at one revision reads each group's latest state instead.

@@ -64,7 +64,10 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
         "accounts api client etcd metrics planted ring router sdk tls",
     ),
     ("caucus-schema", ""),
-    ("caucus-recipes", "access api metrics ring router schema"),
+    (
+        "caucus-recipes",
+        "access api metrics planted ring router schema",
+    ),
     // The protocols do not depend on each other.
     (
         "caucus-http",

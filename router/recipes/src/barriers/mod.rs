@@ -20,7 +20,7 @@ use caucus_api::shard::compare::{Relation, Target};
 use caucus_api::shard::{Compare, Put, RangeRead};
 use caucus_api::txn::{TxnBuilder, below};
 use caucus_ring::Revision;
-use caucus_router::{IdempotencyKey, LeaseError};
+use caucus_router::{Completion, IdempotencyKey, LeaseError};
 use tokio::time::{Instant, interval_at, timeout_at};
 
 use super::mirror::Mirror;
@@ -143,6 +143,34 @@ pub async fn enter(
     until: Instant,
     deadline: Instant,
 ) -> Result<HeldEntry, Error> {
+    let (frontend, barrier) = (frontend.clone(), barrier.to_owned());
+    let adding = async move { add_party(&frontend, &barrier, ttl_s, name, deadline).await };
+    let (mut party, may_be_replayed) = Completion::new(adding).await?;
+    let waited = async {
+        if may_be_replayed {
+            party.take_over(deadline).await?;
+        }
+        party.wait_for_others(parties, ttl_s, until, deadline).await
+    };
+    let waited = waited.await;
+    // Only a failure of the store leaves the cleanup to the guard.
+    party.stays |= !matches!(waited, Err(Error::Store(_)));
+    Ok(HeldEntry {
+        key: party.key.clone(),
+        token: party.created,
+        lease: party.lease,
+        revision: waited.map_err(Error::after_write)?,
+    })
+}
+
+/// Writes the key of a party. Also returns whether an earlier request may have written it.
+async fn add_party(
+    frontend: &Frontend,
+    barrier: &str,
+    ttl_s: u64,
+    name: Option<IdempotencyKey>,
+    deadline: Instant,
+) -> Result<(Party, bool), Error> {
     let place = directory(KIND, barrier);
     let lease = frontend.draw_for_key(&place, name, deadline).await?;
     let key = inside(barrier, &format!("in/{lease:016x}"));
@@ -169,8 +197,9 @@ pub async fn enter(
         // An earlier try of this request granted the lease.
         return Err(Error::Lost);
     }
-    let mut party = Party {
+    let party = Party {
         frontend: frontend.clone(),
+        barrier: barrier.to_owned(),
         place,
         key,
         lease,
@@ -179,21 +208,7 @@ pub async fn enter(
         // A retry may be waiting on the same entry. If none is, the lease expires.
         stays: name.is_some(),
     };
-    let waited = async {
-        if done.may_be_replayed {
-            party.take_over(deadline).await?;
-        }
-        party.wait_for_others(parties, ttl_s, until, deadline).await
-    };
-    let waited = waited.await;
-    // Only a failure of the store leaves the cleanup to the guard.
-    party.stays |= !matches!(waited, Err(Error::Store(_)));
-    Ok(HeldEntry {
-        key: party.key.clone(),
-        token: party.created,
-        lease,
-        revision: waited.map_err(Error::after_write)?,
-    })
+    Ok((party, done.may_be_replayed))
 }
 
 impl Error {
@@ -219,6 +234,7 @@ async fn reset_if_empty(
 /// A guard that revokes the party's lease on drop, unless `stays` is set.
 struct Party {
     frontend: Frontend,
+    barrier: String,
     /// The barrier's directory.
     place: Bytes,
     key: Bytes,
@@ -232,11 +248,14 @@ struct Party {
 impl Drop for Party {
     fn drop(&mut self) {
         if !self.stays {
-            let (frontend, lease) = (self.frontend.clone(), self.lease);
+            let (frontend, lease) = (self.frontend.as_system(), self.lease);
+            let barrier = std::mem::take(&mut self.barrier);
             tokio::spawn(async move {
                 let deadline = Instant::now() + frontend.options().timeout;
                 // If this fails, the lease expires.
                 _ = frontend.revoke(lease, deadline).await;
+                // The party may have been the last of a round. If this fails, the next party resets the barrier.
+                _ = reset_if_empty(&frontend, &barrier, deadline).await;
             });
         }
     }
@@ -354,6 +373,30 @@ pub async fn leave(
     until: Instant,
     deadline: Instant,
 ) -> Result<Revision, Error> {
+    let (own_frontend, name, key) = (frontend.clone(), barrier.to_owned(), key.clone());
+    let leaving = async move {
+        let left = remove_party(&own_frontend, &name, (&key, token), deadline).await?;
+        let reset = Completion::new(async move {
+            // The wait may have outlasted the request's deadline.
+            let deadline = Instant::now() + own_frontend.options().timeout;
+            reset_if_empty(&own_frontend, &name, deadline).await
+        });
+        Ok::<_, Error>((left, reset))
+    };
+    let (left, reset) = Completion::new(leaving).await?;
+    let finished = finish_round(frontend, barrier, left, until, deadline).await;
+    let revision = finished.map_err(Error::after_write)?;
+    reset.await.map_err(after_write)?;
+    Ok(revision)
+}
+
+/// Removes a party's key and its lease, and returns the revision of the removal.
+async fn remove_party(
+    frontend: &Frontend,
+    barrier: &str,
+    (key, token): (&Bytes, u64),
+    deadline: Instant,
+) -> Result<u64, Error> {
     let parties = inside(barrier, "in/");
     let lease = key.strip_prefix(&parties[..]).and_then(|party| {
         let party = std::str::from_utf8(party).ok()?;
@@ -375,8 +418,7 @@ pub async fn leave(
     if !done.held || done.problem.is_some() {
         return Err(Error::NotIn);
     }
-    let finished = finish_round(frontend, barrier, done.revision.0, until, deadline);
-    finished.await.map_err(Error::after_write)
+    Ok(done.revision.0)
 }
 
 /// Waits until the parties that had entered before revision `left` have left too.
@@ -395,8 +437,5 @@ async fn finish_round(
         let changed = timeout_at(until, mirror.next()).await;
         changed.map_err(|_| Error::LeftEarly)??;
     }
-    // The wait may have outlasted the request's deadline.
-    let deadline = Instant::now() + frontend.options().timeout;
-    reset_if_empty(frontend, barrier, deadline).await?;
     Ok(mirror.revision())
 }

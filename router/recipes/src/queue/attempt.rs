@@ -7,8 +7,9 @@ use caucus_access::Frontend;
 use caucus_api::ProblemKind;
 use caucus_api::shard::{Put, RangeRead};
 use caucus_api::txn::{TxnBuilder, below};
+use caucus_planted as planted;
 use caucus_ring::Revision;
-use caucus_router::{IdempotencyKey, LeaseError};
+use caucus_router::{Completion, IdempotencyKey, LeaseError};
 use futures::future::OptionFuture;
 use tokio::time::{Instant, sleep_until};
 
@@ -37,7 +38,8 @@ pub struct QueueEntry {
 /// A queue entry that has not been handed to the caller yet.
 ///
 /// Every refusal removes the entry before it is returned. A drop removes the entry in the background, which serves only
-/// cancelled requests and unknown outcomes.
+/// cancelled requests and unknown outcomes. The removal needs the revision of the request's last write, so each write
+/// is a [`Completion`] that owns the attempt.
 #[derive(Debug)]
 pub struct QueueAttempt {
     frontend: Frontend,
@@ -110,6 +112,27 @@ impl QueueAttempt {
         name: Option<IdempotencyKey>,
         deadline: Instant,
     ) -> Result<(QueueAttempt, QueueSnapshot), AttemptFailure> {
+        let (frontend, queue) = (frontend.clone(), queue.clone());
+        let adding = async move {
+            QueueAttempt::add(&frontend, &queue, entry, at_once, name, deadline).await
+        };
+        let (mut attempt, seen, must_claim) = Completion::new(adding).await?;
+        if must_claim {
+            return Ok((attempt.take_over(deadline).await?, seen));
+        }
+        attempt.done = attempt.claim.modified == 0;
+        Ok((attempt, seen))
+    }
+
+    /// Executes the transaction of [`enter`](Self::enter). Also returns whether the entry must still be claimed.
+    async fn add(
+        frontend: &Frontend,
+        queue: &WaitQueue,
+        entry: QueueEntry,
+        at_once: bool,
+        name: Option<IdempotencyKey>,
+        deadline: Instant,
+    ) -> Result<(QueueAttempt, QueueSnapshot, bool), AttemptFailure> {
         let whole = at_once || !super::followed(frontend).contains_key(&queue.prefix);
         let some = RangeRead {
             span: Some(below(&queue.prefix)),
@@ -142,6 +165,7 @@ impl QueueAttempt {
             items: others.items,
         };
         let has_written = done.held || !at_once;
+        let is_retry = done.may_be_replayed && !planted::is(planted::CANCELLED_RETRY_RELEASES);
         let mut attempt = QueueAttempt {
             frontend: frontend.clone(),
             claim: EntryClaim {
@@ -151,7 +175,7 @@ impl QueueAttempt {
                 created: mine.create_revision,
                 modified: if has_written { mine.mod_revision } else { 0 },
                 own_lease: grant_s.map(|_| lease),
-                found: !done.held,
+                found: !done.held || is_retry,
             },
             value: mine.value,
             lease,
@@ -162,41 +186,46 @@ impl QueueAttempt {
             true => done.may_be_replayed,
             false => attempt.holds_in(&seen),
         };
-        if must_claim {
-            attempt.take_over(deadline).await?;
-        }
-        Ok((attempt, seen))
+        // If the client has left already, it may be retrying, and the retry receives an entry that holds.
+        attempt.done |= must_claim || (attempt.named && attempt.holds_in(&seen));
+        Ok((attempt, seen, must_claim))
     }
 
     /// Claims the entry of an earlier request. That request may still be open on a frozen node, and would remove the
     /// entry on noticing that its client has left, even if the entry is a holder by then.
-    async fn take_over(&mut self, deadline: Instant) -> Result<(), AttemptFailure> {
-        // A failure here must not remove the entry: the earlier request may have returned it as held.
-        self.done = true;
+    async fn take_over(self, deadline: Instant) -> Result<QueueAttempt, AttemptFailure> {
         let touch = self.if_exists().touch(&self.claim.key);
-        self.write(touch, deadline).await?;
-        self.done = false;
-        Ok(())
+        Completion::new(self.write(touch, deadline)).await
     }
 
     /// Replaces the entry's value.
-    pub async fn set_value(&mut self, put: Put, deadline: Instant) -> Result<(), AttemptFailure> {
+    pub async fn set_value(
+        self,
+        put: Put,
+        deadline: Instant,
+    ) -> Result<QueueAttempt, AttemptFailure> {
         let steps = self.if_exists().put_under_same_lease(&self.claim.key, put);
-        self.write(steps, deadline).await
+        Completion::new(self.write(steps, deadline)).await
     }
 
     fn if_exists(&self) -> TxnBuilder {
         TxnBuilder::new().if_created(&self.claim.key, self.claim.created)
     }
 
-    async fn write(&mut self, steps: TxnBuilder, deadline: Instant) -> Result<(), AttemptFailure> {
+    /// Writes the entry, which makes this request responsible for its removal.
+    async fn write(
+        mut self,
+        steps: TxnBuilder,
+        deadline: Instant,
+    ) -> Result<QueueAttempt, AttemptFailure> {
         let written = self.frontend.execute(steps, None, deadline).await;
         let written = written.map_err(after_write)?;
         if !written.held || written.problem.is_some() {
             return Err(self.lost().await);
         }
         self.claim.modified = written.revision.0;
-        Ok(())
+        self.done = false;
+        Ok(self)
     }
 
     fn holds_in(&self, seen: &QueueSnapshot) -> bool {
@@ -222,6 +251,11 @@ impl QueueAttempt {
             self.wait_for_turn(seen.whole.then_some(seen), until)
                 .await?
         };
+        if self.claim.modified == 0 {
+            // The creator of the entry removes even a holder, unless another request has written it since.
+            let deadline = self.deadline();
+            self = self.take_over(deadline).await?;
+        }
         self.done = true;
         Ok(HeldEntry {
             key: self.claim.key.clone(),

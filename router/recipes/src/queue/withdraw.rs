@@ -7,7 +7,7 @@ use caucus_access::Frontend;
 use caucus_api::shard::{Item, RangeRead};
 use caucus_api::txn::{TxnBuilder, below};
 use caucus_ring::Revision;
-use caucus_router::{Error, IdempotencyKey, Outcome, Reason};
+use caucus_router::{Completion, Error, IdempotencyKey, Outcome, Reason};
 use tokio::time::Instant;
 
 use super::line::SearchFrom;
@@ -26,7 +26,7 @@ pub(super) struct EntryClaim {
     pub(super) modified: u64,
     /// The lease that ends with the entry.
     pub(super) own_lease: Option<u64>,
-    /// Whether another request created the entry, and may have reported it as held.
+    /// Whether another request may have created the entry, and reported it as held.
     pub(super) found: bool,
 }
 
@@ -150,11 +150,15 @@ pub(crate) async fn remove_lost(
     own_lease: Option<u64>,
     deadline: Instant,
 ) -> Result<(), Error> {
-    release_entry(frontend, key, created, None, None, deadline).await?;
-    match own_lease {
-        Some(lease) => frontend.revoke_released(lease, deadline).await,
-        None => Ok(()),
-    }
+    let (frontend, key) = (frontend.clone(), key.clone());
+    let steps = async move {
+        release_entry(&frontend, &key, created, None, None, deadline).await?;
+        match own_lease {
+            Some(lease) => frontend.revoke_released(lease, deadline).await,
+            None => Ok(()),
+        }
+    };
+    Completion::new(steps).await
 }
 
 /// Removes a key and its own lease if the compares of `guard` succeed. Returns the store's revision, or `None` if they
@@ -174,11 +178,16 @@ pub(crate) async fn remove_entry(
     let mut done = frontend.execute(steps, name, deadline).await?;
     if done.problem.is_some() {
         // The lease has other keys, so it must be revoked separately.
-        done = frontend.execute(removal, None, deadline).await?;
-        done = done.possible()?;
-        if let Some(lease) = own_lease.filter(|_| done.held) {
-            frontend.revoke_released(lease, deadline).await?;
-        }
+        let frontend = frontend.clone();
+        let steps = async move {
+            let done = frontend.execute(removal, None, deadline).await?;
+            let done = done.possible()?;
+            if let Some(lease) = own_lease.filter(|_| done.held) {
+                frontend.revoke_released(lease, deadline).await?;
+            }
+            Ok::<_, Error>(done)
+        };
+        done = Completion::new(steps).await?;
     }
     Ok(done.held.then_some(done.store))
 }
