@@ -3,6 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use caucus_api::latches::LatchTable;
 use caucus_api::placement::operate::Operation;
 use caucus_api::placement::{Load, Operate, OperationResult, Report, Reported};
 use caucus_api::shard::{self, RequestId};
@@ -10,7 +11,7 @@ use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_client::{Maps, NodeLinks, PlacementClient, PlacementError};
 use caucus_planted as planted;
 use caucus_ring::{ClusterMap, Epoch, GroupId, NodeId, Revision};
-use caucus_sync::atomic::AtomicBool;
+use caucus_sync::atomic::{AtomicBool, AtomicU64};
 use caucus_sync::{ArcSwapOption, Mutex, PublishedU64};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
@@ -75,6 +76,9 @@ pub(crate) struct RouterShared {
     pub(crate) maps: Maps,
     pub(crate) followers: GroupFollowers,
     pub(crate) opened: Opened,
+    /// Orders this router's updates below format level 13, where leaders have no latches.
+    pub(crate) latches: LatchTable,
+    pub(crate) latch_sequence: AtomicU64,
     pub(crate) large_deletions: Arc<Semaphore>,
     pub(crate) auto_compaction: Mutex<AutoCompaction>,
     table: ArcSwapOption<RoutingTable>,
@@ -137,6 +141,8 @@ impl Router {
                 maps,
                 followers: GroupFollowers::default(),
                 opened: Opened::default(),
+                latches: LatchTable::default(),
+                latch_sequence: AtomicU64::new(0),
                 large_deletions: Arc::new(Semaphore::new(LARGE_DELETIONS_MAX)),
                 table: ArcSwapOption::empty(),
                 making: Mutex::new(()),

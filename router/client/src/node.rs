@@ -389,6 +389,7 @@ fn payload_bytes(request: &Request) -> usize {
         Some(RequestBody::Evaluate(evaluate)) => prost::Message::encoded_len(evaluate),
         Some(RequestBody::Follow(follow)) => prost::Message::encoded_len(follow),
         Some(RequestBody::Replay(replay)) => prost::Message::encoded_len(replay),
+        Some(RequestBody::Latch(call)) => prost::Message::encoded_len(call),
         Some(RequestBody::Lease(call)) => prost::Message::encoded_len(call),
         Some(RequestBody::ReadIndex(index)) => prost::Message::encoded_len(index),
         Some(RequestBody::Move(call)) => prost::Message::encoded_len(call),

@@ -3,6 +3,7 @@
 pub(crate) mod begin;
 mod digest;
 pub(crate) mod handle;
+mod latches;
 mod lead;
 pub(crate) mod replicas;
 pub(crate) mod report;

@@ -189,6 +189,7 @@ pub(crate) fn read_job(request: Request, deadline: Instant, caller: Caller) -> O
             | RequestBody::Hash(_)
             | RequestBody::Compact(_)
             | RequestBody::Follow(_)
+            | RequestBody::Latch(_)
             | RequestBody::Lease(_)
             | RequestBody::Resolve(_)
             | RequestBody::TransferLead(_)

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use caucus_api::latches::LatchTable;
 use caucus_api::shard::{FindMember, MemberFound, ReadMode, Request, SessionProgress};
 use caucus_api::{Failure, Groups, ReplyBody, ReplyTo, RequestBody, ScanGuard};
 use caucus_planted as planted;
@@ -19,7 +20,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::requests;
+use super::{latches, requests};
 use crate::caller::Caller;
 use crate::failure::queue_is_full;
 use crate::lease::Lessor;
@@ -82,6 +83,7 @@ struct Inner {
     parts: ShardParts,
     revisions: Revisions,
     sessions: Arc<Sessions>,
+    latches: Arc<LatchTable>,
     meters: Arc<Meters>,
     throttle: Arc<Throttle>,
     scans: Arc<Scans>,
@@ -103,6 +105,7 @@ impl Shard {
                 parts.shutdown.clone(),
             ),
             sessions: Arc::new(Sessions::default()),
+            latches: Arc::default(),
             scans: Arc::new(Scans::new(&parts.options, &throttle, &meters)),
             throttle,
             read_cache: NodeReadCache::new(parts.options.read_cache_bytes),
@@ -492,6 +495,7 @@ impl Shard {
                     full.into_inner().caller.fail(queue_is_full("watches"));
                 }
             }
+            Some(RequestBody::Latch(call)) => latches::serve(&self.inner.latches, call, caller),
             Some(RequestBody::Lease(call)) => {
                 let lessor = &handle.lessor;
                 lessor.take(call, request.rules_version, deadline, caller);

@@ -8,6 +8,7 @@ mod deletions;
 mod described;
 mod failures;
 mod keys;
+mod latches;
 mod listings;
 mod malformed;
 mod operators;

@@ -40,6 +40,7 @@ mod groups;
 pub mod health;
 pub mod holds;
 pub mod interests;
+pub mod latches;
 pub mod limits;
 pub mod range;
 pub mod recovery;

@@ -36,6 +36,7 @@ pub enum FormatLevel {
     /// another store.
     HoldsAndFollowing = 12,
     /// The formats of release 0.5.0. The catalog records rebalancing plans and their outcomes.
+    /// Leaders serve latches.
     Release0_5 = 13,
 }
 

@@ -115,6 +115,7 @@ impl MemoryGroups {
                 | RequestBody::Compact(_)
                 | RequestBody::Follow(_)
                 | RequestBody::Replay(_)
+                | RequestBody::Latch(_)
                 | RequestBody::Lease(_)
                 | RequestBody::Resolve(_)
                 | RequestBody::Hash(_)

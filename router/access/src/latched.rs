@@ -1,0 +1,132 @@
+//! The attempts of a compare-and-swap, in arrival order across routers (protocols.md §22).
+//!
+//! ```text
+//!  let mut update = frontend.update_of(&key, deadline);
+//!  while update.next_attempt().await {
+//!      let state = read(update.reader()).await?;
+//!      if update.may_write().await && write_if_unchanged(frontend, state).await? { return … }
+//!  }
+//! ```
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use caucus_accounts::Access;
+use caucus_router::{LatchMode, LatchProgress};
+use caucus_sync::watch;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::{AuthAction, Frontend};
+
+/// The first interval after which a waiter reads again, because it may no longer need to write. The interval doubles.
+const REREAD_AFTER: Duration = Duration::from_millis(250);
+/// A waiter gives up with this fraction of its time left. Otherwise an overloaded queue would grant every latch too late.
+const RESERVE_DIVISOR: u32 = 8;
+/// The number of attempts without a pause. Repeated conflicts come from writers that bypass the queue.
+const IMMEDIATE_ATTEMPTS: u32 = 8;
+const PAUSE: Duration = Duration::from_millis(32);
+
+/// A compare-and-swap with its place in the queues of its latches. Dropping it releases the latches.
+pub struct LatchedUpdate {
+    caller: Frontend,
+    /// Set while an attempt repeats a read only because the request had to wait.
+    system: Option<Frontend>,
+    progress: watch::Receiver<LatchProgress>,
+    /// Whether the latches were held when the attempt began.
+    was_held: bool,
+    /// Whether the attempt was not allowed to write.
+    is_deferred: bool,
+    attempts: u32,
+    reread_after: Duration,
+    wait_until: Instant,
+    deadline: Instant,
+}
+
+impl Frontend {
+    /// Starts an update of one key.
+    pub fn update_of(&self, key: &Bytes, deadline: Instant) -> LatchedUpdate {
+        self.update_of_all(vec![key.clone()], Vec::new(), deadline)
+    }
+
+    /// Starts an update that latches the `written` keys exclusively, and the `compared` keys as given. A principal that
+    /// may not write the former gets no latch, so it cannot delay others.
+    pub fn update_of_all(
+        &self,
+        written: Vec<Bytes>,
+        compared: Vec<(Bytes, LatchMode)>,
+        deadline: Instant,
+    ) -> LatchedUpdate {
+        let is_allowed = |key: &Bytes| {
+            matches!(
+                self.judge(&AuthAction::Key(Access::Write, key)),
+                Some(Ok(()))
+            )
+        };
+        let mut keys = BTreeSet::new();
+        if written.iter().all(is_allowed) {
+            keys.extend(written.into_iter().map(|key| (key, LatchMode::Exclusive)));
+            keys.extend(compared);
+        }
+        let left = deadline.saturating_duration_since(Instant::now());
+        LatchedUpdate {
+            caller: self.clone(),
+            system: None,
+            progress: self.shared.router.latch(&keys, deadline),
+            was_held: false,
+            is_deferred: false,
+            attempts: 0,
+            reread_after: REREAD_AFTER,
+            wait_until: deadline - left / RESERVE_DIVISOR,
+            deadline,
+        }
+    }
+}
+
+impl LatchedUpdate {
+    /// Begins an attempt. Returns `false` if contention has used up the time.
+    pub async fn next_attempt(&mut self) -> bool {
+        let is_first = self.attempts == 0;
+        let is_deferred = std::mem::take(&mut self.is_deferred);
+        self.system = is_deferred.then(|| self.caller.as_system());
+        self.attempts += u32::from(!is_deferred);
+        if self.attempts > IMMEDIATE_ATTEMPTS {
+            sleep(PAUSE).await;
+        }
+        self.was_held = is_held(&self.progress.borrow());
+        let limit = match self.was_held {
+            true => self.deadline,
+            false => self.wait_until,
+        };
+        is_first || Instant::now() < limit
+    }
+
+    /// Returns the handle for the read that precedes [`may_write`](Self::may_write), which must cover the same keys in
+    /// every attempt. After a wait, that read is already authorized, and does not count against the rate limit again.
+    pub fn reader(&self) -> &Frontend {
+        self.system.as_ref().unwrap_or(&self.caller)
+    }
+
+    /// Waits for the latches. Returns `false` if the attempt's read is probably outdated, so that the next attempt must
+    /// begin. The request keeps its place.
+    pub async fn may_write(&mut self) -> bool {
+        if self.was_held {
+            return true;
+        }
+        let until = self.wait_until.min(Instant::now() + self.reread_after);
+        self.reread_after = self.reread_after.saturating_mul(2);
+        // The progress below tells the outcome of the wait.
+        drop(timeout_at(until, self.progress.wait_for(is_held)).await);
+        self.is_deferred = match *self.progress.borrow() {
+            LatchProgress::Held { has_waited } => has_waited,
+            LatchProgress::Waiting => true,
+            // A lost latch call must not fail an update whose read has succeeded.
+            LatchProgress::Requested => false,
+        };
+        !self.is_deferred
+    }
+}
+
+fn is_held(progress: &LatchProgress) -> bool {
+    matches!(progress, LatchProgress::Held { .. })
+}

@@ -1,0 +1,133 @@
+//! Tests of the order of compare-and-swap updates.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use caucus_api::latches::{LatchStep, LatchTable, RENEWAL_INTERVAL};
+use caucus_api::shard::{Reply, Request, SessionProgress};
+use caucus_api::{Groups, ReplyBody, ReplyTo, RequestBody};
+use caucus_client::{AuthCache, LinksOptions, Maps, NodeLinks, PlacementClient};
+use caucus_frontend::Frontend;
+use caucus_peer::{Hello, Peers, PeersOptions, TcpNet};
+use caucus_ring::{ClusterMap, NodeId};
+use caucus_router::{Router, RouterOptions};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::support::map;
+
+const STEP: Duration = Duration::from_millis(10);
+
+/// Groups that serve only latches, and respond after one step.
+#[derive(Default)]
+struct LatchingGroups {
+    table: Arc<LatchTable>,
+    calls: AtomicUsize,
+    /// The names of the updates that have committed. Their number is the version that an update compares.
+    commits: Mutex<String>,
+}
+
+impl Groups for LatchingGroups {
+    fn submit(&self, request: Request, reply: ReplyTo) {
+        let Some(RequestBody::Latch(call)) = request.body else {
+            panic!("only latch calls are expected");
+        };
+        self.calls.fetch_add(1, Ordering::Relaxed);
+        let table = self.table.clone();
+        let mut is_granted = table.apply(&call, Instant::now().into_std());
+        tokio::spawn(async move {
+            if call.step() == LatchStep::Wait {
+                is_granted = timeout(RENEWAL_INTERVAL, table.granted(&call))
+                    .await
+                    .is_ok();
+            }
+            sleep(STEP).await;
+            reply(Reply {
+                body: Some(ReplyBody::Latched(is_granted)),
+                ..Reply::default()
+            });
+        });
+    }
+
+    fn progress(&self, _: SessionProgress) {}
+}
+
+impl LatchingGroups {
+    fn frontend(self: &Arc<Self>, session: u64, level: u32) -> Frontend {
+        let hello = Hello::new("test", 0);
+        let peers = Peers::new(Arc::new(TcpNet::default()), hello, PeersOptions::default());
+        let local = Some((NodeId(1), self.clone() as Arc<dyn Groups>));
+        let links = NodeLinks::new(peers.clone(), LinksOptions::default(), session, local);
+        let (maps, mut content) = (Maps::default(), map(1).content().clone());
+        content.pending.level = level;
+        maps.publish(Arc::new(ClusterMap::new(content).unwrap()));
+        let placement = PlacementClient::new(peers, Vec::new());
+        let router = Router::new(RouterOptions::default(), links, placement, maps);
+        Frontend::new(router, AuthCache::without_users(), None)
+    }
+
+    /// Updates the first keys. The read takes one step, and the write takes `steps`.
+    async fn update(&self, frontend: &Frontend, name: char, keys: usize, steps: u32) {
+        let keys = (0..keys).map(|at| Bytes::from(format!("/@config/{at}/x")));
+        let deadline = Instant::now() + Duration::from_secs(5);
+        let mut update = frontend.update_of_all(keys.collect(), Vec::new(), deadline);
+        while update.next_attempt().await {
+            let version = self.commits.lock().unwrap().len();
+            sleep(STEP).await;
+            if update.may_write().await {
+                sleep(STEP * steps).await;
+                let mut commits = self.commits.lock().unwrap();
+                assert_eq!(commits.len(), version, "{name} was overtaken");
+                return commits.push(name);
+            }
+        }
+        panic!("{name} timed out");
+    }
+
+    /// Runs an update that outlasts the TTL of a latch beside a series of fast ones.
+    async fn race(&self, fast: &Frontend, slow: &Frontend) {
+        let series = async {
+            for _ in 0..20 {
+                self.update(fast, 'f', 1, 1).await;
+            }
+        };
+        let single = async {
+            sleep(STEP / 2).await;
+            self.update(slow, 's', 12, 200).await;
+        };
+        tokio::join!(series, single);
+        assert_eq!(self.commits.lock().unwrap().find('s'), Some(1));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_update_is_not_overtaken_through_another_router() {
+    let groups = Arc::new(LatchingGroups::default());
+    groups
+        .race(&groups.frontend(1, 13), &groups.frontend(2, 13))
+        .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn below_level_13_a_router_orders_its_updates_without_latch_calls() {
+    let groups = Arc::new(LatchingGroups::default());
+    let frontend = groups.frontend(1, 12);
+    groups.race(&frontend, &frontend).await;
+    assert_eq!(groups.calls.load(Ordering::Relaxed), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_update_after_cancelled_ones_takes_only_its_read_and_its_write() {
+    let groups = Arc::new(LatchingGroups::default());
+    let frontend = groups.frontend(1, 13);
+    for steps in 0..4 {
+        let update = || groups.update(&frontend, 'c', 12, 100);
+        let both = futures::future::join(update(), update());
+        assert!(timeout(STEP * steps + STEP / 2, both).await.is_err());
+        sleep(STEP).await;
+        let started = Instant::now();
+        groups.update(&frontend, 'u', 12, 1).await;
+        assert!(started.elapsed() < STEP * 3);
+    }
+}
