@@ -16,14 +16,12 @@
 //! even after a deletion. They are stored as live keys, so they survive compaction of the store. Publications remove
 //! the versions that exceed the retention policy.
 
-mod backoff;
 mod diff;
 mod path;
 mod publish;
 mod read;
 pub mod schema;
 mod stored;
-mod turns;
 mod watch;
 
 pub use self::diff::{Difference, JsonChange, compare};

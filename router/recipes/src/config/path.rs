@@ -121,6 +121,14 @@ impl Path {
         scope
     }
 
+    /// Returns the prefix that selects the whole namespace.
+    pub(super) fn root(&self) -> Path {
+        Path {
+            namespace: self.namespace.clone(),
+            rest: String::new(),
+        }
+    }
+
     /// Returns the key of the latest version's metadata.
     pub(super) fn newest(&self) -> Bytes {
         self.versions(VALUES)

@@ -9,14 +9,12 @@ use caucus_api::limits::TXN_OPERATIONS_MAX;
 use caucus_api::shard::{Put, RangeRead, Record};
 use caucus_api::txn::{TxnBuilder, below, only};
 use caucus_ring::Revision;
-use caucus_router::IdempotencyKey;
-use tokio::time::{Instant, timeout_at};
+use caucus_router::{IdempotencyKey, LatchMode};
+use tokio::time::Instant;
 
-use super::backoff::Backoff;
 use super::path::{self, Path};
 use super::schema::Schemas;
 use super::stored::{Meta, Request, VersionPolicy};
-use super::turns::PathLocks;
 use super::{Error, read};
 use crate::stored::{encode, malformed};
 
@@ -174,18 +172,24 @@ pub async fn publish(
     name: Option<IdempotencyKey>,
     deadline: Instant,
 ) -> Result<Published, Error> {
-    let paths = publication.edits.iter().map(|(path, ..)| path);
-    let turn = timeout_at(deadline, frontend.extension::<PathLocks>().take(paths));
-    let _turn = turn.await.map_err(|_| Error::Contended)?;
-    let mut backoff = Backoff::default();
+    let (mut written, mut compared) = (Vec::new(), Vec::new());
+    for (path, ..) in &publication.edits {
+        written.push(path.newest());
+        // A schema for all layers is validated against the whole namespace, which it latches exclusively.
+        compared.push((path.root().newest(), LatchMode::Shared));
+    }
+    let mut update = frontend.update_of_all(written, compared, deadline);
     let mut validated = Schemas::default();
-    loop {
-        let known = read_state(frontend, publication, name, deadline).await?;
+    while update.next_attempt().await {
+        let known = read_state(update.reader(), publication, name, deadline).await?;
         if let Some(published) = published_before(publication, name, &known)? {
             return Ok(published);
         }
         for ((path, edit, expect), before) in publication.edits.iter().zip(&known.paths) {
             check(path, edit, expect.as_ref(), before)?;
+        }
+        if !update.may_write().await {
+            continue;
         }
         if validated != known.schemas {
             let values = new_values(publication, &known);
@@ -206,9 +210,8 @@ pub async fn publish(
                 revision: done.revision,
             });
         }
-        let seed = done.store.0 ^ time_ms.rotate_left(32);
-        backoff.wait(seed, deadline).await?;
     }
+    Err(Error::Contended)
 }
 
 /// The number of reads per path.

@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::batch::StoredMessage;
-use super::consumer::{ATTEMPTS_MAX, Consumer, FetchedRange, read_state, write};
+use super::consumer::{Consumer, FetchedRange, modify};
 use super::{Error, StartOffset, inside, page};
 use crate::Mirror;
 
@@ -127,15 +127,10 @@ pub async fn ack(
     (from, to): (u64, u64),
     deadline: Instant,
 ) -> Result<Consumer, Error> {
-    for _ in 0..ATTEMPTS_MAX {
-        let (mut consumer, revision, (_, next)) =
-            read_state(frontend, topic, name, deadline).await?;
-        consumer.acknowledge(from, to, next)?;
-        if write(frontend, topic, name, &consumer, revision, deadline).await? {
-            return Ok(consumer);
-        }
-    }
-    Err(Error::Contended)
+    let acked = modify(frontend, (topic, name), deadline, |consumer, (_, next)| {
+        consumer.acknowledge(from, to, next).map(Some)
+    });
+    Ok(acked.await?.0)
 }
 
 /// Fetches messages of a shared consumer. Other members receive them only if they are not acknowledged in time. Waits
@@ -149,39 +144,27 @@ pub async fn fetch(
 ) -> Result<Fetched, Error> {
     let deadline = || Instant::now() + frontend.options().timeout;
     let mut mirror: Option<Mirror> = None;
-    let mut attempts = 0;
-    loop {
-        let looked = read_state(frontend, topic, name, deadline()).await?;
-        let (mut consumer, revision, (_, next)) = looked;
+    let take = |consumer: &mut Consumer, (_, next): (u64, u64)| {
         if !consumer.shared {
             let why = "only shared consumers support fetch; read this consumer's `messages` or `subscribe` instead";
             return Err(Error::Kind(why));
         }
         let now_ms = (frontend.options().unix_ms)();
         let until_ms = now_ms.saturating_add(visible.as_millis() as u64);
-        if let Some(taken) = consumer.take(member, count, until_ms, now_ms, next)? {
-            if write(frontend, topic, name, &consumer, revision, deadline()).await? {
-                let limit = taken.to.saturating_sub(taken.from) as usize;
-                let from = StartOffset::Offset(taken.from);
-                let paged = page(
-                    frontend,
-                    topic,
-                    from,
-                    (limit, FETCHED_BYTES_MAX),
-                    deadline(),
-                );
-                // The messages stay assigned to the member until their visibility timeout.
-                let (messages, ..) = paged.await.map_err(Error::after_write)?;
-                return Ok(Fetched {
-                    messages,
-                    times: taken.times,
-                });
-            }
-            attempts += 1;
-            if attempts >= ATTEMPTS_MAX {
-                return Err(Error::Contended);
-            }
-            continue;
+        consumer.take(member, count, until_ms, now_ms, next)
+    };
+    loop {
+        let (consumer, taken) = modify(frontend, (topic, name), deadline(), take).await?;
+        if let Some(taken) = taken {
+            let limit = taken.to.saturating_sub(taken.from) as usize;
+            let (from, limits) = (StartOffset::Offset(taken.from), (limit, FETCHED_BYTES_MAX));
+            let paged = page(frontend, topic, from, limits, deadline());
+            // The messages stay assigned to the member until their visibility timeout.
+            let (messages, ..) = paged.await.map_err(Error::after_write)?;
+            return Ok(Fetched {
+                messages,
+                times: taken.times,
+            });
         }
         let none = Fetched {
             messages: Vec::new(),
@@ -195,6 +178,7 @@ pub async fn fetch(
             mirror = Some(Mirror::open(frontend, &inside(topic, "n"), deadline()).await?);
             continue;
         };
+        let now_ms = (frontend.options().unix_ms)();
         let free = consumer.next_free_ms().map(|free_ms| {
             let wait = Duration::from_millis(free_ms.saturating_sub(now_ms) + 1);
             Instant::now() + wait

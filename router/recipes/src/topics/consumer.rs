@@ -12,9 +12,6 @@ use super::subscribe::begin;
 use super::{Error, StartOffset, inside};
 use crate::stored::{decode, encode};
 
-/// The maximum number of attempts under concurrent updates of a consumer.
-pub(super) const ATTEMPTS_MAX: usize = 64;
-
 /// A durable consumer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Consumer {
@@ -80,7 +77,7 @@ pub(super) fn key(topic: &str, name: &str) -> Bytes {
 }
 
 /// Returns a consumer, its record's revision, and the topic's first and next offsets.
-pub(super) async fn read_state(
+async fn read_state(
     frontend: &Frontend,
     topic: &str,
     name: &str,
@@ -102,7 +99,7 @@ pub(super) async fn read_state(
 }
 
 /// Writes a consumer if its record is still at `revision`. Returns whether it was written.
-pub(super) async fn write(
+async fn write(
     frontend: &Frontend,
     topic: &str,
     name: &str,
@@ -114,6 +111,29 @@ pub(super) async fn write(
     let steps = TxnBuilder::new().if_changed(&key, revision);
     let steps = steps.put(&key, encode(consumer, 0));
     Ok(frontend.execute(steps, None, deadline).await?.held)
+}
+
+/// Updates a consumer in arrival order. `change` also receives the topic's first and next offsets, and returns `None` if
+/// nothing needs to be written.
+pub(super) async fn modify<T>(
+    frontend: &Frontend,
+    (topic, name): (&str, &str),
+    deadline: Instant,
+    change: impl Fn(&mut Consumer, (u64, u64)) -> Result<Option<T>, Error>,
+) -> Result<(Consumer, Option<T>), Error> {
+    let mut update = frontend.update_of(&key(topic, name), deadline);
+    while update.next_attempt().await {
+        let (mut consumer, revision, ends) =
+            read_state(update.reader(), topic, name, deadline).await?;
+        let changed = change(&mut consumer, ends)?;
+        if changed.is_none()
+            || update.may_write().await
+                && write(frontend, topic, name, &consumer, revision, deadline).await?
+        {
+            return Ok((consumer, changed));
+        }
+    }
+    Err(Error::Contended)
 }
 
 /// Creates a consumer that starts at `from`, and returns it with the topic's next offset.
@@ -180,12 +200,12 @@ pub async fn remove_consumer(
     name: &str,
     deadline: Instant,
 ) -> Result<(), Error> {
-    let (_, revision, _) = read_state(frontend, topic, name, deadline).await?;
+    read_state(frontend, topic, name, deadline).await?;
     let key = key(topic, name);
-    let steps = TxnBuilder::new().if_changed(&key, revision).remove(&key);
+    let steps = TxnBuilder::new().if_there(&key).remove(&key);
     match frontend.execute(steps, None, deadline).await?.held {
         true => Ok(()),
-        false => Err(Error::Contended),
+        false => Err(Error::NoConsumer),
     }
 }
 
@@ -197,23 +217,21 @@ pub async fn seek(
     offset: u64,
     deadline: Instant,
 ) -> Result<Consumer, Error> {
-    for _ in 0..ATTEMPTS_MAX {
-        let (before, revision, (first, next)) = read_state(frontend, topic, name, deadline).await?;
-        if offset < first {
-            return Err(Error::Gone { offset, first });
-        }
-        if offset > next {
-            return Err(Error::Beyond { offset, next });
-        }
-        let consumer = Consumer {
-            acked: offset,
-            shared: before.shared,
-            next: offset,
-            ranges: Vec::new(),
-        };
-        if write(frontend, topic, name, &consumer, revision, deadline).await? {
-            return Ok(consumer);
-        }
-    }
-    Err(Error::Contended)
+    let moved = modify(
+        frontend,
+        (topic, name),
+        deadline,
+        |consumer, (first, next)| {
+            if offset < first {
+                return Err(Error::Gone { offset, first });
+            }
+            if offset > next {
+                return Err(Error::Beyond { offset, next });
+            }
+            (consumer.acked, consumer.next) = (offset, offset);
+            consumer.ranges.clear();
+            Ok(Some(()))
+        },
+    );
+    Ok(moved.await?.0)
 }

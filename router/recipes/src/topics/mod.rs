@@ -87,7 +87,7 @@ pub enum Error {
     /// Too many fetched messages are unacknowledged.
     #[error("too many fetched messages are not acknowledged")]
     Full,
-    /// Concurrent updates conflicted repeatedly.
+    /// Concurrent updates did not finish before the deadline.
     #[error("the consumer is being modified concurrently")]
     Contended,
 }

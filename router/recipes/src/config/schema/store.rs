@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use caucus_access::{ExecutedTxn, Frontend};
+use caucus_access::{ExecutedTxn, Frontend, LatchedUpdate};
 use caucus_api::shard::compare::{Relation, Target};
 use caucus_api::shard::{Compare, Put, RangeRead, Record, Span};
 use caucus_api::txn::{TxnBuilder, below};
 use caucus_ring::{FormatLevel, Revision};
+use caucus_router::LatchMode;
 use caucus_schema::{Admission, Document, Job};
 use tokio::time::Instant;
 
 use super::{ValidationError, worker};
-use crate::config::backoff::Backoff;
 use crate::config::{Error, Expect, Path, read};
 
 /// The number of current values that are read and validated together.
@@ -166,6 +166,12 @@ pub async fn validate(
     Ok((schemas.0.values().flatten().count(), revision))
 }
 
+/// Queues a change of a schema with the publications in its scope.
+fn start_update(frontend: &Frontend, path: &Path, deadline: Instant) -> LatchedUpdate {
+    let scope = (path.schema_scope().newest(), LatchMode::Exclusive);
+    frontend.update_of_all(vec![path.schema()], vec![scope], deadline)
+}
+
 /// Sets a schema. The current values must match it, unless `force` is set. `expect` tests the old schema's revision.
 pub async fn set(
     frontend: &Frontend,
@@ -181,10 +187,13 @@ pub async fn set(
         content_type: "application/json".to_owned(),
         ..Put::default()
     };
-    let mut backoff = Backoff::default();
-    loop {
+    let mut update = start_update(frontend, path, deadline);
+    while update.next_attempt().await {
         // The read comes first, so that a user without permission cannot occupy the validator.
-        let old = expected_revision(frontend, &key, expect, deadline).await?;
+        let old = expected_revision(update.reader(), &key, expect, deadline).await?;
+        if !update.may_write().await {
+            continue;
+        }
         let admission = match frontend.supports(FormatLevel::HoldsAndFollowing) {
             true => Admission::New,
             false => Admission::Portable,
@@ -207,8 +216,8 @@ pub async fn set(
         if done.held {
             return Ok(done.revision);
         }
-        backoff.wait(done.store.0, deadline).await?;
     }
+    Err(Error::Contended)
 }
 
 /// Validates the current values against a new schema. The returned comparison fails if a value is written afterwards.
@@ -271,16 +280,19 @@ pub async fn delete(
     deadline: Instant,
 ) -> Result<(bool, Revision), Error> {
     let key = path.schema();
-    let mut backoff = Backoff::default();
-    loop {
-        let old = expected_revision(frontend, &key, expect, deadline).await?;
+    let mut update = start_update(frontend, path, deadline);
+    while update.next_attempt().await {
+        let old = expected_revision(update.reader(), &key, expect, deadline).await?;
+        if !update.may_write().await {
+            continue;
+        }
         let steps = TxnBuilder::new().if_changed(&key, old).remove(&key);
         let done = frontend.execute(steps, None, deadline).await?;
         if done.held {
             return Ok((old > 0, done.store));
         }
-        backoff.wait(done.store.0, deadline).await?;
     }
+    Err(Error::Contended)
 }
 
 /// Returns the revision of a schema, or 0 if it does not exist.
