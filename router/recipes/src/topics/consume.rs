@@ -15,6 +15,8 @@ use crate::Mirror;
 const FETCHED_BYTES_MAX: usize = 64 << 20;
 /// The maximum number of in-flight or out-of-order acknowledged ranges of a shared consumer.
 const RANGES_MAX: usize = 1000;
+/// The number of ranges from which a redelivery takes a whole range. A refusal would block the consumer for good.
+const SPLIT_RANGES_MAX: usize = 2 * RANGES_MAX;
 
 /// The messages that a member has fetched.
 #[derive(Debug, Clone, PartialEq)]
@@ -86,6 +88,12 @@ impl Consumer {
     ) -> Result<Option<FetchedRange>, Error> {
         let late = |taken: &FetchedRange| !taken.done && taken.until_ms <= now_ms;
         if let Some(at) = self.ranges.iter().position(late) {
+            let mut rest = self.ranges[at].clone();
+            rest.from = rest.from.saturating_add(count);
+            if rest.from < rest.to && self.ranges.len() < SPLIT_RANGES_MAX {
+                self.ranges[at].to = rest.from;
+                self.ranges.insert(at + 1, rest);
+            }
             let taken = &mut self.ranges[at];
             taken.times = taken.times.saturating_add(1);
             member.clone_into(&mut taken.member);
@@ -256,6 +264,16 @@ mod tests {
                 next: 25
             })
         ));
+    }
+
+    #[test]
+    fn a_redelivery_respects_the_count() {
+        let mut consumer = shared();
+        consumer.take("lost", 25, 100, 0, 25).expect("taken");
+        for expected in [Some((0, 10, 2)), Some((10, 20, 2)), Some((20, 25, 2)), None] {
+            assert_eq!(take(&mut consumer, 100), expected);
+        }
+        assert_eq!(consumer.pending(), 25);
     }
 
     #[test]
