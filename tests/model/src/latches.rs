@@ -38,10 +38,11 @@ struct LatchedIncrement {
     has_ended: bool,
 }
 
-#[derive(Clone, Debug, Default, Hash, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, Hash, PartialEq)]
 struct LatchModelState {
     requests: [LatchedIncrement; 3],
-    queues: [Vec<usize>; 2],
+    /// The position of each request in each group's queue.
+    queues: [[Option<u8>; 3]; 2],
     versions: [u8; 2],
     has_new_leader: bool,
     is_lost: bool,
@@ -49,15 +50,18 @@ struct LatchModelState {
 
 impl LatchModelState {
     fn enter(&mut self, id: usize, group: usize) -> bool {
-        if !self.queues[group].contains(&id) {
-            self.queues[group].push(id);
-        }
-        self.queues[group][0] == id
+        let length = self.queues[group].iter().flatten().count() as u8;
+        *self.queues[group][id].get_or_insert(length) == 0
     }
 
     fn leave(&mut self, id: usize, first_group: usize) {
         for queue in self.queues.iter_mut().skip(first_group) {
-            queue.retain(|other| *other != id);
+            let Some(left) = queue[id].take() else {
+                continue;
+            };
+            for position in queue.iter_mut().flatten() {
+                *position -= u8::from(*position > left);
+            }
         }
     }
 
@@ -92,7 +96,7 @@ impl TransitionSystem for LatchProtocol {
 
     fn next(&self, s: &LatchModelState, out: &mut Vec<(Self::Action, LatchModelState)>) {
         let mut step = |action: Self::Action, change: &dyn Fn(&mut LatchModelState)| {
-            let mut next = s.clone();
+            let mut next = *s;
             change(&mut next);
             out.extend((next != *s).then_some((action, next)));
         };
@@ -123,7 +127,7 @@ impl TransitionSystem for LatchProtocol {
                     if !s.has_new_leader {
                         step(("elect a leader", 0), &|next| {
                             next.has_new_leader = true;
-                            next.queues[0].clear();
+                            next.queues[0] = [None; 3];
                         });
                     }
                 }
