@@ -16,6 +16,7 @@ mod holds;
 mod latches;
 mod lease;
 mod lock_fairness;
+mod lock_places;
 mod lock_waits;
 mod marks;
 mod moved_leases;
@@ -58,7 +59,7 @@ macro_rules! families {
     };
 }
 
-families!(oracle store lease entries attempts requests ranges history feed marks revoke moves moved_leases replicas routing_rules settle recovery splits follower_reads global_reads lock_waits unnumbered_steps early_grants lock_fairness latches holds followed_changes promotion read_waits);
+families!(oracle store lease entries attempts requests ranges history feed marks revoke moves moved_leases replicas routing_rules settle recovery splits follower_reads global_reads lock_waits unnumbered_steps early_grants lock_fairness lock_places latches holds followed_changes promotion read_waits);
 
 fn main() {
     let filter = std::env::args().nth(1).unwrap_or_default();
