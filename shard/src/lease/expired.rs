@@ -8,10 +8,11 @@
 //! batch has too many keys, the remaining leases are ended individually.
 
 use std::collections::VecDeque;
+use std::pin::pin;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::ending::LeaseToEnd;
 use super::{Lessor, RETRY_DELAY, STEP_WAIT};
@@ -97,13 +98,20 @@ impl Lessor {
     async fn end_alone(&self, term: u64, lease: LeaseToEnd) {
         let mut again = RETRY_DELAY;
         while self.with(term, |_| ()).is_some() {
-            // Hold the permit for one attempt only, so that leases with keys in an unavailable group do not block
-            // others.
             let Ok(permit) = self.single_permits.acquire().await else {
                 return;
             };
-            let deadline = Instant::now() + BATCH_TIMEOUT;
-            match self.end(term, &[lease], deadline).await {
+            let leases = [lease];
+            let mut ending = pin!(self.end(term, &leases, Instant::now() + STEP_WAIT));
+            let early = timeout(BATCH_TIMEOUT, &mut ending).await;
+            // A slow attempt keeps its locks and its places. It frees the permit, so that leases with keys in an
+            // unavailable group do not block others.
+            drop(permit);
+            let ended = match early {
+                Ok(ended) => ended,
+                Err(_) => ending.await,
+            };
+            match ended {
                 Ok(_) => break,
                 Err(failure) => {
                     let group = self.replica.group.id();
@@ -115,9 +123,8 @@ impl Lessor {
                     );
                 }
             }
-            drop(permit);
             sleep(again).await;
-            again = (2 * again).min(STEP_WAIT);
+            again = (2 * again).min(BATCH_TIMEOUT);
         }
         self.settle();
     }

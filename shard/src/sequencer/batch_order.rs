@@ -98,6 +98,7 @@ mod tests {
                     queue_place: Some(QueuePlace {
                         number: queue_place,
                         since: now,
+                        ends_lease: false,
                     }),
                     early_grant: None,
                 }

@@ -1,4 +1,4 @@
-//! The lock queue: the writes of one group that wait for cross-group transactions, in arrival order (protocols.md §6).
+//! The lock queue: the writes of one group that wait for cross-group transactions (protocols.md §6).
 //!
 //! A waiting write has no revision and no log entry. When a lock is released, the queue passes on all writes that take no
 //! lock, and the first Prepare on each key. The queue's view of the locks may lag behind the log, which is authoritative.
@@ -14,14 +14,15 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::batch_order::{ClaimedKeys, arrange};
 use super::contention::ContentionTable;
+use super::places::PlaceAssigner;
 use super::reservations::{KeyReservations, LockObstacle};
 use super::waiters::Waiters;
 use crate::failure::{blocked_by_transaction, too_many_blocked};
 use crate::replica::LocalReplica;
 use crate::txn::CONFLICT_PAUSE;
-use crate::write::job::{KEY_ORDERED, QueuePlace, Step, WriteJob};
+use crate::write::job::{KEY_ORDERED, Step, WriteJob};
 
-/// The maximum number of writes per group that wait for locks.
+/// The maximum number of writes per group that wait for locks. As many again may wait to end leases.
 const WAITING_MAX: usize = 4096;
 
 /// The waiting writes of one group.
@@ -29,9 +30,9 @@ pub(crate) struct LockQueue {
     replica: Arc<LocalReplica>,
     contention: Arc<ContentionTable>,
     waiting: Waiters,
-    /// Each scan of the queue rebuilds the reservations in arrival order.
+    /// Each scan of the queue rebuilds the reservations in the order of places.
     reservations: KeyReservations,
-    next_place: u64,
+    places: PlaceAssigner,
     /// No waiting write has an earlier deadline.
     deadline: Option<Instant>,
     /// The keys that in-flight entries will lock, oldest first. The token is cancelled when the entry has a result.
@@ -66,7 +67,7 @@ impl LockQueue {
             contention,
             waiting: Waiters::default(),
             reservations: KeyReservations::new(reservation_timeout),
-            next_place: 0,
+            places: PlaceAssigner::default(),
             deadline: None,
             in_flight: VecDeque::new(),
             is_changed: false,
@@ -120,7 +121,7 @@ impl LockQueue {
             self.deadline = next;
             for job in expired {
                 self.record_wait(&job);
-                // A coordinator would repeat its Prepare after any other failure, at the end of the queue.
+                // A coordinator would repeat its Prepare after any other failure.
                 match job.joined_attempt() {
                     Some(_) => job.caller.fail(Failure::Deadline { unknown: false }),
                     None => job.caller.fail(blocked_by_transaction()),
@@ -279,15 +280,14 @@ impl LockQueue {
     /// Adds a write to the queue. A write that has waited before keeps its place.
     fn enqueue(&mut self, mut job: WriteJob, obstacle: Option<LockObstacle>) {
         if job.queue_place.is_none() {
-            if self.waiting.len() >= WAITING_MAX {
+            let (place, overtakes) = self.places.assign(&job, &self.waiting);
+            if self.waiting.len() >= WAITING_MAX * (1 + usize::from(place.ends_lease)) {
                 return job.caller.fail(too_many_blocked());
             }
             self.replica.meters.write_locked.increment(1);
-            job.queue_place = Some(QueuePlace {
-                number: self.next_place,
-                since: Instant::now(),
-            });
-            self.next_place += 1;
+            job.queue_place = Some(place);
+            // The write may have yielded to a reservation that now follows it.
+            self.is_changed |= overtakes;
         }
         if let Some(obstacle) = obstacle {
             self.reservations.add(&job, obstacle, Instant::now());

@@ -22,6 +22,7 @@ mod batch_order;
 pub(crate) mod contention;
 mod early_grant;
 mod lock_queue;
+mod places;
 mod planted;
 mod replies;
 mod reservations;

@@ -1,7 +1,7 @@
 //! The writes in a lock queue, arranged so that a lock handoff does not examine every waiter.
 //!
 //! Prepares that lock the same keys exclusively, and may always wait, share a *lane*. Only the first of them can proceed.
-//! Every other write has a lane of its own.
+//! The end of a lease, like every other write, has a lane of its own.
 
 use std::collections::VecDeque;
 
@@ -30,6 +30,11 @@ impl Waiters {
         self.count == 0
     }
 
+    /// Returns the first write of each lane.
+    pub(super) fn heads(&self) -> impl Iterator<Item = &WriteJob> {
+        self.lanes.iter().map(WaiterLane::first)
+    }
+
     /// Adds a write according to its `queue_place`.
     pub(super) fn insert(&mut self, job: WriteJob) {
         self.count += 1;
@@ -37,11 +42,11 @@ impl Waiters {
         let Some(WaiterLane(jobs)) = self.lanes.iter_mut().find(same) else {
             return self.lanes.push(WaiterLane(VecDeque::from([job])));
         };
-        let at = jobs.partition_point(|other| other.queue_place < job.queue_place);
+        let at = jobs.partition_point(|other| other.queue_place <= job.queue_place);
         jobs.insert(at, job);
     }
 
-    /// Visits each lane in the order of arrival, and removes its first write if `select` returns a value.
+    /// Visits each lane in the order of places, and removes its first write if `select` returns a value.
     pub(super) fn remove_first<T>(
         &mut self,
         mut select: impl FnMut(&mut WaiterLane) -> Option<T>,
@@ -101,7 +106,10 @@ impl WaiterLane {
 }
 
 fn share_a_lane(one: &WriteJob, other: &WriteJob) -> bool {
-    let always_waits = |job: &WriteJob| matches!(job.step, Some(Step::Join { priority: 0, .. }));
+    let always_waits = |job: &WriteJob| {
+        matches!(job.step, Some(Step::Join { priority: 0, .. }))
+            && job.queue_place.is_none_or(|place| !place.ends_lease)
+    };
     let (WriteKeys::Many(keys), WriteKeys::Many(others)) = (&one.keys, &other.keys) else {
         return false;
     };
@@ -139,6 +147,7 @@ mod tests {
             queue_place: Some(QueuePlace {
                 number: place,
                 since: Instant::now(),
+                ends_lease: false,
             }),
             early_grant: None,
         }

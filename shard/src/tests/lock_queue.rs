@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_api::shard::{Abort, Participant, Prepare, RangeRead, Reply, Request, Txn};
+use caucus_api::shard::{
+    Abort, Participant, Prepare, RangeRead, Remove, Reply, Request, Txn, Write,
+};
 use caucus_api::txn::{TxnBuilder, only};
 use caucus_api::{Failure, ReplyBody, RequestBody, TxnOp, WriteAction};
 use caucus_ring::FormatLevel;
@@ -118,6 +120,77 @@ async fn waiters_get_a_lock_in_arrival_order_without_the_oracle() {
     let entries = cluster.log_index(2).await - before;
     assert!(entries <= 2 * WAITERS + 2, "{entries} entries");
     assert_eq!(cluster.oracle.refused(), 0);
+    cluster.end().await;
+}
+
+/// Returns the Prepare of the same request's next attempt.
+fn retried(request: &Request, attempt: u64) -> Request {
+    let Some(RequestBody::Write(encoded)) = &request.body else {
+        panic!("expected a write");
+    };
+    let mut write = Write::decode(encoded.clone()).unwrap();
+    if let Some(WriteAction::Prepare(prepare)) = &mut write.action {
+        prepare.attempt = attempt;
+    }
+    Request {
+        body: Some(RequestBody::Write(write.encode_to_vec().into())),
+        ..request.clone()
+    }
+}
+
+#[tokio::test]
+async fn retry_keeps_its_place_unless_an_older_waiter_holds_locks() {
+    for holds_locks in [false, true] {
+        let cluster = with_reservation_timeout(Duration::from_secs(60)).await;
+        let (home, key) = (cluster.key(1, 0), cluster.key(2, 0));
+        cluster.leader(2).await;
+        cluster.block_status_queries();
+        let lock = |attempt| cluster.lock(2, [&home, &key], attempt, KEY_ORDERED);
+        assert_prepared(cluster.send(1, lock(1000)).reply().await);
+        let request = lock(1001);
+        let first = cluster.send(1, request.clone());
+        let other = cluster.send(1, cluster.share([&home, &key], 1002, !holds_locks));
+        cluster.unlock(2, &home, 1001).await;
+        assert_eq!(failure(first.reply().await), Failure::Conflict);
+        let retry = cluster.send(1, retried(&request, 1003));
+        // This entry shows that the earlier writes are in the lock queue.
+        cluster.unlock(2, &home, 999).await;
+        cluster.unlock(2, &home, 1000).await;
+        let mut order = [(1003, retry), (1002, other)];
+        order.rotate_left(usize::from(holds_locks));
+        for (attempt, pending) in order {
+            assert_prepared(pending.reply().await);
+            cluster.unlock(2, &home, attempt).await;
+        }
+        cluster.end().await;
+    }
+}
+
+#[tokio::test]
+async fn lease_deletions_go_first_but_pass_the_first_waiter_only_once() {
+    let cluster = with_reservation_timeout(Duration::from_secs(60)).await;
+    let (home, key) = (cluster.key(1, 0), cluster.key(2, 0));
+    cluster.leader(2).await;
+    cluster.block_status_queries();
+    let lock = |attempt| cluster.send(1, cluster.lock(2, [&home, &key], attempt, KEY_ORDERED));
+    let delete = |attempt| {
+        let remove = Remove {
+            span: Some(only(&key)),
+            previous: false,
+            lease: attempt,
+            lease_grant: 1,
+        };
+        let txn = TxnBuilder::new().operation(TxnOp::Remove(remove).into());
+        cluster.send(1, cluster.prepare_step((2, &home), txn, [attempt; 2], true))
+    };
+    assert_prepared(lock(1000).reply().await);
+    let [second, fourth, first, third] = [lock(1002), lock(1004), delete(1001), delete(1003)];
+    // This entry shows that the earlier writes are in the lock queue.
+    cluster.unlock(2, &home, 999).await;
+    for (holder, next) in (1000..).zip([first, second, third, fourth]) {
+        cluster.unlock(2, &home, holder).await;
+        assert_prepared(next.reply().await);
+    }
     cluster.end().await;
 }
 

@@ -23,7 +23,7 @@ mod recovery;
 mod replay;
 mod settle;
 
-use std::sync::Arc;
+use std::sync::{Arc, MutexGuard};
 
 use bytes::Bytes;
 use caucus_api::shard::{Reply, RequestId, Txn, TxnDone, Write};
@@ -32,7 +32,7 @@ use caucus_planted as planted;
 use caucus_ring::{ClusterMap, FormatLevel};
 use caucus_state::WriteKeys;
 use caucus_state::{PreparedTxns, txn};
-use caucus_sync::watch;
+use caucus_sync::{Mutex, watch};
 use prost::Message;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, timeout_at};
@@ -47,6 +47,7 @@ use crate::read::{ReadJob, ReadRequest};
 use crate::replica::LocalReplica;
 use crate::write::job::{MarkedGrant, Step, WriteJob};
 use crate::write::revisions::Revisions;
+use crate::write::seniority::{RetryMemory, TxnAge};
 
 /// The maximum number of transactions per group that wait for a no-op check, or for an earlier attempt of their request.
 const WAITING_MAX: usize = 4096;
@@ -67,6 +68,8 @@ struct Inner {
     reads: mpsc::Sender<ReadJob>,
     maps: watch::Receiver<Option<Arc<ClusterMap>>>,
     names: AttemptIds,
+    /// The ages of the requests that have failed recently.
+    ages: Mutex<RetryMemory<TxnAge>>,
     waiting: Arc<Semaphore>,
     driving: Arc<Semaphore>,
 }
@@ -90,6 +93,7 @@ impl TxnCoordinator {
                 reads,
                 maps,
                 names: AttemptIds::new(revisions),
+                ages: Mutex::default(),
                 waiting: Arc::new(Semaphore::new(WAITING_MAX)),
                 driving: Arc::new(Semaphore::new(DRIVING_MAX)),
             }),
@@ -145,6 +149,10 @@ impl TxnCoordinator {
             true => FormatLevel::Release0_5.number(),
             false => 0,
         }
+    }
+
+    fn ages(&self) -> MutexGuard<'_, RetryMemory<TxnAge>> {
+        self.parts.ages.lock().expect("the mutex is not poisoned")
     }
 
     fn take(&self, attempt: u64) -> Option<AttemptGuard> {

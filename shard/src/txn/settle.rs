@@ -27,11 +27,9 @@ use super::attempt::{
 use super::evaluate::refused;
 use super::{TxnCoordinator, replay};
 use crate::live_attempts::AttemptGuard;
-use crate::write::job::{KEY_ORDERED, MarkedGrant, Step, WriteJob};
+use crate::write::job::{MarkedGrant, Step, WriteJob};
 use crate::write::no_op::fails_here;
-
-/// After this many conflicts, a transaction of two groups waits by age. In the order of home keys, it could starve.
-const KEY_ORDERED_ATTEMPTS_MAX: u32 = 4;
+use crate::write::seniority::TxnAge;
 
 impl TxnCoordinator {
     /// Executes a write, which may be a cross-group transaction.
@@ -64,7 +62,15 @@ impl TxnCoordinator {
         let this = self.clone();
         tokio::spawn(async move {
             let begun = Instant::now();
-            let end = this.attempts(&write, prepare, guess, job.deadline).await;
+            let id = write.id.unwrap_or_default();
+            let mut age = this.ages().remove(id).unwrap_or_default();
+            let end = this
+                .attempts(&write, prepare, &mut age, guess, job.deadline)
+                .await;
+            // The router may retry the request, for example after a participant's keys have moved.
+            if matches!(end, Some(AttemptOutcome::Failed(_))) {
+                this.ages().insert(id, age);
+            }
             // A caller whose request was rejected as expired needs the current revision.
             let highest = this.parts.replica.published.view().highest;
             job.caller.at_least = job.caller.at_least.max(highest);
@@ -81,6 +87,7 @@ impl TxnCoordinator {
         &self,
         write: &Write,
         prepare: Prepare,
+        age: &mut TxnAge,
         guess: bool,
         deadline: Instant,
     ) -> Option<AttemptOutcome> {
@@ -88,10 +95,8 @@ impl TxnCoordinator {
         let mut requested = Prepare {
             guess,
             waits,
-            priority: if waits { KEY_ORDERED } else { 0 },
             ..prepare
         };
-        let mut conflicts = 0;
         loop {
             let replica = &self.parts.replica;
             let rules_version = write.rules_version;
@@ -105,13 +110,10 @@ impl TxnCoordinator {
             {
                 return None;
             }
-            match self.settle_once(write, &mut requested, deadline).await {
+            match self.settle_once(write, &mut requested, age, deadline).await {
                 Some(AttemptOutcome::Failed(Failure::Conflict)) => {
                     replica.meters.conflicts.increment(1);
-                    conflicts += 1;
-                    if waits && conflicts == KEY_ORDERED_ATTEMPTS_MAX {
-                        requested.priority = requested.attempt;
-                    }
+                    age.conflicts += 1;
                     if deadline <= Instant::now() + CONFLICT_PAUSE {
                         return Some(AttemptOutcome::Failed(Failure::Deadline { unknown: false }));
                     }
@@ -132,6 +134,7 @@ impl TxnCoordinator {
         &self,
         write: &Write,
         prepare: &mut Prepare,
+        age: &mut TxnAge,
         deadline: Instant,
     ) -> Option<AttemptOutcome> {
         let led = self.parts.replica.group.leadership();
@@ -148,9 +151,7 @@ impl TxnCoordinator {
             }));
         };
         prepare.attempt = live.attempt;
-        if prepare.priority == 0 {
-            prepare.priority = live.attempt;
-        }
+        prepare.priority = age.priority(prepare, self.supports(FormatLevel::Release0_5));
         planted::at(planted::TXN_COORDINATOR_PREPARED);
         let mut parts = Vec::with_capacity(prepare.participants.len());
         // With several voters, no single vote follows all Prepares.

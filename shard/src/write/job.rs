@@ -28,11 +28,12 @@ pub(crate) struct WriteJob {
     pub(crate) early_grant: Option<MarkedGrant>,
 }
 
-/// A write's place in a lock queue. Places are ordered by arrival.
+/// A write's place in a lock queue. Places with the same number are ordered by arrival.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct QueuePlace {
     pub(crate) number: u64,
     pub(crate) since: Instant,
+    pub(crate) ends_lease: bool,
 }
 
 /// The most time that a waiting Prepare reserves for its log entry and its vote.

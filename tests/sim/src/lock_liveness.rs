@@ -5,10 +5,12 @@
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use caucus_api::shard::Put;
 use caucus_api::txn::TxnBuilder;
 use caucus_ring::{ClusterMap, GroupId};
-use caucus_router::Router;
+use caucus_router::{LeaseError, Router};
 use futures::future::join_all;
+use futures::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::{Duration, Instant, sleep};
 
 use crate::scene::put;
@@ -20,6 +22,8 @@ const TXNS: usize = 6;
 const READS_BEFORE: u32 = 12;
 /// The write has starved if this many transactions start before it is applied.
 const READS_MAX: u32 = 300;
+/// The number of fenced transactions that wait while their lease is revoked. A revocation lasts as long as a few of them.
+const FENCED_TXNS: usize = 24;
 /// One round without a failure suffices, because a late move or election may fail a transaction too.
 const ROUNDS_MAX: u64 = 3;
 const TIMEOUT_MS: u64 = 20_000;
@@ -44,7 +48,9 @@ pub(crate) fn check(world: &mut SimWorld, router: Router) {
         }
         result.get_or_init(|| last);
     });
-    world.wait((ROUNDS_MAX + 1) * TIMEOUT_MS, |_| outcome.get().is_some());
+    world.wait((2 * ROUNDS_MAX + 1) * TIMEOUT_MS, |_| {
+        outcome.get().is_some()
+    });
     match outcome.get() {
         Some(Ok(())) => {}
         Some(Err(why)) => world.fail(why),
@@ -60,7 +66,42 @@ async fn round(router: &Router, interval: Duration) -> Result<(), String> {
     };
     let deadline = Instant::now() + Duration::from_millis(TIMEOUT_MS);
     cross(router, &groups, deadline).await?;
-    write_among_readers(router, &groups, interval, deadline).await
+    write_among_readers(router, &groups, interval, deadline).await?;
+    let revoked = revoke_among_writers(router, &groups).await;
+    match revoked.map_err(|error| format!("a revocation among transactions failed: {error}"))? {
+        FENCED_TXNS => {
+            Err("all waiting transactions passed the fence of a revoked lease".to_owned())
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Revokes a lease while transactions that it fences wait for one key. Returns how many of them pass the fence.
+async fn revoke_among_writers(
+    router: &Router,
+    [first, second]: &[GroupKeys; 2],
+) -> Result<usize, LeaseError> {
+    let deadline = Instant::now() + Duration::from_millis(TIMEOUT_MS);
+    let lease = router.grant_to(None, None, 3600, None, deadline).await?.id;
+    let leased = || Put { lease, ..put(1) };
+    let fence = Bytes::from([&second.shared[..], b"-fence"].concat());
+    let attach = TxnBuilder::new()
+        .put(&first.home, leased())
+        .put(&fence, leased());
+    router.txn(attach.build(), None, deadline).await?;
+    let own = Bytes::from([&first.home[..], b"-data"].concat());
+    let fenced = TxnBuilder::new().if_there(&fence).put(&own, put(1));
+    let fenced = fenced.put(&second.shared, put(1)).build();
+    let mut txns = FuturesUnordered::new();
+    for _ in 0..FENCED_TXNS {
+        txns.push(router.txn(fenced.clone(), None, deadline));
+    }
+    let earliest = txns.next().await;
+    let (later, revoked) =
+        futures::future::join(txns.collect::<Vec<_>>(), router.revoke(lease, deadline)).await;
+    revoked?;
+    let committed = earliest.into_iter().chain(later).flatten();
+    Ok(committed.filter(|it| it.done.path == [true]).count())
 }
 
 /// Writes a key while transactions take shared locks on it. They start at a fixed interval, because the requests of closed

@@ -37,6 +37,7 @@ pub enum FormatLevel {
     HoldsAndFollowing = 12,
     /// The formats of release 0.5.0. The catalog records rebalancing plans and their outcomes.
     /// Leaders serve latches.
+    /// The deletion of a lease's keys has the wait-die age of the lease.
     Release0_5 = 13,
 }
 
