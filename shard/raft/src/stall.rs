@@ -134,6 +134,10 @@ pub(crate) struct Stalls {
     core: Arc<WaitClock>,
     /// Whether the last sample has reached the limit.
     pub(crate) is_stalled: watch::Sender<bool>,
+    /// Like `is_stalled`, but a quorum's late responses count only if it confirms no leadership either.
+    pub(crate) is_unresponsive: watch::Sender<bool>,
+    /// A leader's wait for a confirmation by its stalled quorum.
+    pub(crate) confirmation: WaitClock,
     /// The last term in which this replica has stepped aside, or which it knows to have ended.
     pub(crate) abandoned_term: watch::Sender<u64>,
 }
@@ -203,7 +207,9 @@ impl Stalls {
         let core = core.filter(|_| storage.is_none_or(|it| it.lasted < limit));
         let hang = core.map_or(Duration::ZERO, |_| self.lock().core_hang + interval);
         self.lock().core_hang = hang;
-        let longest = storage.max(core).max(node.network_stall(group)).max(quorum);
+        let own = storage.max(core).max(node.network_stall(group));
+        self.review_responsiveness(own, limit);
+        let longest = own.max(quorum);
         let lasted = longest.map_or(Duration::ZERO, |stall| stall.lasted);
         self.lock().record(lasted);
         let is_stalled = lasted >= limit;
@@ -212,6 +218,21 @@ impl Stalls {
         let stall = longest.filter(|_| is_stalled)?;
         self.lock().last = Some((stall, Instant::now()));
         Some(stall)
+    }
+
+    /// Whether a leader must probe its quorum, which responds but has stalled it.
+    pub(crate) fn needs_confirmation(&self, quorum: Option<Stall>, options: &Options) -> bool {
+        let is_stalled = quorum.is_some_and(|it| it.lasted >= options.contact_timeout());
+        self.confirmation.set(is_stalled);
+        is_stalled && !self.lacks_quorum()
+    }
+
+    /// `own` is the longest stall whose cause is not the quorum.
+    fn review_responsiveness(&self, own: Option<Stall>, limit: Duration) {
+        let longest = own.max(stall(StallCause::Quorum, self.confirmation.since()));
+        let is_unresponsive = self.lacks_quorum() || longest.is_some_and(|it| it.lasted >= limit);
+        let change = |was: &mut bool| std::mem::replace(was, is_unresponsive) != is_unresponsive;
+        self.is_unresponsive.send_if_modified(change);
     }
 
     /// Returns the wait for the core's response to a ping, and sends the next ping when it is due.
@@ -276,6 +297,20 @@ impl StallSamples {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_quorum_makes_its_leader_unresponsive_only_without_confirmations() {
+        let (stalls, options) = (Stalls::default(), Options::default());
+        let (lasted, cause) = (options.contact_timeout(), StallCause::Quorum);
+        assert!(!stalls.needs_confirmation(None, &options));
+        for confirms in [true, true, false, false, true] {
+            assert!(stalls.needs_confirmation(Some(Stall { lasted, cause }), &options));
+            tokio::time::advance(lasted).await;
+            stalls.confirmation.set(!confirms);
+            stalls.review_responsiveness(None, lasted);
+            assert_eq!(*stalls.is_unresponsive.borrow(), !confirms);
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_stall_is_remembered_for_at_least_one_period() {

@@ -28,9 +28,10 @@ impl Group {
         self.log.stalls.within(age_max)
     }
 
-    /// Subscribes to whether the replica is stalled. Clients may then be unable to reach it, even if it leads.
-    pub fn watch_stalled(&self) -> watch::Receiver<bool> {
-        self.log.stalls.is_stalled.subscribe()
+    /// Subscribes to whether a stall keeps the replica from serving clients, even if it leads. A slow quorum that
+    /// confirms the leadership does not.
+    pub fn watch_unresponsive(&self) -> watch::Receiver<bool> {
+        self.log.stalls.is_unresponsive.subscribe()
     }
 
     /// Whether the replica is stalled.
@@ -50,6 +51,9 @@ impl Group {
         let configs = stored.as_ref().map(|it| it.membership().get_joint_config());
         let voters = configs.map(|configs| (self.replica(), &configs[..]));
         let quorum = stalls.of_quorum(voters, |it| self.acked.heartbeat(it), options);
+        if stalls.needs_confirmation(quorum, options) {
+            tokio::spawn(self.clone().probe_quorum());
+        }
         let progress = self.progress();
         let is_behind = progress.applied < progress.committed && progress.stopped.is_none();
         let apply = stalls.of_apply(progress.applied, is_behind);
@@ -62,6 +66,13 @@ impl Group {
             (None, _) => {}
             (Some(to), Some(stall)) => self.step_aside(leadership.term, to.replica, stall),
             (Some(to), None) => _ = tokio::spawn(self.clone().transfer_for_space(to)),
+        }
+    }
+
+    /// Tests whether a slow quorum could confirm a keepalive. After a failure, the wait for a confirmation continues.
+    async fn probe_quorum(self) {
+        if self.confirm().await.is_ok() && !planted::is(planted::SLOW_QUORUM_SUSPENDS_EXPIRY) {
+            self.log.stalls.confirmation.set(false);
         }
     }
 

@@ -13,8 +13,8 @@
 //! whose clock triggered it (protocols.md §8). An old leader therefore cannot expire a lease that a new leader has
 //! renewed.
 //!
-//! A lease is not guaranteed to expire on time: expiry requires a leader and a quorum. A stalled leader may miss
-//! keepalives, so it suspends its timers, and afterwards gives the clients time to renew.
+//! Expiry requires a leader and a quorum. A leader that cannot receive or confirm keepalives suspends its
+//! timers, and afterwards gives the clients time to renew.
 
 mod calls;
 mod ending;
@@ -40,7 +40,8 @@ use crate::txn::TxnCoordinator;
 
 /// The maximum number of concurrent expiry batches per group. The limit lets other writes through.
 const ENDINGS_MAX: usize = 1;
-/// The maximum number of leases per group that are revoked individually at a time.
+/// The maximum number of leases per group that are revoked individually at a time. A slow attempt counts only for the
+/// first fifth of its timeout.
 const SINGLE_ENDINGS_MAX: usize = 64;
 /// The maximum number of concurrent checkpoints per group.
 const CHECKPOINTS_MAX: usize = 256;
@@ -119,7 +120,7 @@ impl Lessor {
         }
         let (leases, mut was_suspended) = (self.replica.published.leases(), None);
         let mut settled = self.settled.subscribe();
-        let mut stalled = self.replica.group.watch_stalled();
+        let mut stalled = self.replica.group.watch_unresponsive();
         loop {
             settled.borrow_and_update();
             // The TTLs start with the leadership, and again when the cluster stops following another store.

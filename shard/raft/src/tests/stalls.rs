@@ -47,7 +47,7 @@ async fn a_leader_stays_while_all_disks_hang() {
     let before = group.leadership();
     engines.iter().for_each(|engine| engine.hold_syncs());
     let pending = group.propose(before.term, Bytes::from_static(b"b")).await;
-    let mut is_stalled = group.watch_stalled();
+    let mut is_stalled = group.watch_unresponsive();
     drop(within("the stall", is_stalled.wait_for(|it| *it)).await);
     // Several heartbeats pass between the recoveries of the followers and of the leader.
     let followers = (1..).zip(&engines).filter(|(node, _)| *node != leader);

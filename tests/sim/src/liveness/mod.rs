@@ -3,14 +3,17 @@
 //!
 //! The history checkers cannot see an outage, because any request may fail. The other final checks heal all faults first.
 
+mod abandoned;
 mod clients;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use caucus_history::expiry::ExpiryBound;
 use caucus_ring::{ClusterMap, Group, GroupId};
 
 use self::clients::{Activity, Outages};
+use crate::faults::SimFaultKind;
 use crate::nemesis::Cut;
 use crate::wire::{HostId, address};
 use crate::world::SimWorld;
@@ -19,7 +22,7 @@ use crate::world::SimWorld;
 const OUTAGE_MAX: u64 = 8_000;
 /// The duration of the fault, in ms. It exceeds that bound and the TTL of the clients' leases.
 const DURATION: u64 = 12_000;
-/// Packet loss shows only over many heartbeats, so its bound and its duration are this many times as long.
+/// Packet loss and slow links show only over many heartbeats, so their bound and duration are this many times as long.
 const LOSS_FACTOR: u64 = 2;
 /// The duration of a stall of all disks, in ms. Queues that grow with time overflow within it.
 const LONG_STALL: u64 = 300_000;
@@ -29,6 +32,8 @@ const LONG_STALL_RUNS: u8 = 40;
 const START_LIMIT: u64 = 30_000;
 /// The latency of each sync of a slow disk, in ms.
 const SLOW_SYNC: u64 = 3_000;
+/// The extra delay between the nodes of a slow quorum, in each direction and in ms.
+const SLOW_LINK: u64 = 100;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum LastingFault {
@@ -43,6 +48,8 @@ enum LastingFault {
     Isolate,
     Pause,
     PowerLoss,
+    /// A node loses power, and the links between the others become slow. Their leaders have no better successor.
+    SlowQuorum,
     /// Two nodes with the majority of a data group are partitioned from all other hosts. This fault ends.
     Minority,
     /// All disks hang for minutes. This fault ends.
@@ -70,10 +77,7 @@ pub(crate) fn check(world: &mut SimWorld) -> Option<u64> {
     }
     let map = redundant_map(world)?;
     let mut random = fastrand::Rng::with_seed(world.plan.seed ^ 0x6c69_7665);
-    let (fault, name) = match random.u8(..LONG_STALL_RUNS) {
-        0 => (LastingFault::AllDisks, "lasting-stall-of-all-disks"),
-        _ => FAULTS[random.usize(..FAULTS.len())],
-    };
+    let (fault, name) = draw(world, &mut random);
     let victims = match fault {
         LastingFault::Minority => minority(world, &map)?,
         LastingFault::AllDisks => world.nodes().collect(),
@@ -95,6 +99,7 @@ pub(crate) fn check(world: &mut SimWorld) -> Option<u64> {
         ));
         return None;
     }
+    let leases = abandoned::grant(world, &map)?;
     *world.faults.entry(name).or_default() += 1;
     world
         .trace
@@ -104,19 +109,16 @@ pub(crate) fn check(world: &mut SimWorld) -> Option<u64> {
     let context = format!("{name} on hosts {victims:?} with the cuts {cuts:?}");
     let (duration, outage_max) = match fault {
         LastingFault::AllDisks => (LONG_STALL, OUTAGE_MAX),
-        LastingFault::Loss => (LOSS_FACTOR * DURATION, LOSS_FACTOR * OUTAGE_MAX),
+        LastingFault::Loss | LastingFault::SlowQuorum => {
+            (LOSS_FACTOR * DURATION, LOSS_FACTOR * OUTAGE_MAX)
+        }
         _ => (DURATION, OUTAGE_MAX),
     };
     world.wait(duration, |_| false);
     let lost = lost_groups(&map, &victims);
-    let longest = check_outages(world, &outages, &lost, (&context, outage_max));
+    let longest = check_outages(world, &outages, &lost, (fault, &context, outage_max));
     if !lost.is_empty() {
-        cuts.iter()
-            .for_each(|(from, to)| world.wire.heal(*from, *to));
-        world
-            .hosts
-            .iter_mut()
-            .for_each(|host| host.is_disk_hung = false);
+        heal(world, &cuts);
         outages.reset();
         if !world.wait(OUTAGE_MAX, |_| outages.have_all_started()) {
             world.fail(format!(
@@ -129,7 +131,41 @@ pub(crate) fn check(world: &mut SimWorld) -> Option<u64> {
             "{context}: lease {lease} expired although its client kept renewing it"
         ));
     }
+    let outage_ms = outage_max + if lost.is_empty() { 0 } else { duration };
+    let bound = expiry_bound(world, fault, outage_ms);
+    if let Err(why) = abandoned::check(world, &leases, bound) {
+        world.fail(format!("{context}: {why}"));
+    }
     longest
+}
+
+/// Draws the fault. Only runs with slow links can have a slow quorum, so a basic plan never has one.
+fn draw(world: &SimWorld, random: &mut fastrand::Rng) -> (LastingFault, &'static str) {
+    let has_slow_links = world.plan.kinds.contains(&SimFaultKind::SlowLinks);
+    match random.u8(..LONG_STALL_RUNS) {
+        0 => (LastingFault::AllDisks, "lasting-stall-of-all-disks"),
+        _ if has_slow_links && random.bool() => (LastingFault::SlowQuorum, "lasting-slow-quorum"),
+        _ => FAULTS[random.usize(..FAULTS.len())],
+    }
+}
+
+fn heal(world: &mut SimWorld, cuts: &[Cut]) {
+    for (from, to) in cuts {
+        world.wire.heal(*from, *to);
+    }
+    for host in &mut world.hosts {
+        host.is_disk_hung = false;
+    }
+}
+
+fn expiry_bound(world: &SimWorld, fault: LastingFault, outage_ms: u64) -> ExpiryBound {
+    let extra = SLOW_LINK * u64::from(fault == LastingFault::SlowQuorum);
+    ExpiryBound {
+        round_trip_ms: 2 * (world.plan.link_conditions.delay_max + extra) + world.plan.sync_max,
+        outage_ms,
+        // A stall can extend a lease before the leader changes.
+        restarts: 2,
+    }
 }
 
 /// Checks the requests that need none of the `lost` groups, and returns their longest outage.
@@ -137,12 +173,14 @@ fn check_outages(
     world: &mut SimWorld,
     outages: &Outages,
     lost: &BTreeSet<GroupId>,
-    (context, outage_max): (&str, u64),
+    (fault, context, outage_max): (LastingFault, &str, u64),
 ) -> Option<u64> {
     let is_served = |activity: &Activity| match activity {
         Activity::Put(group) | Activity::Get(group) | Activity::KeepAlive(group) => {
             !lost.contains(group)
         }
+        // The round trips of a transaction over all groups can add up to more than the client's timeout.
+        Activity::Txn if fault == LastingFault::SlowQuorum => false,
         Activity::Txn | Activity::Watch => lost.is_empty(),
     };
     let (longest, (client, activity)) = outages.longest(is_served)?;
@@ -217,6 +255,13 @@ fn inject(
         LastingFault::Isolate | LastingFault::Minority => cuts.extend(links),
         LastingFault::Pause => host.is_paused = true,
         LastingFault::PowerLoss => host.crash(true, 0),
+        LastingFault::SlowQuorum => {
+            host.crash(true, 0);
+            let pairs = world
+                .nodes()
+                .flat_map(|one| (0..one).flat_map(move |it| [(one, it), (it, one)]));
+            world.wire.delay_all(&Vec::from_iter(pairs), SLOW_LINK);
+        }
     }
     world.wire.cut_all(&cuts);
     cuts
