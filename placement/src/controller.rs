@@ -11,6 +11,7 @@ pub(crate) mod takeover;
 use std::sync::Arc;
 use std::time::Duration;
 
+use caucus_metrics::BackgroundTask;
 use caucus_raft::{Confirmed, Group, TRANSFER_TIMEOUT};
 use caucus_ring::{ClusterId, FormatLevel, NodeId, Replica, ReplicaId, ReplicaRole};
 use caucus_sync::watch;
@@ -113,7 +114,7 @@ impl Controller {
         let Confirmed { term, .. } = match self.group.confirm().await {
             Ok(confirmed) => confirmed,
             Err(error) => {
-                tracing::debug!(%error, "controller could not confirm leadership");
+                BackgroundTask::Controller.retries(error);
                 return false;
             }
         };
@@ -138,11 +139,11 @@ impl Controller {
                 true
             }
             Err(ProposalError::Refused(refusal)) => {
-                tracing::warn!(%refusal, "the catalog rejected a controller step");
+                BackgroundTask::Controller.failed(refusal);
                 false
             }
             Err(error @ (ProposalError::NotLeader { .. } | ProposalError::Unknown(_))) => {
-                tracing::debug!(?error, "controller step failed; retrying");
+                BackgroundTask::Controller.retries(format_args!("{error:?}"));
                 false
             }
         }

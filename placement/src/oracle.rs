@@ -16,6 +16,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
+use caucus_metrics::BackgroundTask;
 use caucus_metrics::GaugeGuard;
 use caucus_planted as planted;
 use caucus_raft::{ConfirmError, Confirmed, Group};
@@ -348,7 +349,7 @@ impl Rounds {
             let command = Command::RaiseCeiling(Revision(raise.to));
             let proposed = propose(&group, raise.term, &command).await;
             if let Err(error) = &proposed {
-                tracing::info!(?raise, ?error, "failed to raise the oracle's ceiling");
+                BackgroundTask::Oracle.retries(format_args!("cannot raise the ceiling: {error:?}"));
             }
             proposed.is_ok()
         });

@@ -5,6 +5,7 @@ use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use caucus_api::placement::TimeMark;
+use caucus_metrics::BackgroundTask;
 use caucus_raft::Group;
 use caucus_ring::{ClusterMap, FormatLevel};
 use caucus_sync::{Mutex, watch};
@@ -97,7 +98,7 @@ pub(crate) async fn record(
         let through = marks.last().map_or(0, |last| last.revision);
         match propose(&group, term, &Command::MarkTimes(marks)).await {
             Ok(_) => pending.lock().retain(|mark| mark.revision > through),
-            Err(error) => tracing::debug!(?error, "failed to log revision times; retrying"),
+            Err(error) => BackgroundTask::RevisionTimes.retries(format_args!("{error:?}")),
         }
     }
 }

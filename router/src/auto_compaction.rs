@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use caucus_api::health::View;
 use caucus_api::holds::{HistoryHolds, HoldCommand, HoldReport};
+use caucus_metrics::BackgroundTask;
 use caucus_planted as planted;
 use caucus_ring::Revision;
 use caucus_sync::watch;
@@ -97,7 +98,10 @@ impl Router {
         }
         loop {
             sleep(keeps.turn()).await;
-            if let Ok(newest) = self.granted(Instant::now() + LIMIT).await {
+            let newest = self.granted(Instant::now() + LIMIT).await;
+            if let Ok(newest) =
+                newest.inspect_err(|error| BackgroundTask::Compaction.retries(error))
+            {
                 let due = keeps.due(&self.shared.granted.timeline, Instant::now(), newest);
                 self.auto_compaction().due = due.unwrap_or_default();
             }
@@ -115,7 +119,7 @@ impl Router {
             let deadline = Instant::now() + LIMIT;
             let aged = self.age_holds(&state, &mut term.tracker, deadline).await;
             if let Err(error) = aged.and(self.remove_due(&state, &mut term, deadline).await) {
-                tracing::warn!(%error, "compaction failed; will retry");
+                BackgroundTask::Compaction.failed(error);
             }
         }
     }
@@ -136,11 +140,14 @@ impl Router {
         self.report_holds(HoldReport {
             events: tracker.observe(state, Instant::now()),
         });
+        let mut aged = Ok(());
         for checkpoint in tracker.checkpoints(Instant::now()) {
             let command = HoldCommand::Checkpoint(checkpoint);
-            self.change_holds(command, deadline).await?;
+            // A refused checkpoint must not keep the other holds from expiring.
+            let result = self.change_holds(command, deadline).await;
+            aged = aged.and(result.map(drop));
         }
-        Ok(())
+        aged
     }
 
     /// Removes the history that neither the retention policy nor a hold needs.
@@ -250,7 +257,10 @@ impl Router {
                         .record(Instant::now(), revision);
                     sleep(SAMPLE_INTERVAL).await;
                 }
-                Err(_) => sleep(RETRY_INTERVAL).await,
+                Err(error) => {
+                    BackgroundTask::RevisionTimes.retries(error);
+                    sleep(RETRY_INTERVAL).await;
+                }
             }
         }
     }

@@ -14,6 +14,7 @@ use std::time::Duration;
 use caucus_api::shard::Compact;
 use caucus_api::{CommandBody, Failure, ReplyBody};
 use caucus_engine::{Error, keys};
+use caucus_metrics::BackgroundTask;
 use caucus_state::COPY_LOCK;
 use caucus_state::compaction::{note_removed, remove};
 use tokio::time::{Instant, timeout_at};
@@ -72,7 +73,7 @@ pub(crate) async fn run(replica: Arc<LocalReplica>) {
             match note.await.unwrap_or(Ok(())) {
                 Ok(()) => noted = Some(storage),
                 Err(error) => {
-                    tracing::warn!(group, %error, "compaction failed; will retry")
+                    BackgroundTask::Compaction.failed(format_args!("group {group}: {error}"))
                 }
             }
         }
@@ -92,9 +93,7 @@ pub(crate) async fn run(replica: Arc<LocalReplica>) {
             Ok(()) if has_all => done = (storage, upto),
             Ok(()) => {}
             // A full disk is temporary, and an engine failure is reported elsewhere.
-            Err(error) => {
-                tracing::warn!(group, %error, "compaction failed; will retry")
-            }
+            Err(error) => BackgroundTask::Compaction.failed(format_args!("group {group}: {error}")),
         }
     }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use caucus_api::shard::Convert;
 use caucus_api::{CommandBody, Failure};
 use caucus_engine::{Engine, Space, keys};
+use caucus_metrics::BackgroundTask;
 use caucus_ring::{ClusterMap, FormatLevel, GroupId};
 use caucus_state::layout;
 use caucus_sync::watch;
@@ -42,7 +43,9 @@ pub(crate) async fn run(
         if now.here && is_due {
             match convert(&replica, now.term).await {
                 Ok(()) => return,
-                Err(failure) => tracing::debug!(group, ?failure, "data conversion paused"),
+                Err(failure) => {
+                    BackgroundTask::Conversion.retries(format_args!("group {group}: {failure}"))
+                }
             }
             pause = RETRY_AFTER;
         }

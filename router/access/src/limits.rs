@@ -13,6 +13,7 @@ use caucus_api::range::prefix_end;
 use caucus_api::shard::change::By;
 use caucus_api::shard::{Txn, Write};
 use caucus_api::{TxnOp, WriteAction, ZnodeStepKind, znode};
+use caucus_metrics::BackgroundTask;
 use caucus_ring::Revision;
 use caucus_router::{Error, LeaseError, Listing, Op, OpAnswer, Outcome, Reason};
 use caucus_sync::Mutex;
@@ -324,7 +325,11 @@ impl Frontend {
         if used.until <= Instant::now() && meter.counting.try_lock().is_ok() {
             let (frontend, quota) = (self.as_system(), quota.clone());
             let deadline = Instant::now() + self.options().timeout_max;
-            tokio::spawn(async move { frontend.count(&meter, &quota, deadline).await });
+            tokio::spawn(async move {
+                if let Err(error) = frontend.count(&meter, &quota, deadline).await {
+                    BackgroundTask::Usage.retries(error);
+                }
+            });
         }
     }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_accounts::{Accounts, AccountsDelta, EffectivePermissions};
+use caucus_metrics::BackgroundTask;
 use caucus_sync::{ArcSwapOption, Guard, RwLock, watch};
 use futures::future::BoxFuture;
 use prost::Message;
@@ -172,8 +173,8 @@ impl AuthCache {
                 self.take(delta);
                 return true;
             }
-            Ok(Ok(_) | Err(_)) => tracing::warn!("failed to decode the users and roles; retrying"),
-            Err(error) => tracing::debug!(%error, "failed to fetch users and roles"),
+            Ok(Ok(_) | Err(_)) => BackgroundTask::Accounts.failed("the response is malformed"),
+            Err(error) => BackgroundTask::Accounts.retries(error),
         }
         false
     }

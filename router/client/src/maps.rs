@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use caucus_api::placement::{FollowMap, Map};
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
+use caucus_metrics::BackgroundTask;
 use caucus_ring::{ClusterMap, Epoch};
 use caucus_sync::atomic::{AtomicU64, Ordering};
 use caucus_sync::{PublishedU64, watch};
@@ -124,10 +125,11 @@ impl Maps {
                 self.take(placement, addr, &map) || placement.leading().term > known.term
             }
             Ok(_) => {
-                tracing::warn!(addr, "unexpected response to a cluster map request");
+                BackgroundTask::ClusterMap.failed(format_args!("{addr}: unexpected response"));
                 false
             }
             Err(error) => {
+                // The next poll uses another replica. The node report fails if none responds.
                 tracing::debug!(addr, %error, "failed to fetch the cluster map");
                 false
             }
@@ -141,7 +143,7 @@ impl Maps {
         let map = match ClusterMap::decode(&map.map) {
             Ok(map) => Arc::new(map),
             Err(error) => {
-                tracing::error!(addr, %error, "failed to decode the cluster map");
+                BackgroundTask::ClusterMap.failed(format_args!("{addr}: {error}"));
                 return false;
             }
         };

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use caucus_access::Frontend;
+use caucus_metrics::BackgroundTask;
 use caucus_metrics::GaugeGuard;
 use caucus_recipes::services::{RegistryChange, RegistryScan, RegistryWatch};
 use caucus_ring::Revision;
@@ -42,15 +43,12 @@ impl Follower {
                     counter!(LOADS, "result" => "done").increment(1);
                     has_failed = false;
                     if let Err(error) = self.follow(revision).await {
-                        tracing::info!(%error, "the watch of the DNS cache ended; reloading the registry");
+                        BackgroundTask::DnsCache.retries(error);
                     }
                 }
                 Err(error) => {
                     counter!(LOADS, "result" => "failed").increment(1);
-                    // A failure is normal while the cluster starts.
-                    if !has_failed && self.loaded.is_cancelled() {
-                        tracing::warn!(%error, "failed to reload the registry; DNS answers may be stale until a retry succeeds");
-                    }
+                    BackgroundTask::DnsCache.retries(format_args!("answers may be stale: {error}"));
                     has_failed = true;
                 }
             }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use caucus_access::{log_disconnect, log_routine_disconnect};
+use caucus_metrics::BackgroundTask;
 use metrics::gauge;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
@@ -105,6 +106,6 @@ async fn exchange(stream: &mut TcpStream, responder: &Responder) -> Option<()> {
 }
 
 async fn back_off(error: std::io::Error) {
-    tracing::debug!(%error, "a DNS socket returned an error");
+    BackgroundTask::Accept.retries(format_args!("DNS port: {error}"));
     sleep(ERROR_DELAY).await;
 }

@@ -9,6 +9,7 @@ use caucus_access::{CachedAuth, Frontend, Peer, log_disconnect};
 use caucus_etcd_server::{EtcdOptions, Mount, NodeFacts};
 use caucus_http::traces::Traces;
 use caucus_http::{Backups, Hooks, MetricsText, Server, ServerOptions};
+use caucus_metrics::BackgroundTask;
 use caucus_metrics::GaugeGuard;
 use caucus_tls::{ClientAcceptor, Stream};
 use metrics::gauge;
@@ -123,7 +124,7 @@ async fn accept_all(
             Ok(accepted) => serve(accepted),
             Err(error) => {
                 // Usually the process is out of file descriptors. Back off while other connections close.
-                tracing::warn!(%error, "cannot accept a client connection");
+                BackgroundTask::Accept.failed(format_args!("client port: {error}"));
                 sleep(Duration::from_millis(50)).await;
             }
         }

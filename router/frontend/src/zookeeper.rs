@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use caucus_access::Frontend;
+use caucus_metrics::BackgroundTask;
 use caucus_metrics::GaugeGuard;
 pub use caucus_zookeeper_server::{
     FOUR_LETTER_COMMANDS, HAS_KERBEROS, KerberosOptions, Options, check_keytab, describe_metrics,
@@ -56,7 +57,7 @@ async fn accept_all(
             }
             Err(error) => {
                 // The usual cause is running out of file descriptors, so wait for other connections to close.
-                tracing::warn!(%error, "failed to accept a ZooKeeper connection");
+                BackgroundTask::Accept.failed(format_args!("ZooKeeper port: {error}"));
                 sleep(Duration::from_millis(50)).await;
             }
         }

@@ -65,6 +65,7 @@ impl Router {
                 Ok(response) if response.error.is_empty() => return Ok(response),
                 Ok(response) => return Err(failed(&response.error)),
                 Err(why) if Instant::now() >= deadline => return Err(failed(&why)),
+                // The error of the last attempt is returned.
                 Err(_) => sleep(RETRY_DELAY).await,
             }
         }

@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use caucus_api::shard::{Follow, Span};
+use caucus_metrics::BackgroundTask;
 use caucus_ring::{GroupId, NodeId, VnodeRanges};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
@@ -458,11 +459,7 @@ impl GroupFollower {
                 self.move_pause = (self.move_pause * 3 / 2).min(PAUSE);
             }
             WatchError::Other { reason, next } => {
-                tracing::debug!(
-                    group = self.group.0,
-                    stumble = reason,
-                    "watch request failed; looking for the leader"
-                );
+                BackgroundTask::WatchFeed.retries(format_args!("group {}: {reason}", self.group.0));
                 self.wanted = next;
             }
         }

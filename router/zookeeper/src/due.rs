@@ -5,10 +5,11 @@ use bytes::Bytes;
 use caucus_api::range::prefix_end;
 use caucus_api::shard::{ReadMode, ZnodeStep};
 use caucus_api::{ZnodeStepKind, znode};
+use caucus_metrics::BackgroundTask;
 use caucus_ring::Revision;
 use caucus_router::Listing;
 use futures::future::BoxFuture;
-use futures::stream::{StreamExt as _, TryStreamExt as _, iter};
+use futures::stream::{StreamExt as _, iter};
 use tokio::time::{Instant, sleep};
 
 use super::failure::ZkFailure;
@@ -24,11 +25,11 @@ const LOOKS_MAX: usize = 32;
 pub(super) async fn remove_all(tree: &ZnodeTree) {
     loop {
         sleep(tree.options.expiry_interval).await;
-        if let Err(failure) = look(tree).await {
-            tracing::debug!(
-                %failure,
-                "failed to delete expired znodes; retrying at the next sweep"
-            );
+        // A follower copies the deletions of its source.
+        if tree.frontend.check_primary().is_ok()
+            && let Err(failure) = look(tree).await
+        {
+            BackgroundTask::ZnodeExpiry.retries(failure);
         }
     }
 }
@@ -48,16 +49,16 @@ async fn look(tree: &ZnodeTree) -> Result<(), ZkFailure> {
         let page = frontend.list(&listing, Revision(0), deadline).await?;
         let paths = page.items.iter();
         let paths = paths.map(|item| item.key.slice(prefix.len()..));
-        let looked: Vec<_> = paths.map(|path| if_due(tree, path, deadline)).collect();
-        let found: Vec<Option<Bytes>> = iter(looked).buffered(LOOKS_MAX).try_collect().await?;
-        let units = found.into_iter().flatten().map(|path| {
-            tree.as_superuser(vec![ZnodeStep {
-                kind: ZnodeStepKind::Expire as i32,
-                path,
-                ..ZnodeStep::default()
-            }])
-        });
-        write(&frontend, units.collect(), deadline).await?;
+        let looked: Vec<_> = paths.map(|path| if_due(tree, path)).collect();
+        let found: Vec<_> = iter(looked).buffered(LOOKS_MAX).collect().await;
+        let mut due = Vec::new();
+        for result in found {
+            match result {
+                Ok(path) => due.extend(path),
+                Err(failure) => BackgroundTask::ZnodeExpiry.retries(failure),
+            }
+        }
+        remove_in_batches(due, |paths| remove(tree, paths)).await;
         match page.next {
             Some(next) => listing.start = next,
             None => return Ok(()),
@@ -65,19 +66,49 @@ async fn look(tree: &ZnodeTree) -> Result<(), ZkFailure> {
     }
 }
 
+/// Halves each batch that fails, so that neither the size of a batch nor one znode keeps the others.
+async fn remove_in_batches<F>(paths: Vec<Bytes>, mut remove: impl FnMut(Vec<Bytes>) -> F)
+where
+    F: Future<Output = Result<(), ZkFailure>>,
+{
+    let mut batches = vec![paths];
+    while let Some(mut batch) = batches.pop() {
+        let Err(failure) = remove(batch.clone()).await else {
+            continue;
+        };
+        if batch.len() > 1 {
+            let second = batch.split_off(batch.len() / 2);
+            batches.extend([second, batch]);
+        } else {
+            BackgroundTask::ZnodeExpiry.failed(failure);
+        }
+    }
+}
+
+async fn remove(tree: &ZnodeTree, paths: Vec<Bytes>) -> Result<(), ZkFailure> {
+    let units = Vec::from_iter(paths.into_iter().map(|path| {
+        tree.as_superuser(vec![ZnodeStep {
+            kind: ZnodeStepKind::Expire as i32,
+            path,
+            ..ZnodeStep::default()
+        }])
+    }));
+    let frontend = tree.frontend.as_system();
+    let deadline = Instant::now() + frontend.options().timeout;
+    // The group refuses a single step if its znode has changed, or is already deleted.
+    write(&frontend, units, deadline).await.map(drop)
+}
+
 /// Returns the path if the znode is currently eligible for deletion. The state machine checks again when it applies the
 /// deletion.
-fn if_due(
-    tree: &ZnodeTree,
-    path: Bytes,
-    deadline: Instant,
-) -> BoxFuture<'_, Result<Option<Bytes>, ZkFailure>> {
+fn if_due(tree: &ZnodeTree, path: Bytes) -> BoxFuture<'_, Result<Option<Bytes>, ZkFailure>> {
     Box::pin(async move {
         let (key, below) = (
             znode::key(&tree.root, &path),
             znode::directory(&tree.root, &path),
         );
         let frontend = tree.frontend.as_system();
+        let deadline = Instant::now() + frontend.options().timeout;
         let read = frontend.get_with_sibling((key, below), ReadMode::Leader, Revision(0), deadline);
         let (read, beside) = read.await?;
         let Some(znode) = read.record.and_then(|record| record.znode) else {
@@ -88,4 +119,28 @@ fn if_due(
         let is_over = znode::is_over(&znode, directory.as_deref(), tree.now_ms());
         Ok((!has_children && is_over).then_some(path))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use caucus_zookeeper::Code;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_refused_batch_is_split_and_a_refused_znode_is_skipped() {
+        let mut paths: Vec<Bytes> = (0..20_u8).map(|name| vec![name].into()).collect();
+        let mut removed = Vec::new();
+        let remove = |batch: Vec<Bytes>| {
+            let is_refused = batch.len() > 4 || batch.contains(&paths[3]);
+            if is_refused {
+                return std::future::ready(Err(ZkFailure::Code(Code::SystemError)));
+            }
+            removed.extend(batch);
+            std::future::ready(Ok(()))
+        };
+        remove_in_batches(paths.clone(), remove).await;
+        paths.remove(3);
+        assert_eq!(removed, paths);
+    }
 }

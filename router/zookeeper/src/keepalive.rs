@@ -11,6 +11,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
+use caucus_metrics::BackgroundTask;
 use caucus_sync::Mutex;
 use caucus_sync::atomic::{AtomicBool, Ordering};
 use tokio::time::{Instant, interval, timeout};
@@ -164,7 +165,7 @@ impl ZnodeTree {
         match frontend.keep_all_alive(sessions.to_vec(), deadline).await {
             Ok(found) => self.confirm(&found, now),
             Err(error) => {
-                tracing::debug!(%error, "session renewal failed; retrying");
+                BackgroundTask::ZookeeperSessions.retries(error);
                 self.mark_for_renewal(sessions);
             }
         }

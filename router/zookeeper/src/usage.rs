@@ -10,6 +10,7 @@ use caucus_api::limits::PAGE_KEYS_MAX;
 use caucus_api::range::prefix_end;
 use caucus_api::shard::Item;
 use caucus_api::znode;
+use caucus_metrics::BackgroundTask;
 use caucus_ring::Revision;
 use caucus_router::{Error, Listing};
 use caucus_sync::watch;
@@ -74,6 +75,7 @@ impl SizeCache {
         }
         let scan = tokio::spawn(async move {
             let size = measure(&frontend, &root, "/", begun + SCAN_TIMEOUT).await;
+            let size = size.inspect_err(|error| BackgroundTask::Usage.retries(error));
             let (size, took) = (Arc::new(size.ok()?), begun.elapsed());
             let reuse = reuse_time(size.znodes, took);
             let entry = (size.clone(), Instant::now() + reuse);

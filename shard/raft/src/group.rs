@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use caucus_engine::SpaceState;
+use caucus_metrics::BackgroundTask;
 use caucus_sync::atomic::{AtomicU64, Ordering};
 use caucus_sync::{Mutex, watch};
 use openraft::async_runtime::WatchReceiver;
@@ -284,7 +285,7 @@ impl Group {
         let flushed = match self.flushed(cut).await {
             Ok(flushed) => flushed,
             Err(error) => {
-                tracing::debug!(group = self.id, %error, "failed to purge the Raft log");
+                BackgroundTask::LogPurge.retries(format_args!("group {}: {error}", self.id));
                 return;
             }
         };
@@ -308,7 +309,7 @@ impl Group {
             done = done.and(trigger.snapshot().await);
         }
         if let Err(error) = done {
-            tracing::debug!(group = self.id, %error, "failed to purge the Raft log");
+            BackgroundTask::LogPurge.retries(format_args!("group {}: {error}", self.id));
         }
     }
 
@@ -325,7 +326,7 @@ impl Group {
         }
         if let Err(error) = applied::flush(self.view.engine()).await {
             // Purge what is possible anyway, which matters most on a full disk.
-            tracing::debug!(group = self.id, %error, "failed to flush the state");
+            BackgroundTask::LogPurge.retries(format_args!("group {}: {error}", self.id));
             return Ok(flushed);
         }
         index()

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use caucus_engine::keys::StorageId;
 use caucus_engine::{Engine, Error};
+use caucus_metrics::BackgroundTask;
 use caucus_peer::Peers;
 use caucus_planted as planted;
 use caucus_sync::Mutex;
@@ -396,7 +397,7 @@ impl Host {
     async fn write_marks(&self, groups: Vec<Group>) {
         groups.iter().for_each(|group| self.mark(group));
         if let Err(error) = self.marks.clone().flush().await {
-            tracing::warn!(%error, "failed to write the synced mark");
+            BackgroundTask::NodeState.failed(format_args!("synced mark: {error}"));
         }
     }
 

@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use caucus_engine::SpaceState;
+use caucus_metrics::BackgroundTask;
 use caucus_planted as planted;
 use caucus_sync::watch;
 
@@ -107,7 +108,9 @@ impl Group {
                 to,
                 "transferred leadership: this node is short of disk space"
             ),
-            Err(error) => tracing::debug!(group, to, %error, "leadership transfer failed"),
+            Err(error) => BackgroundTask::Membership.retries(format_args!(
+                "cannot transfer group {group} to node {to}: {error}"
+            )),
         }
     }
 

@@ -177,6 +177,7 @@ impl Group {
                     Ok(_) => return true,
                     Err(error) => {
                         let (group, to) = (self.id(), transfer_target.node);
+                        // The loop tries the next voter, and a metric counts the failed transfers.
                         tracing::debug!(group, to, %error, "leadership transfer failed");
                     }
                 }

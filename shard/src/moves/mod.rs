@@ -26,6 +26,7 @@ use std::time::Duration;
 use caucus_api::placement::move_report::Step;
 use caucus_api::placement::move_status::State;
 use caucus_api::{CommandBody, Failure};
+use caucus_metrics::BackgroundTask;
 use caucus_ring::{ClusterMap, GroupId, VnodeMove, VnodeSet};
 use caucus_state::MoveStep;
 use caucus_sync::atomic::{AtomicU64, Ordering};
@@ -83,7 +84,7 @@ impl Mover {
                 Ok(()) => Duration::MAX,
                 Err(failure) => {
                     let group = self.replica.group.id();
-                    tracing::debug!(group, ?failure, "vnode move failed; will retry");
+                    BackgroundTask::VnodeMove.retries(format_args!("group {group}: {failure}"));
                     RETRY_DELAY
                 }
             };

@@ -10,6 +10,7 @@ use caucus_api::shard::move_stepped::Result as Stepped;
 use caucus_api::shard::{Adopt, Content, Freeze, LeaseStep, MoveCall, MoveStepped, Txn};
 use caucus_api::txn::lease_step;
 use caucus_api::{CommandBody, Failure, LeaseStepKind, ReplyBody, RequestBody, TxnOp};
+use caucus_metrics::BackgroundTask;
 use caucus_planted as planted;
 use caucus_ring::{ClusterMap, VnodeMove};
 use caucus_state::departure::{Departure, LeaseGrantId, unpacked_bytes};
@@ -138,6 +139,7 @@ impl<'a> Sender<'a> {
         };
         if !flipped && !self.roll_back(Step::Again).await? {
             tracing::info!(number = self.number, ?finished, "restarting a vnode move");
+            BackgroundTask::VnodeMove.retries(format_args!("move {} restarts", self.number));
             return Ok(false);
         }
         let meters = &self.mover.replica.meters;

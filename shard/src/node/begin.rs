@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use caucus_api::CommandBody;
 use caucus_api::shard::Bootstrap;
+use caucus_metrics::BackgroundTask;
 use caucus_ring::{ClusterMap, GroupId, wire};
 use prost::Message;
 
@@ -70,7 +71,11 @@ pub(crate) async fn begin(
         let now = *leadership.borrow_and_update();
         if now.here {
             let begun = replica.published.view().scope.routing.is_some()
-                || replica.propose(now.term, command.clone()).await.is_ok();
+                || replica
+                    .propose(now.term, command.clone())
+                    .await
+                    .inspect_err(|failure| BackgroundTask::Membership.retries(failure))
+                    .is_ok();
             if begun && activations.activate(group.id()).await {
                 return;
             }

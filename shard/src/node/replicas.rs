@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use caucus_api::shard::MemberFound;
 use caucus_api::{Failure, ReplyBody};
+use caucus_metrics::BackgroundTask;
 use caucus_planted as planted;
 use caucus_raft::{Group, Members, TRANSFER_TIMEOUT};
 use caucus_ring::{ClusterMap, GroupId, ReplicaChange};
@@ -101,12 +102,7 @@ async fn step(
     }
     let done = next(group, wanted, &seen, voters, looks).await;
     if let Err(error) = done {
-        tracing::debug!(
-            group = group.id(),
-            change = number,
-            error,
-            "membership change step failed; will retry"
-        );
+        BackgroundTask::Membership.retries(format_args!("group {}: {error}", group.id()));
     }
 }
 
@@ -137,7 +133,8 @@ async fn next(
     let joins = wanted.change.joins.map(|joins| joins.0);
     if let Some(joins) = joins.as_ref().filter(is_behind) {
         *looks = 0;
-        return Err(format!("replica {joins} has not caught up"));
+        tracing::debug!(group = group.id(), joins, "a new replica is catching up");
+        return Ok(());
     }
     // A minority may be down; those replicas are replaced next.
     if 2 * voters.iter().filter(is_behind).count() >= voters.len() {

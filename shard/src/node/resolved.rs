@@ -11,6 +11,7 @@
 use std::time::Duration;
 
 use caucus_engine::{Engine, WriteBatch};
+use caucus_metrics::BackgroundTask;
 use caucus_raft::Group;
 use caucus_state::PublishedState;
 use caucus_state::resolved::{ResolvedPosition, ResolvedReplica, ResolvedReplicas};
@@ -82,9 +83,8 @@ impl Shard {
                 now.store(&mut batch);
                 match engine.write(batch.essential()) {
                     Ok(()) => (stored, needs_sync) = (now, true),
-                    Err(error) => {
-                        tracing::debug!(%error, "failed to persist the resolved revisions")
-                    }
+                    Err(error) => BackgroundTask::NodeState
+                        .retries(format_args!("resolved revisions: {error}")),
                 }
             }
             if needs_sync && Instant::now() >= next_sync {

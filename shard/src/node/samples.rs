@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_api::placement::{DirectorySamples, GroupSamples, KeySample, VnodeLoad};
+use caucus_metrics::BackgroundTask;
 use caucus_raft::run_blocking;
 use caucus_ring::{Vnode, VnodeRanges, VnodeSet};
 use caucus_state::Scope;
@@ -137,6 +138,9 @@ async fn scan_sizes(sampler: Arc<SizeSamples>, vnode: Vnode, owned: VnodeRanges,
     let (view, keys) = (sampler.replica.published.view(), owned.clone());
     let scan = move || samples::sizes(view.engine.snapshot().as_ref(), view.storage, &keys);
     let scanned = run_blocking(sampler.replica.group.view().engine().as_ref(), scan).await;
+    if let Ok(Err(error)) = &scanned {
+        BackgroundTask::Usage.retries(error);
+    }
     let mut scans = sampler.lock();
     scans.is_running = false;
     // The next report repeats a failed scan.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use caucus_api::latches::LatchTable;
 use caucus_api::shard::{FindMember, MemberFound, ReadMode, Request, SessionProgress};
 use caucus_api::{Failure, Groups, ReplyBody, ReplyTo, RequestBody, ScanGuard};
+use caucus_metrics::BackgroundTask;
 use caucus_planted as planted;
 use caucus_raft::{Group, Host};
 use caucus_ring::{ClusterMap, GroupId, NodeId, ReplicaId};
@@ -227,7 +228,9 @@ impl Shard {
                     self.restart_removed_replica(map, group, replica).await;
                 }
                 Err(error) => {
-                    tracing::error!(group, replica, %error, "failed to delete a replica that left its group");
+                    BackgroundTask::Membership.failed(format_args!(
+                        "cannot delete replica {replica} of group {group}: {error}"
+                    ));
                     complete = false;
                 }
             }
@@ -251,6 +254,7 @@ impl Shard {
         let body = others
             .call_leader(group, body, Instant::now() + FIND_MEMBER_TIMEOUT)
             .await;
+        let body = body.inspect_err(|error| BackgroundTask::Membership.retries(error));
         let found = body.ok().and_then(|reply| reply.body);
         let gone = MemberFound { is_member: false };
         found == Some(ReplyBody::MemberFound(gone))
@@ -275,6 +279,7 @@ impl Shard {
                 errors.remove(&group.id.0);
                 continue;
             };
+            BackgroundTask::Membership.retries(format_args!("group {}: {error}", group.id.0));
             if errors.insert(group.id.0, error.to_string()) != Some(error.to_string()) {
                 tracing::error!(group = group.id.0, %error, "failed to start a replica");
             }

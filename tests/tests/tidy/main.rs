@@ -22,15 +22,15 @@ const FUNCTION_LINES_MAX: usize = 70;
 const CRATE_LINES_MAX: usize = 20_000;
 
 /// The workspace crates that each crate may depend on. Dependencies point one way: pure crates depend on nothing except
-/// `sync` and `planted`, which is empty in release builds, and the three services know each other only through `api`.
+/// `sync`, `metrics` and `planted`, which is empty in release builds, and the three services know each other only through `api`.
 const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("caucus-ring", ""),
     ("caucus-accounts", ""),
     ("caucus-planted", ""),
     ("caucus-sync", ""),
     // The engine's own tests simulate power loss.
-    ("caucus-engine", "planted power"),
-    ("caucus-peer", ""),
+    ("caucus-engine", "metrics planted power"),
+    ("caucus-peer", "metrics"),
     ("caucus-tls", ""),
     ("caucus-metrics", ""),
     ("caucus-model", ""),
@@ -38,7 +38,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("caucus-test-runner", ""),
     ("caucus-api", "accounts ring"),
     ("caucus-raft", "engine metrics peer planted"),
-    ("caucus-client", "accounts api peer ring"),
+    ("caucus-client", "accounts api metrics peer ring"),
     ("caucus-state", "api engine planted raft ring"),
     (
         "caucus-shard",

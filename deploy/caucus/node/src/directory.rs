@@ -11,6 +11,7 @@ use std::sync::{Arc, RwLockReadGuard, Weak};
 
 use caucus_client::PlacementClient;
 use caucus_engine::{Engine, Error, Space, WriteBatch, keys};
+use caucus_metrics::BackgroundTask;
 use caucus_peer::Link;
 use caucus_raft::Directory;
 use caucus_ring::ClusterMap;
@@ -202,7 +203,7 @@ impl AddressBook {
                 let addresses = nodes.map(|node| (node.id.0, node.peer_address.clone()));
                 self.addresses.update(addresses);
                 if let Err(error) = self.keep(&map) {
-                    tracing::warn!(%error, "failed to persist node addresses");
+                    BackgroundTask::NodeState.failed(format_args!("node addresses: {error}"));
                 }
                 // The client has just taken the addresses of the map, which lack the announced ones.
                 self.teach(&client);

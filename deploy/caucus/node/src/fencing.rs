@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use caucus_api::recovery::LostNodes;
 use caucus_engine::{Engine, Space, WriteBatch, keys};
+use caucus_metrics::BackgroundTask;
 use caucus_peer::Peers;
 use caucus_sync::watch;
 use prost::Message;
@@ -90,7 +91,7 @@ impl StoredFence {
                 // The wait cannot fail, because `peers` holds the sender.
                 Ok(()) => _ = changes.changed().await,
                 Err(error) => {
-                    tracing::warn!(%error, "failed to store the lost nodes; will retry");
+                    BackgroundTask::NodeState.failed(format_args!("lost nodes: {error}"));
                     tokio::time::sleep(std::time::Duration::from_secs(1)).await;
                 }
             }

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use caucus_accounts::{Accounts, AccountsDelta};
 use caucus_client::{AuthCache, Maps};
 use caucus_engine::{Engine, Error, Space, WriteBatch, keys};
+use caucus_metrics::BackgroundTask;
 use caucus_ring::ClusterMap;
 use caucus_sync::{Mutex, watch};
 use prost::Message;
@@ -94,7 +95,7 @@ impl LastKnown {
         let mut accounts = Accounts::default();
         accounts.take(delta);
         if let Err(error) = self.write_accounts(&accounts, None) {
-            tracing::warn!(%error, "failed to persist users and roles");
+            BackgroundTask::NodeState.failed(format_args!("users and roles: {error}"));
         }
         if let Some(cache) = self.enforcer.get() {
             cache.restore(accounts.clone());
@@ -121,10 +122,12 @@ impl LastKnown {
             if let Some(map) = map {
                 let mut batch = WriteBatch::new();
                 batch.put(Space::State, keys::node(MAP), map.encode());
-                if self.engine.write(batch.essential()).is_err() {
+                if let Err(error) = self.engine.write(batch.essential()) {
+                    BackgroundTask::NodeState.failed(format_args!("cluster map: {error}"));
                     sleep(RETRY_AFTER).await;
                     continue;
                 }
+                // The engine reports a failed sync.
                 self.engine.sync(Box::new(drop));
             }
             // `maps` holds the sender.
@@ -140,7 +143,8 @@ impl LastKnown {
             changes.mark_unchanged();
             let known = cache.now().clone().filter(|known| !known.is_restored());
             if let Some(known) = known {
-                if self.store(known.accounts(), written).is_err() {
+                if let Err(error) = self.store(known.accounts(), written) {
+                    BackgroundTask::NodeState.failed(format_args!("users and roles: {error}"));
                     sleep(RETRY_AFTER).await;
                     continue;
                 }

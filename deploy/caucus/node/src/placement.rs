@@ -14,6 +14,7 @@ use caucus_api::placement::{
 use caucus_api::shard::EarlyGrant;
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_client::{AuthCache, LocalPlacement, Maps, PlacementClient, PlacementError};
+use caucus_metrics::BackgroundTask;
 use caucus_placement::Placement;
 use caucus_ring::{FormatLevel, NodeId};
 use caucus_shard::{PlacementReporter, RevisionSource};
@@ -145,7 +146,8 @@ impl RevisionSource for PlacementProxy {
                 }
                 Ok(_) => None,
                 Err(error) => {
-                    tracing::debug!(%error, "revision request failed");
+                    BackgroundTask::Oracle
+                        .retries(format_args!("revision request failed: {error}"));
                     None
                 }
             }
@@ -196,11 +198,11 @@ impl PlacementReporter for PlacementProxy {
             r#move: number,
             step: step.into(),
         });
-        let response = self.call(question, MOVE_TIMEOUT);
+        let response = self.report(question, MOVE_TIMEOUT);
         Box::pin(async move {
             match response.await {
-                Ok(PlacementResponseBody::MoveStatus(status)) => Some(status.state()),
-                Ok(_) | Err(_) => None,
+                Some(PlacementResponseBody::MoveStatus(status)) => Some(status.state()),
+                Some(_) | None => None,
             }
         })
     }
@@ -213,10 +215,25 @@ impl PlacementProxy {
         Arc::new(PlacementProxy { own, client })
     }
 
+    /// Sends a report that its caller repeats after a failure.
+    fn report(
+        &self,
+        report: PlacementRequestBody,
+        limit: Duration,
+    ) -> impl Future<Output = Option<PlacementResponseBody>> + Send + use<> {
+        let response = self.call(report, limit);
+        async move {
+            let response = response.await;
+            response
+                .inspect_err(|error| BackgroundTask::PlacementReport.retries(error))
+                .ok()
+        }
+    }
+
     /// Sends a notification to the placement group, and returns whether it was acknowledged.
     fn note(&self, report: PlacementRequestBody) -> BoxFuture<'static, bool> {
-        let response = self.call(report, CHANGE_TIMEOUT);
-        Box::pin(async move { matches!(response.await, Ok(PlacementResponseBody::Activated(_))) })
+        let response = self.report(report, CHANGE_TIMEOUT);
+        Box::pin(async move { matches!(response.await, Some(PlacementResponseBody::Activated(_))) })
     }
 
     fn report_change(
@@ -230,11 +247,11 @@ impl PlacementProxy {
             number,
             is_done,
         });
-        let response = self.call(question, CHANGE_TIMEOUT);
+        let response = self.report(question, CHANGE_TIMEOUT);
         async move {
             match response.await {
-                Ok(PlacementResponseBody::ChangeStatus(change)) => Some(change),
-                Ok(_) | Err(_) => None,
+                Some(PlacementResponseBody::ChangeStatus(change)) => Some(change),
+                Some(_) | None => None,
             }
         }
     }

@@ -12,6 +12,7 @@ use std::time::Duration;
 use caucus_api::placement::{FindMember, MemberStatus};
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_client::{Leading, Maps, PlacementClient};
+use caucus_metrics::BackgroundTask;
 use caucus_placement::{Placement, PlacementParts};
 use caucus_raft::Host;
 use caucus_ring::{ClusterMap, GroupId, NodeId, ReplicaId};
@@ -104,6 +105,7 @@ impl PlacementLifecycle {
             let request = PlacementRequestBody::FindMember(FindMember { replica });
             let deadline = Instant::now() + FIND_WITHIN;
             let response = self.context.client.call(request, deadline).await;
+            let response = response.inspect_err(|error| BackgroundTask::Membership.retries(error));
             let Ok(PlacementResponseBody::MemberStatus(MemberStatus { is_member: false })) =
                 response
             else {
@@ -119,7 +121,8 @@ impl PlacementLifecycle {
                 Ok(false) => {}
                 Ok(true) => tracing::info!(replica, "removed the local placement replica"),
                 Err(error) => {
-                    tracing::error!(replica, %error, "failed to delete the data of a removed placement replica");
+                    BackgroundTask::Membership
+                        .failed(format_args!("cannot delete replica {replica}: {error}"));
                     return false;
                 }
             }
@@ -157,6 +160,7 @@ impl PlacementLifecycle {
                 true
             }
             Err(error) => {
+                BackgroundTask::Membership.retries(&error);
                 if logged.replace(error.to_string()) != Some(error.to_string()) {
                     tracing::error!(%replica, %error, "failed to start the placement replica");
                 }

@@ -8,6 +8,7 @@ use caucus_api::placement::{
 };
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_engine::{SpaceState, Stats};
+use caucus_metrics::BackgroundTask;
 use caucus_raft::Group;
 use caucus_ring::{FormatLevel, GroupId, NodeId};
 use caucus_shard::Shard;
@@ -224,7 +225,7 @@ impl Reporter {
             }
             Ok(_) => false,
             Err(error) => {
-                tracing::debug!(%error, "failed to send the node report");
+                BackgroundTask::PlacementReport.retries(error);
                 false
             }
         }

@@ -44,6 +44,7 @@ impl EtcdServices {
     pub(crate) fn try_catch_up(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             if self.is_following() {
+                // The caller can also respond from a copy that lags.
                 _ = self.catch_up(Instant::now() + OPTIONAL_WAIT).await;
             }
         })

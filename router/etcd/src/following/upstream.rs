@@ -131,6 +131,7 @@ impl<'a> FollowedEtcd<'a> {
             loop {
                 match self.follower.current_state().await {
                     Ok(state) => return state,
+                    // The node report shows that the placement group is unavailable.
                     Err(_) => sleep(RETRY_DELAY).await,
                 }
             }

@@ -13,6 +13,7 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
+use caucus_metrics::BackgroundTask;
 use caucus_ring::NodeId;
 use caucus_sync::watch;
 use metrics::gauge;
@@ -103,7 +104,10 @@ impl Follower {
                     self.report(&task, error).await;
                     // Readers wait for the last batch, so its commit cannot wait for the retry.
                     if let Some(driver) = &driver {
-                        _ = driver.groups.lock().await.ingester.commit().await;
+                        let committed = driver.groups.lock().await.ingester.commit().await;
+                        if let Err(error) = committed {
+                            BackgroundTask::Follower.retries(error);
+                        }
                     }
                 }
                 _ = timeout(RETRY_AFTER, next_task()).await;
@@ -205,9 +209,10 @@ impl Follower {
             }
             Ok(())
         };
+        BackgroundTask::Follower.retries(&error);
         let before = self.state();
         match self.update(change).await {
-            Ok(state) if state == *before => tracing::debug!(%error, "the follower retries"),
+            Ok(state) if state == *before => {}
             Ok(_) | Err(_) => {
                 tracing::warn!(%error, phase = task.phase().name(), "the follower has a problem")
             }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use caucus_accounts::{AccountChanges, Change, ChangeEnvelope, FollowCommand};
 use caucus_api::backup::revision_at_time;
+use caucus_metrics::BackgroundTask;
 use caucus_planted as planted;
 use caucus_ring::Revision;
 use caucus_router::Error;
@@ -115,7 +116,8 @@ impl Work<'_> {
             for pause in FENCE_CHECK_PAUSES_S {
                 sleep(Duration::from_secs(pause)).await;
                 if let Err(error) = self.check_fences().await {
-                    tracing::debug!(%error, "failed to check the source for late fences");
+                    BackgroundTask::Follower
+                        .retries(format_args!("cannot check for late fences: {error}"));
                 }
             }
         }

@@ -5,6 +5,7 @@ use std::sync::{Arc, MutexGuard};
 use bytes::Bytes;
 use caucus_access::{Frontend, Watches};
 use caucus_api::range::prefix_end;
+use caucus_metrics::BackgroundTask;
 use caucus_ring::Revision;
 use caucus_router::watch::{Event, WatchSpec, WatchUpdate};
 use caucus_sync::{Mutex, PublishedU64, watch};
@@ -99,7 +100,8 @@ impl TreeWatch {
                     });
                 }
                 WatchUpdate::Ended(end) => {
-                    tracing::debug!(?end, "the ZooKeeper tree watch ended; restarting on demand");
+                    BackgroundTask::WatchFeed
+                        .retries(format_args!("the tree watch has ended: {end:?}"));
                     break;
                 }
             }

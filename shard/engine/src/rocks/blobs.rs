@@ -9,6 +9,7 @@ use super::failure;
 use super::store::RocksStore;
 use crate::Space;
 use crate::error::{Error, Result};
+use caucus_metrics::BackgroundTask;
 use caucus_sync::Mutex;
 use caucus_sync::atomic::{AtomicBool, Ordering::SeqCst};
 use rocksdb::properties;
@@ -82,7 +83,8 @@ impl RocksStore {
             }
             match self.set_state_options(&[option]) {
                 Ok(()) => request.is_applied.store(true, SeqCst),
-                Err(error) => tracing::warn!(%error, "cannot configure blob files; retrying"),
+                Err(error) => BackgroundTask::Storage
+                    .failed(format_args!("cannot configure blob files: {error}")),
             }
         }
     }

@@ -4,6 +4,7 @@
 //! space for its output), and a failed WAL write requires reopening the engine. User writes are therefore rejected
 //! while some free space remains, and essential writes continue.
 
+use caucus_metrics::BackgroundTask;
 use caucus_sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use crate::SpaceState;
@@ -98,7 +99,9 @@ impl SpaceGuard {
                     tracing::warn!(low, free_bytes = free, "storage space state changed");
                 }
             }
-            Err(error) => tracing::warn!(%error, "failed to determine the free disk space"),
+            Err(error) => BackgroundTask::Storage.failed(format_args!(
+                "failed to determine the free disk space: {error}"
+            )),
         }
     }
 }

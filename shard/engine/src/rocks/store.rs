@@ -8,6 +8,7 @@ use super::{failure, format, manifest, stall, wal};
 use crate::error::{Error, Result};
 use crate::{Op, Space, SpaceState, Stats, WriteBatch};
 use bytes::Bytes;
+use caucus_metrics::BackgroundTask;
 use caucus_sync::Mutex;
 use caucus_sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use rocksdb::{
@@ -319,7 +320,9 @@ impl RocksStore {
         // No code that can panic runs under this lock.
         let mut known = self.manifest.lock().unwrap_or_else(PoisonError::into_inner);
         if let Err(error) = manifest::note(&self.path, &self.directory, &mut known) {
-            tracing::warn!(%error, "failed to record the length of the manifest");
+            BackgroundTask::Storage.failed(format_args!(
+                "failed to record the length of the manifest: {error}"
+            ));
         }
     }
 

@@ -82,6 +82,7 @@ fn run(mailbox: &Mailbox<SyncQueue>, store: &RocksStore) {
     // RocksDB writes its buffer on close but does not sync it. The contract does not require this sync, but the data of
     // a clean shutdown should survive a power loss too.
     if !store.is_poisoned() {
+        // `sync` logs its failure.
         let _ = sync(store);
         store.note_manifest();
     }

@@ -11,6 +11,7 @@ use super::blobs;
 use super::store::RocksStore;
 use crate::Space;
 use crate::error::Result;
+use caucus_metrics::BackgroundTask;
 use rocksdb::ReadOptions;
 
 /// The number of bytes that one step reads. The keeper runs one step per second.
@@ -57,7 +58,8 @@ impl Verifier {
                 (Ok(None), Space::Log) => Verifier::Paused(PAUSE_STEPS),
                 (Err(error), _) if error.is_corruption() => Verifier::new(),
                 (Err(error), _) => {
-                    tracing::warn!(%error, "table verification failed; the next pass starts in an hour");
+                    BackgroundTask::Storage
+                        .failed(format_args!("table verification failed: {error}"));
                     Verifier::Paused(PAUSE_STEPS)
                 }
             },

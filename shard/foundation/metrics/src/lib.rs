@@ -11,10 +11,12 @@
 //! metrics::counter!(WRITES, "result" => "done").increment(1);
 //! ```
 
+pub mod tasks;
 pub mod text;
 
 #[doc(hidden)]
 pub use metrics;
+pub use tasks::BackgroundTask;
 
 /// The definition of a metric.
 #[derive(Debug, Clone, Copy)]

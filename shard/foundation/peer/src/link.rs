@@ -176,6 +176,7 @@ async fn write_frames(
             response.expect();
         }
         if let Err(error) = write_batch(&mut socket, &mut frames, &mut out).await {
+            // The link closes, which fails its requests.
             tracing::debug!(%error, "failed to write to a peer link");
             return;
         }

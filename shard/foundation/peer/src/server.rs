@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use caucus_metrics::BackgroundTask;
 use prost::Message;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
@@ -46,7 +47,7 @@ pub async fn serve(
             Ok(accepted) => accepted,
             Err(error) => {
                 // The usual cause is file descriptor exhaustion, which passes as other connections close.
-                tracing::warn!(%error, "cannot accept a peer link");
+                BackgroundTask::Accept.failed(format_args!("peer port: {error}"));
                 tokio::time::sleep(std::time::Duration::from_millis(50)).await;
                 continue;
             }
@@ -55,7 +56,8 @@ pub async fn serve(
         let shutdown = shutdown.clone();
         tasks.spawn(async move {
             if let Some(result) = shutdown.run_until_cancelled(connection).await {
-                tracing::debug!(%from, error = result.err().map(tracing::field::display), "peer link closed");
+                // The node that has opened the link reports its failure.
+tracing::debug!(%from, error = result.err().map(tracing::field::display), "peer link closed");
             }
             drop(permit);
         });

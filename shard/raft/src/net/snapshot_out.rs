@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_engine::{Direction, Space, keys};
+use caucus_metrics::BackgroundTask;
 use caucus_peer::{CallError, Lane, Service};
 use caucus_planted as planted;
 use futures::stream::{self, StreamExt, TryStreamExt};
@@ -80,7 +81,7 @@ async fn send(
     let _closing = lane.link().close_on_drop();
     let sent = send_chunks(dialer, vote, source, sending, &lane).await;
     metrics::snapshot_sent(begun.elapsed(), sent.is_ok());
-    sent
+    sent.inspect_err(|error| BackgroundTask::Membership.retries(format_args!("snapshot: {error}")))
 }
 
 async fn send_chunks(

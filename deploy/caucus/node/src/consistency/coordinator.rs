@@ -8,6 +8,7 @@ use caucus_api::placement::consistency_request::Step;
 use caucus_api::placement::consistency_response::State;
 use caucus_api::placement::{ConsistencyCheck, ConsistencyRequest, ConsistencyResponse};
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
+use caucus_metrics::BackgroundTask;
 use caucus_raft::Group;
 use futures::future::join_all;
 
@@ -160,7 +161,11 @@ impl Checker {
         let client = &self.context.client;
         match client.call_replica(&voter.peer_addr, request, limit).await {
             Ok(PlacementResponseBody::Consistency(response)) => *response,
-            Ok(_) | Err(_) => ConsistencyResponse::default(),
+            Ok(_) => ConsistencyResponse::default(),
+            Err(error) => {
+                BackgroundTask::ConsistencyCheck.retries(error);
+                ConsistencyResponse::default()
+            }
         }
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use caucus_api::placement::ConsistencyCheck;
 use caucus_api::placement::consistency_check::Outcome;
 use caucus_engine::{Engine, Space, WriteBatch, keys};
+use caucus_metrics::BackgroundTask;
 use caucus_raft::Group;
 use prost::Message;
 
@@ -93,7 +94,7 @@ impl Checker {
         match self.context.engine.write(batch.essential()) {
             Ok(()) => self.context.engine.sync(Box::new(drop)),
             Err(error) => {
-                tracing::warn!(%error, "failed to persist the result of a consistency check")
+                BackgroundTask::NodeState.failed(format_args!("consistency checks: {error}"))
             }
         }
     }

@@ -7,6 +7,7 @@ use caucus_api::placement::consistency_response::State;
 use caucus_api::placement::{ConsistencyRequest, ConsistencyResponse};
 use caucus_engine::Error;
 use caucus_engine::keys::StorageId;
+use caucus_metrics::BackgroundTask;
 use caucus_raft::{Checkpoint, Group, run_blocking};
 use caucus_ring::GroupId;
 use caucus_shard::StateDigest;
@@ -139,7 +140,8 @@ impl Checker {
             job = match self.paced_step(job).await {
                 Ok(job) => job,
                 Err(error) => {
-                    tracing::warn!(group = replica.id(), %error, "failed to hash a replica");
+                    let group = replica.id();
+                    BackgroundTask::ConsistencyCheck.failed(format_args!("group {group}: {error}"));
                     return response(State::Absent);
                 }
             };

@@ -21,6 +21,7 @@ use caucus_backup::{
 use caucus_frontend::Frontend;
 use caucus_frontend::access::{AuthCache, ContentsError};
 use caucus_frontend::http::{BackupSelection, Backups};
+use caucus_metrics::BackgroundTask;
 use caucus_node::Serving;
 use caucus_process::clock::unix_ms;
 use caucus_process::key_file::read_key;
@@ -257,6 +258,7 @@ impl BackupSchedule {
             );
         }
         counter!(FAILURES).increment(1);
+        BackgroundTask::Backup.retries(&error);
         self.failure.send_replace(Some(error.clone()));
         tracing::warn!(%error, place = self.config.to, "backup failed");
     }
@@ -357,10 +359,13 @@ impl BackupSchedule {
         gauge!(SUCCESS).set(now_ms as f64 / 1000.0);
         if self.config.keep_days > 0 {
             let before = now_ms.saturating_sub(self.config.keep_days * 86_400_000);
+            let mut removed = Ok(());
             for old in caucus_backup::expired(own, before) {
-                let removed = place.remove(&old.id).await;
-                removed.map_err(|error| format!("cannot delete an expired backup: {error}"))?;
+                // A backup that cannot be deleted must not keep the later ones.
+                let result = place.remove(&old.id).await;
+                removed = removed.and(result);
             }
+            removed.map_err(|error| format!("cannot delete an expired backup: {error}"))?;
         }
         Ok(Some(self.interval().saturating_sub(started.elapsed())))
     }

@@ -7,6 +7,7 @@ use caucus_activity::Activity;
 use caucus_activity::events::{ClusterEvent, ClusterEventKind};
 use caucus_follow::{FollowState, Follower, NetworkConnector, Phase};
 use caucus_frontend::access::AuthCache;
+use caucus_metrics::BackgroundTask;
 use caucus_node::Serving;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -49,7 +50,10 @@ async fn record_events(follower: &Follower, accounts: &AuthCache, activity: &Act
     let mut before = loop {
         match follower.current_state().await {
             Ok(state) => break state,
-            Err(_) => sleep(RETRY_AFTER).await,
+            Err(error) => {
+                BackgroundTask::Follower.retries(error);
+                sleep(RETRY_AFTER).await;
+            }
         }
     };
     let mut first = serial();

@@ -7,6 +7,7 @@ use std::time::Duration;
 use caucus_activity::Activity;
 use caucus_activity::events::{ClusterEvent, ClusterEventKind};
 use caucus_api::holds::{BACKUP_HOLD, HOLD_TTL_S_MAX, HistoryHolds, HoldCommand, NewHold};
+use caucus_metrics::BackgroundTask;
 use caucus_ring::NodeId;
 use caucus_router::{Error, Reason, Router};
 use metrics::{counter, gauge};
@@ -80,7 +81,7 @@ impl BackupHold<'_> {
 
 fn warn(result: Result<(), Error>) {
     if let Err(error) = result {
-        tracing::warn!(%error, "failed to hold the history for the next backup");
+        BackgroundTask::Backup.failed(format_args!("cannot hold the history: {error}"));
     }
 }
 
@@ -96,6 +97,7 @@ pub(super) async fn release_backup_hold(router: &Router, node: NodeId) {
         {
             let release = HoldCommand::Release(BACKUP_HOLD.to_owned());
             let released = router.change_holds(release, Instant::now() + TIMEOUT).await;
+            let released = released.inspect_err(|error| BackgroundTask::Backup.retries(error));
             released_in = released.ok().map(|_| facts.term);
         }
     }

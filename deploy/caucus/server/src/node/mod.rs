@@ -33,6 +33,7 @@ use caucus_frontend::access::AuthCache;
 use caucus_frontend::etcd::EtcdOptions;
 use caucus_frontend::http::{HttpOptions, ServingNode};
 use caucus_frontend::recipes::services;
+use caucus_metrics::BackgroundTask;
 use caucus_node::{AutoRejoin, NodeHooks, NodeParts, NodeSettings, RunningNode, Serving};
 use caucus_peer::TcpNet;
 use caucus_placement::{Bootstrap, Voter};
@@ -274,7 +275,7 @@ async fn keep_level(data_dir: &mut DataDir, roles: &Serving, shutdown: &Cancella
         loop {
             let level = roles.level_above(data_dir.level()).await;
             if let Err(error) = data_dir.raise(level) {
-                tracing::warn!(%error, "failed to persist the format level");
+                BackgroundTask::NodeState.failed(format_args!("format level: {error}"));
                 tokio::time::sleep(LEVEL_AGAIN_AFTER).await;
             }
         }

@@ -13,6 +13,7 @@ use caucus_engine::Engine;
 use caucus_frontend::Frontend;
 use caucus_frontend::http::{CoalescingStream, Code, MetricsText};
 use caucus_frontend::metrics::QuotaObserver;
+use caucus_metrics::BackgroundTask;
 use caucus_node::NodeObserver;
 use caucus_raft::Host;
 use caucus_ring::NodeId;
@@ -161,7 +162,7 @@ impl ProbeServer {
                 }
                 // The usual cause is a lack of file descriptors.
                 Err(error) => {
-                    tracing::warn!(%error, "cannot accept a client connection");
+                    BackgroundTask::Accept.failed(format_args!("probe port: {error}"));
                     sleep(PAUSE).await;
                 }
             }
@@ -200,6 +201,7 @@ impl ProbeServer {
             connection.await
         };
         if let Ok(Err(error)) = timeout(CONNECTION_AGE_MAX, whole).await {
+            // A prober may close its connection at any time.
             tracing::debug!(%error, "client connection failed");
         }
     }

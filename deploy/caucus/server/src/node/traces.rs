@@ -13,6 +13,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use caucus_frontend::http::traces::{Traced, Traces, steps_of};
+use caucus_metrics::BackgroundTask;
 use caucus_ring::NodeId;
 use caucus_router::Attempt;
 use http::{Request, StatusCode, header::CONTENT_TYPE};
@@ -40,8 +41,6 @@ const TRACES_MAX: usize = 256;
 const GATHER_FOR: Duration = Duration::from_secs(1);
 /// The timeout of an export request.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
-/// The minimum interval between warnings about export failures.
-const COMPLAIN_EVERY: Duration = Duration::from_secs(60);
 
 /// A trace and its end time, in nanoseconds of Unix time.
 type FinishedTrace = (Traced, u64);
@@ -63,7 +62,6 @@ pub(super) fn traces(config: &ValidatedConfig, node: NodeId) -> Traces {
         url: format!("{}/v1/traces", config.traces.endpoint.trim_end_matches('/')),
         client: Client::builder(TokioExecutor::new()).build_http(),
         resource: resource(&config.cluster.name, node),
-        complained: None,
     };
     tokio::spawn(collector.run(ended));
     let sink = move |traced| {
@@ -82,11 +80,10 @@ struct Collector {
     url: String,
     client: Client<HttpConnector, Full<Bytes>>,
     resource: Resource,
-    complained: Option<Instant>,
 }
 
 impl Collector {
-    async fn run(mut self, mut ended: mpsc::Receiver<FinishedTrace>) {
+    async fn run(self, mut ended: mpsc::Receiver<FinishedTrace>) {
         while let Some(first) = ended.recv().await {
             let mut spans = spans(&first);
             let until = Instant::now() + GATHER_FOR;
@@ -97,7 +94,8 @@ impl Collector {
                 }
             }
             if let Err(why) = self.send(spans).await {
-                self.complain(&why);
+                let url = caucus_process::secrets::redact(&self.url);
+                BackgroundTask::TraceExport.failed(format_args!("{url}: {why}"));
             }
         }
     }
@@ -132,18 +130,6 @@ impl Collector {
             )),
             Ok(Err(error)) => Err(error.to_string()),
             Err(_) => Err("the request timed out".to_owned()),
-        }
-    }
-
-    fn complain(&mut self, why: &str) {
-        let recent = |last: Instant| last.elapsed() < COMPLAIN_EVERY;
-        if !self.complained.is_some_and(recent) {
-            self.complained = Some(Instant::now());
-            tracing::warn!(
-                url = caucus_process::secrets::redact(&self.url),
-                why,
-                "failed to export traces to the collector; dropping them"
-            );
         }
     }
 }
@@ -258,7 +244,7 @@ fn attribute(key: &str, value: Value) -> KeyValue {
 fn random<const BYTES: usize>() -> [u8; BYTES] {
     let mut id = [0; BYTES];
     if let Err(error) = crate::identity::fill_random(&mut id) {
-        tracing::debug!(error = error.to_string(), "failed to generate a trace ID");
+        BackgroundTask::TraceExport.failed(format_args!("no trace ID: {error}"));
     }
     id
 }

@@ -9,6 +9,7 @@ use crate::keys::{self, state_kind};
 use crate::rocks::store::RocksStore;
 use crate::rocks::{failure, wal};
 use bytes::Bytes;
+use caucus_metrics::BackgroundTask;
 use rocksdb::BottommostLevelCompaction::ForceOptimized;
 use rocksdb::{DBRawIterator, ErrorKind, LiveFile, ReadOptions, properties};
 use std::time::Duration;
@@ -91,7 +92,9 @@ pub(super) fn reclaim_urgently(store: &RocksStore, spans: [Option<KeySpan>; Spac
         if let Some(span) = span
             && let Err(error) = store.reclaim(space, &span.first, &span.last)
         {
-            tracing::warn!(%error, "failed to reclaim the space of deleted data");
+            BackgroundTask::Storage.failed(format_args!(
+                "failed to reclaim the space of deleted data: {error}"
+            ));
         }
     }
 }
@@ -106,7 +109,7 @@ pub(super) fn run(store: &RocksStore, job: Job, wait: &WaitFn<'_>) -> JobOutcome
     };
     outcome.unwrap_or_else(|error| {
         if !wait(Duration::ZERO) {
-            tracing::warn!(%error, "cannot reclaim deleted space; retrying");
+            BackgroundTask::Storage.failed(format_args!("cannot reclaim deleted space: {error}"));
         }
         JobOutcome::Retry(Some(job).filter(|job| !matches!(job, Job::CollectBlobs(_))))
     })

@@ -9,6 +9,7 @@ use std::{fs, io};
 
 use caucus_activity::Activity;
 use caucus_activity::events::ClusterEvent;
+use caucus_metrics::BackgroundTask;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -82,7 +83,8 @@ impl EventFile {
             match result {
                 Ok(()) => (saved, interval) = (version, SAVE_INTERVAL),
                 Err(error) => {
-                    tracing::warn!(%error, file = %self.path.display(), "cannot save the event timeline; keeping it in memory");
+                    let file = self.path.display();
+                    BackgroundTask::NodeState.failed(format_args!("{file}: {error}"));
                     interval = RETRY_INTERVAL;
                 }
             }

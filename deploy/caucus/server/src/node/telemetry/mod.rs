@@ -117,6 +117,7 @@ pub(super) fn install(
         .and_then(PrometheusBuilder::install_recorder)
         .map_err(|error| format!("cannot install the metrics recorder: {error}"))?;
     describe_all();
+    caucus_metrics::tasks::register();
     gauge!(BUILD, "version" => env!("CARGO_PKG_VERSION"), "commit" => commit).set(1.0);
     tokio::spawn(keep_up(recorder.clone()));
     Ok(Arc::new(move || {
@@ -150,7 +151,7 @@ pub(super) fn install(
 }
 
 /// Registers the unit and description of every metric, and returns all metrics.
-fn describe_all() -> [&'static [Metric]; 18] {
+fn describe_all() -> [&'static [Metric]; 19] {
     [
         caucus_frontend::metrics::describe(),
         caucus_frontend::zookeeper::describe_metrics(),
@@ -170,6 +171,7 @@ fn describe_all() -> [&'static [Metric]; 18] {
         quotas::describe(),
         ring::describe(),
         state::describe(),
+        caucus_metrics::tasks::describe(),
     ]
 }
 

@@ -45,7 +45,7 @@ const PARTS: [(&str, &[&str]); 17] = [
 ];
 
 /// The description of each label. Label values are bounded, so clients cannot increase the cardinality.
-const LABELS: [(&str, &str); 25] = [
+const LABELS: [(&str, &str); 26] = [
     ("call", "the method of etcd's API, such as `Range`"),
     (
         "cause",
@@ -85,6 +85,7 @@ const LABELS: [(&str, &str); 25] = [
         "the route template of the HTTP API, such as `/v1/kv/{key}`; never a key",
     ),
     ("status", "`healthy`, `degraded`, `unavailable`"),
+    ("task", "the background task"),
     ("To", "the same as `node`, in hexadecimal"),
     ("version", "the release version"),
 ];
