@@ -95,6 +95,8 @@ OVERVIEW = [
           {"{{phase}}": highest("caucus_follow_phases", "phase") + " == 1"}),
     graph("Follower lag", "The time since a follower last had all of its source's changes.", "s",
           {"lag": highest("caucus_follow_lag_seconds")}),
+    graph("Background task failures", "Failed attempts by task. A few are normal during an election.", "ops",
+          {"{{task}}": rate("caucus_node_task_failures_total", "task")}) | {"gridPos": {"w": 24, "h": 8}},
 ]
 
 LATENCY = [

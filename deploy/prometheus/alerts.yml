@@ -234,3 +234,12 @@ groups:
           summary: "The certificate of the {{ $labels.port }} port of node {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           description: "Connections to that port will fail once the certificate has expired."
           runbook_url: docs/operate/monitoring.md#caucuscertificateexpires
+      # Tasks also fail during an outage, which has its own alerts.
+      - alert: CaucusTaskFailing
+        expr: increase(caucus_node_task_failures_total{job="caucus"}[10m]) > 0 and increase(caucus_node_task_failures_total{job="caucus"}[10m] offset 10m) > 0 and on (job, instance) caucus_cluster_status{job="caucus",status="healthy"} == 1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Task {{ $labels.task }} keeps failing on node {{ $labels.instance }}"
+          runbook_url: docs/operate/monitoring.md#caucustaskfailing

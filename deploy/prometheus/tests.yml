@@ -785,3 +785,26 @@ tests:
       - eval_time: 20m
         alertname: CaucusSlowRequests
         exp_alerts: []
+  - interval: 1m
+    input_series:
+      - series: 'caucus_node_task_failures_total{job="caucus",instance="a:1",task="znode_expiry"}'
+        values: "0+1x40"
+      - series: 'caucus_node_task_failures_total{job="caucus",instance="a:1",task="oracle"}'
+        values: "0x10 50x30"
+      - series: 'caucus_cluster_status{job="caucus",instance="a:1",status="healthy"}'
+        values: "1x32 0x8"
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: CaucusTaskFailing
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: caucus
+              instance: "a:1"
+              task: znode_expiry
+            exp_annotations:
+              summary: "Task znode_expiry keeps failing on node a:1"
+              runbook_url: docs/operate/monitoring.md#caucustaskfailing
+      - eval_time: 38m
+        alertname: CaucusTaskFailing
+        exp_alerts: []

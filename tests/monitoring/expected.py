@@ -118,4 +118,5 @@ def internals() -> Iterator[Expected]:
     yield Expected("Syncs", (WRITES, 50 * WRITES))
     yield Expected("Log write throughput", (3 * 20 * WRITES, 3 * 2000 * WRITES))
     yield Expected("Pending compaction", (0, 1e8))
+    yield Expected("Background task failures", 0)
     yield Expected("Watch catch-up reads", (0, WAITERS))
