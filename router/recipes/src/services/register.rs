@@ -12,12 +12,10 @@ use super::{Error, Health, Instance, KIND, Status, index, instance_key};
 use crate::stored::encode;
 use crate::{after_write, key_in};
 
-/// The maximum number of attempts under concurrent updates of an instance.
-const ATTEMPTS_MAX: usize = 8;
-
 /// The keys of an instance.
 struct InstanceKeys {
     instance: Bytes,
+    /// Its latch orders all updates of the instance, because a heartbeat needs no permission to write `instance`.
     health: Bytes,
     why: Bytes,
 }
@@ -85,10 +83,14 @@ pub async fn register(
     deadline: Instant,
 ) -> Result<Option<Revision>, Error> {
     let keys = InstanceKeys::of(service, id);
-    for _ in 0..ATTEMPTS_MAX {
-        let found = find(frontend, &keys, deadline).await?;
+    let mut update = frontend.update_of(&keys.health, deadline);
+    while update.next_attempt().await {
+        let found = find(update.reader(), &keys, deadline).await?;
         if must_exist == Some(found.instance.is_none()) {
             return Ok(None);
+        }
+        if !update.may_write().await {
+            continue;
         }
         let is_healthy = health.status != Status::Critical;
         let ttls = [instance.lease_s(), is_healthy.then_some(instance.ttl)];
@@ -177,8 +179,9 @@ pub async fn heartbeat(
     deadline: Instant,
 ) -> Result<Revision, Error> {
     let keys = InstanceKeys::of(service, id);
-    for _ in 0..ATTEMPTS_MAX {
-        let found = find(frontend, &keys, deadline).await?;
+    let mut update = frontend.update_of(&keys.health, deadline);
+    while update.next_attempt().await {
+        let found = find(update.reader(), &keys, deadline).await?;
         let record = found.instance.as_ref().ok_or(Error::NotFound)?;
         let instance = Instance::read(record).ok_or(Error::NotFound)?;
         let known = found.health.as_ref().or(found.why.as_ref());
@@ -190,6 +193,9 @@ pub async fn heartbeat(
             if alive.iter().all(|(_, ttl)| ttl.is_some()) {
                 return Ok(frontend.highest());
             }
+            continue;
+        }
+        if !update.may_write().await {
             continue;
         }
         let mut steps = TxnBuilder::new().if_changed(&keys.instance, record.mod_revision);
@@ -233,23 +239,28 @@ pub async fn deregister(
     deadline: Instant,
 ) -> Result<Revision, Error> {
     let keys = InstanceKeys::of(service, id);
-    let found = find(frontend, &keys, deadline).await?;
-    let steps = TxnBuilder::new()
-        .if_changed(&keys.instance, found.created())
-        .remove(&keys.instance)
-        .remove(&keys.health)
-        .remove(&keys.why);
-    let entry = match found.has_check() {
-        true => index::update(service, id, None),
-        false => TxnBuilder::new(),
-    };
-    let done = frontend.execute_with_index(steps, entry, deadline).await?;
-    for lease in found.leases() {
-        frontend.revoke_released(lease, deadline).await?;
+    let mut update = frontend.update_of(&keys.health, deadline);
+    while update.next_attempt().await {
+        let found = find(update.reader(), &keys, deadline).await?;
+        if !update.may_write().await {
+            continue;
+        }
+        let steps = TxnBuilder::new()
+            .if_changed(&keys.instance, found.created())
+            .remove(&keys.instance)
+            .remove(&keys.health)
+            .remove(&keys.why);
+        let entry = match found.has_check() {
+            true => index::update(service, id, None),
+            false => TxnBuilder::new(),
+        };
+        let done = frontend.execute_with_index(steps, entry, deadline).await?;
+        if done.held {
+            for lease in found.leases() {
+                frontend.revoke_released(lease, deadline).await?;
+            }
+            return found.instance.map(|_| done.store).ok_or(Error::NotFound);
+        }
     }
-    match found.instance {
-        Some(_) if done.held => Ok(done.store),
-        Some(_) => Err(Error::Contended),
-        None => Err(Error::NotFound),
-    }
+    Err(Error::Contended)
 }
