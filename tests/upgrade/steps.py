@@ -9,6 +9,7 @@ import time
 from harness.system import Failed
 from upgrade.cluster import MixedCluster
 from upgrade.conditions import check_conditions
+from upgrade.latches import check_latches
 from upgrade.plans import check_plans
 from upgrade.transfers import Transfers
 
@@ -65,6 +66,7 @@ def upgrade(cluster: MixedCluster, load: Transfers, old: pathlib.Path, new: path
             cluster.read()
             load.await_progress()
         check_conditions(cluster, node, old_level)
+        check_latches(cluster)
         check_plans(cluster, node, old_level)
         print(f"node {node} runs the new release; rollback verified", flush=True)
     status, text = cluster.ask(1, "POST", "/v1/cluster/upgrade", "")
@@ -79,6 +81,7 @@ def upgrade(cluster: MixedCluster, load: Transfers, old: pathlib.Path, new: path
     if status != 200 or not json.loads(text)["marks"]:
         raise Failed(f"the revisions have no times: {text}")
     check_conditions(cluster, 3, level)
+    check_latches(cluster)
     check_plans(cluster, 3, level)
     cluster.kill(3, signal.SIGTERM)
     if level > old_level:
