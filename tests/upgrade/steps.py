@@ -11,6 +11,7 @@ from upgrade.cluster import MixedCluster
 from upgrade.conditions import check_conditions
 from upgrade.latches import check_latches
 from upgrade.plans import check_plans
+from upgrade.results import check_results, create
 from upgrade.transfers import Transfers
 
 REFUSED_WITHIN_S = 30
@@ -54,6 +55,7 @@ def check_rejection(cluster: MixedCluster, old: pathlib.Path) -> None:
 def upgrade(cluster: MixedCluster, load: Transfers, old: pathlib.Path, new: pathlib.Path, pods: int) -> None:
     old_level = json.loads(cluster.ask(1, "GET", "/v1/cluster")[1]).get("level", 1)
     cluster.write()
+    originals = {"old": (old_level, create(cluster, "old"))}
     cluster.first_pods_revision = cluster.write_pods(pods, 1)
     cluster.write_pods(pods, 2)
     for node in sorted(cluster.nodes):
@@ -98,4 +100,5 @@ def upgrade(cluster: MixedCluster, load: Transfers, old: pathlib.Path, new: path
     cluster.read_pods(3)
     load.await_progress()
     print(load.finish())
+    check_results(cluster, {**originals, "new": (level, create(cluster, "new"))})
     print(f"all {cluster.keys} keys and both versions of {pods} pods are intact")

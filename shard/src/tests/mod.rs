@@ -18,6 +18,7 @@ mod read_waits;
 mod reads;
 mod replicas;
 mod requests;
+mod results;
 mod rules;
 mod scans;
 mod support;

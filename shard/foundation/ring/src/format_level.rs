@@ -38,6 +38,7 @@ pub enum FormatLevel {
     /// The formats of release 0.5.0. The catalog records rebalancing plans and their outcomes.
     /// Leaders serve latches.
     /// The deletion of a lease's keys has the wait-die age of the lease.
+    /// Outcomes of transactions hold their branches and small results, and the byte limit ignores unused values.
     Release0_5 = 13,
 }
 

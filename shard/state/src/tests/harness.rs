@@ -36,6 +36,8 @@ pub(super) struct StateHarness {
     storage: keys::StorageId,
     state: GroupState,
     pub(super) published: Arc<PublishedState>,
+    /// Whether a caller waits for the results, as on a leader.
+    pub(super) responds: bool,
     applied: u64,
     items_max: usize,
 }
@@ -71,6 +73,7 @@ impl StateHarness {
             storage,
             state,
             published,
+            responds: true,
             applied,
             items_max,
         }
@@ -110,9 +113,12 @@ impl StateHarness {
         let mut txn = Txn::new(StateView::new(self.engine.clone(), self.storage));
         let mut answers = Vec::new();
         for entry in entries {
-            let reply = self
-                .state
-                .apply(&mut txn, at(entry.index), entry.command.clone(), true);
+            let reply = self.state.apply(
+                &mut txn,
+                at(entry.index),
+                entry.command.clone(),
+                self.responds,
+            );
             answers.push(reply?.take());
             self.applied = entry.index;
         }

@@ -23,6 +23,7 @@ mod moves;
 mod pods;
 mod prepared;
 mod random;
+mod results;
 mod rules;
 mod series;
 mod splits;
