@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use crate::attempt::{RequestError, RouteTarget};
 use crate::retry::Retry;
-use crate::{Error, Outcome, Reason, Router};
+use crate::{Error, Outcome, Reason, Router, Transacted};
 
 impl Router {
     /// Sends a request to a group's leader and retries until a response or the deadline. The request is sent unchanged:
@@ -35,14 +35,15 @@ impl Router {
         }
     }
 
-    /// Executes a transaction on behalf of a group.
+    /// Executes a transaction on behalf of a group, which must not depend on its results.
     pub async fn transact_for_group(
         &self,
         txn: Txn,
         deadline: Instant,
     ) -> Result<TxnDone, Failure> {
-        let transacted = self.txn(txn, None, deadline).await.map_err(failure)?;
-        Ok(transacted.done)
+        let transacted = self.txn(txn, None, deadline).await;
+        let transacted = transacted.or_else(Transacted::revision_only);
+        Ok(transacted.map_err(failure)?.done)
     }
 }
 
@@ -54,7 +55,7 @@ fn failure(error: Error) -> Failure {
         Reason::Limited(why) => Failure::Invalid(why),
         reason @ (Reason::Alarm(_) | Reason::AuditFailing) => Failure::Invalid(reason.to_string()),
         Reason::NoSpace(nodes) => Failure::NoSpace(nodes),
-        Reason::Expired => Failure::Expired,
+        Reason::Expired | Reason::ResultsForgotten { .. } => Failure::Expired,
         Reason::FutureRevision => Failure::FutureRevision,
         Reason::Compacted { revision } => Failure::Compacted { revision },
         Reason::LeaseNotFound => Failure::Invalid("lease not found".to_owned()),

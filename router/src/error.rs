@@ -136,6 +136,17 @@ pub enum Reason {
     /// The request id is older than the group's deduplication window.
     #[error("the request is older than the group's deduplication window")]
     Expired,
+    /// A transaction committed, but its results are compacted or too large. The outcome is [`Outcome::Unknown`], because
+    /// the transaction may have taken a branch without writes, or may be one step of the request.
+    #[error(
+        "the write committed at revision {revision}, but its results are no longer available; read the current state instead of repeating it"
+    )]
+    ResultsForgotten {
+        /// The transaction's revision.
+        revision: u64,
+        /// The branches taken, or nothing if they are unknown.
+        path: Box<[bool]>,
+    },
     /// The requested revision does not exist yet.
     #[error("the revision has not been granted yet")]
     FutureRevision,

@@ -22,7 +22,7 @@ use crate::lease_attach::home;
 use crate::retry::Retry;
 use crate::route::RoutingTable;
 use crate::router::unexpected_reply;
-use crate::{IdempotencyKey, Outcome, Router};
+use crate::{IdempotencyKey, Outcome, Router, Transacted};
 
 /// The page size for listing the keys of a lease.
 const KEYS_PAGE: u32 = 1000;
@@ -92,7 +92,8 @@ impl Router {
                 owner: owner.unwrap_or_default().to_owned(),
                 ..lease_step(LeaseStepKind::Grant, drawn)
             });
-            let done = self.txn(txn.build(), name, deadline).await?.done;
+            let transacted = self.txn(txn.build(), name, deadline).await;
+            let done = transacted.or_else(Transacted::revision_only)?.done;
             match done.problem.map(|problem| problem.kind()) {
                 None => {
                     return Ok(Granted {

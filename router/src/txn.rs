@@ -3,6 +3,7 @@
 //! The home of a transaction is its smallest key or range start. The group that owns the home executes the
 //! transaction if it is the only participant, and coordinates it otherwise (protocols.md §3, §6).
 
+mod forgotten;
 mod pieces;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -62,7 +63,8 @@ impl Router {
         deadline: Instant,
     ) -> Result<Transacted, Error> {
         let next = || deadline;
-        self.txn_as(txn, name, NoOpMode::Execute, &next).await
+        let transacted = self.txn_as(txn, name, NoOpMode::Execute, &next).await?;
+        transacted.require_results()
     }
 
     /// Like [`txn`](Self::txn), but a single-group transaction that changes nothing gets no revision of its own and is
@@ -74,7 +76,8 @@ impl Router {
         no_op_mode: NoOpMode,
         next: DeadlineFn<'_>,
     ) -> Result<Transacted, Error> {
-        self.txn_as(txn, None, no_op_mode, next).await
+        let transacted = self.txn_as(txn, None, no_op_mode, next).await?;
+        transacted.require_results()
     }
 
     async fn txn_as(

@@ -86,7 +86,10 @@ pub(super) trait AuditResult {
 
 impl AuditResult for Error {
     fn audit_result(&self) -> &'static str {
-        self.outcome.audit_result()
+        match matches!(self.reason, Reason::ResultsForgotten { .. }) {
+            true => "done",
+            false => self.outcome.audit_result(),
+        }
     }
 }
 

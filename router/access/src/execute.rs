@@ -5,7 +5,7 @@ use caucus_api::shard::problem::Kind;
 use caucus_api::shard::{Answer, Changed, Problem, Ranged, Record, Sequenced};
 use caucus_api::txn::{TxnBuilder, reads_only};
 use caucus_ring::Revision;
-use caucus_router::{Error, IdempotencyKey, Outcome, Reason};
+use caucus_router::{Error, IdempotencyKey, Reason};
 use tokio::time::Instant;
 
 use crate::audit::audited;
@@ -79,14 +79,8 @@ impl ExecutedTxn {
         transacted: caucus_router::Transacted,
         has_idempotency_key: bool,
     ) -> Result<ExecutedTxn, Error> {
+        let transacted = transacted.require_results()?;
         let done = transacted.done;
-        if done.forgotten {
-            // An earlier attempt executed it, and the history needed to rebuild its results is compacted.
-            return Err(Error {
-                reason: Reason::Expired,
-                outcome: Outcome::Unknown,
-            });
-        }
         Ok(ExecutedTxn {
             held: done.path.first().copied().unwrap_or_default(),
             revision: Revision(done.revision),

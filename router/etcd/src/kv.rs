@@ -241,7 +241,8 @@ impl EtcdServices {
             return Err(reply::problem(problem));
         }
         let header = self.header(Revision(transacted.done.revision));
-        let mut response = reply::txn(&request, transacted.done);
+        let response = reply::txn(&request, transacted.done);
+        let mut response = response.ok_or_else(reply::unexpected_response)?;
         response.header = Some(header);
         Ok(response)
     }

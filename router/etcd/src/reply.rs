@@ -37,6 +37,8 @@ pub(super) fn refused(error: Error) -> Status {
         Reason::NoSpace(_) | Reason::Alarm(AlarmKind::NoSpace) => Refusal::NoSpace,
         Reason::Alarm(AlarmKind::Corrupt) => Refusal::Corrupt,
         Reason::AuditFailing => return Status::unavailable(format!("caucus: {error}")),
+        // Clients retry `Unavailable`, and take most other codes for a rejection.
+        Reason::ResultsForgotten { .. } => return Status::unknown(format!("caucus: {error}")),
         // Go's client repeats a read or a watch at its other endpoints, and reports the error of a write at once.
         Reason::Following(why) => {
             let code = match error.outcome {
@@ -151,8 +153,9 @@ pub(super) fn range(ranged: Ranged) -> RangeResponse {
     }
 }
 
-/// Arranges a transaction's flat results in the shape of the request. The caller sets the top-level header.
-pub(super) fn txn(request: &TxnRequest, done: TxnDone) -> TxnResponse {
+/// Arranges a transaction's flat results in the shape of the request. The caller sets the top-level header. Returns
+/// `None` if a branch or a result is missing.
+pub(super) fn txn(request: &TxnRequest, done: TxnDone) -> Option<TxnResponse> {
     let writes = done.answers.iter().any(|answer| match &answer.answer {
         Some(
             TxnOpAnswer::Placed(_)
@@ -185,28 +188,33 @@ struct TxnResults {
 }
 
 impl TxnResults {
-    fn branch(&mut self, request: &TxnRequest) -> TxnResponse {
-        let succeeded = self.path.next().unwrap_or(false);
+    fn branch(&mut self, request: &TxnRequest) -> Option<TxnResponse> {
+        let succeeded = self.path.next()?;
         let operations = match succeeded {
             true => &request.success,
             false => &request.failure,
         };
-        let responses = operations.iter().map(|op| ResponseOp {
-            response: op.request.as_ref().map(|request| self.one(request)),
-        });
-        TxnResponse {
+        let mut responses = Vec::with_capacity(operations.len());
+        for op in operations {
+            let response = match &op.request {
+                Some(request) => Some(self.one(request)?),
+                None => None,
+            };
+            responses.push(ResponseOp { response });
+        }
+        Some(TxnResponse {
             header: Some(ResponseHeader::default()),
             succeeded,
-            responses: responses.collect(),
-        }
+            responses,
+        })
     }
 
-    fn one(&mut self, request: &Request) -> Response {
+    fn one(&mut self, request: &Request) -> Option<Response> {
         if let Request::RequestTxn(inner) = request {
-            return Response::ResponseTxn(self.branch(inner));
+            return self.branch(inner).map(Response::ResponseTxn);
         }
         let found = self.answers.next().and_then(|answer| answer.answer);
-        match (request, found) {
+        Some(match (request, found) {
             (Request::RequestPut(put_request), Some(TxnOpAnswer::Placed(placed))) => {
                 self.wrote = true;
                 let previous = placed.previous.map(|record| Item {
@@ -234,13 +242,8 @@ impl TxnResults {
                 header: self.header(),
                 ..range(ranged)
             }),
-            // The results of a request that was executed long ago are no longer stored.
-            (Request::RequestPut(_), _) => Response::ResponsePut(PutResponse::default()),
-            (Request::RequestDeleteRange(_), _) => {
-                Response::ResponseDeleteRange(DeleteRangeResponse::default())
-            }
-            (_, _) => Response::ResponseRange(RangeResponse::default()),
-        }
+            (_, _) => return None,
+        })
     }
 
     /// Returns an operation's header. Operations before the first write report the previous revision.

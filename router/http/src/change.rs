@@ -2,7 +2,6 @@
 
 use caucus_access::ExecutedTxn;
 use caucus_api::TxnOpAnswer;
-use caucus_api::shard::Record;
 use caucus_api::shard::change::By;
 use caucus_api::txn::TxnBuilder;
 use http::StatusCode;
@@ -78,11 +77,7 @@ async fn change(call: HttpCall<'_>, path: &str, how: &str) -> Result<Answer, Pro
         Some(TxnOpAnswer::Changed(changed)) => changed.record,
         Some(_) | None => None,
     };
-    // On a late retry the resulting record may be compacted. The update was still applied.
-    let record = changed.unwrap_or_else(|| Record {
-        mod_revision: done.revision,
-        ..Record::default()
-    });
+    let record = changed.ok_or_else(kv::unexpected_outcome)?;
     let mut out = Vec::new();
     kv::write_record(&mut out, &key, &record);
     let mut answer = reply::json(StatusCode::OK, out);

@@ -378,7 +378,7 @@ pub(super) fn write_deleted(out: &mut Vec<u8>, outcome: &Outcome) -> Result<(), 
     Ok(())
 }
 
-fn unexpected_outcome() -> Problem {
+pub(super) fn unexpected_outcome() -> Problem {
     caucus_router::Error {
         reason: Reason::Unavailable("a node returned an unexpected response type".to_owned()),
         outcome: caucus_router::Outcome::Unknown,

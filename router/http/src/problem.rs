@@ -143,6 +143,7 @@ codes! {
     MethodNotAllowed "method_not_allowed" METHOD_NOT_ALLOWED false "method not allowed",
     BodyTimeout "body_timeout" REQUEST_TIMEOUT true "the body did not arrive in time",
     Expired "expired" CONFLICT false "the request is too old to be deduplicated",
+    ResultsForgotten "results_forgotten" CONFLICT false "the write committed, but its results are no longer available",
     ConditionFailed "condition_failed" PRECONDITION_FAILED false "the condition failed",
     /// The value exceeds `VALUE_BYTES_MAX`.
     ValueTooLarge "value_too_large" PAYLOAD_TOO_LARGE false "the value is too large",
@@ -344,6 +345,7 @@ impl From<Error> for Problem {
             Reason::Alarm(_) => Code::AlarmActive,
             Reason::Following(_) => Code::Following,
             Reason::Expired => Code::Expired,
+            Reason::ResultsForgotten { .. } => Code::ResultsForgotten,
             Reason::FutureRevision => Code::FutureRevision,
             Reason::Compacted { .. } => Code::Compacted,
             Reason::LeaseNotFound => Code::LeaseNotFound,

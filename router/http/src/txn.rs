@@ -13,7 +13,7 @@ use caucus_api::shard::{
 };
 use caucus_api::{ProblemKind, TxnOp, TxnOpAnswer};
 use caucus_ring::FormatLevel;
-use caucus_router::{NODE_OF_TREE, smallest_key};
+use caucus_router::{NODE_OF_TREE, Transacted, smallest_key};
 use serde_json::value::RawValue;
 use tokio::time::Instant;
 
@@ -195,7 +195,8 @@ pub(super) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
     let smallest = smallest_key(&mut txn);
     let name = idempotency::name(call.parts, &[b"txn", &smallest], &[&body])?;
     let deadline = Instant::now() + timeout;
-    let transacted = call.frontend.txn(txn.clone(), name, deadline).await?;
+    let transacted = call.frontend.txn(txn.clone(), name, deadline).await;
+    let transacted = transacted.or_else(Transacted::branches_only)?;
     if let Some(problem) = &transacted.done.problem {
         return Err(assertion::rejection(&mut txn, *problem).of_write());
     }

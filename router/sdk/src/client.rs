@@ -123,7 +123,8 @@ impl Client {
         Ok(self.endpoints.field::<u64>(&done, "deleted")? > 0)
     }
 
-    /// Executes a transaction in the format of `/v1/txn`.
+    /// Executes a transaction in the format of `/v1/txn`. If the response has `results_forgotten`, the transaction
+    /// committed and `succeeded` is valid, but its results are empty objects.
     pub async fn txn(&self, txn: &Value) -> Result<Value, Error> {
         let request = Ask::new(Method::POST, "/v1/txn".to_owned());
         let body = within_limit(txn.to_string().into())?;

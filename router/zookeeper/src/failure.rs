@@ -72,6 +72,8 @@ impl From<Error> for ZkFailure {
                 ZkFailure::Code(Code::NotReadOnly)
             }
             Reason::Following(why) => ZkFailure::Disconnect(why.clone()),
+            // Every error code tells a client that its write was not applied.
+            Reason::ResultsForgotten { .. } => ZkFailure::Disconnect(error.to_string()),
             Reason::Invalid(_) => ZkFailure::Code(Code::BadArguments),
             _ => ZkFailure::Store(error.to_string()),
         }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use caucus_api::shard::LeaseStep;
 use caucus_api::txn::{TxnBuilder, lease_step};
 use caucus_api::{LeaseStepKind, ProblemKind};
-use caucus_router::LeaseError;
+use caucus_router::{LeaseError, Transacted};
 use tokio::time::Instant;
 
 use super::failure::ZkFailure;
@@ -66,7 +66,8 @@ impl ZnodeTree {
                 ..lease_step(LeaseStepKind::Grant, id)
             };
             let txn = TxnBuilder::new().lease(grant).build();
-            let done = frontend.txn(txn, None, deadline).await?.done;
+            let transacted = frontend.txn(txn, None, deadline).await;
+            let done = transacted.or_else(Transacted::revision_only)?.done;
             match done.problem.map(|problem| problem.kind()) {
                 None => {
                     return Ok(ZkSession {
@@ -103,7 +104,8 @@ impl ZnodeTree {
             ..lease_step(LeaseStepKind::Attach, id)
         };
         let txn = TxnBuilder::new().lease(attach).build();
-        let done = frontend.txn(txn, None, deadline).await?.done;
+        let transacted = frontend.txn(txn, None, deadline).await;
+        let done = transacted.or_else(Transacted::revision_only)?.done;
         match done.problem.map(|problem| problem.kind()) {
             // The lease is renewed only after the password was verified.
             None => {

@@ -144,9 +144,8 @@ pub(super) async fn write(
     });
     match answers.collect::<Option<Vec<_>>>() {
         Some(answers) if answers.len() == count => Ok(answers),
-        // The write was applied earlier, and its result is no longer stored.
         _ => Err(ZkFailure::Disconnect(
-            "the result of a write is no longer available".to_owned(),
+            "unexpected response to a write".to_owned(),
         )),
     }
 }

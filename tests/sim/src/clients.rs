@@ -241,13 +241,7 @@ impl Client {
         for _ in 0..ATTEMPTS_MAX {
             let named = name.map(|name| idempotency_key(txn, name));
             let sent = self.router.txn(txn.clone(), named, deadline()).await;
-            match sent {
-                // The transaction was applied, but its read results are no longer available.
-                Ok(answer) if answer.done.forgotten => {
-                    return TxnCompletion::Unknown(
-                        "the read results are no longer available".to_owned(),
-                    );
-                }
+            match sent.or_else(Transacted::revision_only) {
                 Ok(answer) => match &answer.done.problem {
                     None => return TxnCompletion::Answer(answer),
                     Some(problem) => return TxnCompletion::NotApplied(format!("{problem:?}")),
@@ -275,6 +269,19 @@ impl Client {
 /// Converts a transaction's response to the history format.
 fn answered(mut steps: Vec<Value>, answer: &Transacted) -> RecordedResponse {
     let held = answer.done.path.first() == Some(&true);
+    if answer.done.forgotten {
+        assert!(
+            !answer.done.path.is_empty(),
+            "the branch of a committed transaction must be known"
+        );
+        let may_be_large = held && steps.iter().any(|it| it[0] == "r" || it[0] == "append");
+        assert!(
+            may_be_large || caucus_planted::any(),
+            "small results must survive: {steps:?}"
+        );
+        // The checkers still judge the branch, the revision and the writes.
+        steps.retain(|step| step[0] != "r");
+    }
     let mut mods = Vec::new();
     if held {
         for (step, answer) in steps.iter_mut().zip(&answer.done.answers) {
@@ -286,6 +293,9 @@ fn answered(mut steps: Vec<Value>, answer: &Transacted) -> RecordedResponse {
             }
             mods.push(changed);
         }
+    }
+    if held {
+        mods.resize(steps.len(), 0);
     }
     RecordedResponse {
         revision: Some(answer.done.revision),

@@ -9,7 +9,7 @@ use std::time::Duration;
 use caucus_api::limits::PAGE_KEYS_MAX;
 use caucus_api::txn::TxnBuilder;
 use caucus_ring::{ClusterMap, Revision};
-use caucus_router::{Listing, RecoveryReport, Router};
+use caucus_router::{Listing, RecoveryReport, Router, Transacted};
 use tokio::time::sleep;
 
 use crate::scene::{Scene, deadline, put};
@@ -66,7 +66,8 @@ pub(crate) async fn play(scene: Arc<Scene>, router: Router, number: u64) {
             });
             (index, txn)
         };
-        let answer = router.txn(txn, None, deadline()).await.ok();
+        let answer = router.txn(txn, None, deadline()).await;
+        let answer = answer.or_else(Transacted::revision_only).ok();
         if let Some(answer) = answer.filter(|answer| answer.done.problem.is_none()) {
             let mut ledger = scene.ledger.lock();
             ledger.highest = ledger.highest.max(answer.done.revision);

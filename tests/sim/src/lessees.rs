@@ -8,7 +8,7 @@ use caucus_api::TxnOpAnswer;
 use caucus_api::shard::{Put, TxnDone};
 use caucus_api::txn::TxnBuilder;
 use caucus_history::history::Type;
-use caucus_router::{LeaseError, Reason, Router};
+use caucus_router::{LeaseError, Reason, Router, Transacted};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
@@ -139,7 +139,9 @@ impl Lessee {
         let place = |txn: TxnBuilder, key: &String| txn.put(&key.clone().into(), put.clone());
         let txn = self.keys.iter().fold(TxnBuilder::new(), place).build();
         let put = self.router.txn(txn, None, deadline()).await;
-        let put = put.map_err(LeaseError::Store);
+        let put = put
+            .or_else(Transacted::revision_only)
+            .map_err(LeaseError::Store);
         self.end(begun, put.and_then(|put| refused(&put.done))) == Some(true)
     }
 

@@ -8,7 +8,7 @@ use caucus_api::shard::{self, Put};
 use caucus_api::txn::TxnBuilder;
 use caucus_history::Recorder;
 use caucus_history::history::{Position, Type};
-use caucus_router::{Outcome, Router};
+use caucus_router::{Outcome, Router, Transacted};
 use tokio::time::Instant;
 
 use crate::backups::Saved;
@@ -83,7 +83,8 @@ pub(crate) fn place(position: Option<shard::Position>) -> Option<Position> {
 
 /// Executes a conditional transaction, and returns its outcome and revision.
 pub(crate) async fn apply(router: &Router, txn: TxnBuilder) -> (Type, u64) {
-    match router.txn(txn.build(), None, deadline()).await {
+    let sent = router.txn(txn.build(), None, deadline()).await;
+    match sent.or_else(Transacted::branches_only) {
         Ok(answer) if answer.done.path.first() == Some(&true) => (Type::Ok, answer.done.revision),
         Ok(_) => (Type::Fail, 0),
         Err(error) if error.outcome == Outcome::NotApplied => (Type::Fail, 0),

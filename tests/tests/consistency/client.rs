@@ -96,14 +96,7 @@ impl<'s> Client<'s> {
             match sent {
                 Ok(answer) if answer.status == 200 => {
                     let at = answer.header("caucus-position").map(position);
-                    let answer = answer.json();
-                    return match answer["results_forgotten"] == json!(true) {
-                        false => TxnCompletion::Answer((answer, at)),
-                        // The transaction was applied, but its read results have been evicted.
-                        true => TxnCompletion::Unknown(
-                            "the read results are no longer available".to_owned(),
-                        ),
-                    };
+                    return TxnCompletion::Answer((answer.json(), at));
                 }
                 Ok(answer) if answer.json()["outcome"] == "not_applied" => {
                     if unknown.is_none() {
@@ -127,6 +120,10 @@ impl<'s> Client<'s> {
 /// Extracts the results of a transaction's steps.
 fn answered(mut steps: Vec<Value>, answer: &Value, at: Option<Position>) -> RecordedResponse {
     let held = answer["succeeded"].as_bool();
+    if answer["results_forgotten"] == true {
+        // The checkers still judge the branch, the revision and the writes.
+        steps.retain(|step| step[0] != "r");
+    }
     let mut mods = Vec::new();
     if held == Some(true) {
         let results = answer["results"].as_array().expect("results");

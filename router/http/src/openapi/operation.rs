@@ -27,6 +27,7 @@ const OF_BODIES: &[Code] = &[Code::BodyIncomplete, Code::BodyTimeout, Code::Body
 const OF_WRITES: &[Code] = &[
     Code::Conflict,
     Code::Expired,
+    Code::ResultsForgotten,
     Code::NoSpace,
     Code::AlarmActive,
 ];

@@ -20,7 +20,7 @@ use caucus_api::shard::compare::{Relation, Target};
 use caucus_api::shard::{Compare, Put, RangeRead};
 use caucus_api::txn::{TxnBuilder, below};
 use caucus_ring::Revision;
-use caucus_router::{Completion, IdempotencyKey, LeaseError};
+use caucus_router::{Completion, IdempotencyKey, LeaseError, Transacted};
 use tokio::time::{Instant, interval_at, timeout_at};
 
 use super::mirror::Mirror;
@@ -325,7 +325,8 @@ impl Party {
             relation: Relation::Greater as i32,
             target: Some(Target::Count((parties as u64).saturating_sub(1))),
         });
-        self.frontend.txn(txn, None, self.deadline()).await?;
+        let transacted = self.frontend.txn(txn, None, self.deadline()).await;
+        transacted.or_else(Transacted::revision_only)?;
         Ok(())
     }
 

@@ -9,7 +9,7 @@ use caucus_api::range::prefix_end;
 use caucus_api::shard::{Item, Record};
 use caucus_api::txn::TxnBuilder;
 use caucus_ring::Revision;
-use caucus_router::{Listing, Outcome, Page, Reason};
+use caucus_router::{Listing, Outcome, Page, Reason, Transacted};
 use caucus_sync::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -288,7 +288,8 @@ pub async fn remove(
 ) -> Result<Revision, Error> {
     let all: Bytes = directory(KIND, topic);
     let steps = TxnBuilder::new().remove_below(&all).build();
-    let done = frontend.txn(steps.clone(), None, deadline).await?.done;
+    let transacted = frontend.txn(steps.clone(), None, deadline).await;
+    let done = transacted.or_else(Transacted::revision_only)?.done;
     if done.problem.is_none() {
         return Ok(Revision(done.revision));
     }
@@ -304,7 +305,8 @@ async fn remove_large(
     deadline: Instant,
 ) -> Result<Revision, Error> {
     while remove_oldest(frontend, topic, deadline).await? {}
-    let done = frontend.txn(steps, None, deadline).await?.done;
+    let transacted = frontend.txn(steps, None, deadline).await;
+    let done = transacted.or_else(Transacted::revision_only)?.done;
     if done.problem.is_none() {
         return Ok(Revision(done.revision));
     }

@@ -180,6 +180,12 @@ async fn del_prefix(prefix: &str, target: &ClientArgs) -> Result<(), Fatal> {
         )),
         false => Fatal::from(error),
     })?;
+    if done["results_forgotten"] == true {
+        return Err(Fatal::failed(format!(
+            "the deletion committed at revision {}, but the number of keys is no longer available",
+            done["revision"]
+        )));
+    }
     let deleted = &done["results"][0]["delete"]["deleted"];
     target
         .output

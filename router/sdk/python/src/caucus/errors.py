@@ -77,6 +77,17 @@ class CompactedError(ServerError):
     """The requested revision has been compacted."""
 
 
+class ResultsForgottenError(ServerError):
+    """The write committed, but its results are no longer available. It must not be repeated."""
+
+    code = "results_forgotten"
+    status = 409
+    outcome: Outcome = "unknown"
+
+    def __str__(self) -> str:
+        return Exception.__str__(self)
+
+
 class ConditionFailedError(ServerError):
     """The key or the configuration value is not at the expected revision or version."""
 
@@ -108,6 +119,7 @@ class UnavailableError(ServerError):
 _BY_CODE: dict[str, type[ServerError]] = {
     "not_acquired": NotAcquiredError,
     "compacted": CompactedError,
+    "results_forgotten": ResultsForgottenError,
     "schema_violation": SchemaViolationError,
 }
 _BY_STATUS: dict[int, type[ServerError]] = {

@@ -6,6 +6,7 @@ from typing import Literal
 
 from caucus._arguments import checked
 from caucus._encoding import Fields, Key, key_fields, present, value_fields
+from caucus.errors import ResultsForgottenError
 from caucus.records import Record, read_record
 
 Operator = Literal["=", "!=", "<", ">"]
@@ -130,6 +131,18 @@ class OperationResult:
     nested: "TxnResult | None" = None
 
 
+class _ForgottenResult(OperationResult):
+    """A result that is gone, and must not pass for a missing key."""
+
+    def __getattribute__(self, name: str) -> object:
+        if name in ("records", "deleted"):
+            raise ResultsForgottenError("the transaction committed, but its results are no longer available")
+        return super().__getattribute__(name)
+
+    def __repr__(self) -> str:
+        return "OperationResult(forgotten)"
+
+
 @dataclass(frozen=True)
 class TxnResult:
     succeeded: bool
@@ -137,7 +150,7 @@ class TxnResult:
     revision: int
     results: tuple[OperationResult, ...]
     results_forgotten: bool = False
-    """Whether the response belongs to a retry and the server no longer has the results. The transaction was applied once."""
+    """Whether the results are gone, so that reading one raises `ResultsForgottenError`. `succeeded` is still valid."""
 
 
 def read_result(fields: Fields, at: int) -> TxnResult:
@@ -146,6 +159,8 @@ def read_result(fields: Fields, at: int) -> TxnResult:
 
 
 def _read_operation(fields: Fields, at: int) -> OperationResult:
+    if not fields:
+        return _ForgottenResult()
     records = [fields["changed"]] if "changed" in fields else fields.get("get", {}).get("items", [])
     return OperationResult(
         records=tuple(map(read_record, records)),
