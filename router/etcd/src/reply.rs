@@ -258,3 +258,22 @@ impl TxnResults {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_results_are_an_error_that_clients_do_not_retry() {
+        assert_eq!(txn(&TxnRequest::default(), TxnDone::default()), None);
+        let status = refused(Error {
+            reason: Reason::ResultsForgotten {
+                revision: 5,
+                path: Box::default(),
+            },
+            outcome: Outcome::Unknown,
+        });
+        assert_eq!(status.code(), Code::Unknown);
+        assert!(status.message().contains("committed at revision 5"));
+    }
+}

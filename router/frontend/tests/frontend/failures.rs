@@ -57,6 +57,37 @@ async fn a_leadership_transfer_is_retried_with_a_newer_map() {
 }
 
 #[tokio::test]
+async fn missing_results_are_neither_a_failed_comparison_nor_a_record() {
+    let server = FrontendServer::open().await;
+    let mut client = server.client().await;
+    let named = ["idempotency-key: once"];
+    let txn = r#"{"if": [{"key": "k", "version": 0}], "then": [{"delete": {"key": "k"}}]}"#;
+    for succeeded in [false, true] {
+        server.groups.forget_results(&[succeeded]);
+        let done = client
+            .send("POST", "/v1/txn", &named, txn.to_owned())
+            .await
+            .json();
+        assert_eq!(done["succeeded"], succeeded, "{done}");
+        assert_eq!(done["results_forgotten"], true);
+    }
+    for (branches, path, body) in [
+        (vec![true], "/v1/kv/k/increment", "{}"),
+        (vec![true], "/v1/kv/k/append", "tail"),
+        (Vec::new(), "/v1/txn", txn),
+    ] {
+        server.groups.forget_results(&branches);
+        let response = client.send("POST", path, &named, body.to_owned()).await;
+        let problem = response.is_problem(409, "results_forgotten");
+        assert_eq!(problem["retryable"], false);
+        assert!(problem.to_string().contains("committed at revision 5"));
+    }
+    let deadline = Instant::now() + Duration::from_secs(10);
+    let granted = server.router.grant_to(None, Some(7), 60, None, deadline);
+    assert_eq!(granted.await.unwrap().revision.0, 5);
+}
+
+#[tokio::test]
 async fn final_failures_report_their_outcome() {
     let server = FrontendServer::open().await;
     let mut client = server.client().await;

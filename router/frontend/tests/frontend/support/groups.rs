@@ -35,6 +35,8 @@ struct State {
     /// The reply handles of requests that never get a response.
     silenced: Vec<ReplyTo>,
     ids: Vec<RequestId>,
+    /// If set, every transaction commits with this path and without results.
+    forgotten_path: Option<Vec<bool>>,
     at_least: u64,
     progress: u64,
 }
@@ -50,6 +52,11 @@ impl MemoryGroups {
     /// Makes the next requests fail, one per item. `None` means no response.
     pub fn fail(&self, failures: impl IntoIterator<Item = Option<Failure>>) {
         self.state.lock().unwrap().script.extend(failures);
+    }
+
+    /// Makes all later transactions commit with this path and without results.
+    pub fn forget_results(&self, path: &[bool]) {
+        self.state.lock().unwrap().forgotten_path = Some(path.to_vec());
     }
 
     /// Returns the IDs of all received writes, including retries.
@@ -75,6 +82,14 @@ impl MemoryGroups {
                 let write = Write::decode(write.clone()).unwrap();
                 let (_, owner) = self.map.locate(&write.key);
                 if let Some(WriteAction::Txn(txn)) = &write.action {
+                    if let Some(path) = state.forgotten_path.clone() {
+                        return ReplyBody::Txn(TxnDone {
+                            revision: 5,
+                            path,
+                            forgotten: true,
+                            ..TxnDone::default()
+                        });
+                    }
                     return match removal(txn).and_then(|remove| remove.span.as_ref()) {
                         Some(span) => ReplyBody::Txn(state.remove(request.group, span)),
                         None => not_here(),
