@@ -131,12 +131,7 @@ impl TxnCoordinator {
                 self.abort(write, prepare, attempt, failure).await
             }
             Err(_) if planted::is(planted::TOLD_BEFORE_DECIDED) => {
-                AttemptOutcome::Answer(TxnDone {
-                    revision: attempt,
-                    path,
-                    forgotten: true,
-                    ..TxnDone::default()
-                })
+                AttemptOutcome::Answer(super::replay::forgotten(attempt, path))
             }
             Err(failure) => AttemptOutcome::Lost(unknown(failure)),
         }
