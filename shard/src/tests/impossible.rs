@@ -121,7 +121,7 @@ async fn compare_that_exceeds_a_group_limit_rejects_the_transaction() {
             ..Span::default()
         }),
         relation: Relation::Equal as i32,
-        target: Some(Target::Count(0)),
+        target: Some(Target::Value(Bytes::new())),
     };
     let remove = |key: &Bytes| {
         operation(TxnOp::Remove(Remove {
