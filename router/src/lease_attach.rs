@@ -15,6 +15,7 @@ use caucus_api::txn::{TxnBuilder, for_each_operation, lease_step};
 use caucus_api::{
     LeaseStepKind, ProblemKind, ReplyBody, RequestBody, TxnOp, TxnOpAnswer, WriteAction,
 };
+use caucus_metrics::BackgroundTask;
 use caucus_ring::GroupId;
 use prost::Message;
 use tokio::time::Instant;
@@ -168,7 +169,10 @@ impl Router {
                     let (this, table, key) = (self.clone(), table.clone(), key.clone());
                     tokio::spawn(async move {
                         let deadline = Instant::now() + this.options().timeout;
-                        _ = this.lease_step(&table, group, &key, close, deadline).await;
+                        let closed = this.lease_step(&table, group, &key, close, deadline).await;
+                        if let Err(RequestError::Failed(error)) = closed {
+                            BackgroundTask::Cleanup.retries(error);
+                        }
                     });
                 }
                 Err(error)

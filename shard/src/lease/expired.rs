@@ -12,6 +12,7 @@ use std::pin::pin;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
+use caucus_metrics::BackgroundTask;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::ending::LeaseToEnd;
@@ -78,11 +79,7 @@ impl Lessor {
             let deadline = Instant::now() + BATCH_TIMEOUT;
             if let Err(failure) = self.end(term, &some, deadline).await {
                 let group = self.replica.group.id();
-                tracing::debug!(
-                    group,
-                    ?failure,
-                    "failed to expire a batch of leases; retrying individually"
-                );
+                BackgroundTask::LeaseExpiry.retries(format_args!("group {group}: {failure}"));
             }
             for lease in some {
                 if self.lease(lease.0, lease.1).is_some() {
@@ -115,12 +112,9 @@ impl Lessor {
                 Ok(_) => break,
                 Err(failure) => {
                     let group = self.replica.group.id();
-                    tracing::debug!(
-                        group,
-                        id = lease.0,
-                        ?failure,
-                        "failed to expire a lease; will retry"
-                    );
+                    let id = lease.0;
+                    BackgroundTask::LeaseExpiry
+                        .retries(format_args!("lease {id:x} of group {group}: {failure}"));
                 }
             }
             sleep(again).await;

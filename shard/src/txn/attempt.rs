@@ -6,6 +6,7 @@ use caucus_api::shard::{
     Answer, Commit, EarlyGrant, Forget, Part, Prepare, Problem, RequestId, Txn, TxnDone, Write,
 };
 use caucus_api::{Failure, ReplyBody, RequestBody, WriteAction};
+use caucus_metrics::BackgroundTask;
 use caucus_planted as planted;
 use caucus_state::txn;
 use futures::future::join_all;
@@ -220,6 +221,9 @@ impl TxnCoordinator {
                 if reply.is_ok() {
                     planted::at(planted::TXN_ONE_COMMITTED);
                 }
+                if let Err(failure) = &reply {
+                    BackgroundTask::TxnRecovery.retries(failure);
+                }
                 reply
             }
         });
@@ -250,7 +254,9 @@ impl TxnCoordinator {
             })),
             ..Write::default()
         };
-        _ = self.propose_step(forget, Instant::now() + END_WAIT).await;
+        if let Err(failure) = self.propose_step(forget, Instant::now() + END_WAIT).await {
+            BackgroundTask::TxnRecovery.retries(failure);
+        }
     }
 }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use caucus_api::shard::{Abort, CheckTxn, Commit, Prepare, PreparedTxn, TxnStatus, Write};
 use caucus_api::{ReplyBody, RequestBody, WriteAction};
+use caucus_metrics::BackgroundTask;
 use caucus_planted as planted;
 use tokio::time::{Instant, sleep};
 
@@ -98,7 +99,8 @@ impl TxnCoordinator {
                 aborted: true,
                 ..TxnStatus::default()
             },
-            Ok(_) | Err(_) => return,
+            Ok(_) => return BackgroundTask::TxnRecovery.failed("unexpected response"),
+            Err(failure) => return BackgroundTask::TxnRecovery.retries(failure),
         };
         let action = match status.revision {
             0 if status.aborted => WriteAction::Abort(Abort {
@@ -112,12 +114,9 @@ impl TxnCoordinator {
                 path: status.path,
             }),
         };
-        if self
-            .propose_step(step(&write, action), deadline)
-            .await
-            .is_ok()
-        {
-            self.parts.replica.meters.recovered.increment(1);
+        match self.propose_step(step(&write, action), deadline).await {
+            Ok(_) => self.parts.replica.meters.recovered.increment(1),
+            Err(failure) => BackgroundTask::TxnRecovery.retries(failure),
         }
     }
 
@@ -131,12 +130,8 @@ impl TxnCoordinator {
                 .await;
         } else {
             let abort = step(write, WriteAction::Abort(Abort { attempt: name }));
-            if self
-                .propose_step(abort, Instant::now() + END_WAIT)
-                .await
-                .is_err()
-            {
-                return;
+            if let Err(failure) = self.propose_step(abort, Instant::now() + END_WAIT).await {
+                return BackgroundTask::TxnRecovery.retries(failure);
             }
         }
         self.parts.replica.meters.recovered.increment(1);

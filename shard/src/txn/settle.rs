@@ -313,6 +313,7 @@ impl TxnCoordinator {
         let deadline = Instant::now() + END_WAIT;
         for group in self.others_of(prepare) {
             let (this, request) = (self.clone(), RequestBody::Write(encoded.clone()));
+            // A participant that misses this message queries the coordinator.
             tokio::spawn(async move { _ = this.call_group(group, request, deadline).await });
         }
     }

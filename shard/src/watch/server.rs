@@ -88,6 +88,7 @@ impl WatchServer {
                         self.fail_all(&Failure::NotLeader { leader });
                     }
                 }
+                // Only a panic, which is logged, or a shutdown leaves a task without a result.
                 Some(done) = self.work.join_next() => self.finished(done.ok()),
                 () = tokio::time::sleep_until(next) => self.serve_all(),
             }

@@ -58,6 +58,10 @@ fn malformed_records_fail_their_requests() {
         assert_eq!(page["messages"].as_array().map(Vec::len), Some(1), "{page}");
         assert_eq!(page["messages"][0]["offset"], from);
     }
+    // The malformed publication does not stop the retention.
+    let retention = json!({"retention": {"messages_max": 1}});
+    client.put("/v1/topics/t", &retention).done();
+    assert_eq!(client.get("/v1/topics/t").done()["first"], 2);
     for (topic, record, route) in [
         ("n", "n", ""),
         ("p", "p", ""),

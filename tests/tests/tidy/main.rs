@@ -3,6 +3,7 @@
 //! cargo's build plans, and `scripts` the build and CI scripts.
 
 mod cycles;
+mod discarded_errors;
 mod error_codes;
 mod names;
 mod pages;

@@ -25,7 +25,7 @@ const ORIGINALS: [(&str, &[&str]); 3] = [
     ("arc_swap::", &["ArcSwap", "ArcSwapAny", "ArcSwapOption"]),
 ];
 
-fn is_server_code(source: &SourceFile) -> bool {
+pub(crate) fn is_server_code(source: &SourceFile) -> bool {
     let path = &source.path;
     let is_in = |folders: &[&str]| folders.iter().any(|folder| path.starts_with(folder));
     is_in(&SERVER) && !is_in(&EXEMPT) && !path.contains("/tests/") && !path.ends_with("tests.rs")

@@ -19,6 +19,7 @@ use caucus_api::ProblemKind;
 use caucus_api::shard::compare::{Relation, Target};
 use caucus_api::shard::{Compare, Put, RangeRead};
 use caucus_api::txn::{TxnBuilder, below};
+use caucus_metrics::BackgroundTask;
 use caucus_ring::Revision;
 use caucus_router::{Completion, IdempotencyKey, LeaseError, Transacted};
 use tokio::time::{Instant, interval_at, timeout_at};
@@ -255,7 +256,9 @@ impl Drop for Party {
                 // If this fails, the lease expires.
                 _ = frontend.revoke(lease, deadline).await;
                 // The party may have been the last of a round. If this fails, the next party resets the barrier.
-                _ = reset_if_empty(&frontend, &barrier, deadline).await;
+                if let Err(error) = reset_if_empty(&frontend, &barrier, deadline).await {
+                    BackgroundTask::Cleanup.retries(error);
+                }
             });
         }
     }

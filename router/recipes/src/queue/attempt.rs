@@ -7,6 +7,7 @@ use caucus_access::Frontend;
 use caucus_api::ProblemKind;
 use caucus_api::shard::{Put, RangeRead};
 use caucus_api::txn::{TxnBuilder, below};
+use caucus_metrics::BackgroundTask;
 use caucus_planted as planted;
 use caucus_ring::Revision;
 use caucus_router::{Completion, IdempotencyKey, LeaseError};
@@ -94,7 +95,9 @@ impl Drop for QueueAttempt {
         let (claim, deadline) = (self.claim.clone(), self.deadline());
         tokio::spawn(async move {
             // If this fails, the entry is removed when its lease expires.
-            _ = claim.abandon(deadline).await;
+            if let Err(error) = claim.abandon(deadline).await {
+                BackgroundTask::Cleanup.retries(error);
+            }
         });
     }
 }

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use caucus_access::Frontend;
 use caucus_api::shard::Item;
+use caucus_metrics::BackgroundTask;
 use caucus_ring::Revision;
 use caucus_router::Error;
 use caucus_router::watch::WatchUpdate;
@@ -12,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::line::QueueOrder;
 use super::{QueueSnapshot, QueueWaitResult, WaitQueue};
-use crate::mirror::{prefix_range, scan_prefix, watch_after};
+use crate::mirror::{ended, prefix_range, scan_prefix, watch_after};
 
 /// The delay before a failed read or watch is retried.
 const RETRY_DELAY: std::time::Duration = std::time::Duration::from_millis(100);
@@ -63,7 +64,10 @@ impl QueueFollower {
     /// Runs until there are no more waiters.
     pub(super) async fn run(mut self) {
         loop {
-            while self.position == 0 && self.reload().await.is_err() {
+            while self.position == 0
+                && let Err(error) = self.reload().await
+            {
+                BackgroundTask::LockQueue.retries(error);
                 sleep(RETRY_DELAY).await;
                 self.take_commands();
                 if self.waiting.is_empty() && self.ends() {
@@ -82,7 +86,10 @@ impl QueueFollower {
     async fn follow(&mut self) -> bool {
         let (range, after) = (prefix_range(&self.queue.prefix), Revision(self.position));
         let opened = watch_after(&self.frontend, range, after, self.deadline());
-        let Ok(mut watches) = opened.await else {
+        let opened = opened
+            .await
+            .inspect_err(|error| BackgroundTask::LockQueue.retries(error));
+        let Ok(mut watches) = opened else {
             return false;
         };
         loop {
@@ -106,7 +113,10 @@ impl QueueFollower {
                         }
                         self.position = self.position.max(through);
                     }
-                    WatchUpdate::Ended(_) => return false,
+                    WatchUpdate::Ended(end) => {
+                        BackgroundTask::LockQueue.retries(ended(end));
+                        return false;
+                    }
                 },
             }
         }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_access::Frontend;
+use caucus_metrics::BackgroundTask;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{Instant, interval_at, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -36,7 +37,7 @@ pub async fn run(frontend: Frontend, allowed: Arc<[Network]>, shutdown: Cancella
     let checks = async {
         loop {
             if let Err(error) = turn(&frontend, &allowed).await {
-                tracing::debug!(%error, "health checker failed; restarting");
+                BackgroundTask::HealthCheck.retries(error);
             }
             sleep(RETRY_DELAY).await;
         }
@@ -48,7 +49,9 @@ pub async fn run(frontend: Frontend, allowed: Arc<[Network]>, shutdown: Cancella
 async fn turn(frontend: &Frontend, allowed: &Arc<[Network]>) -> Result<(), elections::Error> {
     let deadline = || Instant::now() + frontend.options().timeout;
     // The primary checks the instances that a standby has copied.
-    frontend.check_primary()?;
+    if frontend.check_primary().is_err() {
+        return Ok(());
+    }
     let mut index = Mirror::open(frontend, &directory(KIND, NAME), deadline()).await?;
     while index.keys().is_empty() {
         index.next().await?;
@@ -117,7 +120,10 @@ async fn check_periodically(frontend: Frontend, allowed: Arc<[Network]>, name: (
         let deadline = Instant::now() + frontend.options().timeout;
         let key = instance_key(service, id);
         let found = frontend.get(key, false, caucus_ring::Revision(0), deadline);
-        let Ok(found) = found.await else {
+        let found = found
+            .await
+            .inspect_err(|error| BackgroundTask::HealthCheck.retries(error));
+        let Ok(found) = found else {
             sleep(RETRY_DELAY).await;
             continue;
         };
@@ -131,8 +137,9 @@ async fn check_periodically(frontend: Frontend, allowed: Arc<[Network]>, name: (
             .record(begun.elapsed().as_secs_f64());
         let deadline = Instant::now() + frontend.options().timeout;
         match heartbeat(&frontend, service, id, &health, deadline).await {
-            Ok(_) | Err(Error::Contended | Error::Store(_)) => {}
+            Ok(_) => {}
             Err(Error::NotFound) => return,
+            Err(error) => BackgroundTask::HealthCheck.retries(error),
         }
         sleep(Duration::from_secs(check.interval)).await;
     }

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use caucus_access::Frontend;
 use caucus_api::shard::Put;
 use caucus_api::txn::TxnBuilder;
+use caucus_metrics::BackgroundTask;
 use caucus_ring::Revision;
 use caucus_router::Error;
 use tokio::time::{Instant, sleep};
@@ -54,9 +55,10 @@ pub(super) async fn reconcile_periodically(system: &Frontend) {
     loop {
         let delay = match reconcile(system).await {
             Ok(()) => RECONCILE_INTERVAL,
-            // No client waits for the result, and the next pass finds the same differences.
+            // A follower copies the index of its source.
+            Err(_) if system.check_primary().is_err() => RETRY_DELAY,
             Err(error) => {
-                tracing::debug!(%error, "failed to reconcile the index of health checks");
+                BackgroundTask::HealthCheck.retries(error);
                 RETRY_DELAY
             }
         };
@@ -73,6 +75,8 @@ async fn reconcile(system: &Frontend) -> Result<(), Error> {
     })
     .await?;
     let mut scan = RegistryScan::latest(system, None, deadline()).await?;
+    // A refused repair must not prevent the later ones.
+    let mut repaired = Ok(());
     while let Some(changes) = scan.next(deadline()).await? {
         for change in changes {
             let has_check = matches!(
@@ -81,14 +85,14 @@ async fn reconcile(system: &Frontend) -> Result<(), Error> {
             );
             let name = (change.service, change.id);
             if has_check && !indexed.remove(&name) {
-                repair(system, name, deadline()).await?;
+                repaired = repair(system, name, deadline()).await.and(repaired);
             }
         }
     }
     for stale in indexed {
-        repair(system, stale, deadline()).await?;
+        repaired = repair(system, stale, deadline()).await.and(repaired);
     }
-    Ok(())
+    repaired
 }
 
 /// Makes an entry match its instance. If the instance changes or expires meanwhile, nothing is written.

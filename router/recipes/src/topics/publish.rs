@@ -3,6 +3,7 @@
 use caucus_access::Frontend;
 use caucus_api::shard::{Put, Sequence};
 use caucus_api::txn::TxnBuilder;
+use caucus_metrics::BackgroundTask;
 use caucus_ring::Revision;
 use caucus_router::IdempotencyKey;
 use prost::Message as _;
@@ -70,7 +71,8 @@ pub async fn publish(
             while let Some(turn) = reserved {
                 let deadline = Instant::now() + frontend.options().timeout;
                 if let Err(error) = retain::trim(&frontend, &topic, deadline).await {
-                    tracing::debug!(topic, %error, "failed to enforce topic retention; a later publication retries");
+                    BackgroundTask::TopicRetention
+                        .retries(format_args!("topic {topic:?}: {error}"));
                 }
                 reserved = turn.finish();
             }

@@ -161,12 +161,15 @@ pub(super) async fn trim(frontend: &Frontend, topic: &str, deadline: Instant) ->
     let (status, removed, revision) = read_state(frontend, topic, deadline).await?;
     let now_ms = (frontend.options().unix_ms)();
     // Read one extra batch to prove that the last candidate is not the newest.
-    let page = oldest(frontend, topic, REMOVED_MAX + 1, deadline).await?;
+    let mut page = oldest(frontend, topic, REMOVED_MAX + 1, deadline).await?;
+    page.items
+        .retain(|item| offset_of(topic, &item.key).is_some());
     let mut after = removed;
     let mut steps = TxnBuilder::new().if_changed(&inside(topic, "r"), revision);
     for pair in page.items.windows(2) {
         let (item, next) = (&pair[0], &pair[1]);
-        let time_ms = published_ms(topic, item)?;
+        // A malformed publication takes the time of its predecessor, so that it cannot stop the retention. Reads report it.
+        let time_ms = published_ms(topic, item).unwrap_or(after.first_time_ms);
         after.first_time_ms = time_ms;
         let total = status.bytes.saturating_add(removed.bytes);
         let policy = &status.policy;
@@ -177,7 +180,7 @@ pub(super) async fn trim(frontend: &Frontend, topic: &str, deadline: Instant) ->
         steps = steps.remove(&item.key);
         after.bytes = after.bytes.saturating_add(size(item));
         after.first = offset_of(topic, &next.key).unwrap_or(after.first);
-        after.first_time_ms = published_ms(topic, next)?;
+        after.first_time_ms = published_ms(topic, next).unwrap_or(time_ms);
     }
     if after != removed {
         let steps = steps.put(&inside(topic, "r"), encode(&after, 0));
