@@ -229,6 +229,10 @@ bugs! {
     LEASE_STEP_OF_OLD_TERM = "lease-step-of-old-term", breaks [9], seen by ["lease"];
     /// The time in which a leader could not receive keepalives counts against its leases.
     LEASE_EXPIRED_BY_STALL = "lease-expired-by-stall", breaks [13], seen by ["liveness"];
+    /// A leader suspends expiry for as long as its quorum is slow, although it confirms keepalives.
+    SLOW_QUORUM_SUSPENDS_EXPIRY = "slow-quorum-suspends-expiry", breaks [9], seen by ["liveness"];
+    /// The deletion of a lease's keys joins the end of a lock queue, so all waiting transactions pass the lease's fence.
+    LEASE_END_QUEUES_LAST = "lease-end-queues-last", breaks [9], seen by ["lock_liveness"];
     /// Revoking a lease does not delete its keys in other groups.
     LEASE_LEAVES_KEYS = "lease-leaves-keys", breaks [9], seen by ["lease", "replay"];
     /// Fencing tokens wrap around after a while.

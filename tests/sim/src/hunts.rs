@@ -45,6 +45,10 @@ const NEEDS: &[(Bug, SimFaultKind)] = &[
     (planted::TOLD_BEFORE_DECIDED, SimFaultKind::NoMajority),
     (planted::KEEPALIVE_NOT_CONFIRMED, SimFaultKind::Deposed),
     (planted::GRANTED_ABOVE_CEILING, SimFaultKind::YoungLeader),
+    (
+        planted::SLOW_QUORUM_SUSPENDS_EXPIRY,
+        SimFaultKind::SlowLinks,
+    ),
     (planted::HOLD_IGNORED, SimFaultKind::Hold),
 ];
 
