@@ -2,6 +2,7 @@
 
 use caucus_planted::{self as planted, Bug};
 
+use crate::fairness::SteadyLoad;
 use crate::faults::SimFaultKind;
 
 /// The bugs that require a fault that not every run has.
@@ -59,6 +60,10 @@ const IN_FOLLOWER: [Bug; 3] = [
     planted::PROMOTION_REPEATS_REVISIONS,
 ];
 
+/// The bugs that require a load of the fairness phase.
+const UNDER_LOAD: &[(Bug, SteadyLoad)] =
+    &[(planted::READ_WAITS_FOR_LATER_TXNS, SteadyLoad::Committing)];
+
 /// The bugs that no simulation has exposed, each with the test that covers it instead.
 const ELSEWHERE: &[(Bug, &str)] = &[
     (planted::LOST_DISK_VOTES, "tests/tests/faults/lost_disk.rs"),
@@ -85,6 +90,12 @@ pub(crate) fn faults_for(name: &str) -> impl Iterator<Item = SimFaultKind> {
 /// Whether the search for this bug uses `--follow`.
 pub(crate) fn needs_follower(name: &str) -> bool {
     IN_FOLLOWER.iter().any(|bug| bug.name() == name)
+}
+
+/// Returns the load, if the search for this bug uses `--fairness`.
+pub(crate) fn load_for(name: &str) -> Option<SteadyLoad> {
+    let own = UNDER_LOAD.iter().find(|(bug, _)| bug.name() == name);
+    own.map(|(_, load)| *load)
 }
 
 /// Returns the test that covers this bug, if the simulator does not.

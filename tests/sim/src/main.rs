@@ -16,6 +16,7 @@ mod clients;
 mod contention;
 mod duplicates;
 mod entropy;
+mod fairness;
 mod faults;
 mod follow;
 mod group_recovery;
@@ -103,6 +104,10 @@ struct Args {
     /// Simulate follower mode: the cluster follows a model of etcd, and an operator promotes it
     #[arg(long, conflicts_with = "census")]
     follow: bool,
+    /// Run only the fairness phase, with all of its probes; the seed draws the load by default
+    #[arg(long, value_name = "LOAD", value_enum)]
+    #[arg(conflicts_with_all = ["census", "follow"])]
+    fairness: Option<Option<fairness::SteadyLoad>>,
     /// Directory in which the histories of failed runs are saved
     #[arg(long, value_name = "DIR", default_value = "target/sim")]
     keep: PathBuf,
@@ -172,6 +177,8 @@ fn main() -> ExitCode {
         with: args.with,
         is_basic: args.basic,
         follows: args.follow,
+        only_fairness: args.fairness.is_some(),
+        load: args.fairness.flatten(),
         traces: args.trace,
         keep: args.keep,
     });

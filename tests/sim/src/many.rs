@@ -76,7 +76,7 @@ fn plain(args: &Args, first: u64) -> ExitCode {
             arguments(args, None, *seed).join(" ")
         );
     }
-    let is_unrestricted = args.with.is_empty() && !args.basic;
+    let is_unrestricted = args.with.is_empty() && !args.basic && args.fairness.is_none();
     let unreached = match (is_unrestricted, args.follow) {
         (true, false) => sum.unreached(&RARE_PATHS),
         (true, true) => sum.unreached(&follow::RARE_PATHS),
@@ -182,6 +182,11 @@ fn arguments(args: &Args, bug: Option<&str>, seed: u64) -> Vec<String> {
     }
     if args.follow || bug.is_some_and(hunts::needs_follower) {
         words.push_str(" --follow");
+    }
+    match args.fairness.or(bug.and_then(hunts::load_for).map(Some)) {
+        Some(Some(load)) => words = format!("{words} --fairness {}", load.name()),
+        Some(None) => words.push_str(" --fairness"),
+        None => {}
     }
     let aimed = bug.into_iter().flat_map(hunts::faults_for);
     for kind in args.with.iter().copied().chain(aimed) {
@@ -291,6 +296,11 @@ mod tests {
             Args::parse_from("sim --seeds 9 --length 60 --basic --with rot,split".split(' '));
         let expected = "--seed 7 --length 60 --basic --with rot --with split";
         assert_eq!(arguments(&args, None, 7).join(" "), expected);
+        for option in ["--fairness", "--fairness short-leases"] {
+            let args = Args::parse_from(format!("sim {option}").split(' '));
+            let expected = format!("--seed 7 --length 300 {option}");
+            assert_eq!(arguments(&args, None, 7).join(" "), expected);
+        }
         let args = Args::parse_from(["sim", "--follow"]);
         let expected = "--seed 7 --length 30 --follow";
         assert_eq!(arguments(&args, None, 7).join(" "), expected);

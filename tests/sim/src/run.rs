@@ -10,6 +10,7 @@ use caucus_planted::Mark;
 use serde_json::{Value, json};
 
 use crate::entropy;
+use crate::fairness::{self, FairnessOptions, SteadyLoad};
 use crate::faults::SimFaultKind;
 use crate::follow;
 use crate::group_recovery;
@@ -38,6 +39,10 @@ pub(crate) struct RunOptions {
     pub(crate) is_basic: bool,
     /// Whether the run is the scenario of follower mode.
     pub(crate) follows: bool,
+    /// Whether the run consists of the fairness phase.
+    pub(crate) only_fairness: bool,
+    /// The load of that phase, unless the seed draws it.
+    pub(crate) load: Option<SteadyLoad>,
     /// The bug to plant.
     pub(crate) planted: Option<caucus_planted::Bug>,
     /// Whether to print the trace.
@@ -63,7 +68,7 @@ pub(crate) fn run(order: RunOptions) -> SeedReport {
             .unwrap_or_else(|poisoned| poisoned.into_inner());
         panics.push(info.to_string());
     }));
-    let running = std::thread::spawn(move || simulate(&order));
+    let running = std::thread::spawn(move || simulate_phases(&order));
     match running.join() {
         Ok(report) => report,
         Err(_) => {
@@ -76,6 +81,31 @@ pub(crate) fn run(order: RunOptions) -> SeedReport {
             }
         }
     }
+}
+
+fn simulate_phases(order: &RunOptions) -> SeedReport {
+    if order.only_fairness {
+        return simulate_fairness(order);
+    }
+    let mut report = simulate(order);
+    if report.is_ok && !order.is_basic && !order.follows {
+        let phase = simulate_fairness(order);
+        report.is_ok = phase.is_ok;
+        report.value["wrong"] = phase.value["wrong"].clone();
+        report.value["faults"]["fairness"] = json!(1);
+        report.value["fairness"] = phase.value;
+    }
+    report
+}
+
+fn simulate_fairness(order: &RunOptions) -> SeedReport {
+    let options = FairnessOptions {
+        seed: order.seed,
+        load: order.load,
+        is_abridged: !order.only_fairness,
+    };
+    let (world, details) = fairness::simulate(&options, Trace::new(order.traces));
+    report(&world, details)
 }
 
 fn simulate(order: &RunOptions) -> SeedReport {

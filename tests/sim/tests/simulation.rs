@@ -1,6 +1,8 @@
 //! Deterministic simulation of whole clusters: fixed seeds, per-commit seeds, regression seeds, a
 //! determinism check and a message census.
 
+mod fairness;
+
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
@@ -77,6 +79,7 @@ fn sample_of_seeds_passes() {
     ]);
     assert!(holds && output.contains(" 0 failed"), "{output}");
     assert!(output.contains("lasting-"), "no liveness phase: {output}");
+    assert!(output.contains("fairness"), "no fairness phase: {output}");
 }
 
 /// A run of this length also fails if it misses a rare path.
@@ -135,6 +138,17 @@ fn simulated_seeds_pass_with_a_group_recovery() {
     let seeds = ["--from", FIRST, "--seeds", "12", "--length", "20"];
     let (holds, output) = sim(&[&seeds[..], &["--with", "recover-group"]].concat());
     assert!(holds && output.contains("recover-group"), "{output}");
+}
+
+/// A load with gaps would hide the bug.
+#[test]
+fn simulated_seeds_find_overtaken_reads() {
+    let seeds = ["--from", FIRST, "--seeds", "4"];
+    for load in ["committing", "contended", "aborting"] {
+        let search = ["--planted", "read-waits-for-later-txns", "--fairness", load];
+        let (is_found, output) = sim(&[seeds, search].concat());
+        assert!(is_found, "{load}: {output}");
+    }
 }
 
 #[test]
