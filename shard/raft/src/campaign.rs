@@ -189,7 +189,6 @@ pub(crate) async fn start_election(raft: &Raft) {
     let transfer_request = TransferLeaderRequest::new(vote, NO_REPLICA, None);
     // An error means that the replica has stopped, which is reported elsewhere.
     if raft.handle_transfer_leader(transfer_request).await.is_ok() {
-        // A core that has stopped is reported as such.
         let _ = raft.trigger().elect(true).await;
     }
 }

@@ -57,7 +57,7 @@ pub async fn serve(
         tasks.spawn(async move {
             if let Some(result) = shutdown.run_until_cancelled(connection).await {
                 // The node that has opened the link reports its failure.
-tracing::debug!(%from, error = result.err().map(tracing::field::display), "peer link closed");
+                tracing::debug!(%from, error = result.err().map(tracing::field::display), "peer link closed");
             }
             drop(permit);
         });
