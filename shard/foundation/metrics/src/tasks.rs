@@ -61,7 +61,7 @@ tasks! {
     ZookeeperSessions "zookeeper_sessions" "renews ZooKeeper sessions",
 }
 
-static STREAKS: Mutex<[Option<FailureStreak>; LABELS.len()]> = Mutex::new([None; LABELS.len()]);
+static STREAKS: Mutex<[Option<TaskFailures>; LABELS.len()]> = Mutex::new([None; LABELS.len()]);
 
 /// Exports a zero for each task, so that Prometheus sees the first failure as an increase.
 pub fn register() {
@@ -92,7 +92,7 @@ impl BackgroundTask {
         metrics::counter!(FAILURES, "task" => task).increment(1);
         let mut streaks = STREAKS.lock().expect("the mutex is not poisoned");
         let due = streaks[self as usize]
-            .get_or_insert(FailureStreak::new(now))
+            .get_or_insert(TaskFailures::new(now))
             .record(now, grace);
         drop(streaks);
         match due {
@@ -107,16 +107,16 @@ impl BackgroundTask {
 
 /// The recent failures of a task.
 #[derive(Clone, Copy)]
-struct FailureStreak {
+struct TaskFailures {
     first: Instant,
     last: Instant,
     next_warning: Instant,
     unreported: u64,
 }
 
-impl FailureStreak {
-    fn new(now: Instant) -> FailureStreak {
-        FailureStreak {
+impl TaskFailures {
+    fn new(now: Instant) -> TaskFailures {
+        TaskFailures {
             first: now,
             last: now,
             next_warning: now,
@@ -127,7 +127,7 @@ impl FailureStreak {
     /// Records a failure. If a warning is due, returns the number of failures that it covers.
     fn record(&mut self, now: Instant, grace: Duration) -> Option<u64> {
         if now > self.last + STREAK_GAP {
-            *self = FailureStreak::new(now);
+            *self = TaskFailures::new(now);
         }
         self.last = now;
         self.unreported += 1;
@@ -147,7 +147,7 @@ mod tests {
     #[allow(clippy::disallowed_methods, reason = "any origin serves")]
     fn repeated_failures_cause_one_warning_per_minute() {
         let origin = Instant::now();
-        let mut streak = FailureStreak::new(origin);
+        let mut streak = TaskFailures::new(origin);
         let mut at = |second, grace| streak.record(origin + Duration::from_secs(second), grace);
         let warnings = (0..140).filter_map(|second| Some((second, at(second, GRACE)?)));
         assert_eq!(Vec::from_iter(warnings), [(10, 11), (70, 60), (130, 60)]);
