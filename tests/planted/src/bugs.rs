@@ -270,6 +270,8 @@ bugs! {
 
     // ---- The ZooKeeper server ----
 
+    /// Each step of a `multiRead` reads the latest state instead of one common revision.
+    MULTI_READ_NOT_ATOMIC = "multi-read-not-atomic", breaks [4], seen by ["replay"];
     /// `setWatches` drops the watch of a znode that the client may not read at that moment.
     UNREADABLE_WATCH_DROPPED = "unreadable-watch-dropped", breaks [8], seen by ["watched"];
 

@@ -73,6 +73,10 @@ const ELSEWHERE: &[(Bug, &str)] = &[
     ),
     (planted::CONTENT_NOT_FENCED, "model N"),
     (
+        planted::MULTI_READ_NOT_ATOMIC,
+        "tests/tests/compat/zookeeper/snapshots.rs",
+    ),
+    (
         planted::UNREADABLE_WATCH_DROPPED,
         "tests/tests/compat/zookeeper/permissions.rs",
     ),
