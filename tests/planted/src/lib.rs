@@ -1,5 +1,6 @@
 //! Test hooks in the product code. Planted bugs each break one protocol rule, to verify that the tests detect it. Fail
-//! points make a node crash, stall or return an error. Marks count the uses of rare paths.
+//! points make a node crash, stall or return an error. Marks count the uses of rare paths. [`NameProfile`] generates
+//! awkward names for tests.
 //!
 //! ```text
 //!   if planted::is(planted::VOTE_NOT_SYNCED) { ... }      in the code, at the rule that the bug breaks
@@ -18,6 +19,7 @@
 mod armed;
 mod bugs;
 mod marks;
+mod names;
 mod points;
 mod selection;
 
@@ -26,6 +28,7 @@ pub use bugs::*;
 #[doc(hidden)]
 pub use caucus_sync::invariant;
 pub use marks::Mark;
+pub use names::NameProfile;
 pub use points::*;
 pub use selection::{
     Bug, any, are_applies_held, enable_from_environment, hold_applies, is, plant, unless,

@@ -267,15 +267,17 @@ fn directories_form_layers() {
     assert_none("dependencies against the layers", &wrong);
 }
 
-/// Returns the workspace crates in any dependency table. Every crate may use `sync`, and its tests the fuzz harness.
+/// Returns the workspace crates in any dependency table. Every crate may use `sync`, and its tests the fuzz harness
+/// and the generator of names.
 fn uses(manifest: &toml::Table) -> BTreeSet<String> {
+    const FOR_TESTS: [&str; 2] = ["caucus-fuzz", "caucus-planted"];
     let tables = ["dependencies", "dev-dependencies", "build-dependencies"];
     let tables = tables
         .iter()
         .filter_map(|table| Some((*table, manifest.get(*table)?.as_table()?)));
     let names = tables.flat_map(|(table, entries)| entries.keys().map(move |name| (table, name)));
     names
-        .filter(|(table, name)| (*table, name.as_str()) != ("dev-dependencies", "caucus-fuzz"))
+        .filter(|(table, name)| *table != "dev-dependencies" || !FOR_TESTS.contains(&name.as_str()))
         .filter(|(_, name)| *name != "caucus-sync")
         .filter_map(|(_, name)| Some(name.strip_prefix("caucus-")?.to_owned()))
         .collect()
