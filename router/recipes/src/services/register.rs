@@ -5,7 +5,8 @@ use caucus_access::{AuthAction, Frontend};
 use caucus_api::shard::Record;
 use caucus_api::txn::TxnBuilder;
 use caucus_ring::Revision;
-use caucus_router::{LeaseError, Outcome};
+use caucus_router::{Completion, LeaseError, Outcome};
+use futures::future::{BoxFuture, FutureExt as _};
 use tokio::time::Instant;
 
 use super::{Error, Health, Instance, KIND, Status, index, instance_key};
@@ -104,22 +105,45 @@ pub async fn register(
             };
             steps.remove(old).put(new, encode(health, lease))
         };
-        let stored = if instance.check.is_some() || found.has_check() {
+        let writer = frontend.clone();
+        let storing = if instance.check.is_some() || found.has_check() {
             let entry = index::update(service, id, instance.check.as_ref().map(|_| lease));
             let steps = [grants, write(TxnBuilder::new()), entry];
-            store_with_index(frontend, steps, [lease, alive], deadline).await?
+            async move { store_with_index(&writer, steps, [lease, alive], deadline).await }.boxed()
         } else {
-            let done = frontend.execute(write(grants), None, deadline).await?;
-            (done.held && done.problem.is_none()).then_some(done.store)
+            let steps = write(grants);
+            let storing = async move {
+                let done = writer.execute(steps, None, deadline).await?;
+                Ok::<_, Error>((done.held && done.problem.is_none()).then_some(done.store))
+            };
+            storing.boxed()
         };
+        let stored = replace(frontend, storing, found.leases(), deadline).await?;
         if stored.is_some() {
-            for before in found.leases() {
-                frontend.revoke_released(before, deadline).await?;
-            }
             return Ok(stored);
         }
     }
     Err(Error::Contended)
+}
+
+/// Runs one attempt to write an instance, and revokes the old leases unless the attempt returns `None`. A cancelled
+/// request makes no further attempt, which could overwrite a later request.
+fn replace(
+    frontend: &Frontend,
+    attempt: BoxFuture<'static, Result<Option<Revision>, Error>>,
+    old_leases: Vec<u64>,
+    deadline: Instant,
+) -> Completion<Result<Option<Revision>, Error>> {
+    let frontend = frontend.clone();
+    Completion::new(async move {
+        let written = attempt.await?;
+        if written.is_some() {
+            for lease in old_leases {
+                frontend.revoke_released(lease, deadline).await?;
+            }
+        }
+        Ok::<_, Error>(written)
+    })
 }
 
 /// Chooses the leases of an instance and of its health, or 0 without a TTL. Returns their grants and their ids.
@@ -140,7 +164,7 @@ async fn draw_leases(
 }
 
 /// Writes an instance and its index entry in one transaction. Returns `None` after a conflict. A cross-group transaction
-/// cannot grant leases, so the grants come first. After an interruption, these leases expire without keys.
+/// cannot grant leases, so the grants come first. After a crash, these leases expire without keys.
 async fn store_with_index(
     frontend: &Frontend,
     [grants, steps, entry]: [TxnBuilder; 3],
@@ -254,12 +278,14 @@ pub async fn deregister(
             true => index::update(service, id, None),
             false => TxnBuilder::new(),
         };
-        let done = frontend.execute_with_index(steps, entry, deadline).await?;
-        if done.held {
-            for lease in found.leases() {
-                frontend.revoke_released(lease, deadline).await?;
-            }
-            return found.instance.map(|_| done.store).ok_or(Error::NotFound);
+        let writer = frontend.clone();
+        let removing = async move {
+            let done = writer.execute_with_index(steps, entry, deadline).await?;
+            Ok::<_, Error>(done.held.then_some(done.store))
+        };
+        let removed = replace(frontend, removing.boxed(), found.leases(), deadline).await?;
+        if removed.is_some() {
+            return found.instance.and(removed).ok_or(Error::NotFound);
         }
     }
     Err(Error::Contended)

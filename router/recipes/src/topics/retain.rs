@@ -9,7 +9,7 @@ use caucus_api::range::prefix_end;
 use caucus_api::shard::{Item, Record};
 use caucus_api::txn::TxnBuilder;
 use caucus_ring::Revision;
-use caucus_router::{Listing, Outcome, Page, Reason, Transacted};
+use caucus_router::{Completion, Listing, Outcome, Page, Reason, Transacted};
 use caucus_sync::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -273,13 +273,17 @@ pub async fn set_policy(
         Some(true) => if_absent().otherwise(),
     };
     let steps = steps.put(&key, encode(policy, 0));
-    let done = frontend.execute(steps, None, deadline).await?;
-    if must_exist == Some(done.held) {
-        return Ok(None);
-    }
-    let trimmed = trim(frontend, topic, deadline).await;
-    trimmed.map_err(Error::after_write)?;
-    Ok(Some(done.revision))
+    let (frontend, topic) = (frontend.clone(), topic.to_owned());
+    let setting = async move {
+        let done = frontend.execute(steps, None, deadline).await?;
+        if must_exist == Some(done.held) {
+            return Ok(None);
+        }
+        let trimmed = trim(&frontend, &topic, deadline).await;
+        trimmed.map_err(Error::after_write)?;
+        Ok::<_, Error>(Some(done.revision))
+    };
+    Completion::new(setting).await
 }
 
 /// Removes a topic with its consumers, which resets its offsets. If the topic is too large for one transaction, its
