@@ -83,6 +83,8 @@ pub(crate) enum SimFaultKind {
     ClosedPort,
     /// No replica of a node applies its log.
     StuckApply,
+    /// A client abandons all kinds of operations. This fault has its own phase, and is in no plan.
+    Cancellation,
 }
 
 impl SimFaultKind {
@@ -159,7 +161,7 @@ impl SimFaultKind {
 
     /// Parses a fault name. The error lists the valid names.
     pub(crate) fn named(name: &str) -> Result<SimFaultKind, String> {
-        let all = SimFaultKind::all;
+        let all = || SimFaultKind::all().chain([SimFaultKind::Cancellation]);
         all().find(|kind| kind.name() == name).ok_or_else(|| {
             let names: Vec<&str> = all().map(SimFaultKind::name).collect();
             format!("expected one of: {}", names.join(", "))
@@ -207,6 +209,7 @@ impl SimFaultKind {
             SimFaultKind::HungDisk => "hung-disk",
             SimFaultKind::ClosedPort => "closed-port",
             SimFaultKind::StuckApply => "stuck-apply",
+            SimFaultKind::Cancellation => "cancellation",
         }
     }
 }

@@ -19,7 +19,7 @@ use caucus_engine::{Direction, Reader as _, Space};
 use caucus_node::{Error, NodeHooks, NodeParts, NodeSettings, RunningNode};
 use caucus_ring::NodeId;
 use caucus_router::Router;
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio_util::sync::CancellationToken;
 
 use crate::entropy;
@@ -304,6 +304,11 @@ impl Host {
     pub(crate) fn restart(&mut self, with_machine: bool, keep: u64) {
         self.crash(with_machine, keep);
         self.boot();
+    }
+
+    /// Returns the runtime of the process, if one is running.
+    pub(crate) fn runtime(&self) -> Option<Handle> {
+        Some(self.runtime.as_ref()?.handle().clone())
     }
 
     /// Spawns a task in the host's process.

@@ -51,6 +51,11 @@ const NEEDS: &[(Bug, SimFaultKind)] = &[
         SimFaultKind::SlowLinks,
     ),
     (planted::HOLD_IGNORED, SimFaultKind::Hold),
+    (planted::CANCELLED_STEPS_DROPPED, SimFaultKind::Cancellation),
+    (
+        planted::CANCELLED_RETRY_RELEASES,
+        SimFaultKind::Cancellation,
+    ),
 ];
 
 /// The bugs that require the scenario of follower mode.

@@ -11,6 +11,7 @@
 //! seed reproduces any failure.
 
 mod backups;
+mod cancellation;
 mod census;
 mod clients;
 mod contention;
@@ -108,6 +109,9 @@ struct Args {
     #[arg(long, value_name = "LOAD", value_enum)]
     #[arg(conflicts_with_all = ["census", "follow"])]
     fairness: Option<Option<fairness::SteadyLoad>>,
+    /// Run only the cancellation phase, with all of its cases
+    #[arg(long, conflicts_with_all = ["census", "follow", "fairness"])]
+    cancellations: bool,
     /// Directory in which the histories of failed runs are saved
     #[arg(long, value_name = "DIR", default_value = "target/sim")]
     keep: PathBuf,
@@ -179,6 +183,7 @@ fn main() -> ExitCode {
         follows: args.follow,
         only_fairness: args.fairness.is_some(),
         load: args.fairness.flatten(),
+        only_cancellations: args.cancellations,
         traces: args.trace,
         keep: args.keep,
     });

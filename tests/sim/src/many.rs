@@ -76,7 +76,8 @@ fn plain(args: &Args, first: u64) -> ExitCode {
             arguments(args, None, *seed).join(" ")
         );
     }
-    let is_unrestricted = args.with.is_empty() && !args.basic && args.fairness.is_none();
+    let is_unrestricted =
+        args.with.is_empty() && !args.basic && args.fairness.is_none() && !args.cancellations;
     let unreached = match (is_unrestricted, args.follow) {
         (true, false) => sum.unreached(&RARE_PATHS),
         (true, true) => sum.unreached(&follow::RARE_PATHS),
@@ -187,6 +188,9 @@ fn arguments(args: &Args, bug: Option<&str>, seed: u64) -> Vec<String> {
         Some(Some(load)) => words = format!("{words} --fairness {}", load.name()),
         Some(None) => words.push_str(" --fairness"),
         None => {}
+    }
+    if args.cancellations {
+        words.push_str(" --cancellations");
     }
     let aimed = bug.into_iter().flat_map(hunts::faults_for);
     for kind in args.with.iter().copied().chain(aimed) {

@@ -256,6 +256,7 @@ impl Nemesis {
             BackUp => back_up(world, host, random.fork()),
             Hold => hold(world, host, random.fork()),
             Wipe => world.hosts[host].wipe(),
+            Cancellation => unreachable!("no plan has this fault"),
             Rot | LostVotes | YoungLeader | Deposed | NoMajority | OracleMinority
             | DelayedStepDown | SlowLinks | StaleOracle | DuplicateSteps | RecoverGroup => {
                 unreachable!("targeted faults are started by `begin`")
@@ -335,7 +336,7 @@ fn end(world: &mut SimWorld, fault: &Active, random: &mut fastrand::Rng) {
             CutOneWay | CutPair | Isolate | DelayedStepDown | SlowLinks | StaleOracle
             | DuplicateSteps | Contention | OracleMinority | Storm | Reset | TransferLeadership
             | Compact | MoveReplica | MoveVnodes | Split | SetRule | RecoverGroup | BackUp
-            | Hold => {}
+            | Hold | Cancellation => {}
         }
     }
     restore_network(world, fault.kind);

@@ -144,7 +144,7 @@ impl SimPlan {
 
     /// Adds a fault kind if the plan does not have it yet.
     pub(crate) fn with(mut self, kind: SimFaultKind) -> SimPlan {
-        if !self.kinds.contains(&kind) {
+        if !self.kinds.contains(&kind) && kind != SimFaultKind::Cancellation {
             self.kinds.push(kind);
         }
         self.has_plain |= kind == SimFaultKind::SlowLinks;

@@ -9,6 +9,7 @@ use caucus_history::history::Type;
 use caucus_planted::Mark;
 use serde_json::{Value, json};
 
+use crate::cancellation;
 use crate::entropy;
 use crate::fairness::{self, FairnessOptions, SteadyLoad};
 use crate::faults::SimFaultKind;
@@ -43,6 +44,8 @@ pub(crate) struct RunOptions {
     pub(crate) only_fairness: bool,
     /// The load of that phase, unless the seed draws it.
     pub(crate) load: Option<SteadyLoad>,
+    /// Whether the run consists of the cancellation phase.
+    pub(crate) only_cancellations: bool,
     /// The bug to plant.
     pub(crate) planted: Option<caucus_planted::Bug>,
     /// Whether to print the trace.
@@ -87,6 +90,9 @@ fn simulate_phases(order: &RunOptions) -> SeedReport {
     if order.only_fairness {
         return simulate_fairness(order);
     }
+    if order.only_cancellations {
+        return simulate_cancellations(order.seed, true, json!({ "seed": order.seed }));
+    }
     let mut report = simulate(order);
     if report.is_ok && !order.is_basic && !order.follows {
         let phase = simulate_fairness(order);
@@ -95,7 +101,31 @@ fn simulate_phases(order: &RunOptions) -> SeedReport {
         report.value["faults"]["fairness"] = json!(1);
         report.value["fairness"] = phase.value;
     }
+    let is_exhaustive = order.with.contains(&SimFaultKind::Cancellation);
+    if report.is_ok && !order.follows && (is_exhaustive || !order.is_basic) {
+        return simulate_cancellations(order.seed, is_exhaustive, report.value);
+    }
     report
+}
+
+/// Runs the cancellation phase, and adds its result to the report of the earlier phases.
+fn simulate_cancellations(seed: u64, is_exhaustive: bool, mut value: Value) -> SeedReport {
+    let checked = cancellation::check(seed, is_exhaustive);
+    let mut wrong = take_panics();
+    match checked {
+        Ok(points) => value["faults"]["cancellation"] = json!(points),
+        Err(why) => wrong.push(why),
+    }
+    value["wrong"] = json!(wrong);
+    let is_ok = wrong.is_empty();
+    SeedReport { value, is_ok }
+}
+
+fn take_panics() -> Vec<String> {
+    let mut panics = PANICS
+        .lock()
+        .unwrap_or_else(|poisoned| poisoned.into_inner());
+    std::mem::take(&mut *panics)
 }
 
 fn simulate_fairness(order: &RunOptions) -> SeedReport {
@@ -202,11 +232,7 @@ pub(crate) fn look(world: &mut SimWorld) {
         .enumerate()
         .filter_map(|(host, process)| Some(format!("host {host} exited: {}", process.ended()?)))
         .collect();
-    let mut panics = PANICS
-        .lock()
-        .unwrap_or_else(|poisoned| poisoned.into_inner());
-    let panics = std::mem::take(&mut *panics);
-    for why in ended.into_iter().chain(panics) {
+    for why in ended.into_iter().chain(take_panics()) {
         world.fail(why);
     }
 }

@@ -167,6 +167,23 @@ fn removal_of_held_history_is_found() {
 }
 
 #[test]
+fn no_cancellation_leaves_a_residue() {
+    let (holds, output) = sim(&["--cancellations", "--seed", FIRST]);
+    assert!(holds && output.contains("cancellation"), "{output}");
+}
+
+#[test]
+fn planted_bugs_of_cancellation_are_found() {
+    for (bug, message) in [
+        ("cancelled-steps-dropped", "+/@lock/NAME/"),
+        ("cancelled-retry-releases", "the lock is not held"),
+    ] {
+        let (holds, output) = sim(&["--cancellations", "--seed", FIRST, "--planted", bug]);
+        assert!(!holds && output.contains(message), "{bug}: {output}");
+    }
+}
+
+#[test]
 fn follower_seeds_pass() {
     let (holds, output) = sim(&["--follow", "--from", FIRST, "--seeds", "6"]);
     assert!(holds && output.contains("-promotion"), "{output}");

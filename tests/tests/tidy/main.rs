@@ -53,6 +53,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("caucus-zookeeper", ""),
     ("caucus-sdk", "tls"),
     ("caucus-history", ""),
+    ("caucus-cancellation", "engine raft ring router"),
     // The router knows no protocol and no recipe. Those belong to the frontend, whose tests fake the groups.
     ("caucus-router", "api client metrics peer planted ring"),
     ("caucus-activity", "api metrics ring"),
@@ -87,7 +88,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("caucus-console", "http"),
     (
         "caucus-frontend",
-        "access api client console etcd etcd-server http metrics peer recipes ring router tls zookeeper-server",
+        "access api cancellation client console engine etcd etcd-server http metrics node peer placement recipes ring router tls zookeeper zookeeper-server",
     ),
     ("caucus-backup", "api"),
     (
@@ -96,7 +97,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ),
     (
         "caucus-sim",
-        "access accounts api backup engine follow history node peer placement planted raft recipes recover ring router shard",
+        "access accounts api backup cancellation engine follow history node peer placement planted raft recipes recover ring router shard",
     ),
     ("caucus-process", "backup sdk"),
     // The server and the client commands do not depend on each other. Only `doctor` needs both.

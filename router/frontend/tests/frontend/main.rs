@@ -6,6 +6,7 @@ mod browsers;
 mod cancellations;
 mod deletions;
 mod described;
+mod disconnects;
 mod failures;
 mod keys;
 mod latches;

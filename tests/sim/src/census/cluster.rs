@@ -23,15 +23,15 @@ const READY_CHECK_MS: u64 = 100;
 /// The time in which the traffic of the bootstrap ends after all groups are active, in ms.
 const SETTLE_MS: u64 = 2000;
 
-pub(super) struct CensusCluster {
-    pub(super) hosts: Vec<Host>,
+pub(crate) struct CensusCluster {
+    pub(crate) hosts: Vec<Host>,
     wire: SimNetwork,
     now: u64,
 }
 
 impl CensusCluster {
     /// Starts the cluster and runs it until it is ready and idle. `delay_ms` is the one-way delay between nodes.
-    pub(super) fn start(options: &CensusOptions, delay_ms: u64) -> Result<CensusCluster, String> {
+    pub(crate) fn start(options: &CensusOptions, delay_ms: u64) -> Result<CensusCluster, String> {
         let links = LinkConditions {
             delay_min: delay_ms,
             delay_max: delay_ms,
@@ -70,7 +70,7 @@ impl CensusCluster {
     }
 
     /// Runs all hosts for `ms`. Fails if a process has exited.
-    pub(super) fn run_for(&mut self, ms: u64) -> Result<(), String> {
+    pub(crate) fn run_for(&mut self, ms: u64) -> Result<(), String> {
         let end = self.now + ms;
         while self.now < end {
             self.now += STEP_MS;

@@ -15,7 +15,8 @@ use std::sync::Arc;
 use clap::ValueEnum as _;
 use serde_json::{Map, Value, json};
 
-use self::cluster::{CensusCluster, STEP_MS};
+pub(crate) use self::cluster::CensusCluster;
+use self::cluster::STEP_MS;
 pub(crate) use self::frames::FrameCounter;
 pub(crate) use self::load::CensusPhase;
 use self::load::{CLIENTS_PER_NODE, PhaseLoad};

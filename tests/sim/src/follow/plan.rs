@@ -17,7 +17,7 @@ pub(crate) fn applies(kind: SimFaultKind) -> bool {
         | Rot | LostVotes | YoungLeader | Deposed | NoMajority | DelayedStepDown
         | OracleMinority | MoveReplica | HungDisk | ClosedPort | StuckApply => true,
         Compact | MoveVnodes | Split | SetRule | BackUp | Hold | SlowLinks | StaleOracle
-        | DuplicateSteps | Contention | OfflineRecover | RecoverGroup => false,
+        | DuplicateSteps | Contention | OfflineRecover | RecoverGroup | Cancellation => false,
     }
 }
 

@@ -43,7 +43,7 @@ pub struct FrontendServer {
 }
 
 /// A node without a database.
-struct NoFacts;
+pub struct NoFacts;
 
 impl NodeFacts for NoFacts {
     fn node(&self) -> NodeId {

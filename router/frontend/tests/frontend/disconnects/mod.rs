@@ -1,0 +1,9 @@
+//! Clients of each protocol disconnect at every await point of a request (`tests/cancellation/README.md`).
+
+// The tests drive the future of a connection, so they assemble the server without its listener.
+#[path = "../../../src/dispatch.rs"]
+mod dispatch;
+mod node;
+mod requests;
+mod socket;
+mod zookeeper;

@@ -1,0 +1,143 @@
+//! A complete node on the in-memory engine, without a peer port.
+
+use std::io;
+use std::num::NonZeroU32;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
+use std::time::Duration;
+
+use caucus_cancellation::{CancellationChecker, ResourceGauges, SETTLE};
+use caucus_engine::memory::MemoryEngine;
+use caucus_frontend::Frontend;
+use caucus_node::{NodeHooks, NodeParts, NodeSettings, RunningNode, Serving};
+use caucus_peer::{Listener, Net, Socket};
+use caucus_placement::{Bootstrap, Voter};
+use caucus_ring::{ClusterMap, Roles};
+use caucus_router::RouterOptions;
+use futures::future::{BoxFuture, pending, ready};
+use tokio::io::{DuplexStream, duplex};
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+const ADDRESS: &str = "node:1";
+const START_LIMIT: Duration = Duration::from_secs(60);
+
+pub(super) struct InProcessNode {
+    pub(super) frontend: Frontend,
+    pub(super) checker: CancellationChecker,
+    _running: (RunningNode, Serving),
+}
+
+impl InProcessNode {
+    pub(super) async fn start(gauges: &ResourceGauges) -> InProcessNode {
+        let (sender, receiver) = mpsc::unbounded_channel();
+        let parts = NodeParts {
+            settings: settings(),
+            engine: Arc::new(MemoryEngine::new()),
+            marks: None,
+            cluster_id: None,
+            storage_id: vec![1_u8; 16].into(),
+            net: Arc::new(SelfDialer(sender)),
+            listener: Box::new(SelfListener(receiver)),
+            hooks: hooks(),
+            shutdown: CancellationToken::new(),
+        };
+        let node = RunningNode::start(parts).await.unwrap();
+        let (id, _) = node.register().await.unwrap();
+        let serving = node.serve(id).unwrap();
+        let (router, start) = (serving.router.clone(), Instant::now());
+        while !router.map().is_some_and(|map| is_active(&map)) {
+            assert!(start.elapsed() < START_LIMIT, "the node did not start");
+            sleep(SETTLE).await;
+        }
+        // The traffic of the bootstrap ends meanwhile.
+        sleep(Duration::from_secs(5)).await;
+        let nodes = vec![(node.host().clone(), Handle::current())];
+        InProcessNode {
+            frontend: Frontend::new(router.clone(), serving.auth_cache.clone(), None),
+            checker: CancellationChecker::new(router, nodes, gauges.clone()),
+            _running: (node, serving),
+        }
+    }
+}
+
+fn is_active(map: &ClusterMap) -> bool {
+    map.has_owners() && map.groups().iter().all(|group| group.state.can_serve())
+}
+
+fn settings() -> NodeSettings {
+    NodeSettings {
+        cluster_name: "test".to_owned(),
+        node: NonZeroU32::new(1),
+        rejoin_after_data_loss: false,
+        roles: Roles::ALL,
+        peer_addr: ADDRESS.to_owned(),
+        client_addr: "node:2".to_owned(),
+        zone: String::new(),
+        voters: vec![Voter {
+            replica: 1,
+            node: 1,
+            peer_addr: ADDRESS.to_owned(),
+        }],
+        seeds: vec![ADDRESS.to_owned()],
+        bootstrap: Bootstrap {
+            vnodes: 16,
+            groups: 2,
+            replication: 1,
+            initial_nodes: 1,
+            created_at_ms: 0,
+        },
+        raft: Default::default(),
+        shard: Default::default(),
+        router: RouterOptions {
+            unix_ms: || 1_790_000_000_000,
+            ..RouterOptions::default()
+        },
+        keeps: Default::default(),
+        liveness: Default::default(),
+        consistency: Default::default(),
+        limits: Default::default(),
+        leader_zone: String::new(),
+    }
+}
+
+fn hooks() -> NodeHooks {
+    let next = AtomicU8::new(1);
+    NodeHooks {
+        commit: "",
+        random: Arc::new(move |bytes: &mut [u8]| {
+            bytes.fill(next.fetch_add(1, Ordering::Relaxed));
+            Ok(())
+        }),
+        rejoin: None,
+        backup_failure: Arc::new(|| None),
+        is_certificate_expired: Arc::new(|| false),
+    }
+}
+
+/// Connects every address to the node itself, in memory.
+struct SelfDialer(mpsc::UnboundedSender<DuplexStream>);
+
+struct SelfListener(mpsc::UnboundedReceiver<DuplexStream>);
+
+impl Net for SelfDialer {
+    fn connect(&self, _: String) -> BoxFuture<'static, io::Result<Box<dyn Socket>>> {
+        let (near, far) = duplex(1 << 20);
+        // Without a listener, the connection is closed at once.
+        drop(self.0.send(far));
+        Box::pin(ready(Ok(Box::new(near) as Box<dyn Socket>)))
+    }
+}
+
+impl Listener for SelfListener {
+    fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn Socket>, String)>> {
+        Box::pin(async move {
+            match self.0.recv().await {
+                Some(far) => Ok((Box::new(far) as Box<dyn Socket>, ADDRESS.to_owned())),
+                None => pending().await,
+            }
+        })
+    }
+}

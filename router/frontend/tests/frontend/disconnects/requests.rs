@@ -1,0 +1,210 @@
+//! The cases of the HTTP API and of etcd's services.
+//!
+//! A case is a paragraph of a table, with one request per line: `ROLE METHOD TARGET [name:value] [BODY]`. A request with
+//! the role `run` completes, and one with `cancel` is abandoned. So is one with `refuse`, which otherwise fails. `NAME`
+//! stands for the trial's name, `<text>` for text in base64, and the body `@` for the response to the last `run`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use bytes::Bytes;
+use caucus_api::limits::TXN_KEYS_MAX;
+use caucus_api::shard::Put;
+use caucus_api::txn::TxnBuilder;
+use caucus_cancellation::{ResourceGauges, Trial, TrialError, TrialResult};
+use caucus_etcd_server::{EtcdOptions, Mount};
+use caucus_frontend::Frontend;
+use caucus_http::{Hooks, Server, ServerOptions};
+use futures::FutureExt as _;
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+use super::dispatch::Dispatch;
+use super::node::InProcessNode;
+use super::socket::{BlockingSocket, peer};
+use crate::support::NoFacts;
+
+const LIMIT: Duration = Duration::from_secs(10);
+
+#[tokio::test(start_paused = true)]
+async fn abandoned_http_requests_leave_nothing() {
+    check_table(include_str!("http.txt")).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn abandoned_etcd_calls_leave_nothing() {
+    check_table(include_str!("etcd.txt")).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_abandoned_large_deletion_removes_all_keys_or_none() {
+    let gauges = ResourceGauges::default();
+    let _recording = gauges.install();
+    let mut node = InProcessNode::start(&gauges).await;
+    let (server, frontend) = (server(&node.frontend), node.frontend.clone());
+    // The later points repeat for each chunk, and a trial takes seconds.
+    node.checker.point_max = 5;
+    let case = |trial: Arc<Trial>| delete_many(server.clone(), frontend.clone(), trial).boxed();
+    node.checker.check("large deletion", &case).await.unwrap();
+}
+
+async fn delete_many(server: Arc<Server>, frontend: Frontend, trial: Arc<Trial>) -> TrialResult {
+    for batch in 0..=TXN_KEYS_MAX / 1000 {
+        let mut txn = TxnBuilder::new();
+        for number in 0..1000 {
+            let key = Bytes::from(format!("/k/{}/{batch:03}{number:03}", trial.name));
+            txn = txn.put(&key, Put::default());
+        }
+        frontend.execute(txn, None, Instant::now() + LIMIT).await?;
+    }
+    let line = r#"cancel POST /v1/txn {"then": [{"delete": {"prefix": "/k/NAME/"}}]}"#;
+    run_case(server, line, trial).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_abandoned_grant_counts_against_the_lease_limit() {
+    let gauges = ResourceGauges::default();
+    let _recording = gauges.install();
+    let mut node = InProcessNode::start(&gauges).await;
+    let server = server(&node.frontend);
+    for line in [
+        r#"PUT /v1/roles/limited {"limits": {"leases": 1}}"#,
+        r#"PUT /v1/users/ann {"roles": ["limited"]}"#,
+        r#"PUT /v1/users/root {"roles": ["root"]}"#,
+    ] {
+        let response = exchange(&server, &encode(line, ""), None).await.unwrap();
+        assert!(is_success(&response), "{line}: {response}");
+    }
+    node.frontend.guard(Instant::now() + LIMIT).await.unwrap();
+    let mut client = peer(([127, 0, 0, 1], 0).into());
+    client.certificate = Some("ann".into());
+    let user = node
+        .frontend
+        .admit(&Default::default(), &client)
+        .await
+        .unwrap();
+    let case = |trial: Arc<Trial>| grant_twice(user.clone(), trial).boxed();
+    node.checker.check("limited grant", &case).await.unwrap();
+}
+
+/// Exactly one of the grants must add a lease.
+async fn grant_twice(user: Frontend, trial: Arc<Trial>) -> TrialResult {
+    // A node looks for revoked leases at most once per second.
+    let pause = Duration::from_secs(2);
+    sleep(pause).await;
+    let first = user.grant(None, 600, None, Instant::now() + LIMIT);
+    trial.abandon(first).await.transpose()?;
+    sleep(pause).await;
+    drop(user.grant(None, 600, None, Instant::now() + LIMIT).await);
+    Ok(())
+}
+
+async fn check_table(table: &'static str) {
+    let gauges = ResourceGauges::default();
+    let _recording = gauges.install();
+    let mut node = InProcessNode::start(&gauges).await;
+    let server = server(&node.frontend);
+    let (mut failures, mut points) = (Vec::new(), 0);
+    for lines in table.split("\n\n") {
+        let operation = lines.lines().find(|line| !line.starts_with("run "));
+        let case = |trial: Arc<Trial>| run_case(server.clone(), lines, trial).boxed();
+        match node.checker.check(operation.unwrap(), &case).await {
+            Ok(count) => points += count,
+            Err(failure) => failures.push(failure),
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    assert!(
+        points > table.split("\n\n").count(),
+        "only {points} await points"
+    );
+}
+
+fn server(frontend: &Frontend) -> Arc<Server> {
+    let (node, shutdown) = (Arc::new(NoFacts), CancellationToken::new());
+    let etcd = Mount::new(
+        frontend.clone(),
+        node,
+        EtcdOptions::default(),
+        shutdown.clone(),
+    );
+    let hooks = Hooks {
+        mounts: Box::new(Dispatch { etcd }),
+        metrics_text: Arc::new(String::new),
+        traces: Default::default(),
+        backups: None,
+    };
+    let options = ServerOptions {
+        header_read_timeout: LIMIT,
+        body_timeout: LIMIT,
+        streams_max: 1,
+        shutdown_grace: LIMIT,
+        origins: Vec::new(),
+    };
+    Arc::new(Server::new(frontend.clone(), hooks, options, shutdown))
+}
+
+async fn run_case(server: Arc<Server>, lines: &'static str, trial: Arc<Trial>) -> TrialResult {
+    let (lines, mut last) = (expand(lines, &trial.name), String::new());
+    for line in lines.lines() {
+        let (role, request) = line.split_once(' ').unwrap();
+        let abandoning = (role != "run").then_some(&*trial);
+        let response = exchange(&server, &encode(request, &last), abandoning).await?;
+        if abandoning.is_some() && trial.point > 0 {
+            continue;
+        }
+        if response.is_empty() || is_success(&response) == (role == "refuse") {
+            return Err(TrialError(format!("`{request}` receives {response:?}")));
+        }
+        if role == "run" {
+            last = response.split_once("\r\n\r\n").unwrap().1.to_owned();
+        }
+    }
+    Ok(())
+}
+
+/// Serves a request on its own connection, and returns the response unless the trial has cancelled it. HTTP/1 polls a
+/// handler within its connection, and drops both after a disconnect.
+async fn exchange(server: &Server, request: &str, trial: Option<&Trial>) -> TrialResult<String> {
+    let (mut socket, stream, peer) = BlockingSocket::connect()?;
+    socket.send(request.as_bytes()).await?;
+    let serving = server
+        .serve_connection(stream, peer, Default::default())
+        .boxed();
+    if let Some(trial) = trial {
+        trial.abandon(serving).await;
+        if trial.point > 0 {
+            return Ok(String::new());
+        }
+    } else {
+        serving.await;
+    }
+    Ok(String::from_utf8_lossy(&socket.received()?).into_owned())
+}
+
+fn is_success(response: &str) -> bool {
+    response.starts_with("HTTP/1.1 2")
+}
+
+fn expand(lines: &str, name: &str) -> String {
+    let named = lines.replace("NAME", name);
+    let parts = named.split(['<', '>']).enumerate();
+    String::from_iter(parts.map(|(at, part)| match at % 2 {
+        0 => part.to_owned(),
+        _ => BASE64_STANDARD.encode(part),
+    }))
+}
+
+fn encode(line: &str, last_response: &str) -> String {
+    let mut words = line.split(' ').peekable();
+    let (method, target) = (words.next().unwrap(), words.next().unwrap());
+    let header = words.next_if(|word| word.starts_with(char::is_alphabetic));
+    let header = header.map(|it| format!("{it}\r\n")).unwrap_or_default();
+    let body = Vec::from_iter(words).join(" ").replace('@', last_response);
+    let length = body.len();
+    format!(
+        "{method} {target} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n{header}\
+         content-type: application/json\r\ncontent-length: {length}\r\n\r\n{body}"
+    )
+}

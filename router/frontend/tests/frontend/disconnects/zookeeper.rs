@@ -1,0 +1,181 @@
+//! The cases of the ZooKeeper protocol.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Buf as _, Bytes};
+use caucus_cancellation::{ResourceGauges, SETTLE, Trial, TrialError, TrialResult};
+use caucus_zookeeper::jute::{Input, Jute as _, frame};
+use caucus_zookeeper::{
+    Acl, ConnectRequest, Create, Path, Read, ReplyHeader, Request, SetData, SetWatches, Versioned,
+    WatchOf, xid,
+};
+use caucus_zookeeper_server::{Options, Server};
+use futures::FutureExt as _;
+use futures::future::maybe_done;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use super::node::InProcessNode;
+use super::socket::BlockingSocket;
+
+const EPHEMERAL: i32 = 1;
+const SEQUENTIAL: i32 = 2;
+
+#[tokio::test(start_paused = true)]
+async fn abandoned_zookeeper_requests_leave_nothing() {
+    let gauges = ResourceGauges::default();
+    let _recording = gauges.install();
+    let mut node = InProcessNode::start(&gauges).await;
+    let server = Server::new(node.frontend.clone(), options());
+    server.spawn_background_tasks(&TaskTracker::new(), &CancellationToken::new());
+    for (at, pipeline) in pipelines("/NAME").iter().enumerate() {
+        let names = Vec::from_iter(pipeline.iter().map(|it| Request::name(it.kind())));
+        let operation = format!("a session with {names:?}");
+        let case = |trial: Arc<Trial>| run_case(server.clone(), at, trial).boxed();
+        node.checker.check(&operation, &case).await.unwrap();
+    }
+}
+
+/// Returns the requests of each case, whose session owns a znode. The case without requests abandons the handshake.
+fn pipelines(znode: &str) -> Vec<Vec<Request>> {
+    let (path, other) = (|| znode.to_owned(), format!("{znode}-"));
+    let watched = || Read {
+        path: path(),
+        watch: true,
+    };
+    let delete = Request::Delete(Versioned {
+        path: path(),
+        version: -1,
+    });
+    let set = Request::SetData(SetData {
+        path: path(),
+        data: None,
+        version: -1,
+    });
+    let persistent = WatchOf {
+        path: path(),
+        kind: 1,
+    };
+    let restored = SetWatches {
+        exist: vec![other.clone()],
+        ..SetWatches::default()
+    };
+    vec![
+        Vec::new(),
+        vec![create(&other, EPHEMERAL | SEQUENTIAL)],
+        vec![Request::Multi(vec![create(&other, 0), delete.clone()])],
+        vec![Request::Exists(watched()), Request::GetChildren2(watched())],
+        vec![
+            Request::GetData(watched()),
+            set,
+            Request::GetData(watched()),
+        ],
+        vec![Request::AddWatch(persistent), delete],
+        vec![Request::SetWatches(restored)],
+        vec![
+            Request::Sync(Path { path: path() }),
+            Request::GetAcl(Path { path: path() }),
+            Request::GetEphemerals(Path { path: path() }),
+            Request::GetAllChildrenNumber(Path { path: path() }),
+        ],
+        vec![Request::Close],
+    ]
+}
+
+fn create(path: &str, flags: i32) -> Request {
+    let open = Acl {
+        permissions: 31,
+        scheme: "world".to_owned(),
+        id: "anyone".to_owned(),
+    };
+    Request::Create(Create {
+        path: path.to_owned(),
+        data: None,
+        acl: vec![open],
+        flags,
+    })
+}
+
+async fn run_case(server: Server, at: usize, trial: Arc<Trial>) -> TrialResult {
+    let znode = format!("/{}", trial.name);
+    let pipeline = pipelines(&znode).swap_remove(at);
+    let (mut socket, stream, peer) = BlockingSocket::connect()?;
+    let cut = CancellationToken::new();
+    let mut serving = maybe_done(server.serve_connection(stream, peer, cut.clone()).boxed());
+    let mut bytes = handshake();
+    if !pipeline.is_empty() {
+        bytes.extend(encode(&[create(&znode, EPHEMERAL)]));
+        socket.send(&bytes).await?;
+        let is_open = timeout(SETTLE, &mut serving).await.is_err();
+        assert!(is_open, "the server has closed the connection");
+        bytes = encode(&pipeline);
+    }
+    socket.send(&bytes).await?;
+    trial.abandon(&mut serving).await;
+    // The server never drops a connection's future. A disconnect ends the same loop as this token.
+    cut.cancel();
+    serving.await;
+    if trial.point > 0 {
+        return Ok(());
+    }
+    let errors = error_codes(socket.received()?.into());
+    match errors == vec![0; pipeline.len() + usize::from(!pipeline.is_empty())] {
+        true => Ok(()),
+        false => Err(TrialError(format!("the error codes are {errors:?}"))),
+    }
+}
+
+fn handshake() -> Vec<u8> {
+    let mut out = Vec::new();
+    frame(&mut out, |out| ConnectRequest::default().write(out));
+    out
+}
+
+fn encode(requests: &[Request]) -> Vec<u8> {
+    let mut out = Vec::new();
+    for (number, request) in (1_i32..).zip(requests) {
+        frame(&mut out, |out| {
+            number.write(out);
+            request.kind().write(out);
+            request.write(out);
+        });
+    }
+    out
+}
+
+/// Returns the error code of each response after that of the handshake.
+fn error_codes(mut received: Bytes) -> Vec<i32> {
+    let mut messages = Vec::new();
+    while !received.is_empty() {
+        let length = received.get_u32() as usize;
+        messages.push(Input::new(received.split_to(length)));
+    }
+    let headers = messages[1..]
+        .iter_mut()
+        .map(|it| ReplyHeader::read(it).unwrap());
+    Vec::from_iter(headers.filter(|it| it.xid != xid::EVENT).map(|it| it.error))
+}
+
+fn options() -> Options {
+    let long = Duration::from_secs(600);
+    Options {
+        tree: "test".to_owned(),
+        session_timeout_min: long,
+        session_timeout_max: long,
+        connections_max: 1,
+        frame_bytes_max: 1 << 20,
+        super_digest: String::new(),
+        super_users: Vec::new(),
+        required_auth_schemes: Vec::new(),
+        kerberos: None,
+        has_sequential_reads: false,
+        expiry_interval: long,
+        four_letter_commands: Vec::new(),
+        port: 0,
+        data_dir: String::new(),
+        acceptor: Default::default(),
+        node: 1,
+    }
+}
