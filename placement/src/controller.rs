@@ -215,6 +215,7 @@ pub(crate) fn decide(
         .or_else(|| planner::repair(catalog, &adjusted.usable, &adjusted.dead, limits))
         .or_else(|| rebuild::next(catalog, health, limits))
         .or_else(|| lost::next(catalog))
+        .or_else(|| catalog.due_removal())
         .or_else(|| catalog.abandon_plan(&adjusted.dead))
         .or_else(|| decisions.iter().find_map(Decision::command).cloned());
     (command, decisions)

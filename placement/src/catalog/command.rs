@@ -147,6 +147,8 @@ pub enum NodeChange {
     Drain,
     /// Like `Drain`, with the given node as the preferred destination.
     Replace(NodeId),
+    /// Like `Drain`, and the controller removes the node once it is empty. Requires format level 13.
+    DrainAndRemove,
     /// Reverses the node's replacement: the node is undrained, and replaces its successor.
     Reinstate,
     /// Undrains the node, so that it accepts replicas again.

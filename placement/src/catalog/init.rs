@@ -67,6 +67,7 @@ fn create(init: InitCluster) -> Result<CatalogCluster, Refusal> {
         rebuilds: BTreeMap::new(),
         removed: BTreeSet::new(),
         lost: BTreeSet::new(),
+        removing: BTreeSet::new(),
         holds: Default::default(),
         plans: Default::default(),
     })

@@ -5,7 +5,17 @@ use caucus_ring::{FormatLevel, Group, GroupId, NodeId, ReplicaRole};
 use super::change::{Change, HandlerResult};
 use super::command::NodeChange;
 use super::state::CatalogCluster;
-use super::{CommandOutput, Refusal, level, stops};
+use super::{Catalog, Command, CommandOutput, Refusal, level, stops};
+
+impl Catalog {
+    /// Returns the command that completes a [`NodeChange::DrainAndRemove`], if such a node is empty.
+    pub(crate) fn due_removal(&self) -> Option<Command> {
+        let cluster = self.cluster.as_ref()?;
+        let mut nodes = cluster.removing.iter().copied();
+        let node = nodes.find(|node| check_unused(cluster, *node).is_ok())?;
+        Some(Command::ChangeNode(node, NodeChange::Remove))
+    }
+}
 
 pub(super) fn change(
     cluster: &mut CatalogCluster,
@@ -13,14 +23,18 @@ pub(super) fn change(
     change: NodeChange,
 ) -> HandlerResult {
     level::needs(cluster, FormatLevel::Moves)?;
-    if change == NodeChange::Remove && cluster.removed.contains(&node) {
+    if change == NodeChange::DrainAndRemove {
+        level::needs(cluster, FormatLevel::Release0_5)?;
+    }
+    let removes = matches!(change, NodeChange::Remove | NodeChange::DrainAndRemove);
+    if removes && cluster.removed.contains(&node) {
         return Ok((CommandOutput::Done, Change::Nothing));
     }
     if !cluster.nodes.contains_key(&node) {
         return Err(Refusal::UnknownNode(node));
     }
     let has_changed = match change {
-        NodeChange::Drain => {
+        NodeChange::Drain | NodeChange::DrainAndRemove => {
             check_rest(cluster, node)?;
             cluster.pending.heirs.retain(|_, heir| *heir != node);
             cluster.pending.draining.insert(node)
@@ -50,7 +64,13 @@ pub(super) fn change(
             cluster.removed.insert(node)
         }
     };
-    Ok((CommandOutput::Done, Change::of_map(has_changed)))
+    let draining = &cluster.pending.draining;
+    cluster.removing.retain(|node| draining.contains(node));
+    let is_recorded = change == NodeChange::DrainAndRemove && cluster.removing.insert(node);
+    match is_recorded && !has_changed {
+        true => Ok((CommandOutput::Done, Change::Hidden)),
+        false => Ok((CommandOutput::Done, Change::of_map(has_changed))),
+    }
 }
 
 /// Swaps the parts of a node and its replacement. Returns `false` if the node has no replacement.

@@ -98,6 +98,8 @@ fn adopt(cluster: &mut CatalogCluster, map: &ClusterMap, recovery: &CatalogRecov
     cluster.splits = content.splits.clone();
     // The map does not contain the plans, and this replica may have missed their outcomes.
     cluster.plans = Default::default();
+    // This replica may also have missed the undrain that cancelled a removal.
+    cluster.removing.clear();
     let pending = &content.pending;
     cluster.pending = PendingChanges {
         next_replica: ReplicaId(0),

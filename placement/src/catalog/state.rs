@@ -58,6 +58,8 @@ pub(super) struct CatalogCluster {
     pub(super) removed: BTreeSet<NodeId>,
     /// The nodes that a group recovery has fenced, until their replicas are replaced and they are removed.
     pub(super) lost: BTreeSet<NodeId>,
+    /// The draining nodes that the controller removes once they are empty.
+    pub(super) removing: BTreeSet<NodeId>,
     pub(super) holds: caucus_api::holds::HistoryHolds,
     pub(super) plans: super::plan_history::PlanHistory,
 }

@@ -323,6 +323,10 @@ impl Placement {
         let change = match request.change() {
             Change::Drain => NodeChange::Drain,
             Change::Replace => NodeChange::Replace(NodeId(request.heir)),
+            Change::DrainAndRemove => {
+                self.require(FormatLevel::Release0_5)?;
+                NodeChange::DrainAndRemove
+            }
             Change::Add => NodeChange::Add,
             Change::Remove => NodeChange::Remove,
             Change::None => return Err(invalid("unknown node change").into()),
@@ -344,8 +348,11 @@ impl Placement {
             let detail = format!("node {node} is up: drain it before removing it");
             return Err(Rejected("node_alive", detail));
         }
-        // The node's replicas are rebuilt elsewhere first. Repeating the request afterwards removes the empty node.
+        // The node's replicas are rebuilt elsewhere first. Below format level 13, only a repeated request removes it.
         let change = match takeover::has_replicas(&catalog, node) {
+            true if catalog.pending().supports(FormatLevel::Release0_5) => {
+                NodeChange::DrainAndRemove
+            }
             true => NodeChange::Drain,
             false => NodeChange::Remove,
         };

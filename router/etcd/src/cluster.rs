@@ -13,6 +13,7 @@ use caucus_etcd::etcdserverpb::{
     MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
     MemberUpdateRequest, MemberUpdateResponse,
 };
+use caucus_ring::FormatLevel;
 use caucus_router::PlacementError;
 use http::Uri;
 use tokio::time::{Instant, sleep};
@@ -65,8 +66,14 @@ impl Cluster for EtcdServices {
         self.need(REBALANCE).await?;
         let deadline = self.deadline(request.metadata());
         let id = request.get_ref().id;
-        let node = self.member(id)?.id as u32;
-        self.remove(node, deadline).await?;
+        let (node, drain) = match u32::try_from(id) {
+            // A retry succeeds even if the cluster has completed the removal meanwhile.
+            Ok(node) if self.frontend.supports(FormatLevel::Release0_5) => {
+                (node, Change::DrainAndRemove)
+            }
+            Ok(_) | Err(_) => (self.member(id)?.id as u32, Change::Drain),
+        };
+        self.remove(node, drain, deadline).await?;
         // This node's map may not reflect the removal yet.
         let members = self.members().into_iter().filter(|member| member.id != id);
         Ok(Response::new(MemberRemoveResponse {
@@ -130,7 +137,7 @@ impl EtcdServices {
 
     /// Drains and removes a node. Unlike an etcd member, a node has replicas that must move first. If the deadline
     /// expires before then, the client gets a retryable error.
-    async fn remove(&self, node: u32, deadline: Instant) -> Result<(), Status> {
+    async fn remove(&self, node: u32, drain: Change, deadline: Instant) -> Result<(), Status> {
         let mut is_draining = false;
         loop {
             let removed = self.change_node(node, Change::Remove, deadline).await?;
@@ -140,7 +147,7 @@ impl EtcdServices {
                 _ => return Err(refused_change(&removed)),
             }
             if !is_draining {
-                let drained = self.change_node(node, Change::Drain, deadline).await?;
+                let drained = self.change_node(node, drain, deadline).await?;
                 if !drained.refusal.is_empty() {
                     return Err(refused_change(&drained));
                 }

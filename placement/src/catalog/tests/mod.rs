@@ -11,6 +11,7 @@ mod random;
 mod rebuilds;
 mod recovery;
 mod redundancy;
+mod removals;
 mod replicas;
 mod restores;
 mod splits;

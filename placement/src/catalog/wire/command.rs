@@ -378,6 +378,7 @@ fn leave(node: NodeId, change: NodeChange) -> Leave {
         NodeChange::Add => (2, 0),
         NodeChange::Remove => (3, 0),
         NodeChange::Replace(heir) => (4, heir.0),
+        NodeChange::DrainAndRemove => (5, 0),
         NodeChange::Reinstate => (65, 0),
     };
     Leave {
@@ -393,6 +394,7 @@ fn decode_leave(leave: &Leave) -> Result<Command, DecodeError> {
         2 => NodeChange::Add,
         3 => NodeChange::Remove,
         4 => NodeChange::Replace(NodeId(leave.heir)),
+        5 => NodeChange::DrainAndRemove,
         65 => NodeChange::Reinstate,
         _ => return Err(DecodeError::Missing("the node change")),
     };

@@ -74,6 +74,9 @@ struct State {
     /// Absent below format level 13.
     #[prost(message, optional, tag = "29")]
     plans: Option<plans::StoredPlans>,
+    /// Empty below format level 13.
+    #[prost(uint32, repeated, packed = "true", tag = "51")]
+    removing: Vec<u32>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -132,6 +135,7 @@ impl From<&CatalogCluster> for State {
             rebuilds: rebuilds::encode(&cluster.rebuilds),
             removed: wire::ids(&cluster.removed),
             lost: wire::ids(&cluster.lost),
+            removing: wire::ids(&cluster.removing),
             heirs: wire::heirs(&cluster.pending),
             moves: wire::moves(&cluster.pending),
             emptying: wire::ids(&cluster.pending.emptying),
@@ -187,6 +191,7 @@ impl TryFrom<State> for CatalogCluster {
             next_change: state.last_change.saturating_add(1),
             removed: state.removed.into_iter().map(NodeId).collect(),
             lost: state.lost.into_iter().map(NodeId).collect(),
+            removing: state.removing.into_iter().map(NodeId).collect(),
             holds: state.holds.unwrap_or_default(),
             plans: plans::decode(state.plans.unwrap_or_default())?,
         })

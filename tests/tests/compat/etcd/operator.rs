@@ -148,6 +148,7 @@ fn move_leader_and_member_remove_work() {
             .members;
         let left: Vec<u64> = left.iter().map(|member| member.id).collect();
         assert_eq!(left, [1, 2, 3]);
+        remove(4).await.expect("a retry succeeds");
         let few = "etcdserver: re-configuration failed due to not enough started members";
         assert_eq!(code_and_message(remove(3).await).1, few);
     });

@@ -1,0 +1,51 @@
+//! Removals of nodes that the controller completes.
+
+use caucus_ring::{FormatLevel, GroupId};
+
+use super::*;
+
+fn change(change: NodeChange) -> Command {
+    Command::ChangeNode(NodeId(4), change)
+}
+
+fn accept(catalog: &mut Catalog, command: Command) -> CommandOutput {
+    apply(catalog, command).answer.unwrap()
+}
+
+fn move_replica(catalog: &mut Catalog, from: u32, to: u32) {
+    let (group, from, to) = (GroupId(1), Some(NodeId(from)), Some(NodeId(to)));
+    let begin = Command::ChangeReplicas(ChangeReplicas { group, to, from });
+    let CommandOutput::Changing(number) = accept(catalog, begin) else {
+        panic!("the membership change did not start");
+    };
+    accept(catalog, Command::EndReplicas(ChangeId { group, number }));
+}
+
+#[test]
+fn level_13_records_a_removal_until_the_node_is_empty_or_undrained() {
+    let needed = FormatLevel::Release0_5.number();
+    let (mut catalog, level) = (grouped(), needed - 1);
+    accept(&mut catalog, Command::RegisterNode(register(4, 4)));
+    accept(&mut catalog, Command::RaiseLevel(level));
+    move_replica(&mut catalog, 3, 4);
+    let refused = apply(&mut catalog, change(NodeChange::DrainAndRemove));
+    assert_eq!(refused.answer, Err(Refusal::Level { needed, level }));
+    accept(&mut catalog, change(NodeChange::Drain));
+
+    accept(&mut catalog, Command::RaiseLevel(needed));
+    accept(&mut catalog, change(NodeChange::DrainAndRemove));
+    assert_eq!(catalog.due_removal(), None);
+    move_replica(&mut catalog, 4, 3);
+    assert_eq!(catalog.due_removal(), Some(change(NodeChange::Remove)));
+
+    for commands in [
+        [NodeChange::Add, NodeChange::Drain],
+        [NodeChange::Remove, NodeChange::DrainAndRemove],
+    ] {
+        let mut catalog = catalog.clone();
+        for command in commands {
+            accept(&mut catalog, change(command));
+            assert_eq!(catalog.due_removal(), None);
+        }
+    }
+}
