@@ -10,8 +10,8 @@ use super::change::{Change, HandlerResult, bounds};
 use super::plan_history::{self, PlanRecord, PlanSteps};
 use super::state::CatalogCluster;
 use super::{
-    ChangeId, ChangeReplicas, CommandOutput, GroupRecord, Refusal, groups, level, moves, plan,
-    replicas,
+    ChangeId, ChangeReplicas, CommandOutput, GroupRecord, Refusal, SplitCommand, groups, level,
+    moves, plan, replicas, splits,
 };
 
 /// The maximum number of membership changes and group removals in a plan.
@@ -26,7 +26,7 @@ pub enum PlanCommand {
     MoveVnodes(PlannedMove),
     /// Starts a manual membership change. It has no plan record.
     MoveReplica(ChangeReplicas),
-    /// Aborts all plans, and all moves that have not flipped.
+    /// Pauses rebalancing, and aborts all plans, all splits and all moves that have not flipped.
     Abort,
     /// Ends the manual placement, unless another plan or move has followed the one with this ID.
     Release(u64),
@@ -47,7 +47,9 @@ pub(super) fn apply(
         PlanCommand::MoveVnodes(step) => move_vnodes(&mut next, step)?,
         PlanCommand::MoveReplica(step) => move_replica(&mut next, step)?,
         PlanCommand::Abort => {
+            moves::pause(&mut next, true)?;
             abort(&mut next);
+            splits::apply(&mut next, SplitCommand::Cancel)?;
             CommandOutput::Done
         }
         PlanCommand::Abandon(id) => {
@@ -63,7 +65,10 @@ pub(super) fn apply(
         }
     };
     plan_history::settle(&mut next);
-    let change = if next.pending != cluster.pending || next.groups != cluster.groups {
+    let change = if next.pending != cluster.pending
+        || next.groups != cluster.groups
+        || next.splits != cluster.splits
+    {
         Change::Map
     } else if next != *cluster {
         Change::Hidden

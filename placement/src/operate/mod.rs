@@ -90,6 +90,9 @@ impl Placement {
             Operation::SetSplit(request) => self.set_split(request, term)?,
             Operation::Forecast(_) => return Ok(self.forecast(term)),
             Operation::Explain(_) => return Ok(self.explain(term)),
+            Operation::Abort(_) if self.require(FormatLevel::Release0_5).is_ok() => {
+                return self.done(Some(Command::Plans(PlanCommand::Abort))).await;
+            }
             Operation::Abort(_) => Command::Pause(true),
             Operation::Plan(request) => return self.plan(request, term).await,
             Operation::CheckPlan(request) => return self.check_plan(request, term),

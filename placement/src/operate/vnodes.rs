@@ -59,18 +59,15 @@ impl Placement {
     }
 
     /// Clears the plan and the targets of splits, and aborts the moves that have not flipped. No new moves may be
-    /// starting. Groups learn of the abort from the next map.
+    /// starting. Groups learn of the abort from the next map. From format level 13, one entry does all of that.
     pub(super) async fn abort_moves(&self) -> Result<(), Error> {
         let pending = self.view.catalog().pending();
         // An earlier release cannot decode the command.
         let has_splits = pending.supports(FormatLevel::Splits);
-        let abort = match pending.supports(FormatLevel::Release0_5) {
-            true => Command::Plans(PlanCommand::Abort),
-            false => Command::Plan(Plan {
-                epoch: Epoch(0),
-                moves: Vec::new(),
-            }),
-        };
+        let abort = Command::Plan(Plan {
+            epoch: Epoch(0),
+            moves: Vec::new(),
+        });
         let moves = pending.moves.into_keys();
         let taken_back = moves.map(|number| Command::StepMove(number, MoveStep::Abort));
         let cancel = Command::Split(SplitCommand::Cancel);

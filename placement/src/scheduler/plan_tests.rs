@@ -172,24 +172,30 @@ fn a_plan_that_is_applied_during_a_pause_runs_until_the_next_pause() {
     assert_eq!(next(&catalog, limits), None);
 }
 
+fn abort_and_resume(catalog: &mut Catalog) {
+    apply(catalog, Command::Plans(PlanCommand::Abort));
+    assert!(catalog.pending().is_paused, "one entry aborts and pauses");
+    apply(catalog, Command::Pause(false));
+}
+
 #[test]
 fn every_plan_ends_with_its_outcome() {
     let mut catalog = cluster();
     let [to_second, to_third] = [2, 3].map(|to| step(&catalog, 1, to, 3));
     let first = start(&mut catalog, PlanSteps::of_moves(vec![to_third.clone()]));
     let second = start(&mut catalog, PlanSteps::of_moves(vec![to_second.clone()]));
-    apply(&mut catalog, Command::Plans(PlanCommand::Abort));
+    abort_and_resume(&mut catalog);
     let restarted = start_move(&mut catalog, to_third.clone());
     apply(&mut catalog, Command::StepMove(restarted, MoveStep::Again));
     assert_eq!(state(&catalog, restarted), Running);
-    apply(&mut catalog, Command::Plans(PlanCommand::Abort));
+    abort_and_resume(&mut catalog);
     let displaced = start(&mut catalog, PlanSteps::of_moves(vec![to_second]));
     let moved = start_move(&mut catalog, to_third);
     catalog = settled(&catalog);
     let back = step(&catalog, 3, 1, 1);
     let flipped = start_move(&mut catalog, back);
     apply(&mut catalog, Command::StepMove(flipped, MoveStep::Flip));
-    apply(&mut catalog, Command::Plans(PlanCommand::Abort));
+    abort_and_resume(&mut catalog);
     apply(&mut catalog, Command::StepMove(flipped, MoveStep::End));
     assert_eq!(
         [first, second, restarted, displaced, moved, flipped].map(|id| state(&catalog, id)),
