@@ -47,6 +47,15 @@ def check_conditions(cluster: MixedCluster, node: int, level: int) -> None:
             raise Failed(f"{method} of a checked instance got status {status} on node {node}: {text}")
         expect(f"/v1/kv//@checks/all/{name}%00one", "version", version)
 
+    # The catalog evaluates the condition and keeps the roles once the format level allows it.
+    user = f"/v1/users/{name}"
+    send("PUT", user, {"roles": ["root"]}, {"if-none-match": "*"})
+    send("PUT", user, {"roles": []}, {"if-none-match": "*"}, holds=False)
+    send("PUT", user, {}, {"if-match": "*"})
+    expect(user, "roles", ["root"])
+    cluster.ask(node, "DELETE", user)
+    expect(user, "roles", None)
+
     # The late retry runs again until the format level records responses.
     topic = f"/v1/topics/{name}"
     for count, headers in ((1, {"idempotency-key": name}), (2, None), (1, {"idempotency-key": name})):

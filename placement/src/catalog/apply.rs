@@ -103,6 +103,9 @@ impl Catalog {
         if matches!(change, caucus_accounts::Change::ActivateAlarm(_)) {
             level::needs(cluster, FormatLevel::Zxids)?;
         }
+        if matches!(change, caucus_accounts::Change::Atomic(_)) {
+            level::needs(cluster, FormatLevel::Release0_5)?;
+        }
         if change.records_restore() {
             level::needs(cluster, FormatLevel::HoldsAndFollowing)?;
         }

@@ -5,9 +5,12 @@ use std::time::Duration;
 
 use aws_lc_rs::rand;
 use bytes::Bytes;
-use caucus_accounts::{AccountRefusal, Change, ChangeEnvelope, ClusterPrivilege};
+use caucus_accounts::{
+    AccountRefusal, AtomicChanges, Change, ChangeEnvelope, ChangeOptions, ClusterPrivilege,
+};
 use caucus_api::placement::operate::Operation;
 use caucus_client::AuthSnapshot;
+use caucus_ring::FormatLevel;
 use caucus_router::{Denial, Error, Outcome, Reason};
 use prost::Message;
 use tokio::time::Instant;
@@ -123,6 +126,41 @@ impl Frontend {
         let line = self.admit_change(draft, deadline).await?;
         let work = self.change_allowed(change, deadline);
         audited(line, work.await)
+    }
+
+    /// Applies changes in one entry of the catalog, with an audit line for each. Below format level 13, they are separate
+    /// entries without `options`, so the caller also evaluates the options on its copy of the accounts.
+    pub async fn change_accounts_atomically(
+        &self,
+        changes: Vec<Change>,
+        options: ChangeOptions,
+        deadline: Instant,
+    ) -> Result<(), AccountChangeError> {
+        if !self.supports(FormatLevel::Release0_5) {
+            for change in changes {
+                self.change_accounts(change, deadline).await?;
+            }
+            return Ok(());
+        }
+        self.require(ClusterPrivilege::Admin, deadline).await?;
+        self.check_primary()?;
+        let mut atomic = AtomicChanges {
+            changes: Vec::new(),
+            options: Some(options),
+        };
+        let mut lines = Vec::new();
+        for change in changes {
+            let (did, target) = change.summary();
+            let draft = self.draft(did, || target.into());
+            lines.push(self.admit_change(draft, deadline).await?);
+            let change = Some(change);
+            atomic.changes.push(ChangeEnvelope { change });
+        }
+        let mut done = self.change_allowed(Change::Atomic(atomic), deadline).await;
+        for line in lines {
+            done = audited(line, done);
+        }
+        done.map(drop)
     }
 
     async fn change_allowed(

@@ -11,17 +11,20 @@
 mod record;
 mod splits;
 
+use std::mem::take;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use caucus_accounts::{Access, AccountRefusal, Accounts, Change, ClusterPrivilege, ROOT};
+use caucus_accounts::{
+    Access, AccountRefusal, Accounts, Change, ChangeOptions, ClusterPrivilege, ROOT,
+};
 use caucus_api::backup::{ClusterMetadata, Lease};
 use caucus_api::placement::SetRoute;
 use caucus_api::placement::operate::Operation;
 use caucus_api::range::{RESPONSES, prefix_end};
 use caucus_api::znode;
 use caucus_ring::{ClusterMap, FormatLevel, Revision, RuleEntry, Rules, wire};
-use caucus_router::{Error, LeaseError, Listing, Outcome};
+use caucus_router::{Completion, Error, LeaseError, Listing, Outcome};
 use futures::{StreamExt as _, TryStreamExt as _};
 use tokio::time::Instant;
 
@@ -247,22 +250,12 @@ impl Frontend {
         if dry_run {
             return Ok(plan.result);
         }
-        for rule in &plan.rules {
-            self.restore_rule(rule, deadline).await?;
-        }
-        // The rules determine which prefixes are directories.
-        self.restore_splits(splits, &mut plan.result, deadline)
-            .await?;
         if sequence_offset > known.accounts().sequence_offset() {
             let raise = Change::RaiseSequenceOffset(sequence_offset);
             plan.definitions.push(raise);
         }
-        for changes in [plan.definitions, plan.users] {
-            let changes = futures::stream::iter(changes);
-            let changes = changes.map(|change| self.change_accounts(change, deadline));
-            let changes = changes.buffer_unordered(CHANGES_IN_FLIGHT_MAX);
-            changes.try_collect::<Vec<u64>>().await?;
-        }
+        let mut plan = Completion::new(self.clone().add_metadata(plan, splits, deadline)).await?;
+        // A client that has left would miss the token, which it needs to continue.
         if plan.enables_auth {
             let secret = new_secret()?;
             let enable = Change::EnableAuth(secret.clone());
@@ -274,6 +267,46 @@ impl Frontend {
             }
         }
         Ok(plan.result)
+    }
+
+    /// Executes a plan, except for enabling authentication.
+    async fn add_metadata(
+        self,
+        mut plan: MetadataPlan,
+        splits: SplitPlan,
+        deadline: Instant,
+    ) -> Result<MetadataPlan, AccountChangeError> {
+        for rule in &plan.rules {
+            self.restore_rule(rule, deadline).await?;
+        }
+        // The rules determine which prefixes are directories.
+        self.restore_splits(splits, &mut plan.result, deadline)
+            .await?;
+        for changes in [take(&mut plan.definitions), take(&mut plan.users)] {
+            let changes = futures::stream::iter(changes);
+            let changes = changes.map(|change| self.add_if_absent(change, deadline));
+            let changes = changes.buffer_unordered(CHANGES_IN_FLIGHT_MAX);
+            changes.try_collect::<()>().await?;
+        }
+        Ok(plan)
+    }
+
+    async fn add_if_absent(
+        &self,
+        change: Change,
+        deadline: Instant,
+    ) -> Result<(), AccountChangeError> {
+        use AccountRefusal::{RoleExists, UserExists};
+        let options = ChangeOptions {
+            must_exist: Some(false),
+            keeps_roles: false,
+        };
+        let added = self.change_accounts_atomically(vec![change], options, deadline);
+        match added.await {
+            // Another request has created the account since the plan, and a restore replaces nothing.
+            Err(AccountChangeError::Refused(UserExists | RoleExists)) => Ok(()),
+            added => added,
+        }
     }
 
     fn known_map(&self) -> Result<Arc<ClusterMap>, Error> {

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use caucus_access::{AccountChangeError, AccountSelector, AuthAction, cookie, sasl_digest};
 use caucus_accounts::{
-    AccountRefusal, Accounts, Change, ClusterPrivilege, NAME_BYTES_MAX, NewRole, ROOT, Role, User,
-    UserLimits, UserSpec,
+    AccountRefusal, Accounts, Change, ChangeOptions, ClusterPrivilege, NAME_BYTES_MAX, NewRole,
+    ROOT, Role, User, UserLimits, UserSpec,
 };
 use caucus_client::AuthSnapshot;
 use http::header::{CACHE_CONTROL, SET_COOKIE};
@@ -213,9 +213,10 @@ async fn set_user(call: HttpCall<'_>, name: &str) -> Result<Answer, Problem> {
         (Some(false) | None, _) => Default::default(),
     };
     let before = known.accounts().user(name);
-    if let Some(condition) = condition::of_write(&call.parts.headers)? {
-        condition::check_existence(condition, before.is_some())?;
-    }
+    let options = ChangeOptions {
+        must_exist: check_condition(&call, before.is_some())?,
+        keeps_roles: wanted.roles.is_none(),
+    };
     let roles = wanted.roles.or_else(|| Some(before?.roles.clone()));
     let mut all = roles.iter().flatten();
     if let Some(missing) = all.find(|role| role_of(known.accounts(), role).is_none()) {
@@ -233,12 +234,17 @@ async fn set_user(call: HttpCall<'_>, name: &str) -> Result<Answer, Problem> {
         roles: roles.unwrap_or_default(),
         sasl_digest,
     });
-    let known = change(&call, changed).await?;
+    let known = change(&call, changed, options).await?;
     shown_user(&known, name)
 }
 
 async fn delete_user(call: HttpCall<'_>, name: &str) -> Result<Answer, Problem> {
-    change(&call, Change::DeleteUser(name.to_owned())).await?;
+    change(
+        &call,
+        Change::DeleteUser(name.to_owned()),
+        ChangeOptions::default(),
+    )
+    .await?;
     Ok(reply::empty(StatusCode::NO_CONTENT))
 }
 
@@ -253,9 +259,12 @@ async fn get_role(call: HttpCall<'_>, name: &str) -> Result<Answer, Problem> {
 async fn set_role(call: HttpCall<'_>, name: &str) -> Result<Answer, Problem> {
     let (frontend, deadline) = (call.frontend, call.deadline);
     let wanted: WantedRole = body::parse(&call.payload.read().await?)?;
-    if let Some(condition) = condition::of_write(&call.parts.headers)? {
+    let mut options = ChangeOptions::default();
+    if condition::of_write(&call.parts.headers)?.is_some() {
         let known = frontend.accounts(AccountSelector::All, deadline).await?;
-        condition::check_existence(condition, role_of(known.accounts(), name).is_some())?;
+        let must_exist = check_condition(&call, role_of(known.accounts(), name).is_some())?;
+        // The role `root` exists even without a record.
+        options.must_exist = must_exist.filter(|_| name != ROOT);
     }
     let permissions = wanted.permissions.into_iter().map(Permitted::permission);
     let duty = match wanted.duty {
@@ -285,20 +294,49 @@ async fn set_role(call: HttpCall<'_>, name: &str) -> Result<Answer, Problem> {
         name: name.to_owned(),
         role: Some(role),
     });
-    let known = change(&call, changed).await?;
+    let known = change(&call, changed, options).await?;
     shown_role(&known, name)
 }
 
 async fn delete_role(call: HttpCall<'_>, name: &str) -> Result<Answer, Problem> {
-    change(&call, Change::DeleteRole(name.to_owned())).await?;
+    change(
+        &call,
+        Change::DeleteRole(name.to_owned()),
+        ChangeOptions::default(),
+    )
+    .await?;
     Ok(reply::empty(StatusCode::NO_CONTENT))
 }
 
-async fn change(call: &HttpCall<'_>, change: Change) -> Result<Arc<AuthSnapshot>, Problem> {
+/// Evaluates the request's condition on this node's copy. Returns the existence that the catalog must confirm.
+fn check_condition(call: &HttpCall<'_>, exists: bool) -> Result<Option<bool>, Problem> {
+    match condition::required_existence(condition::of_write(&call.parts.headers)?)? {
+        Some(required) if required != exists => Err(condition::wrong_existence(exists)),
+        required => Ok(required),
+    }
+}
+
+async fn change(
+    call: &HttpCall<'_>,
+    change: Change,
+    options: ChangeOptions,
+) -> Result<Arc<AuthSnapshot>, Problem> {
     let (frontend, deadline) = (call.frontend, call.deadline);
-    let changed = frontend.change_accounts(change, deadline).await;
-    changed.map_err(refused)?;
-    Ok(frontend.newest_accounts(deadline).await?)
+    let unmet = match (matches!(change, Change::SetUser(_)), options.must_exist) {
+        (true, Some(true)) => Some(AccountRefusal::NoUser),
+        (true, Some(false)) => Some(AccountRefusal::UserExists),
+        (false, Some(true)) => Some(AccountRefusal::NoRole),
+        (false, Some(false)) => Some(AccountRefusal::RoleExists),
+        (_, None) => None,
+    };
+    let changed = frontend.change_accounts_atomically(vec![change], options, deadline);
+    match changed.await {
+        Ok(()) => Ok(frontend.newest_accounts(deadline).await?),
+        Err(AccountChangeError::Refused(refusal)) if unmet == Some(refusal) => Err(
+            condition::wrong_existence(options.must_exist == Some(false)),
+        ),
+        Err(error) => Err(refused(error)),
+    }
 }
 
 pub(super) fn refused(unchanged: AccountChangeError) -> Problem {

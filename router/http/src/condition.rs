@@ -50,14 +50,6 @@ pub(crate) fn of_write(headers: &HeaderMap) -> Result<Option<Condition>, Problem
     Ok(Some(Condition { kind: Some(kind) }))
 }
 
-/// Evaluates the condition of a write whose target has no ETag.
-pub(crate) fn check_existence(condition: Condition, exists: bool) -> Result<(), Problem> {
-    match required_existence(Some(condition))? {
-        Some(required) if required != exists => Err(wrong_existence(exists)),
-        Some(_) | None => Ok(()),
-    }
-}
-
 /// Returns whether a target without an ETag must exist or be absent, or `None` if the condition allows both.
 pub(crate) fn required_existence(condition: Option<Condition>) -> Result<Option<bool>, Problem> {
     match condition.and_then(|condition| condition.kind) {

@@ -1,7 +1,9 @@
 //! The record of restores and imports in the catalog.
 
 use bytes::Bytes;
-use caucus_accounts::{Accounts, Change as AccountsChange, RestoreStart, Restores};
+use caucus_accounts::{
+    Accounts, AtomicChanges, Change as AccountsChange, ChangeEnvelope, RestoreStart, Restores,
+};
 use caucus_ring::FormatLevel;
 
 use super::registered;
@@ -39,4 +41,30 @@ fn level_12_adds_the_record_of_restores_to_stored_accounts() {
     assert_eq!(catalog.accounts().records(0), after);
     let stored = Accounts::read(after.into_iter()).unwrap();
     assert_eq!(stored.restores().unfinished, ["/a"]);
+}
+
+#[test]
+fn level_13_ends_several_restores_in_one_entry() {
+    let needed = FormatLevel::Release0_5.number();
+    let (mut catalog, level) = (registered(), needed - 1);
+    assert!(catalog.apply(Command::RaiseLevel(level)).answer.is_ok());
+    let mut ends = AtomicChanges::default();
+    for prefix in ["/a", "/b"] {
+        let start = AccountsChange::StartRestore(RestoreStart {
+            prefix: prefix.to_owned(),
+            replaces_history: false,
+        });
+        assert!(catalog.apply(Command::ChangeAccounts(start)).answer.is_ok());
+        let change = Some(AccountsChange::EndRestore(prefix.to_owned()));
+        ends.changes.push(ChangeEnvelope { change });
+    }
+    let entry = Command::ChangeAccounts(AccountsChange::Atomic(ends)).encode();
+    let end = || Command::decode(&entry).unwrap();
+    assert_eq!(
+        catalog.apply(end()).answer,
+        Err(Refusal::Level { needed, level })
+    );
+    assert!(catalog.apply(Command::RaiseLevel(needed)).answer.is_ok());
+    assert!(catalog.apply(end()).changed.accounts);
+    assert!(catalog.accounts().restores().unfinished.is_empty());
 }

@@ -1,8 +1,9 @@
 //! The cluster's record of restores and imports, and the generation of its history (protocols.md §17).
 
-use caucus_accounts::{Access, Change, ClusterPrivilege, RestoreStart, Restores};
+use caucus_accounts::{Access, Change, ChangeOptions, ClusterPrivilege, RestoreStart, Restores};
 use caucus_activity::events::{ClusterEvent, ClusterEventKind};
 use caucus_ring::FormatLevel;
+use caucus_router::Completion;
 use tokio::time::Instant;
 
 use crate::{AccountChangeError, AuthAction, ContentsError, Frontend};
@@ -55,11 +56,15 @@ impl Frontend {
         if dry_run || prefixes.is_empty() {
             return Ok(prefixes);
         }
-        for prefix in &prefixes {
-            self.change_accounts(Change::EndRestore(prefix.clone()), deadline)
-                .await?;
-        }
-        self.record_restore(ClusterEventKind::RestoreAbandoned, "was abandoned");
+        let ends = Vec::from_iter(prefixes.iter().cloned().map(Change::EndRestore));
+        let this = self.clone();
+        let steps = async move {
+            let ended = this.change_accounts_atomically(ends, ChangeOptions::default(), deadline);
+            ended.await?;
+            this.record_restore(ClusterEventKind::RestoreAbandoned, "was abandoned");
+            Ok::<(), AccountChangeError>(())
+        };
+        Completion::new(steps).await?;
         Ok(prefixes)
     }
 

@@ -96,6 +96,7 @@ impl Accounts {
                 self.put_role(name, role, format, version)?
             }
             Change::Forbid(forbidden) => self.forbid(&forbidden, format, version)?,
+            Change::Atomic(atomic) => return self.apply_atomically(format, atomic),
             Change::SetQuota(quota) => self.set_quota(quota)?,
             Change::RaiseSequenceOffset(offset) => self.raise_sequence_offset(offset),
             Change::ActivateAlarm(alarm) => alarms::activate(&mut self.head.alarms, alarm)?,

@@ -5,7 +5,7 @@ use std::fmt;
 use bytes::Bytes;
 use prost::{Message, Oneof};
 
-use crate::{Alarm, Following, Permission, Quota, RestoreStart, Role};
+use crate::{Alarm, AtomicChanges, Following, Permission, Quota, RestoreStart, Role};
 
 /// The protobuf envelope of a change.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -13,7 +13,7 @@ pub struct ChangeEnvelope {
     /// `None` if the change comes from a later release and is unknown to this one.
     #[prost(
         oneof = "Change",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 40, 70, 71, 80, 81"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 40, 70, 71, 80, 81, 90"
     )]
     pub change: Option<Change>,
 }
@@ -79,6 +79,9 @@ pub enum Change {
     /// Records the end of the restore or import with this prefix. Requires format level 12.
     #[prost(string, tag = "81")]
     EndRestore(String),
+    /// Applies several changes, or a conditional one. Requires format level 13.
+    #[prost(message, tag = "90")]
+    Atomic(AtomicChanges),
 }
 
 /// A user name and a password hash.
@@ -179,6 +182,7 @@ impl Change {
             Change::DeactivateAlarm(alarm) => ("alarm_deactivate", alarm.kind().name()),
             Change::StartRestore(start) => ("restore_start", &start.prefix),
             Change::EndRestore(prefix) => ("restore_end", prefix),
+            Change::Atomic(_) => ("atomic_changes", ""),
             Change::SetQuota(quota) => {
                 let prefix = str::from_utf8(&quota.prefix);
                 ("quota_set", prefix.unwrap_or("a non-UTF-8 prefix"))
