@@ -118,7 +118,7 @@ impl Router {
         self.shared.opened.forget(leases);
     }
 
-    /// Opens a lease in a group. The steps outlive a cancellation, because nothing else closes an unregistered open record.
+    /// Opens a lease in a group. The steps outlive a cancellation, so that only a crash leaves a record to the group's sweep.
     async fn open(
         &self,
         table: &std::sync::Arc<RoutingTable>,
@@ -163,7 +163,7 @@ impl Router {
             Err(error) => {
                 let is_missing = |error: &Error| error.reason == Reason::LeaseNotFound;
                 if is_new || matches!(&error, RequestError::Failed(error) if is_missing(error)) {
-                    // Close the record, or the group would keep it forever. This router attached nothing under it, and
+                    // Close the record, ahead of the sweep in its group. This router attached nothing under it, and
                     // a concurrent writer that just saw it open will find it closed and reopen it.
                     let close = lease_step(LeaseStepKind::Close, lease);
                     let (this, table, key) = (self.clone(), table.clone(), key.clone());

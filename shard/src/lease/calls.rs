@@ -8,7 +8,7 @@ use caucus_api::{Failure, LeaseStepKind, ReplyBody, limits};
 use caucus_planted as planted;
 use caucus_state::txn::ReadWriteSet;
 use caucus_state::versions::{self, ReadAt};
-use caucus_state::{last_left, leases};
+use caucus_state::{ReplicaView, last_left, leases};
 use futures::future::try_join_all;
 use tokio::time::{Instant, timeout_at};
 
@@ -118,8 +118,7 @@ impl Lessor {
             }
             Call::Revoke(id) => (self.revoke(term, *id, deadline).await?, 1),
             Call::Attached(request) => {
-                self.wait_for_attaches(request.id).await;
-                return self.attached(request);
+                return self.committed_keys(request).await.map(ReplyBody::Attached);
             }
         };
         // A missing lease may have moved in the meantime and still be alive.
@@ -240,17 +239,33 @@ impl Lessor {
         })
     }
 
-    /// Waits for the currently prepared transactions that attach a key to the lease. The client of such a transaction may
-    /// already have seen it commit.
-    async fn wait_for_attaches(&self, id: u64) {
-        let (lock, published) = (leases::lock_key(id), &self.replica.published);
-        let attaches = |set: &ReadWriteSet| set.names_key(&lock);
-        published.await_current_locks(None, attaches).await;
+    /// Reads a page of a lease's keys. The read waits for the already prepared transactions that attach a key or write a
+    /// listed one, because their clients may have seen them commit.
+    async fn committed_keys(&self, request: &AttachedTo) -> Result<Attached, Failure> {
+        let (lock, published) = (leases::lock_key(request.id), &self.replica.published);
+        let mark = published.view().locks.mark();
+        loop {
+            let view = published.view();
+            let page = Self::attached(&view, request)?;
+            // A promotion reads the keys, and must not wait for a batch that its own driver has staged.
+            let listed = if view.is_following {
+                &[][..]
+            } else {
+                &page.keys[..]
+            };
+            let conflicts = |set: &ReadWriteSet| {
+                set.names_key(&lock) || listed.iter().any(|it| set.writes_key(&it.key))
+            };
+            if view.locks.blocker(mark, None, conflicts).is_none() {
+                return Ok(page);
+            }
+            drop(view);
+            published.await_current_locks(None, conflicts).await;
+        }
     }
 
-    fn attached(&self, request: &AttachedTo) -> Result<ReplyBody, Failure> {
+    fn attached(view: &ReplicaView, request: &AttachedTo) -> Result<Attached, Failure> {
         let limit = (request.limit as usize).clamp(1, limits::PAGE_KEYS_MAX);
-        let view = self.replica.published.view();
         if view.locks.holds(caucus_state::COPY_LOCK) {
             return Err(following());
         }
@@ -272,6 +287,6 @@ impl Lessor {
                 lease_grant: record.map_or(0, |stored| stored.record.lease_grant),
             });
         }
-        Ok(ReplyBody::Attached(Attached { keys, more, left }))
+        Ok(Attached { keys, more, left })
     }
 }

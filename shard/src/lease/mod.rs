@@ -20,6 +20,7 @@ mod calls;
 mod ending;
 mod expired;
 mod expiry;
+mod orphans;
 
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;

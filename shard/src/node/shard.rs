@@ -384,6 +384,7 @@ impl Shard {
         self.spawn_until(&removed, compaction::run(replica.clone()));
         self.spawn_until(&removed, watches.run(follow_queue));
         self.spawn_until(&removed, lessor.clone().run());
+        self.spawn_until(&removed, lessor.clone().sweep_open_records());
         self.spawn_until(&removed, reading.clone().run(read_queue));
         let (local_reads, rounds) = LocalReads::new(&reading, options.queue_reads_max);
         self.spawn_until(&removed, rounds);

@@ -187,3 +187,38 @@ async fn a_pinned_revision_respects_floors_compactions_and_moves() {
     assert_eq!(barrier.advance(&listing, &later), ReadStep::Wait(1000));
     cluster.end().await;
 }
+
+#[tokio::test]
+async fn the_keys_of_a_lease_reflect_a_prepared_removal_or_detach() {
+    let cluster = participant().await;
+    let (key, lease) = (cluster.key(1, 0), cluster.lease_id(1, 0));
+    cluster
+        .execute_in(1, TxnBuilder::new().grant(lease, 600))
+        .await;
+    // The read must not wait for an unrelated key.
+    lock(&cluster, 999, &cluster.key(1, 1)).await;
+    for (attempt, txn) in [
+        (1000, TxnBuilder::new().remove(&key)),
+        (1001, TxnBuilder::new().put(&key, Put::default())),
+    ] {
+        let attach = WriteAction::Put(Put {
+            lease,
+            ..Put::default()
+        });
+        outcome(cluster.call(cluster.step(1, &key, attach)).await);
+        assert_prepared(prepare(&cluster, attempt, txn).reply().await);
+        let call = Some(Call::Attached(AttachedTo {
+            id: lease,
+            ..AttachedTo::default()
+        }));
+        let request = cluster.request(RequestBody::Lease(LeaseCall { call }));
+        let read = blocked(&cluster, request).await;
+        commit(&cluster, attempt, grant(&cluster).await).await;
+        let body = read.reply().await.body;
+        assert!(
+            matches!(&body, Some(ReplyBody::Attached(page)) if page.keys.is_empty()),
+            "{body:?}"
+        );
+    }
+    cluster.end().await;
+}

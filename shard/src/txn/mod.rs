@@ -136,6 +136,13 @@ impl TxnCoordinator {
         self.parts.replica.published.prepared()
     }
 
+    /// Returns the home group of a lease, according to this node's map.
+    pub(crate) fn home_of_lease(&self, id: u64) -> Option<u32> {
+        let map = self.parts.maps.borrow();
+        map.as_ref()
+            .map(|map| map.owner(map.ring().lease_vnode(id)).0)
+    }
+
     /// Whether the cluster has reached a format level.
     pub(crate) fn supports(&self, level: FormatLevel) -> bool {
         let map = self.parts.maps.borrow();

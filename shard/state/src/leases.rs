@@ -121,7 +121,7 @@ impl LeaseTable {
     }
 
     /// Returns the IDs of the leases that are open in this group.
-    pub(super) fn all_opened(&self) -> Vec<u64> {
+    pub fn all_opened(&self) -> Vec<u64> {
         self.lock().open.keys().copied().collect()
     }
 
