@@ -6,6 +6,7 @@
 //! newer keys.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_api::limits::KEY_BYTES_MAX;
@@ -15,9 +16,10 @@ use caucus_api::shard::{
 };
 use caucus_api::txn::{TxnBuilder, only};
 use caucus_api::{ProblemKind, TxnOp, TxnOpAnswer};
+use caucus_metrics::BackgroundTask;
 use caucus_ring::Revision;
-use tokio::sync::{Notify, OwnedSemaphorePermit};
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::sync::{Notify, OwnedSemaphorePermit, oneshot};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::{DeadlineFn, Transacted, smallest_key};
 use crate::router::{LARGE_DELETIONS_MAX, unexpected_reply};
@@ -29,6 +31,7 @@ const PIECE_KEYS: usize = 5000;
 const SINGLE_KEYS: usize = 256;
 /// The maximum size of the deleted keys and values in one response.
 const PREVIOUS_BYTES_MAX: usize = 256 << 20;
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// A range deletion that is the only operation of its transaction.
 pub(super) struct LoneRemoval {
@@ -74,7 +77,7 @@ impl Router {
     /// # Errors
     ///
     /// Fails with [`Reason::Invalid`] before deleting anything if the previous records are requested and too large for
-    /// one response. After [`Reason::Deadline`], the deletion usually continues.
+    /// one response. After a transient error, the deletion usually continues.
     pub(super) async fn remove_in_pieces(
         &self,
         removal: LoneRemoval,
@@ -92,21 +95,24 @@ impl Router {
         };
         let progress = Arc::new(Notify::new());
         self.shared.metrics.large_deletions.increment(1.0);
+        let (caller, mut response) = oneshot::channel();
         let deletion = LargeDeletion {
             router: self.clone(),
             removal,
             name,
             progress: progress.clone(),
+            caller: Some(caller),
+            start: None,
             has_deleted: false,
             result: Some(Removed::default()),
             _permit: permit,
         };
-        let mut task = tokio::spawn(deletion.run());
+        tokio::spawn(deletion.run());
         let stopped = |_| Error::unavailable("the node is stopping", Outcome::Unknown);
         loop {
             tokio::select! {
                 biased;
-                done = &mut task => return done.map_err(stopped)?,
+                done = &mut response => return done.map_err(stopped)?,
                 () = sleep_until(next()) => break,
                 () = progress.notified() => {}
             }
@@ -123,10 +129,12 @@ struct LargeDeletion {
     router: Router,
     removal: LoneRemoval,
     name: Option<IdempotencyKey>,
-    /// The caller holds the other reference while it waits.
     progress: Arc<Notify>,
+    /// `None` once the caller has received its response.
+    caller: Option<oneshot::Sender<Result<Transacted, Error>>>,
+    start: Option<Revision>,
     has_deleted: bool,
-    /// `None` if a compaction has removed a part of the result.
+    /// `None` if a compaction has removed a part of the result, or if no caller needs it.
     result: Option<Removed>,
     _permit: OwnedSemaphorePermit,
 }
@@ -138,45 +146,81 @@ impl Drop for LargeDeletion {
 }
 
 impl LargeDeletion {
-    async fn run(mut self) -> Result<Transacted, Error> {
-        let done = self.execute().await.map_err(|mut error| {
-            let is_refusal = matches!(error.reason, Reason::Invalid(_) | Reason::NameTaken);
-            if self.has_deleted || (self.name.is_some() && !is_refusal) {
-                // The client may have left.
-                tracing::warn!(%error, "a large deletion has stopped and must be repeated");
-                error.outcome = Outcome::Unknown;
+    /// Responds after the first attempt. Once the start revision is fixed, the task outlasts any outage of a group.
+    async fn run(mut self) {
+        loop {
+            let done = self.execute().await;
+            let failure = done.as_ref().err();
+            let outage = failure.filter(|error| self.start.is_some() && error.is_transient());
+            let continues = outage.is_some();
+            if let Some(error) = outage {
+                BackgroundTask::Cleanup.retries(error);
             }
-            error
-        })?;
-        Ok(Transacted {
-            revision: self.router.highest().max(Revision(done.revision)),
-            done,
-            // The deletion spans several log entries.
-            position: None,
-        })
+            let response = self.response(done, continues);
+            if let Some(caller) = self.caller.take() {
+                // The client may have left.
+                _ = caller.send(response);
+            }
+            if !continues {
+                return;
+            }
+            self.result = None;
+            sleep(RETRY_DELAY).await;
+        }
+    }
+
+    fn has_caller(&self) -> bool {
+        self.caller.as_ref().is_some_and(|it| !it.is_closed())
+    }
+
+    fn response(&self, done: Result<TxnDone, Error>, continues: bool) -> Result<Transacted, Error> {
+        let mut error = match done {
+            Ok(TxnDone {
+                problem: Some(problem),
+                ..
+            }) if self.has_deleted => {
+                let why = format!("a chunk of the deletion failed: {:?}", problem.kind());
+                Error::unavailable(why, Outcome::Unknown)
+            }
+            Ok(done) => {
+                return Ok(Transacted {
+                    revision: self.router.highest().max(Revision(done.revision)),
+                    done,
+                    // The deletion spans several log entries.
+                    position: None,
+                });
+            }
+            Err(error) => error,
+        };
+        let is_refusal = matches!(error.reason, Reason::Invalid(_) | Reason::NameTaken);
+        if continues || self.has_deleted || (self.name.is_some() && !is_refusal) {
+            error.outcome = Outcome::Unknown;
+        }
+        if !continues && (error.outcome == Outcome::Unknown || !self.has_caller()) {
+            tracing::warn!(%error, "a large deletion has stopped and must be repeated");
+        }
+        Err(error)
     }
 
     async fn execute(&mut self) -> Result<TxnDone, Error> {
-        let start = match self.name {
-            Some(name) => self.mark(name.step(0)).await?,
-            None => self.router.granted(self.next_step()).await?,
+        let start = match (self.start, self.name) {
+            (Some(start), _) => start,
+            (None, Some(name)) => self.mark(name.step(0)).await?,
+            (None, None) => self.router.granted(self.next_step()).await?,
         };
-        if self.name.is_some() {
+        self.start = Some(start);
+        if self.name.is_some() && !self.has_deleted {
             // Repeated requests may share the chunks, so only the snapshot gives all of them the same result.
             self.result = match self.read(Some(start)).await {
                 Ok(all) => Some(all),
                 Err(error) => error.unless_compacted().map(|()| None)?,
             };
-        } else if self.removal.previous {
+        } else if self.removal.previous && !self.has_deleted {
             self.read(None).await?;
         }
         let last = self.remove_all(start).await?;
-        if let Some(problem) = last.problem {
-            let why = format!("a chunk of the deletion failed: {:?}", problem.kind());
-            return match self.has_deleted {
-                true => Err(Error::unavailable(why, Outcome::Unknown)),
-                false => Ok(last),
-            };
+        if last.problem.is_some() {
+            return Ok(last);
         }
         let revision = match self.name {
             Some(name) => self.mark(name.step(1)).await?.0,
@@ -288,7 +332,7 @@ impl LargeDeletion {
             };
             let mut txn = self.guarded(span, start);
             // While the only caller waits, a newer key is concurrent with the request, and may be deleted too.
-            if self.name.is_none() && Arc::strong_count(&self.progress) > 1 {
+            if self.name.is_none() && self.has_caller() {
                 txn.compares.clear();
             }
             let mut done = self.remove(txn).await?;
@@ -342,7 +386,9 @@ impl LargeDeletion {
         let mut done = self.send(txn, None).await?;
         self.has_deleted |= done.forgotten || !done.answers.is_empty();
         if self.name.is_none() {
-            self.result.take_if(|_| done.forgotten);
+            if done.forgotten || !self.has_caller() {
+                self.result = None;
+            }
             for did in done.answers.drain(..) {
                 if let Some(all) = &mut self.result
                     && let Some(TxnOpAnswer::Removed(removed)) = did.answer

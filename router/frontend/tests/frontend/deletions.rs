@@ -33,6 +33,8 @@ struct ChunkedDirectory {
     /// The number of keys that a writer appends after each transaction.
     write_rate: usize,
     written: usize,
+    /// Whether the group is down from the end of the first chunk.
+    fails: bool,
 }
 
 fn key(name: impl std::fmt::Display) -> Bytes {
@@ -136,6 +138,7 @@ fn filled() -> (Router, Arc<Mutex<ChunkedDirectory>>) {
     let respond = move |body: RequestBody| {
         let mut directory = shared.lock().unwrap();
         match body {
+            _ if directory.fails && directory.keys.len() < KEYS => None,
             RequestBody::Write(write) => Some(directory.write(Write::decode(write).unwrap())),
             RequestBody::List(list) => Some(directory.list(&list)),
             _ => None,
@@ -204,4 +207,19 @@ async fn an_abandoned_large_deletion_continues_and_spares_later_keys() {
     };
     timeout(LIMIT, finished).await.expect("the task continues");
     assert_eq!(left(), [key(7)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_deletion_outlasts_an_outage_of_its_group() {
+    for body in [None, Some("a")] {
+        let (router, directory) = filled();
+        let outage = 3 * router.options().timeout_max;
+        directory.lock().unwrap().fails = true;
+        delete(&router, body).await.unwrap_err();
+        sleep(outage).await;
+        directory.lock().unwrap().keys.insert(key("new"), START + 1);
+        directory.lock().unwrap().fails = false;
+        sleep(outage).await;
+        assert!(directory.lock().unwrap().keys.keys().eq([&key("new")]));
+    }
 }
