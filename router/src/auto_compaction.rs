@@ -56,7 +56,7 @@ impl Router {
     pub fn compact_by(
         self,
         keeps: Retention,
-        as_leader: impl Fn() -> Option<HistoryHolds> + Send + 'static,
+        as_leader: impl Fn() -> Option<HistoryHolds> + Send + Sync + 'static,
         mut lost_nodes: watch::Receiver<BTreeSet<u32>>,
     ) -> impl Future<Output = ()> + Send {
         self.auto_compaction().keeps = keeps;
@@ -70,7 +70,8 @@ impl Router {
             tokio::join!(
                 pause_after_recoveries,
                 self.follow_retention(keeps),
-                self.collect(as_leader)
+                self.collect(&as_leader),
+                self.complete_compactions(&as_leader)
             );
         }
     }
@@ -227,7 +228,7 @@ impl Router {
         Ok(is_full)
     }
 
-    async fn may_compact(&self) -> bool {
+    pub(crate) async fn may_compact(&self) -> bool {
         let is_paused = || self.auto_compaction().is_paused(Instant::now());
         if is_paused() {
             return false;

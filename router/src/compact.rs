@@ -1,9 +1,10 @@
 //! Compaction: every group discards its history up to one revision, or only hides it below its floor (protocols.md §20).
 //!
 //! Each group records both revisions in its log, so an interrupted compaction may cover only some groups. Only those groups
-//! reject historical reads, and a retry completes the compaction.
+//! reject historical reads, until a retry or the placement leader completes the compaction.
 
 mod holds;
+mod interrupted;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -142,6 +143,7 @@ impl Router {
             let target = RouteTarget::Group(&table, *group);
             self.run_target(target, body, 0, retry, deadline, None)
         });
+        let mut failures = Vec::new();
         for answer in join_all(requests).await {
             match answer {
                 Ok(_) => progress.has_advanced = true,
@@ -150,12 +152,21 @@ impl Router {
                 {
                     progress.already = Some(error);
                 }
-                Err(RequestError::Failed(error)) => return Err(error),
+                Err(RequestError::Failed(error)) => failures.push(error),
                 // The request addresses a group by id and names no vnodes, so the group cannot reject its map as stale.
-                Err(RequestError::Stale { .. }) => return Err(no_map()),
+                Err(RequestError::Stale { .. }) => failures.push(no_map()),
             }
         }
-        Ok(!groups.is_empty())
+        let may_have_advanced =
+            progress.has_advanced || failures.iter().any(|it| it.outcome == Outcome::Unknown);
+        match failures.into_iter().next() {
+            None => Ok(!groups.is_empty()),
+            Some(error) if may_have_advanced => Err(Error {
+                outcome: Outcome::Unknown,
+                ..error
+            }),
+            Some(error) => Err(error),
+        }
     }
 
     /// Fails with [`Reason::Compacted`] if a group has discarded the history at a revision. The floor is irrelevant.
