@@ -15,7 +15,7 @@ use caucus_api::range::prefix_end;
 use caucus_api::shard::{Item, Put, Write};
 use caucus_api::{WriteAction, limits, znode};
 use caucus_ring::{FormatLevel, Revision};
-use caucus_router::{Error, Op, Reason};
+use caucus_router::{Completion, Error, Op};
 use futures::future::BoxFuture;
 use http::StatusCode;
 use serde_json::{Value, json};
@@ -181,12 +181,15 @@ async fn prepare(call: HttpCall<'_>) -> Result<Answer, Problem> {
         require(frontend, ClusterPrivilege::Admin, deadline).await?;
     }
     if above > 0 && !dry_run {
-        revision = frontend.skip_to(Revision(above), deadline).await?;
-        match frontend.compact(revision, deadline).await {
-            // An earlier, unfinished restore has already compacted this revision.
-            Err(error) if matches!(error.reason, Reason::Compacted { .. }) => {}
-            done => done?,
-        }
+        let frontend = frontend.clone();
+        let steps = async move {
+            let revision = frontend.skip_to(Revision(above), deadline).await?;
+            let compacted = frontend.compact(revision, deadline).await;
+            // An earlier, unfinished restore may already have compacted this revision.
+            compacted.or_else(Error::unless_compacted)?;
+            Ok::<_, Error>(revision)
+        };
+        revision = Completion::new(steps).await?;
     }
     Ok(reply::object(StatusCode::OK, |object| {
         object.number("revision", revision.0);

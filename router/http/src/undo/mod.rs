@@ -18,6 +18,7 @@ use caucus_access::AuthAction;
 use caucus_accounts::Access;
 use caucus_api::range::prefix_end;
 use caucus_ring::Revision;
+use caucus_router::Completion;
 use http::StatusCode;
 
 use self::compare::{Comparison, UndoCursor};
@@ -119,7 +120,12 @@ async fn undo(call: HttpCall<'_>) -> Result<Answer, Problem> {
     let leases = apply::live_leases(frontend, &differences, deadline).await?;
     let mut steps = plan::steps(differences, &leases, request.detach_ended_leases);
     if !request.dry_run {
-        apply::execute(frontend, &mut steps, deadline).await?;
+        let frontend = frontend.clone();
+        let page = async move {
+            let executed = apply::execute(&frontend, &mut steps, deadline).await;
+            executed.map(|()| steps)
+        };
+        steps = Completion::new(page).await?;
     }
     Ok(reply::object(StatusCode::OK, |object| {
         object.number("to_revision", comparison.target.0);
