@@ -2,9 +2,10 @@
 
 import functools
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Coroutine, Generator
+from collections.abc import Awaitable, Callable, Coroutine, Generator
 from typing import Any, Generic, ParamSpec, Self, TypeVar
 
+from caucus._blocks import Blocks
 from caucus.errors import CaucusError
 
 
@@ -19,12 +20,16 @@ class AsyncResource(ABC):
         return self
 
     async def __aexit__(self, kind: object, error: object, trace: object) -> None:
-        try:
-            await self.close()
-        except CaucusError:
-            # A failure to close must not replace the exception of the block.
-            if error is None:
-                raise
+        await end_block(self.close(), error)
+
+
+async def end_block(closing: Awaitable[None], error: object) -> None:
+    try:
+        await closing
+    except CaucusError:
+        # A failure to close must not replace the exception of the block.
+        if error is None:
+            raise
 
 
 P = ParamSpec("P")
@@ -32,20 +37,22 @@ R = TypeVar("R", bound=AsyncResource)
 
 
 class Opening(Generic[R]):
-    """A call that opens a resource. It supports both `await` and `async with`."""
+    """A call that opens a resource. Each `await` and each `async with` opens its own."""
 
     def __init__(self, start: Callable[[], Coroutine[Any, Any, R]]) -> None:
         self._start = start
+        self._blocks: Blocks[R] = Blocks()
 
     def __await__(self) -> Generator[Any, None, R]:
         return self._start().__await__()
 
     async def __aenter__(self) -> R:
-        self._resource = await self._start()
-        return self._resource
+        resource = await self._start()
+        return self._blocks.enter(await resource.__aenter__())
 
     async def __aexit__(self, *exception: object) -> None:
-        await self._resource.__aexit__(*exception)
+        if (resource := self._blocks.leave()) is not None:
+            await resource.__aexit__(*exception)
 
 
 def opens(function: Callable[P, Coroutine[Any, Any, R]]) -> Callable[P, Opening[R]]:

@@ -2,10 +2,11 @@
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from typing import Self, TypeVar, Unpack
+from typing import Self, TypeVar, Unpack, cast
 
 from caucus._arguments import checked
 from caucus._blocking import ClientPart, Facade, Resource, blocking, wrapping
+from caucus._blocks import Blocks
 from caucus._loop_thread import LoopThread
 from caucus._threads import deferred
 from caucus.client import AsyncClient, ClientOptions
@@ -62,19 +63,21 @@ class Stream(Resource[AsyncStream[T]]):
 class _Losable(Resource[L_co]):
     def wait_lost(self, timeout: float | None = None) -> bool:
         """Returns `True` when the object is lost or closed, or `False` after the timeout."""
+        thread, inner = self._bind()
         with suppress(ClosedError):
-            return self._thread.run(lambda: self._inner.wait_lost(timeout))
+            return thread.run(lambda: inner.wait_lost(timeout))
         return True
 
     @checked
     def on_lost(self, callback: Callable[[], object]) -> None:
         """Calls `callback` once, in a new thread, if the object is lost before it is closed."""
+        thread, inner = self._bind()
         start = deferred("caucus-on-lost", callback)
 
         async def register() -> None:
-            self._inner.on_lost(start)
+            inner.on_lost(start)
 
-        self._thread.run(register)
+        thread.run(register)
 
 
 class Lease(_Losable[AsyncLease]):
@@ -95,40 +98,66 @@ class Lease(_Losable[AsyncLease]):
 
 
 class Lock(_Losable[AsyncLock]):
-    """A held lock. Closing it releases the lock, and raises `LostError` if it was lost earlier."""
+    """A held lock. Closing it releases the lock, and raises `LostError` if it was lost earlier.
+
+    The first `with` block uses this acquisition, and each later one acquires the lock again. Within a block, the object refers
+    to the acquisition of that block.
+    """
+
+    def __init__(self, thread: LoopThread, inner: AsyncLock) -> None:
+        super().__init__(thread, inner)
+        self._blocks: Blocks[Lock] = Blocks()
+
+    def _bind(self) -> tuple[LoopThread, AsyncLock]:
+        lock = self._blocks.current() or self
+        return lock._thread, lock._inner
+
+    def __enter__(self) -> Self:
+        thread = self._thread.current()
+        inner = thread.run(lambda: self._inner._for_block(thread.client._transport))
+        lock = self if inner is self._inner else type(self)(thread, inner)
+        self._blocks.enter(lock)
+        return lock
+
+    def __exit__(self, *exception: object) -> None:
+        Resource.__exit__(self._blocks.leave() or self, *exception)
+
+    def close(self) -> None:
+        """Releases the lock. Further calls have no effect."""
+        Resource.__exit__(self._blocks.current() or self, None, None, None)
 
     @property
     def key(self) -> str:
-        return self._inner.key
+        return self._bind()[1].key
 
     @property
     def token(self) -> int:
         """The fencing token, which increases with each holder."""
-        return self._inner.token
+        return self._bind()[1].token
 
     @property
     def fence(self) -> Compare:
         """A comparison that is true only while the lock is held."""
-        return self._inner.fence
+        return self._bind()[1].fence
 
     @property
     def is_held(self) -> bool:
         """Whether the lock is still held, as far as this process knows. The property sends no request."""
-        return self._inner.is_held
+        return self._bind()[1].is_held
 
     @property
     def lease(self) -> Lease:
-        return Lease(self._thread, self._inner.lease)
+        thread, inner = self._bind()
+        return Lease(thread, inner.lease)
 
 
 class Leadership(Lock):
     """The leadership of an election. Closing it resigns."""
 
-    _inner: AsyncLeadership
-
     def proclaim(self, value: object) -> None:
         """Replaces the leader's JSON value. Raises `LostError` if the leadership has ended."""
-        self._thread.run(lambda: self._inner.proclaim(value))
+        thread, inner = self._bind()
+        thread.run(lambda: cast("AsyncLeadership", inner).proclaim(value))
 
 
 class Registration(Resource[AsyncRegistration]):
