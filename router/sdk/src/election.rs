@@ -8,7 +8,7 @@ use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
 
 use crate::endpoints::{Ask, Error, none_if};
-use crate::hold::HoldGuard;
+use crate::hold::{GuardOptions, HoldGuard};
 use crate::{Client, Lease, encoded};
 
 const TTL_DEFAULT: Duration = Duration::from_secs(10);
@@ -21,7 +21,7 @@ const WAIT_MAX: Duration = Duration::from_secs(3600);
 pub struct Campaign {
     client: Client,
     path: String,
-    ttl: Duration,
+    guard: GuardOptions,
     wait: Duration,
     value: Box<RawValue>,
 }
@@ -46,7 +46,7 @@ impl Campaign {
         Campaign {
             client,
             path: format!("/v1/elections/{}", encoded(name)),
-            ttl: TTL_DEFAULT,
+            guard: GuardOptions::new(TTL_DEFAULT),
             wait: WAIT_MAX,
             value: RawValue::NULL.to_owned(),
         }
@@ -54,7 +54,21 @@ impl Campaign {
 
     /// Sets the TTL of the leadership without keepalives, in whole seconds with a minimum of one.
     pub fn ttl(mut self, ttl: Duration) -> Campaign {
-        self.ttl = ttl;
+        self.guard.ttl = ttl;
+        self
+    }
+
+    /// Keeps the leadership from other clients for `delay`, in whole seconds, after the TTL has passed and the guard has
+    /// reported the loss. The holder can stop its work in that time.
+    pub fn delay(mut self, delay: Duration) -> Campaign {
+        self.guard.delay = delay;
+        self
+    }
+
+    /// Detects a revocation or a forced release at once, instead of within a third of the TTL. The guard then uses a
+    /// watch. With authentication, it reads its key every second instead, because a role can limit watches.
+    pub fn monitored(mut self) -> Campaign {
+        self.guard.is_monitored = true;
         self
     }
 
@@ -79,14 +93,15 @@ impl Campaign {
     pub async fn lead(self) -> Result<Leadership, Error> {
         let make_request = |left: Duration| {
             let body = CampaignBody {
-                ttl: self.ttl.as_secs().max(1),
+                ttl: self.guard.lease_ttl_s(),
                 wait: left.as_secs_f64(),
                 value: &self.value,
             };
             Ask::post(format!("{}/campaign", self.path), &body)
         };
         let resign = format!("{}/resign", self.path);
-        let hold = HoldGuard::take(self.client, self.wait, make_request, resign).await?;
+        let hold =
+            HoldGuard::take(self.client, self.guard, self.wait, make_request, resign).await?;
         let path = self.path;
         Ok(Leadership { hold, path })
     }
@@ -118,7 +133,7 @@ impl Leadership {
         &self.hold.key
     }
 
-    /// Returns the lease that backs the leadership.
+    /// Returns the lease that backs the leadership. The lease counts as lost when the leadership is lost.
     pub fn lease(&self) -> &Lease {
         &self.hold.lease
     }

@@ -2,7 +2,49 @@
 
 use std::time::Duration;
 
-use crate::{Ask, Client, Error, Lease, clock};
+use hyper::Method;
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+
+use crate::{Ask, Client, Error, Lease, Lines, clock, encoded};
+
+/// The longest TTL. The value repeats `caucus_api::limits::LEASE_TTL_S_MAX`.
+const LEASE_TTL_S_MAX: u64 = 9_000_000_000;
+/// The interval between the reads of a monitored key that has no watch.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The options that determine when a guard reports a loss.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct GuardOptions {
+    pub(crate) ttl: Duration,
+    pub(crate) delay: Duration,
+    pub(crate) is_monitored: bool,
+}
+
+impl GuardOptions {
+    pub(crate) fn new(ttl: Duration) -> GuardOptions {
+        GuardOptions {
+            ttl,
+            delay: Duration::ZERO,
+            is_monitored: false,
+        }
+    }
+
+    fn ttl_s(self) -> u64 {
+        self.ttl.as_secs().max(1)
+    }
+
+    /// The delay never makes a valid TTL invalid.
+    fn delay_s(self) -> u64 {
+        let room = LEASE_TTL_S_MAX.saturating_sub(self.ttl_s());
+        self.delay.as_secs().min(room)
+    }
+
+    /// Returns the TTL to request from the server.
+    pub(crate) fn lease_ttl_s(self) -> u64 {
+        self.ttl_s() + self.delay_s()
+    }
+}
 
 /// A lock or a leadership, with the lease that backs it.
 #[derive(Debug)]
@@ -18,6 +60,7 @@ impl HoldGuard {
     /// Waits up to `wait` for the hold, and then keeps its lease alive. `request` receives the remaining wait.
     pub(crate) async fn take(
         client: Client,
+        options: GuardOptions,
         wait: Duration,
         request: impl Fn(Duration) -> Ask,
         release_path: String,
@@ -25,9 +68,11 @@ impl HoldGuard {
         let sent = clock::now();
         let held = client.turn(wait, request).await?;
         let token = client.endpoints().field(&held, "token")?;
-        let key = client.endpoints().field(&held, "key")?;
+        let key: String = client.endpoints().field(&held, "key")?;
         let release = Ask::post(release_path, &held);
-        match Lease::begin(client.clone(), &held, sent).await {
+        let deleted = key_deleted(client.clone(), key.clone(), token, options);
+        let delay = Duration::from_secs(options.delay_s());
+        match Lease::begin_until(client.clone(), &held, sent, delay, deleted).await {
             Ok(lease) => Ok(HoldGuard {
                 client,
                 token,
@@ -45,5 +90,51 @@ impl HoldGuard {
 
     pub(crate) async fn release(self) -> Result<(), Error> {
         self.client.once(self.release).await.map(drop)
+    }
+}
+
+/// Completes when the holder's key is gone. A forced release can delete the key and leave the lease.
+///
+/// Only a read decides. The watch triggers an early read, so a refused or stalled watch only delays the detection.
+async fn key_deleted(client: Client, key: String, token: u64, options: GuardOptions) {
+    let (interval, changed) = (Duration::from_secs(options.ttl_s()) / 3, Notify::new());
+    let check = async {
+        loop {
+            _ = timeout(interval, changed.notified()).await;
+            match client.get(&key).await {
+                Ok(Some(record)) if record["create_revision"] == token => {}
+                Ok(_) => return,
+                Err(error) if error.code() == Some("limit_reached") => sleep(interval).await,
+                // The lease's deadline covers an unavailable cluster.
+                Err(_) => {}
+            }
+        }
+    };
+    tokio::select! {
+        () = check => {}
+        () = monitor(&client, &key, &changed), if options.is_monitored => {}
+    }
+}
+
+/// Notifies `changed` whenever the key may have changed.
+async fn monitor(client: &Client, key: &str, changed: &Notify) {
+    let endpoints = client.endpoints();
+    // A user cannot read its limit on watches, and the program may need all of them.
+    let auth = Ask::new(Method::GET, "/v1/auth".to_owned());
+    let auth = endpoints.send_for_json(&auth).await;
+    let may_watch = auth.is_ok_and(|auth| auth["enabled"] == false);
+    let path = format!("/v1/watch?key={}&keys_only=true", encoded(key));
+    loop {
+        if may_watch && let Ok(mut lines) = Lines::open(endpoints, &path, None).await {
+            // The key may have been deleted before the watch began.
+            changed.notify_one();
+            while let Ok(Some((message, _))) = lines.next().await {
+                if message["event"] == "changes" {
+                    changed.notify_one();
+                }
+            }
+        }
+        sleep(POLL_INTERVAL).await;
+        changed.notify_one();
     }
 }

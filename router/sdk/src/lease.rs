@@ -22,9 +22,26 @@ const AGAIN_AFTER: Duration = Duration::from_millis(100);
 pub struct Lease {
     client: Client,
     id: Arc<str>,
-    /// The time on the clock of TTLs until which the lease is known to be valid. Once it has passed, the lease is lost.
-    until: watch::Receiver<Duration>,
+    validity: watch::Receiver<LeaseValidity>,
+    /// The time for which the server keeps the lease after this process has stopped relying on it.
+    delay: Duration,
     keeper: AbortHandle,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct LeaseValidity {
+    /// The time on the clock of TTLs until which the lease is known to be valid. Once it has passed, the lease is lost.
+    until: Duration,
+    is_lost: bool,
+}
+
+impl LeaseValidity {
+    fn end(self) -> Duration {
+        match self.is_lost {
+            true => Duration::ZERO,
+            false => self.until,
+        }
+    }
 }
 
 impl Lease {
@@ -32,21 +49,51 @@ impl Lease {
     pub(crate) async fn begin(
         client: Client,
         granted: &Value,
+        sent: Duration,
+    ) -> Result<Lease, Error> {
+        Lease::begin_until(
+            client,
+            granted,
+            sent,
+            Duration::ZERO,
+            std::future::pending(),
+        )
+        .await
+    }
+
+    /// Like `begin`. The lease counts as lost `delay` before it can expire, or when `lost` completes.
+    pub(crate) async fn begin_until(
+        client: Client,
+        granted: &Value,
         mut sent: Duration,
+        delay: Duration,
+        lost: impl Future<Output = ()> + Send + 'static,
     ) -> Result<Lease, Error> {
         let id: Arc<str> = client.endpoints().field::<String>(granted, "lease")?.into();
         let ttl = Duration::from_secs(client.endpoints().field(granted, "ttl")?);
+        let ttl = ttl.saturating_sub(delay);
         // After a wait or a failover little of the TTL is known to remain, so a keepalive comes first.
         if now() > sent + ttl / 3 {
             sent = now();
             client.endpoints().keep_alive(&id, ttl).await?;
         }
-        let (expiry_sender, until) = watch::channel(sent + ttl);
-        let keeper = tokio::spawn(keep_alive(client.clone(), id.clone(), ttl, expiry_sender));
+        let (sender, validity) = watch::channel(LeaseValidity {
+            until: sent + ttl,
+            is_lost: false,
+        });
+        let renewals = keep_alive(client.clone(), id.clone(), ttl, sender.clone());
+        let keeper = tokio::spawn(async move {
+            tokio::select! {
+                () = renewals => {}
+                () = lost => {}
+            }
+            sender.send_modify(|validity| validity.is_lost = true);
+        });
         Ok(Lease {
             client,
             id,
-            until,
+            validity,
+            delay,
             keeper: keeper.abort_handle(),
         })
     }
@@ -58,20 +105,25 @@ impl Lease {
 
     /// Whether the lease is still valid, as far as this process knows.
     pub fn is_alive(&self) -> bool {
-        *self.until.borrow() > now()
+        self.validity.borrow().end() > now()
+    }
+
+    /// Returns the time before the lease can expire, including a lock's delay. A revocation does not shorten it.
+    pub fn remaining(&self) -> Duration {
+        (self.validity.borrow().until + self.delay).saturating_sub(now())
     }
 
     /// Completes when the lease may have ended, because its TTL passed without a successful keepalive or because it was
     /// revoked.
     pub async fn lost(&self) {
-        let mut until = self.until.clone();
+        let mut validity = self.validity.clone();
         loop {
-            let end = *until.borrow_and_update();
+            let end = validity.borrow_and_update().end();
             tokio::select! {
                 biased;
                 // The lease was renewed or has ended. If the keepalive task has stopped, the lease ends at its
                 // deadline.
-                changed = until.changed() => if changed.is_err() {
+                changed = validity.changed() => if changed.is_err() {
                     sleep_until(end).await;
                     return;
                 },
@@ -94,14 +146,15 @@ impl Drop for Lease {
     }
 }
 
+/// Renews a lease, and returns when it is lost.
 async fn keep_alive(
     client: Client,
     id: Arc<str>,
     ttl: Duration,
-    expiry_sender: watch::Sender<Duration>,
+    validity: watch::Sender<LeaseValidity>,
 ) {
     loop {
-        let until = *expiry_sender.borrow();
+        let until = validity.borrow().until;
         sleep_until(until - ttl * 2 / 3).await;
         let renewed = tokio::select! {
             biased;
@@ -110,12 +163,9 @@ async fn keep_alive(
         };
         match renewed {
             // A caller may already have seen the deadline pass, and a loss is final.
-            Ok(sent) if now() < until => _ = expiry_sender.send_replace(sent + ttl),
+            Ok(sent) if now() < until => validity.send_modify(|it| it.until = sent + ttl),
             // The TTL has passed, or the server rejected the keepalive.
-            Ok(_) | Err(_) => {
-                expiry_sender.send_replace(Duration::ZERO);
-                return;
-            }
+            Ok(_) | Err(_) => return,
         }
     }
 }

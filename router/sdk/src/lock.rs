@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::endpoints::{Ask, Error};
-use crate::hold::HoldGuard;
+use crate::hold::{GuardOptions, HoldGuard};
 use crate::{Client, Lease, encoded};
 
 /// The default TTL of a lock.
@@ -17,7 +17,7 @@ const TTL_DEFAULT: Duration = Duration::from_secs(30);
 pub struct LockRequest {
     client: Client,
     name: String,
-    ttl: Duration,
+    guard: GuardOptions,
     body: Value,
     wait: Duration,
 }
@@ -27,7 +27,7 @@ impl LockRequest {
         LockRequest {
             client,
             name: name.to_owned(),
-            ttl: TTL_DEFAULT,
+            guard: GuardOptions::new(TTL_DEFAULT),
             body: json!({}),
             wait: Duration::ZERO,
         }
@@ -35,7 +35,21 @@ impl LockRequest {
 
     /// Sets the TTL of the lock without keepalives, in whole seconds with a minimum of one.
     pub fn ttl(mut self, ttl: Duration) -> LockRequest {
-        self.ttl = ttl;
+        self.guard.ttl = ttl;
+        self
+    }
+
+    /// Keeps the lock from other clients for `delay`, in whole seconds, after the TTL has passed and the guard has
+    /// reported the loss. The holder can stop its work in that time.
+    pub fn delay(mut self, delay: Duration) -> LockRequest {
+        self.guard.delay = delay;
+        self
+    }
+
+    /// Detects a revocation or a forced release at once, instead of within a third of the TTL. The guard then uses a
+    /// watch. With authentication, it reads its key every second instead, because a role can limit watches.
+    pub fn monitored(mut self) -> LockRequest {
+        self.guard.is_monitored = true;
         self
     }
 
@@ -73,7 +87,7 @@ impl LockRequest {
     /// Acquires the lock. Fails with `not_acquired` if other clients hold it for the whole wait.
     pub async fn acquire(self) -> Result<Lock, Error> {
         let mut body = self.body;
-        body["ttl"] = self.ttl.as_secs().max(1).into();
+        body["ttl"] = self.guard.lease_ttl_s().into();
         let path = format!("/v1/locks/{}", encoded(&self.name));
         let make_request = |left: Duration| {
             let mut body = body.clone();
@@ -81,7 +95,8 @@ impl LockRequest {
             Ask::post(format!("{path}/acquire"), &body)
         };
         let release = format!("{path}/release");
-        let hold = HoldGuard::take(self.client, self.wait, make_request, release).await?;
+        let hold =
+            HoldGuard::take(self.client, self.guard, self.wait, make_request, release).await?;
         Ok(Lock { hold })
     }
 }
@@ -105,7 +120,7 @@ impl Lock {
         &self.hold.key
     }
 
-    /// Returns the lease that backs the lock.
+    /// Returns the lease that backs the lock. The lease counts as lost when the lock is lost.
     pub fn lease(&self) -> &Lease {
         &self.hold.lease
     }
