@@ -1,6 +1,7 @@
 //! The coordination recipes through the CLI and the SDK, against real processes.
 
 mod failover;
+mod holders;
 mod sign_in;
 
 use std::os::unix::process::CommandExt as _;
@@ -183,7 +184,8 @@ fn a_command_that_does_not_start(cluster: &DevCluster) {
 
 /// Signals are forwarded to the command, and killing the lock holder also kills the command.
 fn a_command_ends_with_its_holder(cluster: &DevCluster) {
-    let script = "trap 'echo told; exit 9' HUP QUIT; echo $$; while :; do sleep 0.1; done";
+    let script =
+        "ulimit -c 0; trap 'echo told; exit 9' HUP QUIT; echo $$; while :; do sleep 0.1; done";
     let start = |name: &str| {
         // The test runner may ignore signals, as `nohup` does, and its children would inherit that.
         let before = ["env", "--default-signal"].map(str::to_owned);

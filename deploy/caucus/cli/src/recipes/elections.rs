@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use caucus_sdk::{Leadership, encoded};
 
-use super::held::{HeldResource, acquire, finish, hint_at_list};
+use super::held::{HeldResource, acquire, delay_for, finish, hint_at_list};
 use super::request::RecipeArgs;
 use crate::fatal::Fatal;
 use crate::json::value_of;
@@ -14,8 +14,8 @@ use crate::request::get;
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "The exit code is that of the command, 1 if leadership is lost, or 2 if the command cannot be \
- started.\nSignals are forwarded to the command, which is killed if it has not exited 5 seconds \
- later.\n\nExamples:\n  caucus elect scheduler --value \"$(hostname)\" -- ./scheduler\n  caucus elect \
+ started.\nSignals are forwarded to the command. After a stop signal or a loss, the command and its \
+ descendants have 5 seconds to exit before they are killed.\n\nExamples:\n  caucus elect scheduler --value \"$(hostname)\" -- ./scheduler\n  caucus elect \
  scheduler --leader\n  caucus elect scheduler --observe\n  caucus elect --list"
 )]
 pub struct Args {
@@ -33,7 +33,7 @@ pub struct Args {
     #[arg(long, default_value = "")]
     value: String,
 
-    /// The TTL of the leader's lease.
+    /// The TTL of the leader's lease. With a command, the lease lasts 6 seconds longer, so that the command ends first.
     #[arg(long, default_value = "10s", value_name = "DURATION", value_parser = crate::times::positive_seconds)]
     ttl: u64,
 
@@ -70,14 +70,16 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
     let campaign = args.target.cluster.client()?.election(name);
     let campaign = campaign
         .ttl(Duration::from_secs(args.ttl))
+        .delay(delay_for(&args.command))
+        .monitored()
         .value_as_written(value_of(&args.value));
     let (leadership, signals) = acquire(campaign.lead(), Leadership::resign).await?;
     let held = HeldResource {
         name: "ELECTION",
         key: leadership.key(),
         token: leadership.token(),
-        lease: leadership.lease().id(),
+        lease: leadership.lease(),
     };
-    let end = held.run(&args.command, &args.target, signals, leadership.lost());
+    let end = held.run(&args.command, &args.target, signals);
     finish(end.await, "leadership is lost", leadership.resign()).await
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use caucus_sdk::{Lock, encoded};
 
-use super::held::{HeldResource, acquire, finish, hint_at_list};
+use super::held::{HeldResource, acquire, delay_for, finish, hint_at_list};
 use super::request::RecipeArgs;
 use crate::fatal::Fatal;
 use crate::request::{delete, get};
@@ -13,8 +13,8 @@ use crate::request::{delete, get};
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "The exit code is that of the command, 1 if the lock was not acquired or is lost, or 2 if the command \
- cannot be started.\nSignals are forwarded to the command, which is killed if it has not exited 5 \
- seconds later.\n\nExamples:\n  caucus lock backup -- ./backup.sh\n  caucus lock backup --wait 0 -- \
+ cannot be started.\nSignals are forwarded to the command. After a stop signal or a loss, the command and its \
+ descendants have 5 seconds to exit before they are killed.\n\nExamples:\n  caucus lock backup -- ./backup.sh\n  caucus lock backup --wait 0 -- \
  ./backup.sh       only if the lock is free\n  caucus lock workers --permits 3 -- ./worker      at most \
  three at a time\n  caucus lock backup --show\n  caucus lock --list"
 )]
@@ -29,7 +29,7 @@ pub struct Args {
     #[arg(last = true, value_name = "COMMAND")]
     command: Vec<String>,
 
-    /// The TTL of the holder's lease.
+    /// The TTL of the holder's lease. With a command, the lease lasts 6 seconds longer, so that the command ends first.
     #[arg(long, default_value = "30s", value_name = "DURATION", value_parser = crate::times::positive_seconds)]
     ttl: u64,
 
@@ -86,6 +86,8 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
     let mut request = args.target.cluster.client()?.lock(name);
     request = request
         .ttl(Duration::from_secs(args.ttl))
+        .delay(delay_for(&args.command))
+        .monitored()
         .wait(args.wait)
         .owner(&args.owner);
     request = match (args.read, args.write, args.permits) {
@@ -99,8 +101,8 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
         name: "LOCK",
         key: lock.key(),
         token: lock.token(),
-        lease: lock.lease().id(),
+        lease: lock.lease(),
     };
-    let end = held.run(&args.command, &args.target, signals, lock.lost());
+    let end = held.run(&args.command, &args.target, signals);
     finish(end.await, "the lock is lost", lock.release()).await
 }

@@ -13,8 +13,10 @@ mod elections;
 mod held;
 mod leases;
 mod locks;
+mod process_tree;
 mod request;
 mod services;
+mod supervision;
 mod topics;
 
 pub(crate) use command::run;
