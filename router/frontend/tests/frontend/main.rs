@@ -4,6 +4,7 @@
 mod batches;
 mod browsers;
 mod cancellations;
+mod compactions;
 mod deletions;
 mod described;
 mod disconnects;

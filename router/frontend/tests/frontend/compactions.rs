@@ -1,0 +1,64 @@
+//! Tests of a compaction that reaches only some groups.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use caucus_api::holds::HistoryHolds;
+use caucus_api::shard::{Listed, Reply, Request, SessionProgress};
+use caucus_api::{Failure, Groups, ReplyBody, ReplyTo, RequestBody};
+use caucus_ring::Revision;
+use caucus_router::{Outcome, Retention};
+use tokio::time::{Instant, timeout};
+
+use crate::cancellations::router;
+
+/// The compacted revisions of three groups. Group 1 is busy until `has_recovered`.
+#[derive(Default)]
+struct CompactingGroups {
+    revisions: [AtomicU64; 3],
+    has_recovered: AtomicBool,
+}
+
+impl Groups for CompactingGroups {
+    fn submit(&self, request: Request, reply: ReplyTo) {
+        let revision = &self.revisions[request.group as usize - 1];
+        let body = if request.group == 1 && !self.has_recovered.load(Ordering::Relaxed) {
+            ReplyBody::Error(Failure::Busy("writes".to_owned()).into())
+        } else if let Some(RequestBody::Compact(compact)) = request.body {
+            revision.fetch_max(compact.revision, Ordering::Relaxed);
+            ReplyBody::Outcome(Default::default())
+        } else {
+            ReplyBody::Listed(Listed {
+                compacted: revision.load(Ordering::Relaxed),
+                ..Listed::default()
+            })
+        };
+        reply(Reply {
+            call: request.call,
+            body: Some(body),
+            ..Reply::default()
+        });
+    }
+
+    fn progress(&self, _: SessionProgress) {}
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_placement_leader_completes_an_interrupted_compaction() {
+    let groups = Arc::new(CompactingGroups::default());
+    let revisions = || [0, 1, 2].map(|at: usize| groups.revisions[at].load(Ordering::Relaxed));
+    let first = router(groups.clone(), || ());
+    let failed = first.compact(Revision(4), Instant::now() + Duration::from_secs(1));
+    assert_eq!(failed.await.unwrap_err().outcome, Outcome::Unknown);
+    assert_eq!(revisions(), [0, 4, 4]);
+
+    groups.has_recovered.store(true, Ordering::Relaxed);
+    let (_sender, lost_nodes) = caucus_sync::watch::channel(Default::default());
+    let (leader, holds) = (router(groups.clone(), || ()), || {
+        Some(HistoryHolds::default())
+    });
+    let collector = leader.compact_by(Retention::default(), holds, lost_nodes);
+    assert!(timeout(Duration::from_secs(70), collector).await.is_err());
+    assert_eq!(revisions(), [4; 3]);
+}
