@@ -39,6 +39,7 @@ pub enum FormatLevel {
     /// Leaders serve latches.
     /// The deletion of a lease's keys has the wait-die age of the lease.
     /// Outcomes of transactions hold their branches and small results, and the byte limit ignores unused values.
+    /// The catalog records pending node removals, and applies conditional account changes and aborts in one entry.
     Release0_5 = 13,
 }
 

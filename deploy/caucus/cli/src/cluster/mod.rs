@@ -293,7 +293,7 @@ pub(crate) async fn node(command: NodeCommand) -> Result<(), Fatal> {
             if !dead || !wait {
                 return Ok(());
             }
-            // If the node had replicas, the first request only drained it. The same request now removes it.
+            // Below format level 13, the first request only drains the node. The same request now removes it.
             change.remove_when_empty(how).await
         }
     }
