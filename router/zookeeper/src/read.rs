@@ -400,6 +400,12 @@ fn collect(
             continue;
         }
         let name = item.key.slice(prefix.len()..);
+        if let Some(child) = name.strip_suffix(b"/")
+            && caucus_planted::is(caucus_planted::CHILD_LISTED_TWICE)
+            && names.last().is_some_and(|last| last[..] != *child)
+        {
+            names.push(name.slice(..child.len()));
+        }
         // A folded prefix stands for the descendants of a child, which has its own key. A name that starts with a zero
         // byte is internal.
         if !name.ends_with(b"/") && name.first() != Some(&0) {

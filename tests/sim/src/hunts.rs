@@ -78,6 +78,10 @@ const ELSEWHERE: &[(Bug, &str)] = &[
     ),
     (planted::CONTENT_NOT_FENCED, "model N"),
     (
+        planted::CHILD_LISTED_TWICE,
+        "tests/tests/compat/zookeeper/differential/mod.rs",
+    ),
+    (
         planted::MULTI_READ_NOT_ATOMIC,
         "tests/tests/compat/zookeeper/snapshots.rs",
     ),

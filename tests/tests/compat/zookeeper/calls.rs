@@ -101,3 +101,12 @@ pub(crate) fn set(path: &str, data: &[u8]) -> Request {
         version: -1,
     })
 }
+
+/// Returns a request that authenticates with a user name and password.
+pub(crate) fn show(proof: &'static str) -> Request {
+    Request::Auth(caucus_zookeeper::Auth {
+        kind: 0,
+        scheme: "digest".to_owned(),
+        proof: Some(proof.as_bytes().into()),
+    })
+}

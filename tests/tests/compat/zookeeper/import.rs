@@ -7,9 +7,8 @@ use caucus_zookeeper::{Code, Path, Read, Request, SetData, ZkResponse};
 use serde_json::json;
 
 use crate::zookeeper::calls::{
-    assert_same_znodes, call, create, create_for, delete, persistent_znodes, read,
+    assert_same_znodes, call, create, create_for, delete, persistent_znodes, read, show,
 };
-use crate::zookeeper::script::show;
 use crate::zookeeper::{SESSION_MS, address, real, run};
 
 pub(super) fn set(path: &str) -> Request {

@@ -13,9 +13,9 @@ use tempfile::TempDir;
 
 use crate::zookeeper::calls::{
     TreeContents, assert_same_znodes, call, create, create_for, delete, persistent_znodes, read,
+    show,
 };
 use crate::zookeeper::import::set;
-use crate::zookeeper::script::show;
 use crate::zookeeper::{SESSION_MS, SUPER, address, real, run};
 
 /// A size above the default frame limit and the limit of other values.

@@ -5,8 +5,7 @@ use caucus_tests::{DevCluster, Options};
 use caucus_zookeeper::client::Client;
 use caucus_zookeeper::{Acl, Code, Request, SetAcl, SetWatches, ZkResponse};
 
-use crate::zookeeper::calls::{call, create, read, set};
-use crate::zookeeper::script::show;
+use crate::zookeeper::calls::{call, create, read, set, show};
 use crate::zookeeper::{SESSION_MS, address, run};
 
 #[test]

@@ -53,7 +53,7 @@ impl Server {
         let file = dir.path().join("zoo.cfg");
         let configuration = format!(
             "tickTime=2000\nadmin.enableServer=false\n4lw.commands.whitelist=srvr\nextendedTypesEnabled=true\n\
-             dataDir={}\nclientPort={port}\n",
+             maxClientCnxns=0\ndataDir={}\nclientPort={port}\n",
             dir.path().join("data").display()
         );
         std::fs::write(&file, configuration).expect("failed to write the configuration file");
