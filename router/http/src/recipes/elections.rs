@@ -28,7 +28,7 @@ struct CampaignBody<'a> {
     /// The maximum wait in seconds. Defaults to one hour.
     wait: Option<f64>,
     /// The candidate's value, which observers see.
-    #[serde(borrow)]
+    #[serde(borrow, deserialize_with = "value::given")]
     value: Option<&'a RawValue>,
     /// An existing lease to use instead of `ttl`.
     lease: Option<String>,
@@ -40,7 +40,7 @@ struct CampaignBody<'a> {
 struct CandidateBody<'a> {
     key: String,
     token: u64,
-    #[serde(borrow, default)]
+    #[serde(borrow, default, deserialize_with = "value::given")]
     value: Option<&'a RawValue>,
 }
 
