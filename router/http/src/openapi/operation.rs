@@ -230,7 +230,7 @@ impl Operation {
         self
     }
 
-    fn header(mut self, name: &str, description: &str) -> Operation {
+    pub(crate) fn header(mut self, name: &str, description: &str) -> Operation {
         self.params.push(
             json!({ "name": name, "in": "header", "schema": text(), "description": description }),
         );

@@ -6,7 +6,8 @@
 //!
 //! Each message holds all changes of one revision, and that revision is the message's ID. A client that reconnects with
 //! `Last-Event-ID` receives every later message, or a compaction error. With `initial`, the stream starts with a
-//! snapshot of the keys at one revision, and later changes follow without a gap.
+//! snapshot of the keys at one revision, and later changes follow without a gap. With `Caucus-Fragments`, a large revision
+//! spans several messages, and only the last one has the ID.
 //!
 //! A slow client delays only itself: nothing is read for it until it consumes the stream. If it stalls for too long,
 //! the stream ends with a revision to resume from.
@@ -34,6 +35,8 @@ use super::problem::{Code, Problem};
 const WATCH: u64 = 0;
 /// The approximate maximum size of a chunk of ready messages.
 const CHUNK_BYTES: usize = 64 << 10;
+/// The size of the keys and values at which a fragment ends. JSON escapes can make its message six times as large.
+const FRAGMENT_BYTES: usize = 4 << 20;
 
 pub(super) fn operations() -> Vec<Operation> {
     let previous = fields().value().revisions();
@@ -46,6 +49,7 @@ pub(super) fn operations() -> Vec<Operation> {
         .has("previous?", previous.named("Previous"));
     let changes = fields()
         .numbers("revision group?")
+        .booleans("more?")
         .list("changes", change.named("Change"));
     let state = fields().key().value().revisions().texts("lease?");
     let messages = [
@@ -62,6 +66,7 @@ pub(super) fn operations() -> Vec<Operation> {
             )
             .query(request::PARAMS).unparsed()
             .resumed()
+            .header("Caucus-Fragments", "`true` splits a large revision into messages, of which all but the last have `more`")
             .streams(messages)
             .fails(&[Code::KeyEmpty, Code::KeyTooLong]),
     ]
@@ -208,18 +213,26 @@ impl HttpWatch {
         };
         for together in events.chunk_by(|a, b| a.revision == b.revision) {
             let mut wanted = together.iter().filter(|it| filter.passes(it)).peekable();
-            let Some(revision) = wanted.peek().map(|event| event.revision) else {
-                continue;
-            };
-            frames.message("changes", self.id(revision), |object| {
-                object.number("revision", revision);
-                if spec.by_group {
-                    object.number("group", u64::from(message.group));
-                }
-                object.objects("changes", wanted, |object, event| {
-                    write::change(object, event, filter.show);
+            while let Some(revision) = wanted.peek().map(|event| event.revision) {
+                let (count, has_more) = match self.request.accepts_fragments {
+                    true => write::fragment(wanted.clone(), FRAGMENT_BYTES),
+                    false => (usize::MAX, false),
+                };
+                let id = self.id(revision).filter(|_| !has_more);
+                frames.message("changes", id, |object| {
+                    object.number("revision", revision);
+                    if spec.by_group {
+                        object.number("group", u64::from(message.group));
+                    }
+                    if has_more {
+                        object.boolean("more", true);
+                    }
+                    // The Rust client joins fragments as text, so this field must be the last.
+                    object.objects("changes", wanted.by_ref().take(count), |object, event| {
+                        write::change(object, event, filter.show);
+                    });
                 });
-            });
+            }
         }
         // An empty update answers a progress request: no more events follow at or below `through`.
         if events.is_empty() && self.request.progress.is_some() && !spec.by_group {

@@ -50,6 +50,8 @@ pub(super) struct HttpWatchRequest {
     pub(super) progress: Option<Duration>,
     /// Whether the watch ends if one of its groups makes no progress.
     pub(super) requires_leader: bool,
+    /// Whether a large revision may span several messages. A header selects this, because earlier releases ignore it.
+    pub(super) accepts_fragments: bool,
     /// The timeout of each internal request that the stream makes.
     pub(super) timeout: Duration,
 }
@@ -99,6 +101,10 @@ pub(super) fn parse(parts: &Parts, options: &RouterOptions) -> Result<HttpWatchR
         initial,
         progress: progress.map(|seconds| Duration::from_secs(seconds as u64)),
         requires_leader: params.flag("require_leader")?,
+        accepts_fragments: parts
+            .headers
+            .get("caucus-fragments")
+            .is_some_and(|value| value == "true"),
         timeout: params.timeout(parts, options)?,
     })
 }

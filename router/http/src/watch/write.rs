@@ -1,5 +1,7 @@
 //! Encodes the messages of a watch.
 
+use std::sync::Arc;
+
 use caucus_router::watch::{End, Event};
 use caucus_router::{Error, Outcome, Reason};
 
@@ -42,6 +44,26 @@ pub(super) fn end(frames: &mut Frames, end: End) {
             object.number(name, revision);
         }
     });
+}
+
+/// Returns the number of events that reach `bytes_max`, and whether more events follow.
+pub(super) fn fragment<'a>(
+    events: impl Iterator<Item = &'a Arc<Event>>,
+    bytes_max: usize,
+) -> (usize, bool) {
+    // An allowance for the field names and numbers of a change.
+    const FIELDS_BYTES: usize = 64;
+    let (mut count, mut bytes) = (0, 0);
+    for event in events {
+        if bytes >= bytes_max {
+            return (count, true);
+        }
+        let records = event.record.iter().chain(&event.previous);
+        let values = records.map(|record| record.value.len() + record.content_type.len());
+        bytes += FIELDS_BYTES + event.key.len() + values.sum::<usize>();
+        count += 1;
+    }
+    (count, false)
 }
 
 pub(super) fn change(object: &mut ObjectWriter<'_>, event: &Event, show: ChangeFields) {
