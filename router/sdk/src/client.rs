@@ -18,6 +18,8 @@ use crate::{Campaign, Lease, LockRequest, Watch, clock, encoded};
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 /// The delay before re-entering a queue after losing the position in it.
 const PLACE_PAUSE: Duration = Duration::from_millis(100);
+/// The longest wait that a node accepts in one request.
+const WAIT_MAX: Duration = Duration::from_secs(3600);
 /// The size limit of a request body. A node closes the connection during a much longer body, which loses its error.
 /// The value repeats `caucus_api::limits::REQUEST_BYTES_MAX`, because the SDK depends on none of the server's messages.
 const REQUEST_BYTES_MAX: usize = 3 << 19;
@@ -151,6 +153,10 @@ impl Client {
     }
 
     /// Watches all keys with `prefix`, starting at revision `from` or else at the present.
+    ///
+    /// The present revision is read in the background, and this client's later writes wait for it up to the timeout.
+    /// [`Watch::started`] orders the start before the writes of other clients. Outside a Tokio runtime, the watch starts
+    /// at its first use.
     pub fn watch(&self, prefix: &str, from: Option<u64>) -> Watch {
         Watch::new(self.clone(), prefix, from)
     }
@@ -172,7 +178,7 @@ impl Client {
     }
 
     /// Waits up to `wait` for a lock or a leadership. A client whose connection breaks loses its position, so it
-    /// re-enters at the end of the queue and keeps waiting.
+    /// re-enters at the end of the queue and keeps waiting. The same happens after each [`WAIT_MAX`].
     pub(crate) async fn turn(
         &self,
         wait: Duration,
@@ -184,11 +190,31 @@ impl Client {
             let may_wait = !left().is_zero();
             // Each request that replaces an abandoned one gets a new idempotency key. A frozen node of an earlier release
             // removes the queue entry of its disconnected client when it resumes, even if that entry now holds the lock.
-            let request = || self.named(make_request(left()).wait(left()));
-            match self.endpoints.send_each(request).await {
-                Err(error) if error.code() == Some("session_expired") && may_wait => {
-                    tokio::time::sleep(PLACE_PAUSE).await;
-                }
+            let limit = left().saturating_add(self.endpoints.timeout());
+            let request = || {
+                let part = left().min(WAIT_MAX);
+                self.named(make_request(part).wait(part).retry_for(limit))
+            };
+            // A request that is sent again after a broken connection still names its original wait.
+            let overdue = match may_wait {
+                true => limit.saturating_add(self.endpoints.timeout()),
+                false => Duration::MAX,
+            };
+            let sent = tokio::time::timeout(overdue, self.endpoints.send_each(request));
+            let outcome = sent.await.map_err(|_| {
+                Error::Refused(Problem {
+                    code: "not_acquired".to_owned(),
+                    detail: format!("the wait of {wait:?} has ended"),
+                    retryable: true,
+                })
+            })?;
+            let reenters = |error: &Error| match error.code() {
+                Some("session_expired") => may_wait,
+                Some("not_acquired") => wait > WAIT_MAX && !left().is_zero(),
+                _ => false,
+            };
+            match outcome {
+                Err(error) if reenters(&error) => tokio::time::sleep(PLACE_PAUSE).await,
                 answer => return self.endpoints.read(&answer?),
             }
         }

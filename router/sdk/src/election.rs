@@ -12,8 +12,6 @@ use crate::hold::{GuardOptions, HoldGuard};
 use crate::{Client, Lease, encoded};
 
 const TTL_DEFAULT: Duration = Duration::from_secs(10);
-/// The maximum wait of one call.
-const WAIT_MAX: Duration = Duration::from_secs(3600);
 
 /// A builder for a campaign in an election.
 #[derive(Debug, Clone)]
@@ -47,7 +45,7 @@ impl Campaign {
             client,
             path: format!("/v1/elections/{}", encoded(name)),
             guard: GuardOptions::new(TTL_DEFAULT),
-            wait: WAIT_MAX,
+            wait: Duration::MAX,
             value: RawValue::NULL.to_owned(),
         }
     }
@@ -72,9 +70,9 @@ impl Campaign {
         self
     }
 
-    /// Sets the maximum time to wait for the leadership, up to one hour.
+    /// Sets the maximum time to wait for the leadership. By default, the wait has no limit.
     pub fn wait(mut self, wait: Duration) -> Campaign {
-        self.wait = wait.min(WAIT_MAX);
+        self.wait = wait;
         self
     }
 

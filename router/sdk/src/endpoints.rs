@@ -2,6 +2,8 @@
 
 mod failover;
 mod hinted;
+mod request;
+mod retry;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -11,9 +13,9 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use caucus_tls::{ClientFiles, config_without_roots, root_cause};
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use hyper::body::Incoming;
-use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
+use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue};
 use hyper::http::uri::InvalidUri;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
@@ -21,24 +23,25 @@ use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use rustls::ClientConfig;
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use serde_json::value::RawValue;
+use tokio::sync::watch;
 use tokio::time::timeout;
 
+pub use self::request::{Ask, BadHeader};
+pub use self::retry::Backoff;
+pub(crate) use self::retry::{EndpointFailure, RetryState};
 use crate::address::{Address, UrlCredentials};
 use crate::hints::{HintPolicy, Hints};
 use crate::liveness::{EndpointLiveness, HttpClient};
 
-/// The maximum response size. Caucus sends no larger response.
+/// The maximum response size.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 
 /// The maximum length of a plain-text error body that is included in an error.
 const LINE_BYTES_MAX: usize = 200;
-
-/// The reason for leaving an endpoint that fails its probes.
-pub(crate) const UNRESPONSIVE: &str = "the node is not responding";
 
 /// An invalid endpoint or TLS configuration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -62,86 +65,6 @@ impl BadEndpoint {
     }
 }
 
-/// An invalid header value.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0}: invalid header value")]
-pub struct BadHeader(String);
-
-/// An HTTP request to the cluster.
-#[derive(Debug, Clone)]
-pub struct Ask {
-    method: Method,
-    path: String,
-    headers: HeaderMap,
-    body: Bytes,
-    repeatable: bool,
-    wait: Duration,
-    /// The key whose hint the request follows.
-    key: Option<String>,
-}
-
-impl Ask {
-    /// Creates a request without a body or headers.
-    pub fn new(method: Method, path: String) -> Ask {
-        Ask {
-            method,
-            path,
-            headers: HeaderMap::new(),
-            body: Bytes::new(),
-            repeatable: false,
-            wait: Duration::ZERO,
-            key: None,
-        }
-    }
-
-    pub(crate) fn post(path: String, json: &impl Serialize) -> Ask {
-        let body = serde_json::to_vec(json).expect("the body serializes to JSON");
-        Ask::new(Method::POST, path).body(body)
-    }
-
-    /// Marks the request as idempotent, so that it is retried if no response arrives.
-    #[must_use]
-    pub fn repeatable(mut self) -> Ask {
-        self.repeatable = true;
-        self
-    }
-
-    /// Extends the timeout by `wait`, for a request that blocks on other clients.
-    #[must_use]
-    pub fn wait(mut self, wait: Duration) -> Ask {
-        self.wait = wait;
-        self
-    }
-
-    pub(crate) fn for_key(mut self, key: &str) -> Ask {
-        self.key = Some(key.to_owned());
-        self
-    }
-
-    fn is_repeatable(&self) -> bool {
-        self.repeatable || self.method == Method::GET
-    }
-
-    /// Sets a header.
-    pub fn header(mut self, name: HeaderName, value: &str) -> Result<Ask, BadHeader> {
-        let value = value.parse().map_err(|_| BadHeader(name.to_string()))?;
-        self.headers.insert(name, value);
-        Ok(self)
-    }
-
-    /// Sets a header whose value this crate has built from digits, letters and punctuation.
-    pub(crate) fn own_header(self, name: HeaderName, value: &str) -> Ask {
-        self.header(name, value).expect("the header value is valid")
-    }
-
-    /// Sets the body.
-    #[must_use]
-    pub fn body(mut self, body: impl Into<Bytes>) -> Ask {
-        self.body = body.into();
-        self
-    }
-}
-
 /// The reason why a request failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -161,6 +84,15 @@ pub enum Error {
 }
 
 impl Error {
+    /// The permanent error for a message that exceeds the limits of this client.
+    pub(crate) fn unreadable(detail: String) -> Error {
+        Error::Refused(Problem {
+            code: "unreadable".to_owned(),
+            detail,
+            retryable: false,
+        })
+    }
+
     /// Returns the error code, if the server returned an error.
     pub fn code(&self) -> Option<&str> {
         match self {
@@ -230,6 +162,9 @@ pub struct Endpoints {
     /// The `Authorization` header, if credentials are configured.
     authorization: Option<HeaderValue>,
     warn: fn(&str),
+    report_failover: fn(&Error),
+    /// Each receiver belongs to a watch that is reading its start revision.
+    starting_watches: watch::Sender<()>,
 }
 
 impl Endpoints {
@@ -287,6 +222,8 @@ impl Endpoints {
             authorization: url_user.as_ref().map(header),
             url_user,
             warn: |_| {},
+            report_failover: |_| {},
+            starting_watches: watch::Sender::new(()),
         })
     }
 
@@ -314,6 +251,16 @@ impl Endpoints {
     #[must_use]
     pub fn on_warning(self, warn: fn(&str)) -> Endpoints {
         Endpoints { warn, ..self }
+    }
+
+    /// Sets the function that receives the transient errors of streams, and those that are [specific](Ask::node_specific)
+    /// to a node.
+    #[must_use]
+    pub fn on_failover(self, report_failover: fn(&Error)) -> Endpoints {
+        Endpoints {
+            report_failover,
+            ..self
+        }
     }
 
     /// Returns the user name and password in the URLs, if any.
@@ -372,17 +319,13 @@ impl Endpoints {
 
     /// Sends a request to one endpoint, without retries.
     pub async fn attempt(&self, index: usize, request: &Ask) -> Result<Bytes, Error> {
-        self.in_time(index, request, self.exchange(index, request))
-            .await
+        let exchange = self.exchange(index, request);
+        Ok(self.in_time(index, request, exchange).await?)
     }
 
-    async fn exchange(&self, index: usize, request: &Ask) -> Result<Bytes, Error> {
+    async fn exchange(&self, index: usize, request: &Ask) -> Result<Bytes, EndpointFailure> {
         let answer = self.begin(index, request).await?;
-        self.whole(index, answer.into_body()).await
-    }
-
-    fn unresponsive(&self, index: usize, unsent: bool) -> Error {
-        self.no_answer(index, UNRESPONSIVE.to_owned(), unsent)
+        Ok(self.whole(index, answer.into_body()).await?)
     }
 
     /// Sends a request to the endpoint in use, without retries, and returns the streaming response body.
@@ -392,18 +335,20 @@ impl Endpoints {
 
     /// Like `stream`, but also returns the status and headers.
     pub async fn open(&self, request: &Ask) -> Result<Response<Incoming>, Error> {
-        self.open_at(self.in_use(), request).await
+        Ok(self.open_at(self.in_use(), request).await?)
     }
 
     pub(crate) async fn open_at(
         &self,
         index: usize,
         request: &Ask,
-    ) -> Result<Response<Incoming>, Error> {
+    ) -> Result<Response<Incoming>, EndpointFailure> {
         tokio::select! {
             biased;
             outcome = self.in_time(index, request, self.begin(index, request)) => outcome,
-            () = self.liveness.failure(index), if request.is_repeatable() => Err(self.unresponsive(index, false)),
+            reason = self.liveness.failure(index), if request.is_repeatable() => {
+                Err(self.no_answer(index, reason.to_owned(), false).into())
+            }
         }
     }
 
@@ -411,14 +356,14 @@ impl Endpoints {
         &self,
         index: usize,
         request: &Ask,
-        exchange: impl Future<Output = Result<T, Error>>,
-    ) -> Result<T, Error> {
+        exchange: impl Future<Output = Result<T, EndpointFailure>>,
+    ) -> Result<T, EndpointFailure> {
         let limit = self.timeout.saturating_add(request.wait);
         match timeout(limit, exchange).await {
             Ok(outcome) => outcome,
             Err(_) => {
                 let reason = format!("no response within {limit:?}");
-                Err(self.no_answer(index, reason, false))
+                Err(self.no_answer(index, reason, false).into())
             }
         }
     }
@@ -440,9 +385,15 @@ impl Endpoints {
     }
 
     /// Sends a request and returns the response with its body unread.
-    async fn begin(&self, index: usize, http_request: &Ask) -> Result<Response<Incoming>, Error> {
+    async fn begin(
+        &self,
+        index: usize,
+        http_request: &Ask,
+    ) -> Result<Response<Incoming>, EndpointFailure> {
         let request = self.http_request(&self.bases[index], http_request);
-        let request = request.map_err(|error| self.no_answer(index, error.to_string(), true))?;
+        let request = request.map_err(|error| {
+            EndpointFailure::permanent(self.no_answer(index, error.to_string(), true))
+        })?;
         let answer = self.client.request(request).await.map_err(|error| {
             let unsent = error.is_connect();
             self.no_answer(index, root_cause(&error), unsent)
@@ -456,12 +407,15 @@ impl Endpoints {
         }
         let (head, body) = answer.into_parts();
         let body = self.whole(index, body).await?;
-        Err(Error::Refused(problem(head.status, &head.headers, &body)))
+        Err(EndpointFailure::of_response(&head, &body))
     }
 
     async fn whole(&self, index: usize, body: Incoming) -> Result<Bytes, Error> {
         let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await;
-        let body = body.map_err(|error| self.no_answer(index, error.to_string(), false))?;
+        let body = body.map_err(|error| match error.is::<LengthLimitError>() {
+            true => Error::unreadable(format!("the response exceeds {ANSWER_BYTES_MAX} bytes")),
+            false => self.no_answer(index, error.to_string(), false),
+        })?;
         Ok(body.to_bytes())
     }
 
@@ -511,7 +465,7 @@ fn problem(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Problem {
             false => String::new(),
         },
         // The error is not from Caucus itself, but perhaps from a proxy that has lost its backend.
-        retryable: status.is_server_error(),
+        retryable: status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS,
     })
 }
 

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use hyper::Method;
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
-use crate::{Ask, Client, Error, Lease, Lines, clock, encoded};
+use crate::{Ask, Backoff, Client, Error, Lease, Lines, clock, encoded};
 
 /// The longest TTL. The value repeats `caucus_api::limits::LEASE_TTL_S_MAX`.
 const LEASE_TTL_S_MAX: u64 = 9_000_000_000;
@@ -65,25 +65,35 @@ impl HoldGuard {
         request: impl Fn(Duration) -> Ask,
         release_path: String,
     ) -> Result<HoldGuard, Error> {
-        let sent = clock::now();
-        let held = client.turn(wait, request).await?;
-        let token = client.endpoints().field(&held, "token")?;
-        let key: String = client.endpoints().field(&held, "key")?;
-        let release = Ask::post(release_path, &held);
-        let deleted = key_deleted(client.clone(), key.clone(), token, options);
-        let delay = Duration::from_secs(options.delay_s());
-        match Lease::begin_until(client.clone(), &held, sent, delay, deleted).await {
-            Ok(lease) => Ok(HoldGuard {
-                client,
-                token,
-                key,
-                lease,
-                release,
-            }),
-            // The hold would otherwise block other clients until the lease expires.
-            Err(error) => {
-                _ = client.once(release).await;
-                Err(error)
+        let (started, mut backoff) = (Instant::now(), Backoff::default());
+        loop {
+            let (sent, left) = (clock::now(), wait.saturating_sub(started.elapsed()));
+            let held = client.turn(left, &request).await?;
+            let token = client.endpoints().field(&held, "token")?;
+            let key: String = client.endpoints().field(&held, "key")?;
+            let release = Ask::post(release_path.clone(), &held);
+            let deleted = key_deleted(client.clone(), key.clone(), token, options);
+            let delay = Duration::from_secs(options.delay_s());
+            match Lease::begin_until(client.clone(), &held, sent, delay, deleted).await {
+                Ok(lease) => {
+                    return Ok(HoldGuard {
+                        client,
+                        token,
+                        key,
+                        lease,
+                        release,
+                    });
+                }
+                // The hold would otherwise block other clients until the lease expires.
+                Err(error) => {
+                    _ = client.once(release).await;
+                    // An outage before the first keepalive does not end the wait.
+                    let is_outage = error.is_retryable() || error.code() == Some("lease_not_found");
+                    if !is_outage || started.elapsed() >= wait {
+                        return Err(error);
+                    }
+                    sleep(backoff.pause()).await;
+                }
             }
         }
     }

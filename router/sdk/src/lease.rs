@@ -7,14 +7,10 @@ use hyper::Method;
 use serde_json::Value;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
-use tokio::time::sleep;
 
 use crate::Client;
 use crate::clock::{now, sleep_until};
 use crate::endpoints::{Ask, Error, none_if};
-
-/// The delay between keepalive retries.
-const AGAIN_AFTER: Duration = Duration::from_millis(100);
 
 /// A lease that is kept alive until this value is dropped. After a drop, the lease expires at the end of its TTL;
 /// [`revoke`](Self::revoke) ends it immediately.
@@ -74,8 +70,8 @@ impl Lease {
         let ttl = ttl.saturating_sub(delay);
         // After a wait or a failover little of the TTL is known to remain, so a keepalive comes first.
         if now() > sent + ttl / 3 {
-            sent = now();
-            client.endpoints().keep_alive(&id, ttl).await?;
+            let endpoints = client.endpoints();
+            sent = endpoints.renew(&id, ttl, endpoints.timeout()).await?.0;
         }
         let (sender, validity) = watch::channel(LeaseValidity {
             until: sent + ttl,
@@ -159,24 +155,13 @@ async fn keep_alive(
         let renewed = tokio::select! {
             biased;
             () = sleep_until(until) => return,
-            renewed = renew(&client, &id, ttl) => renewed,
+            renewed = client.endpoints().renew(&id, ttl, Duration::MAX) => renewed,
         };
         match renewed {
             // A caller may already have seen the deadline pass, and a loss is final.
-            Ok(sent) if now() < until => validity.send_modify(|it| it.until = sent + ttl),
+            Ok((sent, _)) if now() < until => validity.send_modify(|it| it.until = sent + ttl),
             // The TTL has passed, or the server rejected the keepalive.
             Ok(_) | Err(_) => return,
-        }
-    }
-}
-
-/// Retries a keepalive until it succeeds or is rejected. Returns the time at which the successful one was sent.
-async fn renew(client: &Client, id: &str, ttl: Duration) -> Result<Duration, Error> {
-    loop {
-        let sent = now();
-        match client.endpoints().keep_alive(id, ttl).await {
-            Err(error) if error.is_retryable() => sleep(AGAIN_AFTER).await,
-            outcome => return outcome.map(|_| sent),
         }
     }
 }

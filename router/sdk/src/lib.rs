@@ -17,9 +17,10 @@
 //! # async fn work(_: u64) {}
 //! ```
 //!
-//! The client uses `/v1` over HTTP. It fails over from an endpoint that refuses connections, and within a few seconds
-//! from one that is frozen or unreachable. A request that was already sent is retried only if that is safe: reads, and
-//! writes that carry an idempotency key. A lease's TTL counts from when the keepalive was *sent*, so a guard reports
+//! The client uses `/v1` over HTTP. It retries transient failures until its timeout passes, and leaves a node that is down,
+//! frozen or isolated within 10 s, by the rules under "Client failover" in `docs/use/http-api.md`.
+//!
+//! A lease's TTL counts from when the keepalive was *sent*, so a guard reports
 //! its loss before another client can acquire the lock, provided that the clocks run at the same rate. The TTL
 //! includes the time for which the machine is suspended.
 //!
@@ -45,16 +46,22 @@ mod lease;
 mod lines;
 mod liveness;
 mod lock;
+mod stream;
+#[cfg(test)]
+mod tests;
 mod watch;
 
 pub use caucus_tls::{ClientFiles, Identity, PemSection};
 pub use client::Client;
 pub use election::{Campaign, Leadership};
-pub use endpoints::{Ask, BadEndpoint, BadHeader, Endpoints, Error, Problem, authorization};
+pub use endpoints::{
+    Ask, Backoff, BadEndpoint, BadHeader, Endpoints, Error, Problem, authorization,
+};
 pub use hints::{AddressFilter, HintPolicy, Hints};
 pub use lease::Lease;
 pub use lines::Lines;
 pub use lock::{Lock, LockRequest};
+pub use stream::ResumingStream;
 pub use watch::Watch;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};

@@ -12,16 +12,16 @@ use serde_json::Value;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-use crate::endpoints::{Ask, Endpoints, Error, UNRESPONSIVE};
-use crate::liveness::EndpointLiveness;
+use crate::endpoints::{Ask, EndpointFailure, Endpoints, Error};
+use crate::liveness::{EndpointLiveness, UNRESPONSIVE};
 
 /// A node sends a heartbeat every 15 s on a quiet stream. A stream that misses three has lost its connection.
-const SILENCE_MAX: Duration = Duration::from_secs(45);
+pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(45);
 
-/// The maximum message size. Caucus sends no larger message.
+/// The maximum message size.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
-/// A stream of JSON lines. The stream fails if its node stops responding.
+/// A stream of JSON lines. The stream fails if its node cannot serve.
 #[derive(Debug)]
 pub struct Lines {
     body: Incoming,
@@ -31,8 +31,8 @@ pub struct Lines {
     /// The position of the endpoint in the list.
     index: usize,
     liveness: Arc<EndpointLiveness>,
-    /// One task, which ends when the endpoint is unresponsive. It keeps probing while the reader is busy elsewhere.
-    monitor: JoinSet<()>,
+    /// One task, which ends when the endpoint cannot serve. It keeps probing while the reader is busy elsewhere.
+    monitor: JoinSet<&'static str>,
     /// The time at which data last arrived.
     received: Instant,
 }
@@ -44,22 +44,26 @@ impl Lines {
         path: &str,
         last: Option<u64>,
     ) -> Result<Lines, Error> {
-        Lines::open_at(endpoints, endpoints.in_use(), path, last).await
+        let request = Lines::request(path, last);
+        Ok(Lines::open_at(endpoints, endpoints.in_use(), &request).await?)
     }
 
-    pub(crate) async fn open_at(
-        endpoints: &Endpoints,
-        index: usize,
-        path: &str,
-        last: Option<u64>,
-    ) -> Result<Lines, Error> {
+    pub(crate) fn request(path: &str, last: Option<u64>) -> Ask {
         let request = Ask::new(Method::GET, path.to_owned());
         let mut request = request.own_header(ACCEPT, "application/x-ndjson");
         if let Some(last) = last {
             request =
                 request.own_header(HeaderName::from_static("last-event-id"), &last.to_string());
         }
-        let answer = endpoints.open_at(index, &request).await?;
+        request
+    }
+
+    pub(crate) async fn open_at(
+        endpoints: &Endpoints,
+        index: usize,
+        request: &Ask,
+    ) -> Result<Lines, EndpointFailure> {
+        let answer = endpoints.open_at(index, request).await?;
         let revision = answer.headers().get("caucus-revision");
         let revision = revision.and_then(|revision| revision.to_str().ok()?.parse().ok());
         let (liveness, mut monitor) = (endpoints.liveness().clone(), JoinSet::new());
@@ -102,7 +106,9 @@ impl Lines {
             let frame = tokio::select! {
                 biased;
                 frame = self.body.frame() => frame,
-                _ = self.monitor.join_next() => return Err(self.cut(UNRESPONSIVE.to_owned())),
+                reason = self.monitor.join_next() => {
+                    return Err(self.cut(reason.and_then(Result::ok).unwrap_or(UNRESPONSIVE).to_owned()));
+                }
                 () = sleep_until(self.received + SILENCE_MAX) => {
                     return Err(self.cut(format!("no heartbeat in {SILENCE_MAX:?}")));
                 }
@@ -118,7 +124,9 @@ impl Lines {
             };
             self.messages.add(&data);
             if self.messages.partial.len() > MESSAGE_BYTES_MAX {
-                return Err(self.cut("a message exceeds the size limit".to_owned()));
+                return Err(Error::unreadable(format!(
+                    "a message exceeds {MESSAGE_BYTES_MAX} bytes"
+                )));
             }
         }
     }

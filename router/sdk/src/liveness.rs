@@ -1,8 +1,11 @@
-//! Detects endpoints that are frozen or unreachable.
+//! Detects endpoints that are frozen, unreachable or isolated from their cluster.
 //!
-//! Such an endpoint neither responds nor closes its connections. A timeout cannot tell it from a slow request, a wait for a
+//! A frozen endpoint neither responds nor closes its connections. A timeout cannot tell it from a slow request, a wait for a
 //! lock or a quiet watch, so the client probes `/healthz` on another connection. An endpoint counts as unresponsive only
 //! while another endpoint responds: a client with a slow network, or without an alternative, keeps waiting.
+//!
+//! An isolated node responds and sends heartbeats, but fails `/readyz` within about 6 s. It counts as isolated only while
+//! another endpoint is ready, so a cluster without a quorum still receives the requests that need none.
 
 use std::future::pending;
 use std::sync::{Mutex, MutexGuard};
@@ -10,7 +13,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::select_all;
+use futures::stream::{FuturesUnordered, StreamExt as _};
 use http_body_util::{BodyExt as _, Full, Limited};
+use hyper::StatusCode;
 use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
@@ -27,6 +32,11 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause after a failed probe.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 pub(crate) const PROBE_BYTES_MAX: usize = 4096;
+/// The interval between readiness probes, and their timeout. A node needs up to 1 s to find that it is not ready.
+const READINESS_INTERVAL: Duration = Duration::from_secs(2);
+
+pub(crate) const UNRESPONSIVE: &str = "the node is not responding";
+const ISOLATED: &str = "the node is not ready";
 
 pub(crate) type HttpClient = Client<HttpsConnector<HttpConnector>, Full<Bytes>>;
 
@@ -39,16 +49,19 @@ pub(crate) struct EndpointLiveness {
 
 #[derive(Debug)]
 struct Endpoint {
-    url: String,
+    base: String,
     responded: Mutex<Option<Instant>>,
     /// Held during a probe, so that concurrent requests share one.
     probing: tokio::sync::Mutex<()>,
+    /// The time and the result of the last readiness probe. The lock is held during a probe.
+    readiness: tokio::sync::Mutex<Option<(Instant, Option<bool>)>>,
 }
 
 impl EndpointLiveness {
     pub(crate) fn new(client: HttpClient, bases: &[String]) -> EndpointLiveness {
         let endpoint = |base: &String| Endpoint {
-            url: format!("{base}/healthz"),
+            base: base.clone(),
+            readiness: tokio::sync::Mutex::default(),
             responded: Mutex::default(),
             probing: tokio::sync::Mutex::default(),
         };
@@ -63,24 +76,82 @@ impl EndpointLiveness {
         *self.responded(index) = Some(Instant::now());
     }
 
-    /// Whether an endpoint is unresponsive now. An endpoint that refuses connections is not: a request to it fails at once.
-    pub(crate) async fn is_unresponsive(&self, index: usize) -> bool {
+    /// Whether any endpoint has ever responded.
+    pub(crate) fn has_responded(&self) -> bool {
+        (0..self.endpoints.len()).any(|index| self.responded(index).is_some())
+    }
+
+    /// Fails with the reason why an endpoint must not receive a write. An endpoint that refuses connections passes,
+    /// because a request to it fails at once.
+    pub(crate) async fn check_write(
+        &self,
+        index: usize,
+        is_repeatable: bool,
+    ) -> Result<(), &'static str> {
         if self.endpoints.len() == 1 {
-            return false;
+            return Ok(());
         }
         tokio::select! {
             biased;
-            _ = self.probe(index) => false,
-            () = self.alternative(index) => true,
+            _ = self.probe(index) => {}
+            () = self.alternative(index) => return Err(UNRESPONSIVE),
+        }
+        match !is_repeatable && Box::pin(self.is_isolated(index)).await {
+            true => Err(ISOLATED),
+            false => Ok(()),
         }
     }
 
-    /// Completes when an endpoint with an open request has become unresponsive.
-    pub(crate) async fn failure(&self, index: usize) {
+    /// Completes with the reason when an endpoint with an open request can no longer serve.
+    pub(crate) async fn failure(&self, index: usize) -> &'static str {
         if self.endpoints.len() == 1 {
             return pending().await;
         }
         sleep(FRESH).await;
+        // The boxes keep the future of each request small.
+        tokio::select! {
+            () = Box::pin(self.silence(index)) => UNRESPONSIVE,
+            () = Box::pin(self.isolation(index)) => ISOLATED,
+        }
+    }
+
+    async fn isolation(&self, index: usize) {
+        while !self.is_isolated(index).await {
+            sleep(READINESS_INTERVAL).await;
+        }
+    }
+
+    async fn is_isolated(&self, index: usize) -> bool {
+        if self.is_ready(index).await != Some(false) {
+            return false;
+        }
+        let mut others = FuturesUnordered::new();
+        for offset in 1..self.endpoints.len() {
+            others.push(self.is_ready((index + offset) % self.endpoints.len()));
+        }
+        while let Some(is_ready) = others.next().await {
+            if is_ready == Some(true) {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Returns `None` if the endpoint does not respond. A proxy that hides the route counts as ready.
+    async fn is_ready(&self, index: usize) -> Option<bool> {
+        let mut last = self.endpoints[index].readiness.lock().await;
+        if let Some((at, is_ready)) = *last
+            && at.elapsed() < FRESH
+        {
+            return is_ready;
+        }
+        let status = timeout(READINESS_INTERVAL, self.status(index, "/readyz")).await;
+        let is_ready = status.ok().flatten().map(|it| !it.is_server_error());
+        *last = Some((Instant::now(), is_ready));
+        is_ready
+    }
+
+    async fn silence(&self, index: usize) {
         loop {
             tokio::select! {
                 biased;
@@ -116,17 +187,19 @@ impl EndpointLiveness {
         if is_fresh() {
             return true;
         }
-        let Ok(url) = endpoint.url.parse() else {
-            return false;
-        };
-        let Ok(response) = self.client.get(url).await else {
-            return false;
-        };
+        self.status(index, "/healthz").await.is_some()
+    }
+
+    async fn status(&self, index: usize, path: &str) -> Option<StatusCode> {
+        let url = format!("{}{path}", self.endpoints[index].base);
+        let url: hyper::Uri = url.parse().ok()?;
+        let response = self.client.get(url).await.ok()?;
+        let status = response.status();
         self.record(index);
         // Reading the body returns the connection to the pool.
         let body = Limited::new(response.into_body(), PROBE_BYTES_MAX);
         _ = body.collect().await;
-        true
+        Some(status)
     }
 
     fn responded(&self, index: usize) -> MutexGuard<'_, Option<Instant>> {

@@ -53,7 +53,7 @@ impl LockRequest {
         self
     }
 
-    /// Sets the maximum time to wait for the lock; the server rejects more than one hour. By default, `acquire` does not wait.
+    /// Sets the maximum time to wait for the lock. By default, `acquire` does not wait.
     pub fn wait(mut self, wait: Duration) -> LockRequest {
         self.wait = wait;
         self

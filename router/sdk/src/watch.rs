@@ -1,46 +1,92 @@
 //! Watches that resume across node failures.
 
-use std::time::Duration;
+use std::sync::Arc;
 
 use hyper::Method;
 use serde_json::Value;
-use tokio::time::sleep;
+use tokio::runtime::Handle;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
 
-use crate::endpoints::{Ask, Error, Problem};
-use crate::{Client, Lines, encoded};
+use crate::endpoints::{Ask, Endpoints, Error};
+use crate::{Client, ResumingStream, encoded};
 
-/// The delay before reopening a stream that has ended.
-const PAUSE: Duration = Duration::from_millis(200);
 /// The interval between progress notifications, in seconds.
 const PROGRESS_S: u64 = 60;
 
 /// A stream of key changes that delivers each revision once, in order and without gaps.
 #[derive(Debug)]
 pub struct Watch {
-    client: Client,
+    endpoints: Arc<Endpoints>,
     /// The watched prefix, percent-encoded.
     prefix: String,
-    /// The revision up to which all changes have been delivered.
-    last: Option<u64>,
-    lines: Option<Lines>,
-    /// The endpoint of the last attempt.
-    endpoint: usize,
+    /// The revision after which the watch starts.
+    start: Option<u64>,
+    /// The task that reads the start revision.
+    starting: JoinSet<Result<u64, Error>>,
+    stream: ResumingStream,
 }
 
 impl Watch {
     pub(crate) fn new(client: Client, prefix: &str, from: Option<u64>) -> Watch {
-        Watch {
-            client,
-            prefix: encoded(prefix),
-            last: from.map(|from| from.saturating_sub(1)),
-            lines: None,
-            endpoint: 0,
+        let (endpoints, prefix) = (client.endpoints().clone(), encoded(prefix));
+        // Without progress notifications, a long-idle watch would resume from a revision that has been compacted.
+        let path = format!("/v1/watch?prefix={prefix}&progress={PROGRESS_S}");
+        let mut watch = Watch {
+            stream: ResumingStream::new(endpoints.clone(), path, false),
+            endpoints,
+            prefix,
+            start: from.map(|from| from.saturating_sub(1)),
+            starting: JoinSet::new(),
+        };
+        if let Some(start) = watch.start {
+            watch.stream.resume_after(start);
+        } else if Handle::try_current().is_ok() {
+            watch.read_start();
+        }
+        watch
+    }
+
+    /// Starts to read a revision at or above every revision granted so far. The client's later writes wait for it.
+    fn read_start(&mut self) {
+        // The user may lack read permission outside the prefix.
+        let prefix = &self.prefix;
+        let path = format!("/v1/kv?prefix={prefix}&limit=1&keys_only=true&consistency=global");
+        let request = Ask::new(Method::GET, path).until_stream_closes();
+        let (endpoints, delay) = (self.endpoints.clone(), self.endpoints.delay_writes());
+        self.starting.spawn(async move {
+            let mut listing = Box::pin(endpoints.send_for_json(&request));
+            // The outage of one group must not keep delaying the writes to the others.
+            let early = timeout(endpoints.timeout(), &mut listing).await;
+            drop(delay);
+            let listed = match early {
+                Ok(listed) => listed,
+                Err(_) => listing.await,
+            };
+            listed.and_then(|listed| endpoints.field::<u64>(&listed, "revision"))
+        });
+    }
+
+    /// Waits until the start is fixed, and returns the revision after which the watch delivers every change.
+    pub async fn started(&mut self) -> Result<u64, Error> {
+        loop {
+            if let Some(start) = self.start {
+                return Ok(start);
+            }
+            if let Some(Ok(read)) = self.starting.join_next().await {
+                let start = read?;
+                self.start = Some(start);
+                self.stream.resume_after(start);
+            } else {
+                self.read_start();
+            }
         }
     }
 
     /// Returns the changes of the next revision, as a `/v1/watch` message with `revision` and `changes`. Fails
-    /// permanently if the next revision has been compacted, and retries transient errors at other nodes. A malformed
-    /// message returns an error with the code `unreadable`, and the next call continues after it.
+    /// permanently if the next revision has been compacted, and retries transient errors at other nodes. A message
+    /// that cannot be parsed returns an error with the code `unreadable`, and the next call continues after it. A
+    /// message above the size limit returns that code on every call.
     pub async fn next(&mut self) -> Result<Value, Error> {
         Ok(self.advance().await?.0)
     }
@@ -51,90 +97,22 @@ impl Watch {
     }
 
     async fn advance(&mut self) -> Result<(Value, Vec<u8>), Error> {
+        self.started().await?;
         loop {
-            match self.attempt().await {
-                Ok(Some(message)) => return Ok(message),
-                Ok(None) => {}
-                // Another request of this client may have failed over already.
-                Err(error) if error.is_retryable() => self.client.endpoints().leave(self.endpoint),
-                Err(error) => return Err(error),
-            }
-            self.lines = None;
-            sleep(PAUSE).await;
-        }
-    }
-
-    /// Returns the next message, or `None` if the stream has ended and must be reopened.
-    async fn attempt(&mut self) -> Result<Option<(Value, Vec<u8>)>, Error> {
-        let lines = match &mut self.lines {
-            Some(lines) => lines,
-            None => {
-                // Fix the start revision first, so that the watch can resume even if it is disconnected before any
-                // event.
-                if self.last.is_none() {
-                    self.endpoint = self.client.endpoints().in_use();
-                    self.last = Some(self.now().await?);
-                }
-                let endpoints = self.client.endpoints();
-                self.endpoint = endpoints.in_use();
-                // Without progress notifications, a long-idle watch would resume from a revision that has been compacted.
-                let path = format!("/v1/watch?prefix={}&progress={PROGRESS_S}", self.prefix);
-                let opened = Lines::open_at(endpoints, self.endpoint, &path, self.last).await?;
-                self.lines.insert(opened)
-            }
-        };
-        while let Some(line) = lines.next_line().await? {
-            let (message, wrong) = read(&line);
-            let revision = message["revision"].as_u64().or(self.last);
-            match (message["event"].as_str(), wrong) {
-                (Some("changes"), wrong) => {
-                    self.last = revision;
-                    return match wrong {
-                        None => Ok(Some((message, line))),
-                        Some(why) => Err(unreadable(revision, &why)),
-                    };
-                }
-                (Some("progress"), _) => self.last = revision,
-                (Some("end"), _) => {
-                    let problem = serde_json::from_value(message).unwrap_or_default();
-                    return Err(Error::Refused(problem));
-                }
-                (Some(_), _) | (None, None) => {}
-                // The line is truncated or not from Caucus, so reopen the stream.
-                (None, Some(why)) => {
-                    return Err(lines.cut(format!("a message is not valid JSON: {why}")));
-                }
+            let (head, line) = self.stream.next_message().await?;
+            let ("changes" | "progress", Some(revision)) = (head.event.as_str(), head.revision)
+            else {
+                continue;
+            };
+            self.stream.resume_after(revision);
+            if head.event == "changes" {
+                return match serde_json::from_slice::<Value>(&line) {
+                    Ok(message) => Ok((message, line)),
+                    Err(why) => Err(Error::unreadable(format!(
+                        "changes of revision {revision}: {why}"
+                    ))),
+                };
             }
         }
-        Ok(None)
     }
-
-    /// Returns a revision at or above every revision granted before this call.
-    async fn now(&self) -> Result<u64, Error> {
-        // The user may lack read permission outside the prefix.
-        let prefix = &self.prefix;
-        let path = format!("/v1/kv?prefix={prefix}&limit=1&keys_only=true&consistency=global");
-        let request = Ask::new(Method::GET, path);
-        let listed = self.client.endpoints().send_for_json(&request).await?;
-        self.client.endpoints().field(&listed, "revision")
-    }
-}
-
-/// Parses a line. For a malformed line, returns the part that can be recovered and the parse error.
-fn read(line: &[u8]) -> (Value, Option<String>) {
-    match serde_json::from_slice(line) {
-        Ok(message) => (message, None),
-        Err(error) => {
-            let shown = serde_json::from_str(&String::from_utf8_lossy(line));
-            (shown.unwrap_or_default(), Some(error.to_string()))
-        }
-    }
-}
-
-fn unreadable(revision: Option<u64>, why: &str) -> Error {
-    Error::Refused(Problem {
-        code: "unreadable".to_owned(),
-        detail: format!("changes of revision {}: {why}", revision.unwrap_or(0)),
-        retryable: false,
-    })
 }

@@ -52,7 +52,7 @@ pub(super) async fn examine(cluster: &Cluster, watch: Duration) -> Result<Vec<Fi
 }
 
 async fn get(endpoints: &Endpoints, path: &str) -> Result<Value, Error> {
-    let request = Ask::new(Method::GET, path.to_owned());
+    let request = Ask::new(Method::GET, path.to_owned()).fail_fast();
     endpoints.send_for_json(&request).await
 }
 

@@ -83,7 +83,7 @@ pub(super) async fn scrape(
         sign_in: SignIn::default(),
     };
     let endpoints = node.connect().map_err(|fatal| fatal.message)?;
-    let request = Ask::new(Method::GET, "/metrics".to_owned());
+    let request = Ask::new(Method::GET, "/metrics".to_owned()).fail_fast();
     let sent = begun.elapsed().as_secs_f64();
     let response = endpoints.send(&request).await;
     let uncertain = (begun.elapsed().as_secs_f64() - sent) / 2.0;

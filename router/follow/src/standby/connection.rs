@@ -149,7 +149,8 @@ impl PrimaryConnection {
 }
 
 fn request(method: Method, route: &str) -> Ask {
-    Ask::new(method, format!("/v1/standby/{route}"))
+    // The driver reports each outage, and schedules the retries.
+    Ask::new(method, format!("/v1/standby/{route}")).fail_fast()
 }
 
 pub(super) fn malformed(defect: impl Display) -> SourceError {

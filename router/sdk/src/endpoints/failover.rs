@@ -5,69 +5,88 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use hyper::Method;
+use hyper::body::Incoming;
+use hyper::{Method, Response};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::hinted::HintedAttempt;
-use super::{Ask, Endpoints, Error};
+use super::{Ask, EndpointFailure, Endpoints, Error, RetryState};
+use crate::clock;
 
 /// The longest wait for a keepalive response before the next endpoint is tried as well.
 const HEDGE_DELAY_MAX: Duration = Duration::from_secs(1);
+/// The pause after a keepalive has failed at all endpoints.
+const KEEPALIVE_PAUSE: Duration = Duration::from_millis(100);
 
 /// The result of sending a request to one endpoint.
 enum FailoverAttempt {
     /// The endpoint responded, or the connection failed.
-    Ended(Result<Bytes, Error>),
+    Ended(Result<Bytes, EndpointFailure>),
     /// The client stopped waiting.
     Abandoned(Error),
 }
 
 impl Endpoints {
-    /// Sends a request to the endpoint in use, and fails over to the others in turn if that one is down, frozen or
-    /// unreachable. A request that was already sent is repeated only if it is a read or [repeatable](Ask::repeatable).
+    /// Sends a request, and retries transient failures at the endpoints in turn until the timeout passes. A request that
+    /// was already sent is repeated only if it is a read or [repeatable](Ask::repeatable).
     pub async fn send(&self, request: &Ask) -> Result<Bytes, Error> {
-        let is_sent = match self.follow_hint(request).await {
-            HintedAttempt::Answered(outcome) => return outcome,
-            HintedAttempt::Unanswered { is_sent } => is_sent,
-        };
-        let mut outcome = self.send_each(|| request.clone()).await;
-        if let Err(Error::NoAnswer { unsent, .. }) = &mut outcome {
-            *unsent &= !is_sent;
-        }
-        outcome
+        self.send_each(|| request.clone()).await
     }
 
-    /// Like [`send`](Self::send). `request` is called again after each attempt that an endpoint may still be executing.
-    pub(crate) async fn send_each(&self, request: impl Fn() -> Ask) -> Result<Bytes, Error> {
-        let mut http_request = request();
-        let (started, limit) = (
-            Instant::now(),
-            self.timeout.saturating_add(http_request.wait),
-        );
-        let mut attempts = self.bases.len();
+    /// Like [`send`](Self::send). `build` is called again after each attempt that a node has refused or may still be
+    /// executing. After a broken connection, the same request is sent again.
+    pub async fn send_each(&self, mut build: impl FnMut() -> Ask) -> Result<Bytes, Error> {
+        let mut request = build();
+        if request.method != Method::GET && !self.starting_watches.is_closed() {
+            _ = timeout(self.timeout, self.starting_watches.closed()).await;
+        }
+        let mut retries = RetryState::new();
+        loop {
+            let hinted = self.follow_hint(&request).await;
+            let index = self.in_use();
+            let attempt = match hinted {
+                HintedAttempt::Answered(outcome) => FailoverAttempt::Ended(outcome),
+                HintedAttempt::Unanswered { is_sent } => {
+                    retries.is_unknown |= is_sent;
+                    self.monitored_attempt(index, &request).await
+                }
+            };
+            let (rebuilds, failure) = match attempt {
+                FailoverAttempt::Ended(Ok(body)) => return Ok(body),
+                FailoverAttempt::Ended(Err(failure)) => (failure.is_response(), failure),
+                FailoverAttempt::Abandoned(error) => (true, EndpointFailure::from(error)),
+            };
+            retries.failed(self, index, &request, failure).await?;
+            if rebuilds {
+                request = build();
+            }
+        }
+    }
+
+    /// Like [`send`](Self::send), but returns the response with its body unread.
+    pub async fn download(&self, request: &Ask) -> Result<Response<Incoming>, Error> {
+        let mut retries = RetryState::new();
         loop {
             let index = self.in_use();
-            let (error, is_abandoned) = match self.monitored_attempt(index, &http_request).await {
-                FailoverAttempt::Ended(Err(error @ Error::NoAnswer { .. })) => (error, false),
-                FailoverAttempt::Ended(outcome) => return outcome,
-                FailoverAttempt::Abandoned(error) => (error, true),
+            let failure = match self.open_at(index, request).await {
+                Ok(response) => return Ok(response),
+                Err(failure) => failure,
             };
-            self.leave(index);
-            // A long wait can outlast more failovers than there are endpoints.
-            if !is_abandoned || started.elapsed() >= limit {
-                attempts -= 1;
-            }
-            let is_unsent = matches!(error, Error::NoAnswer { unsent: true, .. });
-            if attempts == 0 || !(is_unsent || http_request.is_repeatable()) {
-                return Err(error);
-            }
-            if is_abandoned {
-                http_request = request();
-            }
+            retries.failed(self, index, request, failure).await?;
         }
     }
 
-    /// Sends a request to one endpoint, and gives up early if that endpoint is unresponsive.
+    /// Delays writes until the result is dropped, but each for no longer than the timeout.
+    pub(crate) fn delay_writes(&self) -> watch::Receiver<()> {
+        self.starting_watches.subscribe()
+    }
+
+    pub(crate) fn timeout(&self) -> Duration {
+        self.timeout
+    }
+
+    /// Sends a request to one endpoint, and gives up early if that endpoint cannot serve.
     async fn monitored_attempt(&self, index: usize, request: &Ask) -> FailoverAttempt {
         let limit = self.timeout.saturating_add(request.wait);
         let timed_out = |limit: Duration, unsent| {
@@ -76,10 +95,17 @@ impl Endpoints {
         let started = Instant::now();
         // A frozen node executes a buffered write when it resumes, so a write is only sent to a node that responds.
         if request.method != Method::GET {
-            match timeout(self.timeout, self.liveness.is_unresponsive(index)).await {
-                Ok(false) => {}
-                Ok(true) => return FailoverAttempt::Abandoned(self.unresponsive(index, true)),
-                Err(_) => return FailoverAttempt::Ended(Err(timed_out(self.timeout, true))),
+            let check = self.liveness.check_write(index, request.is_repeatable());
+            match timeout(self.timeout, check).await {
+                Ok(Ok(())) => {}
+                Ok(Err(reason)) => {
+                    return FailoverAttempt::Abandoned(self.no_answer(
+                        index,
+                        reason.to_owned(),
+                        true,
+                    ));
+                }
+                Err(_) => return FailoverAttempt::Abandoned(timed_out(self.timeout, true)),
             }
         }
         tokio::select! {
@@ -87,8 +113,42 @@ impl Endpoints {
             outcome = self.exchange(index, request) => FailoverAttempt::Ended(outcome),
             () = sleep(limit.saturating_sub(started.elapsed())) => FailoverAttempt::Abandoned(timed_out(limit, false)),
             // Any other request has an unknown outcome once it is abandoned, so it gets its full timeout.
-            () = self.liveness.failure(index), if request.is_repeatable() => {
-                FailoverAttempt::Abandoned(self.unresponsive(index, false))
+            reason = self.liveness.failure(index), if request.is_repeatable() => {
+                FailoverAttempt::Abandoned(self.no_answer(index, reason.to_owned(), false))
+            }
+        }
+    }
+
+    /// Like [`keep_alive`](Self::keep_alive), but retries transient failures for the time `limit`.
+    pub async fn keep_alive_within(
+        &self,
+        lease: &str,
+        ttl: Duration,
+        limit: Duration,
+    ) -> Result<Bytes, Error> {
+        Ok(self.renew(lease, ttl, limit).await?.1)
+    }
+
+    /// Also returns the time on the clock of TTLs at which the successful keepalive was sent.
+    pub(crate) async fn renew(
+        &self,
+        lease: &str,
+        ttl: Duration,
+        limit: Duration,
+    ) -> Result<(Duration, Bytes), Error> {
+        let started = Instant::now();
+        loop {
+            let sent = clock::now();
+            match self.keep_alive(lease, ttl).await {
+                Err(error @ Error::NoAnswer { unsent: true, .. })
+                    if !self.liveness.has_responded() =>
+                {
+                    return Err(error);
+                }
+                Err(error) if error.is_retryable() && started.elapsed() < limit => {
+                    sleep(KEEPALIVE_PAUSE).await
+                }
+                outcome => return outcome.map(|body| (sent, body)),
             }
         }
     }

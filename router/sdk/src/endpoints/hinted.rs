@@ -7,14 +7,14 @@ use http_body_util::{BodyExt as _, Limited};
 use hyper::{HeaderMap, Method};
 use tokio::time::{Instant, timeout};
 
-use super::{ANSWER_BYTES_MAX, Ask, Endpoints, Error, problem};
+use super::{ANSWER_BYTES_MAX, Ask, EndpointFailure, Endpoints};
 use crate::hints::{HintPolicy, Hints};
 use crate::liveness::{FRESH, HttpClient, PROBE_BYTES_MAX};
 
 /// The result of following a hint.
 pub(super) enum HintedAttempt {
     /// The hinted node has responded.
-    Answered(Result<Bytes, Error>),
+    Answered(Result<Bytes, EndpointFailure>),
     /// The request must go to the endpoint in use. The hinted node may have executed it if `is_sent`.
     Unanswered { is_sent: bool },
 }
@@ -86,7 +86,7 @@ impl Endpoints {
         index: usize,
         request: &Ask,
         is_sent: &mut bool,
-    ) -> Option<Result<Bytes, Error>> {
+    ) -> Option<Result<Bytes, EndpointFailure>> {
         let (base, responded) = {
             let mut hints = lock(&self.hints);
             (hints.base(index), *hints.responded(index))
@@ -109,7 +109,7 @@ impl Endpoints {
         self.learn_hint(index, request, &head.headers);
         Some(match head.status.is_success() {
             true => Ok(body),
-            false => Err(Error::Refused(problem(head.status, &head.headers, &body))),
+            false => Err(EndpointFailure::of_response(&head, &body)),
         })
     }
 }

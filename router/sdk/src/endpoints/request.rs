@@ -1,0 +1,127 @@
+//! The description of a request, independent of the endpoint that receives it.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use hyper::Method;
+use hyper::header::{HeaderMap, HeaderName};
+use serde::Serialize;
+
+use super::retry::RetryLimit;
+
+/// An invalid header value.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}: invalid header value")]
+pub struct BadHeader(String);
+
+/// An HTTP request to the cluster.
+#[derive(Debug, Clone)]
+pub struct Ask {
+    pub(super) method: Method,
+    pub(super) path: String,
+    pub(super) headers: HeaderMap,
+    pub(super) body: Bytes,
+    repeatable: bool,
+    pub(super) wait: Duration,
+    /// The key whose hint the request follows.
+    pub(super) key: Option<String>,
+    pub(super) retry_limit: RetryLimit,
+    /// The error code that describes only the responding node.
+    pub(super) node_specific: Option<&'static str>,
+}
+
+impl Ask {
+    /// Creates a request without a body or headers.
+    pub fn new(method: Method, path: String) -> Ask {
+        Ask {
+            method,
+            path,
+            headers: HeaderMap::new(),
+            body: Bytes::new(),
+            repeatable: false,
+            wait: Duration::ZERO,
+            key: None,
+            retry_limit: RetryLimit::Timeout,
+            node_specific: None,
+        }
+    }
+
+    pub(crate) fn post(path: String, json: &impl Serialize) -> Ask {
+        let body = serde_json::to_vec(json).expect("the body serializes to JSON");
+        Ask::new(Method::POST, path).body(body)
+    }
+
+    /// Marks the request as idempotent, so that it is retried after a transient failure.
+    #[must_use]
+    pub fn repeatable(mut self) -> Ask {
+        self.repeatable = true;
+        self
+    }
+
+    /// Extends the timeout by `wait`, for a request that blocks on other clients.
+    #[must_use]
+    pub fn wait(mut self, wait: Duration) -> Ask {
+        self.wait = wait;
+        self
+    }
+
+    /// Retries for this time instead of the timeout.
+    #[must_use]
+    pub fn retry_for(mut self, time: Duration) -> Ask {
+        self.retry_limit = RetryLimit::Time(time);
+        self
+    }
+
+    /// Tries each endpoint up to `rounds` times, however long that takes.
+    #[must_use]
+    pub fn retry_rounds(mut self, rounds: u32) -> Ask {
+        self.retry_limit = RetryLimit::Rounds(rounds);
+        self
+    }
+
+    /// Returns the first response even if it is a transient error, for a caller that polls or reports outages.
+    #[must_use]
+    pub fn fail_fast(self) -> Ask {
+        self.retry_for(Duration::ZERO)
+    }
+
+    /// Names an error code that describes only the responding node, so that each endpoint is tried once.
+    #[must_use]
+    pub fn node_specific(mut self, code: &'static str) -> Ask {
+        self.node_specific = Some(code);
+        self
+    }
+
+    pub(crate) fn until_stream_closes(mut self) -> Ask {
+        self.retry_limit = RetryLimit::Stream;
+        self
+    }
+
+    pub(crate) fn for_key(mut self, key: &str) -> Ask {
+        self.key = Some(key.to_owned());
+        self
+    }
+
+    pub(super) fn is_repeatable(&self) -> bool {
+        self.repeatable || self.method == Method::GET
+    }
+
+    /// Sets a header.
+    pub fn header(mut self, name: HeaderName, value: &str) -> Result<Ask, BadHeader> {
+        let value = value.parse().map_err(|_| BadHeader(name.to_string()))?;
+        self.headers.insert(name, value);
+        Ok(self)
+    }
+
+    /// Sets a header whose value this crate has built from digits, letters and punctuation.
+    pub(crate) fn own_header(self, name: HeaderName, value: &str) -> Ask {
+        self.header(name, value).expect("the header value is valid")
+    }
+
+    /// Sets the body.
+    #[must_use]
+    pub fn body(mut self, body: impl Into<Bytes>) -> Ask {
+        self.body = body.into();
+        self
+    }
+}

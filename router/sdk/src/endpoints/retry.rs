@@ -1,0 +1,239 @@
+//! The retry rules of all requests, waits and streams: the table "Client failover" in `docs/use/http-api.md`.
+//!
+//! The Python client has the same rules in `_transport.py`.
+
+use std::hash::{BuildHasher as _, RandomState};
+use std::time::Duration;
+
+use hyper::Method;
+use hyper::header::RETRY_AFTER;
+use hyper::http::response::Parts;
+use serde_json::Value;
+use tokio::time::{Instant, sleep};
+
+use super::{Ask, Endpoints, Error, problem};
+
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+
+/// The pauses between rounds of attempts, which grow exponentially and have jitter.
+#[derive(Debug, Default)]
+pub struct Backoff {
+    rounds: u32,
+}
+
+impl Backoff {
+    /// Returns the pause after another failed round.
+    pub fn pause(&mut self) -> Duration {
+        self.rounds = self.rounds.saturating_add(1);
+        let longest = PAUSE_MAX.min(PAUSE_MIN * 2_u32.pow(self.rounds.min(10)));
+        // The standard library seeds its hashers randomly.
+        let percent = 50 + RandomState::new().hash_one(self.rounds) % 51;
+        longest * percent as u32 / 100
+    }
+}
+
+/// The point at which a request starts no further attempt.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum RetryLimit {
+    /// The client's timeout, extended by the request's wait.
+    Timeout,
+    Time(Duration),
+    Rounds(u32),
+    /// No limit.
+    Stream,
+}
+
+/// A failed attempt at one endpoint.
+#[derive(Debug)]
+pub(crate) struct EndpointFailure {
+    error: Error,
+    retry_after: Duration,
+    /// Whether the attempt may have been applied, if it was a write.
+    is_unknown: bool,
+    is_permanent: bool,
+}
+
+impl From<Error> for EndpointFailure {
+    fn from(error: Error) -> EndpointFailure {
+        EndpointFailure {
+            retry_after: Duration::ZERO,
+            is_unknown: matches!(error, Error::NoAnswer { unsent: false, .. }),
+            is_permanent: !error.is_retryable(),
+            error,
+        }
+    }
+}
+
+impl From<EndpointFailure> for Error {
+    fn from(failure: EndpointFailure) -> Error {
+        failure.error
+    }
+}
+
+/// The place of the next attempt.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum RetryRule {
+    Never,
+    SameNode,
+    NextNode,
+    EachNodeOnce,
+}
+
+impl EndpointFailure {
+    pub(super) fn permanent(error: Error) -> EndpointFailure {
+        EndpointFailure {
+            is_permanent: true,
+            ..EndpointFailure::from(error)
+        }
+    }
+
+    pub(super) fn of_response(head: &Parts, body: &[u8]) -> EndpointFailure {
+        let error = Error::Refused(problem(head.status, &head.headers, body));
+        let seconds = head.headers.get(RETRY_AFTER);
+        let seconds = seconds.and_then(|value| value.to_str().ok()?.parse::<u32>().ok());
+        let is_not_applied = |problem: Value| problem["outcome"] == "not_applied";
+        EndpointFailure {
+            retry_after: Duration::from_secs(u64::from(seconds.unwrap_or(0))),
+            is_unknown: head.status.is_server_error()
+                && !serde_json::from_slice(body).is_ok_and(is_not_applied),
+            ..EndpointFailure::from(error)
+        }
+    }
+
+    pub(super) fn is_response(&self) -> bool {
+        self.error.code().is_some()
+    }
+
+    fn is_unsent(&self) -> bool {
+        matches!(self.error, Error::NoAnswer { unsent: true, .. })
+    }
+
+    /// With TLS 1.3, the server's rejection of a client certificate arrives as an alert after the handshake.
+    fn is_tls(&self) -> bool {
+        let causes = ["fatal alert", "peer certificate", "corrupt message"];
+        matches!(&self.error, Error::NoAnswer { reason, .. } if causes.iter().any(|cause| reason.contains(*cause)))
+    }
+
+    fn rule(&self, request: &Ask) -> RetryRule {
+        let outlasts_conflicts = request.retry_limit != RetryLimit::Timeout
+            || request.headers.contains_key("idempotency-key");
+        match self.error.code() {
+            code @ Some(_) if code == request.node_specific => RetryRule::EachNodeOnce,
+            _ if self.is_permanent => RetryRule::Never,
+            // These errors are the result of the call.
+            Some("not_acquired" | "no_leader" | "begun" | "age_unknown") => RetryRule::Never,
+            Some("conflict" | "in_progress") if !outlasts_conflicts => RetryRule::Never,
+            // A failover must not evade a rate limit, which each node enforces separately.
+            Some("limit_reached" | "429 Too Many Requests") => RetryRule::SameNode,
+            _ => RetryRule::NextNode,
+        }
+    }
+}
+
+/// The failed attempts of one request or stream.
+#[derive(Debug)]
+pub(crate) struct RetryState {
+    started: Instant,
+    failures: usize,
+    /// The failures that indicate a wrong address or certificate.
+    rejections: usize,
+    backoff: Backoff,
+    /// Whether an earlier attempt may have been applied.
+    pub(super) is_unknown: bool,
+    /// The last error of an attempt that was sent, which explains more than a later refused connection.
+    last_sent: Option<Error>,
+}
+
+impl RetryState {
+    pub(crate) fn new() -> RetryState {
+        RetryState {
+            started: Instant::now(),
+            failures: 0,
+            rejections: 0,
+            backoff: Backoff::default(),
+            is_unknown: false,
+            last_sent: None,
+        }
+    }
+
+    /// Applies the rules to a failure at endpoint `index`. Returns when the next attempt is due, or with the final error.
+    pub(crate) async fn failed(
+        &mut self,
+        endpoints: &Endpoints,
+        index: usize,
+        request: &Ask,
+        failure: EndpointFailure,
+    ) -> Result<(), Error> {
+        let rule = failure.rule(request);
+        if matches!(rule, RetryRule::NextNode | RetryRule::EachNodeOnce) {
+            endpoints.leave(index);
+        }
+        let Some(pause) = self.pause(endpoints, request, &failure, rule) else {
+            return Err(self.final_error(request, failure));
+        };
+        let is_reported =
+            request.retry_limit == RetryLimit::Stream || rule == RetryRule::EachNodeOnce;
+        if is_reported && !failure.is_permanent {
+            (endpoints.report_failover)(&failure.error);
+        }
+        self.is_unknown |= failure.is_unknown;
+        if !failure.is_unsent() {
+            self.last_sent = Some(failure.error);
+        }
+        sleep(pause).await;
+        Ok(())
+    }
+
+    /// Returns the pause before the next attempt, or `None` if the request has failed.
+    fn pause(
+        &mut self,
+        endpoints: &Endpoints,
+        request: &Ask,
+        failure: &EndpointFailure,
+        rule: RetryRule,
+    ) -> Option<Duration> {
+        self.failures += 1;
+        let has_untried = self.failures < endpoints.len();
+        let ends_round = match rule {
+            RetryRule::Never => return None,
+            RetryRule::EachNodeOnce => return has_untried.then_some(Duration::ZERO),
+            RetryRule::SameNode => true,
+            RetryRule::NextNode => self.failures.is_multiple_of(endpoints.len()),
+        };
+        let is_stream = request.retry_limit == RetryLimit::Stream;
+        self.rejections += usize::from(failure.is_tls() || (failure.is_unsent() && !is_stream));
+        let is_misconfigured =
+            !has_untried && self.rejections == self.failures && !endpoints.liveness.has_responded();
+        let is_safe = request.is_repeatable() || failure.is_unsent();
+        if is_misconfigured || !is_safe {
+            return None;
+        }
+        let pause = match ends_round {
+            true => self.backoff.pause().max(failure.retry_after),
+            false => Duration::ZERO,
+        };
+        let due = self.started.elapsed() + pause;
+        let is_within_limit = match request.retry_limit {
+            RetryLimit::Timeout => due < endpoints.timeout.saturating_add(request.wait),
+            RetryLimit::Time(time) => due < time,
+            RetryLimit::Rounds(rounds) => self.backoff.rounds < rounds,
+            RetryLimit::Stream => true,
+        };
+        (is_within_limit || (has_untried && !failure.is_response())).then_some(pause)
+    }
+
+    fn final_error(&mut self, request: &Ask, failure: EndpointFailure) -> Error {
+        let earlier = self.last_sent.take().filter(|_| failure.is_unsent());
+        let mut error = earlier.unwrap_or(failure.error);
+        if self.is_unknown && request.method != Method::GET {
+            match &mut error {
+                Error::NoAnswer { unsent, .. } => *unsent = false,
+                Error::Refused(problem) => {
+                    problem.detail += "; an earlier attempt may have been applied"
+                }
+            }
+        }
+        error
+    }
+}

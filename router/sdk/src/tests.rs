@@ -1,0 +1,166 @@
+//! The retry and failover rules, against scripted nodes.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use hyper::Method;
+use serde_json::json;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpListener;
+use tokio::time::timeout;
+
+use crate::{Ask, Client, Endpoints};
+
+const LIMIT: Duration = Duration::from_secs(60);
+const DONE: &str = r#"{"revision":7,"lease":"1","ttl":600,"key":"k","token":7}"#;
+/// The head of a stream that stays open.
+const STREAM: &str = "HTTP/1.1 200 OK\r\n\r\n";
+const CHANGE: &str = "{\"event\":\"changes\",\"revision\":8,\"changes\":[2]}\n";
+
+fn response(status: u16, body: &str) -> String {
+    let headers = "connection: close\r\ncontent-type: application/problem+json";
+    let length = body.len();
+    format!("HTTP/1.1 {status} \r\n{headers}\r\ncontent-length: {length}\r\n\r\n{body}")
+}
+
+fn transient(status: u16, code: &str) -> String {
+    response(
+        status,
+        &json!({"code": code, "retryable": true}).to_string(),
+    )
+}
+
+/// A node that returns its responses in order, and repeats the last one.
+struct NodeStub {
+    url: String,
+    /// The heads of all requests other than probes.
+    heads: Arc<Mutex<Vec<String>>>,
+}
+
+impl NodeStub {
+    async fn start(readiness: u16, script: Vec<String>) -> NodeStub {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let heads = Arc::<Mutex<Vec<String>>>::default();
+        let received = heads.clone();
+        tokio::spawn(async move {
+            while let Ok((mut socket, _)) = listener.accept().await {
+                let (script, received) = (script.clone(), received.clone());
+                tokio::spawn(async move {
+                    let mut head = String::new();
+                    while !head.ends_with("\r\n\r\n") {
+                        head.push(char::from(socket.read_u8().await?));
+                    }
+                    let reply = match head.split(' ').nth(1) {
+                        Some("/healthz") => response(200, ""),
+                        Some("/readyz") => response(readiness, ""),
+                        _ => {
+                            let mut received = received.lock().unwrap();
+                            received.push(head.clone());
+                            script[received.len().min(script.len()) - 1].clone()
+                        }
+                    };
+                    socket.write_all(reply.as_bytes()).await?;
+                    socket.read_to_end(&mut Vec::new()).await
+                });
+            }
+        });
+        NodeStub { url, heads }
+    }
+
+    fn heads(&self) -> Vec<String> {
+        self.heads.lock().unwrap().clone()
+    }
+}
+
+fn client_of(nodes: &[&NodeStub]) -> Client {
+    let urls: Vec<String> = nodes.iter().map(|node| node.url.clone()).collect();
+    Client::of(Endpoints::new(&urls, LIMIT).unwrap())
+}
+
+#[tokio::test]
+async fn the_error_code_selects_the_next_attempt() {
+    for (status, code, expected) in [
+        (503, "unavailable", (1, 1)),
+        (429, "limit_reached", (2, 0)),
+        (409, "not_acquired", (1, 0)),
+    ] {
+        let first = NodeStub::start(200, vec![transient(status, code), response(200, DONE)]).await;
+        let second = NodeStub::start(200, vec![response(200, DONE)]).await;
+        let put = client_of(&[&first, &second]).put("a", &json!(1)).await;
+        assert_eq!(put.is_ok(), status != 409, "{code}");
+        assert_eq!((first.heads().len(), second.heads().len()), expected);
+    }
+}
+
+#[tokio::test]
+async fn a_write_without_a_key_prefers_a_ready_node_and_is_sent_once() {
+    for (readiness, expected) in [(200, (0, 1)), (503, (1, 0))] {
+        let first = NodeStub::start(503, vec![transient(504, "deadline")]).await;
+        let second = NodeStub::start(readiness, vec![transient(504, "deadline")]).await;
+        let write = Ask::new(Method::POST, "/v1/txn".to_owned());
+        let sent = client_of(&[&first, &second]).endpoints().send(&write).await;
+        assert_eq!(sent.unwrap_err().code(), Some("deadline"));
+        assert_eq!((first.heads().len(), second.heads().len()), expected);
+    }
+}
+
+#[tokio::test]
+async fn a_stream_leaves_an_isolated_node() {
+    let first = NodeStub::start(503, vec![STREAM.to_owned()]).await;
+    let second = NodeStub::start(200, vec![format!("{STREAM}{CHANGE}")]).await;
+    let mut watch = client_of(&[&first, &second]).watch("a", Some(8));
+    // The limit is below the time after which a silent stream reconnects.
+    let change = timeout(LIMIT / 2, watch.next()).await.unwrap();
+    assert_eq!(change.unwrap()["revision"], 8);
+}
+
+#[tokio::test]
+async fn a_candidate_outlasts_an_outage_and_the_longest_wait_of_a_request() {
+    let script = vec![
+        transient(503, "unavailable"),
+        transient(409, "not_acquired"),
+        response(200, DONE),
+    ];
+    let node = NodeStub::start(200, script).await;
+    let leadership = client_of(&[&node]).election("a").lead().await;
+    assert_eq!(leadership.unwrap().token(), 7);
+}
+
+#[tokio::test]
+async fn a_watch_starts_before_the_next_write() {
+    let node = NodeStub::start(200, vec![response(200, DONE)]).await;
+    let client = client_of(&[&node]);
+    let mut watch = client.watch("a", None);
+    client.put("a", &json!(1)).await.unwrap();
+    assert!(node.heads()[0].starts_with("GET /v1/kv?prefix=a"));
+    assert_eq!(watch.started().await.unwrap(), 7);
+}
+
+#[tokio::test]
+async fn a_watch_reports_deep_json_and_continues() {
+    let value = format!("{}{}", "[".repeat(200), "]".repeat(200));
+    let deep = CHANGE.replace('8', "7").replace('2', &value);
+    let node = NodeStub::start(200, vec![format!("{STREAM}{deep}{CHANGE}")]).await;
+    let mut watch = client_of(&[&node]).watch("a", Some(7));
+    let error = timeout(LIMIT, watch.next()).await.unwrap().unwrap_err();
+    assert_eq!(error.code(), Some("unreadable"));
+    assert_eq!(watch.next().await.unwrap()["revision"], 8);
+}
+
+#[tokio::test]
+async fn an_interrupted_revision_is_delivered_whole_and_once() {
+    let part = "{\"event\":\"changes\",\"revision\":8,\"more\":true,\"changes\":[1.10]}\n";
+    let end = "{\"event\":\"end\",\"code\":\"compacted\",\"retryable\":false}\n";
+    let script = vec![
+        response(200, part),
+        response(200, "<html>\n"),
+        format!("{STREAM}{part}{CHANGE}{end}"),
+    ];
+    let node = NodeStub::start(200, script).await;
+    let mut watch = client_of(&[&node]).watch("a", Some(8));
+    let line = String::from_utf8(watch.next_line().await.unwrap()).unwrap();
+    assert_eq!(line, CHANGE.trim_end().replace('2', "1.10,2"));
+    assert!(node.heads()[2].contains("last-event-id: 7\r\n"));
+    assert_eq!(watch.next().await.unwrap_err().code(), Some("compacted"));
+}
