@@ -24,6 +24,12 @@ impl ClientArgs {
         Ok(self.cluster.connect()?.send_for_json(request).await?)
     }
 
+    /// Sends a write with a unique idempotency key, so that it can be retried, and prints the response.
+    pub(crate) async fn change(&self, request: Ask) -> Result<(), Fatal> {
+        let response = self.cluster.client()?.once_for_text(request).await?;
+        self.output.print(&response)
+    }
+
     /// Sends one request and prints the response.
     pub(crate) async fn print(&self, request: &Ask) -> Result<(), Fatal> {
         let response = self.cluster.connect()?.send_for_text(request).await?;

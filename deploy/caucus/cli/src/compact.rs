@@ -4,9 +4,8 @@ use hyper::header::CONTENT_TYPE;
 use serde_json::{Value, json};
 
 use crate::client_args::ClientArgs;
-use crate::endpoints::{Ask, listed};
+use crate::endpoints::Ask;
 use crate::fatal::Fatal;
-use crate::notice;
 use crate::request::post;
 
 /// Options of `caucus compact`.
@@ -39,20 +38,9 @@ pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
         return args.target.print(&http_request).await;
     };
     let http_request = request(&json!({ "keep_seconds": seconds }))?;
-    let mut cluster = args.target.cluster;
-    cluster.endpoints = listed(&cluster.endpoints);
-    let mut untried = cluster.endpoints.len();
-    loop {
-        match cluster.connect()?.send_for_text(&http_request).await {
-            // Another node may have run for longer.
-            Err(error) if error.code() == Some("age_unknown") && untried > 1 => {
-                notice!("{error}; trying another node");
-                cluster.endpoints.rotate_left(1);
-                untried -= 1;
-            }
-            response => return args.target.output.print(&response?),
-        }
-    }
+    // Another node may have run for longer.
+    let http_request = http_request.node_specific("age_unknown");
+    args.target.print(&http_request).await
 }
 
 fn request(body: &Value) -> Result<Ask, Fatal> {

@@ -112,6 +112,8 @@ impl Cluster {
     pub fn connect(&self) -> Result<Endpoints, Fatal> {
         let endpoints = connect(&self.endpoints, self.timeout, &self.tls.files())?;
         let endpoints = endpoints.on_warning(|warning| crate::notice!("warning: {warning}"));
+        let endpoints =
+            endpoints.on_failover(|error| crate::notice!("{error}; trying another node"));
         Ok(match self.credentials(&endpoints)? {
             Some((user, password)) => endpoints.signed_in(&user, &password),
             None => endpoints,

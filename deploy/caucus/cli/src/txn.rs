@@ -67,7 +67,7 @@ pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
     let mut request = post("/v1/txn", body).header(CONTENT_TYPE, "application/json")?;
     if let Some(name) = &args.idempotency_key {
         let header = hyper::header::HeaderName::from_static("idempotency-key");
-        request = request.header(header, name)?;
+        request = request.header(header, name)?.repeatable();
     }
     let endpoints = args.target.cluster.connect()?;
     let response = endpoints.send_for_text(&request).await?;

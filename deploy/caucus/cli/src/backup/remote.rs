@@ -27,8 +27,8 @@ use crate::request::{get, post};
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum number of leases in one keepalive request.
 const LEASES: usize = 10_000;
-/// The maximum number of attempts of a write. Retries cover the loss of a leader.
-const ATTEMPTS: u32 = 30;
+/// The number of times that a request may try each endpoint. The pauses between them add up to about 15 s.
+const ROUNDS: u32 = 14;
 
 /// A remote cluster that acts as the source of a backup or the target of a restore.
 pub struct Remote {
@@ -95,15 +95,7 @@ impl Remote {
             let added = request.header(HeaderName::from_static(name), &number.to_string());
             request = added.expect("a number is a valid header value");
         }
-        let mut left = self.endpoints.len();
-        let response = loop {
-            left -= 1;
-            let index = self.endpoints.in_use();
-            match self.endpoints.open(&request).await {
-                Err(Error::NoAnswer { .. }) if left > 0 => self.endpoints.leave(index),
-                response => break response?,
-            }
-        };
+        let response = self.endpoints.download(&request).await?;
         let (head, body) = response.into_parts();
         let header = |name: &str| head.headers.get(name).and_then(|value| value.to_str().ok());
         let text = |name: &str| header(name).unwrap_or_default();
@@ -181,18 +173,10 @@ impl Remote {
     }
 }
 
-/// Sends a request, and retries after retryable errors up to the attempt limit.
+/// Sends a request of a backup or a restore, which must outlast a longer outage than other commands.
 pub(super) async fn send_with_retry(endpoints: &Endpoints, request: &Ask) -> Result<Value, Error> {
-    let mut attempt = 1;
-    loop {
-        match endpoints.send_for_json(request).await {
-            Err(error) if error.is_retryable() && attempt < ATTEMPTS => {
-                attempt += 1;
-                tokio::time::sleep(Duration::from_millis(500)).await;
-            }
-            response => return response,
-        }
-    }
+    let request = request.clone().retry_rounds(ROUNDS);
+    endpoints.send_for_json(&request).await
 }
 
 impl BackupSource for Remote {

@@ -56,7 +56,8 @@ impl EventsArgs {
         let kinds = (!self.kind.is_empty()).then(|| self.kind.join(","));
         let path = Query(format!("/v1/events?limit={limit}&since_ms={since_ms}"));
         let path = path.with("node", self.node).with("group", self.group);
-        get(path.with("kind", kinds).0)
+        // During a rolling upgrade, only some nodes serve events.
+        get(path.with("kind", kinds).0).node_specific("not_found")
     }
 }
 
@@ -132,17 +133,13 @@ pub(crate) async fn run(args: EventsArgs) -> Result<(), Fatal> {
     }
 }
 
-/// Finds an endpoint that serves events. During a rolling upgrade, only some do.
 async fn first_page(endpoints: &Endpoints, request: &Ask) -> Result<Value, Fatal> {
-    for _ in 0..endpoints.len() {
-        match endpoints.send_for_json(request).await {
-            Err(error) if is_unknown_route(&error) => endpoints.leave(endpoints.in_use()),
-            response => return Ok(response?),
-        }
+    match endpoints.send_for_json(request).await {
+        Err(error) if is_unknown_route(&error) => Err(Fatal::failed(
+            "the endpoints run an earlier release, which records no events; upgrade them first",
+        )),
+        response => Ok(response?),
     }
-    Err(Fatal::failed(
-        "the endpoints run an earlier release, which records no events; upgrade them first",
-    ))
 }
 
 async fn follow(
@@ -153,7 +150,7 @@ async fn follow(
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         match endpoints
-            .send_for_json(&args.request(cursor.since_ms))
+            .send_for_json(&args.request(cursor.since_ms).fail_fast())
             .await
         {
             Ok(page) => {
@@ -173,7 +170,6 @@ async fn follow(
                 cursor.warn(vec![format!(
                     "events are unavailable ({cause}); the command keeps retrying"
                 )]);
-                endpoints.leave(endpoints.in_use());
             }
             Err(error) => return Err(error.into()),
         }

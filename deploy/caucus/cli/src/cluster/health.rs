@@ -36,6 +36,10 @@ impl WaitArgs {
     ) -> Result<Value, Fatal> {
         let endpoints = target.cluster.connect()?;
         let timeout = self.wait_timeout;
+        let request = &match self.wait {
+            true => request.clone().fail_fast(),
+            false => request.clone(),
+        };
         let begun = Instant::now();
         let _spinner = self
             .wait

@@ -36,9 +36,9 @@ pub(super) async fn run(target: &ClientArgs) -> Result<(), Fatal> {
     let mut count = 0;
     if after < until {
         let request = get(format!("/v1/standby/changes?after={after}"));
-        let body = match endpoints.stream(&request).await {
+        let body = match endpoints.download(&request).await {
             Err(error) if error.code() == Some("compacted") => return Err(compacted(after)),
-            body => body?,
+            response => response?.into_body(),
         };
         count = print_changes(body, (after, until), target.output).await?;
     }

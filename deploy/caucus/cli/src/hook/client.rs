@@ -44,14 +44,6 @@ impl HookConnection {
 
 /// Sends an idempotent request. A node that is still starting refuses it, so the other endpoints are tried as well.
 pub(super) async fn send(endpoints: &Endpoints, request: Ask) -> Result<Value, Error> {
-    let request = request.repeatable();
-    for _ in 1..endpoints.len() {
-        match endpoints.send_for_json(&request).await {
-            Err(Error::Refused(problem)) if problem.retryable => {
-                endpoints.leave(endpoints.in_use());
-            }
-            outcome => return outcome,
-        }
-    }
+    let request = request.repeatable().retry_rounds(1);
     endpoints.send_for_json(&request).await
 }

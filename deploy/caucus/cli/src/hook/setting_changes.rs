@@ -37,7 +37,7 @@ impl RestrictedSettings {
     /// Compares the new values with those of the first pod that responds.
     pub(super) async fn check(&self) -> Result<(), Fatal> {
         let probes = connect(&self.probes, SCRAPE_TIMEOUT, &ClientFiles::default())?;
-        match probes.send(&get("/metrics")).await {
+        match probes.send(&get("/metrics").fail_fast()).await {
             Ok(metrics) => self.compare(&String::from_utf8_lossy(&metrics)),
             Err(error) => {
                 notice!("no probe port responded, so the running settings are unknown: {error}");

@@ -76,7 +76,7 @@ pub(super) async fn put(args: PutArgs) -> Result<(), Fatal> {
     if let Some(revision) = args.if_match {
         request = request.header(IF_MATCH, &format!("\"{revision}\""))?;
     }
-    args.target.print(&request.body(value)).await
+    args.target.change(request.body(value)).await
 }
 
 /// Returns the bytes of the argument, or the raw bytes of standard input for `-`.
@@ -165,7 +165,7 @@ pub(super) async fn del(args: DelArgs) -> Result<(), Fatal> {
     if let Some(revision) = args.if_match {
         request = request.header(IF_MATCH, &format!("\"{revision}\""))?;
     }
-    args.target.print(&request).await
+    args.target.change(request).await
 }
 
 async fn del_prefix(prefix: &str, target: &ClientArgs) -> Result<(), Fatal> {
@@ -211,7 +211,7 @@ pub struct IncrementArgs {
 pub(super) async fn increment(args: IncrementArgs) -> Result<(), Fatal> {
     let path = format!("{}/increment", key_path(&args.key));
     let request = post(path, serde_json::json!({ "by": args.by }));
-    args.target.print(&request).await
+    args.target.change(request).await
 }
 
 /// Options of `caucus kv append`.
@@ -233,7 +233,7 @@ pub(super) async fn append_to(args: AppendArgs) -> Result<(), Fatal> {
     let tail = bytes_of(&args.tail)?;
     let path = format!("{}/append", key_path(&args.key));
     let request = Ask::new(Method::POST, path).body(tail);
-    args.target.print(&request).await
+    args.target.change(request).await
 }
 
 /// Options of `caucus kv list`.

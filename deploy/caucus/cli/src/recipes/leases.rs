@@ -4,16 +4,13 @@ use std::time::Duration;
 
 use caucus_sdk::encoded;
 use serde_json::value::RawValue;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::request::RecipeArgs;
 use crate::fatal::Fatal;
 use crate::json::Object;
 use crate::output::{OutputFormat, print_bytes};
 use crate::request::{Query, delete, get, post};
-
-/// The backoff after a keepalive has failed at all endpoints.
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// The subcommands of `caucus lease`.
 #[derive(Debug, clap::Subcommand)]
@@ -87,17 +84,9 @@ async fn keep_alive(lease: &str, once: bool, target: &RecipeArgs) -> Result<(), 
     let endpoints = target.cluster.connect()?;
     // The TTL is unknown until the first response.
     let mut ttl = Duration::from_secs(1);
-    let mut expiry = Instant::now();
+    let mut left = target.cluster.timeout;
     loop {
-        let sent = Instant::now();
-        let renewal = match endpoints.keep_alive(lease, ttl).await {
-            Ok(renewal) => renewal,
-            Err(error) if error.is_retryable() && Instant::now() < expiry => {
-                sleep(RETRY_PAUSE).await;
-                continue;
-            }
-            Err(error) => return Err(error.into()),
-        };
+        let renewal = endpoints.keep_alive_within(lease, ttl, left).await?;
         let renewal: Box<RawValue> = serde_json::from_slice(&renewal).map_err(Fatal::failed)?;
         match (once, target.output) {
             (false, OutputFormat::Yaml) => {
@@ -110,7 +99,7 @@ async fn keep_alive(lease: &str, once: bool, target: &RecipeArgs) -> Result<(), 
         }
         let renewal = serde_json::from_str(renewal.get()).map_err(Fatal::failed)?;
         ttl = Duration::from_secs(endpoints.field::<u64>(&renewal, "ttl")?.max(1));
-        expiry = sent + ttl;
+        left = ttl - ttl / 3;
         sleep(ttl / 3).await;
     }
 }

@@ -75,6 +75,7 @@ pub(crate) async fn run(args: Top) -> Result<(), Fatal> {
 async fn show_on_terminal(args: &Top, path: String) -> Result<(), Fatal> {
     let endpoints = args.target.cluster.connect()?;
     let (traffic, load) = (get("/v1/traffic?window=300&step=10"), get(path));
+    let (traffic, load) = (traffic.fail_fast(), load.fail_fast());
     let is_live = !args.once && terminal::can_redraw();
     let mut is_first = true;
     loop {

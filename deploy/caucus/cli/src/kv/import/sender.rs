@@ -2,15 +2,13 @@
 
 use std::time::{Duration, Instant};
 
+use caucus_sdk::Backoff;
 use hyper::Method;
 use hyper::header::CONTENT_TYPE;
 use serde_json::Value;
 
 use super::super::lines::ImportLine;
 use crate::endpoints::{Ask, Endpoints, Error, Problem};
-
-const PAUSE_MIN: Duration = Duration::from_millis(20);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// The result of sending a chunk.
 #[derive(Debug, Default)]
@@ -61,14 +59,14 @@ impl Sender {
         };
         let mut waiting = vec![lines];
         let mut progress = Instant::now();
-        let mut pause = PAUSE_MIN;
+        let mut backoff = Backoff::default();
         while let Some(lines) = waiting.pop() {
             let (left, reason) = match self.attempt(&lines).await {
                 BatchAttempt::Responded(results) => {
                     let before = outcome.written;
                     let kept = settle(lines, results, &mut outcome);
                     if outcome.written > before {
-                        (progress, pause) = (Instant::now(), PAUSE_MIN);
+                        (progress, backoff) = (Instant::now(), Backoff::default());
                     }
                     kept
                 }
@@ -99,8 +97,7 @@ impl Sender {
             }
             outcome.retries += 1;
             waiting.push(left);
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            tokio::time::sleep(backoff.pause()).await;
         }
         outcome
     }
@@ -112,17 +109,13 @@ impl Sender {
             .header(CONTENT_TYPE, "application/json")
             .expect("the header is valid")
             .body(body);
-        let endpoint = self.endpoints.in_use();
-        match self.endpoints.attempt(endpoint, &request).await {
+        match self.endpoints.send(&request.fail_fast()).await {
             Ok(body) => match results(&body, lines.len()) {
                 Some(results) => BatchAttempt::Responded(results),
                 None => BatchAttempt::Later("the response is not a batch result".to_owned()),
             },
             Err(Error::Refused(problem)) if !problem.retryable => BatchAttempt::Refused(problem),
-            Err(error) => {
-                self.endpoints.leave(endpoint);
-                BatchAttempt::Later(error.to_string())
-            }
+            Err(error) => BatchAttempt::Later(error.to_string()),
         }
     }
 }

@@ -44,6 +44,9 @@ impl Fake {
         self: Arc<Self>,
         request: Request<Incoming>,
     ) -> Result<Response<Full<Bytes>>, hyper::Error> {
+        if request.method() == hyper::Method::GET {
+            return Ok(Response::default());
+        }
         let body = request.into_body().collect().await?.to_bytes();
         *self.requests.lock().unwrap() += 1;
         let body: Value = serde_json::from_slice(&body).unwrap();

@@ -1,6 +1,6 @@
 //! Sends the pages of an undo, with retries and a progress bar.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::{Deserialize, Serialize};
@@ -13,7 +13,6 @@ use crate::request::post;
 const PAGE_KEYS: u32 = 1000;
 /// The time for which a page is retried while the cluster reports a temporary failure.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
-const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// The body of `POST /v1/undo`.
 #[derive(Debug, Default, Serialize)]
@@ -71,28 +70,23 @@ impl UndoRequest {
 
     /// Sends one page. Each retry halves the page, so that it eventually fits a rate limit or the request timeout.
     async fn send(&mut self, endpoints: &Endpoints) -> Result<UndoPage, Fatal> {
-        let started = Instant::now();
-        loop {
-            let body = serde_json::to_string(self).map_err(Fatal::failed)?;
-            let error = match endpoints.send(&post("/v1/undo", body).repeatable()).await {
-                Ok(page) => return serde_json::from_slice(&page).map_err(Fatal::failed),
-                Err(error) => error,
-            };
-            // An unreachable cluster fails the first request at once.
-            let has_responded = error.code().is_some() || self.cursor.is_some() || !self.dry_run;
-            match error.code() {
-                Some("not_found") => {
-                    return Err(Fatal::failed(
-                        "the node runs a release without undo; upgrade it first",
-                    ));
-                }
-                Some("invalid_request") => return Err(Fatal::setup(error)),
-                _ if error.is_retryable() && has_responded && started.elapsed() < RETRY_TIMEOUT => {
-                }
-                _ => return Err(error.into()),
+        let mut is_retry = false;
+        let build = || {
+            if std::mem::replace(&mut is_retry, true) {
+                self.limit = self.limit.div_ceil(2);
             }
-            self.limit = self.limit.div_ceil(2);
-            tokio::time::sleep(RETRY_PAUSE).await;
+            let body = serde_json::to_string(&*self).expect("the request serializes to JSON");
+            post("/v1/undo", body).repeatable().retry_for(RETRY_TIMEOUT)
+        };
+        match endpoints.send_each(build).await {
+            Ok(page) => serde_json::from_slice(&page).map_err(Fatal::failed),
+            Err(error) => Err(match error.code() {
+                Some("not_found") => {
+                    Fatal::failed("the node runs a release without undo; upgrade it first")
+                }
+                Some("invalid_request") => Fatal::setup(error),
+                _ => error.into(),
+            }),
         }
     }
 }
