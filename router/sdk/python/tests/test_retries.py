@@ -62,6 +62,13 @@ async def test_an_unknown_outcome_outlasts_a_later_rejection(client: AsyncClient
     assert failed.value.outcome == "unknown"
 
 
+@through_proxy
+async def test_a_wait_that_starts_during_an_outage_continues(client: AsyncClient, proxy: Proxy) -> None:
+    proxy.faults.append(BUSY % 3600)
+    async with client.lock("outage"):
+        assert not proxy.faults
+
+
 @functools.partial(through_proxy, timeout=3)
 async def test_a_request_leaves_a_half_open_connection(client: AsyncClient, proxy: Proxy) -> None:
     proxy.faults.append("swallow")
@@ -96,7 +103,7 @@ def test_a_refused_connection_is_not_applied_and_proxy_variables_are_ignored(
     with socket.socket() as refusing:
         refusing.bind((HOST, 0))
         endpoint = f"http://{HOST}:{refusing.getsockname()[1]}"
-        # The third pause would exceed the timeout. A short timeout could end an attempt, whose outcome is then unknown.
+        # The third pause would exceed the timeout.
         with monkeypatch.context() as patch, Client(endpoint, timeout=TIMEOUT) as client:
             patch.setattr("caucus._transport.backoff", lambda failures: 0 if failures < 3 else TIMEOUT)
             with pytest.raises(caucus.TransportError, match=endpoint) as failed:

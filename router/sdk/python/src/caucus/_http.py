@@ -6,6 +6,8 @@ import json
 import os
 from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import Any
 
 import aiohttp
 from yarl import URL
@@ -18,21 +20,39 @@ from caucus._resolver import Resolver
 from caucus.errors import ClosedError, ServerError, TLSError, TransportError, from_problem
 
 MESSAGE_BYTES_MAX = 64 << 20
+REVISION_BYTES_MAX = 512 << 20
+"""The size of the fragments of one revision. JSON escapes can make a deletion of 64 MiB six times as large."""
 _FOREIGN_DETAIL_MAX = 200
 STREAMED_BYTES_MIN = 1 << 20
 _DRAINED_BYTES_MAX = 4 << 20
 """A node that rejects a longer body closes the connection, so its error reaches only a client that has not sent the body."""
 
 
+class Delivery:
+    """The progress of one attempt. An attempt without a connection has sent nothing."""
+
+    is_connected = False
+
+
+_delivery: ContextVar[Delivery] = ContextVar("delivery")
+
+
+class _Connector(aiohttp.TCPConnector):
+    async def connect(self, *args: Any, **kwargs: Any) -> aiohttp.connector.Connection:
+        connection = await super().connect(*args, **kwargs)
+        _delivery.get().is_connected = True
+        return connection
+
+
 @contextmanager
-def _translated(context: str, is_write: bool) -> Iterator[None]:
+def _translated(context: str, is_write: bool, delivery: Delivery | None = None) -> Iterator[None]:
     try:
         yield
     except (aiohttp.ClientError, OSError) as cause:
         # With TLS 1.3, the server's rejection of a client certificate arrives as an alert after the handshake.
         is_tls = isinstance(cause, aiohttp.ClientSSLError) or "_ALERT_" in str(cause)
         error = (TLSError if is_tls else TransportError)(f"{context} failed: {str(cause) or type(cause).__name__}")
-        if is_write and not is_tls and not isinstance(cause, aiohttp.ClientConnectorError):
+        if is_write and not is_tls and (delivery is None or delivery.is_connected):
             error.outcome = "unknown"
         raise error from cause
 
@@ -47,6 +67,8 @@ class Response:
         self._inner = inner
         self._is_write = is_write
         self._buffer = bytearray()
+        self._fragments: list[Fields] = []
+        self._fragment_bytes = 0
 
     def header(self, name: str) -> str:
         return self._inner.headers.get(name, "")
@@ -60,7 +82,7 @@ class Response:
             chunk = await self._inner.content.readany()
         self._buffer += chunk
         if len(self._buffer) > MESSAGE_BYTES_MAX:
-            raise self._invalid(f"the response exceeds {MESSAGE_BYTES_MAX} bytes")
+            raise self._unreadable(f"the response exceeds {MESSAGE_BYTES_MAX} bytes")
         return bool(chunk)
 
     def _invalid(self, reason: str) -> TransportError:
@@ -68,11 +90,19 @@ class Response:
         error.outcome = "unknown" if self._is_write else "not_applied"
         return error
 
+    def _unreadable(self, reason: str) -> TransportError:
+        """Returns the error for a message beyond the limits of this client. Every node would send the same message."""
+        error = self._invalid(reason)
+        error.transient = False
+        return error
+
     def _parse(self, text: bytes | bytearray) -> Fields:
         try:
             message = json.loads(text)
-        except ValueError as error:
+        except json.JSONDecodeError as error:
             raise self._invalid(f"the response is not valid JSON: {error}") from error
+        except (ValueError, RecursionError) as error:
+            raise self._unreadable(f"the response cannot be parsed: {error}") from error
         if not isinstance(message, dict):
             raise self._invalid("the response is not a JSON object")
         return message
@@ -91,6 +121,21 @@ class Response:
         return fields | {"warnings": warnings} if warnings else fields
 
     async def next_message(self) -> Fields:
+        """Returns the next message. A fragment counts as a heartbeat, and the last one has all changes of its revision."""
+        line = await self._next_line()
+        message = self._parse(line)
+        if message.get("event") != "changes" or not (message.get("more") or self._fragments):
+            return message
+        self._fragment_bytes += len(line)
+        if self._fragment_bytes > REVISION_BYTES_MAX:
+            raise self._unreadable(f"revision {message['revision']} exceeds {REVISION_BYTES_MAX} bytes")
+        self._fragments += message["changes"]
+        if message.get("more"):
+            return {"event": "alive"}
+        message["changes"], self._fragments, self._fragment_bytes = self._fragments, [], 0
+        return message
+
+    async def _next_line(self) -> bytearray:
         """Returns the next line of a stream. The line reader of aiohttp has a limit below the size of a value."""
         searched = 0
         while (end := self._buffer.find(b"\n", searched)) < 0:
@@ -99,7 +144,7 @@ class Response:
                 raise self._invalid("the server closed the stream")
         line = self._buffer[:end]
         del self._buffer[: end + 1]
-        return self._parse(line)
+        return line
 
     async def error(self) -> ServerError:
         status, body = self._inner.status, await self.read()
@@ -153,7 +198,7 @@ class Pool:
             self._loop: asyncio.AbstractEventLoop = asyncio.get_running_loop()
             self._session = aiohttp.ClientSession(
                 # With a connection limit, watches and waiting locks could starve the keepalives.
-                connector=aiohttp.TCPConnector(limit=0, resolver=Resolver()),
+                connector=_Connector(limit=0, resolver=Resolver()),
                 # The default timeout would end every stream after five minutes.
                 timeout=aiohttp.ClientTimeout(total=None),
                 cookie_jar=aiohttp.DummyCookieJar(),
@@ -164,22 +209,26 @@ class Pool:
             await anext(self._closer)
         return self._session
 
-    async def begin(self, base: str, request: Request, learn: Callable[[str], None] | None = None) -> Response:
+    async def begin(
+        self, base: str, request: Request, learn: Callable[[str], None] | None = None, delivery: Delivery | None = None
+    ) -> Response:
         """Sends a request and returns the successful response, or raises the error that the server returned.
 
         `learn` receives the node hint of either.
         """
         context = f"{request} at {base}"
+        delivery = delivery or Delivery()
+        _delivery.set(delivery)
 
         # aiohttp resends a PUT or a DELETE after a disconnect, and would then report a request that may have been applied
         # as a refused connection. It does not resend after an exception of another type.
         async def without_retry(sent: aiohttp.ClientRequest, handler: aiohttp.ClientHandlerType) -> aiohttp.ClientResponse:
-            with _translated(context, request.is_write):
+            with _translated(context, request.is_write, delivery):
                 return await handler(sent)
 
         body, headers = request.content()
         session = await self._open_session()
-        with _translated(context, request.is_write):
+        with _translated(context, request.is_write, delivery):
             inner = await session.request(
                 request.method,
                 # `encoded` disables the normalization of escapes and dot segments.

@@ -1,8 +1,11 @@
-"""Detects endpoints that are frozen or unreachable.
+"""Detects endpoints that are frozen, unreachable or isolated from their cluster.
 
-Such an endpoint neither responds nor closes its connections. A timeout cannot distinguish it from a wait for a lock or a quiet
+A frozen endpoint neither responds nor closes its connections. A timeout cannot distinguish it from a wait for a lock or a quiet
 watch, so the client probes `/healthz` on another connection. An endpoint counts as unresponsive only while another endpoint
 responds: a client with a slow network, or without an alternative, keeps waiting.
+
+An isolated node responds and sends heartbeats, but fails `/readyz` within about 6 s. It counts as isolated only while another
+endpoint is ready, so a cluster without a quorum still receives the requests that need none.
 """
 
 import asyncio
@@ -13,7 +16,7 @@ from contextlib import asynccontextmanager, suppress
 
 from caucus._http import Pool
 from caucus._request import Request
-from caucus._tasks import race
+from caucus._tasks import cancel, race
 from caucus.errors import ClosedError, ServerError, TransportError
 
 FRESH = 1.0
@@ -22,6 +25,8 @@ GRACE = 1.0
 """The seconds that an endpoint has to respond before the others are probed."""
 INTERVAL = 3.0
 """The seconds between probes during a long wait."""
+READINESS_INTERVAL = 2.0
+"""The seconds between readiness probes, and their timeout. A node needs up to 1 s to find that it is not ready."""
 PROBE_TIMEOUT = 5.0
 RETRY_PAUSE = 0.2
 
@@ -34,6 +39,13 @@ class Liveness:
         self._responded = [-math.inf for _ in pool.bases]
         # Concurrent requests share one probe.
         self._probing = [asyncio.Lock() for _ in pool.bases]
+        self._probing_readiness = [asyncio.Lock() for _ in pool.bases]
+        self._readiness: list[tuple[float, bool | None]] = [(-math.inf, None) for _ in pool.bases]
+
+    @property
+    def has_responded(self) -> bool:
+        """Whether any endpoint has ever responded."""
+        return max(self._responded) > -math.inf
 
     def record(self, endpoint: int) -> None:
         self._responded[endpoint] = time.monotonic()
@@ -46,7 +58,7 @@ class Liveness:
 
     @asynccontextmanager
     async def limit(self, endpoint: int, seconds: float) -> AsyncIterator[None]:
-        """Raises `TimeoutError` in the block after `seconds`, or earlier if the endpoint becomes unresponsive."""
+        """Raises `TimeoutError` in the block after `seconds`, or earlier if the endpoint can no longer serve."""
         monitors: list[asyncio.Task[None]] = []
         async with asyncio.timeout(seconds) as timeout:
             # Most blocks end before the timer fires, and need no task.
@@ -64,10 +76,48 @@ class Liveness:
         if len(self._responded) == 1:
             return
         with suppress(ClosedError):
-            while await race(self._response(endpoint), self._alternative(endpoint)) == endpoint:
-                await asyncio.sleep(INTERVAL)
+            await race(self._silence(endpoint), self._isolation(endpoint))
             if not timeout.expired():
                 timeout.reschedule(0)
+
+    async def _silence(self, endpoint: int) -> None:
+        while await race(self._response(endpoint), self._alternative(endpoint)) == endpoint:
+            await asyncio.sleep(INTERVAL)
+
+    async def _isolation(self, endpoint: int) -> None:
+        while not await self._is_isolated(endpoint):
+            await asyncio.sleep(READINESS_INTERVAL)
+
+    async def _is_isolated(self, endpoint: int) -> bool:
+        if await self._is_ready(endpoint) is not False:
+            return False
+        others = {asyncio.create_task(self._is_ready(other)) for other in range(len(self._responded)) if other != endpoint}
+        try:
+            pending = others
+            while pending:
+                done, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
+                if any(task.result() for task in done):
+                    return True
+            return False
+        finally:
+            await cancel(others)
+
+    async def _is_ready(self, endpoint: int) -> bool | None:
+        """Returns `None` if the endpoint does not respond. A proxy that hides the route counts as ready."""
+        async with self._probing_readiness[endpoint]:
+            probed, is_ready = self._readiness[endpoint]
+            if time.monotonic() - probed < FRESH:
+                return is_ready
+            try:
+                async with asyncio.timeout(READINESS_INTERVAL):
+                    await (await self._pool.begin(self._pool.bases[endpoint], Request("GET", "/readyz"))).read()
+                is_ready = True
+            except ServerError as error:
+                is_ready = error.status < 500
+            except (TransportError, TimeoutError):
+                is_ready = None
+            self._readiness[endpoint] = time.monotonic(), is_ready
+            return is_ready
 
     def _is_fresh(self, endpoint: int) -> bool:
         return time.monotonic() - self._responded[endpoint] < FRESH

@@ -1,4 +1,4 @@
-"""Failover and retries across the endpoints of a cluster."""
+"""Failover and retries across the endpoints of a cluster: the table "Client failover" in `docs/use/http-api.md`."""
 
 import asyncio
 import logging
@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 from caucus import _clock
 from caucus._encoding import Fields
 from caucus._hints import REQUEST_TIMEOUT, Hints, Target, number
-from caucus._http import Pool, Response
+from caucus._http import Delivery, Pool, Response
 from caucus._liveness import FRESH, PROBE_TIMEOUT, Liveness
 from caucus._process import pinned_in_children
 from caucus._request import Request
@@ -153,7 +153,8 @@ class Transport:
                 if not (is_limited or hinted):
                     self.leave(endpoint)
                 pause = max(error.retry_after, backoff(failures // count)) if is_limited or failures % count == 0 else 0
-                if tls_failures == count or time.monotonic() + pause + min(_PAUSE_MIN, self.timeout / 10) >= deadline:
+                is_misconfigured = tls_failures == count and not self.liveness.has_responded
+                if is_misconfigured or time.monotonic() + pause + min(_PAUSE_MIN, self.timeout / 10) >= deadline:
                     raise
                 log.debug("%s; retrying in %.2f s", error, pause)
             await asyncio.sleep(pause)
@@ -161,15 +162,14 @@ class Transport:
     async def _attempt(
         self, endpoint: int, request: Request, read: Callable[[Response], Awaitable[T]], seconds: float, probe: bool = True
     ) -> T:
-        started, is_sent = time.monotonic(), False
+        started, delivery = time.monotonic(), Delivery()
         try:
             async with self.liveness.limit(endpoint, seconds):
                 # A frozen node executes a buffered write when it resumes, so a write goes only to a node that responds.
                 if probe and request.is_write and await self.liveness.is_unresponsive(endpoint):
                     raise TimeoutError
-                is_sent = True
                 target = self._hints.configured[endpoint]
-                response = await self.pool.begin(target.base, request, partial(self._learn, target, request))
+                response = await self.pool.begin(target.base, request, partial(self._learn, target, request), delivery)
                 response.endpoint = endpoint
                 self.liveness.record(endpoint)
                 return await read(response)
@@ -177,23 +177,22 @@ class Transport:
             self.liveness.record(endpoint)
             raise
         except TimeoutError:
-            raise _timed_out(request, self.pool.bases[endpoint], started, is_sent) from None
+            raise _timed_out(request, self.pool.bases[endpoint], started, delivery.is_connected) from None
 
     async def _hinted_attempt(
         self, target: Target, request: Request, read: Callable[[Response], Awaitable[T]], seconds: float
     ) -> T:
-        started, is_sent = time.monotonic(), False
+        started, delivery = time.monotonic(), Delivery()
         try:
             async with asyncio.timeout(min(seconds, REQUEST_TIMEOUT, _attempt_timeout(self.timeout))):
                 # As in `_attempt`, a write goes only to a node that responds.
                 if request.is_write and started - target.responded >= FRESH:
                     await self._probe(target)
-                is_sent = True
-                response = await self.pool.begin(target.base, request, partial(self._learn, target, request))
+                response = await self.pool.begin(target.base, request, partial(self._learn, target, request), delivery)
                 target.responded = time.monotonic()
                 return await read(response)
         except TimeoutError:
-            raise _timed_out(request, target.base, started, is_sent) from None
+            raise _timed_out(request, target.base, started, delivery.is_connected) from None
 
     def _learn(self, source: Target, request: Request, hint: str) -> None:
         if request.key is not None:

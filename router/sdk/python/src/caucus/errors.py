@@ -141,7 +141,7 @@ def from_problem(context: str, problem: dict[str, Any]) -> ServerError:
     error.code, error.status, error.detail = code, status, detail
     error.outcome = problem.get("outcome", "not_applied")
     # The caller of a lock request has already chosen how long to wait.
-    error.transient = problem.get("retryable", False) and code not in ("not_acquired", "no_leader")
+    error.transient = problem.get("retryable", False) and code not in ("not_acquired", "no_leader", "begun")
     error.found_revision = problem.get("found_revision")
     error.compact_revision = problem.get("compact_revision")
     if isinstance(error, SchemaViolationError):

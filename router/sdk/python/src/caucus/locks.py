@@ -52,7 +52,7 @@ class AsyncLock(AsyncResource):
         whatever the outcome of the request.
         """
         until = time.monotonic() + (math.inf if wait is None else wait)
-        lease: AsyncLease | None = await grant(transport, ttl, delay)
+        lease: AsyncLease | None = None
         failures = 0
         while True:
             try:
@@ -63,7 +63,7 @@ class AsyncLock(AsyncResource):
             except BaseException as error:
                 if lease is not None:
                     await lease._abandon()
-                if not _can_reenter(error) or time.monotonic() >= until:
+                if not (_can_reenter(error) and transport.liveness.has_responded) or time.monotonic() >= until:
                     raise
                 log.warning("%s; entering the queue again", error)
             lease, failures = None, failures + 1

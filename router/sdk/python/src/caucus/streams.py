@@ -14,7 +14,7 @@ from caucus._http import Response
 from caucus._request import Request
 from caucus._tasks import cancel
 from caucus._transport import Transport, backoff, log
-from caucus.errors import CaucusError, RequestTimeoutError, ServerError, from_problem
+from caucus.errors import CaucusError, LimitError, RequestTimeoutError, ServerError, from_problem
 from caucus.resources import AsyncResource
 
 T = TypeVar("T")
@@ -23,6 +23,7 @@ BUFFERED_MAX = 16
 """The number of items that a stream reads ahead. The server keeps the rest in its history."""
 SILENCE_MAX = 45.0
 """A node sends a heartbeat every 15 s on a quiet stream. A stream that misses three has lost its connection."""
+_HEADERS = {"Accept": "application/x-ndjson", "Caucus-Fragments": "true"}
 
 
 class AsyncListing(Generic[T]):
@@ -161,7 +162,7 @@ class AsyncStream(AsyncResource, Generic[T]):
                 if not error.transient:
                     raise
                 log.warning("%s; resuming the stream", error)
-                if self._response is not None:
+                if self._response is not None and not isinstance(error, LimitError):
                     self._transport.leave(self._response.endpoint)
                 self._disconnect()
                 failures = failures + 1 if time.monotonic() - started < SILENCE_MAX else 0
@@ -174,7 +175,7 @@ class AsyncStream(AsyncResource, Generic[T]):
                 async with liveness.limit(response.endpoint, SILENCE_MAX):
                     message = await response.next_message()
             except TimeoutError:
-                raise RequestTimeoutError(f"{response.context} failed: the node is not responding") from None
+                raise RequestTimeoutError(f"{response.context} failed: the node is not responding or not ready") from None
             if message.get("event") == "end":
                 raise from_problem(response.context, message)
             for item in self._source.decode(message):
@@ -186,7 +187,7 @@ async def _connect(transport: Transport, source: Source[T]) -> Response:
     while True:
         position = {} if source.last_id is None else {"Last-Event-ID": str(source.last_id)}
         try:
-            return await transport.open(replace(source.request, headers={"Accept": "application/x-ndjson"} | position))
+            return await transport.open(replace(source.request, headers=_HEADERS | position))
         except ServerError as error:
             if not await source.skip_gap(error):
                 raise

@@ -1,0 +1,93 @@
+"""The retry and failover rules that need a scripted node or an extreme message."""
+
+import asyncio
+import contextlib
+import socket
+from collections.abc import AsyncIterator
+
+import pytest
+from aiohttp import web
+
+import caucus
+from caucus import AsyncClient, Client, _http
+from cluster import HOST, TIMEOUT
+
+CHANGE = b'{"event":"changes","revision":8,"changes":[{"type":"delete","key":"b"}]}\n'
+FRAGMENT = b'{"event":"changes","revision":8,"more":true,"changes":[{"type":"delete","key":"a"}]}\n'
+
+
+@contextlib.asynccontextmanager
+async def scripted(readiness: int, lines: bytes, delay: float = 0) -> AsyncIterator[str]:
+    """Serves the probes, and streams that stay open after these lines."""
+
+    async def handle(request: web.BaseRequest) -> web.StreamResponse:
+        if request.path != "/v1/watch":
+            return web.Response(status=readiness if request.path == "/readyz" else 200)
+        response = web.StreamResponse()
+        await response.prepare(request)
+        await asyncio.sleep(delay)
+        await response.write(lines)
+        await asyncio.Event().wait()
+        return response
+
+    runner = web.ServerRunner(web.Server(handle, handler_cancellation=True), shutdown_timeout=0.1)
+    await runner.setup()
+    try:
+        await web.TCPSite(runner, HOST, 0).start()
+        yield f"{HOST}:{runner.addresses[0][1]}"
+    finally:
+        await runner.cleanup()
+
+
+def first_keys(*nodes: contextlib.AbstractAsyncContextManager[str]) -> list[str]:
+    async def main() -> list[str]:
+        async with contextlib.AsyncExitStack() as stack:
+            endpoints = [await stack.enter_async_context(node) for node in nodes]
+            async with AsyncClient(endpoints, timeout=TIMEOUT) as client, client.watch("", from_revision=8) as watch:
+                # The limit is below the time after which a silent stream reconnects.
+                return [change.key for change in (await watch.next(30)).changes]
+
+    return asyncio.run(main())
+
+
+def test_a_stream_leaves_an_isolated_node_and_discards_its_fragments() -> None:
+    assert first_keys(scripted(503, FRAGMENT), scripted(200, FRAGMENT + CHANGE)) == ["a", "b"]
+
+
+def test_a_stream_stays_while_no_node_is_ready() -> None:
+    assert first_keys(scripted(503, CHANGE, delay=1.5), scripted(503, FRAGMENT + CHANGE)) == ["b"]
+
+
+@pytest.mark.parametrize("lines", [b"7" * 5000 + b"\n", b" " * 20_000, FRAGMENT * 200], ids=["integer", "message", "revision"])
+def test_an_unreadable_message_ends_a_stream(lines: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(_http, "MESSAGE_BYTES_MAX", 19_000)
+    monkeypatch.setattr(_http, "REVISION_BYTES_MAX", 1000)
+    with pytest.raises(caucus.TransportError, match=r"exceeds|cannot be parsed"):
+        first_keys(scripted(200, lines))
+
+
+def test_a_write_that_never_connected_is_not_applied() -> None:
+    # The listener never completes the TLS handshake.
+    with (
+        socket.create_server((HOST, 0)) as silent,
+        Client(f"https://{HOST}:{silent.getsockname()[1]}", timeout=0.3) as client,
+        pytest.raises(caucus.RequestTimeoutError) as failed,
+    ):
+        client.put("/unsent", 1)
+    assert failed.value.outcome == "not_applied"
+
+
+def test_a_campaign_keeps_the_value_none(client: Client) -> None:
+    with client.campaign("none"):
+        leader = client.leader("none")
+        assert leader is not None
+        assert leader.value is None
+
+
+def test_a_watch_delivers_a_revision_above_the_message_limit(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(_http, "MESSAGE_BYTES_MAX", 6_000_000)
+    for number in range(7):
+        client.put(f"/fragments/{number}", "x" * 1_000_000)
+    with client.watch("/fragments/", previous=True) as watch:
+        client.delete_prefix("/fragments/")
+        assert len(watch.next(TIMEOUT).changes) == 7
