@@ -53,7 +53,12 @@ class MixedCluster(Cluster):
             if status not in {200, 201}:
                 raise Failed(f"a write was rejected: {text}")
         self.keys += KEYS
-        znodes.exercise(self.listeners.get("zookeeper", []), b"/%d" % self.keys)
+        znodes.exercise(self.listeners.get("zookeeper", []), b"/%d" % self.keys, self.put_znode)
+
+    def put_znode(self, node: int, path: bytes) -> None:
+        status, text = self.ask(node, "PUT", "/v1/kv/%2F%40zk%2Fmain" + path.decode().replace("/", "%2F"), "1")
+        if status != 200:
+            raise Failed(f"a put of a znode was rejected: {text}")
 
     def read(self) -> None:
         for node in range(1, NODES + 1):

@@ -3,7 +3,7 @@
 import contextlib
 import socket
 import struct
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from harness.system import Failed
 
@@ -47,8 +47,8 @@ class Session:
         self.call(CREATE, path, sized(b"") + number(1) + number(31) + sized(b"world") + sized(b"anyone") + number(0))
 
 
-def exercise(endpoints: Sequence[str], parent: bytes) -> None:
-    """Creates, watches, updates and lists children of a new znode."""
+def exercise(endpoints: Sequence[str], parent: bytes, put: Callable[[int, bytes], None]) -> None:
+    """Creates, watches, updates and lists children of a new znode. `put` updates a znode through a node's HTTP API."""
     with contextlib.ExitStack() as stack:
         names: list[bytes] = []
         for index, endpoint in enumerate(endpoints):
@@ -59,6 +59,8 @@ def exercise(endpoints: Sequence[str], parent: bytes) -> None:
             child = parent + b"/" + names[-1]
             session.create(child)
             session.create(child + b"/below")
+            put(index + 1, child + b"/below")
+            session.call(SET_DATA, child + b"/below", sized(b"new") + number(1))
             session.call(GET_DATA, child, b"\1")
             session.call(SET_DATA, child, sized(b"new") + number(0))
             found = session.call(GET_DATA, child, b"\0")[:7], session.call(GET_CHILDREN, parent, b"\0"), session.events

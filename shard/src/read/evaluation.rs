@@ -54,6 +54,8 @@ fn evaluate_on(
         records: None,
         needs_response: true,
         charges_unused_values: false,
+        unix_ms: None,
+        clears_content_type: false,
         leases: None,
     };
     if request.guess {

@@ -251,6 +251,34 @@ impl Sequencer {
         self.propose(term, jobs, granted, slot).await;
     }
 
+    fn batch_of(&self, term: u64, jobs: &[WriteJob], first_revision: u64) -> Batch {
+        let sessions = jobs.iter().map(|job| job.session).collect();
+        let (time_ms, forget_before_ms) = self.replica.idempotency_time(term);
+        let replace_max = match self.replica.group.view().engine().space() {
+            SpaceState::Ok => 0,
+            SpaceState::Low | SpaceState::Full => replace_max_at_low_space(jobs),
+        };
+        let separates_values = self.replica.published.view().separates_values;
+        let logged = |job: &WriteJob| match separates_values {
+            true => pack_write(&job.encoded),
+            false => job.encoded.clone(),
+        };
+        let level = self.txns.batch_level();
+        Batch {
+            level,
+            unix_ms: match level {
+                0 => 0,
+                _ => (self.options.unix_ms)(),
+            },
+            replace_max,
+            first_revision,
+            writes: jobs.iter().map(logged).collect(),
+            progress: self.sessions.of(&sessions),
+            time_ms,
+            forget_before_ms,
+        }
+    }
+
     /// Proposes an entry with its granted revisions. `slot` is its in-flight slot.
     async fn propose(
         &mut self,
@@ -266,26 +294,7 @@ impl Sequencer {
                     .all(|job| job.term.is_none_or(|own| own == term)),
             "a step must be proposed only in its own term (protocols.md §6, §8)"
         );
-        let sessions = jobs.iter().map(|job| job.session).collect();
-        let (time_ms, forget_before_ms) = self.replica.idempotency_time(term);
-        let replace_max = match self.replica.group.view().engine().space() {
-            SpaceState::Ok => 0,
-            SpaceState::Low | SpaceState::Full => replace_max_at_low_space(&jobs),
-        };
-        let separates_values = self.replica.published.view().separates_values;
-        let logged = |job: &WriteJob| match separates_values {
-            true => pack_write(&job.encoded),
-            false => job.encoded.clone(),
-        };
-        let batch = Batch {
-            level: self.txns.batch_level(),
-            replace_max,
-            first_revision,
-            writes: jobs.iter().map(logged).collect(),
-            progress: self.sessions.of(&sessions),
-            time_ms,
-            forget_before_ms,
-        };
+        let batch = self.batch_of(term, &jobs, first_revision);
         let command = Command {
             command: Some(CommandBody::Batch(batch)),
         };

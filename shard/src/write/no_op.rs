@@ -86,6 +86,8 @@ fn look(
             records: Some(replica.records()),
             needs_response: true,
             charges_unused_values: true,
+            unix_ms: None,
+            clears_content_type: false,
             leases: None,
         };
         at(&View::new(store, ReadAt::Now, u64::MAX).within(NO_OP_CHECK_BYTES_MAX)).ok()

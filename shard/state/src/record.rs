@@ -283,7 +283,12 @@ pub(super) fn create_revision(put: &Put, old: Option<u64>, revision: u64) -> u64
 }
 
 /// Builds the record that a put writes.
-pub(super) fn successor(put: Put, old: Option<&Record>, revision: u64) -> Record {
+pub(super) fn successor(
+    put: Put,
+    old: Option<&Record>,
+    revision: u64,
+    unix_ms: Option<u64>,
+) -> Record {
     let znode = old.and_then(|old| old.znode.as_ref());
     Record {
         create_revision: create_revision(&put, old.map(|old| old.create_revision), revision),
@@ -293,7 +298,7 @@ pub(super) fn successor(put: Put, old: Option<&Record>, revision: u64) -> Record
         content_type: put.content_type,
         value: put.value,
         lease_grant: put.lease_grant,
-        znode: znode.map(|znode| znode::changed(znode, revision).into()),
+        znode: znode.map(|znode| znode::changed(znode, revision, unix_ms).into()),
         directory: None,
     }
 }

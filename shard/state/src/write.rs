@@ -38,6 +38,8 @@ pub(super) struct Effects<'a> {
     pub(super) changes: &'a mut Vec<FeedChange>,
     /// The bytes that this entry has moved into the history.
     pub(super) replaced: &'a mut usize,
+    /// The `mtime` of the znodes that this entry's puts change.
+    pub(super) unix_ms: Option<u64>,
 }
 
 impl Effects<'_> {
@@ -77,7 +79,8 @@ impl Effects<'_> {
                 let mut new = successor(put, head, revision, lease_grant);
                 if znode::root_of(&write.key).is_some() {
                     let before = self.record(vnode, &old, &at)?.and_then(|old| old.znode);
-                    new.znode = before.map(|before| znode::changed(&before, revision).into());
+                    new.znode =
+                        before.map(|before| znode::changed(&before, revision, self.unix_ms).into());
                 }
                 let (create_revision, version) = (new.create_revision, new.version);
                 self.install((vnode, &write.key, at), old, Some(&new), (revision, 0))?;

@@ -221,7 +221,10 @@ impl RunningNode {
             activations: context.proxy.clone(),
             clock: monotonic(),
             maps: maps.subscribe(),
-            options: context.settings.shard.clone(),
+            options: caucus_shard::Options {
+                unix_ms: context.settings.router.unix_ms,
+                ..context.settings.shard.clone()
+            },
             shutdown: context.shutdown.clone(),
         });
         self.dispatch

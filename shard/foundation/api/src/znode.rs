@@ -214,8 +214,8 @@ pub fn is_over(znode: &Znode, directory: Option<&Directory>, now_ms: u64) -> boo
     }
 }
 
-/// Returns the znode metadata after a data change at `revision`.
-pub fn changed(znode: &Znode, revision: u64) -> Znode {
+/// Returns the znode metadata after a data change at `revision`. A change without a time keeps the `mtime`.
+pub fn changed(znode: &Znode, revision: u64, unix_ms: Option<u64>) -> Znode {
     Znode {
         // -1 is reserved to match any version.
         version: match znode.version.wrapping_add(1) {
@@ -223,6 +223,7 @@ pub fn changed(znode: &Znode, revision: u64) -> Znode {
             version => version,
         },
         data_revision: revision,
+        modified_ms: unix_ms.unwrap_or(znode.modified_ms),
         is_null: false,
         ..znode.clone()
     }

@@ -40,6 +40,8 @@ pub enum FormatLevel {
     /// The deletion of a lease's keys has the wait-die age of the lease.
     /// Outcomes of transactions hold their branches and small results, and the byte limit ignores unused values.
     /// The catalog records pending node removals, and applies conditional account changes and aborts in one entry.
+    /// Batches carry the `mtime` for puts of znodes, and `setData` clears a znode's content type.
+    /// The deletion of a large topic writes a tombstone.
     Release0_5 = 13,
 }
 

@@ -96,6 +96,8 @@ pub struct GroupState {
     room: usize,
     /// The format level of the current batch, or 0 below level 13.
     level: u32,
+    /// The wall clock time of the current batch; `None` below level 13.
+    unix_ms: Option<u64>,
     /// Whether a local caller is waiting for the entry's result.
     needs_response: bool,
 }
@@ -153,6 +155,7 @@ impl GroupState {
             replaced: 0,
             room: TXN_BYTES_MAX,
             level: 0,
+            unix_ms: None,
             needs_response: true,
         };
         (state, published)
@@ -212,6 +215,8 @@ impl GroupState {
         let changed_before = self.changes.len();
         self.replaced = 0;
         self.level = batch.level;
+        let has_time = self.applies(FormatLevel::Release0_5) && batch.unix_ms > 0;
+        self.unix_ms = has_time.then_some(batch.unix_ms);
         self.room = match usize::try_from(batch.replace_max) {
             Ok(max @ 1..TXN_BYTES_MAX) => max,
             Ok(_) | Err(_) => TXN_BYTES_MAX,
@@ -371,6 +376,7 @@ impl GroupState {
             packed: &self.packed,
             changes: &mut self.changes,
             replaced: &mut self.replaced,
+            unix_ms: self.unix_ms,
         }
     }
 }

@@ -262,6 +262,8 @@ impl GroupState {
             records: None,
             needs_response: self.needs_response,
             charges_unused_values: !self.applies(FormatLevel::Release0_5),
+            unix_ms: self.unix_ms,
+            clears_content_type: self.applies(FormatLevel::Release0_5),
             leases: Some(self.published.leases()),
         }
     }

@@ -30,4 +30,5 @@ mod splits;
 mod views;
 mod work;
 mod work_coordination;
+mod znode_updates;
 mod znodes;

@@ -24,6 +24,8 @@ pub(super) struct ZnodeFixture {
     pub(super) rig: StateHarness,
     pub(super) root: Bytes,
     pub(super) revision: u64,
+    /// The template of the next batches.
+    pub(super) batch: Batch,
     /// A lease homed in the tree's vnode.
     session: u64,
     attach: u64,
@@ -74,6 +76,7 @@ impl ZnodeFixture {
             session: u64::from(5 * VNODES) + u64::from(history.model.vnode(&root).0),
             root,
             revision: 100,
+            batch: Batch::default(),
             attach: 0,
             ids: Vec::new(),
         };
@@ -88,7 +91,7 @@ impl ZnodeFixture {
         tree
     }
 
-    fn write(&mut self, key: &Bytes, action: WriteAction) -> WriteVerdict {
+    pub(super) fn write(&mut self, key: &Bytes, action: WriteAction) -> WriteVerdict {
         self.revision += 1;
         let write = Write {
             id: Some(RequestId {
@@ -104,7 +107,7 @@ impl ZnodeFixture {
         let batch = Batch {
             first_revision: self.revision,
             writes: vec![write.encode_to_vec().into()],
-            ..Batch::default()
+            ..self.batch.clone()
         };
         let entry = TestLogEntry {
             index: self.rig.applied() + 1,

@@ -292,7 +292,7 @@ fn put(place: &Place, event_order: u32, view: &mut View<'_>) -> Result<Option<Pl
             put.lease = old.lease;
         }
     }
-    let new = record::successor(put, old.as_ref(), view.revision);
+    let new = record::successor(put, old.as_ref(), view.revision, view.store.unix_ms);
     view.write(&place.key, Some(new), event_order);
     Ok(Some(Placed {
         previous: old.filter(|_| place.previous),
@@ -353,7 +353,7 @@ fn compute(change: &Change, view: &mut View<'_>) -> Result<Option<Changed>, Exec
         lease_grant: old.as_ref().map_or(0, |old| old.lease_grant),
         ..Put::default()
     };
-    let new = record::successor(put, old.as_ref(), view.revision);
+    let new = record::successor(put, old.as_ref(), view.revision, view.store.unix_ms);
     view.written.insert(change.key.clone(), Some(new.clone()));
     Ok(Some(Changed {
         record: Some(new),

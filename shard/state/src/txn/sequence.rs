@@ -47,14 +47,14 @@ pub(super) fn place(
     let vnode = vnode.ok_or_else(|| ExecError::problem(ProblemKind::KeyNotFound))?;
     let old = view.get(vnode, &key)?;
     let put = sequence.put.clone().unwrap_or_default();
-    let new = record::successor(put, old.as_ref(), view.revision);
+    let new = record::successor(put, old.as_ref(), view.revision, view.store.unix_ms);
     view.written.insert(key.clone(), Some(new));
     let number = Put {
         value: number::format(next),
         content_type: NUMBER_TYPE.to_owned(),
         ..Put::default()
     };
-    let new = record::successor(number, counter.as_ref(), view.revision);
+    let new = record::successor(number, counter.as_ref(), view.revision, view.store.unix_ms);
     view.written.insert(sequence.counter.clone(), Some(new));
     Ok(Some(Sequenced { key, first }))
 }

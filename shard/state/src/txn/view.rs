@@ -84,6 +84,10 @@ pub struct LocalStore<'a> {
     pub needs_response: bool,
     /// Whether the budget also counts the values that a read or a compare does not use, as it does below format level 13.
     pub charges_unused_values: bool,
+    /// The `mtime` of the znodes that puts change; `None` below format level 13 and outside the state machine.
+    pub unix_ms: Option<u64>,
+    /// Whether `setData` clears a znode's content type, as it does from format level 13 on.
+    pub clears_content_type: bool,
     /// The current leases; `None` for historical reads, whose lease operations are known to have succeeded.
     pub leases: Option<&'a LeaseTable>,
 }

@@ -163,11 +163,14 @@ impl ZnodeExecutor<'_, '_> {
                 self.note(ZnodeStepKind::Set, &step.path, [&znode.acl; 2]);
                 let znode = Znode {
                     is_null: step.is_null,
-                    modified_ms: self.request.now_ms,
-                    ..znode::changed(&znode, self.view.revision)
+                    ..znode::changed(&znode, self.view.revision, Some(self.request.now_ms))
                 };
                 let value = step.data.clone();
-                self.replace(step, Record { value, ..old }, znode)
+                let mut record = Record { value, ..old };
+                if self.view.store.clears_content_type {
+                    record.content_type.clear();
+                }
+                self.replace(step, record, znode)
             }
             ZnodeStepKind::SetAcl => self.set_acl(step),
             ZnodeStepKind::Check => {
