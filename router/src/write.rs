@@ -52,11 +52,6 @@ impl Router {
                     openings += 1;
                     self.forget_opened(&leases);
                 }
-                Some(ReplyBody::Txn(done)) => match done.problem.map(|problem| problem.kind()) {
-                    Some(ProblemKind::Znode) => return Err(Error::node_of_tree()),
-                    Some(_) => return Err(Error::lease_not_found()),
-                    None => return written(reply),
-                },
                 _ => return written(reply),
             }
         }
@@ -124,6 +119,11 @@ pub(crate) fn written(reply: Reply) -> Result<Written, Error> {
             outcome,
             revision,
             position: reply.position,
+        }),
+        Some(ReplyBody::Txn(done)) => Err(match done.problem.map(|problem| problem.kind()) {
+            Some(ProblemKind::Znode) => Error::node_of_tree(),
+            Some(_) => Error::lease_not_found(),
+            None => unexpected_reply(Outcome::Unknown),
         }),
         Some(_) | None => Err(unexpected_reply(Outcome::Unknown)),
     }

@@ -180,7 +180,14 @@ impl LargeDeletion {
                 ..
             }) if self.has_deleted => {
                 let why = format!("a chunk of the deletion failed: {:?}", problem.kind());
-                Error::unavailable(why, Outcome::Unknown)
+                match problem.kind() == ProblemKind::Znode {
+                    // A retry would stop at the same tree.
+                    true => Error {
+                        outcome: Outcome::Unknown,
+                        ..Error::node_of_tree()
+                    },
+                    false => Error::unavailable(why, Outcome::Unknown),
+                }
             }
             Ok(done) => {
                 return Ok(Transacted {
