@@ -5,7 +5,8 @@ use std::sync::Arc;
 use caucus_access::Frontend;
 use caucus_api::placement::SetRoute;
 use caucus_api::placement::operate::Operation;
-use caucus_ring::{ClusterMap, Rule, RuleEntry, Rules, wire};
+use caucus_api::znode;
+use caucus_ring::{ClusterMap, Revision, Rule, RuleEntry, Rules, wire};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -120,7 +121,10 @@ async fn change(call: HttpCall<'_>, rule: Option<Rule>) -> Result<Value, Problem
         rule,
     });
     let checked = Rules::new(0, wanted.iter().cloned().collect());
-    checked.map_err(|error| Problem::new(Code::InvalidRequest, error.to_string()))?;
+    let checked = checked.map_err(|error| Problem::new(Code::InvalidRequest, error.to_string()))?;
+    if let Some(wanted) = &wanted {
+        check_tree(frontend, wanted, &checked, deadline).await?;
+    }
     let encoded = wanted.as_ref().map(wire::RuleEntry::from);
     let requested = Operation::SetRoute(SetRoute {
         prefix: prefix.clone(),
@@ -137,6 +141,33 @@ async fn change(call: HttpCall<'_>, rule: Option<Rule>) -> Result<Value, Problem
         return Ok(described(map.rules(), &names));
     }
     Err(refused(&map, &names))
+}
+
+/// Refuses a new rule that separates a subtree from an existing ZooKeeper tree. `alone` holds only that rule. The
+/// placement group has no such check, because a restore and a standby must be able to copy any stored rule.
+async fn check_tree(
+    frontend: &Frontend,
+    wanted: &RuleEntry,
+    alone: &Rules,
+    deadline: Instant,
+) -> Result<(), Problem> {
+    let prefix = wanted.prefix.as_slice();
+    let Some(root) = znode::root_of(prefix).filter(|root| root.len() < prefix.len()) else {
+        return Ok(());
+    };
+    let map = frontend.map().ok_or_else(seen::no_map)?;
+    let rules = map.rules();
+    if rules.entries().contains(wanted) || alone.routing_key(prefix) == rules.routing_key(root) {
+        return Ok(());
+    }
+    let system = frontend.as_system();
+    let top = system.get(znode::key(root, b"/"), true, Revision(0), deadline);
+    if Box::pin(top).await?.record.is_none() {
+        return Ok(());
+    }
+    let why = "the rule would divide a ZooKeeper tree, whose znodes must share a vnode; use separate trees \
+               (`zookeeper.tree`) to spread the load";
+    Err(Problem::new(Code::InvalidRequest, why))
 }
 
 /// Waits for a cluster map whose rules are at `version` or later.
