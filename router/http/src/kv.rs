@@ -338,7 +338,11 @@ async fn delete(call: HttpCall<'_>, path_key: Option<&str>) -> Result<Answer, Pr
     let key = key_of(path_key, &params, DELETE_PARAMS)?;
     let mut condition = condition::of_write(&call.parts.headers)?;
     let deadline = call.deadline_of(&params)?;
-    let body = call.payload.read().await.unwrap_or_default();
+    let body = match call.payload.read().await {
+        // Releases up to 0.4.0 accept a body of any size, and no condition is this large.
+        Err(problem) if problem.code == Code::BodyTooLarge => Bytes::new(),
+        read => read?,
+    };
     let mut content: Vec<&[u8]> = Vec::new();
     if let Some(revision) = if_revision(&body)? {
         let wanted = condition::unchanged(Some(revision));

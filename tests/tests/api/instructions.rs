@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use caucus_tests::http::{Client, HttpResponse};
+use caucus_tests::http::{Client, Connection, HttpResponse};
 use caucus_tests::{DevCluster, Options, kv};
 use serde_json::{Value, json};
 
@@ -317,4 +317,18 @@ fn json_values(client: &mut Client) {
         client.get("/v1/kv/j?raw").header("content-type"),
         Some(bytes)
     );
+}
+
+#[test]
+fn delete_with_an_unreadable_body_keeps_the_key() {
+    let cluster = DevCluster::start(Options::nodes(1));
+    let mut client = cluster.client(1);
+    client.put("/v1/kv/a", &json!(1)).done();
+    let request =
+        b"DELETE /v1/kv/a HTTP/1.1\r\nhost: localhost\r\ntransfer-encoding: chunked\r\n\r\n\
+                    f\r\n{\"if_revision\":\r\nno size\r\n";
+    let mut connection = Connection::open(&cluster.address(1)).unwrap();
+    let response = connection.send_raw(request, false).unwrap();
+    response.assert_problem(400, "body_incomplete");
+    client.get("/v1/kv/a").done();
 }
