@@ -55,7 +55,7 @@ pub(super) fn stored(acl: &[Acl], ids: &[ZnodeId]) -> Result<Vec<ZnodeAcl>, Code
                 stored.extend(shown.map(|id| entry_for(&id.scheme, &id.id)));
             }
             "world" if entry.id == "anyone" => stored.push(entry_for("world", "anyone")),
-            DIGEST if entry.id.split(':').count() == 2 => stored.push(entry_for(DIGEST, &entry.id)),
+            DIGEST if is_digest(&entry.id) => stored.push(entry_for(DIGEST, &entry.id)),
             IP if is_network(&entry.id) => stored.push(entry_for(IP, &entry.id)),
             SASL if is_principal(&entry.id) => stored.push(entry_for(SASL, &entry.id)),
             X509 if is_subject(&entry.id) => stored.push(entry_for(X509, &entry.id)),
@@ -77,6 +77,11 @@ pub(super) fn stored(acl: &[Acl], ids: &[ZnodeId]) -> Result<Vec<ZnodeAcl>, Code
         false if is_open(&unique) => Ok(Vec::new()),
         false => Ok(unique),
     }
+}
+
+/// Whether the text has the form `USER:DIGEST`. ZooKeeper ignores trailing colons.
+fn is_digest(text: &str) -> bool {
+    text.matches(':').count() == 1 || text.trim_end_matches(':').matches(':').count() == 1
 }
 
 /// Whether ZooKeeper accepts the text as a `sasl` identity: a name without `@`, or `NAME[/HOST]@REALM`.
@@ -131,6 +136,23 @@ pub(super) fn shown(acl: &[ZnodeAcl], hides: bool) -> Vec<Acl> {
     entries.collect()
 }
 
+/// Decodes credentials as ZooKeeper does before it hashes them: each malformed UTF-8 sequence becomes U+FFFD.
+pub(super) fn decode_credentials(mut rest: &[u8]) -> String {
+    let mut bytes = Vec::with_capacity(rest.len());
+    loop {
+        let (byte, after) = match rest {
+            // Java replaces a surrogate as a whole, whereas Rust would replace each of its bytes.
+            [0xed, 0xa0..=0xbf, 0x80..=0xbf, after @ ..] | [0xed, 0xa0..=0xbf, after @ ..] => {
+                (0xff, after)
+            }
+            [byte, after @ ..] => (*byte, after),
+            [] => return String::from_utf8_lossy(&bytes).into_owned(),
+        };
+        bytes.push(byte);
+        rest = after;
+    }
+}
+
 /// Returns the digest identity for the credentials `user:password`.
 pub(super) fn digested(proof: &str) -> String {
     let user = proof.split(':').next().unwrap_or_default();
@@ -158,6 +180,25 @@ mod tests {
             "super:lK75jTNcA+U9vtVEw5vB51mj/w4="
         );
         assert!(digested("a:b:c").starts_with("a:"));
+    }
+
+    #[test]
+    fn malformed_credentials_decode_as_in_java() {
+        let decoded =
+            decode_credentials(b"a:\xff \xc3\xa9 \xed\xa0\x80 \xed\xa0 \xe0\x80 \xf0\x90");
+        assert_eq!(decoded.replace('\u{fffd}', "?"), "a:? \u{e9} ? ? ?? ?");
+    }
+
+    #[test]
+    fn digest_identity_may_end_with_colons() {
+        for (id, is_valid) in [
+            ("a:b::", true),
+            ("a:", true),
+            ("a::", false),
+            ("a:b:c", false),
+        ] {
+            assert_eq!(stored(&[entry(DIGEST, id)], &[]).is_ok(), is_valid, "{id}");
+        }
     }
 
     #[test]

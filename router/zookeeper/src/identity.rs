@@ -88,8 +88,8 @@ impl Client {
     }
 
     async fn with_digest(&self, auth: &Auth) -> Option<Client> {
-        let proof = std::str::from_utf8(auth.proof.as_ref()?).ok()?;
-        let id = acl::digested(proof);
+        let proof = auth.proof.as_ref()?;
+        let id = acl::digested(&acl::decode_credentials(proof));
         let others = self.ids.iter().filter(|other| other.id != id);
         let bytes = others.clone().map(|other| other.id.len()).sum::<usize>();
         if others.count() >= IDENTITIES_MAX
