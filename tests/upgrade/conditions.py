@@ -61,3 +61,12 @@ def check_conditions(cluster: MixedCluster, node: int, level: int) -> None:
     for count, headers in ((1, {"idempotency-key": name}), (2, None), (1, {"idempotency-key": name})):
         send("PUT", topic, {"retention": {"messages_max": count}}, headers)
     expect(topic, "retention", {"messages_max": 2 if level >= PLANS_LEVEL else 1})
+
+    # A topic has a generation, whichever release has created or deleted it.
+    for writer in cluster.nodes:
+        _, text = cluster.ask(writer, "POST", f"{topic}/messages", json.dumps({"messages": [{"value": 1}]}))
+        send("PUT", f"{topic}/consumers/c", {})
+        send("POST", f"{topic}/consumers/c/ack", {"offset": 0}, {"caucus-generation": str(json.loads(text)["revision"])})
+        expect(f"{topic}/consumers/c", "acked", 1)
+        cluster.ask(writer, "DELETE", topic)
+        expect(topic, "next", 0)

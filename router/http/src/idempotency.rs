@@ -6,6 +6,8 @@ use http::request::Parts;
 use super::problem::{Code, Problem};
 
 pub(crate) const HEADER: &str = "idempotency-key";
+/// The header with a topic's generation. Like a precondition, it belongs to the identity of a request.
+pub(crate) const GENERATION: &str = "caucus-generation";
 /// The maximum length of an idempotency key.
 const NAME_BYTES_MAX: usize = 255;
 

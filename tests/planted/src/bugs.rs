@@ -263,6 +263,9 @@ bugs! {
     CANCELLED_STEPS_DROPPED = "cancelled-steps-dropped", breaks [10], seen by ["cancellation"];
     /// A cancelled retry removes the queue entry that the original request has returned as held.
     CANCELLED_RETRY_RELEASES = "cancelled-retry-releases", breaks [10], seen by ["cancellation"];
+    /// A durable consumer skips the messages that retention has removed, and a resumed stream ignores the topic's
+    /// generation. Neither reports the gap.
+    TOPIC_GAP_HIDDEN = "topic-gap-hidden", breaks [8], seen by ["watched"];
     /// The collector removes history up to the floor, although a hold needs it.
     HOLD_IGNORED = "hold-ignored", breaks [7], seen by ["holds"];
     /// A cross-group listing at one revision reads each group's latest state instead.

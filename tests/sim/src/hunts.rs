@@ -89,6 +89,7 @@ const ELSEWHERE: &[(Bug, &str)] = &[
         planted::UNREADABLE_WATCH_DROPPED,
         "tests/tests/compat/zookeeper/permissions.rs",
     ),
+    (planted::TOPIC_GAP_HIDDEN, "tests/tests/api/generations.rs"),
     (planted::SCOPE_BEFORE_FEED, "tests/pauses/run"),
     (planted::REVISION_OF_EARLIER_VIEW, "tests/pauses/run"),
     (planted::LOCKS_OF_EARLIER_VIEW, "tests/pauses/run"),

@@ -7,6 +7,7 @@ mod compaction;
 mod config;
 mod console;
 mod elections;
+mod generations;
 mod hints;
 mod idempotency;
 mod instructions;

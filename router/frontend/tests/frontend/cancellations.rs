@@ -121,12 +121,11 @@ async fn a_subscription_that_is_cancelled_after_its_watch_ended_reads_again() {
     static HAS_ENDED: AtomicBool = AtomicBool::new(false);
     static RESTARTING: Notify = Notify::const_new();
     let respond = |request: RequestBody| match request {
-        RequestBody::Write(_) => Some(executed(TxnOpAnswer::Ranged(Default::default()), 4)),
-        RequestBody::List(_) if HAS_ENDED.load(Ordering::Relaxed) => {
-            let failure = Failure::Invalid("second listing".to_owned());
+        RequestBody::Write(_) if HAS_ENDED.load(Ordering::Relaxed) => {
+            let failure = Failure::Invalid("second read".to_owned());
             Some(ReplyBody::Error(failure.into()))
         }
-        RequestBody::List(_) => Some(ReplyBody::Listed(Default::default())),
+        RequestBody::Write(_) => Some(executed(TxnOpAnswer::Ranged(Default::default()), 2)),
         RequestBody::Follow(follow) if follow.partial => Some(ReplyBody::Followed(Followed {
             position: 9,
             ..Followed::default()
@@ -151,7 +150,7 @@ async fn a_subscription_that_is_cancelled_after_its_watch_ended_reads_again() {
     let error = next
         .expect("the subscription waits on a closed watch")
         .err();
-    assert!(format!("{error:?}").contains("second listing"), "{error:?}");
+    assert!(format!("{error:?}").contains("second read"), "{error:?}");
 }
 
 /// Groups that pass each request to the test.

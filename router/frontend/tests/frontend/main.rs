@@ -18,3 +18,4 @@ mod redirects;
 mod schemas;
 mod serializable;
 mod support;
+mod topics;

@@ -157,8 +157,18 @@ fn seal_of(frontend: &Frontend, parts: &Parts, body: &[u8]) -> Option<RequestSea
     // An empty or oversized key identifies no request.
     idempotency::name(parts, &[], &[]).ok()?;
     let (method, path) = (parts.method.as_str(), parts.uri.path());
-    let mut request = vec![method.as_bytes(), path.as_bytes(), body];
-    for name in [idempotency::HEADER, "if-match", "if-none-match"] {
+    let stable = without_wait(path, body);
+    let mut request = vec![
+        method.as_bytes(),
+        path.as_bytes(),
+        stable.as_deref().unwrap_or(body),
+    ];
+    for name in [
+        idempotency::HEADER,
+        idempotency::GENERATION,
+        "if-match",
+        "if-none-match",
+    ] {
         request.push(name.as_bytes());
         request.extend(parts.headers.get_all(name).iter().map(|it| it.as_bytes()));
     }
@@ -168,6 +178,16 @@ fn seal_of(frontend: &Frontend, parts: &Parts, body: &[u8]) -> Option<RequestSea
     let seal = frontend.seal_request(&request)?;
     // Without a secret, the record's name would be a fast hash of the password.
     (seal.is_secret || !may_set_password(path, body)).then_some(seal)
+}
+
+/// Returns the body of a fetch without `wait`, because a retry sends only the remaining time.
+fn without_wait(path: &str, body: &[u8]) -> Option<Vec<u8>> {
+    if !path.starts_with("/v1/topics/") || !path.ends_with("/fetch") {
+        return None;
+    }
+    let mut fields: Value = serde_json::from_slice(strip_bom(body)).ok()?;
+    fields.as_object_mut()?.remove("wait");
+    serde_json::to_vec(&fields).ok()
 }
 
 fn may_set_password(path: &str, body: &[u8]) -> bool {

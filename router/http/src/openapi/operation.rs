@@ -310,6 +310,17 @@ impl Operation {
         self.header("Idempotency-Key", description)
     }
 
+    /// Adds the `Caucus-Generation` header of topics.
+    pub(crate) fn in_generation(mut self) -> Operation {
+        self.params.push(json!({
+            "name": "Caucus-Generation",
+            "in": "header",
+            "schema": { "type": "integer", "minimum": 0 },
+            "description": "the generation of the topic to which the request's offsets belong",
+        }));
+        self
+    }
+
     /// Adds the `Last-Event-ID` header, for resuming a stream.
     pub(crate) fn resumed(self) -> Operation {
         self.header("Last-Event-ID", "the id of the last message received")

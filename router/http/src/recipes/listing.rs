@@ -53,10 +53,15 @@ pub(super) async fn page(call: HttpCall<'_>, kind: &str, field: &str) -> Result<
         }
         None => all.clone(),
     };
+    let limit = limit.unwrap_or(NAMES_DEFAULT);
+    let deleted = match kind {
+        "topic" => caucus_recipes::topics::deleted(call.frontend, deadline).await?,
+        _ => Vec::new(),
+    };
     let listing = Listing {
         start,
         end: prefix_end(&all).unwrap_or_default(),
-        limit: limit.unwrap_or(NAMES_DEFAULT),
+        limit: NAMES_MAX.min(limit + deleted.len()),
         keys_only: true,
         delimiter: Bytes::from_static(b"/"),
         prefix_length: all.len(),
@@ -68,10 +73,13 @@ pub(super) async fn page(call: HttpCall<'_>, kind: &str, field: &str) -> Result<
         let name = std::str::from_utf8(name.strip_suffix(b"/")?).ok()?;
         String::from_utf8(percent_decode(name).ok()?.into_owned()).ok()
     });
+    let mut names: Vec<String> = names.filter(|name| !deleted.contains(name)).collect();
+    let has_more = page.next.is_some() || names.len() > limit;
+    names.truncate(limit);
     Ok(reply::object_at(page.revision, |object| {
         json::array(object.field(field), names, |out, name| {
             json::text(out, &name);
         });
-        object.boolean("more", page.next.is_some());
+        object.boolean("more", has_more);
     }))
 }

@@ -296,7 +296,15 @@ impl Party {
         let mut mirror = Mirror::open(&self.frontend, &self.place, deadline).await?;
         let every = Duration::from_secs(ttl_s) / 3;
         let mut turns = interval_at(Instant::now() + every, every);
-        while !mirror.keys().contains_key(&ready) {
+        loop {
+            // Without this party's key, `ready` would belong to a round that has not counted the party.
+            let own = mirror.keys().get(&self.key);
+            if own.is_none_or(|own| own.create_revision != self.created) {
+                return Err(self.lost().await);
+            }
+            if mirror.keys().contains_key(&ready) {
+                break;
+            }
             let keys = mirror.keys().iter();
             let entered = keys.filter(|(key, _)| key.starts_with(&entered));
             let entered: Vec<_> = entered.collect();

@@ -18,7 +18,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::index::{KIND, NAME, parse_index_key, reconcile_periodically};
 use super::networks::{Network, connect};
-use super::{Error, Health, Instance, InstanceCheck, Probe, Status, heartbeat, instance_key};
+use super::register::record_health;
+use super::{Error, Health, Instance, InstanceCheck, Probe, Status, instance_key};
 use crate::elections::{self, Candidacy};
 use crate::metrics::SERVICES_CHECK_SECONDS;
 use crate::{Mirror, directory};
@@ -136,9 +137,11 @@ async fn check_periodically(frontend: Frontend, allowed: Arc<[Network]>, name: (
         metrics::histogram!(SERVICES_CHECK_SECONDS, "result" => health.status.name())
             .record(begun.elapsed().as_secs_f64());
         let deadline = Instant::now() + frontend.options().timeout;
-        match heartbeat(&frontend, service, id, &health, deadline).await {
+        let probed = found.record.as_ref();
+        match record_health(&frontend, service, id, &health, probed, deadline).await {
             Ok(_) => {}
-            Err(Error::NotFound) => return,
+            // The instance was removed or replaced during the probe.
+            Err(Error::NotFound) => continue,
             Err(error) => BackgroundTask::HealthCheck.retries(error),
         }
         sleep(Duration::from_secs(check.interval)).await;

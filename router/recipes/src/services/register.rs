@@ -202,11 +202,28 @@ pub async fn heartbeat(
     health: &Health,
     deadline: Instant,
 ) -> Result<Revision, Error> {
+    record_health(frontend, service, id, health, None, deadline).await
+}
+
+/// Records an instance's health. The result of a check applies only to the registration that was `probed`.
+pub(super) async fn record_health(
+    frontend: &Frontend,
+    service: &str,
+    id: &str,
+    health: &Health,
+    probed: Option<&Record>,
+    deadline: Instant,
+) -> Result<Revision, Error> {
     let keys = InstanceKeys::of(service, id);
     let mut update = frontend.update_of(&keys.health, deadline);
     while update.next_attempt().await {
         let found = find(update.reader(), &keys, deadline).await?;
         let record = found.instance.as_ref().ok_or(Error::NotFound)?;
+        if probed.is_some_and(|it| {
+            it.create_revision != record.create_revision || it.value != record.value
+        }) {
+            return Err(Error::NotFound);
+        }
         let instance = Instance::read(record).ok_or(Error::NotFound)?;
         let known = found.health.as_ref().or(found.why.as_ref());
         if known.and_then(Health::read).as_ref() == Some(health) {

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use prost::Message as _;
 
+use super::TopicGeneration;
 use crate::stored::malformed;
 
 /// The maximum number of messages per publication.
@@ -37,6 +38,8 @@ pub(super) struct Batch {
 /// A stored message, with its offset and time.
 #[derive(Debug, Clone, PartialEq)]
 pub struct StoredMessage {
+    /// The generation in which the offset is valid.
+    pub generation: TopicGeneration,
     /// The message's offset.
     pub offset: u64,
     /// The Unix time of the publication in milliseconds, by a node's clock.
@@ -54,13 +57,19 @@ impl Batch {
     }
 
     /// Returns the messages at or after `offset`, in a batch that starts at `first`.
-    pub(super) fn from(self, first: u64, offset: u64) -> impl Iterator<Item = StoredMessage> {
+    pub(super) fn from(
+        self,
+        generation: TopicGeneration,
+        first: u64,
+        offset: u64,
+    ) -> impl Iterator<Item = StoredMessage> {
         let time_ms = self.time_ms;
         // A restored key can name any offset, and readers need the offset after each message.
         let numbered = (first..u64::MAX).zip(self.messages);
         numbered
             .filter(move |(at, _)| *at >= offset)
             .map(move |(offset, message)| StoredMessage {
+                generation,
                 offset,
                 time_ms,
                 message,
@@ -78,7 +87,9 @@ mod tests {
             messages: vec![Message::default(); 3],
             ..Batch::default()
         };
-        let offsets = batch.from(u64::MAX - 1, 0).map(|stored| stored.offset);
+        let offsets = batch
+            .from(TopicGeneration(1), u64::MAX - 1, 0)
+            .map(|stored| stored.offset);
         assert_eq!(Vec::from_iter(offsets), [u64::MAX - 1]);
     }
 
@@ -95,7 +106,10 @@ mod tests {
         let bytes = b"\x0a\x0a\x0a\x01k\x12\x02vv\x1a\x01t\x10\xac\x02";
         assert_eq!(batch.encode_to_vec(), bytes);
         assert_eq!(Batch::read(&Bytes::from_static(bytes), 7).unwrap(), batch);
-        let offsets: Vec<u64> = batch.from(7, 0).map(|stored| stored.offset).collect();
+        let offsets: Vec<u64> = batch
+            .from(TopicGeneration(1), 7, 0)
+            .map(|stored| stored.offset)
+            .collect();
         assert_eq!(offsets, [7]);
     }
 }

@@ -7,8 +7,9 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::batch::StoredMessage;
-use super::consumer::{Consumer, FetchedRange, modify};
-use super::{Error, StartOffset, inside, page};
+use super::consumer::{Consumer, FetchedRange, modify, read_state};
+use super::view::{TopicGeneration, TopicView};
+use super::{Error, StartOffset, TopicPage, inside, page};
 use crate::Mirror;
 
 /// The size limit of a fetch. Claimed messages beyond it are redelivered after the visibility timeout.
@@ -21,6 +22,8 @@ const SPLIT_RANGES_MAX: usize = 2 * RANGES_MAX;
 /// The messages that a member has fetched.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Fetched {
+    /// The unacknowledged messages that retention has removed. Only one fetch reports each.
+    pub skipped: u64,
     /// The messages.
     pub messages: Vec<StoredMessage>,
     /// The number of deliveries, including this one.
@@ -61,10 +64,6 @@ impl Consumer {
             ];
             ranges.extend(parts.into_iter().filter(|part| part.from < part.to));
         }
-        let done = ranges.iter().take_while(|taken| taken.done).count();
-        for taken in ranges.drain(..done) {
-            self.acked = taken.to;
-        }
         ranges.dedup_by(|later, earlier| {
             let joins = earlier.done && later.done;
             if joins {
@@ -73,6 +72,7 @@ impl Consumer {
             joins
         });
         self.ranges = ranges;
+        self.drop_acknowledged();
         Ok(())
     }
 
@@ -133,12 +133,49 @@ pub async fn ack(
     topic: &str,
     name: &str,
     (from, to): (u64, u64),
+    generation: TopicGeneration,
     deadline: Instant,
 ) -> Result<Consumer, Error> {
-    let acked = modify(frontend, (topic, name), deadline, |consumer, (_, next)| {
-        consumer.acknowledge(from, to, next).map(Some)
+    let acked = modify(frontend, (topic, name), deadline, |consumer, view| {
+        generation.check(view.generation)?;
+        consumer.acknowledge(from, to, view.next).map(Some)
     });
     Ok(acked.await?.0)
+}
+
+/// Reads a page of an exclusive consumer's messages. Also returns how many earlier ones retention has removed.
+pub async fn unacknowledged(
+    frontend: &Frontend,
+    topic: &str,
+    name: &str,
+    limits: (usize, usize),
+    deadline: Instant,
+) -> Result<(TopicPage, u64), Error> {
+    let (mut consumer, _, view) = read_state(frontend, topic, name, deadline).await?;
+    if consumer.shared {
+        return Err(Error::Kind("a shared consumer must use `fetch`"));
+    }
+    consumer.skip_to(view.retention.first);
+    let read = read_in(frontend, (topic, view), consumer.acked, limits, deadline).await?;
+    Ok((read, consumer.skipped))
+}
+
+/// Reads messages in the view of a consumer's read, so that neither retention nor a deletion can intervene.
+async fn read_in(
+    frontend: &Frontend,
+    (topic, view): (&str, TopicView),
+    offset: u64,
+    limits: (usize, usize),
+    deadline: Instant,
+) -> Result<TopicPage, Error> {
+    let from = StartOffset::Offset(offset);
+    view.resolve(from)?;
+    let read = match view.page(frontend, topic, offset, limits, deadline).await {
+        Err(error) if error.is_compacted() => page(frontend, topic, from, limits, deadline).await?,
+        read => read?,
+    };
+    view.generation.check(read.generation)?;
+    Ok(read)
 }
 
 /// Fetches messages of a shared consumer. Other members receive them only if they are not acknowledged in time. Waits
@@ -152,29 +189,33 @@ pub async fn fetch(
 ) -> Result<Fetched, Error> {
     let deadline = || Instant::now() + frontend.options().timeout;
     let mut mirror: Option<Mirror> = None;
-    let take = |consumer: &mut Consumer, (_, next): (u64, u64)| {
+    let take = |consumer: &mut Consumer, view: TopicView| {
         if !consumer.shared {
             let why = "only shared consumers support fetch; read this consumer's `messages` or `subscribe` instead";
             return Err(Error::Kind(why));
         }
         let now_ms = (frontend.options().unix_ms)();
         let until_ms = now_ms.saturating_add(visible.as_millis() as u64);
-        consumer.take(member, count, until_ms, now_ms, next)
+        consumer.skip_to(view.retention.first);
+        let taken = consumer.take(member, count, until_ms, now_ms, view.next)?;
+        Ok(taken.map(|taken| (taken, view)))
     };
     loop {
         let (consumer, taken) = modify(frontend, (topic, name), deadline(), take).await?;
-        if let Some(taken) = taken {
+        if let Some((taken, view)) = taken {
             let limit = taken.to.saturating_sub(taken.from) as usize;
-            let (from, limits) = (StartOffset::Offset(taken.from), (limit, FETCHED_BYTES_MAX));
-            let paged = page(frontend, topic, from, limits, deadline());
+            let limits = (limit, FETCHED_BYTES_MAX);
+            let paged = read_in(frontend, (topic, view), taken.from, limits, deadline());
             // The messages stay assigned to the member until their visibility timeout.
-            let (messages, ..) = paged.await.map_err(Error::after_write)?;
+            let messages = paged.await.map_err(Error::after_write)?.messages;
             return Ok(Fetched {
+                skipped: consumer.skipped,
                 messages,
                 times: taken.times,
             });
         }
         let none = Fetched {
+            skipped: 0,
             messages: Vec::new(),
             times: 0,
         };
@@ -206,10 +247,8 @@ mod tests {
 
     fn shared() -> Consumer {
         Consumer {
-            acked: 0,
             shared: true,
-            next: 0,
-            ranges: Vec::new(),
+            ..Consumer::default()
         }
     }
 
@@ -264,6 +303,18 @@ mod tests {
                 next: 25
             })
         ));
+    }
+
+    #[test]
+    fn a_gap_counts_only_unacknowledged_messages() {
+        let mut consumer = shared();
+        take(&mut consumer, 0);
+        consumer.acknowledge(3, 8, 25).expect("taken");
+        consumer.skip_to(5);
+        assert_eq!(
+            (consumer.skipped, consumer.acked, consumer.pending()),
+            (3, 8, 2)
+        );
     }
 
     #[test]

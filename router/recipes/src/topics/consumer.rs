@@ -4,16 +4,16 @@ use bytes::Bytes;
 use caucus_access::Frontend;
 use caucus_api::shard::{RangeRead, Record};
 use caucus_api::txn::{TxnBuilder, below};
+use caucus_planted as planted;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::retain::{self, RetentionState};
-use super::subscribe::begin;
-use super::{Error, StartOffset, inside};
+use super::view::{TopicGeneration, TopicView, is_tombstone};
+use super::{Error, StartOffset, delete, inside, retain};
 use crate::stored::{decode, encode};
 
 /// A durable consumer.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Consumer {
     /// The first unacknowledged offset.
     pub acked: u64,
@@ -25,6 +25,12 @@ pub struct Consumer {
     /// For a shared consumer, the in-flight and acknowledged ranges from `acked` onward, in order and without gaps.
     #[serde(default)]
     pub(super) ranges: Vec<FetchedRange>,
+    /// The unacknowledged messages below `acked` that retention has removed. The stored position is still before them.
+    #[serde(skip)]
+    pub skipped: u64,
+    /// The topic's generation at the time of the read.
+    #[serde(skip)]
+    pub generation: TopicGeneration,
 }
 
 /// A range of messages that a member of a shared consumer has fetched.
@@ -59,15 +65,31 @@ impl Consumer {
             .fold(0, u64::saturating_add)
     }
 
-    fn skip_to(&mut self, first: u64) {
+    /// Moves past the messages that retention has removed. Only a request that reports `skipped` may store the result.
+    pub(super) fn skip_to(&mut self, first: u64) {
         if self.acked >= first {
             return;
+        }
+        if !planted::is(planted::TOPIC_GAP_HIDDEN) {
+            let done = self.ranges.iter().filter(|taken| taken.done);
+            self.skipped = done
+                .map(|taken| taken.to.min(first).saturating_sub(taken.from))
+                .fold(first - self.acked, u64::saturating_sub);
         }
         self.acked = first;
         self.next = self.next.max(first);
         self.ranges.retain(|taken| taken.to > first);
         if let Some(taken) = self.ranges.first_mut() {
             taken.from = taken.from.max(first);
+        }
+        self.drop_acknowledged();
+    }
+
+    /// Advances `acked` over the leading ranges that are acknowledged.
+    pub(super) fn drop_acknowledged(&mut self) {
+        let done = self.ranges.iter().take_while(|taken| taken.done).count();
+        for taken in self.ranges.drain(..done) {
+            self.acked = taken.to;
         }
     }
 }
@@ -76,29 +98,23 @@ pub(super) fn key(topic: &str, name: &str) -> Bytes {
     inside(topic, &format!("c/{name}"))
 }
 
-/// Returns a consumer, its record's revision, and the topic's first and next offsets.
-async fn read_state(
+/// Returns a consumer as it is stored, its record's revision, and its topic.
+pub(super) async fn read_state(
     frontend: &Frontend,
     topic: &str,
     name: &str,
     deadline: Instant,
-) -> Result<(Consumer, u64, (u64, u64)), Error> {
-    let steps = TxnBuilder::new()
-        .read(&key(topic, name))
-        .read(&inside(topic, "n"))
-        .read(&inside(topic, "r"));
+) -> Result<(Consumer, u64, TopicView), Error> {
+    let steps = TopicView::reads(topic).read(&key(topic, name));
     let mut done = frontend.execute(steps, None, deadline).await?;
-    let record = done.record(0).ok_or(Error::NoConsumer)?;
-    let next = retain::number(done.record(1).as_ref())?;
-    let removed = RetentionState::read(done.record(2).as_ref())?;
-    let mut consumer = Consumer::read(Some(&record))?;
-    // Skip the messages that retention has removed.
-    consumer.skip_to(removed.first);
-    let ends = (removed.first, next);
-    Ok((consumer, record.mod_revision, ends))
+    let record = done.record(2).ok_or(Error::NoConsumer)?;
+    let view = TopicView::of(&mut done)?;
+    let mut consumer = Consumer::read((!view.has_tombstone).then_some(&record))?;
+    consumer.generation = view.generation;
+    Ok((consumer, record.mod_revision, view))
 }
 
-/// Writes a consumer if its record is still at `revision`. Returns whether it was written.
+/// Writes a consumer if its generation is current and its record is still at `revision`. Returns whether it was written.
 async fn write(
     frontend: &Frontend,
     topic: &str,
@@ -108,28 +124,29 @@ async fn write(
     deadline: Instant,
 ) -> Result<bool, Error> {
     let key = key(topic, name);
-    let steps = TxnBuilder::new().if_changed(&key, revision);
+    let steps = consumer.generation.guard(topic).if_changed(&key, revision);
     let steps = steps.put(&key, encode(consumer, 0));
     Ok(frontend.execute(steps, None, deadline).await?.held)
 }
 
-/// Updates a consumer in arrival order. `change` also receives the topic's first and next offsets, and returns `None` if
-/// nothing needs to be written.
+/// Updates a consumer in arrival order. `change` receives the stored state, and returns `None` if nothing needs to be
+/// written.
 pub(super) async fn modify<T>(
     frontend: &Frontend,
     (topic, name): (&str, &str),
     deadline: Instant,
-    change: impl Fn(&mut Consumer, (u64, u64)) -> Result<Option<T>, Error>,
+    change: impl Fn(&mut Consumer, TopicView) -> Result<Option<T>, Error>,
 ) -> Result<(Consumer, Option<T>), Error> {
     let mut update = frontend.update_of(&key(topic, name), deadline);
     while update.next_attempt().await {
-        let (mut consumer, revision, ends) =
+        let (mut consumer, revision, view) =
             read_state(update.reader(), topic, name, deadline).await?;
-        let changed = change(&mut consumer, ends)?;
+        let changed = change(&mut consumer, view)?;
         if changed.is_none()
             || update.may_write().await
                 && write(frontend, topic, name, &consumer, revision, deadline).await?
         {
+            consumer.skip_to(view.retention.first);
             return Ok((consumer, changed));
         }
     }
@@ -145,16 +162,29 @@ pub async fn create_consumer(
     shared: bool,
     deadline: Instant,
 ) -> Result<(Consumer, u64), Error> {
-    let (at, next) = begin(frontend, topic, from, deadline).await?;
-    let consumer = Consumer {
-        acked: at,
-        shared,
-        next: at,
-        ranges: Vec::new(),
-    };
-    match write(frontend, topic, name, &consumer, 0, deadline).await? {
-        true => Ok((consumer, next)),
-        false => Err(Error::Exists),
+    // An attempt repeats only if the topic or the consumer was created or deleted meanwhile.
+    loop {
+        let steps = TopicView::reads(topic).read(&key(topic, name));
+        let mut found = frontend.execute(steps, None, deadline).await?;
+        let view = TopicView::of(&mut found)?;
+        if view.has_tombstone {
+            delete::wait_for_purge(frontend, topic, deadline).await?;
+            continue;
+        }
+        let at = view.resolve(from)?;
+        let consumer = Consumer {
+            acked: at,
+            shared,
+            next: at,
+            generation: view.generation,
+            ..Consumer::default()
+        };
+        if write(frontend, topic, name, &consumer, 0, deadline).await? {
+            return Ok((consumer, view.next));
+        }
+        if found.record(2).is_some() {
+            return Err(Error::Exists);
+        }
     }
 }
 
@@ -165,8 +195,9 @@ pub async fn consumer(
     name: &str,
     deadline: Instant,
 ) -> Result<(Consumer, u64), Error> {
-    let (consumer, _, (_, next)) = read_state(frontend, topic, name, deadline).await?;
-    Ok((consumer, next))
+    let (mut consumer, _, view) = read_state(frontend, topic, name, deadline).await?;
+    consumer.skip_to(view.retention.first);
+    Ok((consumer, view.next))
 }
 
 /// Returns all consumers in name order, and the topic's next offset.
@@ -183,7 +214,11 @@ pub async fn consumers(
             ..RangeRead::default()
         });
     let mut done = frontend.execute(steps, None, deadline).await?;
-    let next = retain::number(done.record(0).as_ref())?;
+    let counter = done.record(0);
+    if is_tombstone(counter.as_ref()) {
+        return Ok((Vec::new(), 0));
+    }
+    let next = retain::number(counter.as_ref())?;
     let items = done.ranged(1).items.into_iter();
     let consumers = items.filter_map(|item| {
         let name = item.key.strip_prefix(&prefix[..])?;
@@ -215,23 +250,15 @@ pub async fn seek(
     topic: &str,
     name: &str,
     offset: u64,
+    generation: TopicGeneration,
     deadline: Instant,
 ) -> Result<Consumer, Error> {
-    let moved = modify(
-        frontend,
-        (topic, name),
-        deadline,
-        |consumer, (first, next)| {
-            if offset < first {
-                return Err(Error::Gone { offset, first });
-            }
-            if offset > next {
-                return Err(Error::Beyond { offset, next });
-            }
-            (consumer.acked, consumer.next) = (offset, offset);
-            consumer.ranges.clear();
-            Ok(Some(()))
-        },
-    );
+    let moved = modify(frontend, (topic, name), deadline, |consumer, view| {
+        generation.check(view.generation)?;
+        view.resolve(StartOffset::Offset(offset))?;
+        (consumer.acked, consumer.next) = (offset, offset);
+        consumer.ranges.clear();
+        Ok(Some(()))
+    });
     Ok(moved.await?.0)
 }

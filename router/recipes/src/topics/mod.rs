@@ -1,35 +1,44 @@
 //! Topics: ordered message logs with retention, read by offset, with at-least-once delivery.
 //!
 //! ```text
-//!  /@topic/name/n               the next offset
+//!  /@topic/name/n               the next offset, or a tombstone; its create revision is the generation
 //!  /@topic/name/b               the total bytes published
 //!  /@topic/name/m/offset        a batch of messages, keyed by its first offset
 //!  /@topic/name/p               the retention policy
 //!  /@topic/name/r               the retention state: the first retained offset
 //!  /@topic/name/c/consumer      a durable consumer: its acknowledged and in-flight messages
+//!  /@trash/topics/name          the index of the topics that have a tombstone
 //! ```
 //!
 //! Offsets are dense: 0, 1, 2, … A publication is assigned its offsets when it is applied, so publishers never
 //! conflict. It is stored as one key regardless of its number of messages, which makes batches fast.
 //!
 //! Messages are live keys, so compaction of the store does not affect them. Publishers enforce the retention policy,
-//! removing a bounded amount at a time.
+//! removing a bounded amount at a time. `router/PROTOCOLS.md` has the rules for generations and deletion.
 
 mod batch;
 mod consume;
 mod consumer;
+mod delete;
+mod maintain;
 mod publish;
+mod read;
 mod retain;
 mod subscribe;
+mod view;
 
 pub use self::batch::{MESSAGES_MAX, Message, StoredMessage};
-pub use self::consume::{Fetched, ack, fetch};
+pub use self::consume::{Fetched, ack, fetch, unacknowledged};
 pub use self::consumer::{Consumer, consumer, consumers, create_consumer, remove_consumer, seek};
+pub use self::delete::{deleted, remove, sweep_periodically};
 pub use self::publish::{Published, publish};
-pub use self::retain::{Policy, TopicStatus, remove, set_policy, show};
-pub use self::subscribe::{Subscription, page};
+pub use self::read::{TopicPage, page};
+pub use self::retain::{Policy, TopicStatus, set_policy, show};
+pub use self::subscribe::{Subscription, TopicDelivery, TopicPosition};
+pub use self::view::TopicGeneration;
 
 use bytes::Bytes;
+use caucus_router::Reason;
 
 use super::key_in;
 
@@ -61,6 +70,9 @@ pub enum Error {
         /// The first retained offset.
         first: u64,
     },
+    /// The request's offsets belong to another generation.
+    #[error("generation {0} of the topic no longer exists, so its offsets are invalid")]
+    Recreated(u64),
     /// The offset does not exist yet.
     #[error("offset {offset} is beyond the end: the next message will be {next}")]
     Beyond {
@@ -93,6 +105,11 @@ pub enum Error {
 }
 
 impl Error {
+    /// Whether a read's revision is compacted. Messages are live keys, so a newer revision has them.
+    fn is_compacted(&self) -> bool {
+        matches!(self, Error::Store(error) if matches!(error.reason, Reason::Compacted { .. }))
+    }
+
     /// Marks a store error's outcome as unknown, because an earlier step of the request was applied.
     fn after_write(self) -> Error {
         match self {

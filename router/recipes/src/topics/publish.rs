@@ -1,9 +1,9 @@
 //! Publishes messages.
 
-use caucus_access::Frontend;
+use caucus_access::{ExecutedTxn, Frontend};
+use caucus_api::ProblemKind;
 use caucus_api::shard::{Put, Sequence};
 use caucus_api::txn::TxnBuilder;
-use caucus_metrics::BackgroundTask;
 use caucus_ring::Revision;
 use caucus_router::IdempotencyKey;
 use prost::Message as _;
@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::batch::{Batch, CONTENT_TYPE, Message};
 use super::retain::{self, Policy, RetentionState};
-use super::{Error, inside};
+use super::{Error, delete, inside, maintain};
 
 /// The result of a publication.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,7 +50,7 @@ pub async fn publish(
         .add(&inside(topic, "b"), bytes as i64)
         .read(&inside(topic, "p"))
         .read(&inside(topic, "r"));
-    let mut done = frontend.execute(steps, name, deadline).await?.possible()?;
+    let mut done = append(frontend, topic, &steps, name, deadline).await?;
     let sequenced = done.sequenced(0);
     let published = Published {
         first: sequenced.first,
@@ -62,21 +62,29 @@ pub async fn publish(
         && let Ok(removed) = RetentionState::read(done.record(3).as_ref())
         && let Ok(bytes) = retain::number(done.changed(1).record.as_ref())
         && policy.is_exceeded(published.last + 1, bytes, time_ms, &removed)
-        && let Some(turn) = retain::TrimGuard::take(frontend, topic)
     {
-        // Retention runs as the system principal, regardless of the publisher's permissions.
-        let (frontend, topic) = (frontend.as_system(), topic.to_owned());
-        tokio::spawn(async move {
-            let mut reserved = Some(turn);
-            while let Some(turn) = reserved {
-                let deadline = Instant::now() + frontend.options().timeout;
-                if let Err(error) = retain::trim(&frontend, &topic, deadline).await {
-                    BackgroundTask::TopicRetention
-                        .retries(format_args!("topic {topic:?}: {error}"));
-                }
-                reserved = turn.finish();
-            }
-        });
+        maintain::start(frontend, topic);
     }
     Ok(published)
+}
+
+/// Executes a publication, after the purge if it meets a tombstone. That refusal does not consume the idempotency key.
+async fn append(
+    frontend: &Frontend,
+    topic: &str,
+    steps: &TxnBuilder,
+    name: Option<IdempotencyKey>,
+    deadline: Instant,
+) -> Result<ExecutedTxn, Error> {
+    let mut unexplained = 0;
+    loop {
+        let done = frontend.execute(steps.clone(), name, deadline).await?;
+        // A purge can end before the wait begins. If that seems to happen twice, a counter is malformed.
+        if done.problem.map(|it| it.kind()) != Some(ProblemKind::NotAnInteger) || unexplained == 2 {
+            return Ok(done.possible()?);
+        }
+        if !Box::pin(delete::wait_for_purge(frontend, topic, deadline)).await? {
+            unexplained += 1;
+        }
+    }
 }

@@ -1,22 +1,17 @@
 //! Retention of topics.
 
-use std::collections::HashMap;
-use std::sync::MutexGuard;
-
-use bytes::Bytes;
 use caucus_access::Frontend;
 use caucus_api::range::prefix_end;
 use caucus_api::shard::{Item, Record};
 use caucus_api::txn::TxnBuilder;
 use caucus_ring::Revision;
-use caucus_router::{Completion, Listing, Outcome, Page, Reason, Transacted};
-use caucus_sync::Mutex;
+use caucus_router::{Completion, Listing, Page};
 use serde::{Deserialize, Serialize};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::batch::Batch;
-use super::{Error, KIND, inside, offset_of};
-use crate::directory;
+use super::view::{TopicGeneration, TopicView, is_tombstone};
+use super::{Error, delete, inside, maintain, offset_of};
 use crate::stored::{decode, encode, malformed};
 
 /// The maximum number of batches removed per transaction.
@@ -58,6 +53,8 @@ pub(super) struct RetentionState {
 /// The current state of a topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TopicStatus {
+    /// The generation in which the offsets are valid.
+    pub generation: TopicGeneration,
     /// The first retained offset.
     pub first: u64,
     /// The offset of the next message.
@@ -105,74 +102,47 @@ pub(super) fn number(record: Option<&Record>) -> Result<u64, Error> {
     Ok(decode(record, "a counter of the topic")?.unwrap_or(0))
 }
 
-/// The topics that this router is currently trimming, each with whether a later publication needs another run.
-#[derive(Debug, Default)]
-struct TrimmingTopics(Mutex<HashMap<String, bool>>);
-
-/// Reserves the trimming of a topic until dropped. Concurrent runs would only duplicate work.
-pub(super) struct TrimGuard {
-    frontend: Frontend,
-    topic: String,
-    is_released: bool,
-}
-
-impl TrimGuard {
-    /// Returns `None` if the topic is already being trimmed, and requests another run in that case.
-    pub(super) fn take(frontend: &Frontend, topic: &str) -> Option<TrimGuard> {
-        let mut topics = trimming(frontend);
-        let is_running = topics.contains_key(topic);
-        topics.insert(topic.to_owned(), is_running);
-        (!is_running).then(|| TrimGuard {
-            frontend: frontend.clone(),
-            topic: topic.to_owned(),
-            is_released: false,
-        })
-    }
-
-    /// Ends a run. Keeps the reservation if another run was requested, and releases it atomically otherwise.
-    pub(super) fn finish(mut self) -> Option<TrimGuard> {
-        let mut topics = trimming(&self.frontend);
-        let repeats = topics.get_mut(&self.topic).is_some_and(std::mem::take);
-        if !repeats {
-            topics.remove(&self.topic);
-        }
-        drop(topics);
-        self.is_released = !repeats;
-        repeats.then_some(self)
-    }
-}
-
-impl Drop for TrimGuard {
-    fn drop(&mut self) {
-        if !self.is_released {
-            trimming(&self.frontend).remove(&self.topic);
-        }
-    }
-}
-
-fn trimming(frontend: &Frontend) -> MutexGuard<'_, HashMap<String, bool>> {
-    let TrimmingTopics(topics) = frontend.extension();
-    topics.lock().expect("the mutex is not poisoned")
+/// The result of one step of trimming.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum TrimProgress {
+    Complete,
+    /// The topic may still exceed its limits.
+    Partial,
+    Tombstone,
 }
 
 /// Removes a bounded number of the batches that exceed the retention policy. Concurrent runs are safe, because only one
 /// commits.
-pub(super) async fn trim(frontend: &Frontend, topic: &str, deadline: Instant) -> Result<(), Error> {
-    let (status, removed, revision) = read_state(frontend, topic, deadline).await?;
+pub(super) async fn trim(
+    frontend: &Frontend,
+    topic: &str,
+    deadline: Instant,
+) -> Result<TrimProgress, Error> {
+    let (status, view) = read_state(frontend, topic, deadline).await?;
+    if view.has_tombstone {
+        return Ok(TrimProgress::Tombstone);
+    }
+    // A missing counter identifies no generation, because it is missing again after a deletion.
+    if view.next == 0 {
+        return Ok(TrimProgress::Complete);
+    }
+    let (removed, policy) = (view.retention, &status.policy);
+    let total = status.bytes.saturating_add(removed.bytes);
     let now_ms = (frontend.options().unix_ms)();
     // Read one extra batch to prove that the last candidate is not the newest.
     let mut page = oldest(frontend, topic, REMOVED_MAX + 1, deadline).await?;
     page.items
         .retain(|item| offset_of(topic, &item.key).is_some());
     let mut after = removed;
-    let mut steps = TxnBuilder::new().if_changed(&inside(topic, "r"), revision);
+    let mut steps = view
+        .generation
+        .guard(topic)
+        .if_changed(&inside(topic, "r"), view.trimmed_at);
     for pair in page.items.windows(2) {
         let (item, next) = (&pair[0], &pair[1]);
         // A malformed publication takes the time of its predecessor, so that it cannot stop the retention. Reads report it.
         let time_ms = published_ms(topic, item).unwrap_or(after.first_time_ms);
         after.first_time_ms = time_ms;
-        let total = status.bytes.saturating_add(removed.bytes);
-        let policy = &status.policy;
         let is_enough = after.bytes - removed.bytes >= REMOVED_BYTES_MAX;
         if is_enough || !policy.is_exceeded(status.next, total, now_ms, &after) {
             break;
@@ -182,11 +152,15 @@ pub(super) async fn trim(frontend: &Frontend, topic: &str, deadline: Instant) ->
         after.first = offset_of(topic, &next.key).unwrap_or(after.first);
         after.first_time_ms = published_ms(topic, next).unwrap_or(time_ms);
     }
-    if after != removed {
-        let steps = steps.put(&inside(topic, "r"), encode(&after, 0));
-        frontend.execute(steps, None, deadline).await?;
+    if after == removed {
+        return Ok(TrimProgress::Complete);
     }
-    Ok(())
+    let steps = steps.put(&inside(topic, "r"), encode(&after, 0));
+    let done = frontend.execute(steps, None, deadline).await?.possible()?;
+    match done.held && !policy.is_exceeded(status.next, total, now_ms, &after) {
+        true => Ok(TrimProgress::Complete),
+        false => Ok(TrimProgress::Partial),
+    }
 }
 
 /// Returns the oldest retained batches.
@@ -217,34 +191,26 @@ fn published_ms(topic: &str, item: &Item) -> Result<u64, Error> {
     Ok(Batch::read(&record.value, first)?.time_ms)
 }
 
-/// Returns the topic's status, its retention state and that record's revision.
-pub(super) async fn read_state(
+/// Returns the topic's status and its view.
+async fn read_state(
     frontend: &Frontend,
     topic: &str,
     deadline: Instant,
-) -> Result<(TopicStatus, RetentionState, u64), Error> {
-    let steps = TxnBuilder::new()
-        .read(&inside(topic, "n"))
+) -> Result<(TopicStatus, TopicView), Error> {
+    let steps = TopicView::reads(topic)
         .read(&inside(topic, "b"))
-        .read(&inside(topic, "p"))
-        .read(&inside(topic, "r"));
+        .read(&inside(topic, "p"));
     let mut done = frontend.execute(steps, None, deadline).await?;
-    let next = number(done.record(0).as_ref())?;
-    let bytes = number(done.record(1).as_ref())?;
-    let policy = Policy::read(done.record(2).as_ref())?;
-    let record = done.record(3);
-    let removed = RetentionState::read(record.as_ref())?;
+    let view = TopicView::of(&mut done)?;
+    let [bytes, policy] = [2, 3].map(|at| done.record(at).filter(|_| !view.has_tombstone));
     let status = TopicStatus {
-        first: removed.first,
-        next,
-        bytes: bytes.saturating_sub(removed.bytes),
-        policy: policy.unwrap_or_default(),
+        generation: view.generation,
+        first: view.retention.first,
+        next: view.next,
+        bytes: number(bytes.as_ref())?.saturating_sub(view.retention.bytes),
+        policy: Policy::read(policy.as_ref())?.unwrap_or_default(),
     };
-    Ok((
-        status,
-        removed,
-        record.map_or(0, |record| record.mod_revision),
-    ))
+    Ok((status, view))
 }
 
 /// Returns the status of a topic.
@@ -265,81 +231,52 @@ pub async fn set_policy(
     must_exist: Option<bool>,
     deadline: Instant,
 ) -> Result<Option<Revision>, Error> {
-    let (key, next) = (inside(topic, "p"), inside(topic, "n"));
-    let if_absent = || TxnBuilder::new().if_created(&key, 0).if_created(&next, 0);
-    let steps = match must_exist {
-        None => TxnBuilder::new(),
-        Some(false) => if_absent(),
-        Some(true) => if_absent().otherwise(),
-    };
-    let steps = steps.put(&key, encode(policy, 0));
-    let (frontend, topic) = (frontend.clone(), topic.to_owned());
-    let setting = async move {
-        let done = frontend.execute(steps, None, deadline).await?;
-        if must_exist == Some(done.held) {
+    let key = inside(topic, "p");
+    // An attempt repeats only if the topic was created or deleted meanwhile.
+    loop {
+        let steps = TxnBuilder::new().read(&inside(topic, "n")).read(&key);
+        let mut found = frontend.execute(steps, None, deadline).await?;
+        let (counter, previous) = (found.record(0), found.record(1));
+        if is_tombstone(counter.as_ref()) {
+            delete::wait_for_purge(frontend, topic, deadline).await?;
+            continue;
+        }
+        if must_exist == Some(counter.is_none() && previous.is_none()) {
             return Ok(None);
         }
-        let trimmed = trim(&frontend, &topic, deadline).await;
-        trimmed.map_err(Error::after_write)?;
-        Ok::<_, Error>(Some(done.revision))
-    };
-    Completion::new(setting).await
-}
-
-/// Removes a topic with its consumers, which resets its offsets. If the topic is too large for one transaction, its
-/// messages are removed first.
-pub async fn remove(
-    frontend: &Frontend,
-    topic: &str,
-    deadline: Instant,
-) -> Result<Revision, Error> {
-    let all: Bytes = directory(KIND, topic);
-    let steps = TxnBuilder::new().remove_below(&all).build();
-    let transacted = frontend.txn(steps.clone(), None, deadline).await;
-    let done = transacted.or_else(Transacted::revision_only)?.done;
-    if done.problem.is_none() {
-        return Ok(Revision(done.revision));
-    }
-    let removed = remove_large(frontend, topic, steps, deadline).await;
-    removed.map_err(Error::after_write)
-}
-
-/// Removes the messages of a topic in batches, and then the rest with `steps`.
-async fn remove_large(
-    frontend: &Frontend,
-    topic: &str,
-    steps: caucus_api::shard::Txn,
-    deadline: Instant,
-) -> Result<Revision, Error> {
-    while remove_oldest(frontend, topic, deadline).await? {}
-    let transacted = frontend.txn(steps, None, deadline).await;
-    let done = transacted.or_else(Transacted::revision_only)?.done;
-    if done.problem.is_none() {
-        return Ok(Revision(done.revision));
-    }
-    Err(caucus_router::Error {
-        reason: Reason::Invalid(
-            "the topic has too many consumers to be removed in one transaction".to_owned(),
-        ),
-        outcome: Outcome::NotApplied,
-    }
-    .into())
-}
-
-/// Removes the oldest batches. Returns `false` if there are none.
-async fn remove_oldest(frontend: &Frontend, topic: &str, deadline: Instant) -> Result<bool, Error> {
-    let page = oldest(frontend, topic, REMOVED_MAX, deadline).await?;
-    let mut steps = TxnBuilder::new();
-    let mut bytes = 0;
-    for message in &page.items {
-        steps = steps.remove(&message.key);
-        bytes += size(message);
-        if bytes >= REMOVED_BYTES_MAX {
-            break;
+        let steps = TopicGeneration::of(counter.as_ref())
+            .guard(topic)
+            .if_created(&key, previous.map_or(0, |record| record.create_revision))
+            .put(&key, encode(policy, 0));
+        let (frontend, topic) = (frontend.clone(), topic.to_owned());
+        let attempt = Completion::new(async move {
+            let done = frontend.execute(steps, None, deadline).await?.possible()?;
+            if done.held {
+                let trimmed = trim_all(&frontend, &topic, deadline).await;
+                trimmed.map_err(Error::after_write)?;
+            }
+            Ok::<_, Error>(done.held.then_some(done.revision))
+        });
+        if let Some(revision) = attempt.await? {
+            return Ok(Some(revision));
         }
     }
-    if !page.items.is_empty() {
-        frontend.execute(steps, None, deadline).await?;
+}
+
+/// Trims a topic to its limits, and leaves the rest to a task if that takes long.
+async fn trim_all(frontend: &Frontend, topic: &str, deadline: Instant) -> Result<(), Error> {
+    let system = frontend.as_system();
+    let steps = async {
+        // Only the first step counts against the client's rate limit.
+        let mut principal = frontend;
+        while trim(principal, topic, deadline).await? == TrimProgress::Partial {
+            principal = &system;
+        }
+        Ok::<(), Error>(())
+    };
+    let trimmed = timeout_at(maintain::halfway_to(deadline), steps).await;
+    if trimmed.is_err() {
+        maintain::start(frontend, topic);
     }
-    Ok(!page.items.is_empty())
+    trimmed.unwrap_or(Ok(()))
 }

@@ -1,108 +1,63 @@
-//! Reads a topic from an offset.
+//! Subscriptions, which deliver each message or report the gap.
 
 use std::collections::VecDeque;
 
 use caucus_access::{Frontend, Watches};
-use caucus_api::range::prefix_end;
-use caucus_api::shard::Item;
-use caucus_ring::Revision;
-use caucus_router::Listing;
+use caucus_planted as planted;
 use caucus_router::watch::{End, WatchUpdate};
 use tokio::time::Instant;
 
-use super::batch::{Batch, MESSAGES_MAX, StoredMessage};
-use super::{Error, StartOffset, inside, messages_at, offset_of, retain};
+use super::batch::{Batch, StoredMessage};
+use super::view::{TopicGeneration, TopicView};
+use super::{Error, StartOffset, inside, offset_of};
 use crate::mirror::{ended, prefix_range, watch_after};
 
-/// The number of batches per read.
-const PAGE: usize = 64;
-
-/// Reads up to `limit` messages starting at `from`, stopping once they reach `bytes_max`. Also returns the offset after
-/// them and the topic's next offset.
-pub async fn page(
-    frontend: &Frontend,
-    topic: &str,
-    from: StartOffset,
-    (limit, bytes_max): (usize, usize),
-    deadline: Instant,
-) -> Result<(Vec<StoredMessage>, u64, u64), Error> {
-    let (mut offset, next) = begin(frontend, topic, from, deadline).await?;
-    let mut messages = Vec::new();
-    let mut bytes = 0;
-    while messages.len() < limit && bytes < bytes_max && offset < next {
-        let (found, _) = read(frontend, topic, offset, None, deadline).await?;
-        let Some(last) = found.last() else { break };
-        offset = last.offset + 1;
-        bytes += found
-            .iter()
-            .map(|stored| stored.message.value.len())
-            .sum::<usize>();
-        messages.extend(found);
-    }
-    messages.truncate(limit);
-    let after = messages.last().map_or(offset, |last| last.offset + 1);
-    Ok((messages, after, next))
+/// The position of a message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TopicPosition {
+    /// The generation in which the offset is valid.
+    pub generation: TopicGeneration,
+    /// The offset.
+    pub offset: u64,
 }
 
-/// Resolves the start offset, which must be retained or the next one. Also returns the topic's next offset.
-pub(super) async fn begin(
-    frontend: &Frontend,
-    topic: &str,
-    from: StartOffset,
-    deadline: Instant,
-) -> Result<(u64, u64), Error> {
-    let status = retain::show(frontend, topic, deadline).await?;
-    let (first, next) = (status.first, status.next);
-    match from {
-        StartOffset::First => Ok((first, next)),
-        StartOffset::Last => Ok((next, next)),
-        StartOffset::Offset(offset) if offset < first => Err(Error::Gone { offset, first }),
-        StartOffset::Offset(offset) if offset > next => Err(Error::Beyond { offset, next }),
-        StartOffset::Offset(offset) => Ok((offset, next)),
-    }
+/// An item of a subscription.
+#[derive(Debug, Clone, PartialEq)]
+pub enum TopicDelivery {
+    /// Consecutive messages.
+    Messages(Vec<StoredMessage>),
+    /// The next message is not the expected one.
+    Gap {
+        /// The expected offset.
+        from: u64,
+        /// The position of the next message.
+        to: TopicPosition,
+        /// Whether the offsets have restarted, so that the size of the gap is unknown.
+        is_recreated: bool,
+    },
 }
 
-/// Reads a page of messages from `offset`, at a revision or at the latest state. Also returns whether more follow.
-async fn read(
-    frontend: &Frontend,
-    topic: &str,
-    offset: u64,
-    at: Option<Revision>,
-    deadline: Instant,
-) -> Result<(Vec<StoredMessage>, bool), Error> {
-    // The batch that contains the offset starts fewer than `MESSAGES_MAX` offsets earlier.
-    let begins = offset.saturating_sub(MESSAGES_MAX as u64 - 1);
-    let mut listing = Listing {
-        start: messages_at(topic, begins),
-        end: prefix_end(&inside(topic, "m/")).unwrap_or_default(),
-        limit: PAGE,
-        revision: at,
-        ..Listing::default()
-    };
-    loop {
-        let page = frontend.list(&listing, Revision(0), deadline).await?;
-        let mut messages = Vec::new();
-        // Earlier publications are not decoded, so a reader can start after a malformed one.
-        let begins_by_offset =
-            |item: &Item| offset_of(topic, &item.key).is_some_and(|first| first <= offset);
-        let start = page.items.iter().rposition(begins_by_offset).unwrap_or(0);
-        for item in &page.items[start..] {
-            let first = offset_of(topic, &item.key);
-            let record = item.record.as_ref();
-            if let (Some(first), Some(record)) = (first, record) {
-                match Batch::read(&record.value, first) {
-                    Ok(batch) => messages.extend(batch.from(first, offset)),
-                    // The messages before it are delivered first.
-                    Err(_) if !messages.is_empty() => return Ok((messages, true)),
-                    Err(error) => return Err(error.into()),
-                }
-            }
+impl TopicPosition {
+    /// Takes the messages that continue from this position, or else moves to the first message and returns the gap.
+    fn advance(&mut self, ahead: &mut VecDeque<StoredMessage>) -> Option<TopicDelivery> {
+        let StoredMessage {
+            generation, offset, ..
+        } = *ahead.front()?;
+        let (from, to) = (self.offset, TopicPosition { generation, offset });
+        let is_recreated = self.generation.check(generation).is_err() || offset < from;
+        *self = to;
+        if is_recreated || offset > from {
+            return Some(TopicDelivery::Gap {
+                from,
+                to,
+                is_recreated,
+            });
         }
-        match page.next {
-            // This whole page precedes the offset.
-            Some(next) if messages.is_empty() => listing.start = next,
-            next => return Ok((messages, next.is_some())),
-        }
+        let expected = ahead.iter().zip(offset..u64::MAX);
+        let run = expected.take_while(|(it, at)| it.generation == generation && it.offset == *at);
+        let count = run.count();
+        self.offset += count as u64;
+        Some(TopicDelivery::Messages(ahead.drain(..count).collect()))
     }
 }
 
@@ -110,120 +65,171 @@ async fn read(
 pub struct Subscription {
     frontend: Frontend,
     topic: String,
-    /// The next offset to deliver.
-    offset: u64,
+    /// The position that the client expects next.
+    position: TopicPosition,
     stage: Stage,
     ahead: VecDeque<StoredMessage>,
 }
 
 enum Stage {
-    /// Waiting for a new revision at which to catch up.
+    /// Waiting for a new view in which to catch up.
     Restart,
-    /// Reading the existing messages at a revision.
-    CatchUp(Revision),
-    /// Watching for later publications.
-    Follow(Watches),
+    /// Reading the messages of a view from an offset.
+    CatchUp(TopicView, u64),
+    /// Watching for later publications, with the generation of the last one.
+    Follow(Watches, TopicGeneration),
+}
+
+impl Stage {
+    fn catch_up(view: TopicView, position: TopicPosition, restart_at: u64) -> Stage {
+        let is_valid = position.generation.check(view.generation).is_ok();
+        let offset = if is_valid {
+            position.offset
+        } else {
+            restart_at
+        };
+        Stage::CatchUp(view, offset.max(view.retention.first))
+    }
 }
 
 impl Subscription {
-    /// Opens a subscription at `from`.
+    /// Opens a subscription at `from`, which must be retained.
     pub async fn open(
         frontend: &Frontend,
         topic: &str,
         from: StartOffset,
         deadline: Instant,
     ) -> Result<Subscription, Error> {
-        let (offset, _) = begin(frontend, topic, from, deadline).await?;
-        let revision = frontend.granted(deadline).await?;
-        Ok(Subscription {
+        let view = TopicView::read(frontend, topic, deadline).await?;
+        let (generation, offset) = (view.generation, view.resolve(from)?);
+        let position = TopicPosition { generation, offset };
+        Ok(Subscription::new(
+            frontend,
+            topic,
+            position,
+            Stage::CatchUp(view, offset),
+        ))
+    }
+
+    /// Continues at a position, or with a gap if that position is gone. Another generation is read from `restart_at`.
+    pub async fn resume(
+        frontend: &Frontend,
+        topic: &str,
+        mut position: TopicPosition,
+        restart_at: u64,
+        deadline: Instant,
+    ) -> Result<Subscription, Error> {
+        let view = TopicView::read(frontend, topic, deadline).await?;
+        if position.generation.check(view.generation).is_ok()
+            || planted::is(planted::TOPIC_GAP_HIDDEN)
+        {
+            position.generation = view.generation;
+            let (offset, next) = (position.offset, view.next);
+            if offset > next {
+                return Err(Error::Beyond { offset, next });
+            }
+        }
+        let stage = Stage::catch_up(view, position, restart_at);
+        Ok(Subscription::new(frontend, topic, position, stage))
+    }
+
+    fn new(frontend: &Frontend, topic: &str, position: TopicPosition, stage: Stage) -> Self {
+        Subscription {
             frontend: frontend.clone(),
             topic: topic.to_owned(),
-            offset,
-            stage: Stage::CatchUp(revision),
+            position,
+            stage,
             ahead: VecDeque::new(),
-        })
+        }
     }
 
-    /// Returns the next available messages. Fails with [`Error::Gone`] if retention removed them before delivery; the
-    /// subscription then continues at the first retained message. This method is cancellation safe.
-    pub async fn next(&mut self) -> Result<Vec<StoredMessage>, Error> {
+    /// Returns the next available messages, or the gap before them. This method is cancellation safe.
+    pub async fn next(&mut self) -> Result<TopicDelivery, Error> {
         loop {
-            if !self.ahead.is_empty() {
-                return Ok(self.take());
+            if let Some(delivery) = self.position.advance(&mut self.ahead) {
+                return Ok(delivery);
             }
-            let deadline = Instant::now() + self.frontend.options().timeout;
-            match &mut self.stage {
-                Stage::Restart => {
-                    self.stage = Stage::CatchUp(self.frontend.granted(deadline).await?)
-                }
-                Stage::CatchUp(revision) => {
-                    let revision = *revision;
-                    self.catch_up(revision, deadline).await?;
-                }
-                Stage::Follow(watches) => match watches.next().await.update {
-                    WatchUpdate::Events { events, .. } => {
-                        for event in events {
-                            let first = offset_of(&self.topic, &event.key);
-                            let record = event.record.as_ref();
-                            let (Some(first), Some(record)) = (first, record) else {
-                                continue;
-                            };
-                            if first < self.offset {
-                                // The topic was removed and recreated, so read it from the start.
-                                let offset = std::mem::take(&mut self.offset);
-                                self.ahead.clear();
-                                self.stage = Stage::CatchUp(Revision(event.revision));
-                                return Err(Error::Gone { offset, first });
-                            }
-                            let batch = Batch::read(&record.value, first)?;
-                            self.ahead.extend(batch.from(first, self.offset));
-                        }
-                    }
-                    // Messages outlive the store's history, so read the missed ones again.
-                    WatchUpdate::Ended(
-                        End::Compacted { .. } | End::Lagging { .. } | End::Stalled,
-                    ) => self.stage = Stage::Restart,
-                    WatchUpdate::Ended(end @ (End::Denied(_) | End::Refused(_))) => {
-                        return Err(ended(end).into());
-                    }
-                },
+            match self.step().await {
+                Err(error) if error.is_compacted() => self.stage = Stage::Restart,
+                stepped => stepped?,
             }
         }
     }
 
-    async fn catch_up(&mut self, revision: Revision, deadline: Instant) -> Result<(), Error> {
-        let at = Some(revision);
-        let found = read(&self.frontend, &self.topic, self.offset, at, deadline).await;
-        let (messages, more) = match found {
-            // The revision is compacted, but the messages are live keys. Retry at a newer revision.
-            Err(Error::Store(error))
-                if matches!(error.reason, caucus_router::Reason::Compacted { .. }) =>
-            {
-                self.stage = Stage::Restart;
-                return Ok(());
+    /// Awaits one call, and changes the state only afterwards.
+    async fn step(&mut self) -> Result<(), Error> {
+        let (frontend, topic) = (&self.frontend, self.topic.as_str());
+        let deadline = Instant::now() + frontend.options().timeout;
+        match &mut self.stage {
+            Stage::Restart => {
+                let view = TopicView::read(frontend, topic, deadline).await?;
+                self.stage = Stage::catch_up(view, self.position, 0);
             }
-            found => found?,
-        };
-        if let Some(first) = messages.first().map(|message| message.offset)
-            && first > self.offset
-        {
-            let offset = std::mem::replace(&mut self.offset, first);
-            return Err(Error::Gone { offset, first });
-        }
-        self.ahead.extend(messages);
-        if !more {
-            let range = prefix_range(&inside(&self.topic, "m/"));
-            let watches = watch_after(&self.frontend, range, revision, deadline).await?;
-            self.stage = Stage::Follow(watches);
+            Stage::CatchUp(view, offset) if *offset < view.next => {
+                let read = view.messages(frontend, topic, *offset, usize::MAX, deadline);
+                let messages = read.await?;
+                *offset = messages.last().map_or(view.next, |last| last.offset + 1);
+                self.ahead.extend(messages);
+            }
+            Stage::CatchUp(view, _) => {
+                let range = prefix_range(&inside(topic, "m/"));
+                let watches = watch_after(frontend, range, view.revision, deadline).await?;
+                self.stage = Stage::Follow(watches, view.generation);
+            }
+            Stage::Follow(watches, generation) => match watches.next().await.update {
+                WatchUpdate::Events { events, .. } => {
+                    for event in events {
+                        let first = offset_of(topic, &event.key);
+                        let (Some(first), Some(record)) = (first, &event.record) else {
+                            continue;
+                        };
+                        if first == 0 {
+                            // This publication has created the counter.
+                            *generation = TopicGeneration(event.revision);
+                        }
+                        let batch = Batch::read(&record.value, first)?;
+                        self.ahead.extend(batch.from(*generation, first, first));
+                    }
+                }
+                // Messages outlive the store's history, so read the missed ones again.
+                WatchUpdate::Ended(End::Compacted { .. } | End::Lagging { .. } | End::Stalled) => {
+                    self.stage = Stage::Restart;
+                }
+                WatchUpdate::Ended(end @ (End::Denied(_) | End::Refused(_))) => {
+                    return Err(ended(end).into());
+                }
+            },
         }
         Ok(())
     }
+}
 
-    fn take(&mut self) -> Vec<StoredMessage> {
-        let messages: Vec<StoredMessage> = self.ahead.drain(..).collect();
-        if let Some(last) = messages.last() {
-            self.offset = last.offset + 1;
-        }
-        messages
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_discontinuity_is_a_gap() {
+        let read = [(5, 0), (5, 1), (5, 4), (8, 5), (9, 0)];
+        let mut ahead = VecDeque::from(read.map(|(generation, offset)| StoredMessage {
+            generation: TopicGeneration(generation),
+            offset,
+            time_ms: 0,
+            message: Default::default(),
+        }));
+        let mut position = TopicPosition {
+            generation: TopicGeneration::ANY,
+            offset: 0,
+        };
+        let seen = std::iter::from_fn(|| position.advance(&mut ahead)).map(|it| match it {
+            TopicDelivery::Messages(messages) => messages.len().to_string(),
+            TopicDelivery::Gap {
+                from,
+                to,
+                is_recreated,
+            } => format!("{from}..{} {is_recreated}", to.offset),
+        });
+        let expected = ["2", "2..4 false", "1", "5..5 true", "1", "6..0 true", "1"];
+        assert_eq!(Vec::from_iter(seen), expected);
     }
 }

@@ -49,6 +49,11 @@ impl TxnBuilder {
         self.compare(only(key), Relation::Equal, target)
     }
 
+    /// Requires that a field of the key differs from `target`. A missing key fails every comparison of its value.
+    pub fn if_not_equal(self, key: &Bytes, target: Target) -> TxnBuilder {
+        self.compare(only(key), Relation::NotEqual, target)
+    }
+
     /// Makes a list of operations without compares depend on a key's condition. If the condition is false, the
     /// transaction only reads the key.
     pub fn provided(self, key: &Bytes, condition: Option<shard::Condition>) -> TxnBuilder {

@@ -4,7 +4,7 @@ use caucus_cancellation::TrialResult;
 use caucus_recipes::config::{self, Edit, Path, Publication};
 use caucus_recipes::members::{self, Joining};
 use caucus_recipes::services::{self, Health, Instance, Status};
-use caucus_recipes::topics::{self, Message, StartOffset};
+use caucus_recipes::topics::{self, Message, StartOffset, TopicGeneration};
 use caucus_recipes::{Written, counters};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -150,11 +150,11 @@ async fn fetch_and_acknowledge(client: TrialClient) -> TrialResult {
     let (member, stop) = ((ID, 1, WAIT * 100), CancellationToken::new());
     let request = async {
         topics::fetch(frontend, name, ID, member, (Instant::now(), &stop)).await?;
-        topics::ack(frontend, name, ID, (0, 1), deadline()).await?;
+        topics::ack(frontend, name, ID, (0, 1), TopicGeneration::ANY, deadline()).await?;
         topics::fetch(frontend, name, ID, member, (Instant::now() + WAIT, &stop)).await
     };
     succeeded(client.trial.abandon(request).await)?;
-    topics::seek(frontend, name, ID, 0, deadline()).await?;
+    topics::seek(frontend, name, ID, 0, TopicGeneration::ANY, deadline()).await?;
     Ok(())
 }
 

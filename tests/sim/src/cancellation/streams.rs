@@ -6,7 +6,7 @@ use caucus_recipes::config::ConfigWatch;
 use caucus_recipes::elections::{self, Observer};
 use caucus_recipes::members::MemberWatch;
 use caucus_recipes::services::ServiceWatch;
-use caucus_recipes::topics::{StartOffset, Subscription};
+use caucus_recipes::topics::{StartOffset, Subscription, TopicDelivery};
 use caucus_ring::Revision;
 use caucus_router::watch::{WatchSpec, WatchUpdate};
 use futures::future::join;
@@ -158,7 +158,9 @@ async fn resume_subscription(client: TrialClient) -> TrialResult {
 
 async fn read_two(stream: &mut Subscription, offsets: &mut Vec<u64>) -> TrialResult {
     while offsets.len() < 2 {
-        let messages = stream.next().await?;
+        let TopicDelivery::Messages(messages) = stream.next().await? else {
+            return ensure(false, "the subscription reported a gap");
+        };
         offsets.extend(messages.iter().map(|message| message.offset));
     }
     Ok(())

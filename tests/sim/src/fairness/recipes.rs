@@ -6,7 +6,7 @@ use caucus_recipes::elections::{self, Candidacy, Observer};
 use caucus_recipes::locks::{self, AcquireOptions, HeldEntry, LockKind};
 use caucus_recipes::members::{self, Joining, MemberWatch};
 use caucus_recipes::services::{self, Health, Instance, RegistryScan, ServiceWatch, Status};
-use caucus_recipes::topics::{self, Message, Policy, StartOffset, Subscription};
+use caucus_recipes::topics::{self, Message, Policy, StartOffset, Subscription, TopicGeneration};
 use caucus_recipes::{Written, barriers, counters};
 use caucus_ring::Revision;
 use tokio::time::{Duration, Instant, sleep};
@@ -254,6 +254,8 @@ async fn use_topic(client: Prober) -> Option<()> {
         client,
         topics::create_consumer(OWN, OWN, StartOffset::First, false)
     )?;
+    probe!(client, topics::unacknowledged(OWN, OWN, (10, 1 << 20)));
+    probe!(client, topics::deleted());
     probe!(client, topics::remove_consumer(OWN, OWN));
     probe!(client, topics::remove(OWN)).map(drop)
 }
@@ -273,7 +275,10 @@ async fn consume(client: &Prober, member: &str) -> Option<()> {
     let fetched = client.request("topics::fetch", fetch).await?;
     for message in fetched.messages {
         let offsets = (message.offset, message.offset + 1);
-        probe!(client, topics::ack(SHARED, SHARED, offsets))?;
+        probe!(
+            client,
+            topics::ack(SHARED, SHARED, offsets, message.generation)
+        )?;
     }
     Some(())
 }
@@ -287,5 +292,9 @@ async fn use_consumer(client: Prober) -> Option<()> {
     client
         .request("Subscription::next", subscription.next())
         .await;
-    probe!(client, topics::seek(SHARED, SHARED, offset)).map(drop)
+    probe!(
+        client,
+        topics::seek(SHARED, SHARED, offset, TopicGeneration::ANY)
+    )
+    .map(drop)
 }

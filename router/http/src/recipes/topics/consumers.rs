@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use caucus_recipes::topics::{self, Consumer, Error, MESSAGES_MAX, StartOffset};
+use caucus_recipes::topics::{self, Consumer, MESSAGES_MAX, StartOffset};
 use http::StatusCode;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::begin_of;
-use super::messages::{PAGE_MAX, read_page, write_message};
+use super::messages::{page_answer, page_limits, write_message, write_skipped};
+use super::{begin_of, generation};
 use crate::body::or_default;
 use crate::call::{self, HttpCall, TIMEOUT, check_count, wait};
 use crate::contract::ClientDisconnect;
@@ -80,6 +80,7 @@ fn write_consumer(object: &mut ObjectWriter<'_>, name: &str, consumer: &Consumer
     object.boolean("shared", consumer.shared);
     object.number("acked", consumer.acked);
     object.number("lag", consumer.lag(next));
+    write_skipped(object, consumer.skipped);
     if consumer.shared {
         object.number("pending", consumer.pending());
     }
@@ -124,13 +125,10 @@ pub(super) async fn messages(
     topic: &str,
     name: &str,
 ) -> Result<Answer, Problem> {
-    let limit = call.params.number("limit", 1..=PAGE_MAX)?;
-    let (consumer, _) = topics::consumer(call.frontend, topic, name, call.deadline).await?;
-    if consumer.shared {
-        return Err(Error::Kind("a shared consumer must use `fetch`").into());
-    }
-    let from = StartOffset::Offset(consumer.acked);
-    read_page(&call, topic, from, limit, None).await
+    let limits = page_limits(&call)?;
+    let read = topics::unacknowledged(call.frontend, topic, name, limits, call.deadline);
+    let (page, skipped) = read.await?;
+    Ok(page_answer(&call, &page, skipped))
 }
 
 pub(super) async fn ack(
@@ -148,7 +146,9 @@ pub(super) async fn ack(
             ));
         }
     };
-    let consumer = topics::ack(call.frontend, topic, name, range, call.deadline).await?;
+    let generation = generation(&call)?.unwrap_or_default();
+    let consumer =
+        topics::ack(call.frontend, topic, name, range, generation, call.deadline).await?;
     Ok(acked(&call, &consumer))
 }
 
@@ -157,9 +157,17 @@ pub(super) async fn seek(
     topic: &str,
     name: &str,
 ) -> Result<Answer, Problem> {
-    let (requested, _) = call.json::<SeekBody>().await?;
-    let consumer =
-        topics::seek(call.frontend, topic, name, requested.offset, call.deadline).await?;
+    let (SeekBody { offset }, _) = call.json().await?;
+    let generation = generation(&call)?.unwrap_or_default();
+    let consumer = topics::seek(
+        call.frontend,
+        topic,
+        name,
+        offset,
+        generation,
+        call.deadline,
+    )
+    .await?;
     Ok(acked(&call, &consumer))
 }
 
@@ -201,5 +209,6 @@ pub(super) async fn fetch(
     Ok(reply::object_at(call.frontend.highest(), |object| {
         object.objects("messages", &fetched.messages, write_message);
         object.number("times", u64::from(fetched.times));
+        write_skipped(object, fetched.skipped);
     }))
 }

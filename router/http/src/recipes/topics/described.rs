@@ -20,7 +20,9 @@ fn of_topics() -> Vec<Operation> {
     const TOPIC: &str = "/v1/topics/{topic}";
     let retention = fields().numbers("messages_max? bytes_max? age_seconds_max?");
     let status = || {
-        let status = fields().texts("topic").numbers("first next bytes");
+        let status = fields()
+            .texts("topic")
+            .numbers("generation first next bytes");
         status.has("retention", retention.clone()).named("Topic")
     };
     vec![
@@ -40,6 +42,7 @@ fn of_topics() -> Vec<Operation> {
             .takes::<TopicBody>()
             .gives(200, status()),
         openapi::delete("delete_topic", TOPIC, "Removes a topic with its consumers")
+            .idempotency(openapi::IdempotencyUse::AtMostOnce)
             .handler(super::remove)
             .query(TIMEOUT)
             .done(),
@@ -47,18 +50,21 @@ fn of_topics() -> Vec<Operation> {
 }
 
 fn stored() -> ObjectSchema {
-    let stored = fields().numbers("offset time_ms");
+    let stored = fields().numbers("offset time_ms generation");
     stored.key().value()
 }
 
 fn page() -> Value {
     let page = fields().list("messages", stored().named("Message"));
-    page.numbers("after next").named("Messages")
+    page.numbers("after next generation skipped?")
+        .named("Messages")
 }
 
 /// Returns the stream messages of both subscribe routes.
 fn stream_messages() -> [Value; 2] {
-    let gone = fields().numbers("from first");
+    let gone = fields()
+        .numbers("from first generation")
+        .booleans("recreated");
     [message("message", stored()), message("gone", gone)]
 }
 
@@ -73,10 +79,12 @@ fn of_messages() -> Vec<Operation> {
     let published = || fields().numbers("first last revision").named("Published");
     let read = openapi::get("read_messages", MESSAGES, "Reads a page of messages")
         .handler(messages::page)
+        .in_generation()
         .query(&["timeout", "from", "limit", "key"])
         .limit(messages::PAGE_MAX, "messages per page");
     let subscribe = openapi::get("subscribe", subscribe, "Streams messages")
         .handler(stream::begin_at)
+        .in_generation()
         .query(&["timeout", "from", "key"])
         .resumed();
     vec![
@@ -107,7 +115,7 @@ const OFFSETS: &[Code] = &[Code::BeyondEnd, Code::OffsetGone];
 
 fn consumer() -> ObjectSchema {
     let consumer = fields().texts("consumer").booleans("shared");
-    consumer.numbers("acked lag pending?")
+    consumer.numbers("acked lag pending? skipped?")
 }
 
 fn of_consumers() -> Vec<Operation> {
@@ -166,12 +174,14 @@ fn of_their_work() -> Vec<Operation> {
             "Streams messages from the first unacknowledged offset",
         )
         .handler(stream::begin_as)
+        .in_generation()
         .query(&["timeout", "key"])
         .resumed()
         .streams(stream_messages()),
         openapi::post("acknowledge", ack, "Acknowledges messages up to an offset")
             .preconditions(openapi::PreconditionUse::Existing)
             .handler(consumers::ack)
+            .in_generation()
             .query(TIMEOUT)
             .takes::<consumers::AckBody>()
             .example(json!({ "offset": 0 }))
@@ -180,6 +190,7 @@ fn of_their_work() -> Vec<Operation> {
         openapi::post("seek", seek, "Moves a consumer to another offset")
             .preconditions(openapi::PreconditionUse::Existing)
             .handler(consumers::seek)
+            .in_generation()
             .query(TIMEOUT)
             .takes::<consumers::SeekBody>()
             .example(json!({ "offset": 0 }))
@@ -194,7 +205,7 @@ fn of_their_work() -> Vec<Operation> {
         .query(TIMEOUT)
         .unparsed()
         .takes::<consumers::FetchBody>()
-        .gives(200, fetched.numbers("times")),
+        .gives(200, fetched.numbers("times skipped?")),
     ];
     let operations = operations.into_iter();
     operations

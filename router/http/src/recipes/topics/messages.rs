@@ -2,11 +2,13 @@
 
 use bytes::Bytes;
 use caucus_api::limits::PAGE_BYTES_MAX;
-use caucus_recipes::topics::{self, MESSAGES_MAX, Message, Published, StartOffset, StoredMessage};
+use caucus_recipes::topics::{
+    self, MESSAGES_MAX, Message, Published, StartOffset, StoredMessage, TopicPage,
+};
 use http::StatusCode;
 use serde_json::value::RawValue;
 
-use super::begin;
+use super::{begin, generation};
 use crate::batch::Text;
 use crate::body::{self, or_default};
 use crate::call::{HttpCall, check_length};
@@ -101,28 +103,38 @@ fn published_answer(published: &Published) -> Answer {
 
 pub(super) async fn page(call: HttpCall<'_>, topic: &str) -> Result<Answer, Problem> {
     let from = begin(call.params)?.unwrap_or(StartOffset::First);
-    let limit = call.params.number("limit", 1..=PAGE_MAX)?;
-    read_page(&call, topic, from, limit, call.params.get("key")).await
+    let limits = page_limits(&call)?;
+    let mut page = topics::page(call.frontend, topic, from, limits, call.deadline).await?;
+    generation(&call)?
+        .unwrap_or_default()
+        .check(page.generation)?;
+    if let Some(key) = call.params.get("key") {
+        page.messages.retain(|stored| stored.message.key == *key);
+    }
+    Ok(page_answer(&call, &page, 0))
 }
 
-/// Returns a page of messages, or those of them that have `key`. In the response, `after` is the start of the next page, and
-/// `next` is the topic's next offset.
-pub(super) async fn read_page(
-    call: &HttpCall<'_>,
-    topic: &str,
-    from: StartOffset,
-    limit: Option<usize>,
-    key: Option<&[u8]>,
-) -> Result<Answer, Problem> {
-    let limits = (limit.unwrap_or(PAGE_DEFAULT), PAGE_BYTES_MAX);
-    let read = topics::page(call.frontend, topic, from, limits, call.deadline);
-    let (mut messages, after, next) = read.await?;
-    messages.retain(|stored| key.is_none_or(|key| stored.message.key == *key));
-    Ok(reply::object_at(call.frontend.highest(), |object| {
-        object.objects("messages", &messages, write_message);
-        object.number("after", after);
-        object.number("next", next);
-    }))
+/// Returns the maximum number of messages and bytes.
+pub(super) fn page_limits(call: &HttpCall<'_>) -> Result<(usize, usize), Problem> {
+    let limit = call.params.number("limit", 1..=PAGE_MAX)?;
+    Ok((limit.unwrap_or(PAGE_DEFAULT), PAGE_BYTES_MAX))
+}
+
+pub(super) fn page_answer(call: &HttpCall<'_>, page: &TopicPage, skipped: u64) -> Answer {
+    reply::object_at(call.frontend.highest(), |object| {
+        object.objects("messages", &page.messages, write_message);
+        object.number("after", page.after);
+        object.number("next", page.next);
+        object.number("generation", page.generation.0);
+        write_skipped(object, skipped);
+    })
+}
+
+/// Reports the messages that retention has removed before a consumer acknowledged them.
+pub(super) fn write_skipped(object: &mut ObjectWriter<'_>, skipped: u64) {
+    if skipped > 0 {
+        object.number("skipped", skipped);
+    }
 }
 
 pub(super) fn write_message(object: &mut ObjectWriter<'_>, stored: &StoredMessage) {
@@ -132,4 +144,5 @@ pub(super) fn write_message(object: &mut ObjectWriter<'_>, stored: &StoredMessag
     }
     object.typed(&stored.message.content_type, &stored.message.value);
     object.number("time_ms", stored.time_ms);
+    object.number("generation", stored.generation.0);
 }

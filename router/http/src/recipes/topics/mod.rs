@@ -5,11 +5,12 @@ mod described;
 mod messages;
 mod stream;
 
-use caucus_recipes::topics::{self, Error, Policy, StartOffset};
+use caucus_recipes::topics::{self, Error, Policy, StartOffset, TopicGeneration};
 
 use crate::body::or_default;
 use crate::call::HttpCall;
 use crate::condition;
+use crate::idempotency::GENERATION;
 use crate::json::ObjectWriter;
 use crate::params::{Params, impossible};
 use crate::problem::{Code, Problem, invalid};
@@ -43,6 +44,7 @@ async fn show(call: HttpCall<'_>, topic: &str) -> Result<Answer, Problem> {
     let status = topics::show(call.frontend, topic, call.deadline).await?;
     Ok(reply::object_at(call.frontend.highest(), |object| {
         object.text("topic", topic);
+        object.number("generation", status.generation.0);
         object.number("first", status.first);
         object.number("next", status.next);
         object.number("bytes", status.bytes);
@@ -59,6 +61,16 @@ async fn show(call: HttpCall<'_>, topic: &str) -> Result<Answer, Problem> {
         }
         retention.end();
     }))
+}
+
+/// Returns the generation to which the request's offsets belong, if the client names one.
+fn generation(call: &HttpCall<'_>) -> Result<Option<TopicGeneration>, Problem> {
+    let Some(value) = call.parts.headers.get(GENERATION) else {
+        return Ok(None);
+    };
+    let number = value.to_str().ok().and_then(|text| text.parse().ok());
+    let number = number.ok_or_else(|| impossible("Caucus-Generation", "a topic's generation"))?;
+    Ok(Some(TopicGeneration(number)))
 }
 
 /// Parses the start position from the `from` parameter.
@@ -83,7 +95,7 @@ impl From<Error> for Problem {
     fn from(error: Error) -> Problem {
         let code = match error {
             Error::Store(error) => return error.into(),
-            Error::Gone { .. } => Code::OffsetGone,
+            Error::Gone { .. } | Error::Recreated(_) => Code::OffsetGone,
             Error::Beyond { .. } => Code::BeyondEnd,
             Error::Behind { .. } => Code::Acknowledged,
             Error::NoConsumer => Code::NoConsumer,

@@ -1,10 +1,12 @@
 //! Streams subscriptions over HTTP.
 
 use bytes::Bytes;
-use caucus_recipes::topics::{self, Error, StartOffset, StoredMessage, Subscription};
+use caucus_recipes::topics::{
+    self, Error, StartOffset, StoredMessage, Subscription, TopicDelivery, TopicPosition,
+};
 
-use super::begin;
 use super::messages::write_message;
+use super::{begin, generation};
 use crate::call::HttpCall;
 use crate::frames::{self, Frames, MessageSource};
 use crate::problem::Problem;
@@ -20,38 +22,51 @@ pub(super) async fn begin_as(
         let why = "a shared consumer must use `fetch`";
         return Err(Error::Kind(why).into());
     }
-    let from = resumed(&call)?.unwrap_or(StartOffset::Offset(consumer.acked));
-    stream(call, topic, from).await
+    let stored = consumer.acked - consumer.skipped;
+    let position = TopicPosition {
+        generation: generation(&call)?.unwrap_or(consumer.generation),
+        offset: resumed(&call)?.unwrap_or(stored),
+    };
+    let subscription =
+        Subscription::resume(call.frontend, topic, position, stored, call.deadline).await?;
+    Ok(stream(&call, subscription))
 }
 
 pub(super) async fn begin_at(call: HttpCall<'_>, topic: &str) -> Result<Streamed, Problem> {
-    let requested = begin(call.params)?.unwrap_or(StartOffset::Last);
-    let from = resumed(&call)?.unwrap_or(requested);
-    stream(call, topic, from).await
+    let from = begin(call.params)?.unwrap_or(StartOffset::Last);
+    let (resumed, generation) = (resumed(&call)?, generation(&call)?);
+    let subscription = match (resumed, from, generation) {
+        (Some(offset), _, _) | (None, StartOffset::Offset(offset), Some(_)) => {
+            let generation = generation.unwrap_or_default();
+            let position = TopicPosition { generation, offset };
+            Subscription::resume(call.frontend, topic, position, 0, call.deadline).await?
+        }
+        (None, _, _) => Subscription::open(call.frontend, topic, from, call.deadline).await?,
+    };
+    Ok(stream(&call, subscription))
 }
 
-/// Returns the position after the last message that a resuming client received.
-fn resumed(call: &HttpCall<'_>) -> Result<Option<StartOffset>, Problem> {
-    let last = frames::last_event_id(call.parts)?;
-    Ok(last.map(|last| StartOffset::Offset(last + 1)))
+/// Returns the offset after the last message that a resuming client received.
+fn resumed(call: &HttpCall<'_>) -> Result<Option<u64>, Problem> {
+    Ok(frames::last_event_id(call.parts)?.map(|last| last + 1))
 }
 
-async fn stream(call: HttpCall<'_>, topic: &str, from: StartOffset) -> Result<Streamed, Problem> {
+fn stream(call: &HttpCall<'_>, subscription: Subscription) -> Streamed {
     let subscribed = Subscribed {
-        subscription: Subscription::open(call.frontend, topic, from, call.deadline).await?,
+        subscription,
         key: call.params.get("key").map(Bytes::copy_from_slice),
     };
     let frames = Frames::requested(call.parts);
-    Ok(frames::respond(
+    frames::respond(
         frames,
         None,
         call.shutdown,
         call.frontend.until_unreadable(),
         subscribed,
-    ))
+    )
 }
 
-/// A stream of messages. A `gone` event reports messages that retention removed before delivery.
+/// A stream of messages. A `gone` event reports messages that retention or a deletion removed before delivery.
 struct Subscribed {
     subscription: Subscription,
     /// Delivers only messages with this key.
@@ -60,16 +75,21 @@ struct Subscribed {
 
 impl MessageSource for Subscribed {
     async fn next(&mut self, frames: &mut Frames) -> Result<(), Problem> {
-        let messages = match self.subscription.next().await {
-            Ok(messages) => messages,
-            Err(Error::Gone { offset, first }) => {
+        let messages = match self.subscription.next().await? {
+            TopicDelivery::Messages(messages) => messages,
+            TopicDelivery::Gap {
+                from,
+                to,
+                is_recreated,
+            } => {
                 frames.message("gone", None, |object| {
-                    object.number("from", offset);
-                    object.number("first", first);
+                    object.number("from", from);
+                    object.number("first", to.offset);
+                    object.number("generation", to.generation.0);
+                    object.boolean("recreated", is_recreated);
                 });
                 return Ok(());
             }
-            Err(error) => return Err(error.into()),
         };
         let key = self.key.as_ref();
         let is_wanted = |stored: &&StoredMessage| key.is_none_or(|key| stored.message.key == *key);

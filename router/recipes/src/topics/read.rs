@@ -1,0 +1,164 @@
+//! Reads messages by offset. A read loads only the publications that contain the requested offsets.
+
+use std::ops::Range;
+
+use caucus_access::Frontend;
+use caucus_api::shard::Item;
+use caucus_ring::Revision;
+use caucus_router::Listing;
+use tokio::time::Instant;
+
+use super::batch::{Batch, MESSAGES_MAX, StoredMessage};
+use super::view::{TopicGeneration, TopicView};
+use super::{Error, StartOffset, messages_at, offset_of};
+
+/// The number of batches per read.
+const PAGE: usize = 64;
+/// The distances at which a read looks for the start of a batch. It lists at most ten keys for each message of that batch.
+const SEEK_DISTANCES: [u64; 3] = [10, 100, MESSAGES_MAX as u64];
+
+/// Messages of one generation.
+#[derive(Debug, Clone, PartialEq)]
+pub struct TopicPage {
+    /// The messages.
+    pub messages: Vec<StoredMessage>,
+    /// The start of the next page.
+    pub after: u64,
+    /// The topic's next offset.
+    pub next: u64,
+    /// The topic's generation.
+    pub generation: TopicGeneration,
+}
+
+/// Reads messages from `from`, until they reach the number or the bytes in `limits`.
+pub async fn page(
+    frontend: &Frontend,
+    topic: &str,
+    from: StartOffset,
+    limits: (usize, usize),
+    deadline: Instant,
+) -> Result<TopicPage, Error> {
+    loop {
+        let view = TopicView::read(frontend, topic, deadline).await?;
+        let offset = view.resolve(from)?;
+        match view.page(frontend, topic, offset, limits, deadline).await {
+            Err(error) if error.is_compacted() => {}
+            read => return read,
+        }
+    }
+}
+
+impl TopicView {
+    pub(super) async fn page(
+        &self,
+        frontend: &Frontend,
+        topic: &str,
+        mut offset: u64,
+        (limit, bytes_max): (usize, usize),
+        deadline: Instant,
+    ) -> Result<TopicPage, Error> {
+        let (mut messages, mut bytes) = (Vec::<StoredMessage>::new(), 0);
+        while messages.len() < limit && bytes < bytes_max && offset < self.next {
+            let count = limit - messages.len();
+            let found = self
+                .messages(frontend, topic, offset, count, deadline)
+                .await?;
+            let Some(last) = found.last() else { break };
+            offset = last.offset + 1;
+            let sizes = found.iter().map(|stored| stored.message.value.len());
+            bytes += sizes.sum::<usize>();
+            messages.extend(found);
+        }
+        Ok(TopicPage {
+            messages,
+            after: offset,
+            next: self.next,
+            generation: self.generation,
+        })
+    }
+
+    /// Reads up to `count` messages from an offset below `next`. The result is empty only if no later message is stored.
+    pub(super) async fn messages(
+        &self,
+        frontend: &Frontend,
+        topic: &str,
+        offset: u64,
+        count: usize,
+        deadline: Instant,
+    ) -> Result<Vec<StoredMessage>, Error> {
+        let end = self.next.min(offset.saturating_add(count as u64));
+        let listing = self.listing(topic, offset..end, PAGE);
+        let mut items = frontend.list(&listing, Revision(0), deadline).await?.items;
+        if items.first().is_none_or(|item| item.key != listing.start)
+            && let Some(earlier) = self.batch_before(frontend, topic, offset, deadline).await?
+        {
+            items.insert(0, earlier);
+        }
+        let mut messages = self.decode(topic, &items, offset)?;
+        if messages.is_empty() && end < self.next {
+            // A direct or interrupted deletion has left a hole.
+            let listing = self.listing(topic, end..self.next, 1);
+            let page = frontend.list(&listing, Revision(0), deadline).await?;
+            messages = self.decode(topic, &page.items, offset)?;
+        }
+        messages.truncate(count);
+        Ok(messages)
+    }
+
+    /// Reads the last batch that starts before `offset`, if it is near enough to contain that offset.
+    async fn batch_before(
+        &self,
+        frontend: &Frontend,
+        topic: &str,
+        offset: u64,
+        deadline: Instant,
+    ) -> Result<Option<Item>, Error> {
+        if offset == 0 {
+            return Ok(None);
+        }
+        for distance in SEEK_DISTANCES {
+            let mut keys =
+                self.listing(topic, offset.saturating_sub(distance)..offset, MESSAGES_MAX);
+            keys.keys_only = true;
+            let mut start: Option<u64> = None;
+            let visit = |item: Item| start = offset_of(topic, &item.key).or(start);
+            frontend.scan(keys, deadline, visit).await?;
+            if let Some(start) = start {
+                let listing = self.listing(topic, start..offset, 1);
+                let mut page = frontend.list(&listing, Revision(0), deadline).await?;
+                return Ok(page.items.pop());
+            }
+        }
+        Ok(None)
+    }
+
+    fn listing(&self, topic: &str, offsets: Range<u64>, limit: usize) -> Listing {
+        Listing {
+            start: messages_at(topic, offsets.start),
+            end: messages_at(topic, offsets.end),
+            limit,
+            revision: Some(self.revision),
+            ..Listing::default()
+        }
+    }
+
+    fn decode(
+        &self,
+        topic: &str,
+        items: &[Item],
+        offset: u64,
+    ) -> Result<Vec<StoredMessage>, Error> {
+        let mut messages: Vec<StoredMessage> = Vec::new();
+        for item in items {
+            if let (Some(first), Some(record)) = (offset_of(topic, &item.key), &item.record) {
+                match Batch::read(&record.value, first) {
+                    Ok(batch) => messages.extend(batch.from(self.generation, first, offset)),
+                    // The messages before a malformed batch are delivered first.
+                    Err(_) if !messages.is_empty() => break,
+                    Err(error) => return Err(error.into()),
+                }
+            }
+        }
+        Ok(messages)
+    }
+}

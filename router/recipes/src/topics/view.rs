@@ -1,0 +1,106 @@
+//! The generation and the offsets of a topic at one revision.
+
+use bytes::Bytes;
+use caucus_access::{ExecutedTxn, Frontend};
+use caucus_api::shard::Record;
+use caucus_api::shard::compare::Target;
+use caucus_api::txn::TxnBuilder;
+use caucus_ring::Revision;
+use tokio::time::Instant;
+
+use super::retain::{RetentionState, number};
+use super::{Error, StartOffset, inside};
+
+/// The counter's value while the keys of a deleted topic remain. It is no integer, so the group refuses publications.
+pub(super) const TOMBSTONE: &[u8] = b"deleted";
+
+pub(super) fn is_tombstone(counter: Option<&Record>) -> bool {
+    counter.is_some_and(|counter| counter.value == TOMBSTONE)
+}
+
+/// The identity of a topic's offsets: the revision of its first publication, or 0 before that.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct TopicGeneration(pub u64);
+
+impl TopicGeneration {
+    /// The generation of a client that has seen no message, or that names no generation.
+    pub const ANY: TopicGeneration = TopicGeneration(0);
+
+    pub(super) fn of(counter: Option<&Record>) -> TopicGeneration {
+        TopicGeneration(counter.map_or(0, |counter| counter.create_revision))
+    }
+
+    /// Fails unless the offsets of this generation are valid in `current`.
+    pub fn check(self, current: TopicGeneration) -> Result<(), Error> {
+        match self == TopicGeneration::ANY || self == current {
+            true => Ok(()),
+            false => Err(Error::Recreated(self.0)),
+        }
+    }
+
+    /// Starts a transaction that requires exactly this generation, without a tombstone.
+    pub(super) fn guard(self, topic: &str) -> TxnBuilder {
+        let counter = inside(topic, "n");
+        let steps = TxnBuilder::new().if_created(&counter, self.0);
+        match self.0 {
+            0 => steps,
+            _ => steps.if_not_equal(&counter, Target::Value(Bytes::from_static(TOMBSTONE))),
+        }
+    }
+}
+
+/// A topic at one revision. A topic with a tombstone reads as empty.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct TopicView {
+    pub(super) revision: Revision,
+    pub(super) generation: TopicGeneration,
+    pub(super) has_tombstone: bool,
+    pub(super) next: u64,
+    pub(super) retention: RetentionState,
+    /// The mod revision of the retention state.
+    pub(super) trimmed_at: u64,
+}
+
+impl TopicView {
+    /// Returns the reads of a view, which are operations 0 and 1 of a read-only transaction.
+    pub(super) fn reads(topic: &str) -> TxnBuilder {
+        let steps = TxnBuilder::new().read(&inside(topic, "n"));
+        steps.read(&inside(topic, "r"))
+    }
+
+    /// Takes the results of [`reads`](Self::reads).
+    pub(super) fn of(done: &mut ExecutedTxn) -> Result<TopicView, Error> {
+        let records = [done.record(0), done.record(1)];
+        let has_tombstone = is_tombstone(records[0].as_ref());
+        let [counter, retention] = records.map(|record| record.filter(|_| !has_tombstone));
+        Ok(TopicView {
+            revision: done.revision,
+            generation: TopicGeneration::of(counter.as_ref()),
+            has_tombstone,
+            next: number(counter.as_ref())?,
+            retention: RetentionState::read(retention.as_ref())?,
+            trimmed_at: retention.map_or(0, |record| record.mod_revision),
+        })
+    }
+
+    pub(super) async fn read(
+        frontend: &Frontend,
+        topic: &str,
+        deadline: Instant,
+    ) -> Result<TopicView, Error> {
+        let steps = TopicView::reads(topic);
+        TopicView::of(&mut frontend.execute(steps, None, deadline).await?)
+    }
+
+    /// Resolves a start offset, which must be retained or the next one.
+    pub(super) fn resolve(&self, from: StartOffset) -> Result<u64, Error> {
+        let (first, next) = (self.retention.first, self.next);
+        match from {
+            StartOffset::First => Ok(first),
+            StartOffset::Last => Ok(next),
+            StartOffset::Offset(offset) if offset < first => Err(Error::Gone { offset, first }),
+            StartOffset::Offset(offset) if offset > next => Err(Error::Beyond { offset, next }),
+            StartOffset::Offset(offset) => Ok(offset),
+        }
+    }
+}
