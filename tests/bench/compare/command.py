@@ -123,8 +123,9 @@ def finish(options: argparse.Namespace, comparison: Comparison) -> int:
     def rate(name: str) -> float | None:
         return results.get(name, {}).get("operations_per_s")
 
+    compared = [*parts.BASELINE_WORKLOADS, *(f"{name}-zookeeper" for name in parts.BASELINE_ZOOKEEPER_WORKLOADS)]
     older = [Figure(f"{workload}, {options.value_size} B", "/s", rate(f"current/{workload}"), BASELINE_BOUND, True,
-                    rate(f"baseline/{workload}")) for workload in parts.BASELINE_WORKLOADS]
+                    rate(f"baseline/{workload}")) for workload in compared]
     for part, figures, baseline, method in (
             ("everyday", targets.everyday_figures(results), "etcd", f"Each turn measured {options.duration:g} s."),
             ("large", tables.large_figures(results), "baseline", f"The stores held {options.pods:,} pods."),

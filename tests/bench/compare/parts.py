@@ -19,6 +19,7 @@ CLIENTS_A_GROUP = 16
 MANY_KEYS = 100_000
 KUBERNETES_WARMUP_S = 3
 BASELINE_WORKLOADS = ["put", "get", "lock"]
+BASELINE_ZOOKEEPER_WORKLOADS = ["put", "get"]
 
 
 def take_turns(comparison: Comparison, takers: Sequence[Contender], more: Sequence[str], suffix: str = "") -> None:
@@ -37,12 +38,15 @@ def take_turns(comparison: Comparison, takers: Sequence[Contender], more: Sequen
 def baseline(comparison: Comparison) -> None:
     """Compares this binary with an older one on small requests, in alternating runs of the same load generator."""
     with contextlib.ExitStack() as running:
-        takers = []
+        takers, trees = [], []
         for label, binary in (("baseline", comparison.options.baseline), ("current", comparison.binary)):
-            system = running.enter_context(comparison.started(comparison.caucus(label, binary=binary)))
+            system = comparison.caucus(label, binary=binary)
+            running.enter_context(comparison.started(system))
             takers.append(Contender(system, label, "etcd-grpc", BASELINE_WORKLOADS))
+            trees.append(Contender(system, label, "zookeeper", BASELINE_ZOOKEEPER_WORKLOADS, system.listeners["zookeeper"]))
         time.sleep(SETTLE_S)
         take_turns(comparison, takers, [])
+        take_turns(comparison, trees, [], "-zookeeper")
 
 
 def values_10kb(comparison: Comparison) -> None:
