@@ -13,6 +13,7 @@ from upgrade.latches import check_latches
 from upgrade.plans import check_plans
 from upgrade.results import check_results, create
 from upgrade.transfers import Transfers
+from upgrade.znodes import surviving_sessions
 
 REFUSED_WITHIN_S = 30
 SETUP = 2
@@ -71,7 +72,8 @@ def upgrade(cluster: MixedCluster, load: Transfers, old: pathlib.Path, new: path
         check_latches(cluster)
         check_plans(cluster, node, old_level)
         print(f"node {node} runs the new release; rollback verified", flush=True)
-    status, text = cluster.ask(1, "POST", "/v1/cluster/upgrade", "")
+    with surviving_sessions(cluster.listeners.get("zookeeper", [])):
+        status, text = cluster.ask(1, "POST", "/v1/cluster/upgrade", "")
     if status != 200:
         raise Failed(f"the upgrade did not finish: {text}")
     level = json.loads(text)["level"]

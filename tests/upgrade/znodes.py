@@ -3,7 +3,7 @@
 import contextlib
 import socket
 import struct
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 
 from harness.system import Failed
 
@@ -22,13 +22,15 @@ def sized(data: bytes) -> bytes:
 class Session:
     """A session that sends one request at a time, and collects the paths of its events."""
 
-    def __init__(self, endpoint: str, stack: contextlib.ExitStack) -> None:
+    def __init__(self, endpoint: str, stack: contextlib.ExitStack, resumes: bytes | None = None) -> None:
         host, _, port = endpoint.rpartition(":")
         self.socket = stack.enter_context(socket.create_connection((host, int(port)), TIMEOUT_S))
         self.input = stack.enter_context(self.socket.makefile("rb"))
         self.events: list[bytes] = []
-        self.socket.sendall(sized(struct.pack(">iqiq", 0, 0, 1000 * TIMEOUT_S, 0) + sized(bytes(16))))
-        self.receive()
+        self.socket.sendall(sized(struct.pack(">iqi", 0, 0, 1000 * TIMEOUT_S) + (resumes or bytes(8) + sized(bytes(16)))))
+        self.credentials = self.receive()[8:36]
+        if resumes and resumes != self.credentials:
+            raise Failed(f"{endpoint} does not resume a ZooKeeper session")
 
     def receive(self) -> bytes:
         if frame := self.input.read(int.from_bytes(self.input.read(4))):
@@ -47,9 +49,20 @@ class Session:
         self.call(CREATE, path, sized(b"") + number(1) + number(31) + sized(b"world") + sized(b"anyone") + number(0))
 
 
+@contextlib.contextmanager
+def surviving_sessions(endpoints: Sequence[str]) -> Iterator[None]:
+    """Opens a session on each node, and resumes each of them on every node after the block."""
+    with contextlib.ExitStack() as stack:
+        sessions = [Session(endpoint, stack) for endpoint in endpoints]
+        yield
+        for session in sessions:
+            for endpoint in endpoints:
+                Session(endpoint, stack, session.credentials).call(SET_DATA, b"/", sized(b"") + number(-1))
+
+
 def exercise(endpoints: Sequence[str], parent: bytes, put: Callable[[int, bytes], None]) -> None:
     """Creates, watches, updates and lists children of a new znode. `put` updates a znode through a node's HTTP API."""
-    with contextlib.ExitStack() as stack:
+    with surviving_sessions(endpoints), contextlib.ExitStack() as stack:
         names: list[bytes] = []
         for index, endpoint in enumerate(endpoints):
             session = Session(endpoint, stack)

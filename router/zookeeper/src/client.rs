@@ -225,13 +225,12 @@ impl Client {
         let mut ran = ZkBatchResult::default();
         let answer = match &pipelined.request {
             Request::SetWatches(set) => {
-                ran.notifications = self.restore_watches(set.clone(), deadline).await?;
-                Ok(ZkResponse::Empty)
+                return self.set_watches(pipelined, set, None, deadline).await;
             }
             Request::SetWatches2(set) => {
-                ran.notifications = self.restore_watches(set.once.clone(), deadline).await?;
-                self.restore_persistent(set)?;
-                Ok(ZkResponse::Empty)
+                return self
+                    .set_watches(pipelined, &set.once, Some(set), deadline)
+                    .await;
             }
             Request::AddWatch(watch) => self.add_watch(watch, seen, deadline).await?,
             Request::CheckWatches(watch) => self.has_watch(watch, false),
@@ -239,23 +238,45 @@ impl Client {
             Request::Auth(auth) => ran.authenticated(self.identify(auth).await),
             Request::Sasl(token) => ran.authenticated(self.sasl_step(token, deadline).await?),
             Request::Ping => Ok(ZkResponse::Empty),
-            Request::Close => {
-                // Revoke as the system, so that the ephemeral znodes are deleted regardless of the client's
-                // permissions.
-                let frontend = self.tree.frontend.as_system();
-                match frontend.revoke(self.session.id, deadline).await {
-                    Ok(_) | Err(LeaseError::NotFound) => {}
-                    Err(error) => return Err(error.into()),
-                }
-                ran.ends = true;
-                Ok(ZkResponse::Empty)
-            }
+            Request::Close => return self.close(pipelined, deadline).await,
             Request::WhoAmI => Ok(self.who_am_i()),
             Request::Reconfig(_) => Err(Code::ReconfigDisabled),
             _ => Err(Code::Unimplemented),
         };
         ran.replies.push(PendingZkReply::new(pipelined, answer));
         Ok(ran)
+    }
+
+    /// Ends the session and the connection.
+    async fn close(
+        &self,
+        request: &PipelinedRequest,
+        deadline: Instant,
+    ) -> Result<ZkBatchResult, ZkFailure> {
+        // Revoke as the system, so that the ephemeral znodes are deleted regardless of the client's permissions.
+        let frontend = self.tree.frontend.as_system();
+        match frontend.revoke(self.session.id, deadline).await {
+            Ok(_) | Err(LeaseError::NotFound) => {}
+            // The node has stopped renewing the session, so no error may leave the connection open.
+            Err(error) => return Err(ZkFailure::Store(error.to_string())),
+        }
+        let reply = PendingZkReply {
+            // The events of all deletions, which can take several revisions, precede the response.
+            shown: frontend.highest().0,
+            ..PendingZkReply::new(request, Ok(ZkResponse::Empty))
+        };
+        Ok(ZkBatchResult {
+            ends: true,
+            ..ZkBatchResult::from_iter([reply])
+        })
+    }
+
+    /// Returns the client without the permissions and the limits of its Caucus user. ACLs still apply.
+    pub(super) fn as_system(&self) -> Client {
+        Client {
+            frontend: self.frontend.as_system(),
+            ..self.clone()
+        }
     }
 
     async fn add_watch(

@@ -1,4 +1,6 @@
 //! Serves one connection: reads requests, and writes responses and events in order.
+//!
+//! One task polls the input, the running batch and the output, and never waits for only one of them (router/PROTOCOLS.md).
 
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -11,26 +13,26 @@ use caucus_zookeeper::jute::{Input, Jute, Malformed, frame};
 use caucus_zookeeper::{Code, ReplyHeader, Request, SYNC_CONNECTED, WatcherEvent, ZkResponse, xid};
 use futures::future::OptionFuture;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::client::{Client, ZkBatchResult};
+use super::client::{Client, PendingZkReply, ZkBatchResult};
 use super::disconnect::Disconnector;
 use super::failure::ZkFailure;
 use super::handshake::greet;
-use super::keepalive::SessionRegistration;
+use super::keepalive::{NOT_RENEWED, SessionRegistration};
 use super::pipeline::{self, PipelinedRequest};
 use super::slow::RunningZkBatch;
 use super::statistics::{ConnectionStats, LastResponse, StatsEntry};
 use super::tree::ZnodeTree;
-use super::watches::{Notification, WatchSubscriber};
+use super::watches::{Notification, WatchSubscriber, ZkBatchEvents};
 use super::wire::ZkFraming;
 
 /// The maximum number of queued requests. Reading pauses at this limit.
 const WAITING_MAX: usize = 1000;
 /// The size of the queued requests at which reading pauses.
 const WAITING_BYTES_MAX: usize = 2 << 20;
-/// The size of the output at which it is sent in the middle of a batch's responses.
+/// The size of the output at which encoding and execution pause until it is sent.
 const OUTPUT_BYTES_MAX: usize = 1 << 20;
 /// The maximum number of queued events. A client that exceeds it is disconnected.
 const EVENTS_MAX: usize = 10_000;
@@ -47,6 +49,20 @@ struct ZkConnection {
     seen: u64,
     notifications: mpsc::Receiver<Notification>,
     run: Option<RunningZkBatch>,
+    /// The rest of the last batch. The next batch and later events wait for it.
+    unwritten: Option<UnwrittenZkBatch>,
+    /// The number of pings without a response.
+    pings: usize,
+    /// The xid of an unknown operation, whose refusal is the last response.
+    unknown_xid: Option<i32>,
+}
+
+/// The responses and events of a finished batch that are not in the output buffer yet.
+struct UnwrittenZkBatch {
+    replies: std::vec::IntoIter<PendingZkReply>,
+    events: ZkBatchEvents,
+    took: Duration,
+    unix_ms: u64,
 }
 
 /// Serves a client until either side closes the connection or `cut` is cancelled.
@@ -57,12 +73,7 @@ pub(super) async fn serve_client(
     tree: &Arc<ZnodeTree>,
     (greeting_max, cut): (Duration, CancellationToken),
 ) {
-    let mut wire = ZkFraming {
-        stream,
-        arrived: Default::default(),
-        out: Vec::new(),
-        frame_bytes_max: tree.options.frame_bytes_max,
-    };
+    let mut wire = ZkFraming::new(stream, tree.options.frame_bytes_max);
     let from = peer.address;
     let greeting = timeout(greeting_max, greet(&mut wire, tree));
     let Some(greeted) = cut.run_until_cancelled(greeting).await else {
@@ -101,6 +112,9 @@ pub(super) async fn serve_client(
         seen,
         notifications,
         run: None,
+        unwritten: None,
+        pings: 0,
+        unknown_xid: None,
     };
     let ended = tokio::select! {
         ended = talk.serve_requests() => ended,
@@ -109,94 +123,128 @@ pub(super) async fn serve_client(
             None => ZkFailure::Ended("the node is shutting down"),
         }),
     };
-    if let Err(failure) = ended {
-        failure.log_disconnect(from, "");
+    let mut wire = talk.unregister(number, ended.as_ref().err());
+    wire.end().await;
+    if ended.is_ok() {
+        wire.linger().await;
     }
-    if let Some(run) = &talk.run {
-        run.record_abandoned();
-    }
-    tree.lane.table().leave(number);
-    talk.wire.end().await;
 }
 
 fn handshake_failed(failure: &ZkFailure, peer: &Peer) {
-    if matches!(failure, ZkFailure::Store(_)) {
+    if failure.is_server_error() {
         super::metrics::count_server_error(None);
     }
     failure.log_disconnect(peer.address, "session handshake failed: ");
 }
 
 impl ZkConnection {
+    /// Returns once the input has ended, and all of its requests have their responses.
     async fn serve_requests(&mut self) -> Result<(), ZkFailure> {
-        let session_timeout = self.client.session.session_timeout;
         let mut last_activity = Instant::now();
-        let mut silence = pin!(sleep(session_timeout));
+        let mut timer = pin!(sleep_until(self.check_timeouts(last_activity)?));
         loop {
-            if !self.take_requests()? {
-                return self.flush(session_timeout).await;
+            self.take_requests();
+            self.fill_output();
+            let was_full = !self.has_room();
+            self.start_batch();
+            // Parse the buffered input before reading more, which bounds that buffer.
+            if was_full && self.has_room() {
+                continue;
             }
-            // Flush before waiting: the output holds the results of the last iteration and the ping responses.
-            self.flush(session_timeout).await?;
-            if self.run.is_none()
-                && let Some(run) = pipeline::next(&mut self.queue)
-            {
-                // A concurrent renewal would find the lease revoked, and close the connection before the response.
-                if matches!(&run, pipeline::ZkBatch::Alone(only) if only.request == Request::Close)
-                {
-                    self.place.release();
-                }
-                self.queue_bytes -= run.requests().iter().map(|it| it.bytes).sum::<usize>();
-                self.run = Some(RunningZkBatch::start(self.client.clone(), run, self.seen));
+            let has_work = self.run.is_some() || self.unwritten.is_some() || !self.queue.is_empty();
+            let is_finishing = self.wire.is_input_closed && !has_work;
+            if let Some(xid) = self.unknown_xid.take_if(|_| is_finishing) {
+                self.write(xid, Code::Unimplemented, None);
             }
-            // Everything that is ready is sent in one write.
-            let has_room = self.has_room();
+            if is_finishing && self.wire.out.is_empty() {
+                return Ok(());
+            }
+            let (has_room, takes_events) = (self.has_room(), self.may_write() && !is_finishing);
             tokio::select! {
                 biased;
+                moved = self.wire.transfer(has_room) => {
+                    let moved = moved?;
+                    // A full queue hides the client's pings, so its download proves that it is alive.
+                    if moved.has_received || (moved.has_sent && !has_room) {
+                        last_activity = Instant::now();
+                        self.place.record_message(last_activity).await;
+                    }
+                }
                 Some((ran, took)) = OptionFuture::from(self.run.as_mut().map(RunningZkBatch::finish)) => {
                     self.run = None;
-                    if !self.write_all(ran.1?, took).await? {
-                        return self.flush(session_timeout).await;
-                    }
+                    self.finish_batch(ran.1?, took)?;
                 }
-                Some(notification) = self.notifications.recv() => self.write_event(&notification),
-                arrived = self.wire.read(), if has_room => {
-                    if !arrived? {
-                        return Ok(());
-                    }
-                    last_activity = Instant::now();
-                    self.place.record_message().await;
-                }
-                () = &mut silence => {
-                    if last_activity.elapsed() >= session_timeout {
-                        let why = "no message from the client within the session timeout";
-                        return Err(ZkFailure::Disconnect(why.to_owned()));
-                    }
-                    silence.as_mut().reset(last_activity + session_timeout);
-                }
+                Some(notification) = self.notifications.recv(), if takes_events => self.write_event(&notification),
+                () = &mut timer => {}
+            }
+            // A busy connection never reaches the last branch.
+            if Instant::now() >= timer.deadline() {
+                timer.as_mut().reset(self.check_timeouts(last_activity)?);
             }
         }
+    }
+
+    /// Fails if a timeout has passed, and otherwise returns the earliest time at which one can.
+    fn check_timeouts(&self, last_activity: Instant) -> Result<Instant, ZkFailure> {
+        let (now, limit) = (Instant::now(), self.client.session.session_timeout);
+        let silent = last_activity + limit;
+        let blocked = self.wire.blocked_since.unwrap_or(now) + limit;
+        let (deadline, why) = (
+            silent,
+            "no message from the client within the session timeout",
+        )
+            .min((blocked, "the client is not reading responses"))
+            .min((self.place.safe_until().unwrap_or(now + limit), NOT_RENEWED));
+        match now < deadline {
+            true => Ok(deadline),
+            false => Err(ZkFailure::Disconnect(why.to_owned())),
+        }
+    }
+
+    /// Releases everything but the socket.
+    fn unregister(self, number: u64, failure: Option<&ZkFailure>) -> ZkFraming {
+        if let Some(failure) = failure {
+            failure.log_disconnect(self.client.peer.address, "");
+        }
+        if let Some(run) = &self.run {
+            run.record_abandoned();
+        }
+        self.client.tree.lane.table().leave(number);
+        self.wire
     }
 
     fn has_room(&self) -> bool {
         self.queue.len() < WAITING_MAX && self.queue_bytes < WAITING_BYTES_MAX
     }
 
-    /// Flushes the output. A client that reads nothing for a whole session timeout is disconnected.
-    async fn flush(&mut self, session_timeout: Duration) -> Result<(), ZkFailure> {
-        if self.wire.out.is_empty() {
-            return Ok(());
-        }
-        match timeout(session_timeout, self.wire.flush()).await {
-            Ok(flushed) => Ok(flushed?),
-            Err(_) => Err(ZkFailure::Disconnect(
-                "the client is not reading responses".to_owned(),
-            )),
+    /// Whether the output has room, and no earlier response waits for it.
+    fn may_write(&self) -> bool {
+        self.unwritten.is_none() && self.wire.out.len() < OUTPUT_BYTES_MAX
+    }
+
+    fn start_batch(&mut self) {
+        if self.run.is_none()
+            && self.may_write()
+            && let Some(run) = pipeline::next(&mut self.queue)
+        {
+            // A concurrent renewal would find the lease revoked, and close the connection before the response.
+            if matches!(&run, pipeline::ZkBatch::Alone(only) if only.request == Request::Close) {
+                self.place.release();
+            }
+            self.queue_bytes -= run.requests().iter().map(|it| it.bytes).sum::<usize>();
+            self.run = Some(RunningZkBatch::start(self.client.clone(), run, self.seen));
         }
     }
 
-    /// Parses and queues the received requests. Returns `false` after rejecting an unknown operation, which ends the
-    /// connection.
-    fn take_requests(&mut self) -> Result<bool, ZkFailure> {
+    /// Parses and queues the received requests. An invalid message ends the input.
+    fn take_requests(&mut self) {
+        if let Err(failure) = self.parse_requests() {
+            failure.log_disconnect(self.client.peer.address, "");
+            self.wire.close_input();
+        }
+    }
+
+    fn parse_requests(&mut self) -> Result<(), ZkFailure> {
         let malformed = |Malformed| ZkFailure::Disconnect("malformed message".to_owned());
         while self.has_room()
             && let Some(message) = self.wire.take()?
@@ -206,10 +254,8 @@ impl ZkConnection {
             let xid = i32::read(&mut input).map_err(malformed)?;
             let kind = i32::read(&mut input).map_err(malformed)?;
             match Request::read_any(kind, &mut input).map_err(malformed)? {
-                // Respond to pings immediately, so that a slow request does not cost the client its session.
-                Some(Request::Ping) if self.client.is_admitted() => {
-                    self.write(xid::PING, Code::Ok, None);
-                }
+                // Pings pass the queue, so that a slow request does not cost the client its session.
+                Some(Request::Ping) if self.client.is_admitted() => self.pings += 1,
                 Some(request) => {
                     self.stats.lock().traffic.outstanding += 1;
                     let request = PipelinedRequest::new(xid, request, bytes);
@@ -217,14 +263,12 @@ impl ZkConnection {
                     self.queue.push_back(request);
                 }
                 None => {
-                    self.write(xid, Code::Unimplemented, None);
-                    let failure = ZkFailure::Disconnect(format!("unknown operation {kind}"));
-                    failure.log_disconnect(self.client.peer.address, "");
-                    return Ok(false);
+                    self.unknown_xid = Some(xid);
+                    return Err(ZkFailure::Disconnect(format!("unknown operation {kind}")));
                 }
             }
         }
-        Ok(true)
+        Ok(())
     }
 
     fn write(&mut self, xid: i32, code: Code, answer: Option<&ZkResponse>) {
@@ -242,55 +286,72 @@ impl ZkConnection {
         });
     }
 
-    /// Writes a batch's responses, each after all events up to its revision. Returns `false` if the connection must
-    /// close.
-    async fn write_all(
-        &mut self,
-        mut ran: ZkBatchResult,
-        took: Duration,
-    ) -> Result<bool, ZkFailure> {
-        let unix_ms = self.client.tree.now_ms();
+    /// Activates a batch's watches, and queues its responses with their events.
+    fn finish_batch(&mut self, mut ran: ZkBatchResult, took: Duration) -> Result<(), ZkFailure> {
         let (lane, reader) = (&self.client.tree.lane, &self.client.reader);
         for reply in &mut ran.replies {
             if let Some(watch) = reply.watch.take() {
                 lane.table().settle(reader, watch, reply.shown);
             }
         }
-        let mut events = reader
+        let events = reader
             .events
             .release(&mut self.notifications, ran.notifications)?;
-        for reply in ran.replies {
-            let code = reply.answer.as_ref().err().copied().unwrap_or(Code::Ok);
-            if ran.ends && code != Code::Ok {
+        if ran.ends {
+            if let Some(Err(code)) = ran.replies.last().map(|reply| &reply.answer) {
                 let from = self.client.peer.address;
-                ZkFailure::Code(code).log_disconnect(from, "authentication failed: ");
+                ZkFailure::Code(*code).log_disconnect(from, "authentication failed: ");
             }
+            self.wire.close_input();
+            self.queue.clear();
+            (self.queue_bytes, self.unknown_xid) = (0, None);
+        }
+        if let Some(client) = ran.client {
+            self.client = client.into();
+        }
+        self.unwritten = Some(UnwrittenZkBatch {
+            replies: ran.replies.into_iter(),
+            events,
+            took,
+            unix_ms: self.client.tree.now_ms(),
+        });
+        Ok(())
+    }
+
+    /// Encodes responses until the output is full, each after all events up to its revision.
+    fn fill_output(&mut self) {
+        while self.pings > 0 && self.wire.out.len() < OUTPUT_BYTES_MAX {
+            self.pings -= 1;
+            self.write(xid::PING, Code::Ok, None);
+        }
+        let Some(mut batch) = self.unwritten.take() else {
+            return;
+        };
+        while self.wire.out.len() < OUTPUT_BYTES_MAX {
+            let Some(reply) = batch.replies.next() else {
+                while let Some(event) = batch.events.next_before(u64::MAX) {
+                    self.write_event(&event);
+                }
+                return;
+            };
+            let code = reply.answer.as_ref().err().copied().unwrap_or(Code::Ok);
             let meters = &self.client.tree.meters;
-            meters.answered(reply.kind, code, took);
+            meters.answered(reply.kind, code, batch.took);
             self.seen = self.seen.max(reply.shown);
-            while let Some(event) = events.next_before(self.seen) {
+            while let Some(event) = batch.events.next_before(self.seen) {
                 self.write_event(&event);
             }
             self.stats.lock().complete(LastResponse {
                 kind: reply.kind,
                 xid: reply.xid,
                 zxid: self.seen,
-                unix_ms,
-                took,
+                unix_ms: batch.unix_ms,
+                took: batch.took,
             });
             let body = reply.answer.as_ref().ok();
             self.write(reply.xid, code, body.or(ZkResponse::of_error(reply.kind)));
-            if self.wire.out.len() >= OUTPUT_BYTES_MAX {
-                self.flush(self.client.session.session_timeout).await?;
-            }
         }
-        while let Some(event) = events.next_before(u64::MAX) {
-            self.write_event(&event);
-        }
-        if let Some(client) = ran.client {
-            self.client = client.into();
-        }
-        Ok(!ran.ends)
+        self.unwritten = Some(batch);
     }
 
     fn write_event(&mut self, notification: &Notification) {

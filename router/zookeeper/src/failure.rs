@@ -17,8 +17,12 @@ pub(super) enum ZkFailure {
     Code(Code),
     /// The connection is closed without a response. The client reconnects and determines the request's outcome itself.
     Disconnect(String),
-    /// Like `Disconnect`, because the store is unavailable, overloaded or full.
+    /// Like `Disconnect`, because the store is unavailable or overloaded.
     Store(String),
+    /// Full disks have refused a write. A client's request gets an error code, and anything else fails as with `Store`.
+    NoSpace(String),
+    /// A compaction up to this revision has overtaken a read, which starts again.
+    Compacted(u64),
     /// The connection ends in normal operation: the client has closed it, or the node is shutting down.
     Ended(&'static str),
 }
@@ -27,19 +31,45 @@ impl std::fmt::Display for ZkFailure {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             ZkFailure::Code(code) => write!(f, "error code {code:?}"),
-            ZkFailure::Disconnect(why) | ZkFailure::Store(why) => f.write_str(why),
+            ZkFailure::Disconnect(why) | ZkFailure::Store(why) | ZkFailure::NoSpace(why) => {
+                f.write_str(why)
+            }
+            ZkFailure::Compacted(revision) => {
+                write!(f, "history below revision {revision} has been compacted")
+            }
             ZkFailure::Ended(why) => f.write_str(why),
         }
     }
 }
 
 impl ZkFailure {
+    /// Whether the store has failed to serve a valid request.
+    pub(super) fn is_server_error(&self) -> bool {
+        matches!(
+            self,
+            ZkFailure::Store(_) | ZkFailure::NoSpace(_) | ZkFailure::Compacted(_)
+        )
+    }
+
+    /// Returns the failure of a client's write. A reconnect frees no space, and an open connection can read and delete.
+    pub(super) fn of_client_write(self) -> ZkFailure {
+        if matches!(self, ZkFailure::NoSpace(_)) {
+            metrics::counter!(super::metrics::SERVER_ERRORS_TOTAL).increment(1);
+            return Code::QuotaExceeded.into();
+        }
+        self
+    }
+
     /// Logs the failure as the reason for closing a connection. `stage` is a prefix of that reason.
     pub(super) fn log_disconnect(&self, from: SocketAddr, stage: &str) {
         let protocol = ClientProtocol::ZooKeeper.name();
         match self {
             ZkFailure::Ended(why) => log_routine_disconnect(protocol, from, why),
-            ZkFailure::Code(_) | ZkFailure::Disconnect(_) | ZkFailure::Store(_) => {
+            ZkFailure::Code(_)
+            | ZkFailure::Disconnect(_)
+            | ZkFailure::Store(_)
+            | ZkFailure::NoSpace(_)
+            | ZkFailure::Compacted(_) => {
                 log_disconnect(protocol, from, &format!("{stage}{self}"));
             }
         }
@@ -66,6 +96,10 @@ impl From<Error> for ZkFailure {
         match &error.reason {
             Reason::Denied(_) => ZkFailure::Code(Code::NoAuth),
             Reason::Limited(_) => ZkFailure::Code(Code::QuotaExceeded),
+            Reason::NoSpace(_) if error.outcome == Outcome::NotApplied => {
+                ZkFailure::NoSpace(error.to_string())
+            }
+            Reason::Compacted { revision } => ZkFailure::Compacted(*revision),
             Reason::Alarm(AlarmKind::NoSpace) => ZkFailure::Code(Code::QuotaExceeded),
             Reason::Alarm(AlarmKind::Corrupt) => ZkFailure::Code(Code::NotReadOnly),
             Reason::Following(_) if error.outcome == Outcome::NotApplied => {
@@ -106,4 +140,22 @@ pub(super) fn refused(refusal: ZnodeRefusal) -> ZkFailure {
         ZnodeRefusal::NotEmpty => Code::NotEmpty,
         ZnodeRefusal::Occupied | ZnodeRefusal::Invalid => Code::BadArguments,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_disk_disconnects_only_after_an_unknown_outcome() {
+        let failure = |outcome| {
+            let reason = Reason::NoSpace(caucus_api::FullNodes(vec![1]));
+            ZkFailure::from(Error { reason, outcome }).of_client_write()
+        };
+        assert_eq!(
+            failure(Outcome::NotApplied),
+            ZkFailure::Code(Code::QuotaExceeded)
+        );
+        assert!(failure(Outcome::Unknown).is_server_error());
+    }
 }

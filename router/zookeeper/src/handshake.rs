@@ -73,7 +73,7 @@ pub(super) async fn greet(
     wire.flush().await?;
     let Some(session) = session else {
         wire.end().await;
-        let why = "the session has expired, or its password is wrong";
+        let why = "the session has expired or belongs to another tree, or its password is wrong";
         return Err(ZkFailure::Disconnect(why.to_owned()));
     };
     Ok(Some((session, seen)))

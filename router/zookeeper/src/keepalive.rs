@@ -5,7 +5,7 @@
 //! processed. Busy sessions never wait for that, because a background task renews them in batches.
 //!
 //! A client trusts its session as long as it gets responses. If renewals fail, the connection is closed a third of the
-//! timeout before the lease can expire.
+//! timeout before the lease can expire. If they hang, the connection closes itself at [`SessionRegistration::safe_until`].
 
 use std::collections::HashMap;
 use std::sync::{Arc, MutexGuard};
@@ -14,7 +14,7 @@ use std::time::Duration;
 use caucus_metrics::BackgroundTask;
 use caucus_sync::Mutex;
 use caucus_sync::atomic::{AtomicBool, Ordering};
-use tokio::time::{Instant, interval, timeout};
+use tokio::time::{Instant, interval, timeout_at};
 
 use super::disconnect::Disconnector;
 use super::session::{MARGIN, ZkSession};
@@ -22,8 +22,13 @@ use super::tree::ZnodeTree;
 
 /// The interval between background renewal rounds.
 const ROUND: Duration = Duration::from_secs(1);
+/// A connection closes at least this long before its lease can expire.
+const CLOSE_AHEAD: Duration = Duration::from_millis(500);
 /// The maximum number of sessions renewed per request.
 const TOGETHER_MAX: usize = 5000;
+/// The reason for closing a connection whose lease may expire soon.
+pub(super) const NOT_RENEWED: &str =
+    "the node cannot renew the session in time; check `caucus cluster status`";
 
 /// The sessions that are attached to this node's connections.
 #[derive(Default)]
@@ -52,12 +57,18 @@ pub(super) struct SessionRegistration {
     covered_until: Instant,
     /// The longest time that a message waits for a renewal; well below the time that a client waits for a ping response.
     delay_max: Duration,
+    ttl: Duration,
 }
 
 impl SessionRegistration {
+    /// Returns the time at which the connection must close unless the lease is renewed, or `None` after the release.
+    pub(super) fn safe_until(&self) -> Option<Instant> {
+        let confirmed = self.tree.sessions.confirmed(self.session)?;
+        Some(confirmed + self.ttl.saturating_sub(CLOSE_AHEAD))
+    }
+
     /// Records a message from the client. Returns when the lease covers the message, or after a bounded delay.
-    pub(super) async fn record_message(&mut self) {
-        let now = Instant::now();
+    pub(super) async fn record_message(&mut self, now: Instant) {
         if now >= self.covered_until
             && let Some(confirmed) = self.tree.sessions.confirmed(self.session)
         {
@@ -75,7 +86,8 @@ impl SessionRegistration {
         let (tree, session) = (self.tree.clone(), self.session);
         // A separate task completes the renewal even if the connection ends.
         let renewal = tokio::spawn(async move { tree.renew(&[session], now).await });
-        _ = timeout(self.delay_max, renewal).await;
+        let until = self.safe_until().unwrap_or(now).min(now + self.delay_max);
+        _ = timeout_at(until, renewal).await;
     }
 
     /// Stops renewing the session. The end of its lease then no longer closes the connection.
@@ -133,6 +145,7 @@ impl ZnodeTree {
             has_activity,
             covered_until: session.renewed + MARGIN,
             delay_max: ROUND.min(session.session_timeout / 6),
+            ttl: session.ttl,
         }
     }
 
@@ -196,7 +209,6 @@ impl ZnodeTree {
             tracked.has_activity.load(Ordering::Relaxed)
                 && now - tracked.confirmed > tracked.unconfirmed_max
         });
-        let reason = "the node cannot renew the session in time; check `caucus cluster status`";
-        in_doubt.for_each(|tracked| tracked.cut.close(reason));
+        in_doubt.for_each(|tracked| tracked.cut.close(NOT_RENEWED));
     }
 }

@@ -1,13 +1,15 @@
-//! Read operations. A znode and its children are always read at one revision.
+//! Read operations. Each request reads one revision: its result holds at every revision from `shown` to `at`.
 
 use bytes::Bytes;
+use caucus_access::AuthAction;
 use caucus_api::range::prefix_end;
 use caucus_api::shard::{Directory, Item, ReadMode, Record, Znode};
 use caucus_api::znode::{self, permission};
+use caucus_planted as planted;
 use caucus_ring::Revision;
-use caucus_router::{Listing, Page};
+use caucus_router::{Listing, Page, Read};
 use caucus_zookeeper::{Code, MultiStepResult, Request, Stat, ZkResponse};
-use futures::future::{BoxFuture, try_join_all};
+use futures::future::{BoxFuture, try_join, try_join_all};
 use tokio::time::Instant;
 
 use super::acl;
@@ -19,17 +21,34 @@ use super::watches::ZkWatchKind;
 
 /// The number of children listed per page.
 const PAGE: usize = 10_000;
-/// The number of steps of a `multiRead` that execute concurrently.
+/// The number of reads of one request that execute concurrently.
 const STEPS_MAX: usize = 64;
 /// The maximum size of the data, names and ACLs in the response to a `multiRead`.
 const MULTI_READ_BYTES_MAX: usize = 64 << 20;
+
+/// The state that a read observes.
+#[derive(Clone, Copy)]
+enum ZkReadPoint {
+    /// The latest state, which is not older than this revision.
+    Latest(u64),
+    /// The state at exactly this revision.
+    At(u64),
+}
+
+impl ZkReadPoint {
+    fn exact(self) -> Option<Revision> {
+        match self {
+            ZkReadPoint::Latest(_) => None,
+            ZkReadPoint::At(revision) => Some(Revision(revision)),
+        }
+    }
+}
 
 /// A znode as it was read.
 struct LoadedZnode {
     record: Record,
     znode: Znode,
     directory: Option<Directory>,
-    at: u64,
 }
 
 impl LoadedZnode {
@@ -81,27 +100,44 @@ impl Client {
         seen: u64,
         deadline: Instant,
     ) -> BoxFuture<'a, Result<ZkReadResult, ZkFailure>> {
+        self.look_at(request, ZkReadPoint::Latest(seen), deadline)
+    }
+
+    fn look_at<'a>(
+        &'a self,
+        request: &'a Request,
+        mut point: ZkReadPoint,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<ZkReadResult, ZkFailure>> {
         Box::pin(async move {
-            let (mut at, mut shown) = (u64::MAX, 0);
-            let answer = self.answer(request, seen, deadline, (&mut at, &mut shown));
-            let answer = match answer.await {
-                Ok(answer) => Ok(answer),
-                Err(ZkFailure::Code(code)) => Err(code),
-                Err(cut) => return Err(cut),
-            };
-            Ok(ZkReadResult {
-                answer,
-                at,
-                shown,
-                watch: None,
-            })
+            loop {
+                let (mut at, mut shown) = (u64::MAX, 0);
+                let answer = self.answer(request, point, deadline, (&mut at, &mut shown));
+                let answer = match (answer.await, point) {
+                    (Ok(answer), _) => Ok(answer),
+                    (Err(ZkFailure::Code(code)), _) => Err(code),
+                    (Err(ZkFailure::Compacted(oldest)), ZkReadPoint::Latest(seen))
+                        if oldest > seen =>
+                    {
+                        point = ZkReadPoint::Latest(oldest);
+                        continue;
+                    }
+                    (Err(cut), _) => return Err(cut),
+                };
+                return Ok(ZkReadResult {
+                    answer,
+                    at,
+                    shown,
+                    watch: None,
+                });
+            }
         })
     }
 
     async fn answer(
         &self,
         request: &Request,
-        seen: u64,
+        point: ZkReadPoint,
         deadline: Instant,
         (at, shown): (&mut u64, &mut u64),
     ) -> Result<ZkResponse, ZkFailure> {
@@ -116,13 +152,13 @@ impl Client {
             | Request::GetAllChildrenNumber(body)
             | Request::GetEphemerals(body) => &body.path,
             Request::MultiRead(reads) => {
-                return Box::pin(self.multi_read(reads, seen, deadline, (at, shown))).await;
+                return Box::pin(self.multi_read(reads, point, deadline, (at, shown))).await;
             }
             _ => return Err(Code::BadArguments.into()),
         };
         match request {
             Request::GetChildren(_) | Request::GetChildren2(_) => {
-                let children = self.children(path, seen, deadline, (at, shown));
+                let children = self.children(path, point, deadline, (at, shown));
                 let (names, node) = Box::pin(children).await?;
                 let names = names.into_iter().map(|name| text(&name)).collect();
                 return Ok(match request {
@@ -131,54 +167,91 @@ impl Client {
                 });
             }
             Request::GetEphemerals(_) => {
-                let names = Box::pin(self.ephemerals(path, deadline)).await?;
-                *shown = self.frontend.highest().0;
-                return Ok(names);
+                let (names, revision) = Box::pin(self.ephemerals(path, point, deadline)).await?;
+                (*at, *shown) = (revision, revision);
+                return Ok(ZkResponse::Names(names));
+            }
+            Request::Sync(_) => {
+                // All earlier events are sent before the response.
+                let revision = Box::pin(self.sync(point, deadline)).await?;
+                (*at, *shown) = (revision, revision);
+                return Ok(ZkResponse::Path(path.clone()));
             }
             Request::Exists(_) if path.contains('\0') => return Err(Code::BadArguments.into()),
             _ => {}
         }
-        let (read_path, source) = match request {
-            Request::Sync(_) => ("/", (ReadMode::Local, Revision(seen))),
-            _ => (path.as_str(), self.source(seen)),
-        };
-        let mut node = self.node(read_path, source, deadline, (at, shown)).await?;
-        if let Some(counted) = usage::quota_subject(read_path) {
+        let mut node = self.node(path, point, deadline, (at, shown)).await?;
+        let (root, revision) = (&self.tree.root, Revision(*at));
+        if let Some(counted) = usage::quota_subject(path) {
             self.may(&node.znode, permission::READ)?;
-            let count = usage::quota_stats(&self.frontend, &self.tree.root, counted, deadline);
+            let count = usage::quota_stats(&self.frontend, root, counted, revision, deadline);
             node.record.value = Box::pin(count).await?.into();
+            *shown = *at;
         }
-        match request {
-            Request::GetAllChildrenNumber(_) => {
-                self.may(&node.znode, permission::READ)?;
-                let (root, path) = (&self.tree.root, named(path)?);
-                let count = usage::count_below(&self.frontend, root, path, deadline);
-                let count = Box::pin(count).await?;
-                *shown = self.frontend.highest().0;
-                Ok(ZkResponse::Number(count.try_into().unwrap_or(i32::MAX)))
-            }
-            // All earlier events are sent before the response to `sync`.
-            Request::Sync(_) => {
-                *shown = node.at;
-                Ok(ZkResponse::Path(path.clone()))
-            }
-            _ => Ok(self.shown(request, &node)?),
+        if let Request::GetAllChildrenNumber(_) = request {
+            self.may(&node.znode, permission::READ)?;
+            let count = usage::count_below(&self.frontend, root, named(path)?, revision, deadline);
+            let count = Box::pin(count).await?;
+            *shown = *at;
+            return Ok(ZkResponse::Number(count.try_into().unwrap_or(i32::MAX)));
         }
+        Ok(self.shown(request, &node)?)
     }
 
+    /// Returns the tree's revision. The request reveals no znode, so it needs no permission on one.
+    async fn sync(&self, point: ZkReadPoint, deadline: Instant) -> Result<u64, ZkFailure> {
+        self.frontend.allow(AuthAction::SignedIn, deadline).await?;
+        self.frontend.wait_for_rate_limit().await?;
+        let seen = match point {
+            ZkReadPoint::Latest(seen) => Revision(seen),
+            ZkReadPoint::At(revision) => return Ok(revision),
+        };
+        let (system, root) = (self.tree.lane.frontend(), &self.tree.root);
+        let keys = (znode::key(root, b"/"), root.clone());
+        let read = system.get_with_sibling(keys, ReadMode::Local, seen, deadline);
+        Ok(read.await?.0.revision.0)
+    }
+
+    /// Reads all steps, and then repeats those that may lack the newest change that any step shows, at its revision.
     async fn multi_read(
         &self,
         reads: &[Request],
-        seen: u64,
+        point: ZkReadPoint,
         deadline: Instant,
         (at, shown): (&mut u64, &mut u64),
     ) -> Result<ZkResponse, ZkFailure> {
         let (mut found, mut bytes) = (Vec::new(), 0);
         for steps in reads.chunks(STEPS_MAX) {
-            let looks = steps.iter().map(|read| self.look(read, seen, deadline));
+            let looks = steps.iter().map(|read| self.look_at(read, point, deadline));
             for step in try_join_all(looks).await? {
                 bytes += step.answer.as_ref().map_or(0, response_bytes);
                 found.push(step);
+            }
+            if bytes > MULTI_READ_BYTES_MAX {
+                return Err(Code::QuotaExceeded.into());
+            }
+        }
+        let newest = found.iter().map(|step| step.shown).max().unwrap_or(0);
+        let is_stale =
+            |step: &usize| found[*step].at < newest && !planted::is(planted::MULTI_READ_NOT_ATOMIC);
+        let stale: Vec<usize> = (0..found.len()).filter(is_stale).collect();
+        for steps in stale.chunks(STEPS_MAX) {
+            let system = self.as_system();
+            let mut looks = Vec::new();
+            for step in steps {
+                // A step that has succeeded has passed the user's permissions, and counts once against the rate limit.
+                let client = if found[*step].answer.is_ok() {
+                    &system
+                } else {
+                    self
+                };
+                looks.push(client.look_at(&reads[*step], ZkReadPoint::At(newest), deadline));
+            }
+            let repeated = try_join_all(looks).await?;
+            for (step, again) in steps.iter().zip(repeated) {
+                bytes -= found[*step].answer.as_ref().map_or(0, response_bytes);
+                bytes += again.answer.as_ref().map_or(0, response_bytes);
+                found[*step] = again;
             }
             if bytes > MULTI_READ_BYTES_MAX {
                 return Err(Code::QuotaExceeded.into());
@@ -195,19 +268,17 @@ impl Client {
         Ok(ZkResponse::Multi(done.collect()))
     }
 
-    /// Returns the stat of a znode if its ACL allows reading, and sets the revisions as in a [`ZkReadResult`].
-    pub(super) async fn readable_stat(
+    /// Returns the stat of a znode and whether its ACL allows reading, and sets the revisions as in a [`ZkReadResult`].
+    pub(super) async fn stat_and_access(
         &self,
         path: &str,
         seen: u64,
         deadline: Instant,
         revisions: (&mut u64, &mut u64),
-    ) -> Result<Stat, ZkFailure> {
-        let node = self
-            .node(path, self.source(seen), deadline, revisions)
-            .await?;
-        self.may(&node.znode, permission::READ)?;
-        Ok(node.stat())
+    ) -> Result<(Stat, bool), ZkFailure> {
+        let point = ZkReadPoint::Latest(seen);
+        let node = self.node(path, point, deadline, revisions).await?;
+        Ok((node.stat(), self.may(&node.znode, permission::READ).is_ok()))
     }
 
     /// Builds the response for a znode that was read, after checking its ACL.
@@ -242,7 +313,10 @@ impl Client {
     /// Returns the mode of a read, and the revision that it must reflect. Even a sequential read is never older than its
     /// connection, or than an event that this node has dispatched: its client may have received that event, and a new
     /// watch would miss it.
-    fn source(&self, seen: u64) -> (ReadMode, Revision) {
+    fn source(&self, point: ZkReadPoint) -> (ReadMode, Revision) {
+        let ZkReadPoint::Latest(seen) = point else {
+            return (ReadMode::Leader, Revision(0));
+        };
         if !self.tree.options.has_sequential_reads {
             return (ReadMode::Local, Revision(seen));
         }
@@ -254,17 +328,23 @@ impl Client {
     async fn node(
         &self,
         path: &str,
-        (mode, at_least): (ReadMode, Revision),
+        point: ZkReadPoint,
         deadline: Instant,
         (at, shown): (&mut u64, &mut u64),
     ) -> Result<LoadedZnode, ZkFailure> {
         let path = named(path)?;
         let (root, path) = (&self.tree.root, path.as_bytes());
         let (key, below) = (znode::key(root, path), znode::directory(root, path));
-        let read = self
-            .frontend
-            .get_with_sibling((key, below), mode, at_least, deadline);
-        let (read, beside) = read.await?;
+        let (read, beside) = match point.exact() {
+            Some(revision) => Box::pin(self.records_at((key, below), revision, deadline)).await?,
+            None => {
+                let (mode, at_least) = self.source(point);
+                let read = self
+                    .frontend
+                    .get_with_sibling((key, below), mode, at_least, deadline);
+                read.await?
+            }
+        };
         *at = read.revision.0;
         let Some((znode, record)) = parted(read.record) else {
             // The time of the deletion is unknown, so the absence reflects the read's revision.
@@ -276,23 +356,37 @@ impl Client {
         Ok(LoadedZnode {
             znode,
             directory: beside.and_then(|record| Some(*record.directory?)),
-            at: *at,
             record,
         })
+    }
+
+    /// Reads a znode's record and its directory record at a revision. The permission on the first covers the second.
+    async fn records_at(
+        &self,
+        (key, below): (Bytes, Bytes),
+        revision: Revision,
+        deadline: Instant,
+    ) -> Result<(Read, Option<Record>), ZkFailure> {
+        let (system, at) = (self.tree.lane.frontend(), Some(revision));
+        let own = self.frontend.get_at(key, false, at, revision, deadline);
+        let directory = system.get_at(below, false, at, revision, deadline);
+        let (own, directory) = try_join(own, directory).await?;
+        Ok((Read { revision, ..own }, directory.record))
     }
 
     /// Returns the names of a znode's children and its stat.
     async fn children(
         &self,
         path: &str,
-        seen: u64,
+        point: ZkReadPoint,
         deadline: Instant,
         (at, shown): (&mut u64, &mut u64),
     ) -> Result<(Vec<Bytes>, Stat), ZkFailure> {
         let path = named(path)?;
         let prefix = znode::directory(&self.tree.root, path.as_bytes());
-        let (mode, at_least) = self.source(seen);
+        let (mode, at_least) = self.source(point);
         let mut listing = Listing {
+            revision: point.exact(),
             mode,
             end: prefix_end(&prefix).unwrap_or_default(),
             start: prefix.clone(),
@@ -309,8 +403,7 @@ impl Client {
                 break (page, found);
             }
             // The deletion may be newer than the page's revision. Only a read of the znode has an exact revision.
-            self.node(path, (mode, at_least), deadline, (at, shown))
-                .await?;
+            self.node(path, point, deadline, (at, shown)).await?;
         };
         let Page {
             items,
@@ -337,13 +430,48 @@ impl Client {
         Ok((names, stat(&record, &znode, directory.as_ref())))
     }
 
-    async fn ephemerals(&self, prefix: &str, deadline: Instant) -> Result<ZkResponse, ZkFailure> {
+    /// Returns the session's ephemeral znodes, and their revision.
+    async fn ephemerals(
+        &self,
+        prefix: &str,
+        point: ZkReadPoint,
+        deadline: Instant,
+    ) -> Result<(Vec<String>, u64), ZkFailure> {
+        let (system, root) = (self.tree.lane.frontend(), &self.tree.root);
         let lease = self.frontend.lease(self.session.id, deadline).await?;
-        let keys = self.frontend.lease_keys(&lease, deadline).await?;
-        let paths = keys.iter();
-        let paths = paths.filter_map(|key| znode::path(&self.tree.root, key));
-        let paths = paths.filter(|path| path.starts_with(prefix.as_bytes()));
-        Ok(ZkResponse::Names(paths.map(|path| text(&path)).collect()))
+        let before = system.highest();
+        let mut keys = self.frontend.lease_keys(&lease, deadline).await?;
+        keys.retain(|key| {
+            znode::path(root, key).is_some_and(|it| it.starts_with(prefix.as_bytes()))
+        });
+        let revision = match point {
+            ZkReadPoint::Latest(seen) => system.highest().max(Revision(seen)),
+            ZkReadPoint::At(revision) => Revision(revision),
+        };
+        // The pages of a lease's keys are no snapshot. Other clients can only delete such keys, so the list lacks none.
+        if revision > before {
+            let listed = std::mem::take(&mut keys);
+            for some in listed.chunks(STEPS_MAX) {
+                let mut reads = Vec::new();
+                for key in some {
+                    reads.push(system.get_at(
+                        key.clone(),
+                        true,
+                        Some(revision),
+                        revision,
+                        deadline,
+                    ));
+                }
+                let reads = try_join_all(reads).await?;
+                for (key, read) in some.iter().zip(reads) {
+                    if read.record.is_some_and(|it| it.lease == self.session.id) {
+                        keys.push(key.clone());
+                    }
+                }
+            }
+        }
+        let paths = keys.iter().filter_map(|key| znode::path(root, key));
+        Ok((paths.map(|path| text(&path)).collect(), revision.0))
     }
 }
 

@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
 use caucus_api::shard::LeaseStep;
 use caucus_api::txn::{TxnBuilder, lease_step};
 use caucus_api::{LeaseStepKind, ProblemKind};
+use caucus_ring::FormatLevel;
 use caucus_router::{LeaseError, Transacted};
 use tokio::time::Instant;
 
@@ -30,6 +32,7 @@ pub(super) struct ZkSession {
     pub(super) ttl: Duration,
     /// The start time of the request that granted or renewed the lease for this connection.
     pub(super) renewed: Instant,
+    /// The password that the client holds.
     pub(super) secret: Bytes,
 }
 
@@ -62,7 +65,10 @@ impl ZnodeTree {
             let (ttl, renewed) = (session_timeout + MARGIN, Instant::now());
             let grant = LeaseStep {
                 ttl_s: ttl.as_secs(),
-                secret: secret.clone(),
+                secret: match frontend.supports(FormatLevel::Release0_5) {
+                    true => self.bound_secret(&secret),
+                    false => secret.clone(),
+                },
                 ..lease_step(LeaseStepKind::Grant, id)
             };
             let txn = TxnBuilder::new().lease(grant).build();
@@ -90,7 +96,14 @@ impl ZnodeTree {
         }
     }
 
-    /// Attaches a session to a new connection. Returns `None` if the session has expired or the password is wrong.
+    /// Returns the secret of a lease whose password is valid only in this tree. The derivation is a stored format.
+    fn bound_secret(&self, password: &[u8]) -> Bytes {
+        let hash = digest(&SHA256, &[&self.root[..], password].concat());
+        Bytes::copy_from_slice(&hash.as_ref()[..SECRET_BYTES])
+    }
+
+    /// Attaches a session to a new connection. Returns `None` if the session has expired or belongs to another tree, or if
+    /// the password is wrong.
     pub(super) async fn attach(
         &self,
         id: u64,
@@ -98,31 +111,55 @@ impl ZnodeTree {
         requested: Duration,
         deadline: Instant,
     ) -> Result<Option<ZkSession>, ZkFailure> {
+        if secret.len() != SECRET_BYTES {
+            return Ok(None);
+        }
+        // Both forms are tried at every level, because another node may have seen a new level first.
+        let mut attached = self
+            .attach_lease(id, self.bound_secret(&secret), deadline)
+            .await?;
+        // A lease from below format level 13 holds the password itself, and only its vnode identifies its tree.
+        let map = self.frontend.map();
+        let is_here = map.is_none_or(|map| map.ring().lease_vnode(id) == map.vnode(&self.root));
+        if attached.is_none() && is_here {
+            attached = self.attach_lease(id, secret.clone(), deadline).await?;
+        }
+        let Some(attach) = attached else {
+            return Ok(None);
+        };
+        // The lease is renewed only after the password was verified.
+        let (frontend, renewed) = (self.frontend.as_system(), Instant::now());
+        match frontend.keep_alive(id, deadline).await {
+            Ok(ttl) => Ok(Some(ZkSession {
+                id,
+                attach,
+                session_timeout: resumed_timeout(requested, ttl),
+                ttl,
+                renewed,
+                secret,
+            })),
+            Err(LeaseError::NotFound) => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Returns the revision of the attachment, or `None` unless the lease exists and has this secret.
+    async fn attach_lease(
+        &self,
+        id: u64,
+        secret: Bytes,
+        deadline: Instant,
+    ) -> Result<Option<u64>, ZkFailure> {
         let frontend = self.frontend.as_system();
         let attach = LeaseStep {
-            secret: secret.clone(),
+            secret,
             ..lease_step(LeaseStepKind::Attach, id)
         };
         let txn = TxnBuilder::new().lease(attach).build();
         let transacted = frontend.txn(txn, None, deadline).await;
         let done = transacted.or_else(Transacted::revision_only)?.done;
         match done.problem.map(|problem| problem.kind()) {
-            // The lease is renewed only after the password was verified.
-            None => {
-                let renewed = Instant::now();
-                match frontend.keep_alive(id, deadline).await {
-                    Ok(ttl) => Ok(Some(ZkSession {
-                        id,
-                        attach: done.revision,
-                        session_timeout: resumed_timeout(requested, ttl),
-                        ttl,
-                        renewed,
-                        secret,
-                    })),
-                    Err(LeaseError::NotFound) => Ok(None),
-                    Err(error) => Err(error.into()),
-                }
-            }
+            None => Ok(Some(done.revision)),
             Some(ProblemKind::LeaseNotFound) => Ok(None),
             Some(problem) => Err(ZkFailure::Disconnect(format!(
                 "failed to resume the session: {problem:?}"

@@ -56,7 +56,7 @@ impl RunningZkBatch {
         if self.client.frontend.is_slow(took) {
             self.record(&finished, took);
         }
-        if matches!(finished.1, Err(ZkFailure::Store(_))) {
+        if finished.1.as_ref().is_err_and(ZkFailure::is_server_error) {
             self.count_unanswered();
         }
         (finished, took)

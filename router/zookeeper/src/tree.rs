@@ -129,7 +129,10 @@ pub(super) async fn write(
     if let Some(problem) = &done.problem {
         let why = format!("the transaction failed: {:?}", problem.kind());
         return Err(match problem.kind() {
-            ProblemKind::TooManyBytes => ZkFailure::Code(caucus_zookeeper::Code::SystemError),
+            // A reconnect does not help a request that exceeds a limit.
+            ProblemKind::TooManyBytes | ProblemKind::TooManyKeys | ProblemKind::TooLarge => {
+                ZkFailure::Code(caucus_zookeeper::Code::SystemError)
+            }
             _ => ZkFailure::Disconnect(why),
         });
     }

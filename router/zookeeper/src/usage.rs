@@ -74,7 +74,7 @@ impl SizeCache {
             return Some(size);
         }
         let scan = tokio::spawn(async move {
-            let size = measure(&frontend, &root, "/", begun + SCAN_TIMEOUT).await;
+            let size = measure(&frontend, &root, "/", None, begun + SCAN_TIMEOUT).await;
             let size = size.inspect_err(|error| BackgroundTask::Usage.retries(error));
             let (size, took) = (Arc::new(size.ok()?), begun.elapsed());
             let reuse = reuse_time(size.znodes, took);
@@ -94,13 +94,14 @@ fn reuse_time(znodes: u64, scan: Duration) -> Duration {
     REUSE_MAX.min(scan * REUSE_FACTOR)
 }
 
-fn descendants(root: &Bytes, path: &str) -> Listing {
+fn descendants(root: &Bytes, path: &str, revision: Option<Revision>) -> Listing {
     let start = znode::directory(root, path.as_bytes());
     Listing {
         end: prefix_end(&start).unwrap_or_default(),
         start,
         limit: PAGE_KEYS_MAX,
         keys_only: true,
+        revision,
         ..Listing::default()
     }
 }
@@ -110,6 +111,7 @@ pub(super) async fn count_below(
     frontend: &Frontend,
     root: &Bytes,
     path: &str,
+    at: Revision,
     deadline: Instant,
 ) -> Result<u64, Error> {
     let (mut count, top) = (0, znode::key(root, b"/"));
@@ -117,7 +119,7 @@ pub(super) async fn count_below(
         let is_znode = item.record.as_ref().is_some_and(|it| it.znode.is_some());
         count += u64::from(is_znode && item.key != top);
     };
-    let listing = descendants(root, path);
+    let listing = descendants(root, path, Some(at));
     frontend.scan(listing, deadline, visit).await?;
     Ok(count)
 }
@@ -127,6 +129,7 @@ async fn measure(
     frontend: &Frontend,
     root: &Bytes,
     path: &str,
+    at: Option<Revision>,
     deadline: Instant,
 ) -> Result<SubtreeSize, Error> {
     let (mut size, mut key_bytes, mut owned_bytes) = (SubtreeSize::default(), 0, 0);
@@ -146,12 +149,11 @@ async fn measure(
             }
         }
     };
-    let listing = descendants(root, path);
+    let listing = descendants(root, path, at);
     let revision = frontend.scan(listing, deadline, visit).await?;
     let totals = Listing {
         count_only: true,
-        revision: Some(revision),
-        ..descendants(root, path)
+        ..descendants(root, path, Some(revision))
     };
     // The total covers keys and values, and only znodes have values.
     let totals = frontend.list(&totals, Revision(0), deadline).await?;
@@ -171,11 +173,14 @@ pub(super) async fn quota_stats(
     frontend: &Frontend,
     root: &Bytes,
     path: &str,
+    at: Revision,
     deadline: Instant,
 ) -> Result<String, Error> {
     let key = znode::key(root, path.as_bytes());
-    let own = frontend.get(key, false, Revision(0), deadline).await?;
-    let below = measure(frontend, root, path, deadline).await?;
+    let own = frontend
+        .get_at(key, false, Some(at), Revision(0), deadline)
+        .await?;
+    let below = measure(frontend, root, path, Some(at), deadline).await?;
     let count = below.znodes + u64::from(own.record.is_some());
     let bytes = below.data_bytes + own.record.map_or(0, |record| record.value.len() as u64);
     Ok(format!("count={count},bytes={bytes}"))

@@ -83,8 +83,8 @@ impl Client {
             steps: steps.iter().map(or_empty).collect(),
             ..Znodes::default()
         });
-        let done = write(&self.frontend, sent.collect(), deadline).await?;
-        let mut done = done.into_iter();
+        let done = write(&self.frontend, sent.collect(), deadline).await;
+        let mut done = done.map_err(ZkFailure::of_client_write)?.into_iter();
         let mut replies = Vec::with_capacity(requests.len());
         for (requests, unit) in requests.iter().zip(&units) {
             let (shown, answer) = match unit.as_ref().map(|steps| (steps, done.next())) {

@@ -44,6 +44,11 @@ impl TreeWatch {
         }
     }
 
+    /// Returns a frontend that acts as the system.
+    pub(crate) fn frontend(&self) -> &Frontend {
+        &self.frontend
+    }
+
     /// Locks the table of client watches.
     pub(crate) fn table(&self) -> MutexGuard<'_, ZkWatchTable> {
         self.table.lock().expect("the mutex is not poisoned")

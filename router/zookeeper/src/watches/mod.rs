@@ -24,5 +24,5 @@ mod table;
 mod tests;
 
 pub(super) use lane::TreeWatch;
-pub(super) use queue::Notification;
+pub(super) use queue::{Notification, ZkBatchEvents};
 pub(super) use table::{PendingZkWatch, WatchSubscriber, ZkWatchKind};

@@ -4,13 +4,14 @@ use caucus_access::AuthAction;
 use caucus_accounts::Access;
 use caucus_api::znode;
 use caucus_planted as planted;
-use caucus_zookeeper::{Code, EventType, SetWatches, SetWatches2, Stat};
+use caucus_zookeeper::{Code, EventType, SetWatches, SetWatches2, Stat, ZkResponse, xid};
 use futures::stream::{StreamExt as _, TryStreamExt as _, iter};
 use tokio::time::Instant;
 
 use super::{Notification, ZkWatchKind};
-use crate::client::Client;
+use crate::client::{Client, PendingZkReply, ZkBatchResult};
 use crate::failure::ZkFailure;
+use crate::pipeline::PipelinedRequest;
 
 /// The maximum number of znodes checked concurrently.
 const LOOKS_MAX: usize = 64;
@@ -56,8 +57,42 @@ impl WatchedState {
 }
 
 impl Client {
-    /// Restores the watches, and returns the events to send before the response.
-    pub(crate) async fn restore_watches(
+    /// Executes `setWatches`, or `setWatches2` with `persistent`.
+    pub(crate) async fn set_watches(
+        &self,
+        request: &PipelinedRequest,
+        once: &SetWatches,
+        persistent: Option<&SetWatches2>,
+        deadline: Instant,
+    ) -> Result<ZkBatchResult, ZkFailure> {
+        let restored = self.restore_watches(once.clone(), deadline).await;
+        let restored = restored.and_then(|missed| {
+            persistent.map_or(Ok(()), |set| self.restore_persistent(set))?;
+            Ok(missed)
+        });
+        let mut ran = ZkBatchResult::default();
+        let mut reply = PendingZkReply::new(request, Ok(ZkResponse::Empty));
+        match restored {
+            Ok(missed) => ran.notifications = missed,
+            // Only this xid makes a client report the failure to its watchers and stop reconnecting.
+            Err(ZkFailure::Code(code)) => {
+                (reply.xid, reply.answer) = (xid::AUTH, Err(code));
+                ran.ends = true;
+            }
+            Err(failure) => return Err(failure),
+        }
+        ran.replies.push(reply);
+        Ok(ran)
+    }
+
+    /// Logs that the watches exceed the connection's memory limit, as they would at every reconnect.
+    fn over_limit(&self, error: &caucus_router::Error) -> ZkFailure {
+        not_restored(error).log_disconnect(self.peer.address, "");
+        Code::AuthFailed.into()
+    }
+
+    /// Restores the one-time watches, and returns the events to send before the response.
+    async fn restore_watches(
         &self,
         set: SetWatches,
         deadline: Instant,
@@ -67,10 +102,7 @@ impl Client {
             .wait_for_rate_limit()
             .await
             .map_err(not_restored)?;
-        let system = Client {
-            frontend: self.frontend.as_system(),
-            ..self.clone()
-        };
+        let system = self.as_system();
         let started = self.tree.lane.ensure_started(deadline).await;
         started.map_err(|error| ZkFailure::Store(error.to_string()))?;
         // The missed events precede those that arrive from now on.
@@ -98,7 +130,7 @@ impl Client {
     }
 
     /// Restores the persistent watches.
-    pub(crate) fn restore_persistent(&self, set: &SetWatches2) -> Result<(), ZkFailure> {
+    fn restore_persistent(&self, set: &SetWatches2) -> Result<(), ZkFailure> {
         let seen = set.once.seen.cast_unsigned();
         for (paths, kind) in [
             (&set.persistent, ZkWatchKind::Persistent),
@@ -106,7 +138,7 @@ impl Client {
         ] {
             for path in paths {
                 let added = self.tree.lane.table().add(&self.reader, path, kind, seen);
-                added.map_err(not_restored)?;
+                added.map_err(|error| self.over_limit(&error))?;
             }
         }
         Ok(())
@@ -122,7 +154,7 @@ impl Client {
     ) -> Result<Option<Notification>, ZkFailure> {
         let lane = &self.tree.lane;
         let watch = lane.table().add_pending(&self.reader, &path, of.kind());
-        let watch = watch.map_err(not_restored)?;
+        let watch = watch.map_err(|error| self.over_limit(&error))?;
         let (mut at, mut shown) = (seen.cast_unsigned(), 0);
         let key = znode::key(&self.tree.root, path.as_bytes());
         let allowed = self
@@ -130,7 +162,7 @@ impl Client {
             .allow(AuthAction::Key(Access::Read, &key), deadline);
         let found = match allowed.await {
             Ok(()) => {
-                Box::pin(system.readable_stat(
+                Box::pin(system.stat_and_access(
                     &path,
                     seen.cast_unsigned(),
                     deadline,
@@ -140,16 +172,15 @@ impl Client {
             }
             Err(error) => Err(error.into()),
         };
+        let is_hidden = matches!(found, Ok((_, false)) | Err(ZkFailure::Code(Code::NoAuth)));
+        if is_hidden && planted::is(planted::UNREADABLE_WATCH_DROPPED) {
+            lane.table().give_up(&self.reader, watch);
+            return Ok(None);
+        }
         let missed = match found {
-            Ok(stat) => of.since(seen, Some(&stat)),
+            Ok((stat, _)) => of.since(seen, Some(&stat)),
             // No znode has a path that the store refuses.
             Err(ZkFailure::Code(Code::NoNode | Code::BadArguments)) => of.since(seen, None),
-            Err(ZkFailure::Code(Code::NoAuth))
-                if planted::is(planted::UNREADABLE_WATCH_DROPPED) =>
-            {
-                lane.table().give_up(&self.reader, watch);
-                return Ok(None);
-            }
             // The watch remains, and each delivery checks the permission. A disconnect would repeat at every reconnect.
             Err(ZkFailure::Code(Code::NoAuth)) => None,
             Err(refusal @ ZkFailure::Code(_)) => return Err(not_restored(refusal)),
@@ -158,7 +189,8 @@ impl Client {
         match missed {
             Some(what) => {
                 lane.table().give_up(&self.reader, watch);
-                Ok(Some(Notification {
+                // As on an open connection, a change consumes the watch even if the ACL hides the event.
+                Ok((!is_hidden).then(|| Notification {
                     revision: shown,
                     sequence: 0,
                     what,

@@ -42,6 +42,7 @@ pub enum FormatLevel {
     /// The catalog records pending node removals, and applies conditional account changes and aborts in one entry.
     /// Batches carry the `mtime` for puts of znodes, and `setData` clears a znode's content type.
     /// The deletion of a large topic writes a tombstone.
+    /// The secret of a ZooKeeper session's lease depends on its tree.
     Release0_5 = 13,
 }
 

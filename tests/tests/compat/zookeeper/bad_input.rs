@@ -73,7 +73,10 @@ fn malformed_input_does_not_affect_other_clients() {
     ] {
         run_at(&cluster.endpoints(), args).succeeds();
     }
-    run(restore_watches(&here)).expect_err("the server closes the connection");
+    // Clients stop reconnecting after `AuthFailed` with the xid of an authentication.
+    let answer = response(&here, &encode_request(&many_watches()));
+    assert_eq!(answer[answer.len() - 16..][..4], (-4_i32).to_be_bytes());
+    assert_eq!(answer[answer.len() - 4..], (-115_i32).to_be_bytes());
     assert_eq!(response(&here, b"ruok"), b"imok");
 }
 
@@ -202,13 +205,17 @@ async fn expansions_are_limited(here: &str) {
     assert_eq!(call(client, creates).await.err(), Some(Code::InvalidAcl));
 }
 
-/// Restores watches that count as 2.5 MB.
 async fn restore_watches(here: &str) -> std::io::Result<()> {
     let mut client = Client::open(here, SESSION_MS).await.expect("a session");
+    client.call(many_watches()).await.map(drop)
+}
+
+/// Returns a request for watches that count as 2.5 MB.
+fn many_watches() -> Request {
     let persistent = (0..10_000).map(|number| format!("/{number}")).collect();
     let watches = SetWatches2 {
         persistent,
         ..SetWatches2::default()
     };
-    client.call(Request::SetWatches2(watches)).await.map(drop)
+    Request::SetWatches2(watches)
 }

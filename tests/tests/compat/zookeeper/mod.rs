@@ -6,6 +6,7 @@ mod bad_input;
 mod calls;
 mod children;
 mod clients;
+mod connections;
 mod differential;
 mod guarantees;
 mod idle;
@@ -18,6 +19,7 @@ mod reads;
 mod real;
 mod restored_versions;
 mod sizes;
+mod snapshots;
 mod threads;
 
 use std::time::Duration;

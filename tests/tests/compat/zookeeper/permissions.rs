@@ -3,7 +3,7 @@
 use caucus_tests::process::run_at;
 use caucus_tests::{DevCluster, Options};
 use caucus_zookeeper::client::Client;
-use caucus_zookeeper::{Acl, Code, Request, SetAcl, SetWatches, ZkResponse};
+use caucus_zookeeper::{Acl, Code, Path, Request, SetAcl, SetWatches, ZkResponse};
 
 use crate::zookeeper::calls::{call, create, read, set, show};
 use crate::zookeeper::{SESSION_MS, address, run};
@@ -35,6 +35,8 @@ fn client_has_the_permissions_of_its_user() {
         assert_eq!(made, Ok(ZkResponse::Path("/app".to_owned())));
         assert!(call(client, read()).await.is_ok());
         assert_eq!(call(client, create("/other", 0)).await, Err(Code::NoAuth));
+        let path = "/app".to_owned();
+        call(client, Request::Sync(Path { path })).await.unwrap();
         assert_eq!(call(client, Request::Close).await, Ok(ZkResponse::Empty));
     });
 }
@@ -76,12 +78,18 @@ fn restored_watches_fire_or_their_connection_closes() {
         }
         // The watches exceed the rate limit, and one znode is unreadable.
         call(writer, set_acl("/0", 30)).await.unwrap();
-        let watches = SetWatches {
+        let mut watches = SetWatches {
             seen: writer.zxid(),
             data: paths.clone(),
             ..SetWatches::default()
         };
+        // A change consumes the watch of another unreadable znode, without an event.
+        watches.data.push("/hidden".to_owned());
+        call(writer, create("/hidden", 0)).await.unwrap();
+        call(writer, set_acl("/hidden", 30)).await.unwrap();
         call(reader, Request::SetWatches(watches)).await.unwrap();
+        call(writer, set_acl("/hidden", 31)).await.unwrap();
+        call(writer, set("/hidden", b"new")).await.unwrap();
         call(writer, set_acl("/0", 31)).await.unwrap();
         for path in &paths[..9] {
             call(writer, set(path, b"new")).await.unwrap();
