@@ -49,6 +49,7 @@ mod lock;
 mod stream;
 #[cfg(test)]
 mod tests;
+mod topic;
 mod watch;
 
 pub use caucus_tls::{ClientFiles, Identity, PemSection};
@@ -62,6 +63,7 @@ pub use lease::Lease;
 pub use lines::Lines;
 pub use lock::{Lock, LockRequest};
 pub use stream::ResumingStream;
+pub use topic::TopicStream;
 pub use watch::Watch;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};

@@ -19,6 +19,9 @@ const CHANGES: &[u8] = b"\"changes\":[";
 pub(crate) struct MessageHead {
     pub(crate) event: String,
     pub(crate) revision: Option<u64>,
+    pub(crate) offset: Option<u64>,
+    pub(crate) first: Option<u64>,
+    pub(crate) generation: Option<u64>,
     #[serde(default)]
     more: bool,
 }
@@ -29,6 +32,8 @@ pub struct ResumingStream {
     endpoints: Arc<Endpoints>,
     path: String,
     last: Option<u64>,
+    /// The generation of a topic to which the position belongs.
+    pub(crate) generation: Option<u64>,
     resumes_at_start: bool,
     lines: Option<Lines>,
     /// The endpoint of the last attempt.
@@ -48,6 +53,7 @@ impl ResumingStream {
             endpoints,
             path,
             last: None,
+            generation: None,
             resumes_at_start,
             lines: None,
             index: 0,
@@ -85,7 +91,11 @@ impl ResumingStream {
     }
 
     fn request(&self) -> Ask {
-        let request = Lines::request(&self.path, self.last).until_stream_closes();
+        let mut request = Lines::request(&self.path, self.last).until_stream_closes();
+        if let Some(generation) = self.generation {
+            let name = HeaderName::from_static("caucus-generation");
+            request = request.own_header(name, &generation.to_string());
+        }
         request.own_header(HeaderName::from_static("caucus-fragments"), "true")
     }
 

@@ -164,3 +164,25 @@ async fn an_interrupted_revision_is_delivered_whole_and_once() {
     assert!(node.heads()[2].contains("last-event-id: 7\r\n"));
     assert_eq!(watch.next().await.unwrap_err().code(), Some("compacted"));
 }
+
+#[tokio::test]
+async fn a_subscription_resumes_in_its_generation_and_reports_a_refused_offset() {
+    let message = "{\"event\":\"message\",\"offset\":7,\"generation\":3}\n";
+    let script = vec![
+        response(200, r#"{"first":0,"next":5,"generation":2}"#),
+        response(410, r#"{"code":"offset_gone","retryable":false}"#),
+        response(200, r#"{"first":7,"next":8}"#),
+        response(200, message),
+    ];
+    let node = NodeStub::start(200, script).await;
+    let endpoints = Endpoints::new(std::slice::from_ref(&node.url), LIMIT).unwrap();
+    let opened = crate::TopicStream::subscribe(Arc::new(endpoints), "t", "last", None);
+    let mut stream = opened.await.unwrap();
+    for expected in ["gone", "message", "message"] {
+        let line = String::from_utf8(stream.next_line().await.unwrap()).unwrap();
+        assert!(line.contains(expected), "{line}");
+    }
+    let heads = node.heads();
+    assert!(heads[1].contains("from=5") && heads[1].contains("caucus-generation: 2"));
+    assert!(heads[4].contains("last-event-id: 7") && heads[4].contains("caucus-generation: 3"));
+}

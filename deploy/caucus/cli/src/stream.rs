@@ -42,7 +42,7 @@ pub(crate) struct Message {
 }
 
 impl Message {
-    fn read(line: &[u8]) -> Result<Message, Fatal> {
+    pub(crate) fn read(line: &[u8]) -> Result<Message, Fatal> {
         if let Some(message) = std::str::from_utf8(line).ok().and_then(Message::of) {
             return Ok(message);
         }

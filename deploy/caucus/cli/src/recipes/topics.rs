@@ -1,16 +1,19 @@
 //! `caucus topic`.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use caucus_api::limits::REQUEST_BYTES_MAX;
-use caucus_sdk::encoded;
+use caucus_sdk::{TopicStream, encoded};
+use hyper::header::HeaderName;
 use serde_json::value::RawValue;
 
 use super::request::RecipeArgs;
 use crate::fatal::Fatal;
 use crate::json::{Object, value_of};
-use crate::request::{Query, check_size, delete, get, post, put};
+use crate::request::{check_size, delete, get, post, put};
+use crate::stream::Message;
 use crate::text;
 
 /// The maximum number of messages in one publish request.
@@ -107,6 +110,9 @@ Example:
         /// For a shared consumer: the last offset of the range to acknowledge.
         #[arg(long, value_name = "OFFSET")]
         to: Option<u64>,
+        /// The generation of the messages. The command fails if the topic has been recreated since.
+        #[arg(long, value_name = "N")]
+        generation: Option<u64>,
     },
 }
 
@@ -157,14 +163,7 @@ pub(super) async fn run(command: Command, target: &RecipeArgs) -> Result<(), Fat
             from,
             consumer,
             key,
-        } => {
-            let path = match consumer {
-                Some(name) => Query(format!("{}/subscribe", of(&topic, &name))),
-                None => Query(format!("{}/subscribe", at(&topic))).with("from", Some(from)),
-            };
-            let path = path.with("key", key);
-            return target.follow(&path.0, Some("offset")).await;
-        }
+        } => return subscribe(&topic, &from, consumer, key.as_deref(), target).await,
         Command::Keep { topic, retention } => {
             let body = Object::default().with("retention", &retention);
             put(at(&topic), body.end())
@@ -201,15 +200,40 @@ pub(super) async fn run(command: Command, target: &RecipeArgs) -> Result<(), Fat
             name,
             offset,
             to,
+            generation,
         } => {
             let body = match to {
                 Some(to) => Object::default().with("from", &offset).with("to", &to),
                 None => Object::default().with("offset", &offset),
             };
+            let header = HeaderName::from_static("caucus-generation");
             post(format!("{}/ack", of(&topic, &name)), body.end())
+                .header(header, &generation.unwrap_or(0).to_string())?
         }
     };
+    // These writes are sent once, because releases up to 0.4.0 ignore their idempotency keys.
     target.send_and_print(request).await
+}
+
+async fn subscribe(
+    topic: &str,
+    from: &str,
+    consumer: Option<String>,
+    key: Option<&str>,
+    target: &RecipeArgs,
+) -> Result<(), Fatal> {
+    let endpoints = Arc::new(target.cluster.connect()?);
+    let mut stream = match consumer {
+        Some(name) => TopicStream::consume(endpoints, topic, &name, key),
+        None => TopicStream::subscribe(endpoints, topic, from, key).await?,
+    };
+    loop {
+        let message = Message::read(&stream.next_line().await?)?;
+        if target.output.print_message(&message.text).is_err() {
+            // Standard output is closed.
+            return Ok(());
+        }
+    }
 }
 
 async fn publish(args: PublishArgs, target: &RecipeArgs) -> Result<(), Fatal> {

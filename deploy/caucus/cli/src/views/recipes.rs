@@ -42,6 +42,12 @@ pub(super) const VIEWS: &[(&str, Renderer)] = &[
     }),
     ("topic consumer", consumers),
     ("topic fetch", |v| {
+        if v.has("skipped") {
+            v.say_as(
+                Tone::Warning,
+                "Retention has removed {skipped} of the unacknowledged messages.",
+            );
+        }
         v.list("messages", MESSAGE, "No messages are available.")
     }),
     ("topic ack", |v| {
@@ -189,6 +195,12 @@ fn publish(v: &mut CommandView<'_>) {
 
 fn subscribe(v: &mut CommandView<'_>) {
     let message = v.response;
+    if message["recreated"] == true {
+        return v.say_as(
+            Tone::Warning,
+            "The topic was recreated. The subscription continues at offset {first}.",
+        );
+    }
     if message["event"] == "gone" {
         return v.say_as(
             Tone::Warning,

@@ -187,7 +187,7 @@ async def _connect(transport: Transport, source: Source[T]) -> Response:
     while True:
         position = {} if source.last_id is None else {"Last-Event-ID": str(source.last_id)}
         try:
-            return await transport.open(replace(source.request, headers=_HEADERS | position))
+            return await transport.open(replace(source.request, headers=source.request.headers | _HEADERS | position))
         except ServerError as error:
             if not await source.skip_gap(error):
                 raise

@@ -2,7 +2,7 @@
 
 import time
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Literal
 
 from caucus._arguments import checked_methods
@@ -23,11 +23,24 @@ class Message:
     value: Any
     time_ms: int
     skipped: int = 0
-    """The number of earlier messages that retention removed before a subscription could deliver them."""
+    """The number of earlier messages that retention removed before a stream or a fetch could deliver them."""
+    recreated: bool = False
+    """Whether the topic was deleted since the stream's previous message. An unknown number of messages is then missing."""
+    generation: int | None = field(default=None, compare=False)
+    """The identity of the topic's offsets. With it, `ack`, `seek`, `read` and `subscribe` detect a recreated topic."""
 
 
-def _read_message(fields: Fields, skipped: int = 0) -> Message:
-    return Message(fields["offset"], read_key(fields), read_value(fields), fields["time_ms"], skipped)
+def _read_message(fields: Fields, skipped: int = 0, recreated: bool = False) -> Message:
+    key, value = read_key(fields), read_value(fields)
+    return Message(fields["offset"], key, value, fields["time_ms"], skipped, recreated, fields.get("generation"))
+
+
+def _read_page(page: Fields) -> list[Message]:
+    return [_read_message(message, 0 if at else page.get("skipped", 0)) for at, message in enumerate(page["messages"])]
+
+
+def _headers(generation: int | None) -> dict[str, str]:
+    return {} if generation is None else {"Caucus-Generation": str(generation)}
 
 
 def _path(topic: str, consumer: str | None = None) -> str:
@@ -39,8 +52,10 @@ class _MessageSource(Source[Message]):
         super().__init__(request)
         self._offsets = offsets
         self._skipped = 0
+        self._recreated = False
 
     async def skip_gap(self, error: ServerError) -> bool:
+        """Releases up to 0.4.0 refuse a removed offset instead of sending `gone`."""
         start = self.request.query.get("from") if self.last_id is None else self.last_id + 1
         if error.code != "offset_gone" or not isinstance(start, int):
             return False
@@ -51,12 +66,24 @@ class _MessageSource(Source[Message]):
 
     def decode(self, message: Fields) -> list[Message]:
         if message.get("event") == "gone":
-            self._skipped += message["first"] - message["from"]
-            self.last_id = message["first"] - 1
+            first = message["first"]
+            recreated = message.get("recreated", first < message["from"])
+            self._skipped += first if recreated else first - message["from"]
+            self._recreated |= recreated
+            self._resume_at(first, message)
         if message.get("event") != "message":
             return []
-        skipped, self._skipped, self.last_id = self._skipped, 0, message["offset"]
-        return [_read_message(message, skipped)]
+        decoded = _read_message(message, self._skipped, self._recreated)
+        self._skipped, self._recreated = 0, False
+        self._resume_at(decoded.offset + 1, message)
+        return [decoded]
+
+    def _resume_at(self, offset: int, message: Fields) -> None:
+        self.request.headers = _headers(message.get("generation"))
+        # No ID precedes offset 0.
+        self.last_id = offset - 1 if offset else None
+        if "from" in self.request.query:
+            self.request.query["from"] = offset
 
 
 @checked_methods
@@ -72,15 +99,22 @@ class AsyncTopics(Api):
         found = await self._transport.send(Request("GET", _path(topic)))
         return range(found["first"], found["next"])
 
-    async def read(self, topic: str, start: int | Literal["first"] = "first", *, limit: int = 100) -> list[Message]:
+    async def read(
+        self, topic: str, start: int | Literal["first"] = "first", *, limit: int = 100, generation: int | None = None
+    ) -> list[Message]:
         """Returns one page of messages."""
-        page = await self._transport.send(Request("GET", f"{_path(topic)}/messages", {"from": start, "limit": limit}))
-        return [_read_message(message) for message in page["messages"]]
+        request = Request("GET", f"{_path(topic)}/messages", {"from": start, "limit": limit}, headers=_headers(generation))
+        return _read_page(await self._transport.send(request))
 
     @opens
-    async def subscribe(self, topic: str, start: Start = "next", *, key: str | None = None) -> AsyncStream[Message]:
+    async def subscribe(
+        self, topic: str, start: Start = "next", *, key: str | None = None, generation: int | None = None
+    ) -> AsyncStream[Message]:
         """Streams each message once and in order, starting at an offset, the oldest message or the next publication."""
-        request = Request("GET", f"{_path(topic)}/subscribe", {"from": await self._resolve(topic, start), "key": key})
+        # With a fixed position, a reconnect before the first message misses nothing.
+        found = await self._transport.send(Request("GET", _path(topic)))
+        query = {"from": found.get(start, start) if isinstance(start, str) else start, "key": key}
+        request = Request("GET", f"{_path(topic)}/subscribe", query, headers=_headers(generation or found.get("generation")))
         return await open_stream(self._transport, _MessageSource(request, lambda: self.offsets(topic)))
 
     async def _resolve(self, topic: str, start: Start) -> int | str:
@@ -91,23 +125,23 @@ class AsyncTopics(Api):
         self, topic: str, *, messages_max: int | None = None, bytes_max: int | None = None, age_seconds_max: int | None = None
     ) -> None:
         retention = present(messages_max=messages_max, bytes_max=bytes_max, age_seconds_max=age_seconds_max)
-        await self._transport.send(Request("PUT", _path(topic), json={"retention": retention}))
+        await self._transport.send(Request("PUT", _path(topic), json={"retention": retention}).once())
 
     async def delete(self, topic: str) -> None:
         """Deletes a topic and its consumers."""
-        await self._transport.find(Request("DELETE", _path(topic)))
+        await self._transport.find(Request("DELETE", _path(topic)).once())
 
     async def create_consumer(self, topic: str, consumer: str, start: Start = "first", *, shared: bool = False) -> None:
         """Creates a durable consumer. An existing consumer keeps its position and its kind."""
         body = {"from": await self._resolve(topic, start), "shared": shared}
         try:
-            await self._transport.send(Request("PUT", _path(topic, consumer), json=body))
+            await self._transport.send(Request("PUT", _path(topic, consumer), json=body).once())
         except ServerError as error:
             if error.code != "exists":
                 raise
 
     async def delete_consumer(self, topic: str, consumer: str) -> None:
-        await self._transport.find(Request("DELETE", _path(topic, consumer)))
+        await self._transport.find(Request("DELETE", _path(topic, consumer)).once())
 
     @opens
     async def consume(self, topic: str, consumer: str) -> AsyncStream[Message]:
@@ -121,12 +155,14 @@ class AsyncTopics(Api):
         """Fetches messages of a shared consumer, which redelivers them unless they are acknowledged in `visible` seconds."""
         body = {"member": member, "count": count, "visible": visible}
         request = Request("POST", f"{_path(topic, consumer)}/fetch", json=body, wait_until=time.monotonic() + wait)
-        return [_read_message(message) for message in (await self._transport.send(request))["messages"]]
+        return _read_page(await self._transport.send(request.once()))
 
-    async def ack(self, topic: str, consumer: str, offset: int) -> None:
+    async def ack(self, topic: str, consumer: str, offset: int, *, generation: int | None = None) -> None:
         """Acknowledges all messages up to an offset, or only that message for a shared consumer."""
-        await self._transport.send(Request("POST", f"{_path(topic, consumer)}/ack", json={"offset": offset}))
+        request = Request("POST", f"{_path(topic, consumer)}/ack", json={"offset": offset}, headers=_headers(generation))
+        await self._transport.send(request.once())
 
-    async def seek(self, topic: str, consumer: str, offset: int) -> None:
+    async def seek(self, topic: str, consumer: str, offset: int, *, generation: int | None = None) -> None:
         """Moves a consumer to an offset."""
-        await self._transport.send(Request("POST", f"{_path(topic, consumer)}/seek", json={"offset": offset}))
+        request = Request("POST", f"{_path(topic, consumer)}/seek", json={"offset": offset}, headers=_headers(generation))
+        await self._transport.send(request.once())
