@@ -10,6 +10,7 @@ use futures::future::{BoxFuture, try_join_all};
 use tokio::time::{Instant, timeout_at};
 
 use super::acl;
+use super::built_in;
 use super::failure::ZkFailure;
 use super::pipeline::{PipelinedRequest, ZkBatch};
 use super::sasl::SaslState;
@@ -201,6 +202,9 @@ impl Client {
         let (mut newest, mut replies) = (seen, Vec::with_capacity(found.len()));
         for (requests, first) in requests.iter().zip(found) {
             let request = &requests.request;
+            if built_in::is_missing(request, &first.answer) {
+                newest = newest.max(built_in::recreate(&self.tree, deadline).await?);
+            }
             let repeat = async move { self.look(request, newest, deadline).await };
             let (found, unset) = first.conclude(request, newest, repeat).await?;
             if let Some(watch) = unset {

@@ -15,6 +15,7 @@
 //! The nearest replica serves reads. They are linearizable, unless the options select sequential reads.
 
 mod acl;
+mod built_in;
 mod client;
 mod connection;
 mod disconnect;

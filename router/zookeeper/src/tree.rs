@@ -11,6 +11,7 @@ use caucus_api::znode::TOO_OLD;
 use caucus_api::{ProblemKind, TxnOp, TxnOpAnswer, ZnodeRefusal, ZnodeStepKind, znode};
 use caucus_ring::{FormatLevel, Revision};
 use caucus_sync::atomic::{AtomicU64, Ordering};
+use caucus_zookeeper::Code;
 use tokio::time::Instant;
 
 use super::failure::{ZkFailure, refused};
@@ -20,6 +21,9 @@ use super::serve::Options;
 use super::statistics::Statistics;
 use super::usage::SizeCache;
 use super::watches::TreeWatch;
+
+/// The error of a write whose znode a routing rule assigns to another group than its tree.
+const DIVIDED: Code = Code::Unimplemented;
 
 /// A znode tree, as served by this node.
 pub(super) struct ZnodeTree {
@@ -68,9 +72,8 @@ impl ZnodeTree {
         Instant::now() + session_timeout.min(self.frontend.options().timeout_max)
     }
 
-    /// Creates the built-in znodes if they are missing. The whole tree may have been deleted since the last client
-    /// connected.
-    pub(super) async fn found(&self, deadline: Instant) -> Result<(), ZkFailure> {
+    /// Creates the built-in znodes if they are missing, and returns a revision at which they exist.
+    pub(super) async fn found(&self, deadline: Instant) -> Result<u64, ZkFailure> {
         if !self.frontend.supports(FormatLevel::ZooKeeper) {
             return Err(ZkFailure::Disconnect(TOO_OLD.to_owned()));
         }
@@ -78,16 +81,20 @@ impl ZnodeTree {
         let frontend = self.frontend.as_system();
         let there = frontend.get(top, true, Revision(0), deadline).await?;
         if there.record.is_some() {
-            return Ok(());
+            return Ok(there.revision.0);
         }
         let step = ZnodeStep {
             kind: ZnodeStepKind::Found as i32,
             ..ZnodeStep::default()
         };
         let operation = self.as_superuser(vec![step]);
-        let done = write(&self.frontend.as_system(), vec![operation], deadline).await?;
+        let done = write(&self.frontend.as_system(), vec![operation], deadline).await;
+        let done = done.map_err(|failure| match failure == ZkFailure::Code(DIVIDED) {
+            true => ZkFailure::Disconnect("a routing rule divides the tree".to_owned()),
+            false => failure,
+        })?;
         match done.first().map(|(_, done)| done.refusal()) {
-            Some(ZnodeRefusal::None) => Ok(()),
+            Some(ZnodeRefusal::None) => Ok(done[0].0),
             Some(ZnodeRefusal::Occupied) => {
                 let root = String::from_utf8_lossy(&self.root);
                 Err(ZkFailure::Disconnect(format!(
@@ -131,8 +138,9 @@ pub(super) async fn write(
         return Err(match problem.kind() {
             // A reconnect does not help a request that exceeds a limit.
             ProblemKind::TooManyBytes | ProblemKind::TooManyKeys | ProblemKind::TooLarge => {
-                ZkFailure::Code(caucus_zookeeper::Code::SystemError)
+                ZkFailure::Code(Code::SystemError)
             }
+            ProblemKind::KeyNotFound => ZkFailure::Code(DIVIDED),
             _ => ZkFailure::Disconnect(why),
         });
     }

@@ -9,14 +9,12 @@ use caucus_zookeeper::{Code, Create, MultiStepResult, Request, ZkResponse, opera
 use tokio::time::Instant;
 
 use super::acl;
+use super::built_in;
 use super::client::{Client, PendingZkReply, ZkBatchResult, refused_on_error};
 use super::failure::{ZkFailure, refused};
 use super::pipeline::PipelinedRequest;
 use super::stat::stat;
 use super::tree::write;
-
-/// The built-in znodes, which cannot be deleted.
-const OWN: [&str; 4] = ["/", "/zookeeper", "/zookeeper/config", "/zookeeper/quota"];
 
 /// The maximum size of the identities to which the `auth` entries of a batch's ACLs expand.
 const ACL_BYTES_MAX: usize = 16 << 20;
@@ -72,19 +70,12 @@ impl Client {
             .iter()
             .map(|requests| self.unit(&requests.request))
             .collect();
-        let or_empty = |step: &ValidatedZnodeStep| step.clone().unwrap_or_default();
-        let sent = units.iter().flatten().map(|steps| Znodes {
-            root: self.tree.root.clone(),
-            session: self.session.id,
-            attach: self.session.attach,
-            now_ms: self.tree.now_ms(),
-            ids: self.ids.clone(),
-            is_super: self.is_super(),
-            steps: steps.iter().map(or_empty).collect(),
-            ..Znodes::default()
-        });
-        let done = write(&self.frontend, sent.collect(), deadline).await;
-        let mut done = done.map_err(ZkFailure::of_client_write)?.into_iter();
+        let mut done = self.send_units(&units, deadline).await?;
+        if lacks_tree(&units, &done) {
+            built_in::recreate(&self.tree, deadline).await?;
+            done = self.send_units(&units, deadline).await?;
+        }
+        let mut done = done.into_iter();
         let mut replies = Vec::with_capacity(requests.len());
         for (requests, unit) in requests.iter().zip(&units) {
             let (shown, answer) = match unit.as_ref().map(|steps| (steps, done.next())) {
@@ -99,6 +90,27 @@ impl Client {
             replies.push(PendingZkReply { shown, ..reply });
         }
         Ok(replies.into_iter().collect())
+    }
+
+    /// Executes the valid units, and returns the revision and the result of each.
+    async fn send_units(
+        &self,
+        units: &[Result<Vec<ValidatedZnodeStep>, Code>],
+        deadline: Instant,
+    ) -> Result<Vec<(u64, ZnodesDone)>, ZkFailure> {
+        let or_empty = |step: &ValidatedZnodeStep| step.clone().unwrap_or_default();
+        let sent = units.iter().flatten().map(|steps| Znodes {
+            root: self.tree.root.clone(),
+            session: self.session.id,
+            attach: self.session.attach,
+            now_ms: self.tree.now_ms(),
+            ids: self.ids.clone(),
+            is_super: self.is_super(),
+            steps: steps.iter().map(or_empty).collect(),
+            ..Znodes::default()
+        });
+        let done = write(&self.frontend, sent.collect(), deadline).await;
+        done.map_err(ZkFailure::of_client_write)
     }
 
     /// Converts a request to steps. An error fails the whole request.
@@ -130,7 +142,10 @@ impl Client {
             Request::CreateTtl(body) => self.create(&body.create, body.ttl_ms),
             Request::Delete(body) => {
                 let path = &body.path;
-                if !path.starts_with('/') || path.contains('\0') || OWN.contains(&path.as_str()) {
+                if !path.starts_with('/')
+                    || path.contains('\0')
+                    || built_in::contains(path.as_bytes())
+                {
                     return Err(Code::BadArguments);
                 }
                 Ok(step(ZnodeStepKind::Delete, path, body.version))
@@ -212,6 +227,17 @@ impl Client {
             ..step(ZnodeStepKind::Create, path, -1)
         })
     }
+}
+
+/// Whether a unit has missed a built-in znode, and no unit has applied a step, so that all can be sent again.
+fn lacks_tree(units: &[Result<Vec<ValidatedZnodeStep>, Code>], done: &[(u64, ZnodesDone)]) -> bool {
+    let mut results = units.iter().flatten().zip(done);
+    done.iter().all(|(_, done)| done.done.is_empty())
+        && results.any(|(steps, (_, done))| {
+            let step = steps.get(done.refused as usize);
+            done.refusal() == ZnodeRefusal::NoNode
+                && matches!(step, Some(Ok(step)) if built_in::is_needed_by(step))
+        })
 }
 
 /// Returns the number of ACL entries of a request that expand to the client's identities.
