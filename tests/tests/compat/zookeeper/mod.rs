@@ -14,6 +14,7 @@ mod import;
 mod import_files;
 mod kafka;
 mod monitoring;
+mod other_protocols;
 mod permissions;
 mod reads;
 mod real;
