@@ -8,11 +8,9 @@
 //! The pinned revision covers the commits of the first wait, which may have been acknowledged before the read arrived. A
 //! transaction that has meanwhile locked another key of the read can commit below them, which requires the second wait.
 
-use std::sync::Arc;
-
 use caucus_planted as planted;
+use caucus_state::ReplicaView;
 use caucus_state::txn::{LockMark, ReadBlocker, ReadWriteSet};
-use caucus_state::{ReplicaView, Scope};
 
 use super::ReadRequest;
 
@@ -22,8 +20,10 @@ pub(crate) struct ReadBarrier {
     mark: LockMark,
     /// A revision that was granted before the first mark, so later holders commit above it.
     granted: u64,
-    /// The pinned revision, and the keys that the group owned then.
-    pinned: Option<(u64, Arc<Scope>)>,
+    /// The last move that had brought keys before the first mark.
+    taken: u64,
+    /// The pinned revision, and the last move that had brought keys by then.
+    pinned: Option<(u64, u64)>,
 }
 
 /// The next step of a read.
@@ -41,6 +41,7 @@ impl ReadBarrier {
         ReadBarrier {
             mark: view.locks.mark(),
             granted: view.highest.max(at_least),
+            taken: view.taken,
             pinned: None,
         }
     }
@@ -48,7 +49,7 @@ impl ReadBarrier {
     /// Returns the next step of the read in `view`.
     pub(crate) fn advance(&mut self, read: &ReadRequest, view: &ReplicaView) -> ReadStep {
         // Keys that a move has brought can have acknowledged changes above the pinned revision.
-        self.pinned.take_if(|it| !Arc::ptr_eq(&it.1, &view.scope));
+        self.pinned.take_if(|it| it.1 != view.taken);
         let is_unpinned = read.at().is_none() && self.pinned.is_none();
         if is_unpinned && read.blocker(view, self.mark, None).is_none() {
             self.pin(read, view);
@@ -63,14 +64,16 @@ impl ReadBarrier {
 
     fn pin(&mut self, read: &ReadRequest, view: &ReplicaView) {
         let revision = match read.current_blocker(view) {
-            // The floor of a key's holder covers all changes of that key.
-            Some(blocker) if read.is_single_key() => blocker.floor.min(view.highest),
+            // The floor of a key's holder covers all changes of that key, except those that a move has brought.
+            Some(blocker) if read.is_single_key() && view.taken == self.taken => {
+                blocker.floor.min(view.highest)
+            }
             Some(_) | None => view.highest,
         };
         if revision > self.granted {
             self.mark = view.locks.mark();
         }
-        self.pinned = Some((revision.max(self.granted), view.scope.clone()));
+        self.pinned = Some((revision.max(self.granted), view.taken));
     }
 }
 

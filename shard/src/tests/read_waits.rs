@@ -175,6 +175,11 @@ async fn a_pinned_revision_respects_floors_compactions_and_moves() {
     });
     let step = ReadBarrier::new(&arrival, 0).advance(&get, &later);
     assert_eq!(step, ReadStep::Read(Some(floor)));
+    // A holder also locks its keys of other groups, so its floor can precede the changes of a key that arrives.
+    let mut moved = later.clone();
+    moved.taken += 1;
+    let step = ReadBarrier::new(&arrival, 0).advance(&get, &moved);
+    assert_eq!(step, ReadStep::Wait(1000));
 
     let listing = ReadRequest::List(List::default());
     let mut barrier = ReadBarrier::new(&arrival, 0);
@@ -183,7 +188,10 @@ async fn a_pinned_revision_respects_floors_compactions_and_moves() {
     later.history_floor = highest;
     let step = barrier.advance(&listing, &later);
     assert_eq!(step, ReadStep::Read(Some(highest)));
+    // Every part of an incoming move replaces the scope.
     later.scope = Arc::default();
+    assert_eq!(barrier.advance(&listing, &later), step);
+    later.taken += 1;
     assert_eq!(barrier.advance(&listing, &later), ReadStep::Wait(1000));
     cluster.end().await;
 }
