@@ -167,6 +167,44 @@ async fn retry_keeps_its_place_unless_an_older_waiter_holds_locks() {
 }
 
 #[tokio::test]
+async fn a_request_keeps_its_age_when_its_router_retries() {
+    let cluster = TestShardCluster::one().await;
+    let (home, key) = (cluster.key(1, 0), cluster.key(2, 0));
+    let (sender, mut prepares) = tokio::sync::mpsc::unbounded_channel();
+    cluster.reach.gate(move |group, body| {
+        if let (3, RequestBody::Write(encoded)) = (group, body)
+            && let Some(WriteAction::Prepare(it)) = Write::decode(encoded.clone()).unwrap().action
+        {
+            sender.send(it).unwrap();
+        }
+        true
+    });
+    // Group 3 does not exist, so every attempt fails.
+    let participants = [1, 2, 3].map(|group| Participant {
+        group,
+        vnodes: cluster.vnodes(group).to_packed().into(),
+    });
+    let action = WriteAction::Prepare(Prepare {
+        txn: Some(increments([&home, &key])),
+        coordinator: 1,
+        participants: participants.into(),
+        ..Prepare::default()
+    });
+    let request = cluster.step(1, &home, action.clone());
+    let mut sent = Vec::new();
+    for request in [request.clone(), cluster.step(1, &home, action), request] {
+        failure(cluster.call(request).await);
+        cluster.wait_for_transactions().await;
+        sent.push(prepares.try_recv().unwrap());
+    }
+    let (first, other, retry) = (&sent[0], &sent[1], &sent[2]);
+    assert_ne!(retry.attempt, first.attempt);
+    assert_eq!(retry.priority, first.priority);
+    assert!(retry.priority < other.priority);
+    cluster.end().await;
+}
+
+#[tokio::test]
 async fn lease_deletions_go_first_but_pass_the_first_waiter_only_once() {
     let cluster = with_reservation_timeout(Duration::from_secs(60)).await;
     let (home, key) = (cluster.key(1, 0), cluster.key(2, 0));
