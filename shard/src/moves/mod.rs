@@ -64,6 +64,8 @@ pub(crate) struct Mover {
     pub(crate) last_copied: AtomicU64,
     /// The vnodes of the last copy that fell behind the writes, and the end of its last pass.
     pub(crate) behind: Mutex<Option<(VnodeSet, Instant)>>,
+    /// The time from which a move closes the freeze gate, if the last freeze has failed.
+    pub(crate) gates_from: Mutex<Option<Instant>>,
 }
 
 impl Mover {

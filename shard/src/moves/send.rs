@@ -1,6 +1,7 @@
 //! The source side of a vnode move.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use caucus_api::placement::move_report::Step;
@@ -12,7 +13,8 @@ use caucus_api::txn::lease_step;
 use caucus_api::{CommandBody, Failure, LeaseStepKind, ReplyBody, RequestBody, TxnOp};
 use caucus_metrics::BackgroundTask;
 use caucus_planted as planted;
-use caucus_ring::{ClusterMap, VnodeMove};
+use caucus_ring::{ClusterMap, VnodeMove, VnodeRanges};
+use caucus_state::MovingKeys;
 use caucus_state::departure::{Departure, LeaseGrantId, unpacked_bytes};
 use caucus_sync::atomic::Ordering;
 use tokio::task::JoinSet;
@@ -42,6 +44,10 @@ const PASSES_MAX: usize = 20;
 const GENTLE_PASSES: usize = 4;
 /// The maximum freeze time. A move that has not finished by then restarts.
 const FREEZE_MAX: Duration = Duration::from_millis(1500);
+/// The maximum wait for lock holders and ending leases behind the freeze gate.
+const GATE_WAIT_MAX: Duration = Duration::from_millis(3500);
+/// The gate stays open for this long after it has not helped, for example because a coordinator is unavailable.
+const GATE_BACKOFF: Duration = Duration::from_secs(15);
 /// The backoff after a move was aborted because the destination lacks disk space.
 const NO_SPACE_PAUSE: Duration = Duration::from_secs(10);
 /// The maximum number of leases registered in one transaction.
@@ -115,13 +121,18 @@ impl<'a> Sender<'a> {
 
     /// Copies the vnodes, the last pass while they are frozen. Returns whether ownership flipped to the destination.
     async fn copy_and_flip(&mut self) -> Result<bool, Failure> {
-        let copy = match self.copy_while_serving().await {
+        let (copy, gate) = match self.prepare_freeze().await {
             Err(Failure::NoSpace(_)) => return self.give_up().await,
             copy => copy?,
         };
         planted::at(planted::MOVE_COPIED);
         let begun = Instant::now();
         let finished = timeout(FREEZE_MAX, self.finish(copy)).await;
+        drop(gate);
+        match finished {
+            Ok(Ok(())) => *self.gates_from() = None,
+            Ok(Err(_)) | Err(_) => _ = self.gates_from().get_or_insert(begun),
+        }
         if let Ok(Err(Failure::NoSpace(_))) = finished {
             return self.give_up().await;
         }
@@ -145,6 +156,49 @@ impl<'a> Sender<'a> {
         let meters = &self.mover.replica.meters;
         meters.move_still.record(begun.elapsed().as_secs_f64());
         Ok(true)
+    }
+
+    fn gates_from(&self) -> MutexGuard<'_, Option<Instant>> {
+        let from = &self.mover.gates_from;
+        from.lock().expect("the mutex is not poisoned")
+    }
+
+    /// Copies most of the data. After a failed freeze, the copy continues behind the freeze gate until no lock holder and
+    /// no unregistered lease remains. The result then includes the gate's guard.
+    async fn prepare_freeze(&mut self) -> Result<(Departure, Option<Arc<VnodeRanges>>), Failure> {
+        let mut copy = self.copy_while_serving().await?;
+        if self.gates_from().is_none_or(|from| Instant::now() < from) {
+            return Ok((copy, None));
+        }
+        let (replica, deadline) = (&self.mover.replica, Instant::now() + GATE_WAIT_MAX);
+        *self.gates_from() = Some(deadline + GATE_BACKOFF);
+        let vnodes = self.known.vnodes.clone();
+        let gate = replica.freeze_gate.close(vnodes, deadline + FREEZE_MAX);
+        // A write that is still in flight afterwards can only fail the freeze.
+        _ = timeout(GATE_WAIT_MAX, replica.inflight.on_everything().ended()).await;
+        loop {
+            let is_held = self.is_held();
+            self.next_pass(&mut copy, false)?;
+            if let Some(pace) = &mut self.pace {
+                pace.begin_pass(false);
+            }
+            (copy, _) = self.pass(copy, false).await?;
+            self.arrived(0).await?;
+            if self.register(&copy).await && !is_held || Instant::now() >= deadline {
+                return Ok((copy, Some(gate)));
+            }
+            sleep(QUICK_PASS_INTERVAL).await;
+        }
+    }
+
+    /// Whether a freeze would have to wait for a prepared transaction.
+    fn is_held(&self) -> bool {
+        let (published, vnodes) = (&self.mover.replica.published, &self.known.vnodes);
+        let (view, attempts) = (published.view(), published.prepared().all());
+        view.scope.routing.as_ref().is_some_and(|routing| {
+            let moving = MovingKeys { vnodes, routing };
+            attempts.iter().any(|it| moving.are_held_by(it))
+        })
     }
 
     /// Aborts a move whose destination lacks disk space. Backs off, because the same move may be planned again

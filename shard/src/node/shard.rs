@@ -318,6 +318,7 @@ impl Shard {
             group,
             published,
             inflight: Arc::default(),
+            freeze_gate: Default::default(),
             idempotency_clock: Mutex::new(time),
             meters: self.inner.meters.clone(),
             throttle: self.inner.throttle.clone(),
@@ -427,6 +428,7 @@ impl Shard {
             caught_up: AtomicU64::new(0),
             last_copied: AtomicU64::new(0),
             behind: Mutex::default(),
+            gates_from: Mutex::default(),
         };
         self.spawn_until(removed, mover.run());
         self.spawn_until(removed, conversion::run(replica.clone(), maps.clone()));

@@ -1,5 +1,6 @@
 //! The state that all tasks of a replica share. Each task keeps all other state itself.
 
+pub(crate) mod freeze_gate;
 pub(crate) mod idempotency_clock;
 pub(crate) mod inflight;
 mod recent_reads;
@@ -16,6 +17,7 @@ use caucus_sync::{Mutex, watch};
 use prost::Message;
 use tokio::time::timeout;
 
+use self::freeze_gate::FreezeGate;
 use self::idempotency_clock::IdempotencyClock;
 use self::inflight::InFlight;
 use crate::failure::{confirm_failure, propose_failure};
@@ -29,6 +31,7 @@ pub(crate) struct LocalReplica {
     pub(crate) published: Arc<PublishedState>,
     /// The writes for which the leader has requested revisions.
     pub(crate) inflight: Arc<InFlight>,
+    pub(crate) freeze_gate: FreezeGate,
     pub(crate) idempotency_clock: Mutex<IdempotencyClock>,
     /// Shared by all groups of the node.
     pub(crate) meters: Arc<Meters>,

@@ -7,14 +7,16 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use caucus_api::Failure;
-use caucus_state::Holder;
+use caucus_api::shard::Write;
+use caucus_state::{Holder, MovingKeys};
 use caucus_sync::watch;
+use prost::Message;
 use tokio::time::{Duration, Instant, sleep_until};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::batch_order::{ClaimedKeys, arrange};
 use super::contention::ContentionTable;
-use super::places::PlaceAssigner;
+use super::places::{PlaceAssigner, classify};
 use super::reservations::{KeyReservations, LockObstacle};
 use super::waiters::Waiters;
 use crate::failure::{blocked_by_transaction, too_many_blocked};
@@ -81,6 +83,7 @@ impl LockQueue {
         // A released Prepare may have failed before it reached this batch. Nothing else would then release the next one.
         self.is_changed |= std::mem::take(&mut self.has_released);
         self.remove_finished_entries();
+        self.apply_freeze_gate(jobs);
         if !self.in_flight.is_empty() || !self.replica.published.prepared().is_empty() {
             for job in std::mem::take(jobs) {
                 // A write that has been released precedes the remaining waiters.
@@ -101,6 +104,29 @@ impl LockQueue {
         let finished = (!claimed.is_empty()).then(CancellationToken::new)?;
         self.in_flight.push_back((claimed, finished.clone()));
         Some(finished.drop_guard())
+    }
+
+    /// Rejects the writes that would delay a gated freeze, as the freeze itself would. The move waits for ending leases, so
+    /// their deletions pass.
+    fn apply_freeze_gate(&self, jobs: &mut Vec<WriteJob>) {
+        let Some(vnodes) = self.replica.freeze_gate.closed() else {
+            return;
+        };
+        let view = self.replica.published.view();
+        let Some(routing) = &view.scope.routing else {
+            return;
+        };
+        let vnodes = &*vnodes;
+        let moving = MovingKeys { vnodes, routing };
+        let is_rejected = |job: &mut WriteJob| {
+            // The write was validated on arrival.
+            let write = Write::decode(job.encoded.clone()).unwrap_or_default();
+            let (_, ends_lease) = classify(&write);
+            !ends_lease && moving.are_delayed_by(&write)
+        };
+        for job in jobs.extract_if(.., is_rejected) {
+            job.caller.fail(Failure::Moved { epoch: 0 });
+        }
     }
 
     /// Appends the writes that can proceed to `ready`, and fails those whose deadline has passed. Scans the queue only

@@ -62,7 +62,7 @@ impl PlaceAssigner {
 }
 
 /// Returns a write's wait-die priority, which is 0 if it takes no lock, and whether the write ends a lease.
-fn classify(write: &Write) -> (u64, bool) {
+pub(super) fn classify(write: &Write) -> (u64, bool) {
     let (priority, tree) = match &write.action {
         Some(WriteAction::Prepare(prepare)) => (prepare.priority, prepare.txn.as_ref()),
         Some(WriteAction::Settle(settle)) => {

@@ -10,6 +10,7 @@ mod leases;
 mod limits;
 mod lock_queue;
 mod lost_decision;
+mod moves;
 mod no_op;
 mod oracle;
 mod oracle_outage;

@@ -17,7 +17,7 @@ use caucus_peer::{
 use caucus_raft::{Directory, Group, Host, HostParts, Inbox};
 use caucus_ring::{
     ClusterId, ClusterMap, Epoch, FormatLevel, GroupId, GroupState, MapContent, NodeId,
-    PendingChanges, Replica, ReplicaId, ReplicaRole, Roles, Rules, VnodeSet,
+    PendingChanges, Replica, ReplicaId, ReplicaRole, Roles, Rules, VnodeMove, VnodeSet,
 };
 use caucus_sync::atomic::{AtomicU64, Ordering};
 use caucus_sync::{Mutex, watch};
@@ -155,8 +155,13 @@ impl PlacementReporter for ActivationRecorder {
         Box::pin(async { false })
     }
 
-    fn step_move(&self, _: u64, _: Step) -> BoxFuture<'static, Option<State>> {
-        Box::pin(async { None })
+    fn step_move(&self, _: u64, step: Step) -> BoxFuture<'static, Option<State>> {
+        let state = match step {
+            Step::None => None,
+            Step::Flip => Some(State::Flipped),
+            _ => Some(State::Over),
+        };
+        Box::pin(async move { state })
     }
 
     fn report_rules(&self, _: RulesReport) -> BoxFuture<'static, bool> {
@@ -339,6 +344,22 @@ impl TestShardCluster {
 
     pub(super) fn map(&self) -> Arc<ClusterMap> {
         self.map.borrow().clone().unwrap()
+    }
+
+    /// Publishes a map whose only move takes the vnode of a key from group 1 to group 2.
+    pub(super) fn start_move(&self, number: u64, key: &Bytes) {
+        let map = self.map();
+        let known = VnodeMove {
+            from: GroupId(1),
+            to: GroupId(2),
+            vnodes: VnodeSet::from_iter([map.locate(key).0]).into(),
+            is_flipped: false,
+        };
+        let mut content = map.content().clone();
+        content.epoch.0 += 1;
+        content.pending.moves = BTreeMap::from([(number, known)]);
+        let map = Arc::new(ClusterMap::new(content).unwrap());
+        self.map.send_replace(Some(map));
     }
 
     /// Returns a key that belongs to a group; each number yields a different key.

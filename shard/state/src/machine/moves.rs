@@ -26,12 +26,12 @@ use super::GroupState;
 use crate::changes;
 use crate::dedup::{DedupStatus, Forgotten};
 use crate::leases::{self, LeaseChanges};
+use crate::moving_keys::MovingKeys;
 use crate::record::{
     self, ARRIVING, Arrival, ArrivalsRecord, DedupItem, DedupRecord, FROZEN, LEFT, META_ARRIVALS,
     OWNED, corrupt,
 };
 use crate::scope::Routing;
-use crate::txn;
 use crate::verdict::{WriteRejection, WriteVerdict};
 
 /// The maximum number of records that one entry removes.
@@ -344,19 +344,8 @@ impl GroupState {
         if !is_still && !vnodes.is_subset(self.vnodes.owned()) {
             return MoveStep::Refused;
         }
-        let touches = |attempt: &PreparedTxn| {
-            let tree = attempt
-                .prepare
-                .as_ref()
-                .and_then(|prepare| prepare.txn.as_ref());
-            // Include puts that were made while the lease was homed elsewhere: the home tracks which groups have its
-            // keys.
-            let puts = tree.into_iter().flat_map(txn::attaching);
-            let mut homes = puts.map(|put| routing.ring.lease_vnode(put.lease));
-            tree.is_some_and(|tree| txn::touches(tree, routing, vnodes))
-                || homes.any(|home| vnodes.has_leases(home))
-                || routing.has_home(vnodes, &attempt.key)
-        };
+        let moving = MovingKeys { vnodes, routing };
+        let touches = |attempt: &PreparedTxn| moving.are_held_by(attempt);
         let is_hasty = planted::is(planted::RANGE_FROZEN_UNDER_TXN) && vnodes.homes().is_empty();
         let is_busy = self.attempts.undecided().any(touches) && !is_hasty;
         if !is_still {
