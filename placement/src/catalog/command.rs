@@ -149,6 +149,8 @@ pub enum NodeChange {
     Replace(NodeId),
     /// Like `Drain`, and the controller removes the node once it is empty. Requires format level 13.
     DrainAndRemove,
+    /// Like `Remove`, unless an undrain has cancelled the `DrainAndRemove`. Requires format level 13.
+    FinishRemoval,
     /// Reverses the node's replacement: the node is undrained, and replaces its successor.
     Reinstate,
     /// Undrains the node, so that it accepts replicas again.

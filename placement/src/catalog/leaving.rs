@@ -13,7 +13,7 @@ impl Catalog {
         let cluster = self.cluster.as_ref()?;
         let mut nodes = cluster.removing.iter().copied();
         let node = nodes.find(|node| check_unused(cluster, *node).is_ok())?;
-        Some(Command::ChangeNode(node, NodeChange::Remove))
+        Some(Command::ChangeNode(node, NodeChange::FinishRemoval))
     }
 }
 
@@ -23,11 +23,12 @@ pub(super) fn change(
     change: NodeChange,
 ) -> HandlerResult {
     level::needs(cluster, FormatLevel::Moves)?;
-    if change == NodeChange::DrainAndRemove {
+    if let NodeChange::DrainAndRemove | NodeChange::FinishRemoval = change {
         level::needs(cluster, FormatLevel::Release0_5)?;
     }
     let removes = matches!(change, NodeChange::Remove | NodeChange::DrainAndRemove);
-    if removes && cluster.removed.contains(&node) {
+    let is_outdated = change == NodeChange::FinishRemoval && !cluster.removing.contains(&node);
+    if is_outdated || (removes && cluster.removed.contains(&node)) {
         return Ok((CommandOutput::Done, Change::Nothing));
     }
     if !cluster.nodes.contains_key(&node) {
@@ -53,7 +54,7 @@ pub(super) fn change(
             cluster.pending.heirs.remove(&node);
             cluster.pending.draining.remove(&node)
         }
-        NodeChange::Remove => {
+        NodeChange::Remove | NodeChange::FinishRemoval => {
             check_unused(cluster, node)?;
             let is_other = |of: &NodeId, heir: &mut NodeId| *of != node && *heir != node;
             cluster.pending.heirs.retain(is_other);

@@ -36,7 +36,10 @@ fn level_13_records_a_removal_until_the_node_is_empty_or_undrained() {
     accept(&mut catalog, change(NodeChange::DrainAndRemove));
     assert_eq!(catalog.due_removal(), None);
     move_replica(&mut catalog, 4, 3);
-    assert_eq!(catalog.due_removal(), Some(change(NodeChange::Remove)));
+    assert_eq!(
+        catalog.due_removal(),
+        Some(change(NodeChange::FinishRemoval))
+    );
 
     for commands in [
         [NodeChange::Add, NodeChange::Drain],
@@ -47,5 +50,22 @@ fn level_13_records_a_removal_until_the_node_is_empty_or_undrained() {
             accept(&mut catalog, change(command));
             assert_eq!(catalog.due_removal(), None);
         }
+    }
+}
+
+#[test]
+fn an_undrain_cancels_a_removal_that_the_controller_has_proposed() {
+    for is_undrained in [false, true] {
+        let (mut catalog, level) = (grouped(), FormatLevel::Release0_5.number());
+        accept(&mut catalog, Command::RegisterNode(register(4, 4)));
+        accept(&mut catalog, Command::RaiseLevel(level));
+        accept(&mut catalog, change(NodeChange::DrainAndRemove));
+        let proposed = catalog.due_removal().unwrap().encode();
+        if is_undrained {
+            accept(&mut catalog, change(NodeChange::Add));
+        }
+        accept(&mut catalog, Command::decode(&proposed).unwrap());
+        let nodes = &catalog.cluster.as_ref().unwrap().nodes;
+        assert_eq!(nodes.contains_key(&NodeId(4)), is_undrained);
     }
 }

@@ -379,6 +379,7 @@ fn leave(node: NodeId, change: NodeChange) -> Leave {
         NodeChange::Remove => (3, 0),
         NodeChange::Replace(heir) => (4, heir.0),
         NodeChange::DrainAndRemove => (5, 0),
+        NodeChange::FinishRemoval => (6, 0),
         NodeChange::Reinstate => (65, 0),
     };
     Leave {
@@ -395,6 +396,7 @@ fn decode_leave(leave: &Leave) -> Result<Command, DecodeError> {
         3 => NodeChange::Remove,
         4 => NodeChange::Replace(NodeId(leave.heir)),
         5 => NodeChange::DrainAndRemove,
+        6 => NodeChange::FinishRemoval,
         65 => NodeChange::Reinstate,
         _ => return Err(DecodeError::Missing("the node change")),
     };
