@@ -139,7 +139,7 @@ pub enum Reason {
     /// A transaction committed, but its results are compacted or too large. The outcome is [`Outcome::Unknown`], because
     /// the transaction may have taken a branch without writes, or may be one step of the request.
     #[error(
-        "the write committed at revision {revision}, but its results are no longer available; read the current state instead of repeating it"
+        "the write committed at revision {revision} if its conditions held, but its results are no longer available; read the current state instead of repeating it"
     )]
     ResultsForgotten {
         /// The transaction's revision.

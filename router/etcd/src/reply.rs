@@ -38,7 +38,10 @@ pub(super) fn refused(error: Error) -> Status {
         Reason::Alarm(AlarmKind::Corrupt) => Refusal::Corrupt,
         Reason::AuditFailing => return Status::unavailable(format!("caucus: {error}")),
         // Clients retry `Unavailable`, and take most other codes for a rejection.
-        Reason::ResultsForgotten { .. } => return Status::unknown(format!("caucus: {error}")),
+        Reason::ResultsForgotten { ref path, .. } => {
+            let branch = path.first().map(|it| format!("; succeeded: {it}"));
+            return Status::unknown(format!("caucus: {error}{}", branch.unwrap_or_default()));
+        }
         // Go's client repeats a read or a watch at its other endpoints, and reports the error of a write at once.
         Reason::Following(why) => {
             let code = match error.outcome {
@@ -269,11 +272,12 @@ mod tests {
         let status = refused(Error {
             reason: Reason::ResultsForgotten {
                 revision: 5,
-                path: Box::default(),
+                path: Box::new([false]),
             },
             outcome: Outcome::Unknown,
         });
         assert_eq!(status.code(), Code::Unknown);
-        assert!(status.message().contains("committed at revision 5"));
+        assert!(status.message().contains("committed at revision 5 if its"));
+        assert!(status.message().ends_with("succeeded: false"));
     }
 }

@@ -143,7 +143,7 @@ codes! {
     MethodNotAllowed "method_not_allowed" METHOD_NOT_ALLOWED false "method not allowed",
     BodyTimeout "body_timeout" REQUEST_TIMEOUT true "the body did not arrive in time",
     Expired "expired" CONFLICT false "the request is too old to be deduplicated",
-    ResultsForgotten "results_forgotten" CONFLICT false "the write committed, but its results are no longer available",
+    ResultsForgotten "results_forgotten" CONFLICT false "the write committed if its conditions held, but its results are no longer available",
     ConditionFailed "condition_failed" PRECONDITION_FAILED false "the condition failed",
     /// The value exceeds `VALUE_BYTES_MAX`.
     ValueTooLarge "value_too_large" PAYLOAD_TOO_LARGE false "the value is too large",

@@ -55,7 +55,7 @@ impl TxnBuilder {
     }
 
     /// Makes a list of operations without compares depend on a key's condition. If the condition is false, the
-    /// transaction only reads the key.
+    /// transaction only reads the key, without its value, so that the result is small enough to be stored for retries.
     pub fn provided(self, key: &Bytes, condition: Option<shard::Condition>) -> TxnBuilder {
         // Compares form a conjunction, so each condition becomes "the key is at none of these revisions", or its negation.
         let existing = |listed: shard::Revisions| {
@@ -68,7 +68,11 @@ impl TxnBuilder {
             Some(ConditionKind::RevisionIsNot(listed)) => (existing(listed), false),
             Some(ConditionKind::RevisionIs(listed)) => (existing(listed), true),
         };
-        let mut built = self.otherwise().read(key);
+        let mut built = self.otherwise().range(RangeRead {
+            span: Some(only(key)),
+            keys_only: true,
+            ..RangeRead::default()
+        });
         for at in revisions {
             let target = Target::ModRevision(signed(at));
             built = built.compare(only(key), Relation::NotEqual, target);

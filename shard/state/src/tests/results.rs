@@ -1,9 +1,9 @@
 //! Tests of the stored results of transactions, and of the values that their byte limit counts.
 
 use bytes::Bytes;
-use caucus_api::shard::{Batch, Compact, Put, RangeRead, Span, TxnDone, Write};
+use caucus_api::shard::{Batch, Compact, Condition, Put, RangeRead, Span, TxnDone, Unit, Write};
 use caucus_api::txn::{TxnBuilder, below, only};
-use caucus_api::{CommandBody, ProblemKind, WriteAction};
+use caucus_api::{CommandBody, ConditionKind, ProblemKind, WriteAction};
 use caucus_ring::{FormatLevel, Vnode, VnodeSet};
 use prost::Message;
 
@@ -200,4 +200,13 @@ fn the_byte_limit_ignores_unused_values_from_level_13() {
             None => assert!(is_refused(&verdict)),
         }
     }
+}
+
+#[test]
+fn a_failed_condition_on_a_large_value_is_stored() {
+    let kind = Some(ConditionKind::Absent(Unit {}));
+    let txn = TxnBuilder::new().add(&key(3, 0), 1);
+    let write = request(2, txn.provided(&key(3, 0), Some(Condition { kind })));
+    let verdicts = apply(&mut with_large_values(), LEVEL, 10, &[&write, &write]);
+    assert_eq!(verdicts[1], WriteVerdict::Repeated(executed(&verdicts[0])));
 }

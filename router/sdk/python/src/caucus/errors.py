@@ -78,7 +78,7 @@ class CompactedError(ServerError):
 
 
 class ResultsForgottenError(ServerError):
-    """The write committed, but its results are no longer available. It must not be repeated."""
+    """The write committed if its conditions held, but its results are gone. It must not be repeated."""
 
     code = "results_forgotten"
     status = 409
