@@ -253,7 +253,8 @@ fn scan(range: &RangeRead, view: &View<'_>) -> Result<Ranged, ExecError> {
     }
     if range.keys_only && !sorts_by_value {
         let records = ranged.items.iter_mut().flat_map(|item| &mut item.record);
-        records.for_each(|record| record.value.clear());
+        // `clear` would retain the buffer, which the budget does not count.
+        records.for_each(|record| record.value = Bytes::new());
     } else if is_wanted {
         add_values(&mut unread, &mut ranged.items)?;
     }
