@@ -1,12 +1,14 @@
 //! Tests of the responses to transactions whose history is compacted.
 
-use caucus_api::shard::{Compact, Place, Put, Request, Txn, TxnDone};
+use bytes::Bytes;
+use caucus_api::shard::{Compact, Place, Put, RangeRead, Request, Txn, TxnDone};
+use caucus_api::txn::only;
 use caucus_api::{ReplyBody, RequestBody, TxnOp, WriteAction};
 use caucus_ring::FormatLevel;
 use prost::Message;
 
-use super::support::{TestShardCluster, without_oracle_timeout};
-use super::transactions::{add, done, operation, place, read, version_is};
+use super::support::{TestShardCluster, outcome, until, without_oracle_timeout};
+use super::transactions::{add, done, is, operation, place, read, text, values, version_is};
 
 /// Sends a request before and after a compaction, and returns both responses.
 async fn repeat(cluster: &TestShardCluster, request: Request) -> (TxnDone, TxnDone) {
@@ -62,6 +64,55 @@ async fn a_retry_after_a_compaction_gets_the_true_response_or_none() {
         let (original, again) =
             repeat(&cluster, cluster.request(RequestBody::Write(write.into()))).await;
         assert_eq!(again, expected(original, vec![true]));
+        cluster.end().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_vote_preserves_a_read_that_is_compacted_before_the_commit() {
+    for level in [FormatLevel::HoldsAndFollowing, FormatLevel::Release0_5] {
+        let cluster = TestShardCluster::start_at(level.number(), 1, without_oracle_timeout()).await;
+        let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));
+        let node = cluster.leader(2).await;
+        let put = |value| cluster.send(node, cluster.put_of(2, &theirs, value));
+        let old = outcome(put("1").reply().await).revision;
+        let new = outcome(put("2").reply().await).revision;
+        cluster.reach.gate(|_, body| {
+            let is_commit = is(body, |action| matches!(action, WriteAction::Commit(_)));
+            !is_commit && !matches!(body, RequestBody::CheckTxn(_))
+        });
+        let past = operation(TxnOp::Range(RangeRead {
+            span: Some(only(&theirs)),
+            revision: old as i64,
+            ..RangeRead::default()
+        }));
+        let txn = Txn {
+            compares: vec![version_is(&theirs, 2)],
+            then: vec![place(&mine, "a"), add(&theirs, 1), past, read(&theirs)],
+            otherwise: Vec::new(),
+        };
+        let request = cluster.over_both(&mine, txn);
+        let pending = cluster.send(cluster.leader(1).await, request.clone());
+        let holds = |group| !cluster.nodes[&node].shard.prepared(group).is_empty();
+        until("a decision", || holds(1)).await;
+        let mut compact = cluster.request(RequestBody::Compact(Compact {
+            revision: new,
+            keeps_history: false,
+        }));
+        compact.group = 2;
+        outcome(cluster.send(node, compact).reply().await);
+        assert!(holds(2), "the participant must still be prepared");
+        cluster.reach.open();
+
+        let first = done(pending.reply().await);
+        assert_eq!(first.path, [true]);
+        assert_eq!(first.forgotten, level != FormatLevel::Release0_5);
+        assert_eq!(cluster.read_of(2, &theirs).await, text("3"));
+        cluster.wait_for_transactions().await;
+        if !first.forgotten {
+            assert_eq!(values(&first), [[Bytes::from("1")], [Bytes::from("3")]]);
+            assert_eq!(done(cluster.call(request).await), first);
+        }
         cluster.end().await;
     }
 }
