@@ -66,12 +66,10 @@ impl Cluster for EtcdServices {
         self.need(REBALANCE).await?;
         let deadline = self.deadline(request.metadata());
         let id = request.get_ref().id;
-        let (node, drain) = match u32::try_from(id) {
-            // A retry succeeds even if the cluster has completed the removal meanwhile.
-            Ok(node) if self.frontend.supports(FormatLevel::Release0_5) => {
-                (node, Change::DrainAndRemove)
-            }
-            Ok(_) | Err(_) => (self.member(id)?.id as u32, Change::Drain),
+        let node = self.member(id)?.id as u32;
+        let drain = match self.frontend.supports(FormatLevel::Release0_5) {
+            true => Change::DrainAndRemove,
+            false => Change::Drain,
         };
         self.remove(node, drain, deadline).await?;
         // This node's map may not reflect the removal yet.

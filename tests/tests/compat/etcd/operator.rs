@@ -7,8 +7,8 @@ use caucus_etcd::etcdserverpb::cluster_client::ClusterClient;
 use caucus_etcd::etcdserverpb::downgrade_request::DowngradeAction;
 use caucus_etcd::etcdserverpb::maintenance_client::MaintenanceClient;
 use caucus_etcd::etcdserverpb::{
-    DowngradeRequest, HashKvRequest, MemberAddRequest, MemberPromoteRequest, MemberRemoveRequest,
-    MoveLeaderRequest, StatusRequest,
+    DowngradeRequest, HashKvRequest, MemberAddRequest, MemberListRequest, MemberPromoteRequest,
+    MemberRemoveRequest, MoveLeaderRequest, StatusRequest,
 };
 use caucus_etcd::health::HealthCheckRequest;
 use caucus_etcd::health::health_check_response::ServingStatus;
@@ -148,7 +148,19 @@ fn move_leader_and_member_remove_work() {
             .members;
         let left: Vec<u64> = left.iter().map(|member| member.id).collect();
         assert_eq!(left, [1, 2, 3]);
-        remove(4).await.expect("a retry succeeds");
+        let mut lister = ClusterClient::new(node(&cluster, 1));
+        let unlisted = async {
+            loop {
+                let list = lister.member_list(MemberListRequest::default()).await;
+                if list.expect("a member list").into_inner().members.len() == 3 {
+                    break;
+                }
+            }
+        };
+        let unlisted = tokio::time::timeout(LIMIT, unlisted).await;
+        unlisted.expect("the node's map still lists the member");
+        let missing = (Code::NotFound, "etcdserver: member not found".to_owned());
+        assert_eq!(code_and_message(remove(4).await), missing);
         let few = "etcdserver: re-configuration failed due to not enough started members";
         assert_eq!(code_and_message(remove(3).await).1, few);
     });
