@@ -218,7 +218,7 @@ async fn lease_deletions_go_first_but_pass_the_first_waiter_only_once() {
             lease: attempt,
             lease_grant: 1,
         };
-        let txn = TxnBuilder::new().operation(TxnOp::Remove(remove).into());
+        let txn = TxnBuilder::new().operation(TxnOp::Remove(remove));
         cluster.send(1, cluster.prepare_step((2, &home), txn, [attempt; 2], true))
     };
     assert_prepared(lock(1000).reply().await);

@@ -51,7 +51,7 @@ async fn after_a_failed_freeze_a_move_admits_no_new_holders_or_leases() {
         lease: 7,
         lease_grant: 1,
     });
-    let deletion = prepare(1002, TxnBuilder::new().operation(remove.into()));
+    let deletion = prepare(1002, TxnBuilder::new().operation(remove));
     assert_prepared(cluster.call(deletion).await);
     for attempt in [1000, 1002] {
         cluster.unlock(1, &home, attempt).await;

@@ -98,7 +98,7 @@ mod tests {
                 lease_grant: 50,
                 ..Remove::default()
             });
-            let txn = Some(TxnBuilder::new().operation(remove.into()).build());
+            let txn = Some(TxnBuilder::new().operation(remove).build());
             let mut prepare = Prepare {
                 txn,
                 waits,
