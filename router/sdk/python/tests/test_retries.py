@@ -35,15 +35,20 @@ async def test_a_write_with_a_lost_response_is_applied_once(client: AsyncClient,
     assert await client.delete("/once/new")
     proxy.faults.append("drop")
     assert await client.topics.publish("once", "a") == range(1)
-    await client.topics.create_consumer("once", "pool", shared=True)
-    proxy.faults.append("drop")
-    assert await client.topics.fetch("once", "pool", "member", wait=1)
     proxy.faults.append("drop")
     assert await client.config.put("once/a", 1) == 1
     proxy.faults.append("drop")
     async with client.lock("once", wait=0):
         proxy.faults.append("drop")
     assert not proxy.faults
+
+
+@through_proxy
+async def test_a_fetch_with_a_lost_response_is_replayed(client: AsyncClient, proxy: Proxy) -> None:
+    await client.topics.publish("fetched", "a")
+    await client.topics.create_consumer("fetched", "pool", shared=True)
+    proxy.faults.append("drop")
+    assert await client.topics.fetch("fetched", "pool", "member", wait=1)
 
 
 @through_proxy
