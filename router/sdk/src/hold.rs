@@ -6,7 +6,7 @@ use hyper::Method;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::{Ask, Backoff, Client, Error, Lease, Lines, clock, encoded};
+use crate::{Ask, Backoff, Client, Error, Lease, ResumingStream, clock, encoded};
 
 /// The longest TTL. The value repeats `caucus_api::limits::LEASE_TTL_S_MAX`.
 const LEASE_TTL_S_MAX: u64 = 9_000_000_000;
@@ -132,18 +132,15 @@ async fn monitor(client: &Client, key: &str, changed: &Notify) {
     // A user cannot read its limit on watches, and the program may need all of them.
     let auth = Ask::new(Method::GET, "/v1/auth".to_owned());
     let auth = endpoints.send_for_json(&auth).await;
-    let may_watch = auth.is_ok_and(|auth| auth["enabled"] == false);
-    let path = format!("/v1/watch?key={}&keys_only=true", encoded(key));
-    loop {
-        if may_watch && let Ok(mut lines) = Lines::open(endpoints, &path, None).await {
-            // The key may have been deleted before the watch began.
+    if auth.is_ok_and(|auth| auth["enabled"] == false) {
+        // Each connection starts with the current state, so it needs no history.
+        let path = format!("/v1/watch?key={}&keys_only=true&initial=true", encoded(key));
+        let mut stream = ResumingStream::new(endpoints.clone(), path, false);
+        while stream.next_line().await.is_ok() {
             changed.notify_one();
-            while let Ok(Some((message, _))) = lines.next().await {
-                if message["event"] == "changes" {
-                    changed.notify_one();
-                }
-            }
         }
+    }
+    loop {
         sleep(POLL_INTERVAL).await;
         changed.notify_one();
     }

@@ -87,7 +87,7 @@ fn holders_end_all_processes_of_their_command() {
     );
 }
 
-/// With this TTL, the longest one, only the watch can detect the deletion.
+/// With this TTL, the longest one, no keepalive and no periodic read can detect the deletion.
 fn a_deleted_key_ends_each_kind(cluster: &DevCluster) {
     for kind in ["lock a", "lock a --read", "lock a --permits 2", "elect a"] {
         let args = format!("{kind} --ttl 9000000000");
