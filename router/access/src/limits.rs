@@ -79,6 +79,8 @@ struct Growth {
     /// The size of the new value, or of the appended data.
     bytes: u64,
     appends: bool,
+    /// Whether the group appends a number to `key`. The written key is then new, even if `key` exists.
+    is_numbered: bool,
 }
 
 impl Growth {
@@ -87,12 +89,13 @@ impl Growth {
             key: key.clone(),
             bytes: value as u64,
             appends: false,
+            is_numbered: false,
         }
     }
 
     /// Returns the increase in keys and bytes. `before` is the size of the current value, if the key exists.
     fn over(&self, before: Option<u64>) -> (u64, u64) {
-        match before {
+        match before.filter(|_| !self.is_numbered) {
             None => (1, self.key.len() as u64 + self.bytes),
             Some(_) if self.appends => (0, self.bytes),
             Some(before) => (0, self.bytes.saturating_sub(before)),
@@ -464,14 +467,18 @@ fn grown_by(txn: &Txn, growth: &mut Vec<Growth>) {
             }
             Some(TxnOp::Sequence(sequence)) => {
                 let value = sequence.put.as_ref().map_or(0, |put| put.value.len());
-                growth.push(Growth::new(&sequence.prefix, value));
+                growth.push(Growth {
+                    is_numbered: true,
+                    ..Growth::new(&sequence.prefix, value)
+                });
             }
             Some(TxnOp::Znodes(requested)) => {
                 let new = requested.steps.iter().filter(|step| {
                     matches!(step.kind(), ZnodeStepKind::Create | ZnodeStepKind::Set)
                 });
-                growth.extend(new.map(|step| {
-                    Growth::new(&znode::key(&requested.root, &step.path), step.data.len())
+                growth.extend(new.map(|step| Growth {
+                    is_numbered: step.is_sequential,
+                    ..Growth::new(&znode::key(&requested.root, &step.path), step.data.len())
                 }));
             }
             Some(TxnOp::Txn(inner)) => grown_by(inner, growth),
@@ -482,6 +489,8 @@ fn grown_by(txn: &Txn, growth: &mut Vec<Growth>) {
 
 #[cfg(test)]
 mod tests {
+    use caucus_api::shard::{Sequence, ZnodeStep, Znodes};
+
     use super::*;
 
     #[test]
@@ -492,6 +501,29 @@ mod tests {
         assert_eq!(growth.over(Some(40)), (0, 0));
         growth.appends = true;
         assert_eq!(growth.over(Some(40)), (0, 10));
+    }
+
+    #[test]
+    fn a_numbered_key_is_new_even_if_its_prefix_is_a_key() {
+        let create = ZnodeStep {
+            kind: ZnodeStepKind::Create.into(),
+            path: Bytes::from_static(b"/queue/"),
+            is_sequential: true,
+            ..ZnodeStep::default()
+        };
+        let znodes = TxnOp::Znodes(Znodes {
+            root: znode::root("tree"),
+            steps: vec![create],
+            ..Znodes::default()
+        });
+        let txn = Txn {
+            then: vec![znodes.into(), TxnOp::Sequence(Sequence::default()).into()],
+            ..Txn::default()
+        };
+        let mut growth = Vec::new();
+        grown_by(&txn, &mut growth);
+        let keys = Vec::from_iter(growth.iter().map(|it| it.over(Some(0)).0));
+        assert_eq!(keys, [1, 1]);
     }
 
     #[test]
