@@ -28,6 +28,6 @@ mod written;
 pub use self::metrics::describe as describe_metrics;
 pub(crate) use mirror::{Mirror, RangeChanges};
 pub(crate) use outcome::after_write;
-pub use place::directory;
 pub(crate) use place::key_in;
+pub use place::{directory, name_of_segment};
 pub use written::Written;

@@ -7,7 +7,6 @@ use caucus_router::Listing;
 
 use crate::call::HttpCall;
 use crate::json;
-use crate::key::percent_decode;
 use crate::openapi::{self, ObjectSchema, Operation, fields, text};
 use crate::problem::Problem;
 use crate::reply::{self, Answer};
@@ -58,25 +57,35 @@ pub(super) async fn page(call: HttpCall<'_>, kind: &str, field: &str) -> Result<
         "topic" => caucus_recipes::topics::deleted(call.frontend, deadline).await?,
         _ => Vec::new(),
     };
-    let listing = Listing {
+    let mut listing = Listing {
         start,
         end: prefix_end(&all).unwrap_or_default(),
-        limit: NAMES_MAX.min(limit + deleted.len()),
+        limit: NAMES_MAX.min(limit + 1),
         keys_only: true,
         delimiter: Bytes::from_static(b"/"),
         prefix_length: all.len(),
         ..Listing::default()
     };
-    let page = call.frontend.list(&listing, Revision(0), deadline).await?;
-    let names = page.items.iter().filter_map(|item| {
-        let name = item.key.strip_prefix(&all[..])?;
-        let name = std::str::from_utf8(name.strip_suffix(b"/")?).ok()?;
-        String::from_utf8(percent_decode(name).ok()?.into_owned()).ok()
-    });
-    let mut names: Vec<String> = names.filter(|name| !deleted.contains(name)).collect();
-    let has_more = page.next.is_some() || names.len() > limit;
+    let name_of = |key: &[u8]| {
+        let segment = key.strip_prefix(&all[..])?.strip_suffix(b"/")?;
+        let name = caucus_recipes::name_of_segment(std::str::from_utf8(segment).ok()?)?;
+        (!name.is_empty() && !deleted.contains(&name)).then_some(name)
+    };
+    let (mut names, mut revision) = (Vec::new(), Revision(u64::MAX));
+    // Other keys must not fill the page, because the client needs a name to continue.
+    loop {
+        let page = call.frontend.list(&listing, Revision(0), deadline).await?;
+        revision = revision.min(page.revision);
+        names.extend(page.items.iter().filter_map(|item| name_of(&item.key)));
+        match page.next {
+            Some(next) if names.len() <= limit => listing.start = next,
+            Some(_) | None => break,
+        }
+        listing.limit = NAMES_DEFAULT;
+    }
+    let has_more = names.len() > limit;
     names.truncate(limit);
-    Ok(reply::object_at(page.revision, |object| {
+    Ok(reply::object_at(revision, |object| {
         json::array(object.field(field), names, |out, name| {
             json::text(out, &name);
         });
