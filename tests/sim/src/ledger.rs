@@ -54,9 +54,9 @@ pub(crate) async fn play(scene: Arc<Scene>, router: Router, number: u64) {
         let (index, txn) = {
             let mut ledger = scene.ledger.lock();
             let (index, after) = (ledger.writes.len(), ledger.highest);
-            let parts = 0..random.u8(1..=2);
+            let parts = scene.plan.key_names(index as u64, random.u8(1..=2).into());
             let key = |part| format!("{PREFIX}{}/{index}-{part}", random.u64(0..DIRECTORIES));
-            let keys: Vec<String> = parts.map(key).collect();
+            let keys: Vec<String> = parts.into_iter().map(key).collect();
             let add = |txn: TxnBuilder, key: &String| txn.put(&key.clone().into(), put(index));
             let txn = keys.iter().fold(TxnBuilder::new(), add).build();
             ledger.writes.push(LedgerWrite {

@@ -58,8 +58,11 @@ impl Lessee {
         self.lease = number + 1;
         let ttl = self.random.u64(2..=TTL_MAX);
         let directories = self.scene.plan.directories;
-        let key = |at| format!("/lease/{}/{number}-{at}", (number + at) % directories);
-        self.keys = (0..KEYS).map(key).collect();
+        let names = self.scene.plan.key_names(number, KEYS as usize);
+        let key = |(at, name): (u64, String)| {
+            format!("/lease/{}/{number}-{name}", (number + at) % directories)
+        };
+        self.keys = (0..KEYS).zip(names).map(key).collect();
         let granted = self.grant(ttl).await;
         let attached = granted && self.attach(number).await;
         let trusts = self.trusts || self.scene.plan.has_odd && self.random.bool();

@@ -1,5 +1,7 @@
 //! The plan that a seed determines: the cluster's size, its timing, its thresholds and its faults.
 
+use caucus_planted::NameProfile;
+
 use crate::faults::SimFaultKind;
 use crate::tuning::Tuning;
 use crate::wire::LinkConditions;
@@ -45,6 +47,8 @@ pub(crate) struct SimPlan {
     /// Whether the last front runs only readers and lease renewers, so that no other traffic informs its router of a
     /// new leader.
     pub(crate) has_quiet: bool,
+    /// Whether [`SimPlan::key_names`] returns awkward names instead of numbers.
+    pub(crate) has_awkward_names: bool,
     /// The fault kinds of this run.
     pub(crate) kinds: Vec<SimFaultKind>,
     /// The maximum duration of a fault.
@@ -93,6 +97,7 @@ impl SimPlan {
             has_plain: false,
             has_odd: false,
             has_quiet: false,
+            has_awkward_names: false,
             kinds,
             fault_max: random.u64(1_000..20_000),
             gap_max: random.u64(500..15_000),
@@ -137,6 +142,7 @@ impl SimPlan {
     pub(crate) fn extended(mut self) -> SimPlan {
         let mut random = fastrand::Rng::with_seed(self.seed ^ EXTENDED);
         self.tuning = Tuning::draw(&mut random);
+        self.has_awkward_names = true;
         let drawn = SimFaultKind::EXTENDED.into_iter();
         let drawn = drawn.filter(|(_, one_in)| random.u8(0..*one_in) == 0);
         drawn.fold(self, |plan, (kind, _)| plan.with(kind))
@@ -153,6 +159,14 @@ impl SimPlan {
             self.tuning.shard.slow_grant = Tuning::default().shard.slow_grant;
         }
         self.large_enough()
+    }
+
+    /// Returns distinct endings for keys that are written together. It uses no random stream.
+    pub(crate) fn key_names(&self, salt: u64, count: usize) -> Vec<String> {
+        match self.has_awkward_names {
+            true => NameProfile::TEXT_KEY.texts(self.seed ^ salt, count),
+            false => (0..count).map(|number| number.to_string()).collect(),
+        }
     }
 
     /// Whether the run includes a group recovery.
