@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use caucus_engine::keys::{self, log_kind, node_kind, state_kind};
 use caucus_engine::record::{self, Record, RecordError, chain, decode_record, encode_record};
+use caucus_planted::NameProfile;
 use proptest::prelude::*;
 
 fn hex(bytes: &[u8]) -> String {
@@ -167,10 +168,24 @@ fn record_corruption_is_detected() {
     }
 }
 
+/// Returns two keys from a set of related names, which also has the bytes that the encoding of history keys uses.
+fn related_keys() -> impl Strategy<Value = (Vec<u8>, Vec<u8>)> {
+    any::<u64>().prop_flat_map(|seed| {
+        let mut names = NameProfile::KEY.names(seed, 8);
+        names.push(Vec::new());
+        let key = (
+            prop::sample::select(names),
+            prop::collection::vec(0u8..3, 0..4),
+        );
+        let key = key.prop_map(|(name, tail)| [name, tail].concat());
+        (key.clone(), key)
+    })
+}
+
 proptest! {
     #![proptest_config(ProptestConfig {
         rng_seed: proptest::test_runner::RngSeed::Fixed(1),
-        ..ProptestConfig::default()
+        ..ProptestConfig::with_cases(1000)
     })]
     #[test]
     fn records_round_trip(prev: u64, parts: Vec<Vec<u8>>) {
@@ -189,7 +204,7 @@ proptest! {
 
     #[test]
     fn user_keys_round_trip_and_keep_their_order(
-        a in prop::collection::vec(0u8..3, 0..6), b in prop::collection::vec(0u8..3, 0..6),
+        (a, b) in related_keys(),
         x in 0u64..3, y in 0u64..3,
     ) {
         let (left, right) = (keys::history(ID, 5, &a, x), keys::history(ID, 5, &b, y));
@@ -202,7 +217,7 @@ proptest! {
     }
 
     #[test]
-    fn prefix_end_is_the_smallest_key_above_the_prefix(prefix: Vec<u8>, key: Vec<u8>) {
+    fn prefix_end_is_the_smallest_key_above_the_prefix((prefix, key) in related_keys()) {
         let end = keys::prefix_end(&prefix);
         let within = key >= prefix && (end.is_empty() || key[..] < end[..]);
         prop_assert_eq!(within, key.starts_with(&prefix));

@@ -7,6 +7,7 @@ use caucus_api::shard::Record;
 use caucus_engine::memory::MemoryEngine;
 use caucus_engine::rocks::{Options, RocksEngine};
 use caucus_engine::{Engine, Reader, WriteBatch, keys};
+use caucus_planted::NameProfile;
 use proptest::prelude::*;
 use prost::Message;
 
@@ -135,29 +136,22 @@ fn expected(stored: &ModelKeys, vnodes: &VnodeSet, list: &List) -> Vec<Item> {
     items
 }
 
-fn key() -> impl Strategy<Value = Vec<u8>> {
-    let byte = prop_oneof![
-        Just(b'a'),
-        Just(b'b'),
-        Just(b'/'),
-        Just(b':'),
-        Just(0),
-        Just(0xff)
-    ];
-    prop::collection::vec(byte, 1..7)
+/// Returns stored keys and a listing whose bounds are related to them.
+fn listings() -> impl Strategy<Value = (ModelKeys, (List, VnodeSet))> {
+    any::<u64>().prop_flat_map(|seed| {
+        let key = prop::sample::select(NameProfile::KEY.names(seed, 48));
+        let places = prop::collection::vec((key.clone(), (0..6_u16, 0..50_usize)), 0..60);
+        (places.prop_map(ModelKeys::from_iter), ranges(key))
+    })
 }
 
-fn keys_in_vnodes() -> impl Strategy<Value = ModelKeys> {
-    prop::collection::btree_map(key(), (0..6_u16, 0..50_usize), 0..40)
-}
-
-fn ranges() -> impl Strategy<Value = (List, VnodeSet)> {
-    let bound = prop_oneof![1 => Just(Vec::new()), 2 => key()];
-    let delimiters: [&[u8]; 5] = [b"", b"/", b"::", b"a/", b"\xff"];
+fn ranges(key: prop::sample::Select<Vec<u8>>) -> impl Strategy<Value = (List, VnodeSet)> {
+    let bound = prop_oneof![1 => Just(Vec::new()), 2 => key];
+    let delimiters: [&[u8]; 7] = [b"", b"/", b"//", b"a/", b"-", b"\0", b"\xff"];
     let delimiter = prop::sample::select(delimiters.to_vec());
     let limits = (1..9_u32, 0..80_u32, any::<bool>());
     let vnodes = prop::collection::btree_set(0..6_u16, 0..6);
-    (bound.clone(), bound, delimiter, limits, 0..4_u32, vnodes).prop_map(
+    (bound.clone(), bound, delimiter, limits, 0..8_u32, vnodes).prop_map(
         |(start, end, delimiter, (limit, bytes_max, keys_only), cut, vnodes)| {
             // As in real requests, all keys of the range share the prefix that is not searched for the delimiter.
             let prefix_length = cut.min(start.len() as u32);
@@ -192,8 +186,7 @@ proptest! {
 
     #[test]
     fn pages_contain_every_key_once_and_in_order(
-        stored in keys_in_vnodes(),
-        (list, vnodes) in ranges(),
+        (stored, (list, vnodes)) in listings(),
     ) {
         let engine = fill(&stored);
         let wanted = expected(&stored, &vnodes, &list);

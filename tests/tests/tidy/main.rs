@@ -49,7 +49,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
         "caucus-placement",
         "accounts api client engine metrics peer planted raft ring",
     ),
-    ("caucus-etcd", ""),
+    ("caucus-etcd", "planted"),
     ("caucus-zookeeper", ""),
     ("caucus-sdk", "tls"),
     ("caucus-history", ""),

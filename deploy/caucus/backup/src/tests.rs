@@ -16,6 +16,7 @@ use std::sync::{Arc, Mutex};
 use bytes::{Bytes, BytesMut};
 use caucus_api::backup::{ClusterMetadata, Deleted, End, Entry, Kind as EntryKind, Lease};
 use caucus_api::shard::{Item, Record};
+use caucus_planted::NameProfile;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 
@@ -260,6 +261,7 @@ fn numbers(seed: u64) -> impl FnMut(u64) -> u64 {
 async fn any_revision_can_be_restored_from_full_and_incremental_backups() {
     for seed in 0..8 {
         let mut next = numbers(seed);
+        let names = NameProfile::KEY.without_reserved().names(seed, 20);
         let folder = tempfile::tempdir().unwrap();
         let place = Destination::open(folder.path().to_str().unwrap()).unwrap();
         let key = (seed % 2 == 0).then(|| key("k"));
@@ -267,10 +269,10 @@ async fn any_revision_can_be_restored_from_full_and_incremental_backups() {
         let mut first = 0;
         for round in 0..12 {
             for _ in 0..next(30) {
-                match next(4) {
-                    0 => store.delete(next(20)),
-                    _ => store.put(next(20), vec![next(250) as u8; next(5000) as usize]),
-                }
+                let is_put = next(4) > 0;
+                let name = Bytes::copy_from_slice(&names[next(20) as usize]);
+                let value = is_put.then(|| vec![next(250) as u8; next(5000) as usize]);
+                store.changes.push((name, value.map(Bytes::from)));
             }
             let made = create(&place, &store, &backup_options(next(4) == 0, key.as_ref()))
                 .await

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use caucus_planted::NameProfile;
 use hickory_server::proto::op::ResponseCode;
 use hickory_server::proto::rr::RecordType::{A, AAAA, ANY, SRV, TXT};
 
@@ -90,13 +91,21 @@ fn truncated_responses_spread_evenly_over_the_instances() {
 fn answers_match_a_scan_after_random_changes() {
     let mut rng = fastrand::Rng::with_seed(1);
     let server = Server::new(1000);
+    let ids = NameProfile::RECIPE.texts(1, 60);
+    let labels = NameProfile::DNS_LABEL.texts(1, 2);
+    let (short, long, upper) = (&*labels[0], &*labels[1], labels[0].to_uppercase());
+    let tag_sets: [&[&str]; 3] = [&[], &[short], &[short, &upper, long]];
     let mut healthy = BTreeMap::new();
     for step in 0..4000 {
-        let instance = format!("{}/{}", ["web", "Web"][rng.usize(..2)], rng.u8(..60));
+        let instance = format!(
+            "{}/{}",
+            ["web", "Web"][rng.usize(..2)],
+            ids[rng.usize(..60)]
+        );
         // The service grows and shrinks in turns.
         if rng.u8(..100) < [90, 0][step / 1000 % 2] {
             let address = format!("10.0.0.{}", rng.u8(..50));
-            let tags = [&[][..], &["a"], &["a", "A", "b"]][rng.usize(..3)];
+            let tags = tag_sets[rng.usize(..3)];
             server.register(&instance, &address, rng.u16(1..3), tags);
             healthy.insert(instance, (address, tags));
         } else {
@@ -107,7 +116,7 @@ fn answers_match_a_scan_after_random_changes() {
             server.update(&instance, rng.choice(updates).unwrap());
             healthy.remove(&instance);
         }
-        let tag = ["", "a", "b"][step % 3];
+        let tag = ["", short, long][step % 3];
         let selected = healthy
             .values()
             .filter(|(_, tags)| tag.is_empty() || tags.contains(&tag));

@@ -13,6 +13,7 @@ mod keys;
 mod latches;
 mod listings;
 mod malformed;
+mod names;
 mod operators;
 mod redirects;
 mod schemas;

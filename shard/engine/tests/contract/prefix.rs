@@ -3,6 +3,7 @@
 
 use crate::bench::{Bench, pairs, sync};
 use caucus_engine::{Direction, Engine, Space, WriteBatch};
+use caucus_planted::NameProfile;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
@@ -10,9 +11,9 @@ type ExpectedContents = BTreeMap<(Space, Vec<u8>), Vec<u8>>;
 
 #[derive(Clone, Debug)]
 enum BatchAction {
-    Put(Space, u8, Vec<u8>),
-    Delete(Space, u8),
-    DeleteRange(Space, u8, u8),
+    Put(Space, Vec<u8>, Vec<u8>),
+    Delete(Space, Vec<u8>),
+    DeleteRange(Space, Vec<u8>, Vec<u8>),
 }
 
 #[derive(Clone, Debug)]
@@ -23,7 +24,7 @@ struct BatchStep {
 
 fn actions() -> impl Strategy<Value = BatchAction> {
     let space = prop_oneof![Just(Space::Log), Just(Space::State)];
-    let key = 0u8..12;
+    let key = prop::sample::select(NameProfile::KEY.names(1, 12));
     prop_oneof![
         4 => (space.clone(), key.clone(), prop::collection::vec(any::<u8>(), 0..20))
             .prop_map(|(space, key, value)| BatchAction::Put(space, key, value)),
@@ -47,16 +48,16 @@ fn apply(model: &mut ExpectedContents, actions: &[BatchAction]) -> WriteBatch {
     for action in actions.iter().cloned() {
         match action {
             BatchAction::Put(space, key, value) => {
-                batch.put(space, vec![key], value.clone());
-                model.insert((space, vec![key]), value);
+                batch.put(space, key.clone(), value.clone());
+                model.insert((space, key), value);
             }
             BatchAction::Delete(space, key) => {
-                batch.delete(space, vec![key]);
-                model.remove(&(space, vec![key]));
+                batch.delete(space, key.clone());
+                model.remove(&(space, key));
             }
             BatchAction::DeleteRange(space, start, end) => {
-                batch.delete_range(space, vec![start]..vec![end]);
-                model.retain(|(s, key), _| *s != space || key[0] < start || key[0] >= end);
+                batch.delete_range(space, start.clone()..end.clone());
+                model.retain(|(s, key), _| *s != space || *key < start || *key >= end);
             }
         }
     }

@@ -1,4 +1,5 @@
 use bytes::Bytes;
+use caucus_planted::NameProfile;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use prost::Message;
@@ -211,16 +212,22 @@ fn change_encoding_is_stable() {
     assert_eq!(state::bucket_of("root"), 55);
 }
 
-const NAMES: [&str; 3] = ["a", "b", "root"];
-
-fn key() -> impl Strategy<Value = Bytes> {
-    vec(0_u8..3, 0..3).prop_map(Bytes::from)
+fn name() -> impl Strategy<Value = String> {
+    let mut names = NameProfile::ACCOUNT.texts(1, 2);
+    names.push(ROOT.to_owned());
+    prop::sample::select(names)
 }
 
-fn permission() -> impl Strategy<Value = Permission> {
-    let name = prop::sample::select(&NAMES[..]);
-    (name, key(), key(), 0..3).prop_map(|(role, key, range_end, access)| Permission {
-        role: role.to_owned(),
+/// Returns the bounds of ranges. The empty bound and a zero byte have special meanings.
+fn bounds(seed: u64) -> Vec<Bytes> {
+    let names = NameProfile::KEY.names(seed, 10).into_iter();
+    names.chain([vec![], vec![0]]).map(Bytes::from).collect()
+}
+
+fn permission(seed: u64) -> impl Strategy<Value = Permission> {
+    let key = || prop::sample::select(bounds(seed));
+    (name(), key(), key(), 0..3).prop_map(|(role, key, range_end, access)| Permission {
+        role,
         key,
         range_end,
         access,
@@ -228,7 +235,6 @@ fn permission() -> impl Strategy<Value = Permission> {
 }
 
 fn change() -> impl Strategy<Value = Change> {
-    let name = || prop::sample::select(&NAMES[..]).prop_map(str::to_owned);
     let both = || (name(), name()).prop_map(|(user, role)| RoleBinding { user, role });
     prop_oneof![
         1 => name().prop_map(|name| Change::AddUser(named(&name))),
@@ -239,21 +245,15 @@ fn change() -> impl Strategy<Value = Change> {
         1 => both().prop_map(Change::RevokeRole),
         1 => Just(Change::EnableAuth("s".into())),
         1 => Just(Change::DisableAuth(())),
-        4 => permission().prop_map(Change::Permit),
+        4 => permission(1).prop_map(Change::Permit),
     ]
 }
 
-/// Returns all keys that these tests check.
-fn keys() -> Vec<Bytes> {
-    let mut keys = vec![Bytes::new()];
-    for length in 1..=3_u32 {
-        keys.extend((0..4_u32.pow(length)).map(|number| {
-            let digits = (0..length).map(|place| (number / 4_u32.pow(place) % 4) as u8);
-            digits.collect::<Bytes>()
-        }));
-    }
-    keys.sort();
-    keys
+/// Returns each bound and its successor. Any other key has the same permissions as the nearest of them below it.
+fn keys(seed: u64) -> Vec<Bytes> {
+    let pair = |bound: Bytes| [Bytes::from([&bound[..], b"\0"].concat()), bound];
+    let keys = bounds(seed).into_iter().flat_map(pair);
+    keys.filter(|key| !key.is_empty()).collect()
 }
 
 proptest! {
@@ -263,9 +263,12 @@ proptest! {
         ..ProptestConfig::with_cases(128)
     })]
 
-    /// A range is accessible only if some permission covers each of its keys.
+    /// A range is accessible exactly if some permission covers each of its keys.
     #[test]
-    fn effective_permissions_match_granted_permissions(permissions in vec(permission(), 0..6), start in key(), end in key()) {
+    fn effective_permissions_match_granted_permissions(
+        (seed, permissions) in any::<u64>().prop_flat_map(|seed| (Just(seed), vec(permission(seed), 0..6))),
+    ) {
+        let (keys, bounds) = (keys(seed), bounds(seed));
         let mut accounts = guarded();
         accounts.apply(Change::AddUser(named("u"))).unwrap();
         accounts.apply(Change::AddRole("r".to_owned())).unwrap();
@@ -289,17 +292,14 @@ proptest! {
             is_in && (permission.access() == access || permission.access() == Access::ReadWrite)
         });
         for access in [Access::Read, Access::Write] {
-            for key in keys().iter().skip(1) {
+            for key in &keys {
                 prop_assert_eq!(effective_permissions.may(access, key), has(access, key), "{:?}", key);
             }
-            // Longer keys in the range sort between the keys checked here.
-            if end.is_empty() || start < end {
-                let keys = keys();
-                let mut within = keys.iter().filter(|key| !key.is_empty())
-                    .filter(|key| **key >= start && (end.is_empty() || **key < end));
-                let all = within.all(|key| has(access, key));
-                if effective_permissions.may_all(access, &start, &end) {
-                    prop_assert!(all, "{:?} {:?}", start, end);
+            for (start, end) in bounds.iter().flat_map(|start| bounds.iter().map(move |end| (start, end))) {
+                let within = Vec::from_iter(keys.iter().filter(|key| *key >= start && (end.is_empty() || *key < end)));
+                if !within.is_empty() {
+                    let all = within.into_iter().all(|key| has(access, key));
+                    prop_assert_eq!(effective_permissions.may_all(access, start, end), all, "{:?} {:?}", start, end);
                 }
             }
         }

@@ -2,6 +2,7 @@
 
 use std::sync::LazyLock;
 
+use caucus_planted::NameProfile;
 use caucus_ring::{
     Ring, Rule, RuleEntry, Rules, RulesError, VNODES_DEFAULT, Vnode, VnodeSet, route_range,
 };
@@ -9,30 +10,71 @@ use proptest::prelude::*;
 
 static RING: LazyLock<Ring> = LazyLock::new(|| Ring::new(VNODES_DEFAULT).unwrap());
 
-/// The bytes that are significant to routing, and their neighbours.
-const ALPHABET: &[u8] = b"//ab.0{}\x00\xff";
-
-fn text(length: impl Into<prop::collection::SizeRange>) -> impl Strategy<Value = Vec<u8>> {
-    prop::collection::vec(prop::sample::select(ALPHABET), length)
+/// Returns related keys in random order: names, their directories, the ends of those, and names with a tag's braces.
+fn related_keys() -> impl Strategy<Value = Vec<Vec<u8>>> {
+    let keys = any::<u64>().prop_map(|seed| {
+        let mut keys = vec![Vec::new()];
+        for name in NameProfile::KEY.bytes_max(16).names(seed, 10) {
+            let tails = ["", "/", "0", "/{", "/{}/", "/{t}/"];
+            keys.extend(tails.map(|tail| [&name, tail.as_bytes()].concat()));
+        }
+        keys
+    });
+    keys.prop_shuffle()
 }
 
-fn any_rules() -> impl Strategy<Value = Rules> {
+/// Returns rules for some directories of the keys, and the keys.
+fn rules_and_keys() -> impl Strategy<Value = (Rules, Vec<Vec<u8>>)> {
     let rule = prop_oneof![
         (1..5_u32).prop_map(Rule::Segments),
         Just(Rule::Directory),
         Just(Rule::WholeKey),
         Just(Rule::Tag),
     ];
-    let entry = (text(0..4), rule).prop_map(|(mut prefix, rule)| {
-        prefix.push(b'/');
-        RuleEntry { prefix, rule }
-    });
-    prop::collection::vec(entry, 0..5).prop_map(|mut entries| {
+    let picks = prop::collection::vec((any::<prop::sample::Index>(), rule), 0..5);
+    (related_keys(), picks).prop_map(|(keys, picks)| {
+        let prefixes = Vec::from_iter(keys.iter().flat_map(|key| directories(key)));
+        let mut entries = Vec::from_iter(picks.into_iter().map(|(pick, rule)| RuleEntry {
+            prefix: pick.get(&prefixes).to_vec(),
+            rule,
+        }));
         entries.retain(|entry| Rules::new(1, vec![entry.clone()]).is_ok());
         entries.sort_by(|a, b| a.prefix.cmp(&b.prefix));
         entries.dedup_by(|a, b| a.prefix == b.prefix);
-        Rules::new(1, entries).unwrap()
+        (Rules::new(1, entries).unwrap(), keys)
     })
+}
+
+/// Returns the prefixes of a key that end with `/`, shortest first.
+fn directories(key: &[u8]) -> Vec<&[u8]> {
+    let prefixes = (1..=key.len()).map(|length| &key[..length]);
+    prefixes.filter(|it| it.ends_with(b"/")).collect()
+}
+
+fn naive_routing_key<'k>(rules: &Rules, key: &'k [u8]) -> &'k [u8] {
+    let root = usize::from(key.starts_with(b"/"));
+    let keep = |segments: usize| {
+        let mut kept = directories(key);
+        kept.truncate(root + segments);
+        kept.pop().unwrap_or(key)
+    };
+    let matching = rules
+        .entries()
+        .iter()
+        .filter(|it| key.starts_with(&it.prefix));
+    let Some(entry) = matching.max_by_key(|it| it.prefix.len()) else {
+        return keep(1 + root);
+    };
+    let find = |from: usize, byte| (from..key.len()).find(|at| key[*at] == byte);
+    match entry.rule {
+        Rule::Segments(count) => keep(count as usize),
+        Rule::Directory => keep(key.len()),
+        Rule::WholeKey => key,
+        Rule::Tag => find(entry.prefix.len(), b'{')
+            .and_then(|open| Some(&key[open..=find(open, b'}')?]))
+            .filter(|tag| tag.len() > 2)
+            .unwrap_or_else(|| keep(1 + root)),
+    }
 }
 
 fn vnode(rules: &Rules, key: &[u8]) -> Vnode {
@@ -66,11 +108,21 @@ proptest! {
     })]
 
     #[test]
-    fn no_key_of_a_range_is_missed(
-        rules in any_rules(), start in text(0..6), end in text(0..6), tails in prop::collection::vec(text(0..8), 30),
-    ) {
+    fn routing_keys_match_the_longest_rule((rules, keys) in rules_and_keys()) {
+        let affected = rules.affected(&Rules::default(), &RING);
+        for key in &keys {
+            let expected = naive_routing_key(&rules, key);
+            prop_assert_eq!(rules.routing_key(key).as_bytes(), expected);
+            let is_default = expected == naive_routing_key(&Rules::default(), key);
+            prop_assert!(is_default || affected.contains(vnode(&rules, key)));
+        }
+    }
+
+    #[test]
+    fn no_key_of_a_range_is_missed((rules, keys) in rules_and_keys()) {
+        let (start, end) = (keys[0].clone(), keys[1].clone());
         let vnodes = route_range(&rules, &RING, &start, &end);
-        for tail in tails {
+        for tail in keys {
             // Keys near the start, near the end, and anywhere.
             for stem in [&start[..], &end[..end.len().saturating_sub(1)], &[]] {
                 let key = [stem, &tail].concat();
@@ -81,8 +133,9 @@ proptest! {
     }
 
     #[test]
-    fn a_range_inside_one_routing_key_is_exact(rules in any_rules(), start in text(0..8), end in text(0..8)) {
+    fn a_range_inside_one_routing_key_is_exact((rules, bounds) in rules_and_keys()) {
         static KEYS: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| all_keys(b"/a{}\x00", 4));
+        let (start, end) = (bounds[0].clone(), bounds[1].clone());
         let vnodes = route_range(&rules, &RING, &start, &end);
         let inside = |key: &&Vec<u8>| **key >= start && (end.is_empty() || **key < end);
         // Keys that extend the start, or a prefix of the start with its last byte incremented.
@@ -102,7 +155,8 @@ proptest! {
     }
 
     #[test]
-    fn single_key_range_maps_to_one_vnode(rules in any_rules(), key in text(0..10)) {
+    fn single_key_range_maps_to_one_vnode((rules, keys) in rules_and_keys()) {
+        let key = keys[0].clone();
         let end = [&key[..], b"\0"].concat();
         prop_assert_eq!(route_range(&rules, &RING, &key, &end), VnodeSet::single(vnode(&rules, &key)));
     }

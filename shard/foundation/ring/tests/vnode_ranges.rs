@@ -1,18 +1,26 @@
 //! Sets of key ranges, compared with plain sets of keys.
 
 use std::collections::BTreeSet;
+use std::sync::LazyLock;
 
+use caucus_planted::NameProfile;
 use caucus_ring::{Vnode, VnodeRanges, VnodeSet};
 use proptest::prelude::*;
 
 /// All bounds that the generated ranges use. Each is also the only key that the tests probe up to the next bound.
-const KEYS: [&[u8]; 5] = [b"", b"a", b"a\0", b"b", b"c"];
+static KEYS: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| {
+    let mut keys = NameProfile::KEY.names(1, 4);
+    // No key lies between a key and its successor.
+    let successor = [&keys[0][..], b"\0"].concat();
+    keys.extend([Vec::new(), successor]);
+    Vec::from_iter(BTreeSet::from_iter(keys))
+});
 
 type Keys = BTreeSet<(u16, usize)>;
 
 fn keys(set: &VnodeRanges) -> Keys {
     let all = (0..3).flat_map(|vnode| (0..KEYS.len()).map(move |key| (vnode, key)));
-    all.filter(|(vnode, key)| set.contains(Vnode(*vnode), KEYS[*key]))
+    all.filter(|(vnode, key)| set.contains(Vnode(*vnode), &KEYS[*key]))
         .collect()
 }
 
@@ -21,7 +29,7 @@ fn sets() -> impl Strategy<Value = (VnodeRanges, Keys)> {
     ranges.prop_map(|ranges| {
         let (mut set, mut keys) = (VnodeRanges::new(), Keys::new());
         for (vnode, start, end) in ranges {
-            set.insert_range(Vnode(vnode), KEYS[start], KEYS[end]);
+            set.insert_range(Vnode(vnode), &KEYS[start], &KEYS[end]);
             let end = if end == 0 { KEYS.len() } else { end };
             keys.extend((start..end).map(|key| (vnode, key)));
         }

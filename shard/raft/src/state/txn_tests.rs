@@ -1,16 +1,23 @@
 //! Tests of reads through buffered changes, against an engine that has the changes applied.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use caucus_engine::Engine;
 use caucus_engine::memory::MemoryEngine;
+use caucus_planted::NameProfile;
 use proptest::prelude::*;
 
 use super::*;
 
+/// Returns a key. The keys sort like their numbers.
 fn key(number: u8) -> Bytes {
-    vec![b'k', number].into()
+    static NAMES: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| {
+        let mut names = NameProfile::KEY.names(1, 26);
+        names.sort();
+        names
+    });
+    Bytes::copy_from_slice(&NAMES[usize::from(number)])
 }
 
 /// Collects the pairs of a scan, with a seek after the first two.

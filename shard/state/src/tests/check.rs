@@ -61,7 +61,7 @@ pub(super) fn check(rig: &StateHarness, history: &GeneratedHistory) -> Result<()
     same!(rig.published.view().applied.hash, sum, "the hash");
     // This also covers records that were cached in an earlier round.
     let view = rig.view();
-    for key in KEYS {
+    for key in *KEYS {
         let read = || {
             let vnode = model.vnode(key);
             let place = (view.storage(), vnode);
@@ -112,7 +112,7 @@ fn check_prepared(rig: &StateHarness, history: &GeneratedHistory) -> Result<(), 
         .map(|attempt| (attempt.attempt, (*attempt).clone()))
         .collect();
     same!(all, model.attempts, "attempts");
-    for key in KEYS {
+    for key in *KEYS {
         for at in [None, Some(model.highest), Some(model.highest / 2)] {
             let waits = rig.published.view().locks.stops_key(key, at);
             same!(waits, reads_wait(model, key, at), "{key:?} as of {at:?}");

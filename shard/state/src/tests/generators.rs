@@ -1,6 +1,8 @@
 //! Request specs that proptest generates and shrinks. Small numbers refer to state that exists only when the request is
 //! sent. [`RequestBuilder`] turns the specs into messages.
 
+use std::sync::LazyLock;
+
 use bytes::Bytes;
 use caucus_api::TxnOp;
 use caucus_api::range::prefix_end;
@@ -10,12 +12,40 @@ use caucus_api::shard::{
     Change, Compare, Filter, LeaseStep, Operation, Place, Put, RangeRead, Remove, Sequence, Span,
     Txn,
 };
+use caucus_planted::NameProfile;
 use caucus_ring::VnodeSet;
 use proptest::prelude::*;
 
 use super::super::packing::SEPARATE_BYTES_MIN;
-use super::history::KEYS;
 use super::model::GroupModel;
+
+/// Keys in many vnodes, some of which the group does not own, under both the default rule and a custom rule. The parts that
+/// decide a key's vnode and its place in the order are fixed, because the mutation tests need operations to collide.
+pub(super) static KEYS: LazyLock<[&[u8]; 14]> = LazyLock::new(|| {
+    let names = NameProfile::KEY
+        .without_slashes()
+        .bytes_max(200)
+        .names(1, 8);
+    let key = |start: &str, name: usize| -> &'static [u8] {
+        [start.as_bytes(), &names[name][..]].concat().leak()
+    };
+    [
+        key("/a/b/o", 0),
+        key("/a/b/o", 1),
+        b"/a/b/\x00\xff",
+        key("/c/d/e/f", 0),
+        key("/c/d/e/f", 2),
+        b"/whole/x",
+        b"/whole/y",
+        b"plain",
+        b"plainer",
+        b"dir/",
+        key("dir/x", 6),
+        b"\xff\xff",
+        b"/",
+        key("/q/r/s", 7),
+    ]
+});
 
 /// Mostly numbers, for arithmetic, and one value that is stored separately.
 pub(super) const VALUES: [&[u8]; 8] = [

@@ -10,7 +10,9 @@ use caucus_api::shard::{
 use caucus_api::{CommandBody, TxnOp, WriteAction};
 use caucus_engine::memory::MemoryEngine;
 use caucus_engine::{Direction, Space, WriteBatch, keys};
+use caucus_planted::NameProfile;
 use caucus_raft::{Position, StateMachine, StateView};
+use caucus_ring::parse_lease_key;
 use proptest::prelude::*;
 use prost::Message;
 
@@ -19,8 +21,10 @@ use super::super::versions::{self, ReadAt};
 use super::super::{GroupState, WriteVerdict};
 use super::check::read_range;
 use super::harness::{StateHarness, TestLogEntry};
-use super::history::{GeneratedHistory, KEYS, bootstrap, command, rules};
+use super::history::{GeneratedHistory, bootstrap, command, rules};
 use crate::compaction;
+
+const KEYS: usize = 14;
 
 type State = BTreeMap<Bytes, Record>;
 
@@ -38,7 +42,7 @@ enum HistoryAction {
 }
 
 fn steps() -> impl Strategy<Value = Vec<HistoryAction>> {
-    let key = 0..KEYS.len();
+    let key = 0..KEYS;
     let step = prop_oneof![
         6 => (key.clone(), any::<u8>()).prop_map(|(key, value)| HistoryAction::Put(key, value)),
         3 => key.clone().prop_map(HistoryAction::Delete),
@@ -53,6 +57,7 @@ fn steps() -> impl Strategy<Value = Vec<HistoryAction>> {
 struct HistoryFixture {
     rig: Option<StateHarness>,
     plain: GeneratedHistory,
+    keys: Vec<Vec<u8>>,
     index: u64,
     revision: u64,
     compacted: u64,
@@ -63,7 +68,8 @@ struct HistoryFixture {
 }
 
 impl HistoryFixture {
-    fn new() -> HistoryFixture {
+    fn new(seed: u64) -> HistoryFixture {
+        let profile = NameProfile::KEY.without_reserved().bytes_max(300);
         let mut rig = StateHarness::memory(1000);
         rig.round(&[TestLogEntry {
             index: 1,
@@ -73,6 +79,7 @@ impl HistoryFixture {
         HistoryFixture {
             rig: Some(rig),
             plain: GeneratedHistory::new(1000),
+            keys: profile.names(seed, KEYS),
             index: 1,
             revision: 1,
             compacted: 0,
@@ -91,7 +98,8 @@ impl HistoryFixture {
 
     fn is_mine(&self, key: &[u8]) -> bool {
         let model = &self.plain.model;
-        model.owned.contains(model.vnode(key))
+        // A transaction on a key in the form of a lease key has its home in another vnode.
+        model.owned.contains(model.vnode(key)) && parse_lease_key(key).is_none()
     }
 
     fn apply(&mut self, kind: CommandBody) -> Vec<WriteVerdict> {
@@ -139,26 +147,27 @@ impl HistoryFixture {
     }
 
     fn step(&mut self, step: HistoryAction) {
+        let names = self.keys.clone();
         match step {
-            HistoryAction::Put(key, value) if self.is_mine(KEYS[key]) => {
+            HistoryAction::Put(key, value) if self.is_mine(&names[key]) => {
                 let put = Put {
                     value: vec![value].into(),
                     ..Put::default()
                 };
-                self.write(KEYS[key], WriteAction::Put(put), |state, revision| {
-                    place(state, KEYS[key], value, revision);
+                self.write(&names[key], WriteAction::Put(put), |state, revision| {
+                    place(state, &names[key], value, revision);
                 });
             }
-            HistoryAction::Delete(key) if self.is_mine(KEYS[key]) => {
-                self.write(KEYS[key], WriteAction::Delete(Delete {}), |state, _| {
-                    state.remove(KEYS[key]);
+            HistoryAction::Delete(key) if self.is_mine(&names[key]) => {
+                self.write(&names[key], WriteAction::Delete(Delete {}), |state, _| {
+                    state.remove(names[key].as_slice());
                 });
             }
-            HistoryAction::Replace(from, key, value) if self.is_mine(KEYS[key]) => {
-                let tree = replace(KEYS[from], KEYS[key], value, &self.plain);
-                self.write(KEYS[key], WriteAction::Txn(tree), |state, revision| {
-                    state.retain(|key, _| key < KEYS[from]);
-                    place(state, KEYS[key], value, revision);
+            HistoryAction::Replace(from, key, value) if self.is_mine(&names[key]) => {
+                let tree = replace(&names[from], &names[key], value, &self.plain);
+                self.write(&names[key], WriteAction::Txn(tree), |state, revision| {
+                    state.retain(|key, _| key[..] < names[from][..]);
+                    place(state, &names[key], value, revision);
                 });
             }
             HistoryAction::Put(..) | HistoryAction::Delete(_) | HistoryAction::Replace(..) => {}
@@ -243,13 +252,14 @@ impl HistoryFixture {
                     read_range(rig, (start, end), ReadAt::Revision(when)).unwrap()
                 };
                 assert_eq!(read(b"", b""), *state, "at {when}");
-                let (start, end) = (KEYS[1].min(KEYS[4]), KEYS[1].max(KEYS[4]));
+                let (one, other) = (self.keys[1].as_slice(), self.keys[4].as_slice());
+                let (start, end) = (one.min(other), one.max(other));
                 let inside: State = state
-                    .range(Bytes::from_static(start)..Bytes::from_static(end))
+                    .range(Bytes::copy_from_slice(start)..Bytes::copy_from_slice(end))
                     .map(|(key, record)| (key.clone(), record.clone()))
                     .collect();
                 assert_eq!(read(start, end), inside, "a subrange at {when}");
-                for key in KEYS {
+                for key in self.keys.iter().map(Vec::as_slice) {
                     let vnode = self.plain.model.vnode(key);
                     let (reader, storage) = (&**view.engine(), view.storage());
                     let found = versions::get(reader, storage, vnode, key, ReadAt::Revision(when));
@@ -257,7 +267,7 @@ impl HistoryFixture {
                 }
             }
         }
-        for key in KEYS {
+        for key in self.keys.iter().map(Vec::as_slice) {
             self.check_changes(&view, key);
         }
         self.check_watch_events(&view);
@@ -315,7 +325,7 @@ impl HistoryFixture {
         changed
     }
 
-    fn check_changes(&self, view: &caucus_raft::StateView, key: &'static [u8]) {
+    fn check_changes(&self, view: &caucus_raft::StateView, key: &[u8]) {
         let mut expected = Vec::new();
         let mut before: Option<&Record> = None;
         for (revision, state) in &self.states {
@@ -360,7 +370,7 @@ fn note_removed(rig: &StateHarness) {
     compaction::note_removed(view.engine().as_ref(), &rig.published, view.storage()).unwrap();
 }
 
-fn place(state: &mut State, key: &'static [u8], value: u8, revision: u64) {
+fn place(state: &mut State, key: &[u8], value: u8, revision: u64) {
     let old = state.get(key);
     let record = Record {
         create_revision: old.map_or(revision, |old| old.create_revision),
@@ -369,14 +379,14 @@ fn place(state: &mut State, key: &'static [u8], value: u8, revision: u64) {
         value: vec![value].into(),
         ..Record::default()
     };
-    state.insert(Bytes::from_static(key), record);
+    state.insert(Bytes::copy_from_slice(key), record);
 }
 
 /// Deletes all keys of the group from `from` on, then puts `key`.
-fn replace(from: &'static [u8], key: &'static [u8], value: u8, plain: &GeneratedHistory) -> Txn {
+fn replace(from: &[u8], key: &[u8], value: u8, plain: &GeneratedHistory) -> Txn {
     let remove = Remove {
         span: Some(Span {
-            start: Bytes::from_static(from),
+            start: Bytes::copy_from_slice(from),
             end: Bytes::new(),
             range: true,
             vnodes: plain.model.owned.to_packed().into(),
@@ -385,7 +395,7 @@ fn replace(from: &'static [u8], key: &'static [u8], value: u8, plain: &Generated
         ..Remove::default()
     };
     let place = Place {
-        key: Bytes::from_static(key),
+        key: Bytes::copy_from_slice(key),
         put: Some(Put {
             value: vec![value].into(),
             ..Put::default()
@@ -404,8 +414,8 @@ proptest! {
         ..ProptestConfig::with_cases(96)
     })]
     #[test]
-    fn every_state_can_be_read_until_it_is_compacted(steps in steps()) {
-        let mut world = HistoryFixture::new();
+    fn every_state_can_be_read_until_it_is_compacted(seed in any::<u64>(), steps in steps()) {
+        let mut world = HistoryFixture::new(seed);
         for step in steps {
             world.step(step);
         }

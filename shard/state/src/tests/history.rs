@@ -16,29 +16,13 @@ use prost::Message;
 
 use super::super::WriteVerdict;
 use super::super::packing::pack_write;
+pub(super) use super::generators::KEYS;
 use super::generators::{Attach, RequestBuilder, TxnSpec, VALUES, attach, tree};
 use super::harness::TestLogEntry;
 use super::model::{GroupModel, ModelFault};
 
 pub(super) const VNODES: u32 = 16;
 const SESSIONS: u8 = 3;
-/// Keys in many vnodes, some of which the group does not own, under both the default rule and a custom rule.
-pub(super) const KEYS: [&[u8]; 14] = [
-    b"/a/b/one",
-    b"/a/b/two",
-    b"/a/b/\x00\xff",
-    b"/c/d/e/f",
-    b"/c/d/e/g",
-    b"/whole/x",
-    b"/whole/y",
-    b"plain",
-    b"plainer",
-    b"dir/",
-    b"dir/x",
-    b"\xff\xff",
-    b"/",
-    b"/q/r/s",
-];
 
 /// The group under test. `OTHER` is its peer in cross-group transactions.
 const GROUP: u32 = 5;

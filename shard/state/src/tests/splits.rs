@@ -1,11 +1,13 @@
 //! Random moves of key ranges between groups, compared with one undivided store.
 
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
 use bytes::Bytes;
 use caucus_api::shard::{Adopt, Content, Freeze, Outcome, RequestId, Take, Write};
 use caucus_api::{CommandBody, LeaseStepKind, WriteAction};
-use caucus_ring::{Vnode, VnodeRanges, VnodeSet};
+use caucus_planted::NameProfile;
+use caucus_ring::{SPLIT_KEY_BYTES_MAX, Vnode, VnodeRanges, VnodeSet};
 use proptest::prelude::*;
 
 use super::super::departure::Departure;
@@ -15,9 +17,17 @@ use super::super::{MoveStep, WriteRejection, WriteVerdict};
 use super::moves::{MoveGroup, VNODES, lease, put, vnode};
 
 const KEYS: usize = 8;
+const DIRECTORY: &[u8] = b"/a/b/";
 
+/// Returns a key of one directory. The keys sort like their numbers.
 fn key(number: usize) -> Bytes {
-    format!("/a/b/{number}").into()
+    static NAMES: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| {
+        let profile = NameProfile::KEY.bytes_max(SPLIT_KEY_BYTES_MAX - DIRECTORY.len());
+        let mut names = profile.names(1, KEYS + 1);
+        names.sort();
+        names
+    });
+    [DIRECTORY, &NAMES[number][..]].concat().into()
 }
 
 fn home() -> Vnode {

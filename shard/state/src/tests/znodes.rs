@@ -12,6 +12,7 @@ use caucus_api::{
     CommandBody, LeaseStepKind, ProblemKind, TxnOp, TxnOpAnswer, WriteAction, ZnodeKind,
     ZnodeRefusal, ZnodeStepKind, znode,
 };
+use caucus_planted::NameProfile;
 use proptest::prelude::*;
 use prost::Message;
 
@@ -526,13 +527,16 @@ proptest! {
     /// After any sequence of steps, the child counts match the znodes and a restart changes nothing.
     #[test]
     fn child_counts_stay_consistent_in_any_history(
-        steps in proptest::collection::vec((0..7u8, 0..5usize, proptest::bool::ANY), 1..60)
+        seed in any::<u64>(),
+        steps in proptest::collection::vec((0..7u8, 0..6usize, proptest::bool::ANY), 1..60)
     ) {
-        const PATHS: [&str; 5] = ["/a", "/a/b", "/a/c", "/a/b/d", "/e"];
+        let names = NameProfile::ZNODE_PATH.without_slashes().texts(seed, 3);
+        let paths = [&[0_usize][..], &[0, 0], &[0, 1], &[0, 0, 2], &[1], &[2]]
+            .map(|path| String::from_iter(path.iter().flat_map(|at| ["/", names[*at].as_str()])));
         let mut tree = ZnodeFixture::new();
         let mut together = Vec::new();
         for (what, path, ends) in steps {
-            let path = PATHS[path];
+            let path = paths[path].as_str();
             together.push(match what {
                 0 | 1 => create(path),
                 2 => sequential(path),

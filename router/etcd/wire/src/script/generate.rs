@@ -1,6 +1,7 @@
 //! Generates the steps of a script from a seed.
 
 use bytes::Bytes;
+use caucus_planted::NameProfile;
 
 use super::normal::revision_of;
 use super::{STEPS, ScriptStep};
@@ -10,40 +11,8 @@ use crate::etcdserverpb::{
     CompactionRequest, Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 
-/// Flat keys and keys in directories. Some are prefixes of others, and the last one has no finite prefix end.
-const KEYS: [&[u8]; 16] = [
-    b"k",
-    b"k1",
-    b"k2",
-    b"k10",
-    b"foo",
-    b"foobar",
-    b"a",
-    b"a\0",
-    b"/a/b/c",
-    b"/a/b/d",
-    b"/a/b/c/e",
-    b"/a/c/f",
-    b"/b/a/1",
-    b"/b/a/2",
-    b"/registry/pods/default/x",
-    b"\xff\xff",
-];
-
-/// Key prefixes, covering whole segments and partial ones.
-const PREFIXES: [&[u8]; 11] = [
-    b"k",
-    b"foo",
-    b"/",
-    b"/a/",
-    b"/a/b",
-    b"/a/b/",
-    b"/a/b/c",
-    b"/b/a/",
-    b"/registry/pods/",
-    b"nothing",
-    b"\xff",
-];
+/// The number of keys in one set of related names. A script has two sets, so that its keys span more groups.
+const KEYS: usize = 8;
 
 /// Few values, so that they repeat.
 const VALUES: [&[u8]; 5] = [b"", b"one", b"three", b"two", b"\x00\xfe"];
@@ -61,7 +30,12 @@ const DEPTH: usize = 2;
 const COMPACTION: u64 = 40;
 
 pub(super) fn steps(seed: u64) -> Vec<ScriptStep> {
+    let sets = [seed, !seed].map(|seed| NameProfile::KEY.without_reserved().names(seed, KEYS));
+    let mut keys = sets.concat();
+    // This key has no finite prefix end.
+    keys.push(vec![0xff; 2]);
     let mut make = Generator {
+        keys,
         state: seed,
         step: 0,
     };
@@ -75,6 +49,7 @@ pub(super) fn steps(seed: u64) -> Vec<ScriptStep> {
 
 /// A SplitMix64 generator, so that a seed's script does not depend on a library version.
 struct Generator {
+    keys: Vec<Vec<u8>>,
     state: u64,
     step: usize,
 }
@@ -103,7 +78,8 @@ impl Generator {
     }
 
     fn key(&mut self) -> Bytes {
-        Bytes::from_static(self.pick(&KEYS))
+        let at = self.below(self.keys.len() as u64);
+        Bytes::copy_from_slice(&self.keys[at as usize])
     }
 
     /// Returns the revision of an earlier step, usually a recent one.
@@ -134,8 +110,10 @@ impl Generator {
         match self.below(10) {
             0..3 => (key, Bytes::new()),
             3..6 => {
-                let prefix = self.pick(&PREFIXES);
-                (Bytes::from_static(prefix), end_of_prefix(prefix))
+                // The prefix is a whole key, a directory or a part of a segment.
+                let length = key.len().saturating_sub(self.pick(&[0, 0, 1, 2, 4, 8]));
+                let prefix = key.slice(..length.max(1));
+                (prefix.clone(), end_of_prefix(&prefix))
             }
             6 => (key, Bytes::from_static(b"\0")),
             7 => (Bytes::from_static(b"\0"), Bytes::from_static(b"\0")),

@@ -3,7 +3,7 @@
 // The tests drive the future of a connection, so they assemble the server without its listener.
 #[path = "../../../src/dispatch.rs"]
 mod dispatch;
-mod node;
-mod requests;
-mod socket;
+pub(crate) mod node;
+pub(crate) mod requests;
+pub(crate) mod socket;
 mod zookeeper;

@@ -24,14 +24,14 @@ use tokio_util::sync::CancellationToken;
 const ADDRESS: &str = "node:1";
 const START_LIMIT: Duration = Duration::from_secs(60);
 
-pub(super) struct InProcessNode {
-    pub(super) frontend: Frontend,
+pub(crate) struct InProcessNode {
+    pub(crate) frontend: Frontend,
     pub(super) checker: CancellationChecker,
     _running: (RunningNode, Serving),
 }
 
 impl InProcessNode {
-    pub(super) async fn start(gauges: &ResourceGauges) -> InProcessNode {
+    pub(crate) async fn start(gauges: &ResourceGauges) -> InProcessNode {
         let (sender, receiver) = mpsc::unbounded_channel();
         let parts = NodeParts {
             settings: settings(),

@@ -121,7 +121,7 @@ async fn check_table(table: &'static str) {
     );
 }
 
-fn server(frontend: &Frontend) -> Arc<Server> {
+pub(crate) fn server(frontend: &Frontend) -> Arc<Server> {
     let (node, shutdown) = (Arc::new(NoFacts), CancellationToken::new());
     let etcd = Mount::new(
         frontend.clone(),
@@ -166,7 +166,11 @@ async fn run_case(server: Arc<Server>, lines: &'static str, trial: Arc<Trial>) -
 
 /// Serves a request on its own connection, and returns the response unless the trial has cancelled it. HTTP/1 polls a
 /// handler within its connection, and drops both after a disconnect.
-async fn exchange(server: &Server, request: &str, trial: Option<&Trial>) -> TrialResult<String> {
+pub(crate) async fn exchange(
+    server: &Server,
+    request: &str,
+    trial: Option<&Trial>,
+) -> TrialResult<String> {
     let (mut socket, stream, peer) = BlockingSocket::connect()?;
     socket.send(request.as_bytes()).await?;
     let serving = server

@@ -53,7 +53,7 @@ impl BlockingSocket {
     }
 }
 
-pub(super) fn peer(address: SocketAddr) -> Peer {
+pub(crate) fn peer(address: SocketAddr) -> Peer {
     Peer {
         address,
         certificate: None,
