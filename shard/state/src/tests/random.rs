@@ -110,7 +110,10 @@ pub(super) fn matches_model(
         let mut highest = rig.published.view().highest;
         for at in done..history.entries.len() {
             let answers = rig.round(&history.entries[at..=at]);
-            let verdicts = answers[0].clone().map(|applied| applied.verdicts);
+            let mut verdicts = answers[0].clone().map(|applied| applied.verdicts);
+            for verdict in verdicts.iter_mut().flatten() {
+                history.model.check_results(verdict)?;
+            }
             same!(verdicts, history.verdicts[at], "the results of entry {at}");
             if let Some(applied) = &answers[0] {
                 same!(applied.highest, rig.published.view().highest);
@@ -199,8 +202,9 @@ fn replay_restart_and_snapshot_preserve_the_state() {
         let bytes = hash(&straight.dump());
 
         let mut replayed = StateHarness::memory(items_max);
+        replayed.responds = false;
         apply(&mut replayed, &rounds);
-        same!(hash(&replayed.dump()), bytes, "a replay");
+        same!(hash(&replayed.dump()), bytes, "a replay on a follower");
 
         let mut restarted = StateHarness::memory(items_max);
         apply(&mut restarted, &rounds[..half]);

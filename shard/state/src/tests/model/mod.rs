@@ -4,6 +4,7 @@
 mod ids;
 mod locks;
 mod ops;
+mod results;
 mod settle;
 mod sight;
 mod steps;
@@ -108,6 +109,8 @@ pub(super) struct GroupModel {
     /// The resolved revision, at or below which no change follows.
     pub(super) resolved: u64,
     pub(super) ids: Ids,
+    /// The transactions that were executed from format level 13, by revision.
+    responses: BTreeMap<u64, results::ModelResponse>,
     pub(super) fault: Option<ModelFault>,
 }
 
@@ -133,6 +136,7 @@ impl GroupModel {
             compacted: 0,
             resolved: 0,
             ids: Ids::new(items_max),
+            responses: BTreeMap::new(),
             fault: None,
         }
     }
@@ -174,7 +178,13 @@ impl GroupModel {
                 first => first.saturating_add(offset as u64),
             };
             verdicts.push(match Write::decode(bytes.clone()) {
-                Ok(write) => self.write(&write, revision),
+                Ok(write) => {
+                    let verdict = self.write(&write, revision);
+                    if batch.level > 0 {
+                        self.note_response(&write, &verdict);
+                    }
+                    verdict
+                }
                 Err(_) => WriteVerdict::Refused(WriteRejection::Malformed),
             });
         }
