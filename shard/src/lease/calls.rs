@@ -13,7 +13,7 @@ use futures::future::try_join_all;
 use tokio::time::{Instant, timeout_at};
 
 use super::expiry::KeepAliveResult;
-use super::{Lessor, all, over, step};
+use super::{Lessor, all, is_served, over, step};
 use crate::caller::Caller;
 use crate::failure::{engine_failure, following};
 
@@ -72,9 +72,7 @@ impl Lessor {
     /// Fails with `Moved` if any of the leases has moved or is moving to another group.
     pub(super) fn are_at_home(&self, ids: impl IntoIterator<Item = u64>) -> Result<(), Failure> {
         let scope = self.replica.published.view().scope.clone();
-        let routing = scope.routing.as_ref().ok_or(Failure::Moved { epoch: 0 })?;
-        let mut vnodes = ids.into_iter().map(|id| routing.ring.lease_vnode(id));
-        match vnodes.all(|vnode| scope.owned.has_leases(vnode)) {
+        match ids.into_iter().all(|id| is_served(&scope, id)) {
             true => Ok(()),
             false => Err(Failure::Moved { epoch: 0 }),
         }

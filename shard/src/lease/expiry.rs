@@ -41,6 +41,8 @@ struct LeaseTimer {
     is_checkpointed: bool,
     /// Whether a stall has extended the lease since its last keepalive.
     is_extended: bool,
+    /// The start of the freeze of the lease's home vnode, during which no task is due.
+    frozen_since: Option<Instant>,
     /// Whether a log operation on the lease is in flight.
     busy: bool,
     /// Whether the lease has started to end.
@@ -87,6 +89,7 @@ impl LeaseTimer {
             recorded,
             is_checkpointed: lease.rest_ms != 0,
             is_extended: false,
+            frozen_since: None,
             busy: false,
             ends: lease.ends,
             place: None,
@@ -200,6 +203,23 @@ impl ExpiryQueue {
         }
     }
 
+    /// Pauses the timers of the frozen leases, and resumes the others with the time that they had left.
+    pub(super) fn set_frozen(&mut self, is_frozen: impl Fn(u64) -> bool, now: Instant) {
+        let mut thawed = Vec::new();
+        for (id, live) in &mut self.leases {
+            if is_frozen(*id) {
+                live.frozen_since.get_or_insert(now);
+            } else if let Some(since) = live.frozen_since.take() {
+                // A keepalive may have arrived since the thaw.
+                live.until = (live.until + (now - since)).min(now + live.ttl);
+                thawed.push(*id);
+            }
+        }
+        for id in thawed {
+            self.place(id);
+        }
+    }
+
     /// Returns the next lease with a due task and marks it busy.
     pub(super) fn next_due(&mut self, now: Instant) -> Option<(u64, Due)> {
         if self.stalled_since.is_some() {
@@ -216,8 +236,8 @@ impl ExpiryQueue {
                 continue;
             };
             live.place = None;
-            if live.busy {
-                // The operation in flight reschedules the lease when it finishes.
+            if live.busy || live.frozen_since.is_some() {
+                // The end of the operation or of the freeze reschedules the lease.
                 continue;
             }
             if live.ends_at() <= now {
@@ -487,6 +507,20 @@ mod tests {
             assert_eq!(expiry.next_due(now), None);
             assert_eq!(expiry.due.len(), 1);
         }
+    }
+
+    #[test]
+    fn a_freeze_pauses_only_the_timers_of_its_leases() {
+        let (mut expiry, begun) = expiry(&[(7, lease(3, 1)), (8, lease(4, 1))]);
+        expiry.set_frozen(|id| id == 7, begun + 400 * MS);
+        expiry.set_frozen(|id| id == 7, begun + 2 * S);
+        let thaw = begun + 5 * S;
+        assert_eq!(expiry.next_due(thaw), Some((8, Due::End { grant: 4 })));
+        assert_eq!(expiry.next_due(thaw), None);
+        expiry.set_frozen(|_| false, thaw);
+        assert_eq!(expiry.next_due(thaw + 699 * MS), None);
+        let due = expiry.next_due(thaw + 700 * MS);
+        assert_eq!(due, Some((7, Due::End { grant: 3 })));
     }
 
     /// Lets a stall last from `from` to `to`, and returns the remaining TTL of lease 1 afterwards.

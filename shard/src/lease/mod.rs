@@ -14,7 +14,7 @@
 //! renewed.
 //!
 //! Expiry requires a leader and a quorum. A leader that cannot receive or confirm keepalives suspends its
-//! timers, and afterwards gives the clients time to renew.
+//! timers, and afterwards gives the clients time to renew. A frozen vnode refuses keepalives, so its timers pause.
 
 mod calls;
 mod ending;
@@ -31,6 +31,7 @@ use caucus_api::{Failure, LeaseStepKind, TxnOp};
 use caucus_metrics::BackgroundTask;
 use caucus_planted as planted;
 use caucus_raft::Leadership;
+use caucus_state::Scope;
 use caucus_sync::atomic::{AtomicUsize, Ordering};
 use caucus_sync::{Mutex, watch};
 use tokio::sync::Semaphore;
@@ -123,6 +124,7 @@ impl Lessor {
         let (leases, mut was_suspended) = (self.replica.published.leases(), None);
         let mut settled = self.settled.subscribe();
         let mut stalled = self.replica.group.watch_unresponsive();
+        let mut last_scope: Option<Arc<Scope>> = None;
         loop {
             settled.borrow_and_update();
             // The TTLs start with the leadership, and again when the cluster stops following another store.
@@ -134,6 +136,13 @@ impl Lessor {
                     leases.start_tracking(),
                     Instant::now(),
                 ));
+                last_scope = None;
+            }
+            let scope = self.replica.published.view().scope.clone();
+            let last = last_scope.replace(scope.clone());
+            if last.is_none_or(|last| !Arc::ptr_eq(&last, &scope)) {
+                let is_frozen = |id: u64| !is_served(&scope, id);
+                self.with(term, |expiry| expiry.set_frozen(is_frozen, Instant::now()));
             }
             let is_stalled =
                 *stalled.borrow_and_update() && !planted::is(planted::LEASE_EXPIRED_BY_STALL);
@@ -237,6 +246,12 @@ fn apply_updates(
     let now = Instant::now();
     expiry.apply_changes(updates, now);
     now
+}
+
+/// Whether a group accepts the requests of a lease.
+fn is_served(scope: &Scope, id: u64) -> bool {
+    let routing = scope.routing.as_ref();
+    routing.is_some_and(|routing| scope.owned.has_leases(routing.ring.lease_vnode(id)))
 }
 
 fn step(kind: LeaseStepKind, id: u64, grant: u64) -> Operation {

@@ -1,9 +1,10 @@
-//! Tests that lock holders and short leases cannot starve a vnode move.
+//! Tests of vnode moves beside lock holders and leases.
 
 use bytes::Bytes;
-use caucus_api::shard::{Put, Remove};
+use caucus_api::shard::lease_call::Call;
+use caucus_api::shard::{LeaseCall, LeaseIds, Put, Remove};
 use caucus_api::txn::{TxnBuilder, only};
-use caucus_api::{Failure, TxnOp, WriteAction};
+use caucus_api::{Failure, ReplyBody, RequestBody, TxnOp, WriteAction};
 
 use super::lock_queue::assert_prepared;
 use super::support::{TestShardCluster, failure, outcome, until, within};
@@ -25,7 +26,7 @@ async fn after_a_failed_freeze_a_move_admits_no_new_holders_or_leases() {
 
     cluster.start_move(2, &held);
     let moved = Failure::Moved { epoch: 0 };
-    let rejection = Some(caucus_api::ReplyBody::Error(moved.clone().into()));
+    let rejection = Some(ReplyBody::Error(moved.clone().into()));
     let leased = Put {
         lease: cluster.lease_id(2, 0),
         ..Put::default()
@@ -58,5 +59,41 @@ async fn after_a_failed_freeze_a_move_admits_no_new_holders_or_leases() {
     }
     until("the move", || target.view().taken == 2).await;
     assert_eq!(cluster.read_of(2, &sibling).await, text("served"));
+    cluster.end().await;
+}
+
+#[tokio::test]
+async fn a_failed_freeze_does_not_count_against_a_lease() {
+    let cluster = TestShardCluster::one().await;
+    cluster.block_status_queries();
+    let (map, home, held) = (cluster.map(), cluster.key(2, 0), cluster.key(1, 0));
+    let ids = [true, false].map(|moves| {
+        let mut ids = (0..1000).map(|number| cluster.lease_id(1, number));
+        ids.find(|id| (map.ring().lease_vnode(*id) == map.locate(&held).0) == moves)
+            .unwrap()
+    });
+    let grants = TxnBuilder::new().grant(ids[0], 600).grant(ids[1], 600);
+    cluster.execute_in(1, grants).await;
+    let txn = TxnBuilder::new().add(&held, 1);
+    let holder = cluster.prepare_step((1, &home), txn, [1000; 2], true);
+    assert_prepared(cluster.call(holder).await);
+    let source = cluster.nodes[&1].shard.published(1);
+    cluster.start_move(1, &held);
+    until("the freeze", || !source.view().moves.frozen.is_empty()).await;
+    until("the thaw", || source.view().moves.frozen.is_empty()).await;
+    within("the remaining TTLs to differ", async {
+        loop {
+            let call = Some(Call::Show(LeaseIds { ids: ids.to_vec() }));
+            let mut request = cluster.request(RequestBody::Lease(LeaseCall { call }));
+            request.group = 1;
+            if let Some(ReplyBody::Leases(shown)) = cluster.call(request).await.body
+                && shown.leases[0].rest_ms > shown.leases[1].rest_ms + 200
+            {
+                break;
+            }
+            tokio::time::sleep(std::time::Duration::from_millis(5)).await;
+        }
+    })
+    .await;
     cluster.end().await;
 }

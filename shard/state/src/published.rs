@@ -79,14 +79,15 @@ impl PublishedState {
             view.engine.freeze();
         }
         let has_unlocked = !view.locks.includes(&old.locks);
-        let has_changed_mode = view.is_following != old.is_following;
+        let affects_expiry =
+            view.is_following != old.is_following || !Arc::ptr_eq(&view.scope, &old.scope);
         *self.view.lock().expect("the mutex is not poisoned") = Arc::new(view);
         drop(state);
         self.replaced.send_replace(());
         if has_unlocked {
             self.unlocked.send_replace(());
         }
-        if has_changed_mode {
+        if affects_expiry {
             self.leases.notify();
         }
     }
