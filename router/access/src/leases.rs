@@ -128,15 +128,29 @@ impl Frontend {
         self.enter(AuthAction::SignedIn, deadline).await?;
         self.check_effect(|| StoreEffect::Adds)?;
         self.check_lease_limit(deadline).await?;
-        // The lease of a cancelled request counts against the limit too.
         let this = self.clone();
-        let steps = async move {
+        let granting = async move {
             let (router, owner) = (&this.shared.router, this.new_owner());
-            let granted = router.grant_to(owner, id, ttl_s, name, deadline).await?;
-            this.count_lease(granted.id);
-            Ok::<_, LeaseError>(granted)
+            router.grant_to(owner, id, ttl_s, name, deadline).await
         };
-        Completion::new(steps).await
+        let counted = self.count_grant(granting, |granted: &Granted| Some(granted.id));
+        counted.await
+    }
+
+    /// Runs a grant, and counts its lease against the principal's limit even if the request is cancelled.
+    pub fn count_grant<T: Send + 'static, E: Send + 'static>(
+        &self,
+        granting: impl Future<Output = Result<T, E>> + Send + 'static,
+        id_of: fn(&T) -> Option<u64>,
+    ) -> Completion<Result<T, E>> {
+        let this = self.clone();
+        Completion::new(async move {
+            let granted = granting.await;
+            if let Some(id) = granted.as_ref().ok().and_then(id_of) {
+                this.count_lease(id);
+            }
+            granted
+        })
     }
 
     /// Chooses a lease id that belongs to the group of a key.

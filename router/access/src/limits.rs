@@ -219,7 +219,7 @@ impl Frontend {
     }
 
     /// Counts a granted lease against the principal's limit.
-    pub fn count_lease(&self, id: u64) {
+    pub(super) fn count_lease(&self, id: u64) {
         if let Some((name, _)) = self.limits().filter(|(_, limits)| limits.leases > 0) {
             let mut users = self.shared.account.users();
             let usage = users.entry(name.clone()).or_default();

@@ -47,10 +47,11 @@ impl EtcdServices {
         request: &'a LeaseGrantRequest,
         deadline: Instant,
     ) -> Forwarding<'a, LeaseGrantResponse> {
-        Box::pin(async move {
-            let granted = self.forward(request, deadline).await?;
-            Ok(granted.inspect(|granted| self.frontend.count_lease(granted.id as u64)))
-        })
+        let (this, request) = (self.clone(), *request);
+        let granting = async move { this.forward(&request, deadline).await };
+        let id_of = |granted: &Option<LeaseGrantResponse>| granted.as_ref().map(|it| it.id as u64);
+        let counted = self.frontend.count_grant(granting, id_of);
+        Box::pin(counted)
     }
 
     /// Forwards the query of a lease. The user needs read permission on the returned keys.
