@@ -337,11 +337,7 @@ impl LargeDeletion {
                 end: page.next.clone().unwrap_or_else(|| listing.end.clone()),
                 ..self.removal.span.clone()
             };
-            let mut txn = self.guarded(span, start);
-            // While the only caller waits, a newer key is concurrent with the request, and may be deleted too.
-            if self.name.is_none() && self.has_caller() {
-                txn.compares.clear();
-            }
+            let txn = self.guarded(span, start);
             let mut done = self.remove(txn).await?;
             let may_halve = page.items.len() > 1;
             let has_newer_keys = match done.problem {
@@ -388,9 +384,30 @@ impl LargeDeletion {
         }
     }
 
+    /// While the only caller waits, a newer key is concurrent with the request, so a chunk needs no comparison. The
+    /// retries of such a chunk must end with that wait.
+    async fn send_chunk(&mut self, txn: Txn) -> Result<TxnDone, Error> {
+        if self.name.is_none()
+            && let Some(mut caller) = self.caller.take_if(|it| !it.is_closed())
+        {
+            let mut unguarded = txn.clone();
+            unguarded.compares.clear();
+            let sent = tokio::select! {
+                biased;
+                () = caller.closed() => None,
+                sent = self.send(unguarded, None) => Some(sent),
+            };
+            self.caller = Some(caller);
+            if let Some(sent) = sent {
+                return sent;
+            }
+        }
+        self.send(txn, None).await
+    }
+
     /// Executes a chunk. Without an idempotency key, the chunks add up to the result.
     async fn remove(&mut self, txn: Txn) -> Result<TxnDone, Error> {
-        let mut done = self.send(txn, None).await?;
+        let mut done = self.send_chunk(txn).await?;
         self.has_deleted |= done.forgotten || !done.answers.is_empty();
         if self.name.is_none() {
             if done.forgotten || !self.has_caller() {

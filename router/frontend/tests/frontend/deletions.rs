@@ -35,6 +35,8 @@ struct ChunkedDirectory {
     written: usize,
     /// Whether the group is down from the end of the first chunk.
     fails: bool,
+    /// Whether the group refuses writes from the end of the first chunk, so that the router retries them.
+    is_leaderless: bool,
 }
 
 fn key(name: impl std::fmt::Display) -> Bytes {
@@ -139,6 +141,9 @@ fn filled() -> (Router, Arc<Mutex<ChunkedDirectory>>) {
         let mut directory = shared.lock().unwrap();
         match body {
             _ if directory.fails && directory.keys.len() < KEYS => None,
+            RequestBody::Write(_) if directory.is_leaderless && directory.keys.len() < KEYS => {
+                Some(ReplyBody::Error(Failure::NotLeader { leader: None }.into()))
+            }
             RequestBody::Write(write) => Some(directory.write(Write::decode(write).unwrap())),
             RequestBody::List(list) => Some(directory.list(&list)),
             _ => None,
@@ -222,4 +227,18 @@ async fn a_large_deletion_outlasts_an_outage_of_its_group() {
         sleep(outage).await;
         assert!(directory.lock().unwrap().keys.keys().eq([&key("new")]));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_chunk_that_outlasts_its_request_spares_later_keys() {
+    let (router, directory) = filled();
+    directory.lock().unwrap().is_leaderless = true;
+    let abandoned = timeout(Duration::from_millis(200), delete(&router, None)).await;
+    assert!(abandoned.is_err());
+    // The client repeats the deletion through another node, and creates the keys again.
+    let recreated = BTreeMap::from_iter((0..KEYS).map(|n| (key(n), START + 1)));
+    directory.lock().unwrap().keys = recreated;
+    directory.lock().unwrap().is_leaderless = false;
+    sleep(router.options().timeout_max).await;
+    assert_eq!(directory.lock().unwrap().keys.len(), KEYS);
 }
