@@ -11,7 +11,6 @@ use caucus_sync::atomic::Ordering;
 use caucus_sync::watch;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::Router;
 use crate::attempt::RouteTarget;
@@ -58,14 +57,20 @@ impl GroupLatches {
 impl Router {
     /// Requests the latches of keys in the background, and releases them when the receiver is dropped or the deadline
     /// passes. A latch does not guarantee mutual exclusion, so its holder must still make its write conditional.
+    /// Keys with the same `hash` share a latch.
     pub fn latch(
         &self,
         keys: &BTreeSet<(Bytes, LatchMode)>,
+        hash: fn(&[u8]) -> u64,
         deadline: Instant,
     ) -> watch::Receiver<LatchProgress> {
         let (progress, receiver) = watch::channel(LatchProgress::Requested);
-        let (router, parts) = (self.clone(), self.latches_by_group(keys));
+        let (router, parts) = (self.clone(), self.latches_by_group(keys, hash));
         tokio::spawn(async move {
+            // A request that a rate limit has refused sends nothing to the groups.
+            if progress.is_closed() {
+                return;
+            }
             tokio::select! {
                 biased;
                 () = progress.closed() => {}
@@ -77,7 +82,11 @@ impl Router {
     }
 
     /// Returns the entries in ascending order of their groups.
-    fn latches_by_group(&self, keys: &BTreeSet<(Bytes, LatchMode)>) -> Vec<GroupLatches> {
+    fn latches_by_group(
+        &self,
+        keys: &BTreeSet<(Bytes, LatchMode)>,
+        hash: fn(&[u8]) -> u64,
+    ) -> Vec<GroupLatches> {
         let map = self.map();
         let map =
             map.filter(|it| it.has_owners() && it.pending().supports(FormatLevel::Release0_5));
@@ -89,8 +98,8 @@ impl Router {
                 sequence: self.shared.latch_sequence.fetch_add(1, Ordering::Relaxed),
                 ..LatchCall::default()
             });
-            // The groups of a node share one table. The seed separates them, even if routers disagree on a key's group.
-            let name = xxh3_64_with_seed(key, group.map_or(0, |group| u64::from(group.0)));
+            // The groups of a node share one table. The ID separates them, even if routers disagree on a key's group.
+            let name = hash(key) ^ group.map_or(0, |group| u64::from(group.0));
             match mode {
                 LatchMode::Exclusive => call.exclusive.push(name),
                 LatchMode::Shared => call.shared.push(name),

@@ -11,6 +11,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
 use caucus_accounts::Access;
 use caucus_router::{LatchMode, LatchProgress};
@@ -57,12 +58,7 @@ impl Frontend {
         compared: Vec<(Bytes, LatchMode)>,
         deadline: Instant,
     ) -> LatchedUpdate {
-        let is_allowed = |key: &Bytes| {
-            matches!(
-                self.judge(&AuthAction::Key(Access::Write, key)),
-                Some(Ok(()))
-            )
-        };
+        let is_allowed = |key: &Bytes| self.may(AuthAction::Key(Access::Write, key));
         let mut keys = BTreeSet::new();
         if written.iter().all(is_allowed) {
             keys.extend(written.into_iter().map(|key| (key, LatchMode::Exclusive)));
@@ -72,7 +68,7 @@ impl Frontend {
         LatchedUpdate {
             caller: self.clone(),
             system: None,
-            progress: self.shared.router.latch(&keys, deadline),
+            progress: self.shared.router.latch(&keys, latch_hash, deadline),
             was_held: false,
             is_deferred: false,
             attempts: 0,
@@ -129,4 +125,20 @@ impl LatchedUpdate {
 
 fn is_held(progress: &LatchProgress) -> bool {
     matches!(progress, LatchProgress::Held { .. })
+}
+
+/// The hash is cryptographic, so that a user cannot choose a key that shares the latch of another user's key.
+fn latch_hash(key: &[u8]) -> u64 {
+    let mut first = [0; 8];
+    first.copy_from_slice(&digest(&SHA256, key).as_ref()[..8]);
+    u64::from_be_bytes(first)
+}
+
+#[cfg(test)]
+mod tests {
+    /// The routers of all releases must agree on the hash.
+    #[test]
+    fn a_latch_is_named_by_sha_256() {
+        assert_eq!(super::latch_hash(b"abc"), 0xba78_16bf_8f01_cfea);
+    }
 }

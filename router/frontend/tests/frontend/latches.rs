@@ -11,10 +11,12 @@ use caucus_api::{Groups, ReplyBody, ReplyTo, RequestBody};
 use caucus_client::{AuthCache, LinksOptions, Maps, NodeLinks, PlacementClient};
 use caucus_frontend::Frontend;
 use caucus_peer::{Hello, Peers, PeersOptions, TcpNet};
-use caucus_ring::{ClusterMap, NodeId};
-use caucus_router::{Router, RouterOptions};
+use caucus_ring::{ClusterMap, NodeId, Revision};
+use caucus_router::{LatchMode, Reason, Router, RouterOptions};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::disconnects::node::InProcessNode;
+use crate::disconnects::requests::user_with_role;
 use crate::support::map;
 
 const STEP: Duration = Duration::from_millis(10);
@@ -130,4 +132,69 @@ async fn an_update_after_cancelled_ones_takes_only_its_read_and_its_write() {
         groups.update(&frontend, 'u', 12, 1).await;
         assert!(started.elapsed() < STEP * 3);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_update_that_is_refused_at_once_sends_no_latch_call() {
+    let groups = Arc::new(LatchingGroups::default());
+    let frontend = groups.frontend(1, 13);
+    drop(frontend.update_of(&Bytes::from("key"), Instant::now() + 10 * STEP));
+    sleep(STEP).await;
+    assert_eq!(groups.calls.load(Ordering::Relaxed), 0);
+}
+
+const ROLE: &str = r#"{"limits": {"requests_per_s": 1}, "permissions": [
+    {"prefix": "/own", "access": "readwrite"}, {"prefix": "/other", "access": "read"}]}"#;
+
+#[tokio::test(start_paused = true)]
+async fn a_latch_requires_permission_on_all_written_keys() {
+    let node = InProcessNode::start(&Default::default()).await;
+    let (user, system) = (user_with_role(&node, ROLE).await, node.frontend.as_system());
+    let [own, other, scope] = ["/own", "/other", "/scope"].map(Bytes::from);
+    for (written, is_latched) in [(vec![own.clone(), other], false), (vec![own], true)] {
+        let deadline = Instant::now() + Duration::from_secs(10);
+        let compared = vec![(scope.clone(), LatchMode::Shared)];
+        let _earlier = user.update_of_all(written.clone(), compared, deadline);
+        sleep(STEP).await;
+        for key in written.iter().chain([&scope]) {
+            let mut later = system.update_of(key, deadline);
+            assert!(later.next_attempt().await);
+            assert_eq!(later.may_write().await, !is_latched, "{key:?}");
+        }
+        sleep(STEP).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_reads_after_a_wait_are_exempt_from_the_rate_limit() {
+    let node = InProcessNode::start(&Default::default()).await;
+    let user = user_with_role(&node, ROLE).await;
+    let (key, deadline) = (
+        Bytes::from("/own"),
+        Instant::now() + Duration::from_secs(60),
+    );
+    let holder = node.frontend.as_system().update_of(&key, deadline);
+    sleep(STEP).await;
+    let mut update = user.update_of(&key, deadline);
+    // The limit admits two requests in the first second.
+    for _ in 0..3 {
+        assert!(update.next_attempt().await);
+        let read = update
+            .reader()
+            .get(key.clone(), false, Revision(0), deadline);
+        read.await.unwrap();
+        assert!(!update.may_write().await);
+    }
+    drop(holder);
+    sleep(STEP).await;
+    assert!(update.next_attempt().await && update.may_write().await);
+    let mut refusal = None;
+    for _ in 0..3 {
+        assert!(update.next_attempt().await);
+        let read = update
+            .reader()
+            .get(key.clone(), false, Revision(0), deadline);
+        refusal = read.await.err().map(|error| error.reason);
+    }
+    assert!(matches!(refusal, Some(Reason::Limited(_))), "{refusal:?}");
 }

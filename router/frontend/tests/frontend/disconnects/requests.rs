@@ -62,14 +62,12 @@ async fn delete_many(server: Arc<Server>, frontend: Frontend, trial: Arc<Trial>)
     run_case(server, line, trial).await
 }
 
-#[tokio::test(start_paused = true)]
-async fn an_abandoned_grant_counts_against_the_lease_limit() {
-    let gauges = ResourceGauges::default();
-    let _recording = gauges.install();
-    let mut node = InProcessNode::start(&gauges).await;
+/// Enables authentication, and returns the handle of a user with one role.
+pub(crate) async fn user_with_role(node: &InProcessNode, role: &str) -> Frontend {
+    let role = format!("PUT /v1/roles/limited {role}");
     let server = server(&node.frontend);
     for line in [
-        r#"PUT /v1/roles/limited {"limits": {"leases": 1}}"#,
+        role.as_str(),
         r#"PUT /v1/users/ann {"roles": ["limited"]}"#,
         r#"PUT /v1/users/root {"roles": ["root"]}"#,
     ] {
@@ -79,11 +77,16 @@ async fn an_abandoned_grant_counts_against_the_lease_limit() {
     node.frontend.guard(Instant::now() + LIMIT).await.unwrap();
     let mut client = peer(([127, 0, 0, 1], 0).into());
     client.certificate = Some("ann".into());
-    let user = node
-        .frontend
-        .admit(&Default::default(), &client)
-        .await
-        .unwrap();
+    let user = node.frontend.admit(&Default::default(), &client).await;
+    user.unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_abandoned_grant_counts_against_the_lease_limit() {
+    let gauges = ResourceGauges::default();
+    let _recording = gauges.install();
+    let mut node = InProcessNode::start(&gauges).await;
+    let user = user_with_role(&node, r#"{"limits": {"leases": 1}}"#).await;
     let case = |trial: Arc<Trial>| grant_twice(user.clone(), trial).boxed();
     node.checker.check("limited grant", &case).await.unwrap();
 }
