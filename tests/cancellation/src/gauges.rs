@@ -27,7 +27,7 @@ impl ResourceGauges {
     }
 
     /// Describes the gauges that are not 0.
-    pub(crate) fn raised(&self) -> Vec<String> {
+    pub fn raised(&self) -> Vec<String> {
         let values = self
             .0
             .iter()

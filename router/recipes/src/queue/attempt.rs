@@ -12,7 +12,7 @@ use caucus_planted as planted;
 use caucus_ring::Revision;
 use caucus_router::{Completion, IdempotencyKey, LeaseError};
 use futures::future::OptionFuture;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::withdraw::{EntryClaim, Withdrawal, remove_lost};
 use super::{QueueOrder, QueueSnapshot, QueueWaitResult, WaitQueue};
@@ -20,6 +20,9 @@ use crate::after_write;
 
 /// The minimum interval between a waiter's lease keepalives.
 const KEEP_ALIVE_MIN: Duration = Duration::from_millis(300);
+
+/// The time for which the entry of a request that is cancelled during its write stays for a retry.
+const RETRY_GRACE: Duration = Duration::from_secs(5);
 
 /// The number of entries to read from a queue that is already followed: enough to see one other entry and check its
 /// kind.
@@ -50,6 +53,8 @@ pub struct QueueAttempt {
     lease: u64,
     /// Whether the request has an idempotency key, so that the entry may come from an earlier try.
     named: bool,
+    /// Whether a drop delays the removal. A client that leaves a slow write repeats it with its idempotency key.
+    expects_retry: bool,
     /// Whether cleanup is unnecessary because the entry belongs to someone else or is gone.
     done: bool,
 }
@@ -92,8 +97,12 @@ impl Drop for QueueAttempt {
         if self.done {
             return;
         }
-        let (claim, deadline) = (self.claim.clone(), self.deadline());
+        let (claim, expects_retry) = (self.claim.clone(), self.expects_retry);
         tokio::spawn(async move {
+            if expects_retry {
+                sleep(RETRY_GRACE).await;
+            }
+            let deadline = Instant::now() + claim.frontend.options().timeout;
             // If this fails, the entry is removed when its lease expires.
             if let Err(error) = claim.abandon(deadline).await {
                 BackgroundTask::Cleanup.retries(error);
@@ -121,8 +130,9 @@ impl QueueAttempt {
         };
         let (mut attempt, seen, must_claim) = Completion::new(adding).await?;
         if must_claim {
-            return Ok((attempt.take_over(deadline).await?, seen));
+            attempt = attempt.take_over(deadline).await?;
         }
+        attempt.expects_retry = false;
         attempt.done = attempt.claim.modified == 0;
         Ok((attempt, seen))
     }
@@ -183,6 +193,7 @@ impl QueueAttempt {
             value: mine.value,
             lease,
             named: name.is_some(),
+            expects_retry: name.is_some(),
             done: !has_written,
         };
         let must_claim = match has_written {

@@ -177,10 +177,11 @@ pub(crate) async fn remove_entry(
     };
     let mut done = frontend.execute(steps, name, deadline).await?;
     if done.problem.is_some() {
-        // The lease has other keys, so it must be revoked separately.
+        // The lease has other keys, so it must be revoked separately. A refused transaction leaves its idempotency key
+        // unused, and a retry then receives the result of this one.
         let frontend = frontend.clone();
         let steps = async move {
-            let done = frontend.execute(removal, None, deadline).await?;
+            let done = frontend.execute(removal, name, deadline).await?;
             let done = done.possible()?;
             if let Some(lease) = own_lease.filter(|_| done.held) {
                 frontend.revoke_released(lease, deadline).await?;
