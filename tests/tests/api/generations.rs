@@ -31,6 +31,7 @@ fn gaps_and_recreated_objects_are_reported() {
     caucus_tests::parts!(
         retention_overtakes_readers(&cluster, &mut client),
         offsets_belong_to_a_generation(&cluster, &mut client),
+        the_retention_state_of_a_deleted_topic_hides_nothing(&mut client),
         a_removed_party_joins_no_later_round(&cluster, &mut client),
         a_probe_applies_only_to_its_registration(&mut client),
     );
@@ -115,6 +116,7 @@ fn offsets_belong_to_a_generation(cluster: &DevCluster, client: &mut Client) {
         ("POST", "consumers/c/ack", r#"{"offset": 0}"#),
         ("POST", "consumers/c/seek", r#"{"offset": 1}"#),
         ("GET", "messages?from=1", ""),
+        ("GET", "messages?from=9", ""),
     ] {
         let sent = client.request(
             method,
@@ -124,6 +126,29 @@ fn offsets_belong_to_a_generation(cluster: &DevCluster, client: &mut Client) {
         );
         sent.expect("the node responds")
             .assert_problem(410, "offset_gone");
+    }
+}
+
+/// A late trim of release 0.4.0 leaves these records, before or after the topic is created again.
+fn the_retention_state_of_a_deleted_topic_hides_nothing(client: &mut Client) {
+    for (topic, before, after) in [("early", 0, 5), ("late", 1, 0)] {
+        let (key, path) = (format!("/@topic/{topic}"), format!("/v1/topics/{topic}"));
+        publish(client, topic, before, 1);
+        let stale = json!({"first": 3, "bytes": 900, "first_time_ms": 1});
+        kv::put(client, &format!("{key}/r"), &stale);
+        let consumer = json!({"acked": 3, "shared": false});
+        kv::put(client, &format!("{key}/c/c"), &consumer);
+        assert_eq!(
+            client.get(&format!("{path}/consumers/c")).done()["acked"],
+            0
+        );
+        publish(client, topic, after, 1);
+        let page = client.get(&format!("{path}/messages")).done();
+        assert_eq!(page["messages"][0]["offset"], 0, "{page}");
+        publish(client, topic, 1, 1);
+        wait_until("the repair", LIMIT, || {
+            kv::list(client, &format!("{key}/r"))[0]["value"]["first"] == 0
+        });
     }
 }
 
@@ -149,18 +174,24 @@ fn a_removed_party_joins_no_later_round(cluster: &DevCluster, client: &mut Clien
 fn a_probe_applies_only_to_its_registration(client: &mut Client) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let port = listener.local_addr().expect("an address").port();
-    let mut register = |path: &str| {
+    let register = |client: &mut Client, path: &str, tag: &str| {
         let check = json!({"http": path, "interval": 5, "timeout": 5});
-        let body = json!({"address": "127.0.0.1", "port": port, "check": check});
+        let body = json!({"address": "127.0.0.1", "port": port, "check": check, "tags": [tag]});
         client.put("/v1/services/s/one", &body).done();
     };
-    register("/old");
+    register(client, "/old", "a");
     let (mut old, _) = listener.accept().expect("the first probe");
-    register("/new");
+    register(client, "/new", "a");
     old.write_all(b"HTTP/1.1 200 OK\r\n\r\n")
         .expect("the probe waits");
-    let _new = listener.accept().expect("the second probe");
+    let (mut new, _) = listener.accept().expect("the second probe");
     assert_ne!(client.get("/v1/services/s/one").done()["note"], "HTTP 200");
+    register(client, "/new", "b");
+    new.write_all(b"HTTP/1.1 200 OK\r\n\r\n")
+        .expect("the probe waits");
+    wait_until("the result for an unchanged target", LIMIT, || {
+        client.get("/v1/services/s/one").done()["note"] == "HTTP 200"
+    });
 }
 
 #[test]

@@ -8,7 +8,7 @@ use caucus_api::txn::{TxnBuilder, reads_only};
 use caucus_api::{ProblemKind, ReplyBody, RequestBody, TxnOp, TxnOpAnswer, WriteAction};
 use caucus_client::AuthCache;
 use caucus_frontend::Frontend;
-use caucus_recipes::topics::{self, Policy, StartOffset};
+use caucus_recipes::topics::{self, Policy, StartOffset, TopicGeneration};
 use prost::Message;
 use tokio::time::Instant;
 
@@ -111,7 +111,14 @@ async fn a_read_loads_only_the_publication_that_it_returns() {
     for (batch_messages, offset, keys) in [(1, 0, 1), (1, 1999, 1), (2, 1501, 6), (1000, 1999, 2)] {
         let (frontend, topic, deadline) = CountedTopic::start(batch_messages);
         let from = StartOffset::Offset(offset);
-        let page = topics::page(&frontend, "t", from, (1, 1 << 20), deadline);
+        let page = topics::page(
+            &frontend,
+            "t",
+            from,
+            TopicGeneration::ANY,
+            (1, 1 << 20),
+            deadline,
+        );
         let page = page.await.unwrap();
         assert_eq!((page.messages[0].offset, page.after), (offset, offset + 1));
         assert_eq!(page.generation.0, GENERATION);

@@ -9,7 +9,7 @@ use caucus_router::{Completion, LeaseError, Outcome};
 use futures::future::{BoxFuture, FutureExt as _};
 use tokio::time::Instant;
 
-use super::{Error, Health, Instance, KIND, Status, index, instance_key};
+use super::{Error, Health, Instance, InstanceCheck, KIND, Status, index, instance_key};
 use crate::stored::encode;
 use crate::{after_write, key_in};
 
@@ -205,6 +205,17 @@ pub async fn heartbeat(
     record_health(frontend, service, id, health, None, deadline).await
 }
 
+/// Returns what a probe's result depends on. Frequent updates of the other fields must not discard every result.
+fn probe_target(record: &Record) -> Option<(u64, String, u16, InstanceCheck)> {
+    let found = Instance::read(record)?;
+    Some((
+        record.create_revision,
+        found.address,
+        found.port,
+        found.check?,
+    ))
+}
+
 /// Records an instance's health. The result of a check applies only to the registration that was `probed`.
 pub(super) async fn record_health(
     frontend: &Frontend,
@@ -219,9 +230,7 @@ pub(super) async fn record_health(
     while update.next_attempt().await {
         let found = find(update.reader(), &keys, deadline).await?;
         let record = found.instance.as_ref().ok_or(Error::NotFound)?;
-        if probed.is_some_and(|it| {
-            it.create_revision != record.create_revision || it.value != record.value
-        }) {
+        if probed.is_some_and(|it| probe_target(it) != probe_target(record)) {
             return Err(Error::NotFound);
         }
         let instance = Instance::read(record).ok_or(Error::NotFound)?;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use caucus_access::Frontend;
+use caucus_ring::FormatLevel;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
@@ -22,7 +23,7 @@ const SPLIT_RANGES_MAX: usize = 2 * RANGES_MAX;
 /// The messages that a member has fetched.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Fetched {
-    /// The unacknowledged messages that retention has removed. Only one fetch reports each.
+    /// The unacknowledged messages that retention has removed. Only one fetch and its redeliveries report each.
     pub skipped: u64,
     /// The messages.
     pub messages: Vec<StoredMessage>,
@@ -55,6 +56,7 @@ impl Consumer {
                 from,
                 to,
                 done,
+                skipped: None,
                 ..taken.clone()
             };
             let parts = [
@@ -90,6 +92,7 @@ impl Consumer {
         if let Some(at) = self.ranges.iter().position(late) {
             let mut rest = self.ranges[at].clone();
             rest.from = rest.from.saturating_add(count);
+            rest.skipped = None;
             if rest.from < rest.to && self.ranges.len() < SPLIT_RANGES_MAX {
                 self.ranges[at].to = rest.from;
                 self.ranges.insert(at + 1, rest);
@@ -114,10 +117,19 @@ impl Consumer {
             member: member.to_owned(),
             until_ms,
             times: 1,
+            skipped: None,
         };
         self.next = to;
         self.ranges.push(taken.clone());
         Ok(Some(taken))
+    }
+
+    /// Stores the gap with the range whose delivery reports it, and adds the gap of that range's last delivery.
+    fn keep_gap(&mut self, from: u64) {
+        if let Some(taken) = self.ranges.iter_mut().find(|taken| taken.from == from) {
+            self.skipped = self.skipped.saturating_add(taken.skipped.unwrap_or(0));
+            taken.skipped = (self.skipped > 0).then_some(self.skipped);
+        }
     }
 
     /// Returns the earliest expiry of a visibility timeout, in Unix milliseconds.
@@ -170,12 +182,12 @@ async fn read_in(
 ) -> Result<TopicPage, Error> {
     let from = StartOffset::Offset(offset);
     view.resolve(from)?;
-    let read = match view.page(frontend, topic, offset, limits, deadline).await {
-        Err(error) if error.is_compacted() => page(frontend, topic, from, limits, deadline).await?,
-        read => read?,
-    };
-    view.generation.check(read.generation)?;
-    Ok(read)
+    match view.page(frontend, topic, offset, limits, deadline).await {
+        Err(error) if error.is_compacted() => {
+            page(frontend, topic, from, view.generation, limits, deadline).await
+        }
+        read => read,
+    }
 }
 
 /// Fetches messages of a shared consumer. Other members receive them only if they are not acknowledged in time. Waits
@@ -198,6 +210,11 @@ pub async fn fetch(
         let until_ms = now_ms.saturating_add(visible.as_millis() as u64);
         consumer.skip_to(view.retention.first);
         let taken = consumer.take(member, count, until_ms, now_ms, view.next)?;
+        if let Some(taken) = &taken
+            && frontend.supports(FormatLevel::Release0_5)
+        {
+            consumer.keep_gap(taken.from);
+        }
         Ok(taken.map(|taken| (taken, view)))
     };
     loop {
@@ -268,6 +285,7 @@ mod tests {
             member: String::new(),
             until_ms: 0,
             times: 1,
+            skipped: None,
         };
         let consumer = Consumer {
             ranges: vec![range(2, 1), range(0, u64::MAX), range(0, 1)],
@@ -315,6 +333,23 @@ mod tests {
             (consumer.skipped, consumer.acked, consumer.pending()),
             (3, 8, 2)
         );
+    }
+
+    #[test]
+    fn a_redelivery_repeats_the_gap_until_an_acknowledgement() {
+        // Earlier releases write this record.
+        let old = r#"{"acked":0,"shared":true,"next":25,"ranges":[{"from":0,"to":25,"done":false,"member":"m","until_ms":0,"times":1}]}"#;
+        let mut consumer: Consumer = serde_json::from_str(old).expect("a record");
+        assert_eq!(serde_json::to_string(&consumer).expect("JSON"), old);
+        for (now_ms, acked, expected) in [(0, 0, 3), (0, 0, 0), (100, 0, 3), (200, 4, 0)] {
+            let stored = serde_json::to_string(&consumer).expect("JSON");
+            consumer = serde_json::from_str(&stored).expect("a record");
+            consumer.acknowledge(0, acked, 25).expect("taken");
+            consumer.skip_to(3);
+            let (from, _, _) = take(&mut consumer, now_ms).expect("a late range");
+            consumer.keep_gap(from);
+            assert_eq!(consumer.skipped, expected);
+        }
     }
 
     #[test]

@@ -45,6 +45,9 @@ pub(super) struct FetchedRange {
     pub(super) until_ms: u64,
     /// The number of deliveries.
     pub(super) times: u32,
+    /// The gap that the last delivery has reported. A redelivery repeats it, because that response may have been lost.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) skipped: Option<u64>,
 }
 
 impl Consumer {
@@ -108,9 +111,14 @@ pub(super) async fn read_state(
     let steps = TopicView::reads(topic).read(&key(topic, name));
     let mut done = frontend.execute(steps, None, deadline).await?;
     let record = done.record(2).ok_or(Error::NoConsumer)?;
-    let view = TopicView::of(&mut done)?;
+    let view = TopicView::of(frontend, topic, &mut done, deadline).await?;
     let mut consumer = Consumer::read((!view.has_tombstone).then_some(&record))?;
     consumer.generation = view.generation;
+    if consumer.acked > view.next {
+        // Only the retention state of a deleted topic yields such a position.
+        (consumer.acked, consumer.next) = (view.retention.first, view.retention.first);
+        consumer.ranges.clear();
+    }
     Ok((consumer, record.mod_revision, view))
 }
 
@@ -166,7 +174,7 @@ pub async fn create_consumer(
     loop {
         let steps = TopicView::reads(topic).read(&key(topic, name));
         let mut found = frontend.execute(steps, None, deadline).await?;
-        let view = TopicView::of(&mut found)?;
+        let view = TopicView::of(frontend, topic, &mut found, deadline).await?;
         if view.has_tombstone {
             delete::wait_for_purge(frontend, topic, deadline).await?;
             continue;

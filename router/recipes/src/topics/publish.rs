@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::batch::{Batch, CONTENT_TYPE, Message};
 use super::retain::{self, Policy, RetentionState};
-use super::{Error, delete, inside, maintain};
+use super::{Error, TopicGeneration, delete, inside, maintain};
 
 /// The result of a publication.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,11 +57,17 @@ pub async fn publish(
         last: sequenced.first + count - 1,
         revision: done.revision,
     };
+    let (retention, total) = (done.record(3), done.changed(1).record);
+    let trimmed_at = retention.as_ref().map_or(0, |record| record.mod_revision);
+    // The first publication creates both counters.
+    let generation = TopicGeneration::of(total.as_ref());
     // The publication has committed, so a malformed record only suspends the retention. Reads of the topic report it.
-    if let Ok(Some(policy)) = Policy::read(done.record(2).as_ref())
-        && let Ok(removed) = RetentionState::read(done.record(3).as_ref())
-        && let Ok(bytes) = retain::number(done.changed(1).record.as_ref())
-        && policy.is_exceeded(published.last + 1, bytes, time_ms, &removed)
+    if let Ok(policy) = Policy::read(done.record(2).as_ref())
+        && let Ok(removed) = RetentionState::read(retention.as_ref())
+        && let Ok(bytes) = retain::number(total.as_ref())
+        && (removed.may_be_stale(trimmed_at, generation, published.last + 1)
+            || policy
+                .is_some_and(|it| it.is_exceeded(published.last + 1, bytes, time_ms, &removed)))
     {
         maintain::start(frontend, topic);
     }

@@ -35,11 +35,13 @@ pub async fn page(
     frontend: &Frontend,
     topic: &str,
     from: StartOffset,
+    generation: TopicGeneration,
     limits: (usize, usize),
     deadline: Instant,
 ) -> Result<TopicPage, Error> {
     loop {
         let view = TopicView::read(frontend, topic, deadline).await?;
+        generation.check(view.generation)?;
         let offset = view.resolve(from)?;
         match view.page(frontend, topic, offset, limits, deadline).await {
             Err(error) if error.is_compacted() => {}

@@ -95,6 +95,17 @@ impl RetentionState {
     pub(super) fn read(record: Option<&Record>) -> Result<RetentionState, Error> {
         Ok(decode(record, "the retention state of the topic")?.unwrap_or_default())
     }
+
+    /// Whether a late trim of a release up to 0.4.0 may have written this state for a deleted topic. The revisions alone
+    /// prove nothing, because a partial restore assigns new ones.
+    pub(super) fn may_be_stale(
+        &self,
+        written_at: u64,
+        generation: TopicGeneration,
+        next: u64,
+    ) -> bool {
+        self.first > 0 && (self.first >= next || written_at < generation.0)
+    }
 }
 
 /// Decodes a counter, which is 0 until the first publication.
@@ -152,7 +163,9 @@ pub(super) async fn trim(
         after.first = offset_of(topic, &next.key).unwrap_or(after.first);
         after.first_time_ms = published_ms(topic, next).unwrap_or(time_ms);
     }
-    if after == removed {
+    // Without a message, the stored state would look stale again.
+    let repairs = view.needs_repair && after.first < view.next;
+    if after == removed && !repairs {
         return Ok(TrimProgress::Complete);
     }
     let steps = steps.put(&inside(topic, "r"), encode(&after, 0));
@@ -201,7 +214,7 @@ async fn read_state(
         .read(&inside(topic, "b"))
         .read(&inside(topic, "p"));
     let mut done = frontend.execute(steps, None, deadline).await?;
-    let view = TopicView::of(&mut done)?;
+    let view = TopicView::of(frontend, topic, &mut done, deadline).await?;
     let [bytes, policy] = [2, 3].map(|at| done.record(at).filter(|_| !view.has_tombstone));
     let status = TopicStatus {
         generation: view.generation,

@@ -6,10 +6,11 @@ use caucus_api::shard::Record;
 use caucus_api::shard::compare::Target;
 use caucus_api::txn::TxnBuilder;
 use caucus_ring::Revision;
+use caucus_router::Listing;
 use tokio::time::Instant;
 
 use super::retain::{RetentionState, number};
-use super::{Error, StartOffset, inside};
+use super::{Error, StartOffset, inside, messages_at, offset_of};
 
 /// The counter's value while the keys of a deleted topic remain. It is no integer, so the group refuses publications.
 pub(super) const TOMBSTONE: &[u8] = b"deleted";
@@ -59,6 +60,8 @@ pub(super) struct TopicView {
     pub(super) retention: RetentionState,
     /// The mod revision of the retention state.
     pub(super) trimmed_at: u64,
+    /// Whether `retention` was verified against the messages, which every read repeats until a trim stores it.
+    pub(super) needs_repair: bool,
 }
 
 impl TopicView {
@@ -69,18 +72,59 @@ impl TopicView {
     }
 
     /// Takes the results of [`reads`](Self::reads).
-    pub(super) fn of(done: &mut ExecutedTxn) -> Result<TopicView, Error> {
+    pub(super) async fn of(
+        frontend: &Frontend,
+        topic: &str,
+        done: &mut ExecutedTxn,
+        deadline: Instant,
+    ) -> Result<TopicView, Error> {
         let records = [done.record(0), done.record(1)];
         let has_tombstone = is_tombstone(records[0].as_ref());
         let [counter, retention] = records.map(|record| record.filter(|_| !has_tombstone));
-        Ok(TopicView {
+        let mut view = TopicView {
             revision: done.revision,
             generation: TopicGeneration::of(counter.as_ref()),
             has_tombstone,
             next: number(counter.as_ref())?,
             retention: RetentionState::read(retention.as_ref())?,
             trimmed_at: retention.map_or(0, |record| record.mod_revision),
-        })
+            needs_repair: false,
+        };
+        view.needs_repair =
+            view.retention
+                .may_be_stale(view.trimmed_at, view.generation, view.next);
+        if view.needs_repair {
+            let first = Box::pin(view.oldest_offset(frontend, topic, deadline)).await?;
+            if first < view.retention.first {
+                view.retention = RetentionState {
+                    first,
+                    ..RetentionState::default()
+                };
+            }
+        }
+        Ok(view)
+    }
+
+    /// Returns the offset of the oldest stored message, or `next` if there is none.
+    async fn oldest_offset(
+        &self,
+        frontend: &Frontend,
+        topic: &str,
+        deadline: Instant,
+    ) -> Result<u64, Error> {
+        if self.next == 0 {
+            return Ok(0);
+        }
+        let listing = Listing {
+            start: messages_at(topic, 0),
+            end: messages_at(topic, self.next),
+            limit: 1,
+            keys_only: true,
+            ..Listing::default()
+        };
+        let page = frontend.list(&listing, Revision(0), deadline).await?;
+        let oldest = page.items.first().and_then(|it| offset_of(topic, &it.key));
+        Ok(oldest.unwrap_or(self.next))
     }
 
     pub(super) async fn read(
@@ -89,7 +133,8 @@ impl TopicView {
         deadline: Instant,
     ) -> Result<TopicView, Error> {
         let steps = TopicView::reads(topic);
-        TopicView::of(&mut frontend.execute(steps, None, deadline).await?)
+        let mut done = frontend.execute(steps, None, deadline).await?;
+        TopicView::of(frontend, topic, &mut done, deadline).await
     }
 
     /// Resolves a start offset, which must be retained or the next one.

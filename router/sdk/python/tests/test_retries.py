@@ -44,11 +44,18 @@ async def test_a_write_with_a_lost_response_is_applied_once(client: AsyncClient,
 
 
 @through_proxy
-async def test_a_fetch_with_a_lost_response_is_replayed(client: AsyncClient, proxy: Proxy) -> None:
-    await client.topics.publish("fetched", "a")
+async def test_a_lost_fetch_is_redelivered_without_a_recorded_response(client: AsyncClient, proxy: Proxy) -> None:
     await client.topics.create_consumer("fetched", "pool", shared=True)
+    for value in "ab":
+        await client.topics.publish("fetched", value)
+    await client.topics.set_retention("fetched", messages_max=1)
+    recorded = {item.key async for item in client.items("/@request/")}
     proxy.faults.append("drop")
-    assert await client.topics.fetch("fetched", "pool", "member", wait=1)
+    [message] = await client.topics.fetch("fetched", "pool", "member", visible=0.1, wait=TIMEOUT)
+    proxy.faults.append("drop")
+    await client.topics.ack("fetched", "pool", message.offset, generation=message.generation)
+    assert {item.key async for item in client.items("/@request/")} <= recorded
+    assert (message.value, message.skipped) == ("b", 1)
 
 
 @through_proxy

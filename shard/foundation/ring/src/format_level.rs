@@ -41,7 +41,7 @@ pub enum FormatLevel {
     /// Outcomes of transactions hold their branches and small results, and the byte limit ignores unused values.
     /// The catalog records pending node removals, and applies conditional account changes and aborts in one entry.
     /// Batches carry the `mtime` for puts of znodes, and `setData` clears a znode's content type.
-    /// The deletion of a large topic writes a tombstone.
+    /// The deletion of a large topic writes a tombstone, and a fetched range stores the gap that it has reported.
     /// The secret of a ZooKeeper session's lease depends on its tree.
     Release0_5 = 13,
 }

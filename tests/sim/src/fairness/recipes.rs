@@ -247,7 +247,12 @@ async fn use_topic(client: Prober) -> Option<()> {
     probe!(client, topics::show(SHARED));
     probe!(
         client,
-        topics::page(SHARED, StartOffset::First, (10, 1 << 20))
+        topics::page(
+            SHARED,
+            StartOffset::First,
+            TopicGeneration::ANY,
+            (10, 1 << 20)
+        )
     );
     publish_messages(&client, OWN).await?;
     probe!(

@@ -104,10 +104,8 @@ fn published_answer(published: &Published) -> Answer {
 pub(super) async fn page(call: HttpCall<'_>, topic: &str) -> Result<Answer, Problem> {
     let from = begin(call.params)?.unwrap_or(StartOffset::First);
     let limits = page_limits(&call)?;
-    let mut page = topics::page(call.frontend, topic, from, limits, call.deadline).await?;
-    generation(&call)?
-        .unwrap_or_default()
-        .check(page.generation)?;
+    let named = generation(&call)?.unwrap_or_default();
+    let mut page = topics::page(call.frontend, topic, from, named, limits, call.deadline).await?;
     if let Some(key) = call.params.get("key") {
         page.messages.retain(|stored| stored.message.key == *key);
     }

@@ -155,12 +155,16 @@ class AsyncTopics(Api):
         """Fetches messages of a shared consumer, which redelivers them unless they are acknowledged in `visible` seconds."""
         body = {"member": member, "count": count, "visible": visible}
         request = Request("POST", f"{_path(topic, consumer)}/fetch", json=body, wait_until=time.monotonic() + wait)
-        return _read_page(await self._transport.send(request.once()))
+        # An idempotency key would cost two more writes. The messages of a lost response are redelivered.
+        return _read_page(await self._transport.send(request))
 
     async def ack(self, topic: str, consumer: str, offset: int, *, generation: int | None = None) -> None:
-        """Acknowledges all messages up to an offset, or only that message for a shared consumer."""
+        """Acknowledges all messages up to an offset, or only that message for a shared consumer.
+
+        A retry acknowledges the offset again, even after a concurrent `seek`. With `generation`, it spares a recreated topic.
+        """
         request = Request("POST", f"{_path(topic, consumer)}/ack", json={"offset": offset}, headers=_headers(generation))
-        await self._transport.send(request.once())
+        await self._transport.send(request)
 
     async def seek(self, topic: str, consumer: str, offset: int, *, generation: int | None = None) -> None:
         """Moves a consumer to an offset."""
