@@ -1,6 +1,7 @@
 //! Validation of znode paths.
 
-/// Whether a path is valid for a znode. With `is_sequential`, a number is appended, so the path may end with `/`.
+/// Whether a path is valid for a znode. With `is_sequential`, a number is appended, so the last name may be empty,
+/// `.` or `..`.
 pub fn is_valid(path: &str, is_sequential: bool) -> bool {
     let Some(rest) = path.strip_prefix('/') else {
         return false;
@@ -8,11 +9,8 @@ pub fn is_valid(path: &str, is_sequential: bool) -> bool {
     if rest.is_empty() {
         return true;
     }
-    let rest = match is_sequential && rest.ends_with('/') {
-        true => &rest[..rest.len() - 1],
-        false => rest,
-    };
-    rest.chars().all(is_allowed) && rest.split('/').all(|name| !matches!(name, "" | "." | ".."))
+    let mut names = rest.rsplit('/').skip(usize::from(is_sequential));
+    rest.chars().all(is_allowed) && names.all(|name| !matches!(name, "" | "." | ".."))
 }
 
 /// Whether ZooKeeper allows a character. It checks UTF-16 code units, so characters that need a surrogate pair are
@@ -47,7 +45,15 @@ mod tests {
         for path in bad {
             assert!(!is_valid(path, false), "{path:?}");
         }
-        assert!(is_valid("/a/", true));
-        assert!(!is_valid("/a//", true));
+    }
+
+    #[test]
+    fn a_sequence_number_completes_the_last_name() {
+        for path in ["/", "/a/", "/.", "/a/.."] {
+            assert!(is_valid(path, true), "{path}");
+        }
+        for path in ["//", "/a//", "/./", "/../a", "/a\u{1}"] {
+            assert!(!is_valid(path, true), "{path:?}");
+        }
     }
 }
