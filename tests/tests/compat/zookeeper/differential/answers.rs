@@ -56,12 +56,17 @@ impl ZkNumbering {
         let owner = &theirs.ephemeral_owner;
         counts(theirs) == counts(ours)
             && *self.sessions.get(owner).unwrap_or(owner) == ours.ephemeral_owner
-            && theirs.ctime.abs_diff(ours.ctime) < TIME_DIFFERENCE_MS_MAX
-            && theirs.mtime.abs_diff(ours.mtime) < TIME_DIFFERENCE_MS_MAX
+            && same_time(theirs.ctime, ours.ctime)
+            && same_time(theirs.mtime, ours.mtime)
             && self.same_zxid(theirs.czxid, ours.czxid)
             && self.same_zxid(theirs.mzxid, ours.mzxid)
             && self.same_zxid(theirs.pzxid, ours.pzxid)
     }
+}
+
+/// ZooKeeper's built-in znodes have the time 0, and those of Caucus the time of the tree's creation.
+fn same_time(theirs: i64, ours: i64) -> bool {
+    theirs == 0 || theirs.abs_diff(ours) < TIME_DIFFERENCE_MS_MAX
 }
 
 /// Sorts the names, whose order ZooKeeper leaves undefined, and moves the stats out of the response.

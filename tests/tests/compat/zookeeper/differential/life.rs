@@ -142,31 +142,15 @@ impl SessionLives {
         }
         self.pair.exchange(id, [&theirs, &ours]).await?;
         self.pair.compare_events(id, ZkEventOrder::Missed)?;
-        self.compare_watches(id).await?;
+        let restored = self.pair.session(id)[0].watches.list().into_iter();
+        let checks: Vec<_> = restored.map(Request::CheckWatches).collect();
+        self.pair.step(id, &checks).await?;
         if let Some(path) = &hidden {
             self.pair
                 .step(OBSERVER, &[permit(path, ALL), set(path, b"open")])
                 .await?;
         }
         Ok(())
-    }
-
-    /// Compares the restored watches. ZooKeeper consumes a watch whose missed event the client may not read, whereas the
-    /// manual states that such a watch remains.
-    async fn compare_watches(&mut self, id: usize) -> Compared {
-        let [theirs, ours] = self.pair.session(id);
-        let mut checks = Vec::new();
-        for watch in theirs.watches.list() {
-            let check = Request::CheckWatches(watch.clone());
-            let exists = Request::Exists(read(&watch.path));
-            if theirs.probe(check.clone()).await?.answer == Err(Code::NoWatcher)
-                && theirs.probe(exists).await?.answer == Err(Code::NoAuth)
-            {
-                ours.probe(Request::RemoveWatches(watch)).await?;
-            }
-            checks.push(check);
-        }
-        self.pair.step(id, &checks).await
     }
 
     async fn close(&mut self, id: usize) -> Compared {
