@@ -1,0 +1,79 @@
+"""A cluster whose nodes can be isolated or frozen, and the outages that all cases of a phase share."""
+
+import asyncio
+import pathlib
+import signal
+import subprocess
+import sys
+
+from conformance.rival import Rival
+from harness.cluster import Cluster
+
+OUTAGES = ("isolate-node", "freeze-node", "lose-quorum")
+PEER_HOSTS = ("127.0.0.11", "127.0.0.12", "127.0.0.13")
+QUORUM_LOSS_S = 12
+
+
+class RelayedCluster(Cluster):
+    """Each node listens for peers on its own host, and advertises the relay, which has the same port."""
+
+    def __init__(self, directory: pathlib.Path, binary: pathlib.Path) -> None:
+        super().__init__("caucus", directory, binary, ["cluster.groups=2", "node.threads=1"])
+        self.relay: subprocess.Popen[bytes] | None = None
+
+    def configure(self, node: int) -> None:
+        if self.relay is None:
+            self.listeners["peer"] = [f"{host}:{peer.split(':')[1]}" for host, peer in zip(PEER_HOSTS, self.peers, strict=True)]
+            routes = map("=".join, zip(self.peers, self.listeners["peer"], strict=True))
+            self.relay = subprocess.Popen([sys.executable, "-I", str(pathlib.Path(__file__).with_name("relay.py")), *routes],
+                                          stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0)
+            self.isolate()
+        super().configure(node)
+
+    def isolate(self, *hosts: str) -> None:
+        assert self.relay and self.relay.stdin and self.relay.stdout
+        self.relay.stdin.write(f"{' '.join(hosts)}\n".encode())
+        assert self.relay.stdout.readline(), "the relay has exited"
+
+    def stop(self) -> None:
+        try:
+            super().stop()
+        finally:
+            if self.relay:
+                self.relay.communicate()
+
+
+class Outage:
+    """An outage starts when all cases are prepared. That of the first node lasts until no case needs it any longer."""
+
+    def __init__(self, kind: str) -> None:
+        self.kind = kind
+        self.started = asyncio.Event()
+        self.ended = asyncio.Event()
+
+    async def run(self, cluster: RelayedCluster, prepared: list[asyncio.Event], finished: list[asyncio.Event]) -> None:
+        await asyncio.gather(*(event.wait() for event in prepared))
+        try:
+            if self.kind == "lose-quorum":
+                cluster.isolate(*PEER_HOSTS)
+                self.started.set()
+                await asyncio.sleep(QUORUM_LOSS_S)
+            else:
+                if self.kind == "isolate-node":
+                    cluster.isolate(PEER_HOSTS[0])
+                else:
+                    cluster.nodes[1].send_signal(signal.SIGSTOP)
+                # The elections do not count against a client's time limit.
+                await await_service(cluster.endpoints[1:])
+                self.started.set()
+                await asyncio.gather(*(event.wait() for event in finished))
+        finally:
+            cluster.isolate()
+            cluster.nodes[1].send_signal(signal.SIGCONT)
+        await await_service(cluster.endpoints)
+        self.ended.set()
+
+
+async def await_service(endpoints: list[str]) -> None:
+    """Waits until each endpoint serves a read of all groups."""
+    await asyncio.gather(*(Rival(endpoint, "").send("GET /kv?limit=1&consistency=global") for endpoint in endpoints))

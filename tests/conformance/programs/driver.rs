@@ -1,0 +1,163 @@
+//! `caucus-sdk-driver URL,URL TIMEOUT_SECONDS`: the program through which the conformance suite calls the Rust SDK.
+//!
+//! Each line of standard input is a call in JSON, and each line of standard output is its result.
+
+use std::time::Duration;
+
+use caucus_sdk::{Ask, Client, Endpoints, Error, Leadership, Lease, Lock, Watch, encoded};
+use futures::FutureExt as _;
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt as _, BufReader};
+use tokio::sync::mpsc;
+
+/// The object that the program has opened.
+enum DriverObject {
+    Lease(Lease),
+    Lock(Lock),
+    Leadership(Leadership),
+    Watch(mpsc::Receiver<Result<Value, Error>>),
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() {
+    let argument = |index| std::env::args().nth(index).expect("two arguments");
+    let urls: Vec<String> = argument(1).split(',').map(str::to_owned).collect();
+    let timeout = Duration::from_secs(argument(2).parse().expect("a timeout"));
+    let client = Client::of(Endpoints::new(&urls, timeout).expect("valid endpoints"));
+    let mut lines = BufReader::new(tokio::io::stdin()).lines();
+    let mut opened = None;
+    while let Ok(Some(line)) = lines.next_line().await {
+        let call = parse(line.as_bytes());
+        let operation = call["operation"].as_str().expect("an operation");
+        let result = match operation.split_once('.') {
+            Some((_, "close")) => close(opened.take().expect("an object")).await,
+            Some((_, name)) => call_object(opened.as_mut().expect("an object"), name, &call).await,
+            None => call_client(&client, operation, &call, &mut opened).await,
+        };
+        let reply = match result {
+            Ok(result) => json!({ "result": result }),
+            Err(error) => {
+                let is_unsent = matches!(error, Error::NoAnswer { unsent: true, .. });
+                let is_unknown = error.is_retryable() && !is_unsent;
+                json!({ "error": error.to_string(), "is_unknown": is_unknown })
+            }
+        };
+        println!("{reply}");
+    }
+}
+
+async fn call_client(
+    client: &Client,
+    operation: &str,
+    call: &Value,
+    opened: &mut Option<DriverObject>,
+) -> Result<Value, Error> {
+    let (first, second) = (&call["arguments"][0], &call["arguments"][1]);
+    let name = first.as_str().unwrap_or_default();
+    let seconds = |field: &str| Duration::from_secs(call[field].as_u64().expect("a duration"));
+    let value = |record: Option<Value>| record.unwrap_or_default()["value"].clone();
+    let mut open = |result, object| {
+        *opened = Some(object);
+        result
+    };
+    Ok(match operation {
+        "get" => value(client.get(name).await?),
+        "get_bytes" => json!(client.get_bytes(name).await?.as_deref().map(parse)),
+        "put" => json!(client.put(name, second).await?),
+        "delete" => json!(client.delete(name).await?),
+        "leader" => value(client.election(name).leader().await?),
+        "transact" => {
+            let done = client.txn(first).await?;
+            let changed = |index: usize| &done["results"][index]["changed"]["value"];
+            json!([done["succeeded"], changed(0), changed(1)])
+        }
+        "increment" => {
+            let path = format!("/v1/kv/{}/increment", encoded(name));
+            let request = Ask::new("POST".parse().expect("a method"), path).body(r#"{"by": 1}"#);
+            parse(client.once_for_text(request).await?.get().as_bytes())["value"].clone()
+        }
+        "watch" => {
+            let (sender, events) = mpsc::channel(16);
+            let watch = client.watch(name, call["from_revision"].as_u64());
+            tokio::spawn(follow(watch, sender));
+            open(Value::Null, DriverObject::Watch(events))
+        }
+        "lease" => {
+            let lease = client.lease(seconds("ttl")).await?;
+            open(json!(lease.id()), DriverObject::Lease(lease))
+        }
+        "lock" => {
+            let request = client.lock(name).ttl(seconds("ttl")).wait(seconds("wait"));
+            let lock = request.acquire().await?;
+            open(json!(lock.token()), DriverObject::Lock(lock))
+        }
+        "campaign" => {
+            let campaign = client.election(name).ttl(seconds("ttl"));
+            let leader = campaign.wait(seconds("wait")).lead().await?;
+            open(json!(leader.token()), DriverObject::Leadership(leader))
+        }
+        _ => panic!("unknown operation {operation}"),
+    })
+}
+
+async fn call_object(object: &mut DriverObject, name: &str, call: &Value) -> Result<Value, Error> {
+    Ok(match (name, object) {
+        ("is_alive", DriverObject::Lease(lease)) => json!(lease.is_alive()),
+        ("is_held", object) => {
+            // The runtime must first fire the timers that are due.
+            tokio::time::sleep(Duration::from_millis(1)).await;
+            json!(lost(object).now_or_never().is_none())
+        }
+        ("wait_lost", object) => {
+            lost(object).await;
+            json!(true)
+        }
+        ("proclaim", DriverObject::Leadership(leader)) => {
+            leader.proclaim(call["arguments"][0].clone()).await?;
+            Value::Null
+        }
+        ("next", DriverObject::Watch(events)) => {
+            let event = events.recv().await.expect("the watch is open")?;
+            let changes = event["changes"].as_array().expect("changes").iter();
+            changes.map(|change| change["value"].clone()).collect()
+        }
+        _ => panic!("the open object has no operation {name}"),
+    })
+}
+
+async fn lost(object: &DriverObject) {
+    match object {
+        DriverObject::Lease(lease) => lease.lost().await,
+        DriverObject::Lock(lock) => lock.lost().await,
+        DriverObject::Leadership(leader) => leader.lost().await,
+        DriverObject::Watch(_) => panic!("a watch cannot be lost"),
+    }
+}
+
+async fn close(object: DriverObject) -> Result<Value, Error> {
+    match object {
+        DriverObject::Lease(lease) => lease.revoke().await?,
+        DriverObject::Lock(lock) => lock.release().await?,
+        DriverObject::Leadership(leader) => leader.resign().await?,
+        DriverObject::Watch(_) => {}
+    }
+    Ok(Value::Null)
+}
+
+/// Reads a watch through both of its functions in turn, up to the first error.
+async fn follow(mut watch: Watch, sender: mpsc::Sender<Result<Value, Error>>) {
+    for is_raw in [false, true].into_iter().cycle() {
+        let event = match is_raw {
+            true => watch.next_line().await.map(|line| parse(&line)),
+            false => watch.next().await,
+        };
+        let has_failed = event.is_err();
+        if sender.send(event).await.is_err() || has_failed {
+            break;
+        }
+    }
+}
+
+fn parse(text: &[u8]) -> Value {
+    serde_json::from_slice(text).expect("valid JSON")
+}

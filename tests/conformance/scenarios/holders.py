@@ -1,0 +1,164 @@
+"""Locks, leaderships and leases: the program never reports a hold that another client has."""
+
+import asyncio
+import contextlib
+import dataclasses
+import json
+import urllib.parse
+from collections.abc import AsyncIterator
+from typing import Any
+
+from conformance.case import LIMIT_S, Case, Scenario, expect
+from conformance.programs import ClientError
+
+WAIT_S = 600
+
+
+@dataclasses.dataclass(frozen=True)
+class Recipe:
+    operation: str
+    path: str
+    enter: str
+    leave: str
+
+    async def acquire(self, case: Case, ttl: int = 0) -> int:
+        """A waiter must outlast every fault."""
+        try:
+            return int(await case.call(self.operation, "NAME", ttl=ttl or case.options.ttl, wait=WAIT_S))
+        except ClientError as error:
+            # The short request that precedes the wait has the ordinary timeout.
+            assert self.enter not in case.proxy.last_requests, f"the waiter gave up: {error}"
+            raise
+
+    async def compete(self, case: Case, wait: float = 0) -> Any:
+        return await case.rival.send(f'POST {self.path}/{self.enter} {{"ttl": 600, "wait": {wait}}}', 409)
+
+    async def entries(self, case: Case) -> list[Any]:
+        queue = await case.rival.send(f"GET {self.path}")
+        return [entry for part in ("holders", "waiters", "candidates") for entry in queue.get(part, ())]
+
+    async def check_and_release(self, case: Case, token: int, wait: float = 0) -> None:
+        """The rival keeps what it acquires, so a later report of the program proves an overlap without any clock."""
+        await case.settle()
+        rival = await self.compete(case, wait)
+        if await case.call("lock.is_held"):
+            assert not rival, f"two holders overlap: the program with token {token}, and the rival with {rival['token']}"
+        else:
+            assert case.may_fail, "the program lost its hold"
+        await case.call("lock.close")
+        assert not rival, "the release of a lost hold succeeded"
+        assert token not in [entry["token"] for entry in await self.entries(case)], "the hold outlasted its release"
+        rival = await self.compete(case, LIMIT_S)
+        assert rival and rival["token"] > token, f"the successor of token {token} is {rival}"
+        await case.settle()
+        expect("the holder", [entry["token"] for entry in await self.entries(case)][:1], [rival["token"]])
+
+    @contextlib.asynccontextmanager
+    async def behind_rival(self, case: Case, ttl: int = 0) -> AsyncIterator[asyncio.Task[int]]:
+        """The program waits during the block, and holds after it."""
+        rival = await self.compete(case)
+        waiter = asyncio.create_task(self.acquire(case, ttl))
+        try:
+            while not waiter.done() and len(await self.entries(case)) < 2:
+                await asyncio.sleep(0.3)
+            yield waiter
+            assert not waiter.done(), f"two holders overlap: the rival, and the program with token {waiter.result()}"
+            await case.rival.send(f"POST {self.path}/{self.leave} {json.dumps(rival)}")
+            assert await waiter > rival["token"], "the fencing token did not increase"
+        finally:
+            waiter.cancel()
+
+    async def free(self, case: Case) -> None:
+        await case.start_outage()
+        await self.check_and_release(case, await self.acquire(case))
+
+    async def waiting(self, case: Case) -> None:
+        async with self.behind_rival(case) as waiter:
+            await case.start_outage()
+        await self.check_and_release(case, waiter.result())
+
+    async def renewed(self, case: Case) -> None:
+        token = await self.acquire(case)
+        await case.start_outage()
+        await asyncio.sleep(case.options.ttl * 1.1)
+        await self.check_and_release(case, token)
+
+    async def cancelled_copy(self, case: Case) -> None:
+        """A copy of the request waits at the node that fails, and is cancelled after the original has been granted."""
+        failing = len(case.proxy.nodes)
+        case.proxy.nodes = [case.proxy.nodes[1], *case.proxy.nodes[1:], case.proxy.nodes[0]]
+        async with self.behind_rival(case, WAIT_S) as waiter:
+            copy = case.proxy.spawn(case.proxy.send_copy(failing, case.proxy.last_requests[self.enter]))
+            await asyncio.sleep(1)
+            await case.start_outage()
+        copy.cancel()
+        await self.check_and_release(case, waiter.result(), wait=2)
+
+    async def disconnected(self, case: Case) -> None:
+        await self.acquire(case)
+        case.proxy.disconnect()
+        assert await self.compete(case, LIMIT_S), "the hold of a disconnected program did not expire"
+        assert not await case.call("lock.is_held"), "two holders overlap: the disconnected program and the rival"
+        case.proxy.is_connected = True
+        await case.refusal("", case.call("lock.close"))
+
+    async def forced(self, case: Case) -> None:
+        """The lease survives, as it does after a forced release by a user who may not revoke it."""
+        await self.acquire(case)
+        await case.start_outage()
+        for entry in await self.entries(case):
+            await case.rival.send(f"DELETE /kv/{urllib.parse.quote(entry['key'], safe='')}", 404)
+        await case.call("lock.wait_lost")
+        assert not await case.call("lock.is_held"), "the program reports a hold after its loss"
+        await case.refusal("", case.call("lock.close"))
+
+    def scenarios(self) -> list[Scenario]:
+        name, operations = self.operation, (self.operation, "lock.is_held", "lock.close")
+        return [
+            Scenario(f"{name}-renewed", operations, self.renewed),
+            Scenario(f"{name}-disconnected", operations, self.disconnected, ("delay-response", "lose-response")),
+            Scenario(f"{name}-forced", (*operations, "lock.wait_lost"), self.forced),
+            Scenario(f"{name}-cancelled-copy", operations, self.cancelled_copy, ("freeze-node",)),
+            Scenario(f"{name}-waiting", operations, self.waiting),
+            Scenario(name, operations, self.free),
+        ]
+
+
+LOCK = Recipe("lock", "/locks/NAME", "acquire", "release")
+ELECTION = Recipe("campaign", "/elections/NAME", "campaign", "resign")
+
+
+async def refused_lock(case: Case) -> None:
+    await LOCK.compete(case)
+    await case.start_outage()
+    await case.refusal("not_acquired", case.call("lock", "NAME", ttl=case.options.ttl, wait=0))
+
+
+async def renewed_lease(case: Case) -> None:
+    show = f"GET /leases/{await case.call('lease', ttl=case.options.ttl)}"
+    await case.start_outage()
+    await asyncio.sleep(case.options.ttl * 1.1)
+    exists = await case.rival.send(show, 404)
+    if await case.call("lease.is_alive"):
+        assert exists, "the program trusts an expired lease"
+    else:
+        assert case.may_fail, "the program lost its lease"
+    await case.call("lease.close")
+    await case.settle()
+    expect("the revoked lease", await case.rival.send(show, 404), None)
+
+
+async def revoked_lease(case: Case) -> None:
+    await case.start_outage()
+    await case.rival.send(f"DELETE /leases/{await case.call('lease', ttl=case.options.ttl)}", 404)
+    await case.call("lease.wait_lost")
+    assert not await case.call("lease.is_alive"), "the program trusts a revoked lease"
+
+
+SCENARIOS = [
+    Scenario("lease-renewed", ("lease", "lease.is_alive", "lease.close"), renewed_lease),
+    Scenario("lease-revoked", ("lease", "lease.is_alive", "lease.wait_lost"), revoked_lease),
+    *LOCK.scenarios(),
+    *ELECTION.scenarios(),
+    Scenario("lock-refused", ("lock",), refused_lock),
+]
