@@ -46,7 +46,7 @@ impl Campaign {
             path: format!("/v1/elections/{}", encoded(name)),
             guard: GuardOptions::new(TTL_DEFAULT),
             wait: Duration::MAX,
-            value: RawValue::NULL.to_owned(),
+            value: written(&Value::from("")),
         }
     }
 
@@ -76,7 +76,7 @@ impl Campaign {
         self
     }
 
-    /// Sets the value that the leader proclaims.
+    /// Sets the value that the leader proclaims. The default is an empty string.
     pub fn value(self, value: Value) -> Campaign {
         self.value_as_written(written(&value))
     }
@@ -165,4 +165,15 @@ impl Leadership {
 
 fn written(value: &Value) -> Box<RawValue> {
     to_raw_value(value).expect("the value serializes to JSON")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_default_value_is_an_empty_string() {
+        let client = Client::new(&["http://127.0.0.1:1".to_owned()]).unwrap();
+        assert_eq!(client.election("a").value.get(), "\"\"");
+    }
 }
