@@ -44,6 +44,15 @@ async def test_a_write_with_a_lost_response_is_applied_once(client: AsyncClient,
 
 
 @through_proxy
+async def test_a_compaction_with_a_lost_response_succeeds(client: AsyncClient, proxy: Proxy) -> None:
+    revision = await client.put("/compacted", 1)
+    proxy.faults.append("drop")
+    await client.compact(revision)
+    with pytest.raises(caucus.CompactedError):
+        await client.compact(revision)
+
+
+@through_proxy
 async def test_a_lost_fetch_is_redelivered_without_a_recorded_response(client: AsyncClient, proxy: Proxy) -> None:
     await client.topics.create_consumer("fetched", "pool", shared=True)
     for value in "ab":

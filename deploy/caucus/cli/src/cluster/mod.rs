@@ -385,8 +385,12 @@ pub(crate) async fn group(Targeted(command, target): Targeted<GroupCommand>) -> 
         GroupCommand::Show { group } => print(target, format!("/v1/groups/{group}")).await,
         GroupCommand::TransferLeader { group, to } => {
             let path = format!("/v1/groups/{group}/transfer-leader");
-            let body = to.map_or_else(|| json!({}), |to| json!({ "to": to }));
-            print_response(&target, &post(path, body).repeatable()).await
+            let request = match to {
+                Some(to) => post(path, json!({ "to": to })).repeatable(),
+                // A retry would move the leadership again, possibly back to its first node.
+                None => post(path, json!({})),
+            };
+            print_response(&target, &request).await
         }
         GroupCommand::MoveReplica {
             group,

@@ -8,6 +8,7 @@ from caucus._arguments import checked_methods
 from caucus._encoding import Fields, Key, key_bytes, key_fields, segment
 from caucus._request import Request
 from caucus._transport import Api
+from caucus.errors import CompactedError
 from caucus.records import Record, read_record
 from caucus.resources import opens
 from caucus.streams import AsyncListing, AsyncStream, open_stream
@@ -95,7 +96,12 @@ class KeyApi(Api):
 
     async def compact(self, revision: int) -> None:
         """Discards the history of all keys up to a revision."""
-        await self._transport.send(Request("POST", "/v1/compact", json={"revision": revision}))
+        try:
+            await self._transport.send(Request("POST", "/v1/compact", json={"revision": revision}))
+        except CompactedError as error:
+            # A retry finds the compaction of an attempt whose response was lost.
+            if error.outcome != "unknown":
+                raise
 
     @opens
     async def watch(
