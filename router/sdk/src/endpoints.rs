@@ -413,7 +413,9 @@ impl Endpoints {
     async fn whole(&self, index: usize, body: Incoming) -> Result<Bytes, Error> {
         let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await;
         let body = body.map_err(|error| match error.is::<LengthLimitError>() {
-            true => Error::unreadable(format!("the response exceeds {ANSWER_BYTES_MAX} bytes")),
+            true => Error::unreadable(format!(
+                "the request succeeded, but its response exceeds {ANSWER_BYTES_MAX} bytes"
+            )),
             false => self.no_answer(index, error.to_string(), false),
         })?;
         Ok(body.to_bytes())

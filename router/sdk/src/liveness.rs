@@ -4,8 +4,8 @@
 //! lock or a quiet watch, so the client probes `/healthz` on another connection. An endpoint counts as unresponsive only
 //! while another endpoint responds: a client with a slow network, or without an alternative, keeps waiting.
 //!
-//! An isolated node responds and sends heartbeats, but fails `/readyz` within about 6 s. It counts as isolated only while
-//! another endpoint is ready, so a cluster without a quorum still receives the requests that need none.
+//! An isolated node responds and sends heartbeats, but fails a readiness check. It counts as isolated only while another
+//! endpoint passes the same check, so a cluster without a quorum still receives the requests that need none.
 
 use std::future::pending;
 use std::sync::{Mutex, MutexGuard};
@@ -34,11 +34,27 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 pub(crate) const PROBE_BYTES_MAX: usize = 4096;
 /// The interval between readiness probes, and their timeout. A node needs up to 1 s to find that it is not ready.
 const READINESS_INTERVAL: Duration = Duration::from_secs(2);
+/// The time for which a write relies on a failed readiness probe, so that the outage of one group delays few writes.
+const FAILURE_AGE_MAX: Duration = Duration::from_secs(10);
+/// The comparisons in a row that confirm a lost group. An election can end between the probes of one comparison.
+const CONFIRMATIONS: usize = 2;
 
 pub(crate) const UNRESPONSIVE: &str = "the node is not responding";
-const ISOLATED: &str = "the node is not ready";
+pub(crate) const ISOLATED: &str = "the node is not ready";
 
 pub(crate) type HttpClient = Client<HttpsConnector<HttpConnector>, Full<Bytes>>;
+
+/// The groups that a ready node must reach.
+#[derive(Debug, Clone, Copy)]
+enum ReadinessScope {
+    /// An isolated node fails within about 6 s. This check also distinguishes nodes while a group has no quorum.
+    AnyGroup,
+    /// A node fails at once without the placement leader, and within 2 s without one of the data groups.
+    AllGroups,
+}
+
+/// The time and the result of the last readiness probe. The lock is held during a probe.
+type LastReadiness = tokio::sync::Mutex<Option<(Instant, Option<bool>)>>;
 
 /// The last response of each endpoint, shared by all requests and streams of a client.
 #[derive(Debug)]
@@ -53,15 +69,16 @@ struct Endpoint {
     responded: Mutex<Option<Instant>>,
     /// Held during a probe, so that concurrent requests share one.
     probing: tokio::sync::Mutex<()>,
-    /// The time and the result of the last readiness probe. The lock is held during a probe.
-    readiness: tokio::sync::Mutex<Option<(Instant, Option<bool>)>>,
+    any_group: LastReadiness,
+    all_groups: LastReadiness,
 }
 
 impl EndpointLiveness {
     pub(crate) fn new(client: HttpClient, bases: &[String]) -> EndpointLiveness {
         let endpoint = |base: &String| Endpoint {
             base: base.clone(),
-            readiness: tokio::sync::Mutex::default(),
+            any_group: LastReadiness::default(),
+            all_groups: LastReadiness::default(),
             responded: Mutex::default(),
             probing: tokio::sync::Mutex::default(),
         };
@@ -81,25 +98,29 @@ impl EndpointLiveness {
         (0..self.endpoints.len()).any(|index| self.responded(index).is_some())
     }
 
-    /// Fails with the reason why an endpoint must not receive a write. An endpoint that refuses connections passes,
-    /// because a request to it fails at once.
-    pub(crate) async fn check_write(
-        &self,
-        index: usize,
-        is_repeatable: bool,
-    ) -> Result<(), &'static str> {
+    /// An endpoint that refuses connections is not unresponsive, because a request to it fails at once.
+    pub(crate) async fn is_unresponsive(&self, index: usize) -> bool {
         if self.endpoints.len() == 1 {
-            return Ok(());
+            return false;
         }
         tokio::select! {
             biased;
-            _ = self.probe(index) => {}
-            () = self.alternative(index) => return Err(UNRESPONSIVE),
+            _ = self.probe(index) => false,
+            () = self.alternative(index) => true,
         }
-        match !is_repeatable && Box::pin(self.is_isolated(index)).await {
-            true => Err(ISOLATED),
-            false => Ok(()),
+    }
+
+    /// Whether a write that is sent only once should go to another endpoint.
+    pub(crate) async fn prefers_another(&self, index: usize) -> bool {
+        if self.endpoints.len() == 1 {
+            return false;
         }
+        let check = |scope| Box::pin(self.is_isolated(index, scope, FAILURE_AGE_MAX));
+        let (any, all) = tokio::join!(
+            check(ReadinessScope::AnyGroup),
+            check(ReadinessScope::AllGroups)
+        );
+        any || all
     }
 
     /// Completes with the reason when an endpoint with an open request can no longer serve.
@@ -111,23 +132,31 @@ impl EndpointLiveness {
         // The boxes keep the future of each request small.
         tokio::select! {
             () = Box::pin(self.silence(index)) => UNRESPONSIVE,
-            () = Box::pin(self.isolation(index)) => ISOLATED,
+            () = Box::pin(self.isolation(index, ReadinessScope::AnyGroup, 0)) => ISOLATED,
+            () = Box::pin(self.isolation(index, ReadinessScope::AllGroups, CONFIRMATIONS)) => ISOLATED,
         }
     }
 
-    async fn isolation(&self, index: usize) {
-        while !self.is_isolated(index).await {
+    async fn isolation(&self, index: usize, scope: ReadinessScope, confirmations: usize) {
+        loop {
+            let mut is_isolated = self.is_isolated(index, scope, FRESH).await;
+            for _ in 0..confirmations {
+                is_isolated = is_isolated && self.is_isolated(index, scope, Duration::ZERO).await;
+            }
+            if is_isolated {
+                return;
+            }
             sleep(READINESS_INTERVAL).await;
         }
     }
 
-    async fn is_isolated(&self, index: usize) -> bool {
-        if self.is_ready(index).await != Some(false) {
+    async fn is_isolated(&self, index: usize, scope: ReadinessScope, age_max: Duration) -> bool {
+        if self.is_ready(index, scope, age_max).await != Some(false) {
             return false;
         }
         let mut others = FuturesUnordered::new();
         for offset in 1..self.endpoints.len() {
-            others.push(self.is_ready((index + offset) % self.endpoints.len()));
+            others.push(self.is_ready((index + offset) % self.endpoints.len(), scope, age_max));
         }
         while let Some(is_ready) = others.next().await {
             if is_ready == Some(true) {
@@ -138,14 +167,26 @@ impl EndpointLiveness {
     }
 
     /// Returns `None` if the endpoint does not respond. A proxy that hides the route counts as ready.
-    async fn is_ready(&self, index: usize) -> Option<bool> {
-        let mut last = self.endpoints[index].readiness.lock().await;
+    /// An earlier result counts for `age_max`, but a success for no longer than [`FRESH`].
+    async fn is_ready(
+        &self,
+        index: usize,
+        scope: ReadinessScope,
+        age_max: Duration,
+    ) -> Option<bool> {
+        let (endpoint, called) = (&self.endpoints[index], Instant::now());
+        let (last, path) = match scope {
+            ReadinessScope::AnyGroup => (&endpoint.any_group, "/readyz"),
+            ReadinessScope::AllGroups => (&endpoint.all_groups, "/readyz/linearizable_read"),
+        };
+        let mut last = last.lock().await;
         if let Some((at, is_ready)) = *last
-            && at.elapsed() < FRESH
+            && called < at + age_max
+            && (is_ready != Some(true) || called < at + FRESH)
         {
             return is_ready;
         }
-        let status = timeout(READINESS_INTERVAL, self.status(index, "/readyz")).await;
+        let status = timeout(READINESS_INTERVAL, self.status(index, path)).await;
         let is_ready = status.ok().flatten().map(|it| !it.is_server_error());
         *last = Some((Instant::now(), is_ready));
         is_ready

@@ -7,7 +7,7 @@ use hyper::Method;
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::{Ask, Client, Endpoints};
 
@@ -39,6 +39,11 @@ struct NodeStub {
 
 impl NodeStub {
     async fn start(readiness: u16, script: Vec<String>) -> NodeStub {
+        NodeStub::with_probes([readiness; 2], Duration::ZERO, script).await
+    }
+
+    /// The readiness probes of any group and of all groups return these statuses after `delay`.
+    async fn with_probes([any, all]: [u16; 2], delay: Duration, script: Vec<String>) -> NodeStub {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let heads = Arc::<Mutex<Vec<String>>>::default();
@@ -53,13 +58,17 @@ impl NodeStub {
                     }
                     let reply = match head.split(' ').nth(1) {
                         Some("/healthz") => response(200, ""),
-                        Some("/readyz") => response(readiness, ""),
+                        Some("/readyz") => response(any, ""),
+                        Some("/readyz/linearizable_read") => response(all, ""),
                         _ => {
                             let mut received = received.lock().unwrap();
                             received.push(head.clone());
                             script[received.len().min(script.len()) - 1].clone()
                         }
                     };
+                    if head.starts_with("GET /readyz") {
+                        sleep(delay).await;
+                    }
                     socket.write_all(reply.as_bytes()).await?;
                     socket.read_to_end(&mut Vec::new()).await
                 });
@@ -106,13 +115,46 @@ async fn a_write_without_a_key_prefers_a_ready_node_and_is_sent_once() {
 }
 
 #[tokio::test]
-async fn a_stream_leaves_an_isolated_node() {
-    let first = NodeStub::start(503, vec![STREAM.to_owned()]).await;
-    let second = NodeStub::start(200, vec![format!("{STREAM}{CHANGE}")]).await;
-    let mut watch = client_of(&[&first, &second]).watch("a", Some(8));
-    // The limit is below the time after which a silent stream reconnects.
-    let change = timeout(LIMIT / 2, watch.next()).await.unwrap();
-    assert_eq!(change.unwrap()["revision"], 8);
+async fn a_write_without_a_key_avoids_a_node_that_has_lost_a_group() {
+    let first =
+        NodeStub::with_probes([200, 503], Duration::ZERO, vec![transient(504, "deadline")]).await;
+    let second = NodeStub::start(200, vec![response(200, DONE)]).await;
+    let write = Ask::new(Method::POST, "/v1/txn".to_owned());
+    client_of(&[&first, &second])
+        .endpoints()
+        .send(&write)
+        .await
+        .unwrap();
+}
+
+#[tokio::test]
+async fn slow_readiness_probes_do_not_use_up_the_timeout() {
+    let delay = Duration::from_millis(1600);
+    let node = NodeStub::with_probes([503; 2], delay, vec![response(200, DONE)]).await;
+    let urls = [node.url.clone(), node.url.clone()];
+    let endpoints = Endpoints::new(&urls, Duration::from_secs(3)).unwrap();
+    let write = Ask::new(Method::POST, "/v1/txn".to_owned());
+    endpoints.send(&write).await.unwrap();
+    assert_eq!(endpoints.in_use(), 0);
+}
+
+#[tokio::test]
+async fn a_stream_leaves_a_node_that_reaches_fewer_groups() {
+    for (worse, better) in [([503, 503], [200, 503]), ([200, 503], [200, 200])] {
+        let first = NodeStub::with_probes(worse, Duration::ZERO, vec![STREAM.to_owned()]).await;
+        let second =
+            NodeStub::with_probes(better, Duration::ZERO, vec![format!("{STREAM}{CHANGE}")]).await;
+        let mut watch = client_of(&[&first, &second]).watch("a", Some(8));
+        // The limit is below the time after which a silent stream reconnects.
+        let change = timeout(LIMIT / 2, watch.next()).await.unwrap();
+        assert_eq!(change.unwrap()["revision"], 8);
+    }
+}
+
+#[test]
+fn a_watch_can_be_created_outside_a_runtime() {
+    let client = Client::new(&["http://127.0.0.1:1".to_owned()]).unwrap();
+    let _watch = client.watch("a", None);
 }
 
 #[tokio::test]

@@ -17,18 +17,19 @@ FRAGMENT = b'{"event":"changes","revision":8,"more":true,"changes":[{"type":"del
 
 
 @contextlib.asynccontextmanager
-async def scripted(readiness: int, lines: bytes, delay: float = 0) -> AsyncIterator[str]:
-    """Serves the probes, and streams that stay open after these lines."""
+async def scripted(readiness: int, lines: bytes, delay: float = 0, all_groups: int = 503) -> AsyncIterator[str]:
+    """Serves the probes, and streams that send heartbeats after these lines."""
 
     async def handle(request: web.BaseRequest) -> web.StreamResponse:
         if request.path != "/v1/watch":
-            return web.Response(status=readiness if request.path == "/readyz" else 200)
+            return web.Response(status={"/readyz": readiness, "/readyz/linearizable_read": all_groups}.get(request.path, 200))
         response = web.StreamResponse()
         await response.prepare(request)
         await asyncio.sleep(delay)
         await response.write(lines)
-        await asyncio.Event().wait()
-        return response
+        while True:
+            await asyncio.sleep(0.5)
+            await response.write(b'{"event":"alive"}\n')
 
     runner = web.ServerRunner(web.Server(handle, handler_cancellation=True), shutdown_timeout=0.1)
     await runner.setup()
@@ -52,6 +53,10 @@ def first_keys(*nodes: contextlib.AbstractAsyncContextManager[str]) -> list[str]
 
 def test_a_stream_leaves_an_isolated_node_and_discards_its_fragments() -> None:
     assert first_keys(scripted(503, FRAGMENT), scripted(200, FRAGMENT + CHANGE)) == ["a", "b"]
+
+
+def test_a_stream_leaves_a_ready_node_that_has_lost_a_group() -> None:
+    assert first_keys(scripted(200, b""), scripted(200, CHANGE, all_groups=200)) == ["b"]
 
 
 def test_a_stream_stays_while_no_node_is_ready() -> None:

@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::hinted::HintedAttempt;
 use super::{Ask, EndpointFailure, Endpoints, Error, RetryState};
 use crate::clock;
+use crate::liveness::{ISOLATED, UNRESPONSIVE};
 
 /// The longest wait for a keepalive response before the next endpoint is tried as well.
 const HEDGE_DELAY_MAX: Duration = Duration::from_secs(1);
@@ -92,26 +93,27 @@ impl Endpoints {
         let timed_out = |limit: Duration, unsent| {
             self.no_answer(index, format!("no response within {limit:?}"), unsent)
         };
+        let skipped = |reason: &str| {
+            FailoverAttempt::Abandoned(self.no_answer(index, reason.to_owned(), true))
+        };
         let started = Instant::now();
         // A frozen node executes a buffered write when it resumes, so a write is only sent to a node that responds.
         if request.method != Method::GET {
-            let check = self.liveness.check_write(index, request.is_repeatable());
-            match timeout(self.timeout, check).await {
-                Ok(Ok(())) => {}
-                Ok(Err(reason)) => {
-                    return FailoverAttempt::Abandoned(self.no_answer(
-                        index,
-                        reason.to_owned(),
-                        true,
-                    ));
-                }
+            match timeout(self.timeout, self.liveness.is_unresponsive(index)).await {
+                Ok(false) => {}
+                Ok(true) => return skipped(UNRESPONSIVE),
                 Err(_) => return FailoverAttempt::Abandoned(timed_out(self.timeout, true)),
             }
+        }
+        // Readiness probes are slow during an outage, and must not use up the timeout of a write that can succeed.
+        let left = limit.saturating_sub(started.elapsed());
+        if !request.is_repeatable() && self.liveness.prefers_another(index).await {
+            return skipped(ISOLATED);
         }
         tokio::select! {
             biased;
             outcome = self.exchange(index, request) => FailoverAttempt::Ended(outcome),
-            () = sleep(limit.saturating_sub(started.elapsed())) => FailoverAttempt::Abandoned(timed_out(limit, false)),
+            () = sleep(left) => FailoverAttempt::Abandoned(timed_out(limit, false)),
             // Any other request has an unknown outcome once it is abandoned, so it gets its full timeout.
             reason = self.liveness.failure(index), if request.is_repeatable() => {
                 FailoverAttempt::Abandoned(self.no_answer(index, reason.to_owned(), false))

@@ -8,7 +8,7 @@
 //! Invariant: of two lines with the same key, the later one wins. No chunk therefore contains a key twice, and a line
 //! waits while its key is in flight.
 //!
-//! A put with an unknown outcome is retried, which is safe because it sets the same value.
+//! A put with an unknown outcome is retried. It sets the same value, but can overwrite another client's change.
 
 mod sender;
 

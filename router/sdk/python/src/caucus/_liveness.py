@@ -4,8 +4,8 @@ A frozen endpoint neither responds nor closes its connections. A timeout cannot 
 watch, so the client probes `/healthz` on another connection. An endpoint counts as unresponsive only while another endpoint
 responds: a client with a slow network, or without an alternative, keeps waiting.
 
-An isolated node responds and sends heartbeats, but fails `/readyz` within about 6 s. It counts as isolated only while another
-endpoint is ready, so a cluster without a quorum still receives the requests that need none.
+An isolated node responds and sends heartbeats, but fails a readiness check. It counts as isolated only while another endpoint
+passes the same check, so a cluster without a quorum still receives the requests that need none.
 """
 
 import asyncio
@@ -29,6 +29,12 @@ READINESS_INTERVAL = 2.0
 """The seconds between readiness probes, and their timeout. A node needs up to 1 s to find that it is not ready."""
 PROBE_TIMEOUT = 5.0
 RETRY_PAUSE = 0.2
+ANY_GROUP = "/readyz"
+"""An isolated node fails within about 6 s. This check also distinguishes nodes while a group has no quorum."""
+ALL_GROUPS = "/readyz/linearizable_read"
+"""A node fails at once without the placement leader, and within 2 s without one of the data groups."""
+CONFIRMATIONS = 2
+"""The comparisons in a row that confirm a lost group. An election can end between the probes of one comparison."""
 
 
 class Liveness:
@@ -39,8 +45,9 @@ class Liveness:
         self._responded = [-math.inf for _ in pool.bases]
         # Concurrent requests share one probe.
         self._probing = [asyncio.Lock() for _ in pool.bases]
-        self._probing_readiness = [asyncio.Lock() for _ in pool.bases]
-        self._readiness: list[tuple[float, bool | None]] = [(-math.inf, None) for _ in pool.bases]
+        checks = [(endpoint, path) for endpoint in range(len(pool.bases)) for path in (ANY_GROUP, ALL_GROUPS)]
+        self._probing_readiness = {check: asyncio.Lock() for check in checks}
+        self._readiness: dict[tuple[int, str], tuple[float, bool | None]] = dict.fromkeys(checks, (-math.inf, None))
 
     @property
     def has_responded(self) -> bool:
@@ -57,7 +64,7 @@ class Liveness:
         return await race(self._probe(endpoint), self._alternative(endpoint)) != endpoint
 
     @asynccontextmanager
-    async def limit(self, endpoint: int, seconds: float) -> AsyncIterator[None]:
+    async def limit(self, endpoint: int, seconds: float | None) -> AsyncIterator[None]:
         """Raises `TimeoutError` in the block after `seconds`, or earlier if the endpoint can no longer serve."""
         monitors: list[asyncio.Task[None]] = []
         async with asyncio.timeout(seconds) as timeout:
@@ -76,7 +83,8 @@ class Liveness:
         if len(self._responded) == 1:
             return
         with suppress(ClosedError):
-            await race(self._silence(endpoint), self._isolation(endpoint))
+            isolations = self._isolation(endpoint, ANY_GROUP, 0), self._isolation(endpoint, ALL_GROUPS, CONFIRMATIONS)
+            await race(self._silence(endpoint), *isolations)
             if not timeout.expired():
                 timeout.reschedule(0)
 
@@ -84,14 +92,20 @@ class Liveness:
         while await race(self._response(endpoint), self._alternative(endpoint)) == endpoint:
             await asyncio.sleep(INTERVAL)
 
-    async def _isolation(self, endpoint: int) -> None:
-        while not await self._is_isolated(endpoint):
+    async def _isolation(self, endpoint: int, path: str, confirmations: int) -> None:
+        while True:
+            is_isolated = await self._is_isolated(endpoint, path, FRESH)
+            for _ in range(confirmations):
+                is_isolated = is_isolated and await self._is_isolated(endpoint, path, 0)
+            if is_isolated:
+                return
             await asyncio.sleep(READINESS_INTERVAL)
 
-    async def _is_isolated(self, endpoint: int) -> bool:
-        if await self._is_ready(endpoint) is not False:
+    async def _is_isolated(self, endpoint: int, path: str, age_max: float) -> bool:
+        if await self._is_ready(endpoint, path, age_max) is not False:
             return False
-        others = {asyncio.create_task(self._is_ready(other)) for other in range(len(self._responded)) if other != endpoint}
+        endpoints = range(len(self._responded))
+        others = {asyncio.create_task(self._is_ready(other, path, age_max)) for other in endpoints if other != endpoint}
         try:
             pending = others
             while pending:
@@ -102,21 +116,22 @@ class Liveness:
         finally:
             await cancel(others)
 
-    async def _is_ready(self, endpoint: int) -> bool | None:
+    async def _is_ready(self, endpoint: int, path: str, age_max: float) -> bool | None:
         """Returns `None` if the endpoint does not respond. A proxy that hides the route counts as ready."""
-        async with self._probing_readiness[endpoint]:
-            probed, is_ready = self._readiness[endpoint]
-            if time.monotonic() - probed < FRESH:
+        called = time.monotonic()
+        async with self._probing_readiness[endpoint, path]:
+            probed, is_ready = self._readiness[endpoint, path]
+            if called < probed + age_max:
                 return is_ready
             try:
                 async with asyncio.timeout(READINESS_INTERVAL):
-                    await (await self._pool.begin(self._pool.bases[endpoint], Request("GET", "/readyz"))).read()
+                    await (await self._pool.begin(self._pool.bases[endpoint], Request("GET", path))).read()
                 is_ready = True
             except ServerError as error:
                 is_ready = error.status < 500
             except (TransportError, TimeoutError):
                 is_ready = None
-            self._readiness[endpoint] = time.monotonic(), is_ready
+            self._readiness[endpoint, path] = time.monotonic(), is_ready
             return is_ready
 
     def _is_fresh(self, endpoint: int) -> bool:

@@ -172,14 +172,23 @@ class AsyncStream(AsyncResource, Generic[T]):
         liveness = self._transport.liveness
         while True:
             try:
-                async with liveness.limit(response.endpoint, SILENCE_MAX):
-                    message = await response.next_message()
+                async with liveness.limit(response.endpoint, None):
+                    message = await _skip_heartbeats(response)
             except TimeoutError:
                 raise RequestTimeoutError(f"{response.context} failed: the node is not responding or not ready") from None
             if message.get("event") == "end":
                 raise from_problem(response.context, message)
             for item in self._source.decode(message):
                 await self._deliver(item)
+
+
+async def _skip_heartbeats(response: Response) -> Fields:
+    """An isolated node also sends heartbeats, so they must not restart its probes."""
+    while True:
+        async with asyncio.timeout(SILENCE_MAX):
+            message = await response.next_message()
+        if message.get("event") != "alive":
+            return message
 
 
 async def _connect(transport: Transport, source: Source[T]) -> Response:
