@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator, Sequence
 from harness.system import Failed
 
 CREATE, GET_DATA, SET_DATA, GET_CHILDREN = 1, 4, 5, 8
+SEQUENTIAL = 2
 TIMEOUT_S = 30
 
 
@@ -45,8 +46,8 @@ class Session:
             raise Failed(f"the ZooKeeper operation {operation} on {path!r} failed with {code}")
         return frame[16:]
 
-    def create(self, path: bytes) -> None:
-        self.call(CREATE, path, sized(b"") + number(1) + number(31) + sized(b"world") + sized(b"anyone") + number(0))
+    def create(self, path: bytes, flags: int = 0) -> None:
+        self.call(CREATE, path, sized(b"") + number(1) + number(31) + sized(b"world") + sized(b"anyone") + number(flags))
 
 
 @contextlib.contextmanager
@@ -70,6 +71,7 @@ def exercise(endpoints: Sequence[str], parent: bytes, put: Callable[[int, bytes]
                 session.create(parent)
             names.append(b"%d" % index)
             child = parent + b"/" + names[-1]
+            session.create(b"/", SEQUENTIAL)
             session.create(child)
             session.create(child + b"/below")
             put(index + 1, child + b"/below")

@@ -43,6 +43,7 @@ pub enum FormatLevel {
     /// Batches carry the `mtime` for puts of znodes, and `setData` clears a znode's content type.
     /// The deletion of a large topic writes a tombstone, and a fetched range stores the gap that it has reported.
     /// The secret of a ZooKeeper session's lease depends on its tree.
+    /// A sequential create with the path `/` waits for locks on the new child.
     Release0_5 = 13,
 }
 

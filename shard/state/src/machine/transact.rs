@@ -118,7 +118,8 @@ impl GroupState {
         (tree, request): (&api::Txn, Option<&Write>),
         revision: u64,
     ) -> Result<WriteVerdict, Error> {
-        if let Some(refusal) = self.check_conflicts(|| txn::read_write_set(tree), revision) {
+        let set = || txn::read_write_set_at(tree, self.applies(FormatLevel::Release0_5));
+        if let Some(refusal) = self.check_conflicts(set, revision) {
             return Ok(WriteVerdict::Refused(refusal));
         }
         let evaluated = self.evaluate(txn, routing, vnodes, (tree, &[]), revision);

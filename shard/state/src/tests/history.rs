@@ -25,8 +25,8 @@ pub(super) const VNODES: u32 = 16;
 const SESSIONS: u8 = 3;
 
 /// The group under test. `OTHER` is its peer in cross-group transactions.
-const GROUP: u32 = 5;
-const OTHER: u32 = 6;
+pub(super) const GROUP: u32 = 5;
+pub(super) const OTHER: u32 = 6;
 
 /// The spec of one write that a leader might propose.
 #[derive(Clone, Debug)]

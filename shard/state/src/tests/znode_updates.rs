@@ -2,12 +2,14 @@
 
 use bytes::Bytes;
 use caucus_api::shard::change::By;
-use caucus_api::shard::{Place, Put};
+use caucus_api::shard::{Participant, Place, Prepare, Put};
 use caucus_api::txn::TxnBuilder;
 use caucus_api::{TxnOp, WriteAction, ZnodeStepKind, znode};
 use caucus_ring::FormatLevel;
 
-use super::znodes::{ZnodeFixture, create, step};
+use super::super::{WriteRejection, WriteVerdict};
+use super::history::{GROUP, OTHER, owned};
+use super::znodes::{ZnodeFixture, create, sequential, step};
 
 const LEVELS: [u32; 2] = [0, FormatLevel::Release0_5.number()];
 
@@ -64,5 +66,35 @@ fn set_data_clears_the_content_type_from_level_13() {
         assert!(!tree.records()[&key].content_type.is_empty());
         tree.run(vec![step(ZnodeStepKind::Set, "/a")]).unwrap();
         assert_eq!(tree.records()[&key].content_type.is_empty(), level > 0);
+    }
+}
+
+#[test]
+fn a_sequential_create_of_the_root_path_respects_the_childs_lock_from_level_13() {
+    for level in LEVELS {
+        let mut tree = ZnodeFixture::new();
+        tree.batch.level = level;
+        let first = tree.run(vec![sequential("/")]).unwrap().remove(0);
+        let next = format!("/{:010}", first[1..].parse::<u32>().unwrap() + 1);
+        let child = znode::key(&tree.root, next.as_bytes());
+        let prepare = Prepare {
+            txn: Some(TxnBuilder::new().put(&child, json_put()).build()),
+            coordinator: OTHER,
+            attempt: tree.revision,
+            participants: vec![Participant {
+                group: GROUP,
+                vnodes: owned().to_packed().into(),
+            }],
+            ..Prepare::default()
+        };
+        let held = tree.write(&child, WriteAction::Prepare(prepare));
+        assert!(matches!(held, WriteVerdict::Prepared { .. }), "{held:?}");
+        let operation = TxnOp::Znodes(tree.operation_of(vec![sequential("/")]));
+        let txn = TxnBuilder::new().operation(operation).build();
+        // Reads wait for the write at every level.
+        assert!(crate::txn::read_write_set(&txn).writes_key(&child));
+        let verdict = tree.write(&child, WriteAction::Txn(txn));
+        let is_locked = matches!(verdict, WriteVerdict::Refused(WriteRejection::Locked(_)));
+        assert_eq!(is_locked, level > 0, "{verdict:?}");
     }
 }

@@ -50,7 +50,7 @@ pub(super) fn delete(path: &str) -> ZnodeStep {
     step(ZnodeStepKind::Delete, path)
 }
 
-fn sequential(path: &str) -> ZnodeStep {
+pub(super) fn sequential(path: &str) -> ZnodeStep {
     ZnodeStep {
         is_sequential: true,
         ..create(path)

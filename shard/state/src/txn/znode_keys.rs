@@ -9,8 +9,8 @@ use super::journal;
 use super::locks::ReadWriteSet;
 use crate::leases::{self, LeaseChanges, LeaseTable};
 
-/// Adds the keys that the steps read and write to `set`.
-pub(super) fn touch(request: &Znodes, set: &mut ReadWriteSet) {
+/// Adds the keys that the steps read and write to `set`. `is_release_0_5` is false for a log entry below format level 13.
+pub(super) fn touch(request: &Znodes, is_release_0_5: bool, set: &mut ReadWriteSet) {
     let root = &request.root;
     if request.session != 0 {
         set.key(&leases::lock_key(request.session), false);
@@ -36,6 +36,10 @@ pub(super) fn touch(request: &Znodes, set: &mut ReadWriteSet) {
             }
             ZnodeStepKind::Create | ZnodeStepKind::Delete | ZnodeStepKind::Expire => {
                 match step.is_sequential {
+                    // The key of `/` is no prefix of its children's keys. A number starts with `-` or a digit.
+                    true if is_release_0_5 && step.path == "/" => {
+                        set.range(&znode::key(root, b"/-"), &znode::key(root, b"/:"), true);
+                    }
                     // The exact name is known only at execution.
                     true => set.range(&node, &prefix_end(&node).unwrap_or_default(), true),
                     false => set.key(&node, true),
