@@ -20,7 +20,7 @@ use super::client::{Client, PendingZkReply, ZkBatchResult};
 use super::disconnect::Disconnector;
 use super::failure::ZkFailure;
 use super::handshake::greet;
-use super::keepalive::{NOT_RENEWED, SessionRegistration};
+use super::keepalive::{SessionRegistration, ZkTimeouts};
 use super::pipeline::{self, PipelinedRequest};
 use super::slow::RunningZkBatch;
 use super::statistics::{ConnectionStats, LastResponse, StatsEntry};
@@ -184,21 +184,14 @@ impl ZkConnection {
         }
     }
 
-    /// Fails if a timeout has passed, and otherwise returns the earliest time at which one can.
     fn check_timeouts(&self, last_activity: Instant) -> Result<Instant, ZkFailure> {
-        let (now, limit) = (Instant::now(), self.client.session.session_timeout);
-        let silent = last_activity + limit;
-        let blocked = self.wire.blocked_since.unwrap_or(now) + limit;
-        let (deadline, why) = (
-            silent,
-            "no message from the client within the session timeout",
-        )
-            .min((blocked, "the client is not reading responses"))
-            .min((self.place.safe_until().unwrap_or(now + limit), NOT_RENEWED));
-        match now < deadline {
-            true => Ok(deadline),
-            false => Err(ZkFailure::Disconnect(why.to_owned())),
-        }
+        let timeouts = ZkTimeouts {
+            session_timeout: self.client.session.session_timeout,
+            last_activity,
+            blocked_since: self.wire.blocked_since,
+            safe_until: self.place.safe_until(),
+        };
+        timeouts.check(Instant::now())
     }
 
     /// Releases everything but the socket.

@@ -17,6 +17,7 @@ use caucus_sync::atomic::{AtomicBool, Ordering};
 use tokio::time::{Instant, interval, timeout_at};
 
 use super::disconnect::Disconnector;
+use super::failure::ZkFailure;
 use super::session::{MARGIN, ZkSession};
 use super::tree::ZnodeTree;
 
@@ -27,7 +28,7 @@ const CLOSE_AHEAD: Duration = Duration::from_millis(500);
 /// The maximum number of sessions renewed per request.
 const TOGETHER_MAX: usize = 5000;
 /// The reason for closing a connection whose lease may expire soon.
-pub(super) const NOT_RENEWED: &str =
+const NOT_RENEWED: &str =
     "the node cannot renew the session in time; check `caucus cluster status`";
 
 /// The sessions that are attached to this node's connections.
@@ -60,11 +61,39 @@ pub(super) struct SessionRegistration {
     ttl: Duration,
 }
 
+/// The times that determine when a connection closes.
+pub(super) struct ZkTimeouts {
+    pub(super) session_timeout: Duration,
+    pub(super) last_activity: Instant,
+    pub(super) blocked_since: Option<Instant>,
+    pub(super) safe_until: Option<Instant>,
+}
+
+impl ZkTimeouts {
+    /// Fails if a timeout has passed, and otherwise returns the earliest time at which one can.
+    pub(super) fn check(&self, now: Instant) -> Result<Instant, ZkFailure> {
+        let limit = self.session_timeout;
+        let silent = "no message from the client within the session timeout";
+        let blocked = self.blocked_since.unwrap_or(now) + limit;
+        let (deadline, why) = (self.last_activity + limit, silent)
+            .min((blocked, "the client is not reading responses"))
+            .min((self.safe_until.unwrap_or(now + limit), NOT_RENEWED));
+        match now < deadline {
+            true => Ok(deadline),
+            false => Err(ZkFailure::Disconnect(why.to_owned())),
+        }
+    }
+}
+
+fn before_expiry(confirmed: Instant, ttl: Duration) -> Instant {
+    confirmed + ttl.saturating_sub(CLOSE_AHEAD)
+}
+
 impl SessionRegistration {
     /// Returns the time at which the connection must close unless the lease is renewed, or `None` after the release.
     pub(super) fn safe_until(&self) -> Option<Instant> {
         let confirmed = self.tree.sessions.confirmed(self.session)?;
-        Some(confirmed + self.ttl.saturating_sub(CLOSE_AHEAD))
+        Some(before_expiry(confirmed, self.ttl))
     }
 
     /// Records a message from the client. Returns when the lease covers the message, or after a bounded delay.
@@ -210,5 +239,33 @@ impl ZnodeTree {
                 && now - tracked.confirmed > tracked.unconfirmed_max
         });
         in_doubt.for_each(|tracked| tracked.cut.close(NOT_RENEWED));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_active_connection_closes_before_its_unrenewed_lease_expires() {
+        for session_timeout in [1, 4, 40].map(Duration::from_secs) {
+            let (start, ttl) = (Instant::now(), session_timeout + MARGIN);
+            let check = |confirmed: Option<Instant>, now: Instant| {
+                let timeouts = ZkTimeouts {
+                    session_timeout,
+                    last_activity: now,
+                    blocked_since: None,
+                    safe_until: confirmed.map(|at| before_expiry(at, ttl)),
+                };
+                timeouts.check(now)
+            };
+            let end = check(Some(start), start + ttl - ROUND).unwrap();
+            assert!(end < start + ttl);
+            let closed = ZkFailure::Disconnect(NOT_RENEWED.to_owned());
+            assert_eq!(check(Some(start), end), Err(closed));
+            // A renewal moves the deadline, and a released session has none.
+            assert_eq!(check(Some(start + ROUND), end), Ok(end + ROUND));
+            assert_eq!(check(None, end), Ok(end + session_timeout));
+        }
     }
 }
