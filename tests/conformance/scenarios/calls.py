@@ -137,9 +137,20 @@ UNREAD: View = (f"GET {CONSUMER}/messages", MESSAGES[1])
 REWIND = f'POST {CONSUMER}/seek {{"offset": 0}}'
 
 
+async def repeated_fetch(case: Case) -> None:
+    """Each attempt can claim a message, which the consumer must redeliver."""
+    fetched = await case.call("topics.fetch", "NAME", "c", "program", visible=1)
+    assert fetched in ([1], [2], [3]), f"the result is {fetched}"
+    await case.settle()
+    request = f'POST {CONSUMER}/fetch {{"member": "rival", "visible": 600, "wait": 5}}'
+    expect("the redelivered messages", sorted([MESSAGES[1](await case.rival.send(request)) for _ in range(3)]), [[1], [2], [3]])
+
+
 async def fetch(case: Case) -> None:
     await case.rival.send_all(PUBLISH, f'PUT {CONSUMER} {{"from": "first", "shared": true}}')
     await case.start_outage()
+    if case.fault not in ("none", "lose-request", "delay-request", "delay-response"):
+        return await repeated_fetch(case)
     expect("the result", await case.call("topics.fetch", "NAME", "c", "program", visible=600), [1])
     await case.settle()
     rest = await case.rival.send(f'POST {CONSUMER}/fetch {{"member": "rival", "count": 3}}')
@@ -207,7 +218,8 @@ SCENARIOS = [
           [PUBLISH], ['PUT /topics/NAME {"retention": {"messages_max": 9}}']),
     write(call("topics.create_consumer", "NAME", "c"), None, UNREAD, [1, 2, 3], [PUBLISH], [f"DELETE {CONSUMER}"]),
     write(call("topics.delete_consumer", "NAME", "c"), None, UNREAD, None, CONSUMING, CONSUMING[1:]),
-    write(call("topics.ack", "NAME", "c", 0), None, UNREAD, [2, 3], CONSUMING, [REWIND]),
+    # An acknowledgement is idempotent and has no key, so the rival does not rewind the consumer.
+    write(call("topics.ack", "NAME", "c", 0), None, UNREAD, [2, 3], CONSUMING),
     write(call("topics.seek", "NAME", "c", 2), None, UNREAD, [3], CONSUMING, [REWIND]),
     Scenario("topics.fetch", ("topics.fetch",), fetch),
 ]
