@@ -1,9 +1,10 @@
 //! The signals that a command handles in place of their default action.
 
-use std::ffi::{c_int, c_void};
+use std::ptr;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::FutureExt as _;
+use libc::{SI_KERNEL, SIG_IGN};
 use rustix::process::Signal;
 use tokio::signal::unix::{self, SignalKind};
 
@@ -29,15 +30,7 @@ impl Signals {
     }
 
     fn add(&mut self, signal: Signal) -> Result<(), Fatal> {
-        // tokio does not report the sender of a signal, but first calls the handler that it has replaced.
-        if matches!(handler(signal), SIG_DFL | SIG_IGN) {
-            let recorder = SignalAction {
-                handler: record_sender as *const () as usize,
-                flags: SA_SIGINFO,
-                ..SignalAction::default()
-            };
-            swap_action(signal, Some(&recorder));
-        }
+        record_senders(signal).map_err(Fatal::failed)?;
         let listener = listener(signal).map_err(Fatal::failed)?;
         self.0.push((signal, listener));
         Ok(())
@@ -69,14 +62,16 @@ pub(crate) fn is_from_kernel(signal: Signal) -> bool {
 /// Restores the default action of a signal for the rest of the process, unless the signal is ignored.
 pub(crate) fn stop_handling(signal: Signal) {
     if handler(signal) != SIG_IGN {
-        swap_action(signal, Some(&SignalAction::default()));
+        swap_action(signal, Some(&DEFAULT_ACTION));
     }
 }
 
 /// Takes the default action of a signal. If that suspends this process, the call returns when the process continues.
+#[allow(unsafe_code, reason = "no safe API signals the calling thread")]
 pub(crate) fn take_default_action(signal: Signal) {
-    let previous = swap_action(signal, Some(&SignalAction::default()));
-    raise(signal.as_raw());
+    let previous = swap_action(signal, Some(&DEFAULT_ACTION));
+    // SAFETY: `raise` has no preconditions.
+    unsafe { libc::raise(signal.as_raw()) };
     swap_action(signal, Some(&previous));
 }
 
@@ -88,42 +83,30 @@ pub(crate) fn terminate(received: Signal) -> ! {
     std::process::exit(128 + received.as_raw())
 }
 
-const SIG_DFL: usize = 0;
-const SIG_IGN: usize = 1;
-const SA_SIGINFO: c_int = 4;
-const SI_KERNEL: c_int = 0x80;
-
 static FROM_KERNEL: [AtomicBool; 32] = [const { AtomicBool::new(false) }; 32];
 
-/// The `struct sigaction` of glibc and musl on x86-64 and AArch64.
-#[derive(Default)]
-#[repr(C)]
-struct SignalAction {
-    handler: usize,
-    mask: [u32; 32],
-    flags: c_int,
-    restorer: usize,
+#[allow(unsafe_code, reason = "`sigaction` has no constructor")]
+// SAFETY: zeros mean `SIG_DFL`, an empty mask and no flags.
+const DEFAULT_ACTION: libc::sigaction = unsafe { std::mem::zeroed() };
+
+/// tokio does not report the sender of a signal. It uses the same registry, whose actions run in the order of registration.
+#[allow(unsafe_code, reason = "no safe API reports the sender of a signal")]
+fn record_senders(signal: Signal) -> std::io::Result<()> {
+    let flag = &FROM_KERNEL[signal.as_raw() as usize];
+    let record =
+        move |info: &libc::siginfo_t| flag.store(info.si_code == SI_KERNEL, Ordering::SeqCst);
+    // SAFETY: the action only stores an atomic.
+    unsafe { signal_hook_registry::register_sigaction(signal.as_raw(), record) }.map(drop)
+}
+
+fn handler(signal: Signal) -> libc::sighandler_t {
+    swap_action(signal, None).sa_sigaction
 }
 
 #[allow(unsafe_code, reason = "no safe API changes the action of a signal")]
-unsafe extern "C" {
-    fn sigaction(signal: c_int, new: Option<&SignalAction>, old: &mut SignalAction) -> c_int;
-    safe fn raise(signal: c_int) -> c_int;
-}
-
-/// A `siginfo_t` starts with the signal, an error number and the code of the sender.
-extern "C" fn record_sender(signal: c_int, info: &[c_int; 3], _context: *mut c_void) {
-    FROM_KERNEL[signal as usize].store(info[2] == SI_KERNEL, Ordering::SeqCst);
-}
-
-fn handler(signal: Signal) -> usize {
-    swap_action(signal, None).handler
-}
-
-#[allow(unsafe_code, reason = "no safe API changes the action of a signal")]
-fn swap_action(signal: Signal, new: Option<&SignalAction>) -> SignalAction {
-    let mut old = SignalAction::default();
-    // SAFETY: the new handler is the default, an earlier one, or `record_sender`, which only stores an atomic.
-    unsafe { sigaction(signal.as_raw(), new, &mut old) };
+fn swap_action(signal: Signal, new: Option<&libc::sigaction>) -> libc::sigaction {
+    let (new, mut old) = (new.map_or(ptr::null(), ptr::from_ref), DEFAULT_ACTION);
+    // SAFETY: the new action is the default or an earlier one, and both pointers are valid or null.
+    unsafe { libc::sigaction(signal.as_raw(), new, &raw mut old) };
     old
 }
