@@ -174,6 +174,10 @@ impl ProcessTree {
 
     /// Continues the suspended processes. Children come first, so that no shell sees a suspended job.
     pub(super) fn resume(&mut self) {
+        // A process may have exited meanwhile, and an unrelated one may have its PID.
+        let members = self.members();
+        self.suspended
+            .retain(|pid| members.iter().any(|member| member.pid == *pid));
         for pid in self.suspended.drain(..).rev() {
             _ = kill_process(pid, Signal::CONT);
         }
