@@ -214,6 +214,7 @@ impl Frontend {
                 return Ok(());
             }
         }
+        // The Rust client's `is_lasting_limit` matches this text.
         let why = format!("the user `{name}` is limited to {max} leases per node");
         Err(limited("leases", true, why).into())
     }
@@ -307,6 +308,7 @@ impl Frontend {
             return Ok(());
         };
         let prefix = String::from_utf8_lossy(&quota.prefix);
+        // The Rust client's `is_lasting_limit` matches this text.
         let why = format!("the quota allows at most {most} {limit} under `{prefix}`");
         Err(limited(limit, true, why))
     }

@@ -171,6 +171,9 @@ async fn state(call: HttpCall<'_>) -> Result<Answer, Problem> {
     if let Some(name) = name {
         state["user"] = name.into();
     }
+    if let Some(effective) = &effective {
+        state["unlimited_watches"] = (effective.limits().watches == 0).into();
+    }
     if frontend.check_primary().is_err() {
         state["read_only"] = true.into();
     }

@@ -64,7 +64,7 @@ impl Campaign {
     }
 
     /// Detects a revocation or a forced release at once, instead of within a third of the TTL. The guard then uses a
-    /// watch. With authentication, it reads its key every second instead, because a role can limit watches.
+    /// watch. If a role limits the user's watches, the guard reads its key every second instead.
     pub fn monitored(mut self) -> Campaign {
         self.guard.is_monitored = true;
         self

@@ -129,10 +129,10 @@ async fn key_deleted(client: Client, key: String, token: u64, options: GuardOpti
 /// Notifies `changed` whenever the key may have changed.
 async fn monitor(client: &Client, key: &str, changed: &Notify) {
     let endpoints = client.endpoints();
-    // A user cannot read its limit on watches, and the program may need all of them.
+    // The program may need all the watches that a role allows. Nodes before 0.5.0 do not report whether a limit exists.
     let auth = Ask::new(Method::GET, "/v1/auth".to_owned());
     let auth = endpoints.send_for_json(&auth).await;
-    if auth.is_ok_and(|auth| auth["enabled"] == false) {
+    if auth.is_ok_and(|auth| auth["enabled"] == false || auth["unlimited_watches"] == true) {
         // Each connection starts with the current state, so it needs no history.
         let path = format!("/v1/watch?key={}&keys_only=true&initial=true", encoded(key));
         let mut stream = ResumingStream::new(endpoints.clone(), path, false);

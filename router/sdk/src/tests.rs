@@ -103,6 +103,40 @@ async fn the_error_code_selects_the_next_attempt() {
 }
 
 #[tokio::test]
+async fn a_lasting_limit_fails_at_once() {
+    for detail in [
+        "the quota allows at most 2 keys under `a`",
+        "the user `ann` is limited to 1 leases per node",
+    ] {
+        let problem = json!({"code": "limit_reached", "retryable": true, "detail": detail});
+        let refusal = response(429, &problem.to_string());
+        let node = NodeStub::start(200, vec![refusal.clone(), refusal, response(200, DONE)]).await;
+        let client = client_of(&[&node]);
+        assert!(client.put("a", &json!(1)).await.is_err());
+        assert!(client.lock("a").wait(LIMIT).acquire().await.is_err());
+        assert_eq!(node.heads().len(), 2);
+    }
+}
+
+#[tokio::test]
+async fn an_authenticated_guard_watches_unless_watches_are_limited() {
+    for is_unlimited in [true, false] {
+        let auth = json!({"enabled": true, "unlimited_watches": is_unlimited}).to_string();
+        let script = vec![response(200, DONE), response(200, &auth), STREAM.to_owned()];
+        let node = NodeStub::start(200, script).await;
+        let request = client_of(&[&node]).lock("a").ttl(LIMIT * 10).monitored();
+        let _lock = request.acquire().await.unwrap();
+        let requested = async {
+            while node.heads().len() < 3 {
+                sleep(Duration::from_millis(10)).await;
+            }
+        };
+        timeout(LIMIT, requested).await.unwrap();
+        assert_eq!(node.heads()[2].starts_with("GET /v1/watch"), is_unlimited);
+    }
+}
+
+#[tokio::test]
 async fn a_write_without_a_key_prefers_a_ready_node_and_is_sent_once() {
     for (readiness, expected) in [(200, (0, 1)), (503, (1, 0))] {
         let first = NodeStub::start(503, vec![transient(504, "deadline")]).await;

@@ -28,7 +28,7 @@ pub(crate) fn operations() -> Vec<Operation> {
 
 fn of_auth() -> Vec<Operation> {
     let state = fields()
-        .booleans("enabled read_only?")
+        .booleans("enabled read_only? unlimited_watches?")
         .numbers("version")
         .texts("user?")
         .has("duty", word(DUTIES));

@@ -115,15 +115,28 @@ impl EndpointFailure {
         matches!(&self.error, Error::NoAnswer { reason, .. } if causes.iter().any(|cause| reason.contains(*cause)))
     }
 
+    /// Whether a quota or a lease limit is exhausted. Only the detail distinguishes these from the limits that a pause lifts.
+    fn is_lasting_limit(&self) -> bool {
+        let causes = ["the quota allows at most", "leases per node"];
+        matches!(&self.error, Error::Refused(problem) if causes.iter().any(|cause| problem.detail.contains(*cause)))
+    }
+
     fn rule(&self, request: &Ask) -> RetryRule {
-        let outlasts_conflicts = request.retry_limit != RetryLimit::Timeout
-            || request.headers.contains_key("idempotency-key");
+        let has_key = request.headers.contains_key("idempotency-key");
+        let outlasts_conflicts = request.retry_limit != RetryLimit::Timeout || has_key;
+        // A step of a restore or an undo may need the space that an earlier step has freed, and usage is measured late.
+        let is_single_call = match request.retry_limit {
+            RetryLimit::Timeout => true,
+            RetryLimit::Time(_) => has_key,
+            RetryLimit::Rounds(_) | RetryLimit::Stream => false,
+        };
         match self.error.code() {
             code @ Some(_) if code == request.node_specific => RetryRule::EachNodeOnce,
             _ if self.is_permanent => RetryRule::Never,
             // These errors are the result of the call.
             Some("not_acquired" | "no_leader" | "begun" | "age_unknown") => RetryRule::Never,
             Some("conflict" | "in_progress") if !outlasts_conflicts => RetryRule::Never,
+            Some("limit_reached") if is_single_call && self.is_lasting_limit() => RetryRule::Never,
             // A failover must not evade a rate limit, which each node enforces separately.
             Some("limit_reached" | "429 Too Many Requests") => RetryRule::SameNode,
             _ => RetryRule::NextNode,

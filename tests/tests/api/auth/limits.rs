@@ -14,6 +14,34 @@ const WATCH: &str =
     "GET /v1/watch?prefix=/ HTTP/1.0\r\nhost: a\r\nauthorization: Basic YW5uOnB3\r\n\r\n";
 
 #[test]
+fn clients_can_recognize_limits() {
+    let cluster = DevCluster::start(Options::nodes(1));
+    let endpoints = cluster.endpoints();
+    enable_auth(&endpoints);
+    for args in [
+        "quota set /app/ --bytes 1",
+        "role set few --readwrite / --watches 1 --leases 1",
+        "user set ann --roles few --new-password pw",
+    ] {
+        run_at(&endpoints, &format!("{args} --user root:secret")[..]).succeeds();
+    }
+    let node = &mut cluster.client(1);
+    for (user, is_unlimited) in [("ann:pw", false), ("root:secret", true)] {
+        let auth = request_as(node, user, ("GET", "/v1/auth"), &Value::Null).done();
+        assert_eq!(auth["unlimited_watches"], is_unlimited);
+    }
+    let (grant, body) = (("POST", "/v1/leases"), json!({ "ttl": 1000 }));
+    request_as(node, "ann:pw", grant, &body).done();
+    for (route, text) in [
+        (grant, "leases per node"),
+        (("PUT", "/v1/kv/%2Fapp%2Fa"), "the quota allows at most"),
+    ] {
+        let problem = request_as(node, "ann:pw", route, &body).json();
+        assert!(problem["detail"].to_string().contains(text), "{problem}");
+    }
+}
+
+#[test]
 fn role_limits_are_enforced() {
     let cluster = DevCluster::start(Options::nodes(1));
     let endpoints = cluster.endpoints();
