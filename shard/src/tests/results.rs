@@ -1,7 +1,8 @@
 //! Tests of the responses to transactions whose history is compacted.
 
 use bytes::Bytes;
-use caucus_api::shard::{Compact, Place, Put, RangeRead, Request, Txn, TxnDone};
+use caucus_api::shard::compare::Target;
+use caucus_api::shard::{Compact, Compare, Place, Put, RangeRead, Request, Txn, TxnDone};
 use caucus_api::txn::only;
 use caucus_api::{ReplyBody, RequestBody, TxnOp, WriteAction};
 use caucus_ring::FormatLevel;
@@ -115,4 +116,39 @@ async fn a_vote_preserves_a_read_that_is_compacted_before_the_commit() {
         }
         cluster.end().await;
     }
+}
+
+#[tokio::test]
+async fn a_retry_gets_its_outcome_although_a_participant_now_refuses() {
+    let level = FormatLevel::Release0_5.number();
+    let cluster = TestShardCluster::start_at(level, 1, without_oracle_timeout()).await;
+    let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));
+    let compare = Compare {
+        target: Some(Target::Value(Bytes::new())),
+        ..version_is(&theirs, 0)
+    };
+    let large = operation(TxnOp::Place(Place {
+        key: theirs.clone(),
+        put: Some(Put {
+            value: vec![b'v'; 1 << 20].into(),
+            ..Put::default()
+        }),
+        ..Place::default()
+    }));
+    // The compares exceed the byte limit once the value exists.
+    let txn = Txn {
+        compares: vec![compare; 70],
+        then: Vec::new(),
+        otherwise: vec![add(&mine, 1), large],
+    };
+    let request = cluster.over_both(&mine, txn.clone());
+    let original = done(cluster.call(request.clone()).await);
+    assert_eq!(original.path, [false]);
+    cluster.wait_for_transactions().await;
+    assert_eq!(done(cluster.call(request).await), original);
+    let fresh = done(cluster.call(cluster.over_both(&mine, txn)).await);
+    assert!(fresh.problem.is_some());
+    assert_eq!(cluster.read_of(1, &mine).await, text("1"));
+    cluster.wait_for_transactions().await;
+    cluster.end().await;
 }

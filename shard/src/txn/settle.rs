@@ -10,7 +10,7 @@
 //! neither a record nor a driver on this leader is presumed aborted, so a driver releases an attempt only when its
 //! entry is settled or lost. A lost entry suspends that presumption for the rest of its term (protocols.md §6).
 
-use caucus_api::shard::{Abort, Part, Prepare, Settle, Unit, Write};
+use caucus_api::shard::{Abort, Operation, Part, Prepare, Problem, Settle, Txn, Unit, Write};
 use caucus_api::{Failure, ReplyBody, RequestBody, WriteAction};
 use caucus_planted as planted;
 use caucus_ring::FormatLevel;
@@ -169,7 +169,7 @@ impl TxnCoordinator {
                     self.abort_others(write, prepare, live.attempt);
                     return match no {
                         PrepareFailure::Problem(problem) => {
-                            Some(AttemptOutcome::Answer(refused(problem)))
+                            Some(self.veto(write, prepare, problem, led.term, deadline).await)
                         }
                         PrepareFailure::Failure(failure) => {
                             Some(AttemptOutcome::Failed(definite(failure)))
@@ -198,6 +198,54 @@ impl TxnCoordinator {
             )
             .await,
         )
+    }
+
+    /// Reports a participant's problem, unless an earlier attempt of the request has committed. Only `apply` knows that,
+    /// so this proposes a Settle that cannot commit: its only operation is empty, and has the problem.
+    async fn veto(
+        &self,
+        write: &Write,
+        prepare: &Prepare,
+        problem: Problem,
+        term: u64,
+        deadline: Instant,
+    ) -> AttemptOutcome {
+        if !self.supports(FormatLevel::Release0_5) {
+            return AttemptOutcome::Answer(refused(problem));
+        }
+        let settle = WriteAction::Settle(Settle {
+            prepare: Some(Prepare {
+                txn: Some(Txn {
+                    then: vec![Operation::default()],
+                    ..Txn::default()
+                }),
+                ..txn::without_tree(prepare)
+            }),
+            parts: vec![Part {
+                problems: vec![Problem {
+                    operation: 0,
+                    ..problem
+                }],
+                ..Part::default()
+            }],
+        });
+        let encoded = step(write, settle).encode_to_vec().into();
+        let (priority, home) = (prepare.priority, write.key.clone());
+        let step = Some(Step::Settle { priority, home });
+        let keys = WriteKeys::Many(txn::ReadWriteSet::default());
+        match self
+            .propose(encoded, keys, step, Some(term), None, deadline)
+            .await
+        {
+            Ok(ReplyBody::Txn(done)) if done.forgotten => {
+                match self.read_again(write, prepare, done, deadline).await {
+                    Ok(done) => AttemptOutcome::Answer(done),
+                    Err(failure) => AttemptOutcome::Lost(unknown(failure)),
+                }
+            }
+            Ok(_) => AttemptOutcome::Answer(refused(problem)),
+            Err(failure) => AttemptOutcome::Failed(definite(failure)),
+        }
     }
 
     /// Sends each other participant a Prepare with its share.

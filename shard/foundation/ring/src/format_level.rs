@@ -44,6 +44,7 @@ pub enum FormatLevel {
     /// The deletion of a large topic writes a tombstone, and a fetched range stores the gap that it has reported.
     /// The secret of a ZooKeeper session's lease depends on its tree.
     /// A sequential create with the path `/` waits for locks on the new child.
+    /// The duplicate check precedes the refusal of a participant or of a moved lease.
     Release0_5 = 13,
 }
 

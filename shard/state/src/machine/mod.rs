@@ -322,7 +322,7 @@ impl GroupState {
         if let Some(WriteAction::Put(put)) = &write.action
             && let Some(refusal) = self.lacks_lease(routing, put)
         {
-            return Ok(WriteVerdict::Refused(refusal));
+            return Ok(self.unless_duplicate(write, refusal));
         }
         let id = write.id.unwrap_or_default();
         if let Some(verdict) = self.seen(&id, write.fingerprint) {

@@ -5,7 +5,7 @@ use caucus_api::OutcomeKind;
 use caucus_api::shard::{Outcome, RequestId, TxnDone, Write};
 use caucus_engine::Error;
 use caucus_raft::Txn;
-use caucus_ring::Vnode;
+use caucus_ring::{FormatLevel, Vnode};
 use prost::Message;
 
 use super::GroupState;
@@ -31,6 +31,18 @@ impl GroupState {
             DedupStatus::Expired => Some(WriteVerdict::Refused(WriteRejection::Expired)),
             DedupStatus::Fresh => None,
         }
+    }
+
+    /// Returns the verdict for a rejection that precedes the duplicate check. A problem tells the sender that the request
+    /// was never executed, and that it may use a new id, so a duplicate must get its outcome instead.
+    pub(super) fn unless_duplicate(&self, write: &Write, refusal: WriteRejection) -> WriteVerdict {
+        if matches!(refusal, WriteRejection::Problem(_))
+            && self.applies(FormatLevel::Release0_5)
+            && let Some(verdict) = self.seen(&write.id.unwrap_or_default(), write.fingerprint)
+        {
+            return verdict;
+        }
+        WriteVerdict::Refused(refusal)
     }
 
     /// Records the outcome and the stored results of a request under its home vnode.

@@ -34,7 +34,7 @@ impl GroupState {
             return refused(WriteRejection::Moved);
         }
         if let Some(refusal) = self.lacks_leases(tree, &routing) {
-            return refused(refusal);
+            return Ok(self.unless_duplicate(write, refusal));
         }
         let id = write.id.unwrap_or_default();
         if let Some(verdict) = self.seen(&id, write.fingerprint) {

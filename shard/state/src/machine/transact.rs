@@ -52,7 +52,7 @@ impl GroupState {
     ) -> Result<WriteVerdict, Error> {
         let (routing, vnodes) = match self.place(write, tree) {
             Ok(place) => place,
-            Err(refusal) => return Ok(WriteVerdict::Refused(refusal)),
+            Err(refusal) => return Ok(self.unless_duplicate(write, refusal)),
         };
         let id = write.id.unwrap_or_default();
         if let Some(verdict) = self.seen(&id, write.fingerprint) {

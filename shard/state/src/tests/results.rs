@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use caucus_api::shard::{Batch, Compact, Condition, Put, RangeRead, Span, TxnDone, Unit, Write};
 use caucus_api::txn::{TxnBuilder, below, only};
-use caucus_api::{CommandBody, ConditionKind, ProblemKind, WriteAction};
-use caucus_ring::{FormatLevel, Vnode, VnodeSet};
+use caucus_api::{CommandBody, ConditionKind, LeaseStepKind, ProblemKind, WriteAction};
+use caucus_ring::{FormatLevel, Ring, Vnode, VnodeSet};
 use prost::Message;
 
-use super::moves::{MoveGroup, key, move_vnodes, put};
+use super::moves::{MoveGroup, VNODES, key, lease, move_vnodes, put};
 use crate::{AppliedBatch, WriteRejection, WriteVerdict};
 
 const LEVEL: u32 = FormatLevel::Release0_5.number();
@@ -209,4 +209,33 @@ fn a_failed_condition_on_a_large_value_is_stored() {
     let write = request(2, txn.provided(&key(3, 0), Some(Condition { kind })));
     let verdicts = apply(&mut with_large_values(), LEVEL, 10, &[&write, &write]);
     assert_eq!(verdicts[1], WriteVerdict::Repeated(executed(&verdicts[0])));
+}
+
+#[test]
+fn a_retry_gets_its_outcome_after_its_lease_has_moved() {
+    let (mut from, mut to) = (MoveGroup::new(1, 0..8), MoveGroup::new(2, 8..16));
+    let ring = Ring::new(VNODES).unwrap();
+    let id = (1..).find(|id| ring.lease_vnode(*id) == Vnode(5)).unwrap();
+    executed(&from.write(1, &lease(id, LeaseStepKind::Grant)));
+    let leased = Put {
+        lease: id,
+        ..Put::default()
+    };
+    let plain = put(1, &key(3, 0), "", id);
+    let txn = request(
+        2,
+        TxnBuilder::new().put(&key(3, 0), leased).add(&key(3, 1), 7),
+    );
+    let first = apply(&mut from, LEVEL, 10, &[&plain, &txn]);
+    from.done(20, &put(3, &key(3, 0), "later", 0));
+    move_vnodes(&mut from, &mut to, &VnodeSet::single(Vnode(5)), 40);
+
+    let is_refused =
+        |it: &WriteVerdict| matches!(it, WriteVerdict::Refused(WriteRejection::Problem(_)));
+    assert!(is_refused(&apply(&mut from, 0, 50, &[&plain])[0]));
+    let fresh = put(4, &key(3, 0), "", id);
+    let again = apply(&mut from, LEVEL, 60, &[&plain, &txn, &fresh]);
+    assert!(matches!(again[0], WriteVerdict::Done(it) if it.revision == 10));
+    assert_eq!(again[1], WriteVerdict::Repeated(executed(&first[1])));
+    assert!(is_refused(&again[2]));
 }
