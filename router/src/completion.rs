@@ -3,6 +3,7 @@
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use caucus_metrics::BackgroundTask;
 use caucus_planted as planted;
 use futures::future::BoxFuture;
 use tokio::runtime::Handle;
@@ -50,8 +51,10 @@ impl<T: Send + 'static> Drop for Completion<T> {
             && !std::thread::panicking()
             && !planted::is(planted::CANCELLED_STEPS_DROPPED)
             && let Ok(runtime) = Handle::try_current()
-            && let Ok(permit) = DETACHED.try_acquire()
         {
+            let Ok(permit) = DETACHED.try_acquire() else {
+                return BackgroundTask::Cleanup.failed("too many cancelled requests to complete");
+            };
             runtime.spawn(async move {
                 // No client waits for the result.
                 drop(steps.await);

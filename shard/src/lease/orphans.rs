@@ -29,8 +29,10 @@ impl Lessor {
                 continue;
             }
             for (home, ids) in self.unused_open_records() {
-                if let Err(failure) = self.close_ended(leadership.term, home, &ids).await {
-                    BackgroundTask::Cleanup.retries(failure);
+                for batch in ids.chunks(BATCH_MAX) {
+                    if let Err(failure) = self.close_ended(leadership.term, home, batch).await {
+                        BackgroundTask::Cleanup.retries(failure);
+                    }
                 }
             }
         }
@@ -52,23 +54,21 @@ impl Lessor {
     }
 
     async fn close_ended(&self, term: u64, home: u32, ids: &[u64]) -> Result<(), Failure> {
-        for ids in ids.chunks(BATCH_MAX) {
-            let deadline = Instant::now() + STEP_WAIT;
-            let call = Some(Call::Show(LeaseIds { ids: ids.to_vec() }));
-            let body = RequestBody::Lease(LeaseCall { call });
-            let ReplyBody::Leases(found) = self.txns.call_group(home, body, deadline).await? else {
-                return Err(over());
-            };
-            let alive = BTreeSet::from_iter(found.leases.iter().map(|lease| lease.id));
-            let mut steps = Vec::new();
-            for id in ids {
-                if !alive.contains(id) {
-                    steps.push(step(LeaseStepKind::Close, *id, 0));
-                }
+        let deadline = Instant::now() + STEP_WAIT;
+        let call = Some(Call::Show(LeaseIds { ids: ids.to_vec() }));
+        let body = RequestBody::Lease(LeaseCall { call });
+        let ReplyBody::Leases(found) = self.txns.call_group(home, body, deadline).await? else {
+            return Err(over());
+        };
+        let alive = BTreeSet::from_iter(found.leases.iter().map(|lease| lease.id));
+        let mut steps = Vec::new();
+        for id in ids {
+            if !alive.contains(id) {
+                steps.push(step(LeaseStepKind::Close, *id, 0));
             }
-            if !steps.is_empty() {
-                self.txns.run_local_txn(all(steps), term, deadline).await?;
-            }
+        }
+        if !steps.is_empty() {
+            self.txns.run_local_txn(all(steps), term, deadline).await?;
         }
         Ok(())
     }

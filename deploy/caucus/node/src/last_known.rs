@@ -55,8 +55,13 @@ impl LastKnown {
     /// Returns the stored map, if the node also has the accounts that it needs to serve clients.
     pub(crate) fn map(&self) -> Option<Arc<ClusterMap>> {
         self.lock().as_ref()?;
-        let stored = self.engine.get(Space::State, &keys::node(MAP)).ok()??;
-        ClusterMap::decode(&stored).ok().map(Arc::new)
+        let report = |error: &dyn std::fmt::Display| {
+            BackgroundTask::NodeState.failed(format_args!("stored cluster map: {error}"));
+        };
+        let stored = self.engine.get(Space::State, &keys::node(MAP));
+        let stored = stored.inspect_err(|error| report(error)).ok()??;
+        let map = ClusterMap::decode(&stored).inspect_err(|error| report(error));
+        map.ok().map(Arc::new)
     }
 
     /// Makes `cache` enforce the stored accounts until the placement group responds.

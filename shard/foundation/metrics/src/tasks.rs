@@ -32,7 +32,9 @@ macro_rules! tasks {
 tasks! {
     Accept "accept" "accepts connections and datagrams",
     Accounts "accounts" "fetches the users and roles",
+    Audit "audit" "writes the audit log",
     Backup "backup" "creates scheduled backups, and holds their history",
+    CertificateReload "certificate_reload" "reloads changed certificates",
     Cleanup "cleanup" "releases the leases, locks and records that a request has left",
     ClusterMap "cluster_map" "fetches the cluster map",
     Compaction "compaction" "removes history",
@@ -71,6 +73,11 @@ pub fn register() {
 }
 
 impl BackgroundTask {
+    /// Counts a failure of a task that logs its own message.
+    pub fn count_failure(self) {
+        metrics::counter!(FAILURES, "task" => LABELS[self as usize]).increment(1);
+    }
+
     /// Counts a failure, and logs a warning unless the task has logged one in the last minute.
     pub fn failed(self, error: impl Display) {
         self.report(&error, Duration::ZERO);
@@ -89,7 +96,7 @@ impl BackgroundTask {
     )]
     fn report(self, error: &dyn Display, grace: Duration) {
         let (task, now) = (LABELS[self as usize], Instant::now());
-        metrics::counter!(FAILURES, "task" => task).increment(1);
+        self.count_failure();
         let mut streaks = STREAKS.lock().expect("the mutex is not poisoned");
         let due = streaks[self as usize]
             .get_or_insert(TaskFailures::new(now))

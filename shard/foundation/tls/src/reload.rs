@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -11,6 +11,13 @@ use crate::Error;
 
 /// The minimum interval between checks of the files.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+static FAILURE_HOOK: OnceLock<fn()> = OnceLock::new();
+
+/// Sets the function that the process calls after each failed reload of certificates. Only the first call has an effect.
+pub fn on_reload_failure(hook: fn()) {
+    FAILURE_HOOK.get_or_init(|| hook);
+}
 
 type Make<T> = Box<dyn Fn() -> Result<T, Error> + Send + Sync>;
 /// The inode, modification time and size of a file, or `None` if its metadata cannot be read.
@@ -25,6 +32,8 @@ pub(crate) struct Reloading<T> {
 struct State<T> {
     made: Arc<T>,
     of: Vec<Stamp>,
+    /// Whether the last reload failed. A repair, such as a change of permissions, need not change the stamps.
+    has_failed: bool,
     checked_at: Instant,
 }
 
@@ -35,6 +44,7 @@ impl<T> Reloading<T> {
         let state = State {
             made: Arc::new(make()?),
             of,
+            has_failed: false,
             checked_at: Instant::now(),
         };
         Ok(Reloading {
@@ -50,16 +60,24 @@ impl<T> Reloading<T> {
         if state.checked_at.elapsed() >= CHECK_INTERVAL {
             state.checked_at = Instant::now();
             let now = stamps(&self.files);
-            if now != state.of {
+            let has_changed = now != state.of;
+            if has_changed || state.has_failed {
                 state.of = now;
-                match (self.make)() {
+                let made = (self.make)();
+                state.has_failed = made.is_err();
+                match made {
                     Ok(made) => {
                         tracing::info!(files = ?self.files, "certificates reloaded");
                         state.made = Arc::new(made);
                     }
-                    // Only one of the files may have been replaced so far. The next change triggers another reload.
+                    // Only one of the files may have been replaced so far.
                     Err(error) => {
-                        tracing::warn!(%error, "certificate reload failed; keeping the current certificates")
+                        if let Some(hook) = FAILURE_HOOK.get() {
+                            hook();
+                        }
+                        if has_changed {
+                            tracing::warn!(%error, "certificate reload failed; keeping the current certificates");
+                        }
                     }
                 }
             }
@@ -74,4 +92,29 @@ fn stamps(files: &[PathBuf]) -> Vec<Stamp> {
         Some((found.ino(), found.mtime(), found.mtime_nsec(), found.size()))
     };
     files.iter().map(stamp).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_failed_reload_is_reported_and_repeated_without_another_change() {
+        static IS_REPORTED: AtomicBool = AtomicBool::new(false);
+        on_reload_failure(|| IS_REPORTED.store(true, Ordering::Relaxed));
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("cert");
+        let failure = Err(Error::of(&file, "permission denied"));
+        let results = Mutex::new(vec![Ok(2), failure, Ok(1)]);
+        let make = Box::new(move || results.lock().unwrap().pop().unwrap());
+        let value = Reloading::<u8>::new(vec![file.clone()], make).unwrap();
+        std::fs::write(&file, "changed").unwrap();
+        for expected in [1, 2, 2] {
+            tokio::time::advance(CHECK_INTERVAL).await;
+            assert_eq!(*value.get(), expected);
+        }
+        assert!(IS_REPORTED.load(Ordering::Relaxed));
+    }
 }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use caucus_frontend::access::Audit;
+use caucus_metrics::BackgroundTask;
 use caucus_router::Router;
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
@@ -60,7 +61,11 @@ impl AuditFile {
             }
             router.set_audit_failure(cause);
         };
-        let (audit, writing) = Audit::new(move |lines| self.append(lines), on_change);
+        let append = move |lines: &[u8]| {
+            self.append(lines)
+                .inspect_err(|_| BackgroundTask::Audit.count_failure())
+        };
+        let (audit, writing) = Audit::new(append, on_change);
         (audit, AuditWriter(tokio::spawn(writing)))
     }
 

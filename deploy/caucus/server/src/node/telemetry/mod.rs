@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use caucus_engine::Stats;
 use caucus_frontend::http::MetricsText;
-use caucus_metrics::Metric;
+use caucus_metrics::{BackgroundTask, Metric};
 use caucus_node::NodeObserver;
 use caucus_process::clock::unix_ms;
 use caucus_tls::Acceptor;
@@ -118,6 +118,7 @@ pub(super) fn install(
         .map_err(|error| format!("cannot install the metrics recorder: {error}"))?;
     describe_all();
     caucus_metrics::tasks::register();
+    caucus_tls::on_reload_failure(|| BackgroundTask::CertificateReload.count_failure());
     gauge!(BUILD, "version" => env!("CARGO_PKG_VERSION"), "commit" => commit).set(1.0);
     tokio::spawn(keep_up(recorder.clone()));
     Ok(Arc::new(move || {
