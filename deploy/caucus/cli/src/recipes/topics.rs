@@ -193,7 +193,7 @@ pub(super) async fn run(command: Command, target: &RecipeArgs) -> Result<(), Fat
                 .with("count", &count)
                 .with("visible", &visible.as_secs_f64())
                 .end();
-            post(format!("{}/fetch", of(&topic, &name)), body)
+            post(format!("{}/fetch", of(&topic, &name)), body).repeatable()
         }
         Command::Ack {
             topic,
@@ -209,9 +209,10 @@ pub(super) async fn run(command: Command, target: &RecipeArgs) -> Result<(), Fat
             let header = HeaderName::from_static("caucus-generation");
             post(format!("{}/ack", of(&topic, &name)), body.end())
                 .header(header, &generation.unwrap_or(0).to_string())?
+                .repeatable()
         }
     };
-    // These writes are sent once, because releases up to 0.4.0 ignore their idempotency keys.
+    // The other writes are sent once, because releases up to 0.4.0 ignore their idempotency keys.
     target.send_and_print(request).await
 }
 
