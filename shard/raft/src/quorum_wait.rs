@@ -2,7 +2,8 @@
 //!
 //! Under heavy packet loss, the followers never fall silent, but every round of replication is slow. Late responses therefore
 //! add up. A leader cannot tell whether the links between its followers are faster, so it counts late responses only after it
-//! has had prompt ones. If all links have become slow, its successor stays.
+//! has had prompt ones. If all links have become slow, its successor stays. A leader that succeeds itself remembers the prompt
+//! responses, because no other replica has tried its own links yet.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -17,10 +18,11 @@ const PROMPT_BEATS_MIN: u32 = 8;
 /// The number of prompt responses that offset a late one.
 const OFFSETTING_BEATS: u32 = 4;
 
-/// The state of one leadership.
-#[derive(Debug)]
+/// The state of a replica's consecutive leaderships.
+#[derive(Debug, Default)]
 pub(crate) struct QuorumWait {
-    elected: Instant,
+    /// The time of the first sample of the current leadership.
+    elected: Option<Instant>,
     followers: BTreeMap<u64, Lateness>,
     /// The age of the last heartbeat that a quorum has accepted.
     pub(crate) silence: Duration,
@@ -47,11 +49,14 @@ impl Lateness {
 }
 
 impl QuorumWait {
-    pub(crate) fn start() -> QuorumWait {
-        QuorumWait {
-            elected: Instant::now(),
-            followers: BTreeMap::new(),
-            silence: Duration::ZERO,
+    /// Ends the wait of a replica that does not lead. The prompt responses count until it has a successor.
+    pub(crate) fn end(&mut self, has_successor: bool) {
+        (self.elected, self.silence) = (None, Duration::ZERO);
+        if has_successor {
+            self.followers.clear();
+        }
+        for lateness in self.followers.values_mut() {
+            lateness.total = Duration::ZERO;
         }
     }
 
@@ -63,14 +68,15 @@ impl QuorumWait {
         accepted: impl Fn(u64) -> Option<Range<Instant>>,
         options: &Options,
     ) -> Duration {
+        let elected = *self.elected.get_or_insert_with(Instant::now);
         let interval = Duration::from_millis(options.heartbeat_interval_ms);
         // With the default timeouts, this is just below one retransmission timeout of TCP.
         let round_trip_max = options.lease() * 2 / 7;
         let mut waits = BTreeMap::from([(leader, [Duration::ZERO; 2])]);
         for &voter in configs.iter().flatten() {
             waits.entry(voter).or_insert_with(|| {
-                let last = accepted(voter).filter(|it| it.start >= self.elected);
-                let last = last.unwrap_or(self.elected..self.elected);
+                let last = accepted(voter).filter(|it| it.start >= elected);
+                let last = last.unwrap_or(elected..elected);
                 let age = last.start.elapsed();
                 let round_trip = (last.end - last.start).max(age.saturating_sub(interval));
                 let lateness = self.followers.entry(voter).or_default();
@@ -105,7 +111,11 @@ mod tests {
 
     /// Returns whether a leader stalls. Each character is a follower's response to a heartbeat: prompt, `L`ate or missing (`-`).
     async fn stalls(followers: [&str; 2]) -> bool {
-        let (options, mut wait) = (Options::default(), QuorumWait::start());
+        stalls_after(&mut QuorumWait::default(), followers).await
+    }
+
+    async fn stalls_after(wait: &mut QuorumWait, followers: [&str; 2]) -> bool {
+        let options = Options::default();
         let (configs, mut accepted) = ([BTreeSet::from([0, 1, 2])], BTreeMap::new());
         for beat in 0..followers[0].len() {
             let sent = Instant::now();
@@ -138,5 +148,25 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_leader_that_has_only_known_slow_links_does_not_stall() {
         assert!(!stalls(["....LL....LLLLLLLLLLLLLLLL"; 2]).await);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_reelected_leader_counts_late_responses_unless_it_had_a_successor() {
+        for has_successor in [false, true] {
+            let mut wait = QuorumWait::default();
+            assert!(!stalls_after(&mut wait, ["........LLLL"; 2]).await);
+            wait.end(false);
+            wait.end(has_successor);
+            let is_stalled = stalls_after(&mut wait, [".LL.LLL.LLL"; 2]).await;
+            assert_eq!(is_stalled, !has_successor);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_reelected_leader_starts_without_a_stall() {
+        let mut wait = QuorumWait::default();
+        assert!(stalls_after(&mut wait, ["........LLLLLL"; 2]).await);
+        wait.end(false);
+        assert!(!stalls_after(&mut wait, ["-LL....."; 2]).await);
     }
 }

@@ -152,8 +152,7 @@ struct StallSamples {
     /// The last sample that reached the limit, and its time.
     last: Option<(Stall, Instant)>,
     pinged_at: Option<Instant>,
-    /// Set while the replica leads.
-    quorum: Option<QuorumWait>,
+    quorum: QuorumWait,
     /// Whether no quorum has accepted a heartbeat within the limit.
     lacks_quorum: bool,
     /// The time for which only the core has been waited for. It counts samples, because a paused process has not hung.
@@ -259,17 +258,18 @@ impl Stalls {
     pub(crate) fn of_quorum(
         &self,
         voters: Option<(u64, &[BTreeSet<u64>])>,
+        knows_leader: bool,
         accepted: impl Fn(u64) -> Option<Range<Instant>>,
         options: &Options,
     ) -> Option<Stall> {
         let mut samples = self.lock();
         let Some(voters) = voters else {
-            (samples.quorum, samples.lacks_quorum) = (None, false);
+            samples.quorum.end(knows_leader);
+            samples.lacks_quorum = false;
             return None;
         };
-        let wait = samples.quorum.get_or_insert_with(QuorumWait::start);
-        let lasted = wait.sample(voters, accepted, options);
-        samples.lacks_quorum = wait.silence >= options.contact_timeout();
+        let lasted = samples.quorum.sample(voters, accepted, options);
+        samples.lacks_quorum = samples.quorum.silence >= options.contact_timeout();
         let cause = StallCause::Quorum;
         Some(Stall { lasted, cause })
     }

@@ -51,7 +51,8 @@ impl Group {
         let stored = leadership.here.then(|| membership(self.raft()));
         let configs = stored.as_ref().map(|it| it.membership().get_joint_config());
         let voters = configs.map(|configs| (self.replica(), &configs[..]));
-        let quorum = stalls.of_quorum(voters, |it| self.acked.heartbeat(it), options);
+        let accepted = |follower| self.acked.heartbeat(follower);
+        let quorum = stalls.of_quorum(voters, leadership.leader.is_some(), accepted, options);
         if stalls.needs_confirmation(quorum, options) {
             tokio::spawn(self.clone().probe_quorum());
         }
