@@ -6,10 +6,11 @@
 //!
 //! ```text
 //!   gate closed ─▶ earlier proposals appended ─▶ target has them ─▶ transfer ─▶ new leader ─▶ gate open
-//!                  └─── at most CATCH_UP, or the gate reopens ──┘
+//!                  └── within the limit, or the gate reopens ───┘
 //! ```
 //!
-//! Commands that arrive in the meantime wait at the gate, and are then redirected to the new leader.
+//! Commands that arrive in the meantime wait at the gate, and are then redirected to the new leader. The target must
+//! first pass the same check with the gate open, so that a lagging voter does not pause the group.
 
 use std::time::Duration;
 
@@ -17,15 +18,18 @@ use caucus_engine::SpaceState;
 use caucus_planted as planted;
 use caucus_sync::atomic::Ordering;
 use openraft::async_runtime::WatchReceiver;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout};
 
 use crate::members::CAUGHT_UP_LAG_ENTRIES_MAX;
 use crate::{Group, Leadership, TransferError, metrics};
 
 /// The usual time limit for the election that completes a transfer.
 pub const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
-/// The maximum time that commands are blocked while the target catches up.
-const CATCH_UP: Duration = Duration::from_millis(50);
+/// The time in which the target must catch up, unless the heartbeat interval is longer. A busy group always has entries in
+/// flight, so the limit must cover two rounds of replication.
+const CATCH_UP: Duration = Duration::from_millis(250);
+/// The pause after every voter has failed to take over.
+const RESIGN_PAUSE: Duration = Duration::from_millis(50);
 
 /// A candidate target of a leadership transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -86,7 +90,7 @@ impl Group {
     /// # Errors
     ///
     /// After any error except [`TransferError::TargetNotElected`], this replica remains the leader. `limit` covers only the
-    /// vote; before it, the group pauses for at most 50 ms.
+    /// vote; before it, the group pauses for at most 250 ms or one heartbeat interval, whichever is longer.
     pub async fn transfer_lead(
         &self,
         to: u64,
@@ -110,14 +114,12 @@ impl Group {
         {
             return Err(TransferError::NoVoter);
         }
+        self.require_caught_up(to).await?;
         let _closed = self
             .transfer_gate
             .close()
             .ok_or(TransferError::InProgress)?;
-        let caught_up = timeout_at(Instant::now() + CATCH_UP, self.caught_up(to));
-        if !planted::is(planted::TRANSFER_TO_ONE_BEHIND) && caught_up.await.is_err() {
-            return Err(TransferError::Behind);
-        }
+        self.require_caught_up(to).await?;
         let begun = self.raft().trigger().transfer_leader(to).await;
         begun.map_err(|fatal| TransferError::Stopped(self.log.stop.reason(&fatal)))?;
         let another = leadership.wait_for(|now| !now.here && now.leader.is_some());
@@ -128,8 +130,19 @@ impl Group {
         }
     }
 
-    /// Waits until a voter has all entries proposed before this call. Never completes if proposals keep arriving or the
-    /// replica has stopped.
+    async fn require_caught_up(&self, voter: u64) -> Result<(), TransferError> {
+        if planted::is(planted::TRANSFER_TO_ONE_BEHIND) {
+            return Ok(());
+        }
+        let heartbeat = Duration::from_millis(self.raft().config().heartbeat_interval);
+        let caught_up = timeout(CATCH_UP.max(heartbeat), self.caught_up(voter)).await;
+        if !self.leadership().here {
+            return Err(TransferError::NotLeader);
+        }
+        caught_up.map_err(|_| TransferError::Behind)
+    }
+
+    /// Waits until a voter has all entries proposed before this call. Never completes if the replica has stopped.
     async fn caught_up(&self, voter: u64) {
         // openraft processes requests in order, so this is a barrier for all earlier proposals.
         if self.raft().with_raft_state(|_| ()).await.is_err() {
@@ -183,8 +196,7 @@ impl Group {
                 }
             }
             // All voters were lagging, so wait for them to catch up.
-            tokio::time::sleep(CATCH_UP.min(deadline.saturating_duration_since(Instant::now())))
-                .await;
+            tokio::time::sleep_until(deadline.min(Instant::now() + RESIGN_PAUSE)).await;
         }
         !self.leadership().here
     }
