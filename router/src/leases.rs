@@ -328,7 +328,8 @@ impl Router {
     ) -> Result<ReplyBody, crate::Error> {
         let is_write = matches!(call, Call::Revoke(_));
         let body = RequestBody::Lease(LeaseCall { call: Some(call) });
-        let mut retry = Retry::new(is_write, 0);
+        // A revocation may wait for locks, and a second attempt would report the lease as missing.
+        let mut retry = Retry::new(is_write, 0).with_queueing(is_write);
         loop {
             let table = self.serving_table(deadline).await?;
             let target = RouteTarget::Group(&table, group(&table));

@@ -140,6 +140,13 @@ fn simulated_seeds_pass_with_a_group_recovery() {
     assert!(holds && output.contains("recover-group"), "{output}");
 }
 
+/// A round of replication exceeds 50 ms in this run, and a revocation outlasts the timeout of an attempt.
+#[test]
+fn slow_transfers_and_revocations_succeed_under_load() {
+    let (holds, output) = sim(&["--seed", "5", "--fairness", "committing"]);
+    assert!(holds, "{output}");
+}
+
 /// A load with gaps would hide the bug.
 #[test]
 fn simulated_seeds_find_overtaken_reads() {
