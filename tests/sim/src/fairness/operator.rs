@@ -1,5 +1,6 @@
 //! Probes of the operator's requests that move no data.
 
+use caucus_accounts::Change;
 use caucus_api::holds::{HoldCommand, NewHold};
 use caucus_api::placement::operate::Operation;
 use caucus_api::placement::{
@@ -7,7 +8,7 @@ use caucus_api::placement::{
 };
 use caucus_ring::Revision;
 use caucus_router::Readiness;
-use tokio::time::sleep;
+use tokio::time::{Duration, sleep};
 
 use super::prober::{POLL_INTERVAL, ProbeScript, Prober, describe, probe, require};
 
@@ -18,6 +19,8 @@ pub(super) const SCRIPTS: &[ProbeScript] = &[
     |client| Box::pin(status(client)),
     |client| Box::pin(holds(client)),
     |client| Box::pin(catalog(client)),
+    |client| Box::pin(accounts(client)),
+    |client| Box::pin(revisions(client)),
 ];
 
 pub(super) async fn operate(
@@ -78,6 +81,8 @@ async fn status(client: Prober) -> Option<()> {
             .ok_or("no response")
     };
     client.request("Router::placement_report", report).await;
+    let load = async { router.load(client.deadline()).await.ok_or("no response") };
+    client.request("Router::load", load).await;
     probe!(client.time_marks(TimesQuery::default())).map(drop)
 }
 
@@ -114,4 +119,17 @@ async fn catalog(client: Prober) -> Option<()> {
     let release = operate(&client, Operation::ReleaseStop(reserved.change));
     client.request("Operate.release_stop", release).await?;
     Some(())
+}
+
+async fn accounts(client: Prober) -> Option<()> {
+    let change = Change::AddRole("fair".to_owned());
+    let request = client.frontend.change_accounts(change, client.deadline());
+    client.request("Operate.change_accounts", request).await?;
+    Some(())
+}
+
+async fn revisions(client: Prober) -> Option<()> {
+    probe!(client.revision_at_age(Duration::from_secs(1)));
+    let last = probe!(client.granted())?;
+    probe!(client.skip_to(Revision(last.0 + 1000))).map(drop)
 }

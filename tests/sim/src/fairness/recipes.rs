@@ -1,11 +1,14 @@
 //! The probes of the recipes, and the clients that contend with them.
 
 use bytes::Bytes;
+use caucus_api::shard::Record;
 use caucus_recipes::config::{self, ConfigWatch, Edit, Path, Publication, VersionPolicy, schema};
 use caucus_recipes::elections::{self, Candidacy, Observer};
 use caucus_recipes::locks::{self, AcquireOptions, HeldEntry, LockKind};
 use caucus_recipes::members::{self, Joining, MemberWatch};
-use caucus_recipes::services::{self, Health, Instance, RegistryScan, ServiceWatch, Status};
+use caucus_recipes::services::{
+    self, Health, Instance, RegistryScan, RegistryWatch, ServiceWatch, Status,
+};
 use caucus_recipes::topics::{self, Message, Policy, StartOffset, Subscription, TopicGeneration};
 use caucus_recipes::{Written, barriers, counters};
 use caucus_ring::Revision;
@@ -29,6 +32,7 @@ pub(super) const SCRIPTS: &[ProbeScript] = &[
     |client| Box::pin(use_barrier(client)),
     |client| Box::pin(write_config(client)),
     |client| Box::pin(read_config(client)),
+    |client| Box::pin(read_schemas(client)),
     |client| Box::pin(use_counter(client)),
     |client| Box::pin(use_election(client)),
     |client| Box::pin(use_lock(client)),
@@ -104,6 +108,19 @@ async fn read_config(client: Prober) -> Option<()> {
     let version = probe!(client, config::get(&value))?.0.meta?.version;
     probe!(client, config::version(&value, version));
     probe!(client, config::history(&value, version, 10)).map(drop)
+}
+
+/// The path has no schema, because the validator's thread would make a run nondeterministic.
+async fn read_schemas(client: Prober) -> Option<()> {
+    let path = path(PATHS[0]);
+    let lookup = async {
+        match schema::get(&client.frontend, &path, client.deadline()).await {
+            Err(config::Error::NoSchema(_)) => Ok(()),
+            result => result.map(drop),
+        }
+    };
+    client.request("schema::get", lookup).await;
+    probe!(client, schema::validate(&path, Record::default())).map(drop)
 }
 
 async fn use_barrier(client: Prober) -> Option<()> {
@@ -214,7 +231,11 @@ async fn register(client: &Prober, id: &str) -> Option<()> {
 async fn use_service(client: Prober) -> Option<()> {
     register(&client, SHARED).await;
     let mut watch = probe!(client, ServiceWatch::open(SHARED))?;
+    let after = probe!(client.granted())?;
+    let mut registry = probe!(client, RegistryWatch::open(after))?;
     register(&client, OWN).await?;
+    client.request("RegistryWatch::next", registry.next()).await;
+    drop(registry);
     client
         .request("ServiceWatch::changed", watch.changed())
         .await;
@@ -224,6 +245,7 @@ async fn use_service(client: Prober) -> Option<()> {
     );
     probe!(client, services::show(SHARED));
     probe!(client, services::show_instance(SHARED, OWN));
+    probe!(client, RegistryScan::serializable());
     let mut scan = probe!(client, RegistryScan::latest(None))?;
     client
         .request("RegistryScan::next", scan.next(client.deadline()))

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use caucus_access::{AuthCache, Frontend};
+use caucus_access::Frontend;
 use caucus_ring::{ClusterMap, FormatLevel};
 use caucus_router::RouterOptions;
 use serde_json::{Value, json};
@@ -135,13 +135,14 @@ fn is_ready(host: &Host) -> bool {
 fn clients(world: &SimWorld) -> Option<Vec<Prober>> {
     let results = Arc::default();
     let client = |host: &Host| {
-        let router = host.alive().filter(|_| is_ready(host))?.router;
+        let alive = host.alive().filter(|_| is_ready(host))?;
+        let router = alive.router;
         let map = router.map()?;
         let directories = directories(&map);
         // Only a participant holds locks, so the lease has its home in one.
         let home = map.locate(directories[1].as_bytes()).1;
         Some(Prober {
-            frontend: Frontend::new(router.clone(), AuthCache::without_users(), None),
+            frontend: Frontend::new(router.clone(), alive.auth_cache, None),
             router,
             directories,
             lease: (1..1000).find(|id| map.owner(map.ring().lease_vnode(*id)) == home)?,

@@ -1,10 +1,11 @@
 //! Probes that write the keys of the load.
 
-use caucus_api::shard::NoOpMode;
+use caucus_api::shard::{NoOpMode, ZnodeStep, Znodes};
 use caucus_api::txn::TxnBuilder;
+use caucus_api::{TxnOp, TxnOpAnswer, ZnodeStepKind, znode};
 use caucus_router::{IdempotencyKey, Op};
 
-use super::prober::{HOT, ProbeScript, Prober, plain_put, probe, require};
+use super::prober::{HOT, ProbeScript, Prober, describe, plain_put, probe, require};
 use crate::scene::put;
 
 pub(super) const SCRIPTS: &[ProbeScript] = &[
@@ -13,6 +14,7 @@ pub(super) const SCRIPTS: &[ProbeScript] = &[
     |client| Box::pin(across_groups(client)),
     |client| Box::pin(ranges(client)),
     |client| Box::pin(no_ops(client)),
+    |client| Box::pin(znodes(client)),
 ];
 
 async fn single_keys(client: Prober) -> Option<()> {
@@ -26,6 +28,9 @@ async fn one_group(client: Prober) -> Option<()> {
     let key = client.key(1, HOT);
     let txn = TxnBuilder::new().add(&key, 1);
     client.transact("Router::txn one group", txn).await;
+    let inner = TxnBuilder::new().if_there(&key).put(&key, put(1));
+    let nested = TxnBuilder::new().operation(TxnOp::Txn(inner.build()));
+    client.transact("Operation.txn", nested).await;
     let operations = vec![Op::Write(plain_put(client.key(0, HOT))), Op::Get { key }];
     let batch = async {
         let answers = client.router.batch(operations, client.deadline()).await;
@@ -68,4 +73,43 @@ async fn no_ops(client: Prober) -> Option<()> {
         client.request("Router::txn_unless_no_op", request).await;
     }
     Some(())
+}
+
+/// The tree is in the group whose keys the load locks.
+async fn znodes(client: Prober) -> Option<()> {
+    let map = client.router.map()?;
+    let group = map.locate(&client.key(1, HOT)).1;
+    let root = (0..1000)
+        .map(|number| znode::root(&format!("fair{number}")))
+        .find(|root| map.locate(root).1 == group)?;
+    for (kind, path) in [
+        (ZnodeStepKind::Found, "/"),
+        (ZnodeStepKind::Create, "/a"),
+        (ZnodeStepKind::Set, "/a"),
+        (ZnodeStepKind::Delete, "/a"),
+    ] {
+        let unit = Znodes {
+            root: root.clone(),
+            is_super: true,
+            steps: vec![ZnodeStep {
+                kind: kind.into(),
+                path: path.into(),
+                version: -1,
+                ..ZnodeStep::default()
+            }],
+            ..Znodes::default()
+        };
+        let change = change_znodes(&client, unit);
+        client.request("Operation.znodes", change).await?;
+    }
+    Some(())
+}
+
+async fn change_znodes(client: &Prober, unit: Znodes) -> Result<(), String> {
+    let txn = TxnBuilder::new().operation(TxnOp::Znodes(unit)).build();
+    let result = client.router.txn(txn, None, client.deadline()).await;
+    let done = result.map_err(describe)?.done;
+    let answer = done.answers.first().and_then(|it| it.answer.as_ref());
+    let is_applied = matches!(answer, Some(TxnOpAnswer::Znodes(it)) if it.refusal == 0);
+    require(is_applied, &done)
 }
