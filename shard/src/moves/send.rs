@@ -17,6 +17,7 @@ use caucus_ring::{ClusterMap, VnodeMove, VnodeRanges};
 use caucus_state::MovingKeys;
 use caucus_state::departure::{Departure, LeaseGrantId, unpacked_bytes};
 use caucus_sync::atomic::Ordering;
+use futures::future::join_all;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -514,21 +515,30 @@ impl<'a> Sender<'a> {
                 homes.entry(home.0).or_default().push(*lease);
             }
         }
-        let mut all = true;
-        for (home, leases) in homes {
-            for some in leases.chunks(LEASES_MAX) {
-                if self.register_at(home, some).await {
-                    continue;
-                }
-                for lease in some {
-                    all &= self.register_at(home, std::slice::from_ref(lease)).await;
-                }
-            }
-        }
-        all
+        let groups = homes.iter();
+        let done = join_all(groups.map(|(home, leases)| self.register_live(*home, leases))).await;
+        self.registered.extend(done.into_iter().flatten());
+        let mut wanted = homes.values().flatten();
+        wanted.all(|lease| self.registered.contains(lease))
     }
 
-    async fn register_at(&mut self, home: u32, leases: &[LeaseGrantId]) -> bool {
+    /// Returns the registered leases. One ending lease fails its batch, whose leases are then registered concurrently: in
+    /// sequence, they would take so long that the next pass would find ending leases again.
+    async fn register_live(&self, home: u32, leases: &[LeaseGrantId]) -> Vec<LeaseGrantId> {
+        let mut registered = Vec::new();
+        for batch in leases.chunks(LEASES_MAX) {
+            if self.register_at(home, batch).await {
+                registered.extend_from_slice(batch);
+                continue;
+            }
+            let done = join_all(batch.chunks(1).map(|one| self.register_at(home, one))).await;
+            let results = batch.iter().zip(done);
+            registered.extend(results.filter_map(|(lease, is_done)| is_done.then_some(*lease)));
+        }
+        registered
+    }
+
+    async fn register_at(&self, home: u32, leases: &[LeaseGrantId]) -> bool {
         let steps = leases.iter().map(|(id, grant)| {
             let step = LeaseStep {
                 group: self.known.to.0,
@@ -543,11 +553,7 @@ impl<'a> Sender<'a> {
         };
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         let done = self.mover.txns.run_txn_in(home, register, deadline).await;
-        let is_done = done.is_ok_and(|done| done.problem.is_none());
-        if is_done {
-            self.registered.extend(leases);
-        }
-        is_done
+        done.is_ok_and(|done| done.problem.is_none())
     }
 }
 
