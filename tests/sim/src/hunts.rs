@@ -79,7 +79,7 @@ const ELSEWHERE: &[(Bug, &str)] = &[
     (planted::CONTENT_NOT_FENCED, "model N"),
     (
         planted::CHILD_LISTED_TWICE,
-        "tests/tests/compat/zookeeper/differential/mod.rs",
+        "tests/tests/compat/zookeeper/differential.rs",
     ),
     (
         planted::MULTI_READ_NOT_ATOMIC,

@@ -21,6 +21,10 @@ const CONCURRENT_SEEDS: usize = 24;
 const SEED_TIMEOUT: Duration = Duration::from_secs(180);
 /// Each server deletes containers and TTL znodes on its own timer, which must not fire during the test.
 const SWEEP_INTERVAL_MS: u64 = 86_400_000;
+const PROPERTIES: [&str; 2] = [
+    "znode.container.checkIntervalMs=86400000",
+    "zookeeper.forceSync=no",
+];
 /// Every pair of values in this test has this order.
 const SERVERS: [&str; 2] = ["ZooKeeper", "Caucus"];
 
@@ -32,11 +36,6 @@ type ZkCoverage = BTreeMap<String, usize>;
 /// Whether a seed uses the root and the built-in znodes, and so runs alone. Any other seed has its own subtree.
 fn uses_root(seed: u64) -> bool {
     seed.is_multiple_of(16)
-}
-
-fn start_zookeeper() -> Option<real::Server> {
-    let interval = format!("znode.container.checkIntervalMs={SWEEP_INTERVAL_MS}");
-    real::Server::start_with(&[&interval, "zookeeper.forceSync=no"])
 }
 
 async fn run_seed(addresses: &[Vec<String>; 2], seed: u64) -> Compared<ZkCoverage> {
@@ -102,7 +101,7 @@ fn responses_match_zookeeper() {
     const REQUIRED: &str = "create create2 createContainer createTTL delete setData setACL multi multiRead addWatch \
         removeWatches checkWatches setWatches2 closeSession expiry missed-event NoAuth NoNode NodeExists NotEmpty BadVersion \
         BadArguments InvalidAcl NoChildrenForEphemerals NoWatcher event-1 event-2 event-3 event-4";
-    let Some(zookeeper) = start_zookeeper() else {
+    let Some(zookeeper) = real::Server::start_with(&PROPERTIES) else {
         return;
     };
     let text = std::env::var(SEEDS_VARIABLE).unwrap_or_else(|_| "1-200".to_owned());
@@ -135,7 +134,7 @@ fn planted_bugs_are_found() {
         ),
         (planted::UNREADABLE_WATCH_DROPPED, "CheckWatches"),
     ] {
-        let Some(zookeeper) = start_zookeeper() else {
+        let Some(zookeeper) = real::Server::start_with(&PROPERTIES) else {
             return;
         };
         let options = Options::nodes(3)
