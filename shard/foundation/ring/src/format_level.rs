@@ -45,6 +45,7 @@ pub enum FormatLevel {
     /// The secret of a ZooKeeper session's lease depends on its tree.
     /// A sequential create with the path `/` waits for locks on the new child.
     /// The duplicate check precedes the refusal of a participant or of a moved lease.
+    /// A participant checks the home of a lease only for its own puts.
     Release0_5 = 13,
 }
 

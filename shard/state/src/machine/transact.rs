@@ -106,7 +106,14 @@ impl GroupState {
         tree: &api::Txn,
         routing: &Routing,
     ) -> Option<WriteRejection> {
-        txn::attaching(tree).find_map(|put| self.lacks_lease(routing, put))
+        txn::attaching_keys(tree).find_map(|(key, put)| {
+            let refusal = self.lacks_lease(routing, put)?;
+            // Another participant's put assumes that the lease has its home there, which only that group can check.
+            let is_foreign = matches!(refusal, WriteRejection::Problem(_))
+                && self.applies(FormatLevel::Release0_5)
+                && !self.vnodes.owned().contains(routing.vnode(key), key);
+            (!is_foreign).then_some(refusal)
+        })
     }
 
     /// Executes a single-group transaction, and records the outcome of its request, if it has one.

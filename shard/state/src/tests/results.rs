@@ -1,7 +1,9 @@
 //! Tests of the stored results of transactions, and of the values that their byte limit counts.
 
 use bytes::Bytes;
-use caucus_api::shard::{Batch, Compact, Condition, Put, RangeRead, Span, TxnDone, Unit, Write};
+use caucus_api::shard::{
+    Batch, Compact, Condition, Participant, Prepare, Put, RangeRead, Span, TxnDone, Unit, Write,
+};
 use caucus_api::txn::{TxnBuilder, below, only};
 use caucus_api::{CommandBody, ConditionKind, LeaseStepKind, ProblemKind, WriteAction};
 use caucus_ring::{FormatLevel, Ring, Vnode, VnodeSet};
@@ -238,4 +240,37 @@ fn a_retry_gets_its_outcome_after_its_lease_has_moved() {
     assert!(matches!(again[0], WriteVerdict::Done(it) if it.revision == 10));
     assert_eq!(again[1], WriteVerdict::Repeated(executed(&first[1])));
     assert!(is_refused(&again[2]));
+}
+
+#[test]
+fn a_participant_checks_the_home_of_a_lease_only_for_its_own_puts() {
+    // The lease has its home in vnode 9 of the other group.
+    for (level, vnode, is_accepted) in [(LEVEL, 9, true), (LEVEL, 3, false), (0, 9, false)] {
+        let (mut from, mut to) = (MoveGroup::new(1, 0..8), MoveGroup::new(2, 8..16));
+        from.done(20, &put(1, &key(5, 0), "moved", 0));
+        move_vnodes(&mut from, &mut to, &VnodeSet::single(Vnode(5)), 40);
+        let leased = Put {
+            lease: 9,
+            ..Put::default()
+        };
+        let txn = TxnBuilder::new().add(&key(3, 0), 1);
+        let shares = [(1, 3), (2, 9)].map(|(group, vnode)| Participant {
+            group,
+            vnodes: VnodeSet::single(Vnode(vnode)).to_packed().into(),
+        });
+        let prepare = Prepare {
+            txn: Some(txn.put(&key(vnode, 1), leased).build()),
+            coordinator: 2,
+            attempt: 45,
+            participants: shares.into(),
+            ..Prepare::default()
+        };
+        let write = Write {
+            action: Some(WriteAction::Prepare(prepare)),
+            ..put(2, &key(3, 0), "", 0)
+        };
+        let verdict = apply(&mut from, level, 50, &[&write]).remove(0);
+        let is_prepared = matches!(verdict, WriteVerdict::Prepared { .. });
+        assert_eq!(is_prepared, is_accepted, "{verdict:?}");
+    }
 }

@@ -301,14 +301,21 @@ pub(crate) fn touches(txn: &Txn, routing: &Routing, keys: &VnodeRanges) -> bool 
 
 /// Returns the puts that attach their keys to a lease.
 pub(crate) fn attaching(txn: &Txn) -> impl Iterator<Item = &Put> {
+    attaching_keys(txn).map(|(_, put)| put)
+}
+
+/// Like [`attaching`], with the key that routes each put.
+pub(crate) fn attaching_keys(txn: &Txn) -> impl Iterator<Item = (&[u8], &Put)> {
     let puts = steps(txn)
         .into_iter()
         .filter_map(|step| match &step.operation.operation {
-            Some(TxnOp::Place(place)) if !place.keep_lease => place.put.as_ref(),
-            Some(TxnOp::Sequence(sequence)) => sequence.put.as_ref(),
+            Some(TxnOp::Place(place)) if !place.keep_lease => {
+                Some((&place.key[..], place.put.as_ref()?))
+            }
+            Some(TxnOp::Sequence(it)) => Some((&it.counter[..], it.put.as_ref()?)),
             _ => None,
         });
-    puts.filter(|put| put.lease != 0)
+    puts.filter(|(_, put)| put.lease != 0)
 }
 
 const BAD_SEQUENCE: &str =

@@ -40,12 +40,15 @@ fn attach(client: &Prober, lease: u64, name: &str) -> TxnBuilder {
 
 /// Creates a short lease with two keys, and never renews it.
 pub(super) async fn abandon(client: Prober, number: usize) -> Option<()> {
+    let expiry = Instant::now() + Duration::from_secs(SHORT_TTL_S);
     let lease = probe!(client.grant_to(None, None, SHORT_TTL_S, None))?.id;
     let txn = attach(&client, lease, &format!("lease-{number}")).build();
     let attaching = async {
         match client.router.txn(txn, None, client.deadline()).await {
             // The TTL is shorter than the bound of a request.
-            Err(error) if error.reason == Reason::LeaseNotFound => Ok(()),
+            Err(error) if error.reason == Reason::LeaseNotFound && Instant::now() >= expiry => {
+                Ok(())
+            }
             result => result.map(drop),
         }
     };
