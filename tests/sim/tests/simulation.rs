@@ -147,6 +147,17 @@ fn slow_transfers_and_revocations_succeed_under_load() {
     assert!(holds, "{output}");
 }
 
+#[test]
+fn simulated_seeds_pass_with_short_leases_and_a_distant_oracle() {
+    for options in [
+        ["--seed", "20", "--fairness", "short-leases"],
+        ["--seed", "5002", "--length", "40"],
+    ] {
+        let (holds, output) = sim(&options);
+        assert!(holds, "{output}");
+    }
+}
+
 /// A load with gaps would hide the bug.
 #[test]
 fn simulated_seeds_find_overtaken_reads() {

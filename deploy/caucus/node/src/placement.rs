@@ -18,6 +18,7 @@ use caucus_metrics::BackgroundTask;
 use caucus_placement::Placement;
 use caucus_ring::{FormatLevel, NodeId};
 use caucus_shard::{PlacementReporter, RevisionSource};
+use caucus_sync::atomic::{AtomicBool, Ordering};
 use caucus_sync::{ArcSwapOption, Guard};
 use futures::future::BoxFuture;
 use prost::Message as _;
@@ -27,6 +28,9 @@ use crate::last_known::LastKnown;
 
 /// The timeout of a revision request. The waiting batch retries much sooner.
 const ORACLE_TIMEOUT: Duration = Duration::from_millis(500);
+/// The timeout after a slow request, because a distant oracle needs several round trips. It is below the batch's longest
+/// wait, so that the client still forgets a leader that has stalled.
+const SLOW_ORACLE_TIMEOUT: Duration = Duration::from_millis(950);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout for reporting a step of a move. The vnodes are frozen in the meantime.
 const MOVE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -130,6 +134,8 @@ fn accounts_of(
 pub(crate) struct PlacementProxy {
     own: Arc<OwnPlacement>,
     client: PlacementClient,
+    /// Whether the last revision request used more than half of [`ORACLE_TIMEOUT`].
+    is_oracle_slow: Arc<AtomicBool>,
 }
 
 impl RevisionSource for PlacementProxy {
@@ -138,9 +144,16 @@ impl RevisionSource for PlacementProxy {
             count,
             ..GrantRequest::default()
         });
-        let response = self.call(question, ORACLE_TIMEOUT);
+        let (is_slow, started) = (self.is_oracle_slow.clone(), Instant::now());
+        let limit = match is_slow.load(Ordering::Relaxed) {
+            true => SLOW_ORACLE_TIMEOUT,
+            false => ORACLE_TIMEOUT,
+        };
+        let response = self.call(question, limit);
         Box::pin(async move {
-            match response.await {
+            let response = response.await;
+            is_slow.store(started.elapsed() > ORACLE_TIMEOUT / 2, Ordering::Relaxed);
+            match response {
                 Ok(PlacementResponseBody::Granted(granted)) if granted.count == count => {
                     Some(granted.first)
                 }
@@ -212,7 +225,11 @@ impl PlacementProxy {
     /// Also makes the current local replica back the client's requests to the oracle.
     pub(crate) fn new(own: Arc<OwnPlacement>, client: PlacementClient) -> Arc<PlacementProxy> {
         client.set_local(WeakOwnPlacement(Arc::downgrade(&own)));
-        Arc::new(PlacementProxy { own, client })
+        Arc::new(PlacementProxy {
+            own,
+            client,
+            is_oracle_slow: Arc::default(),
+        })
     }
 
     /// Sends a report that its caller repeats after a failure.
