@@ -45,6 +45,11 @@ pub struct LatchedUpdate {
 }
 
 impl Frontend {
+    /// Whether the principal's updates of a key take its latch.
+    pub fn may_latch(&self, key: &Bytes) -> bool {
+        self.may(AuthAction::Key(Access::Write, key))
+    }
+
     /// Starts an update of one key.
     pub fn update_of(&self, key: &Bytes, deadline: Instant) -> LatchedUpdate {
         self.update_of_all(vec![key.clone()], Vec::new(), deadline)
@@ -58,9 +63,8 @@ impl Frontend {
         compared: Vec<(Bytes, LatchMode)>,
         deadline: Instant,
     ) -> LatchedUpdate {
-        let is_allowed = |key: &Bytes| self.may(AuthAction::Key(Access::Write, key));
         let mut keys = BTreeSet::new();
-        if written.iter().all(is_allowed) {
+        if written.iter().all(|key| self.may_latch(key)) {
             keys.extend(written.into_iter().map(|key| (key, LatchMode::Exclusive)));
             keys.extend(compared);
         }

@@ -5,6 +5,7 @@ mod batches;
 mod browsers;
 mod cancellations;
 mod compactions;
+mod consumer_turns;
 mod deletions;
 mod described;
 mod disconnects;

@@ -8,7 +8,8 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::batch::StoredMessage;
-use super::consumer::{Consumer, FetchedRange, modify, read_state};
+use super::consumer::{Consumer, FetchedRange, read_state};
+use super::turns::{ConsumerChange, modify};
 use super::view::{TopicGeneration, TopicView};
 use super::{Error, StartOffset, TopicPage, inside, page};
 use crate::Mirror;
@@ -148,9 +149,10 @@ pub async fn ack(
     generation: TopicGeneration,
     deadline: Instant,
 ) -> Result<Consumer, Error> {
-    let acked = modify(frontend, (topic, name), deadline, |consumer, view| {
+    let acked = modify(frontend, (topic, name), deadline, move |consumer, view| {
         generation.check(view.generation)?;
-        consumer.acknowledge(from, to, view.next).map(Some)
+        consumer.acknowledge(from, to, view.next)?;
+        Ok(ConsumerChange::Moved)
     });
     Ok(acked.await?.0)
 }
@@ -201,25 +203,27 @@ pub async fn fetch(
 ) -> Result<Fetched, Error> {
     let deadline = || Instant::now() + frontend.options().timeout;
     let mut mirror: Option<Mirror> = None;
-    let take = |consumer: &mut Consumer, view: TopicView| {
+    let (node, member) = (frontend.clone(), member.to_owned());
+    let take = move |consumer: &mut Consumer, view: TopicView| {
         if !consumer.shared {
             let why = "only shared consumers support fetch; read this consumer's `messages` or `subscribe` instead";
             return Err(Error::Kind(why));
         }
-        let now_ms = (frontend.options().unix_ms)();
+        let now_ms = (node.options().unix_ms)();
         let until_ms = now_ms.saturating_add(visible.as_millis() as u64);
         consumer.skip_to(view.retention.first);
-        let taken = consumer.take(member, count, until_ms, now_ms, view.next)?;
-        if let Some(taken) = &taken
-            && frontend.supports(FormatLevel::Release0_5)
-        {
+        let Some(taken) = consumer.take(&member, count, until_ms, now_ms, view.next)? else {
+            return Ok(ConsumerChange::Unchanged);
+        };
+        if node.supports(FormatLevel::Release0_5) {
             consumer.keep_gap(taken.from);
         }
-        Ok(taken.map(|taken| (taken, view)))
+        Ok(ConsumerChange::Fetched(Box::new((taken, view))))
     };
     loop {
-        let (consumer, taken) = modify(frontend, (topic, name), deadline(), take).await?;
-        if let Some((taken, view)) = taken {
+        let (consumer, change) = modify(frontend, (topic, name), deadline(), take.clone()).await?;
+        if let ConsumerChange::Fetched(fetched) = change {
+            let (taken, view) = *fetched;
             let limit = taken.to.saturating_sub(taken.from) as usize;
             let limits = (limit, FETCHED_BYTES_MAX);
             let paged = read_in(frontend, (topic, view), taken.from, limits, deadline());

@@ -8,6 +8,7 @@ use caucus_planted as planted;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use super::turns::{ConsumerChange, modify};
 use super::view::{TopicGeneration, TopicView, is_tombstone};
 use super::{Error, StartOffset, delete, inside, retain};
 use crate::stored::{decode, encode};
@@ -101,6 +102,10 @@ pub(super) fn key(topic: &str, name: &str) -> Bytes {
     inside(topic, &format!("c/{name}"))
 }
 
+pub(super) fn state_reads(topic: &str, name: &str) -> TxnBuilder {
+    TopicView::reads(topic).read(&key(topic, name))
+}
+
 /// Returns a consumer as it is stored, its record's revision, and its topic.
 pub(super) async fn read_state(
     frontend: &Frontend,
@@ -108,7 +113,7 @@ pub(super) async fn read_state(
     name: &str,
     deadline: Instant,
 ) -> Result<(Consumer, u64, TopicView), Error> {
-    let steps = TopicView::reads(topic).read(&key(topic, name));
+    let steps = state_reads(topic, name);
     let mut done = frontend.execute(steps, None, deadline).await?;
     let record = done.record(2).ok_or(Error::NoConsumer)?;
     let view = TopicView::of(frontend, topic, &mut done, deadline).await?;
@@ -122,43 +127,11 @@ pub(super) async fn read_state(
     Ok((consumer, record.mod_revision, view))
 }
 
-/// Writes a consumer if its generation is current and its record is still at `revision`. Returns whether it was written.
-async fn write(
-    frontend: &Frontend,
-    topic: &str,
-    name: &str,
-    consumer: &Consumer,
-    revision: u64,
-    deadline: Instant,
-) -> Result<bool, Error> {
+/// Returns a transaction that writes a consumer if its generation is current and its record is still at `revision`.
+pub(super) fn write_txn(topic: &str, name: &str, consumer: &Consumer, revision: u64) -> TxnBuilder {
     let key = key(topic, name);
     let steps = consumer.generation.guard(topic).if_changed(&key, revision);
-    let steps = steps.put(&key, encode(consumer, 0));
-    Ok(frontend.execute(steps, None, deadline).await?.held)
-}
-
-/// Updates a consumer in arrival order. `change` receives the stored state, and returns `None` if nothing needs to be
-/// written.
-pub(super) async fn modify<T>(
-    frontend: &Frontend,
-    (topic, name): (&str, &str),
-    deadline: Instant,
-    change: impl Fn(&mut Consumer, TopicView) -> Result<Option<T>, Error>,
-) -> Result<(Consumer, Option<T>), Error> {
-    let mut update = frontend.update_of(&key(topic, name), deadline);
-    while update.next_attempt().await {
-        let (mut consumer, revision, view) =
-            read_state(update.reader(), topic, name, deadline).await?;
-        let changed = change(&mut consumer, view)?;
-        if changed.is_none()
-            || update.may_write().await
-                && write(frontend, topic, name, &consumer, revision, deadline).await?
-        {
-            consumer.skip_to(view.retention.first);
-            return Ok((consumer, changed));
-        }
-    }
-    Err(Error::Contended)
+    steps.put(&key, encode(consumer, 0))
 }
 
 /// Creates a consumer that starts at `from`, and returns it with the topic's next offset.
@@ -172,7 +145,7 @@ pub async fn create_consumer(
 ) -> Result<(Consumer, u64), Error> {
     // An attempt repeats only if the topic or the consumer was created or deleted meanwhile.
     loop {
-        let steps = TopicView::reads(topic).read(&key(topic, name));
+        let steps = state_reads(topic, name);
         let mut found = frontend.execute(steps, None, deadline).await?;
         let view = TopicView::of(frontend, topic, &mut found, deadline).await?;
         if view.has_tombstone {
@@ -187,7 +160,8 @@ pub async fn create_consumer(
             generation: view.generation,
             ..Consumer::default()
         };
-        if write(frontend, topic, name, &consumer, 0, deadline).await? {
+        let steps = write_txn(topic, name, &consumer, 0);
+        if frontend.execute(steps, None, deadline).await?.held {
             return Ok((consumer, view.next));
         }
         if found.record(2).is_some() {
@@ -261,12 +235,12 @@ pub async fn seek(
     generation: TopicGeneration,
     deadline: Instant,
 ) -> Result<Consumer, Error> {
-    let moved = modify(frontend, (topic, name), deadline, |consumer, view| {
+    let moved = modify(frontend, (topic, name), deadline, move |consumer, view| {
         generation.check(view.generation)?;
         view.resolve(StartOffset::Offset(offset))?;
         (consumer.acked, consumer.next) = (offset, offset);
         consumer.ranges.clear();
-        Ok(Some(()))
+        Ok(ConsumerChange::Moved)
     });
     Ok(moved.await?.0)
 }

@@ -25,6 +25,7 @@ mod publish;
 mod read;
 mod retain;
 mod subscribe;
+mod turns;
 mod view;
 
 pub use self::batch::{MESSAGES_MAX, Message, StoredMessage};
@@ -57,7 +58,7 @@ pub enum StartOffset {
 }
 
 /// The error of a topic operation.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
     /// The store request failed.
     #[error(transparent)]

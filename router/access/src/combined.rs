@@ -1,0 +1,52 @@
+//! Reads and writes that several requests share (protocols.md §22).
+
+use caucus_api::shard::Txn;
+use caucus_api::txn::TxnBuilder;
+use caucus_router::Error;
+use tokio::time::Instant;
+
+use crate::audit::{PendingAuditLine, audited};
+use crate::{AuthAction, ExecutedTxn, Frontend};
+
+impl Frontend {
+    /// Authorizes a read that the node performs for several requests, and counts it against the rate limit.
+    pub async fn admit_shared_read(&self, txn: TxnBuilder, deadline: Instant) -> Result<(), Error> {
+        self.enter(AuthAction::Txn(&txn.build()), deadline).await
+    }
+}
+
+/// One write for several requests. Each request passes the checks of [`Frontend::txn`], and has its own audit line.
+#[derive(Default)]
+pub struct CombinedTxn {
+    last: Option<(Frontend, Txn)>,
+    lines: Vec<PendingAuditLine>,
+}
+
+impl CombinedTxn {
+    /// Admits a transaction that includes the effects of the earlier ones, and replaces them. A refusal changes nothing.
+    pub async fn supersede(
+        &mut self,
+        caller: &Frontend,
+        txn: TxnBuilder,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        let mut txn = txn.build();
+        caller.enter(AuthAction::Txn(&txn), deadline).await?;
+        let line = caller.admit_txn(&mut txn, deadline).await?;
+        self.lines.extend(line);
+        self.last = Some((caller.clone(), txn));
+        Ok(())
+    }
+
+    /// Executes the last admitted transaction, if there is one. Returns `false` if its compares failed.
+    pub async fn commit(self, deadline: Instant) -> Result<bool, Error> {
+        let Some((caller, txn)) = self.last else {
+            return Ok(true);
+        };
+        let mut done = caller.shared.router.txn(txn, None, deadline).await;
+        for line in self.lines {
+            done = audited(Some(line), done);
+        }
+        Ok(ExecutedTxn::new(done?, false)?.possible()?.held)
+    }
+}

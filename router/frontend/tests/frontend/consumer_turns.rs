@@ -1,0 +1,96 @@
+//! Tests of the turns that a router's updates of one consumer share.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use caucus_frontend::Frontend;
+use caucus_recipes::topics::{self, Error, Message, StartOffset, TopicGeneration};
+use caucus_ring::Revision;
+use caucus_router::Reason;
+use futures::future::{join, join_all, join3};
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use crate::disconnects::node::InProcessNode;
+use crate::disconnects::requests::user_with_role;
+
+const KEY: &str = "/@topic/t/c/c";
+const STEP: Duration = Duration::from_millis(50);
+
+fn deadline() -> Instant {
+    Instant::now() + Duration::from_secs(10)
+}
+
+async fn start() -> (InProcessNode, Frontend) {
+    let node = InProcessNode::start(&Default::default()).await;
+    let system = node.frontend.as_system();
+    let messages = vec![Message::default(); 100];
+    topics::publish(&system, "t", messages, None, deadline())
+        .await
+        .unwrap();
+    topics::create_consumer(&system, "t", "c", StartOffset::First, true, deadline())
+        .await
+        .unwrap();
+    (node, system)
+}
+
+async fn fetch(frontend: &Frontend) -> Result<u64, Error> {
+    let stop = CancellationToken::new();
+    let fetched =
+        topics::fetch(frontend, "t", "c", ("m", 1, STEP), (Instant::now(), &stop)).await?;
+    Ok(fetched.messages[0].offset)
+}
+
+/// Returns the number of writes since the consumer's creation.
+async fn writes(frontend: &Frontend) -> u64 {
+    let read = frontend.get(Bytes::from(KEY), false, Revision(0), deadline());
+    read.await.unwrap().record.unwrap().version - 1
+}
+
+#[tokio::test(start_paused = true)]
+async fn concurrent_fetches_and_acknowledgements_share_one_write() {
+    let (_node, system) = start().await;
+    let fetches = || join_all((0..24).map(|_| fetch(&system)));
+    assert!(fetches().await.into_iter().map(Result::unwrap).eq(0..24));
+    assert_eq!(writes(&system).await, 1);
+    let ack = |at: u64| {
+        topics::ack(
+            &system,
+            "t",
+            "c",
+            (at, at + 1),
+            TopicGeneration::ANY,
+            deadline(),
+        )
+    };
+    let (acks, invalid, fetched) = join3(join_all((0..24).map(ack)), ack(100), fetches()).await;
+    assert!(acks.into_iter().map(|it| it.unwrap().acked).eq(1..25));
+    assert!(matches!(invalid, Err(Error::Beyond { .. })));
+    assert!(fetched.into_iter().map(Result::unwrap).eq(24..48));
+    assert_eq!(writes(&system).await, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_turn_includes_late_requests_and_omits_cancelled_ones() {
+    let (_node, system) = start().await;
+    let holder = system.update_of(&Bytes::from(KEY), deadline());
+    sleep(STEP).await;
+    let cancel = async {
+        assert!(timeout(STEP, fetch(&system)).await.is_err());
+        drop(holder);
+        fetch(&system).await
+    };
+    let (late, early) = join(cancel, fetch(&system)).await;
+    assert_eq!((early.unwrap(), late.unwrap()), (0, 1));
+    assert_eq!(writes(&system).await, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_does_not_gain_the_permission_of_a_concurrent_one() {
+    let (node, system) = start().await;
+    let role = r#"{"permissions": [{"prefix": "/@topic/t/", "access": "read"}]}"#;
+    let user = user_with_role(&node, role).await;
+    let (first, denied, last) = join3(fetch(&system), fetch(&user), fetch(&system)).await;
+    assert!(matches!(denied, Err(Error::Store(it)) if matches!(it.reason, Reason::Denied(_))));
+    assert_eq!((first.unwrap(), last.unwrap()), (0, 1));
+}
