@@ -10,6 +10,7 @@ use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use caucus_peer::Peers;
+use caucus_planted as planted;
 use caucus_sync::{Mutex, watch};
 use openraft::Raft;
 use openraft::storage::RaftStateMachine;
@@ -219,11 +220,15 @@ impl Stalls {
         Some(stall)
     }
 
-    /// Whether a leader must probe its quorum, which responds but has stalled it.
+    /// Whether a leader must probe its quorum, which responds but has stalled it. A probe delays the confirmations of
+    /// all groups on the node, so a heartbeat that a quorum has accepted within the probe's timeout replaces it.
     pub(crate) fn needs_confirmation(&self, quorum: Option<Stall>, options: &Options) -> bool {
         let is_stalled = quorum.is_some_and(|it| it.lasted >= options.contact_timeout());
-        self.confirmation.set(is_stalled);
-        is_stalled && !self.lacks_quorum()
+        let is_recent = self.lock().quorum.silence < options.lease()
+            && !planted::is(planted::SLOW_QUORUM_SUSPENDS_EXPIRY);
+        let is_in_doubt = is_stalled && !is_recent;
+        self.confirmation.set(is_in_doubt);
+        is_in_doubt && !self.lacks_quorum()
     }
 
     /// `own` is the longest stall whose cause is not the quorum.
@@ -302,6 +307,7 @@ mod tests {
     async fn a_slow_quorum_makes_its_leader_unresponsive_only_without_confirmations() {
         let (stalls, options) = (Stalls::default(), Options::default());
         let (lasted, cause) = (options.contact_timeout(), StallCause::Quorum);
+        stalls.lock().quorum.silence = options.lease();
         assert!(!stalls.needs_confirmation(None, &options));
         for confirms in [true, true, false, false, true] {
             assert!(stalls.needs_confirmation(Some(Stall { lasted, cause }), &options));
@@ -310,6 +316,18 @@ mod tests {
             stalls.review_responsiveness(None, lasted);
             assert_eq!(*stalls.is_unresponsive.borrow(), !confirms);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_recent_heartbeat_replaces_the_probe_of_a_slow_quorum() {
+        let (stalls, options) = (Stalls::default(), Options::default());
+        let (lasted, cause) = (options.contact_timeout(), StallCause::Quorum);
+        stalls.confirmation.set(true);
+        stalls.lock().quorum.silence = options.lease() / 2;
+        assert!(!stalls.needs_confirmation(Some(Stall { lasted, cause }), &options));
+        tokio::time::advance(lasted).await;
+        stalls.review_responsiveness(None, lasted);
+        assert!(!*stalls.is_unresponsive.borrow());
     }
 
     #[tokio::test(start_paused = true)]

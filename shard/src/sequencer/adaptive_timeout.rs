@@ -8,8 +8,9 @@ use std::time::Duration;
 
 /// The timeout as a multiple of the last observed latency.
 const SLACK: u32 = 4;
-/// The maximum timeout as a multiple of the minimum.
-const GROWTH_MAX: u32 = 20;
+/// The maximum timeout as a multiple of the minimum. A batch waits for the node's request in flight and then for its
+/// own, and each can take almost a second.
+const GROWTH_MAX: u32 = 40;
 
 /// The timeout of the next oracle request.
 #[derive(Debug)]
@@ -66,6 +67,6 @@ mod tests {
             "the timeout must return to its minimum"
         );
         (0..40).for_each(|_| timeout.passed());
-        assert_eq!(timeout.now(), 1000 * MS, "the timeout must be capped");
+        assert_eq!(timeout.now(), 2000 * MS, "the timeout must be capped");
     }
 }
