@@ -17,6 +17,7 @@ pub mod members;
 mod metrics;
 pub(crate) mod mirror;
 mod outcome;
+mod periodic;
 mod place;
 pub mod queue;
 pub mod responses;

@@ -1,7 +1,7 @@
 //! The index of the instances that have a health check.
 //!
 //! An entry changes in the same transaction as its instance. Releases up to 0.4.0 wrote it separately, so their data and
-//! their backups can lack an entry or have a stale one. Every router therefore reconciles the index with the registry.
+//! their backups can lack an entry or have a stale one. The routers therefore reconcile the index with the registry.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,10 +13,11 @@ use caucus_api::txn::TxnBuilder;
 use caucus_metrics::BackgroundTask;
 use caucus_ring::Revision;
 use caucus_router::Error;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::{Instance, InstanceUpdate, RegistryScan, instance_key};
 use crate::mirror::scan_prefix;
+use crate::periodic::repair_periodically;
 use crate::{directory, key_in};
 
 /// The `kind` segment of the index's directory.
@@ -24,7 +25,6 @@ pub(super) const KIND: &str = "checks";
 /// The name of the index and of the checker election.
 pub(super) const NAME: &str = "all";
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(600);
-const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// Returns an instance's key in the index. The separator is a zero byte, which names cannot contain.
 pub(super) fn index_key(service: &str, id: &str) -> Bytes {
@@ -52,23 +52,12 @@ pub(super) fn update(service: &str, id: &str, lease: Option<u64>) -> TxnBuilder 
 
 /// Reconciles the index at once, and then at intervals.
 pub(super) async fn reconcile_periodically(system: &Frontend) {
-    loop {
-        let delay = match reconcile(system).await {
-            Ok(()) => RECONCILE_INTERVAL,
-            // A follower copies the index of its source.
-            Err(_) if system.check_primary().is_err() => RETRY_DELAY,
-            Err(error) => {
-                BackgroundTask::HealthCheck.retries(error);
-                RETRY_DELAY
-            }
-        };
-        sleep(delay).await;
-    }
+    let task = BackgroundTask::HealthCheck;
+    repair_periodically(system, task, RECONCILE_INTERVAL, || reconcile(system)).await;
 }
 
 async fn reconcile(system: &Frontend) -> Result<(), Error> {
     let deadline = || Instant::now() + system.options().timeout;
-    system.check_primary()?;
     let (prefix, mut indexed) = (directory(KIND, NAME), BTreeSet::new());
     scan_prefix(system, &prefix, deadline(), |item| {
         indexed.extend(parse_index_key(&item.key));

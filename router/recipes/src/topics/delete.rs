@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep};
 use super::view::{TOMBSTONE, is_tombstone};
 use super::{Error, KIND, inside, maintain};
 use crate::mirror::prefix_range;
+use crate::periodic::repair_periodically;
 use crate::{directory, key_in};
 
 /// The initial number of keys per transaction of a purge, which is halved if they are too large.
@@ -23,7 +24,6 @@ const PURGED_KEYS: usize = 1000;
 const INDEXED_MAX: usize = 1000;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
-const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 fn index_key(topic: &str) -> Bytes {
     key_in("trash", "topics", &[topic])
@@ -209,17 +209,8 @@ pub async fn deleted(frontend: &Frontend, deadline: Instant) -> Result<Vec<Strin
 /// Completes interrupted purges at once, and then at intervals.
 pub async fn sweep_periodically(frontend: Frontend) {
     let system = frontend.as_system();
-    loop {
-        let mut delay = RETRY_DELAY;
-        // A follower copies the purges of its source.
-        if system.check_primary().is_ok() {
-            match sweep(&system).await {
-                Ok(()) => delay = SWEEP_INTERVAL,
-                Err(error) => BackgroundTask::TopicRetention.retries(error),
-            }
-        }
-        sleep(delay).await;
-    }
+    let task = BackgroundTask::TopicRetention;
+    repair_periodically(&system, task, SWEEP_INTERVAL, || sweep(&system)).await;
 }
 
 async fn sweep(system: &Frontend) -> Result<(), Error> {
