@@ -23,7 +23,7 @@ pub struct Watches {
     /// The key range of each watch, and the accounts version that authorized it.
     seen: HashMap<u64, AuthorizedRange>,
     gauge: Gauge,
-    waits_for_rate_limit: bool,
+    delays_at_rate_limit: bool,
 }
 
 struct AuthorizedRange {
@@ -55,7 +55,7 @@ impl Frontend {
             watches: self.shared.router.watches(),
             seen: HashMap::new(),
             gauge: gauge!(WATCHES),
-            waits_for_rate_limit: false,
+            delays_at_rate_limit: false,
         }
     }
 
@@ -92,7 +92,7 @@ impl Watches {
                 _ticket: self.router.acquire_watch_permit()?,
                 _counted: GaugeGuard::new(&self.gauge),
             };
-            if self.waits_for_rate_limit {
+            if self.delays_at_rate_limit {
                 self.router.allow(seen.auth_action(), deadline).await?;
                 self.router.check_readable()?;
                 self.router.wait_for_rate_limit().await?;
@@ -107,8 +107,8 @@ impl Watches {
     }
 
     /// Makes the rate limit delay a new watch instead of refusing it, for clients that reopen all watches at once.
-    pub fn wait_for_rate_limit(&mut self) {
-        self.waits_for_rate_limit = true;
+    pub fn delay_at_rate_limit(&mut self) {
+        self.delays_at_rate_limit = true;
     }
 
     /// Makes a watch end if one of its groups makes no progress.

@@ -53,7 +53,7 @@ impl Watch for EtcdServices {
     ) -> RpcResult<Self::WatchStream> {
         let wants_leader = request.metadata().get(REQUIRE_LEADER);
         let (mut watches, mut leader_gone) = (self.frontend.watches(), OracleLoss::never());
-        watches.wait_for_rate_limit();
+        watches.delay_at_rate_limit();
         if wants_leader.is_some_and(|wants| wants == "true") {
             watches.require_progress();
             leader_gone = OracleLoss::clone(&self.oracle_loss);

@@ -1,4 +1,4 @@
-//! Completes the compactions that have reached only some groups. The most advanced group is the record of the request.
+//! Completes the compactions that have reached only some groups. The most advanced group determines the revision.
 
 use std::time::Duration;
 

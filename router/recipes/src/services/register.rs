@@ -118,7 +118,7 @@ pub async fn register(
             };
             storing.boxed()
         };
-        let stored = replace(frontend, storing, found.leases(), deadline).await?;
+        let stored = write_and_revoke(frontend, storing, found.leases(), deadline).await?;
         if stored.is_some() {
             return Ok(stored);
         }
@@ -128,7 +128,7 @@ pub async fn register(
 
 /// Runs one attempt to write an instance, and revokes the old leases unless the attempt returns `None`. A cancelled
 /// request makes no further attempt, which could overwrite a later request.
-fn replace(
+fn write_and_revoke(
     frontend: &Frontend,
     attempt: BoxFuture<'static, Result<Option<Revision>, Error>>,
     old_leases: Vec<u64>,
@@ -309,7 +309,8 @@ pub async fn deregister(
             let done = writer.execute_with_index(steps, entry, deadline).await?;
             Ok::<_, Error>(done.held.then_some(done.store))
         };
-        let removed = replace(frontend, removing.boxed(), found.leases(), deadline).await?;
+        let removed =
+            write_and_revoke(frontend, removing.boxed(), found.leases(), deadline).await?;
         if removed.is_some() {
             return found.instance.and(removed).ok_or(Error::NotFound);
         }

@@ -1,4 +1,4 @@
-//! The task that trims a topic. A router runs at most one for each topic.
+//! The task that trims or purges a topic. A router runs at most one for each topic.
 
 use std::collections::HashMap;
 use std::sync::MutexGuard;

@@ -361,7 +361,7 @@ impl BackupSchedule {
             let before = now_ms.saturating_sub(self.config.keep_days * 86_400_000);
             let mut removed = Ok(());
             for old in caucus_backup::expired(own, before) {
-                // A backup that cannot be deleted must not keep the later ones.
+                // A failed deletion must not prevent the later ones.
                 let result = place.remove(&old.id).await;
                 removed = removed.and(result);
             }
