@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use caucus_api::shard::lease_call::Call;
-use caucus_api::shard::{Attached, AttachedKey, AttachedTo, LeaseCall, LeaseNow, Leases, Outcome};
+use caucus_api::shard::{
+    Attached, AttachedKey, AttachedTo, Lease, LeaseCall, LeaseNow, Leases, Outcome,
+};
 use caucus_api::{Failure, LeaseStepKind, ReplyBody, limits};
 use caucus_planted as planted;
 use caucus_state::txn::ReadWriteSet;
@@ -16,6 +18,7 @@ use super::expiry::KeepAliveResult;
 use super::{Lessor, all, is_served, over, step};
 use crate::caller::Caller;
 use crate::failure::{engine_failure, following};
+use crate::txn::unknown;
 
 /// The maximum number of leases per request.
 const IDS_MAX: usize = 10_000;
@@ -224,7 +227,7 @@ impl Lessor {
             let ended = this.end(term, &[(id, grant)], deadline).await;
             this.with(term, |expiry| expiry.release(id, grant));
             this.settle();
-            ended
+            ended.map_err(|failure| revocation_failure(failure, this.lease(id, grant).as_ref()))
         });
         let deletion = ending.await.unwrap_or_else(|_| Err(over()))?;
         self.replica.meters.leases_revoked.increment(1);
@@ -286,5 +289,29 @@ impl Lessor {
             });
         }
         Ok(Attached { keys, more, left })
+    }
+}
+
+/// Converts the failure of one step of a revocation. It stays definite only if the lease is still intact.
+fn revocation_failure(failure: Failure, lease: Option<&Lease>) -> Failure {
+    match lease.is_some_and(|lease| !lease.ends) {
+        true => failure,
+        false => unknown(failure),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_revocation_that_fails_after_begin_has_an_unknown_outcome() {
+        let ending = Lease {
+            ends: true,
+            ..Lease::default()
+        };
+        assert_eq!(revocation_failure(over(), Some(&Lease::default())), over());
+        assert!(revocation_failure(over(), Some(&ending)).is_unknown());
+        assert!(revocation_failure(over(), None).is_unknown());
     }
 }

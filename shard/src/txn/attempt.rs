@@ -312,7 +312,8 @@ pub(super) fn definite(failure: Failure) -> Failure {
     }
 }
 
-pub(super) fn unknown(failure: Failure) -> Failure {
+/// Marks the failure of a request that may have taken effect.
+pub(crate) fn unknown(failure: Failure) -> Failure {
     match failure {
         Failure::Deadline { .. } => Failure::Deadline { unknown: true },
         failure => Failure::Unavailable {

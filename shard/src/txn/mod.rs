@@ -37,7 +37,7 @@ use prost::Message;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, timeout_at};
 
-pub(crate) use self::attempt::CONFLICT_PAUSE;
+pub(crate) use self::attempt::{CONFLICT_PAUSE, unknown};
 use self::attempt_ids::AttemptIds;
 use crate::caller::Caller;
 use crate::failure::{blocked_by_transaction, queue_is_full, too_many_blocked};
