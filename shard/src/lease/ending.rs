@@ -268,8 +268,8 @@ fn remove(key: Bytes, lease: u64, lease_grant: u64) -> Operation {
 fn did(done: &TxnDone) -> Result<(), Failure> {
     match done.problem {
         None => Ok(()),
-        Some(_) => Err(Failure::Unavailable {
-            reason: format!("failed to revoke a lease: {:?}", done.problem),
+        Some(problem) => Err(Failure::Unavailable {
+            reason: format!("failed to revoke a lease: {:?}", problem.kind()),
             unknown: true,
         }),
     }

@@ -31,8 +31,8 @@ pub enum Failure {
     /// No quorum of the group has disk space for the write.
     #[error("{0}")]
     NoSpace(FullNodes),
-    /// The group or the placement group has no leader with a quorum.
-    #[error("no quorum responded in time: {reason}")]
+    /// The request cannot complete at the moment, for example without a quorum or behind a lock.
+    #[error("unavailable: {reason}")]
     Unavailable {
         /// A description of what the request was waiting for.
         reason: String,
