@@ -89,7 +89,7 @@ impl Group {
     ///
     /// # Errors
     ///
-    /// After any error except [`TransferError::TargetNotElected`], this replica remains the leader. `limit` covers only the
+    /// After [`TransferError::Behind`] or [`TransferError::NoVoter`], this replica remains the leader. `limit` covers only the
     /// vote; before it, the group pauses for at most 250 ms or one heartbeat interval, whichever is longer.
     pub async fn transfer_lead(
         &self,

@@ -178,14 +178,15 @@ impl<'a> Sender<'a> {
         // A write that is still in flight afterwards can only fail the freeze.
         _ = timeout(GATE_WAIT_MAX, replica.inflight.on_everything().ended()).await;
         loop {
-            let is_held = self.is_held();
+            let has_lock_holder = self.has_lock_holder();
             self.next_pass(&mut copy, false)?;
             if let Some(pace) = &mut self.pace {
                 pace.begin_pass(false);
             }
             (copy, _) = self.pass(copy, false).await?;
             self.arrived(0).await?;
-            if self.register(&copy).await && !is_held || Instant::now() >= deadline {
+            let is_ready = self.register(&copy).await && !has_lock_holder;
+            if is_ready || Instant::now() >= deadline {
                 return Ok((copy, Some(gate)));
             }
             sleep(QUICK_PASS_INTERVAL).await;
@@ -193,7 +194,7 @@ impl<'a> Sender<'a> {
     }
 
     /// Whether a freeze would have to wait for a prepared transaction.
-    fn is_held(&self) -> bool {
+    fn has_lock_holder(&self) -> bool {
         let (published, vnodes) = (&self.mover.replica.published, &self.known.vnodes);
         let (view, attempts) = (published.view(), published.prepared().all());
         view.scope.routing.as_ref().is_some_and(|routing| {

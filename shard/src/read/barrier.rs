@@ -49,13 +49,13 @@ impl ReadBarrier {
     /// Returns the next step of the read in `view`.
     pub(crate) fn advance(&mut self, read: &ReadRequest, view: &ReplicaView) -> ReadStep {
         // Keys that a move has brought can have acknowledged changes above the pinned revision.
-        self.pinned.take_if(|it| it.1 != view.taken);
+        self.pinned.take_if(|(_, taken)| *taken != view.taken);
         let is_unpinned = read.at().is_none() && self.pinned.is_none();
         if is_unpinned && read.blocker(view, self.mark, None).is_none() {
             self.pin(read, view);
         }
         // A compaction resolves its revision first, so no change follows below the history floor.
-        let pinned = self.pinned.as_ref().map(|it| it.0.max(view.history_floor));
+        let pinned = self.pinned.map(|(at, _)| at.max(view.history_floor));
         match read.blocker(view, self.mark, read.at().or(pinned)) {
             Some(blocker) => ReadStep::Wait(blocker.holder),
             None => ReadStep::Read(pinned),
