@@ -1,6 +1,6 @@
 //! Clients that write, read and compare keys across many groups.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use caucus_api::shard::change::By;
@@ -9,6 +9,7 @@ use caucus_api::shard::{Item, Record, Txn};
 use caucus_api::txn::TxnBuilder;
 use caucus_api::{TxnOp, TxnOpAnswer};
 use caucus_history::record::{ClientLog, RecordedResponse, TxnCompletion, elements};
+use caucus_planted::NameProfile;
 use caucus_router::{IdempotencyKey, Outcome, Router, Transacted};
 use prost::Message as _;
 use serde_json::{Value, json};
@@ -83,11 +84,21 @@ pub(crate) fn register(plan: &SimPlan, random: &mut fastrand::Rng) -> String {
 
 fn key(plan: &SimPlan, random: &mut fastrand::Rng, kind: char) -> String {
     let directory = random.u64(0..plan.directories);
-    key_in(directory, random, kind)
+    key_in(plan, directory, random, kind)
 }
 
-fn key_in(directory: u64, random: &mut fastrand::Rng, kind: char) -> String {
-    format!("/p/{directory}/{kind}{}", random.u64(0..KEYS))
+/// With awkward names, the second key of every other directory extends the name of the first.
+fn key_in(plan: &SimPlan, directory: u64, random: &mut fastrand::Rng, kind: char) -> String {
+    static ENDINGS: LazyLock<Vec<String>> = LazyLock::new(|| {
+        let profile = NameProfile::TEXT_KEY.without_slashes().bytes_max(64);
+        profile.texts(1, 61)
+    });
+    let number = random.u64(0..KEYS);
+    if plan.has_awkward_names && number == 1 && !directory.is_multiple_of(2) {
+        let ending = &ENDINGS[(plan.seed ^ directory) as usize % ENDINGS.len()];
+        return format!("/p/{directory}/{kind}0{ending}");
+    }
+    format!("/p/{directory}/{kind}{number}")
 }
 
 /// Whether a key is a list. List names start with `l`.
@@ -152,7 +163,7 @@ impl Client {
 
     fn key(&mut self, kind: char) -> String {
         match self.directory {
-            Some(directory) => key_in(directory, &mut self.random, kind),
+            Some(directory) => key_in(&self.scene.plan, directory, &mut self.random, kind),
             None => key(&self.scene.plan, &mut self.random, kind),
         }
     }

@@ -47,7 +47,7 @@ pub(crate) struct SimPlan {
     /// Whether the last front runs only readers and lease renewers, so that no other traffic informs its router of a
     /// new leader.
     pub(crate) has_quiet: bool,
-    /// Whether [`SimPlan::key_names`] returns awkward names instead of numbers.
+    /// Whether the workloads use awkward names instead of numbers.
     pub(crate) has_awkward_names: bool,
     /// The fault kinds of this run.
     pub(crate) kinds: Vec<SimFaultKind>,

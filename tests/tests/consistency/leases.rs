@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use caucus_history::history::Type;
+use caucus_planted::NameProfile;
 use caucus_tests::http::Client;
 use caucus_tests::kv;
 use caucus_tests::random::Random;
@@ -50,7 +51,11 @@ impl Lessee<'_> {
         let number = self.scene.recorder.value();
         self.lease = format!("{:016x}", (self.scene.seed << 40) + number + 1);
         let ttl = TTL_MAX.as_secs() - self.random.below(2);
-        let key = |at| format!("/lease/{}/{number}-{at}", (number + at) % DIRECTORIES);
+        let names = NameProfile::RECIPE.texts(self.scene.seed ^ number, KEYS as usize);
+        let key = |at: u64| {
+            let name = &names[at as usize];
+            format!("/lease/{}/{number}-{name}", (number + at) % DIRECTORIES)
+        };
         self.keys = (0..KEYS).map(key).collect();
         let granted = self.grant(ttl);
         let attached = granted && self.attach(number);

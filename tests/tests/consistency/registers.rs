@@ -1,5 +1,8 @@
 //! The register workload: clients write, read and compare registers and lists in many groups.
 
+use std::sync::LazyLock;
+
+use caucus_planted::NameProfile;
 use caucus_tests::random::Random;
 use serde_json::{Value, json};
 
@@ -23,8 +26,13 @@ pub(super) fn play(scene: &RunContext, number: u64) {
 }
 
 fn key(kind: char, value: u64, random: &mut Random) -> String {
+    static ENDINGS: LazyLock<Vec<String>> = LazyLock::new(|| {
+        let profile = NameProfile::RECIPE.without_slashes().bytes_max(64);
+        profile.texts(1, (DIRECTORIES * KEYS) as usize)
+    });
     let (directory, key) = (random.below(DIRECTORIES), random.below(KEYS));
-    format!("/p/{directory}/{kind}{key}-{}", value / ERA)
+    let ending = &ENDINGS[(directory * KEYS + key) as usize];
+    format!("/p/{directory}/{kind}{key}-{}-{ending}", value / ERA)
 }
 
 /// Draws two different keys.

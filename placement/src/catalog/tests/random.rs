@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use caucus_planted::NameProfile;
 use caucus_ring::{GroupId, NodeId, PlannedMove, ReplicaId, Revision, Rule, RuleEntry};
 use proptest::prelude::*;
 
@@ -39,9 +40,9 @@ fn act() -> impl Strategy<Value = RandomCommand> {
         .prop_map(|(id, replicas, from, to)| record(id, &replicas, from..to));
     let create = prop::collection::vec(group, 0..3).prop_map(Command::CreateGroups);
     let rules = (0..3_u64, prop::collection::vec(0..3_usize, 0..3)).prop_map(|(version, picks)| {
-        let prefix = |pick: usize| [&b"/a/"[..], b"/a/b/", b"/c"][pick].to_vec();
-        let entry = |pick| RuleEntry {
-            prefix: prefix(pick),
+        let prefixes = NameProfile::KEY.names(version, 3);
+        let entry = |pick: usize| RuleEntry {
+            prefix: prefixes[pick].clone(),
             rule: Rule::Directory,
         };
         let entries = picks.into_iter().map(entry).collect();

@@ -5,13 +5,18 @@
 //! on, as a log does after purging the corresponding entries.
 
 use caucus_engine::{Direction, Engine, Reader, Space, WriteBatch};
+use caucus_planted::NameProfile;
 use caucus_power::random::Random;
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
 /// The contents of both spaces.
 pub(crate) type Contents = BTreeMap<(Space, Vec<u8>), Vec<u8>>;
 
 const KEYS: u64 = 400;
+const RANGE_KEYS_MAX: u64 = 20;
+/// The last seed with numbered keys. The tests of damaged and unsynced files depend on the files of these seeds.
+const PLAIN_SEED_MAX: u64 = 3;
 const OPS_MAX: u64 = 8;
 const VALUE_BYTES_MAX: u64 = 3000;
 /// The key, in both spaces, of the number of written batches.
@@ -50,15 +55,25 @@ enum ModelOp {
     DeleteRange(Space, Vec<u8>, Vec<u8>),
 }
 
-fn key(number: u64) -> Vec<u8> {
-    format!("key {number:04}").into_bytes()
+/// Returns a key. Keys sort by their numbers, and their prefix keeps range deletions away from the counters.
+fn key(seed: u64, number: u64) -> Vec<u8> {
+    static NAMES: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| {
+        let count = (KEYS + RANGE_KEYS_MAX) as usize;
+        let mut names = NameProfile::KEY.bytes_max(64).names(1, count);
+        names.sort();
+        names
+    });
+    match seed <= PLAIN_SEED_MAX {
+        true => format!("key {number:04}").into_bytes(),
+        false => [&b"key "[..], &NAMES[number as usize][..]].concat(),
+    }
 }
 
 /// Returns the operations of batch `number` for a seed.
 fn actions(seed: u64, number: u64) -> Vec<ModelOp> {
     let mut random = Random::nth(seed, number);
     let ops = random.below(OPS_MAX);
-    let mut actions: Vec<ModelOp> = (0..ops).map(|_| action(&mut random)).collect();
+    let mut actions: Vec<ModelOp> = (0..ops).map(|_| action(seed, &mut random)).collect();
     for space in Space::ALL {
         let count = (number + 1).to_be_bytes();
         actions.push(ModelOp::Put(space, COUNT.to_vec(), count.to_vec()));
@@ -66,12 +81,13 @@ fn actions(seed: u64, number: u64) -> Vec<ModelOp> {
     actions
 }
 
-fn action(random: &mut Random) -> ModelOp {
+fn action(seed: u64, random: &mut Random) -> ModelOp {
+    let key = |number| key(seed, number);
     let space = Space::ALL[random.below(2) as usize];
     let first = random.below(KEYS);
     match random.below(10) {
         0 => ModelOp::Delete(space, key(first)),
-        1 => ModelOp::DeleteRange(space, key(first), key(first + random.below(20))),
+        1 => ModelOp::DeleteRange(space, key(first), key(first + random.below(RANGE_KEYS_MAX))),
         _ => {
             // Half of the value is incompressible, and half is highly compressible.
             let length = random.below(VALUE_BYTES_MAX);

@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use bytes::Bytes;
+use caucus_planted::NameProfile;
 
 use super::bank::{ACCOUNTS, BankTransfer, OPENING_BALANCE, balances, set_balance};
 use super::link::SourceSide;
 use super::store::{EtcdModel, ModelWrite};
+use crate::plan::SimPlan;
 
 /// The time for which a client renews its lease, in ms. Most leases outlive their TTL.
 const LEASE_LIFE_MS: Range<u64> = 500..15_000;
@@ -26,11 +28,28 @@ pub(super) struct SourceLoad {
     next_fault: u64,
     /// The time at which each lease ends, and its ID.
     lease_ends: BTreeSet<(u64, u64)>,
+    large_keys: Vec<Bytes>,
+}
+
+/// Returns the keys of the large values. The eighth awkward key has the maximum length.
+fn large_keys(plan: &SimPlan) -> Vec<Bytes> {
+    const PREFIX: &[u8] = b"/large/";
+    if !plan.has_awkward_names {
+        let key = |number: u8| Bytes::from(format!("/large/{number}/value"));
+        return (0..LARGE_KEYS).map(key).collect();
+    }
+    let profile = NameProfile::KEY.bytes_max(4096 - PREFIX.len());
+    let key = |name: Vec<u8>| Bytes::from([PREFIX, &name[..]].concat());
+    profile.names(plan.seed, 8).into_iter().map(key).collect()
 }
 
 impl SourceLoad {
     /// Opens the accounts, and writes a history for the first copy to find.
-    pub(super) fn new(store: &mut EtcdModel, mut random: fastrand::Rng) -> SourceLoad {
+    pub(super) fn new(
+        plan: &SimPlan,
+        store: &mut EtcdModel,
+        mut random: fastrand::Rng,
+    ) -> SourceLoad {
         let accounts = (0..ACCOUNTS).map(|number| set_balance(number, OPENING_BALANCE));
         store.write(accounts.collect());
         let mut load = SourceLoad {
@@ -38,6 +57,7 @@ impl SourceLoad {
             next_write: 0,
             next_fault: random.u64(FAULT_GAP_MS),
             lease_ends: BTreeSet::new(),
+            large_keys: large_keys(plan),
             random,
         };
         for _ in 0..load.random.u8(0..40) {
@@ -87,11 +107,12 @@ impl SourceLoad {
     }
 
     fn large_value(&mut self) -> ModelWrite {
-        let key = format!("/large/{}/value", self.random.u8(0..LARGE_KEYS));
+        let number = self.random.u8(0..self.large_keys.len() as u8);
+        let key = self.large_keys[usize::from(number)].clone();
         let mut value = vec![0; self.random.usize(LARGE_BYTES)];
         self.random.fill(&mut value);
         let is_put = self.random.u8(0..4) > 0;
-        (key.into(), is_put.then(|| (value.into(), 0)))
+        (key, is_put.then(|| (value.into(), 0)))
     }
 
     /// Starts or ends an outage, or compacts the history, if that is due. Returns the name of a new fault.

@@ -74,7 +74,7 @@ impl FollowRun {
         let operator = FollowOperator::draw(&mut random, plan.length);
         trace.record_event(0, format!("{plan:?} {operator:?}"));
         let mut store = EtcdModel::new();
-        let load = SourceLoad::new(&mut store, random.fork());
+        let load = SourceLoad::new(&plan, &mut store, random.fork());
         let source = SimSource::new(store, random.fork());
         let mut world = SimWorld::new(plan, trace);
         let stage = Arc::new(FollowStage::new(&world, source, random.fork()));
