@@ -40,7 +40,9 @@ fn act() -> impl Strategy<Value = RandomCommand> {
         .prop_map(|(id, replicas, from, to)| record(id, &replicas, from..to));
     let create = prop::collection::vec(group, 0..3).prop_map(Command::CreateGroups);
     let rules = (0..3_u64, prop::collection::vec(0..3_usize, 0..3)).prop_map(|(version, picks)| {
-        let prefixes = NameProfile::KEY.names(version, 3);
+        let mut prefixes = NameProfile::KEY.names(version, 3);
+        // The third prefix stays invalid, because it has no final slash.
+        prefixes[..2].iter_mut().for_each(|it| it.push(b'/'));
         let entry = |pick: usize| RuleEntry {
             prefix: prefixes[pick].clone(),
             rule: Rule::Directory,
