@@ -4,8 +4,11 @@ import base64
 import hashlib
 import json
 import subprocess
+import time
 import urllib.error
 import urllib.request
+import uuid
+from collections.abc import Callable, Iterable
 from typing import Any
 
 from harness.cluster import Cluster, dev_settings
@@ -15,6 +18,8 @@ from upgrade import znodes
 GROUPS = 4
 KEYS = 50
 PODS_PER_TXN = 50
+RELEASE_0_5_LEVEL = 13
+FINISHED_WITHIN_S = 120
 
 
 class MixedCluster(Cluster):
@@ -46,6 +51,23 @@ class MixedCluster(Cluster):
                 return answer.status, answer.read().decode()
         except urllib.error.HTTPError as error:
             return error.code, error.read().decode()
+
+    def call(self, node: int, method: str, path: str, body: object = None) -> Any:
+        """Sends a request that must succeed."""
+        status, text = self.ask(node, method, path, None if body is None else json.dumps(body))
+        if status >= 300:
+            raise Failed(f"{method} {path} failed on node {node}: {text}")
+        return json.loads(text or "null")
+
+    def statuses(self, keys: Iterable[str]) -> set[int]:
+        """Reads each key through each node."""
+        return {self.ask(node, "GET", f"/v1/kv/{name}")[0] for name in keys for node in self.nodes}
+
+    def key_per_group(self) -> dict[int, str]:
+        """Returns an unused key of each group. No key is in vnode 0, which the test moves."""
+        names = [f"/spread{number}/keys/{uuid.uuid4().hex}" for number in range(12 * GROUPS)]
+        places = {name: self.request(f"/v1/ring?key={name}") for name in names}
+        return {place["group"]: name for name, place in places.items() if place["vnode"]}
 
     def write(self) -> None:
         for number in range(self.keys, self.keys + KEYS):
@@ -92,6 +114,14 @@ class MixedCluster(Cluster):
                 values = [pair["value"] for pair in self.etcd(node, "range", request).get("kvs", [])]
                 if values != [pod(number, version) for number in numbers]:
                     raise Failed(f"node {node} has lost version {version} of a pod in the page starting at {first}")
+
+
+def eventually(what: str, is_done: Callable[[], bool]) -> None:
+    deadline = time.monotonic() + FINISHED_WITHIN_S
+    while not is_done():
+        if time.monotonic() > deadline:
+            raise Failed(f"{what} did not finish in time")
+        time.sleep(0.2)
 
 
 def key(number: int) -> str:

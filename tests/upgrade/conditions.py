@@ -5,8 +5,7 @@ import uuid
 from typing import Any
 
 from harness.system import Failed
-from upgrade.cluster import MixedCluster
-from upgrade.plans import PLANS_LEVEL
+from upgrade.cluster import RELEASE_0_5_LEVEL, MixedCluster
 
 
 def check_conditions(cluster: MixedCluster, node: int, level: int) -> None:
@@ -36,7 +35,7 @@ def check_conditions(cluster: MixedCluster, node: int, level: int) -> None:
     # The comparison has whitespace that the stored value lacks.
     send("PUT", key, '{"a":1}')
     send("POST", "/v1/txn", {"if": [{"key": name, "value": {"a": 1}}], "then": [{"delete": {"key": name}}]})
-    expect(key, "value", None if level >= PLANS_LEVEL else {"a": 1})
+    expect(key, "value", None if level >= RELEASE_0_5_LEVEL else {"a": 1})
 
     # A checked instance and its index entry change in one transaction. The check connects to the node itself.
     host, port = cluster.endpoints[node - 1].rsplit(":", 1)
@@ -60,7 +59,7 @@ def check_conditions(cluster: MixedCluster, node: int, level: int) -> None:
     topic = f"/v1/topics/{name}"
     for count, headers in ((1, {"idempotency-key": name}), (2, None), (1, {"idempotency-key": name})):
         send("PUT", topic, {"retention": {"messages_max": count}}, headers)
-    expect(topic, "retention", {"messages_max": 2 if level >= PLANS_LEVEL else 1})
+    expect(topic, "retention", {"messages_max": 2 if level >= RELEASE_0_5_LEVEL else 1})
 
     # A topic has a generation, whichever release has created or deleted it.
     for writer in cluster.nodes:

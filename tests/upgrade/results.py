@@ -1,11 +1,9 @@
-"""Checks the retries of transactions whose history is compacted."""
+"""Checks compactions, and the retries of committed transactions."""
 
 import json
 
 from harness.system import Failed
-from upgrade.cluster import MixedCluster
-
-STORED_RESULTS_LEVEL = 13
+from upgrade.cluster import RELEASE_0_5_LEVEL, MixedCluster
 
 
 def create(cluster: MixedCluster, name: str) -> tuple[int, str]:
@@ -21,6 +19,27 @@ def check_results(cluster: MixedCluster, originals: dict[str, tuple[int, tuple[i
     cluster.etcd(1, "compaction", {"revision": revision})
     for name, (level, original) in originals.items():
         status, text = create(cluster, name)
-        is_forgotten = level < STORED_RESULTS_LEVEL and json.loads(text).get("code") == "results_forgotten"
+        is_forgotten = level < RELEASE_0_5_LEVEL and json.loads(text).get("code") == "results_forgotten"
         if original[0] != 200 or not (is_forgotten or (status, text) == original):
             raise Failed(f"the retry of a transaction from level {level} returned {text}, not {original}")
+
+
+def check_refused_retry(cluster: MixedCluster, node: int, level: int) -> None:
+    """Repeats a cross-group transaction whose own put makes its comparisons exceed a participant's byte limit."""
+    counter, large, *_ = sorted(cluster.key_per_group().values())
+    writes = [{"increment": {"key": counter, "by": 1}}, {"put": {"key": large, "value": "v" * 100_000}}]
+    txn = json.dumps({"if": [{"key": large, "value": ""}] * 700, "else": writes})
+    original, retry = (cluster.ask(node, "POST", "/v1/txn", txn, {"idempotency-key": counter}) for _ in range(2))
+    if any(cluster.call(reader, "GET", f"/v1/kv/{counter}")["value"] != 1 for reader in cluster.nodes):
+        raise Failed("a retried cross-group transaction was applied twice")
+    if original[0] != 200 or (level >= RELEASE_0_5_LEVEL and retry != original):
+        raise Failed(f"the retry of a cross-group transaction returned {retry}, not {original}")
+
+
+def check_compaction(cluster: MixedCluster, node: int, revision: int) -> None:
+    """Compacts up to a revision, and checks every group through every node."""
+    cluster.call(node, "POST", "/v1/compact", {"revision": revision})
+    keys = cluster.key_per_group().values()
+    for at, expected in ((revision - 1, 410), (revision, 404)):
+        if (found := cluster.statuses(f"{key}?revision={at}" for key in keys)) != {expected}:
+            raise Failed(f"reads at revision {at} got the statuses {found} after a compaction up to {revision}")

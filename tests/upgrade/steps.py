@@ -10,8 +10,11 @@ from harness.system import Failed
 from upgrade.cluster import MixedCluster
 from upgrade.conditions import check_conditions
 from upgrade.latches import check_latches
+from upgrade.leases import check_lease_ends
 from upgrade.plans import check_plans
-from upgrade.results import check_results, create
+from upgrade.removals import check_removal
+from upgrade.results import check_compaction, check_refused_retry, check_results, create
+from upgrade.topics import check_gap
 from upgrade.transfers import Transfers
 from upgrade.znodes import surviving_sessions
 
@@ -53,9 +56,20 @@ def check_rejection(cluster: MixedCluster, old: pathlib.Path) -> None:
     print(refused.stderr.splitlines()[-1])
 
 
+def check_requests(cluster: MixedCluster, node: int, level: int) -> None:
+    """Sends the requests whose format or effect depends on the level, through a node of the new release."""
+    check_conditions(cluster, node, level)
+    check_latches(cluster)
+    check_plans(cluster, node, level)
+    check_lease_ends(cluster, node)
+    check_refused_retry(cluster, node, level)
+    check_gap(cluster, node, level)
+
+
 def upgrade(cluster: MixedCluster, load: Transfers, old: pathlib.Path, new: pathlib.Path, pods: int) -> None:
     old_level = json.loads(cluster.ask(1, "GET", "/v1/cluster")[1]).get("level", 1)
     cluster.write()
+    before_pods = cluster.revision()
     originals = {"old": (old_level, create(cluster, "old"))}
     cluster.first_pods_revision = cluster.write_pods(pods, 1)
     cluster.write_pods(pods, 2)
@@ -68,9 +82,10 @@ def upgrade(cluster: MixedCluster, load: Transfers, old: pathlib.Path, new: path
             cluster.write()
             cluster.read()
             load.await_progress()
-        check_conditions(cluster, node, old_level)
-        check_latches(cluster)
-        check_plans(cluster, node, old_level)
+        check_requests(cluster, node, old_level)
+        check_compaction(cluster, node, before_pods - len(cluster.nodes) - 1 + node)
+        if node == 2:
+            check_removal(cluster, node, old_level)
         print(f"node {node} runs the new release; rollback verified", flush=True)
     with surviving_sessions(cluster.listeners.get("zookeeper", [])):
         status, text = cluster.ask(1, "POST", "/v1/cluster/upgrade", "")
@@ -84,9 +99,9 @@ def upgrade(cluster: MixedCluster, load: Transfers, old: pathlib.Path, new: path
     status, text = cluster.ask(3, "GET", "/v1/times")
     if status != 200 or not json.loads(text)["marks"]:
         raise Failed(f"the revisions have no times: {text}")
-    check_conditions(cluster, 3, level)
-    check_latches(cluster)
-    check_plans(cluster, 3, level)
+    check_requests(cluster, 3, level)
+    check_compaction(cluster, 3, before_pods)
+    check_removal(cluster, 3, level)
     cluster.kill(3, signal.SIGTERM)
     if level > old_level:
         check_rejection(cluster, old)
