@@ -35,17 +35,19 @@ pub enum FormatLevel {
     /// The formats of release 0.4.0. The cluster records restores and imports, has history holds, and can follow
     /// another store.
     HoldsAndFollowing = 12,
-    /// The formats of release 0.5.0. The catalog records rebalancing plans and their outcomes.
-    /// Leaders serve latches.
-    /// The deletion of a lease's keys has the wait-die age of the lease.
-    /// Outcomes of transactions hold their branches and small results, and the byte limit ignores unused values.
-    /// The catalog records pending node removals, and applies conditional account changes and aborts in one entry.
-    /// Batches carry the `mtime` for puts of znodes, and `setData` clears a znode's content type.
-    /// The deletion of a large topic writes a tombstone, and a fetched range stores the gap that it has reported.
-    /// The secret of a ZooKeeper session's lease depends on its tree.
-    /// A sequential create with the path `/` waits for locks on the new child.
-    /// The duplicate check precedes the refusal of a participant or of a moved lease.
-    /// A participant checks the home of a lease only for its own puts.
+    /// The formats of release 0.5.0.
+    ///
+    /// - Catalog: it records rebalancing plans, their outcomes and pending node removals. One entry applies a
+    ///   conditional account change, or aborts rebalancing.
+    /// - Requests: routers record responses. The outcome of a transaction holds its branches and small results. The
+    ///   duplicate check precedes a participant's refusal and the refusal for a moved lease. The byte limit ignores
+    ///   unused values, and JSON comparisons ignore whitespace.
+    /// - Leases: the deletion of a lease's keys has the wait-die age of the lease. A participant checks the home of a
+    ///   lease only for its own puts.
+    /// - Recipes: leaders serve latches. The deletion of a large topic writes a tombstone, and a fetched range stores
+    ///   the gap that it has reported.
+    /// - ZooKeeper: batches carry the `mtime` for puts of znodes, and `setData` clears the content type. A session's
+    ///   secret depends on its tree. A sequential create with the path `/` waits for locks on the new child.
     Release0_5 = 13,
 }
 
