@@ -6,8 +6,8 @@ use bytes::Bytes;
 use caucus_accounts::Access;
 use caucus_metrics::GaugeGuard;
 use caucus_ring::Revision;
-use caucus_router::Error;
 use caucus_router::watch::{End, WatchMessage, WatchSpec, WatchUpdate};
+use caucus_router::{Error, Reason};
 use metrics::{Gauge, gauge};
 use tokio::time::Instant;
 
@@ -45,6 +45,15 @@ fn read_of<'a>(start: &'a Bytes, end: Option<&'a Bytes>) -> AuthAction<'a> {
         Some(end) => AuthAction::Range(Access::Read, start, end),
         None => AuthAction::Key(Access::Read, start),
     }
+}
+
+/// Makes a refusal by the rate limit transient, which distinguishes it from the limit of watches.
+fn as_busy(Error { reason, outcome }: Error) -> Error {
+    let reason = match reason {
+        Reason::Limited(why) => Reason::Busy(why),
+        reason => reason,
+    };
+    Error { reason, outcome }
 }
 
 impl Frontend {
@@ -95,7 +104,7 @@ impl Watches {
             if self.delays_at_rate_limit {
                 self.router.allow(seen.auth_action(), deadline).await?;
                 self.router.check_readable()?;
-                self.router.wait_for_rate_limit().await?;
+                self.router.wait_for_rate_limit().await.map_err(as_busy)?;
             } else {
                 self.router.enter(seen.auth_action(), deadline).await?;
             }
@@ -107,6 +116,7 @@ impl Watches {
     }
 
     /// Makes the rate limit delay a new watch instead of refusing it, for clients that reopen all watches at once.
+    /// If the delay would be too long, the watch fails with a transient error.
     pub fn delay_at_rate_limit(&mut self) {
         self.delays_at_rate_limit = true;
     }
@@ -158,5 +168,18 @@ impl Watches {
     /// Like [`next`](Self::next), but returns `None` instead of waiting.
     pub fn try_next(&mut self) -> Option<WatchMessage> {
         futures::FutureExt::now_or_never(self.next())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::limits::limited;
+
+    #[test]
+    fn a_rate_limited_watch_is_retryable_and_keeps_its_cause() {
+        let error = as_busy(limited("requests", false, "2 requests".to_owned()));
+        assert!(error.is_transient());
+        assert!(error.to_string().contains("2 requests"));
     }
 }

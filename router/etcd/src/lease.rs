@@ -38,29 +38,31 @@ const REFUSAL_DELAY: Duration = Duration::from_millis(500);
 
 /// The reason why a keepalive has no response.
 enum KeepaliveFailure {
-    /// The lease's group is unavailable, and the client's next keepalive may succeed.
+    /// The cause is an outage or a rate limit, so the client's next keepalive may succeed.
     Transient(Status),
     Refused(Status),
 }
 
 impl From<Status> for KeepaliveFailure {
     fn from(status: Status) -> KeepaliveFailure {
-        KeepaliveFailure::Refused(status)
+        // Failed forwarding has many codes. After its `NoLeader`, Go's client would abandon all leases that require a leader.
+        match status.code() {
+            Code::Unauthenticated
+            | Code::PermissionDenied
+            | Code::InvalidArgument
+            | Code::FailedPrecondition => KeepaliveFailure::Refused(status),
+            _ => KeepaliveFailure::Transient(status),
+        }
     }
 }
 
 impl From<LeaseError> for KeepaliveFailure {
     fn from(error: LeaseError) -> KeepaliveFailure {
-        match error {
-            LeaseError::Store(error) if error.is_transient() => {
-                KeepaliveFailure::Transient(refused(error))
-            }
-            error => KeepaliveFailure::Refused(not_leased(error)),
-        }
+        not_leased(error).into()
     }
 }
 
-/// The in-flight keepalives of one stream. A client's leases share the stream, so a lease in an unavailable group gets
+/// The in-flight keepalives of one stream. A client's leases share the stream, so a transient failure gets
 /// no response instead of failing the stream for the others. Any other failure ends the stream, as in etcd, because a
 /// response has no field for an error.
 #[derive(Default)]
@@ -105,12 +107,7 @@ impl KeepaliveTracker {
                 Ok(None)
             }
             Err(KeepaliveFailure::Transient(status) | KeepaliveFailure::Refused(status)) => {
-                if is_shared
-                    && matches!(
-                        status.code(),
-                        Code::PermissionDenied | Code::ResourceExhausted
-                    )
-                {
+                if is_shared && status.code() == Code::PermissionDenied {
                     sleep(REFUSAL_DELAY).await;
                 }
                 Err(status)
@@ -339,13 +336,17 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_shared_stream_survives_only_an_unavailable_group() {
+    async fn a_shared_stream_survives_only_transient_failures() {
         let tracker = KeepaliveTracker::default();
         assert!(tracker.begin(1) && tracker.begin(2));
-        assert_eq!(
-            tracker.end(1, failed(Reason::Deadline)).await.unwrap(),
-            None
-        );
+        for answer in [
+            failed(Reason::Limited(String::new())),
+            Err(Status::from(Refusal::NoLeader).into()),
+            Err(Status::cancelled("forwarding timed out").into()),
+            failed(Reason::Deadline),
+        ] {
+            assert_eq!(tracker.end(1, answer).await.unwrap(), None);
+        }
         assert_eq!(tracker.finish().unwrap_err().code(), Code::Unavailable);
         for (denial, code, is_delayed) in [
             (Denial::BadToken, Code::Unauthenticated, false),
