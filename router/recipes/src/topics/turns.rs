@@ -17,6 +17,8 @@ use super::view::TopicView;
 
 /// The maximum number of requests in one turn.
 const BATCH_MAX: usize = 256;
+/// A write admits no more requests after this time. Near a quota, each admission takes a read.
+const ADMISSION_TIME_MAX: Duration = Duration::from_millis(100);
 /// A request waits this long past its deadline for the store's error, which names the cause.
 const ERROR_GRACE: Duration = Duration::from_millis(10);
 
@@ -134,6 +136,17 @@ struct ConsumerTurns {
     batch: Vec<QueuedChange>,
 }
 
+impl Drop for ConsumerTurns {
+    /// A panic ends only the task. A queue without a task would block the consumer until the node restarts.
+    fn drop(&mut self) {
+        if std::thread::panicking()
+            && let Ok(mut queues) = self.system.extension::<ConsumerQueues>().0.lock()
+        {
+            queues.remove(&self.id);
+        }
+    }
+}
+
 impl ConsumerTurns {
     async fn run(mut self) {
         let mut turn: Option<(LatchedUpdate, Instant)> = None;
@@ -169,6 +182,15 @@ impl ConsumerTurns {
             queues.remove(&self.id);
         }
         self.batch.iter().map(|it| it.deadline).max()
+    }
+
+    /// Returns requests to the front of the queue, in their order.
+    fn requeue(&self, requests: std::vec::IntoIter<QueuedChange>) {
+        let mut queues = lock(&self.system.extension::<ConsumerQueues>().0);
+        let queue = queues.entry(self.id.clone()).or_default();
+        for request in requests.rev() {
+            queue.push_front(request);
+        }
     }
 
     /// Fails the requests of the batch whose deadline is at most `until`.
@@ -217,7 +239,11 @@ impl ConsumerTurns {
         deadline: Instant,
     ) -> Result<(), Error> {
         let (mut combined, mut results) = (CombinedTxn::default(), Vec::new());
-        for request in std::mem::take(&mut self.batch) {
+        let mut waiting = std::mem::take(&mut self.batch).into_iter();
+        let admit_until = Instant::now() + ADMISSION_TIME_MAX;
+        while (results.is_empty() || Instant::now() < admit_until)
+            && let Some(request) = waiting.next()
+        {
             let result = request.apply(&state, view);
             if let Some(consumer) = written(&result) {
                 if !request.set_timeout_error(timed_out(Outcome::Unknown)) {
@@ -236,6 +262,7 @@ impl ConsumerTurns {
             self.batch.push(request);
             results.push(result);
         }
+        self.requeue(waiting);
         if combined.commit(deadline).await? {
             for (request, result) in self.batch.drain(..).zip(results) {
                 request.finish(result, view);
