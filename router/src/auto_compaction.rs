@@ -9,6 +9,7 @@
 //! disk overrides the pause after a recovery too.
 
 mod hold_tracker;
+mod interrupted;
 
 use std::collections::BTreeSet;
 use std::sync::MutexGuard;

@@ -4,7 +4,6 @@
 //! reject historical reads, until a retry or the placement leader completes the compaction.
 
 mod holds;
-mod interrupted;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -183,7 +182,7 @@ impl Router {
     }
 
     /// Returns the floor of each group or, with `below_floor`, its compacted revision.
-    async fn oldest_readable(
+    pub(crate) async fn oldest_readable(
         &self,
         below_floor: bool,
         deadline: Instant,

@@ -11,7 +11,7 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::records::{RecordChanges, transient_records};
-use crate::{ResourceGauges, SETTLE, Trial, TrialResult};
+use crate::{CancellationTrial, ResourceGauges, SETTLE, TrialResult};
 
 /// The time limit of a case, and of the cleanup after it. The TTLs of the cases must be longer.
 const LIMIT: Duration = Duration::from_secs(15);
@@ -22,7 +22,7 @@ const TASK_LIMIT: Duration = Duration::from_millis(1200);
 /// A trial leaks tasks if this many consecutive runs add some. The time limit doubles with each run.
 const GROWING_RUNS: u32 = 6;
 
-type TrialFn<'a> = &'a (dyn Fn(Arc<Trial>) -> BoxFuture<'static, TrialResult> + Sync);
+type TrialFn<'a> = &'a (dyn Fn(Arc<CancellationTrial>) -> BoxFuture<'static, TrialResult> + Sync);
 
 /// Checks cases on a cluster that has no other clients.
 pub struct CancellationChecker {
@@ -80,7 +80,7 @@ impl CancellationChecker {
         let before = self.idle_tasks;
         for run in 0..GROWING_RUNS {
             self.trials += 1;
-            let trial = Arc::new(Trial {
+            let trial = Arc::new(CancellationTrial {
                 name: format!("trial{}x", self.trials),
                 point,
                 nodes: self.nodes.clone(),
@@ -105,7 +105,7 @@ impl CancellationChecker {
     }
 
     /// Revokes all leases, and checks that only plain keys remain.
-    async fn check_idle(&self, trial: &Trial) -> Result<(), String> {
+    async fn check_idle(&self, trial: &CancellationTrial) -> Result<(), String> {
         for lease in trial.records().leases {
             let revoked = self.router.revoke(lease, Instant::now() + LIMIT).await;
             if let Err(LeaseError::Store(error)) = revoked {
@@ -121,7 +121,10 @@ impl CancellationChecker {
 }
 
 /// Checks that a trial has changed nothing, or the same as the first one, which completed its operation.
-async fn check_changes(trial: &Trial, completed: &mut Option<RecordChanges>) -> Result<(), String> {
+async fn check_changes(
+    trial: &CancellationTrial,
+    completed: &mut Option<RecordChanges>,
+) -> Result<(), String> {
     let before = trial.before.get().ok_or("abandons no operation")?;
     let changes = || trial.records().changes_since(before);
     let completed = &*completed.get_or_insert_with(changes);

@@ -7,4 +7,4 @@ mod trial;
 
 pub use checker::CancellationChecker;
 pub use gauges::ResourceGauges;
-pub use trial::{SETTLE, Trial, TrialError, TrialResult};
+pub use trial::{CancellationTrial, SETTLE, TrialError, TrialResult};

@@ -30,7 +30,7 @@ impl<E: std::error::Error> From<E> for TrialError {
 pub type TrialResult<T = ()> = Result<T, TrialError>;
 
 /// One run of a case.
-pub struct Trial {
+pub struct CancellationTrial {
     /// A unique name, which every key of the case must contain.
     pub name: String,
     /// The number of the `Pending` after which the operation is dropped, or 0 to let it complete.
@@ -41,7 +41,7 @@ pub struct Trial {
     pub(crate) has_reached_point: AtomicBool,
 }
 
-impl Trial {
+impl CancellationTrial {
     /// Waits for [`SETTLE`], and then runs the operation. Returns `None` if the operation was dropped. An operation that
     /// is passed by reference is only suspended, as on a frozen node.
     pub async fn abandon<F: Future>(&self, operation: F) -> Option<F::Output> {

@@ -1,7 +1,7 @@
 //! Model Z2: the places of retries and of lease deletions in the queue of one key.
 //!
 //! One transaction restarts and arrives again. An older one holds a lock elsewhere, which causes such restarts. A third one
-//! only waits, and two lease deletions arrive one after the other.
+//! only waits, and two lease deletions arrive sequentially.
 
 use crate::case::Expected::{Fails, Holds};
 use crate::case::{ModelCase, cases};

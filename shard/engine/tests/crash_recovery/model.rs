@@ -15,7 +15,7 @@ pub(crate) type Contents = BTreeMap<(Space, Vec<u8>), Vec<u8>>;
 
 const KEYS: u64 = 400;
 const RANGE_KEYS_MAX: u64 = 20;
-/// The last seed with numbered keys. The tests of damaged and unsynced files depend on the files of these seeds.
+/// The last seed with numbered keys. The tests of corrupt and unsynced files depend on the files of these seeds.
 const PLAIN_SEED_MAX: u64 = 3;
 const OPS_MAX: u64 = 8;
 const VALUE_BYTES_MAX: u64 = 3000;

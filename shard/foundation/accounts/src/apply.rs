@@ -1,5 +1,7 @@
 //! Applies changes: the only way to modify users, roles and quotas.
 
+mod atomic;
+
 use std::sync::Arc;
 
 use bytes::Bytes;

@@ -5,7 +5,7 @@ use std::fmt;
 use bytes::Bytes;
 use prost::{Message, Oneof};
 
-use crate::{Alarm, AtomicChanges, Following, Permission, Quota, RestoreStart, Role};
+use crate::{Alarm, Following, Permission, Quota, RestoreStart, Role};
 
 /// The protobuf envelope of a change.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -148,6 +148,28 @@ pub struct PermissionRevocation {
     /// The range end, as in `Permission`.
     #[prost(bytes = "bytes", tag = "3")]
     pub range_end: Bytes,
+}
+
+/// The arguments of [`Change::Atomic`].
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct AtomicChanges {
+    /// The changes, of which all or none are applied.
+    #[prost(message, repeated, tag = "1")]
+    pub changes: Vec<ChangeEnvelope>,
+    /// The options of each change.
+    #[prost(message, optional, tag = "2")]
+    pub options: Option<ChangeOptions>,
+}
+
+/// The options of a change that sets a user, a role or a quota.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct ChangeOptions {
+    /// Whether the target must exist or be absent. Otherwise a user or a role is refused, and a quota stays as it is.
+    #[prost(bool, optional, tag = "1")]
+    pub must_exist: Option<bool>,
+    /// Whether a user's current roles take the place of those in the change.
+    #[prost(bool, tag = "2")]
+    pub keeps_roles: bool,
 }
 
 impl Change {

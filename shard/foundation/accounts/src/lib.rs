@@ -29,7 +29,6 @@
 
 mod alarms;
 mod apply;
-mod atomic;
 mod change;
 mod following;
 mod permissions;
@@ -42,10 +41,9 @@ mod tests;
 
 pub use alarms::{ALARMS_MAX, Alarm, AlarmKind};
 pub use apply::{NAME_BYTES_MAX, PERMISSIONS_MAX, QUOTAS_MAX, ROLES_MAX, RoleFormat, USERS_MAX};
-pub use atomic::{AtomicChanges, ChangeOptions};
 pub use change::{
-    AccountChanges, Change, ChangeEnvelope, FollowCommand, FollowEnvelope, NewRole, NewUser,
-    PermissionRevocation, RoleBinding, UserSpec,
+    AccountChanges, AtomicChanges, Change, ChangeEnvelope, ChangeOptions, FollowCommand,
+    FollowEnvelope, NewRole, NewUser, PermissionRevocation, RoleBinding, UserSpec,
 };
 pub use following::Following;
 pub use permissions::EffectivePermissions;

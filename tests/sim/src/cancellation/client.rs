@@ -7,7 +7,7 @@ use bytes::Bytes;
 use caucus_access::Frontend;
 use caucus_api::WriteAction;
 use caucus_api::shard::{Put, Write};
-use caucus_cancellation::{Trial, TrialError, TrialResult};
+use caucus_cancellation::{CancellationTrial, TrialError, TrialResult};
 use caucus_ring::Revision;
 use caucus_router::IdempotencyKey;
 
@@ -20,7 +20,7 @@ pub(super) const WAIT: Duration = Duration::from_millis(400);
 
 pub(super) struct TrialClient {
     pub(super) frontend: Frontend,
-    pub(super) trial: Arc<Trial>,
+    pub(super) trial: Arc<CancellationTrial>,
 }
 
 impl TrialClient {

@@ -21,7 +21,7 @@ mod streams;
 use std::sync::{Arc, OnceLock};
 
 use caucus_access::Frontend;
-use caucus_cancellation::{CancellationChecker, ResourceGauges, Trial, TrialResult};
+use caucus_cancellation::{CancellationChecker, CancellationTrial, ResourceGauges, TrialResult};
 use futures::future::BoxFuture;
 
 use self::client::TrialClient;
@@ -104,7 +104,7 @@ async fn run_cases(
 ) -> Result<usize, String> {
     let mut total = 0;
     for CancellationCase { name, run } in cases {
-        let case = |trial: Arc<Trial>| {
+        let case = |trial: Arc<CancellationTrial>| {
             let frontend = frontend.clone();
             run(TrialClient { frontend, trial })
         };

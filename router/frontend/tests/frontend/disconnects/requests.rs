@@ -12,7 +12,7 @@ use bytes::Bytes;
 use caucus_api::limits::TXN_KEYS_MAX;
 use caucus_api::shard::Put;
 use caucus_api::txn::TxnBuilder;
-use caucus_cancellation::{ResourceGauges, Trial, TrialError, TrialResult};
+use caucus_cancellation::{CancellationTrial, ResourceGauges, TrialError, TrialResult};
 use caucus_etcd_server::{EtcdOptions, Mount};
 use caucus_frontend::Frontend;
 use caucus_http::{Hooks, Server, ServerOptions};
@@ -45,11 +45,17 @@ async fn an_abandoned_large_deletion_removes_all_keys_or_none() {
     let (server, frontend) = (server(&node.frontend), node.frontend.clone());
     // The later points repeat for each chunk, and a trial takes seconds.
     node.checker.point_max = 5;
-    let case = |trial: Arc<Trial>| delete_many(server.clone(), frontend.clone(), trial).boxed();
+    let case = |trial: Arc<CancellationTrial>| {
+        delete_many(server.clone(), frontend.clone(), trial).boxed()
+    };
     node.checker.check("large deletion", &case).await.unwrap();
 }
 
-async fn delete_many(server: Arc<Server>, frontend: Frontend, trial: Arc<Trial>) -> TrialResult {
+async fn delete_many(
+    server: Arc<Server>,
+    frontend: Frontend,
+    trial: Arc<CancellationTrial>,
+) -> TrialResult {
     for batch in 0..=TXN_KEYS_MAX / 1000 {
         let mut txn = TxnBuilder::new();
         for number in 0..1000 {
@@ -87,12 +93,12 @@ async fn an_abandoned_grant_counts_against_the_lease_limit() {
     let _recording = gauges.install();
     let mut node = InProcessNode::start(&gauges).await;
     let user = user_with_role(&node, r#"{"limits": {"leases": 1}}"#).await;
-    let case = |trial: Arc<Trial>| grant_twice(user.clone(), trial).boxed();
+    let case = |trial: Arc<CancellationTrial>| grant_twice(user.clone(), trial).boxed();
     node.checker.check("limited grant", &case).await.unwrap();
 }
 
 /// Exactly one of the grants must add a lease.
-async fn grant_twice(user: Frontend, trial: Arc<Trial>) -> TrialResult {
+async fn grant_twice(user: Frontend, trial: Arc<CancellationTrial>) -> TrialResult {
     // A node looks for revoked leases at most once per second.
     let pause = Duration::from_secs(2);
     sleep(pause).await;
@@ -111,7 +117,7 @@ async fn check_table(table: &'static str) {
     let (mut failures, mut points) = (Vec::new(), 0);
     for lines in table.split("\n\n") {
         let operation = lines.lines().find(|line| !line.starts_with("run "));
-        let case = |trial: Arc<Trial>| run_case(server.clone(), lines, trial).boxed();
+        let case = |trial: Arc<CancellationTrial>| run_case(server.clone(), lines, trial).boxed();
         match node.checker.check(operation.unwrap(), &case).await {
             Ok(count) => points += count,
             Err(failure) => failures.push(failure),
@@ -148,7 +154,11 @@ pub(crate) fn server(frontend: &Frontend) -> Arc<Server> {
     Arc::new(Server::new(frontend.clone(), hooks, options, shutdown))
 }
 
-async fn run_case(server: Arc<Server>, lines: &'static str, trial: Arc<Trial>) -> TrialResult {
+async fn run_case(
+    server: Arc<Server>,
+    lines: &'static str,
+    trial: Arc<CancellationTrial>,
+) -> TrialResult {
     let (lines, mut last) = (expand(lines, &trial.name), String::new());
     for line in lines.lines() {
         let (role, request) = line.split_once(' ').unwrap();
@@ -172,7 +182,7 @@ async fn run_case(server: Arc<Server>, lines: &'static str, trial: Arc<Trial>) -
 pub(crate) async fn exchange(
     server: &Server,
     request: &str,
-    trial: Option<&Trial>,
+    trial: Option<&CancellationTrial>,
 ) -> TrialResult<String> {
     let (mut socket, stream, peer) = BlockingSocket::connect()?;
     socket.send(request.as_bytes()).await?;

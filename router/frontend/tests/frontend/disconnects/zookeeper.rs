@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
-use caucus_cancellation::{ResourceGauges, SETTLE, Trial, TrialError, TrialResult};
+use caucus_cancellation::{CancellationTrial, ResourceGauges, SETTLE, TrialError, TrialResult};
 use caucus_zookeeper::jute::{Input, Jute as _, frame};
 use caucus_zookeeper::{
     Acl, ConnectRequest, Create, Path, Read, ReplyHeader, Request, SetData, SetWatches, Versioned,
@@ -33,7 +33,7 @@ async fn abandoned_zookeeper_requests_leave_nothing() {
     for (at, pipeline) in pipelines("/NAME").iter().enumerate() {
         let names = Vec::from_iter(pipeline.iter().map(|it| Request::name(it.kind())));
         let operation = format!("a session with {names:?}");
-        let case = |trial: Arc<Trial>| run_case(server.clone(), at, trial).boxed();
+        let case = |trial: Arc<CancellationTrial>| run_case(server.clone(), at, trial).boxed();
         node.checker.check(&operation, &case).await.unwrap();
     }
 }
@@ -98,7 +98,7 @@ fn create(path: &str, flags: i32) -> Request {
     })
 }
 
-async fn run_case(server: Server, at: usize, trial: Arc<Trial>) -> TrialResult {
+async fn run_case(server: Server, at: usize, trial: Arc<CancellationTrial>) -> TrialResult {
     let znode = format!("/{}", trial.name);
     let pipeline = pipelines(&znode).swap_remove(at);
     let (mut socket, stream, peer) = BlockingSocket::connect()?;

@@ -1,33 +1,9 @@
 //! Changes that depend on the current accounts. The catalog evaluates them, because a router's copy may be stale.
 
-use prost::Message;
-
-use crate::{AccountRefusal, Accounts, Change, ChangeEnvelope, RoleFormat};
-
-/// The arguments of [`Change::Atomic`].
-#[derive(Clone, PartialEq, Eq, Message)]
-pub struct AtomicChanges {
-    /// The changes, of which all or none are applied.
-    #[prost(message, repeated, tag = "1")]
-    pub changes: Vec<ChangeEnvelope>,
-    /// The options of each change.
-    #[prost(message, optional, tag = "2")]
-    pub options: Option<ChangeOptions>,
-}
-
-/// The options of a change that sets a user, a role or a quota.
-#[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub struct ChangeOptions {
-    /// Whether the target must exist or be absent. Otherwise a user or a role is refused, and a quota stays as it is.
-    #[prost(bool, optional, tag = "1")]
-    pub must_exist: Option<bool>,
-    /// Whether a user's current roles take the place of those in the change.
-    #[prost(bool, tag = "2")]
-    pub keeps_roles: bool,
-}
+use crate::{AccountRefusal, Accounts, AtomicChanges, Change, RoleFormat};
 
 impl Accounts {
-    pub(crate) fn apply_atomically(
+    pub(super) fn apply_atomically(
         &mut self,
         format: RoleFormat,
         atomic: AtomicChanges,
@@ -67,7 +43,7 @@ impl Accounts {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{NewRole, Quota, ROOT, UserSpec};
+    use crate::{ChangeEnvelope, ChangeOptions, NewRole, Quota, ROOT, UserSpec};
 
     fn atomic(changes: &[Change], must_exist: Option<bool>, keeps_roles: bool) -> Change {
         let changes = changes.iter().cloned().map(Some);
