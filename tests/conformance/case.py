@@ -36,12 +36,16 @@ class Scenario:
     run: Callable[["Case"], Awaitable[None]]
     # The faults that apply, if not all do.
     faults: tuple[str, ...] | None = None
+    # A pattern for the routes that receive faults, if another scenario covers the others.
+    routes: str = ""
     # A compaction affects all keys, so such a scenario runs after the others.
     compacts: bool = False
-    is_retried: bool = True
 
     def supports(self, client: str) -> bool:
         return all(operation in CLIENTS[client].OPERATIONS for operation in self.operations)
+
+    def is_sent_once(self, client: str) -> bool:
+        return self.operations[0] in CLIENTS[client].SENT_ONCE
 
 
 class Case:
@@ -66,7 +70,8 @@ class Case:
     @property
     def may_fail(self) -> bool:
         """Whether the program may receive an error. A client that retries must hide each fault that ends within its timeout."""
-        return self.fault in ("stall-response", "lose-quorum") or (not self.scenario.is_retried and bool(self.proxy.target))
+        is_final = self.fault != "none" and self.scenario.is_sent_once(self.client)
+        return is_final or self.fault in ("stall-response", "lose-quorum")
 
     @property
     def missed_fault(self) -> bool:
@@ -110,7 +115,7 @@ class Case:
         """Marks the step at which the outage starts, if the case has one."""
         self.prepared.set()
         if self.outage:
-            await self.outage.started.wait()
+            await self.outage.enter()
             self.log(f"cluster: {self.fault}")
 
     async def settle(self) -> None:

@@ -12,6 +12,7 @@ from harness.cluster import Cluster
 OUTAGES = ("isolate-node", "freeze-node", "lose-quorum")
 PEER_HOSTS = ("127.0.0.11", "127.0.0.12", "127.0.0.13")
 QUORUM_LOSS_S = 12
+START_INTERVAL_S = 0.025
 
 
 class RelayedCluster(Cluster):
@@ -50,6 +51,13 @@ class Outage:
         self.kind = kind
         self.started = asyncio.Event()
         self.ended = asyncio.Event()
+        self._turn = asyncio.Lock()
+
+    async def enter(self) -> None:
+        """The cases continue in turn, because a burst would delay the proxy beyond the clients' time limits."""
+        await self.started.wait()
+        async with self._turn:
+            await asyncio.sleep(START_INTERVAL_S)
 
     async def run(self, cluster: RelayedCluster, prepared: list[asyncio.Event], finished: list[asyncio.Event]) -> None:
         await asyncio.gather(*(event.wait() for event in prepared))
@@ -57,6 +65,9 @@ class Outage:
             if self.kind == "lose-quorum":
                 cluster.isolate(*PEER_HOSTS)
                 self.started.set()
+                # The time counts from the turn of the last case.
+                await asyncio.sleep(START_INTERVAL_S)
+                await self.enter()
                 await asyncio.sleep(QUORUM_LOSS_S)
             else:
                 if self.kind == "isolate-node":

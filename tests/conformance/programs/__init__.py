@@ -26,6 +26,8 @@ class ClientError(Exception):
 
 class Program(abc.ABC):
     OPERATIONS: ClassVar[Collection[str]]
+    # The writes without an idempotency key. The client must not repeat them, and neither does the proxy.
+    SENT_ONCE: ClassVar[Collection[str]] = ()
 
     def __init__(self, options: argparse.Namespace, urls: list[str]) -> None:
         self.options = options
@@ -39,7 +41,7 @@ class Program(abc.ABC):
         environment = {"PATH": os.defpath, "CAUCUS_ENDPOINTS": self.urls, "CAUCUS_CONTEXTS_FILE": "/dev/null/contexts.toml"}
         pipe = asyncio.subprocess.PIPE
         self.children.append(Child(await asyncio.create_subprocess_exec(
-            *map(str, command), stdin=pipe, stdout=pipe, stderr=pipe, env=environment, start_new_session=True)))
+            *map(str, command), stdin=pipe, stdout=pipe, stderr=pipe, env=environment, process_group=0)))
         return self.children[-1]
 
     async def close(self) -> None:

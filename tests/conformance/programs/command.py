@@ -39,7 +39,7 @@ def txn_values(done: Any) -> list[Any]:
 def event_values(event: Any) -> list[Any]:
     if event.get("event") == "gone":
         return [GAP]
-    return [item["value"] for part in ("changes", "entries", "items") for item in event.get(part, ())] + (
+    return [item["value"] for part in ("changes", "entries") for item in event.get(part, ())] + (
         [event["value"]] if "value" in event else [])
 
 
@@ -118,6 +118,9 @@ async def output_of(child: Child, success: int | None) -> bytes:
 
 class CommandProgram(Program):
     OPERATIONS = (*COMMANDS, "stream.next", "lock.is_held", "lock.wait_lost", "lock.close")
+    SENT_ONCE = ("transact_without_key", "delete_prefix", "compact", "leases.revoke", "locks.force", "services.register",
+                 "registration.set_status", "registration.close", "topics.set_retention", "topics.delete",
+                 "topics.create_consumer")
     instance = ""
     command: Command
 

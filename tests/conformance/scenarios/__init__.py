@@ -2,4 +2,5 @@
 
 from conformance.scenarios import calls, holders, streams
 
-SCENARIOS = {scenario.name: scenario for module in (holders, streams, calls) for scenario in module.SCENARIOS}
+# The streams are the first to continue in an outage, so their time limit counts from its start.
+SCENARIOS = {scenario.name: scenario for module in (streams, holders, calls) for scenario in module.SCENARIOS}

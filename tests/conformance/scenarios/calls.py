@@ -1,14 +1,11 @@
 """Single calls: the result is true, and a write happens once."""
 
 import asyncio
-import dataclasses
 from collections.abc import Callable, Sequence
 from typing import Any
 
 from conformance.case import Case, Scenario, expect
-from conformance.cluster import OUTAGES
 from conformance.programs import ClientError
-from conformance.proxy import REQUEST_FAULTS
 
 Call = tuple[str, tuple[Any, ...], dict[str, Any]]
 # A request of the rival, and the part of its response that is compared. The state of a missing object is `None`.
@@ -169,9 +166,7 @@ SCENARIOS = [
     write(call("increment", "/NAME/a"), 1, RECORD, [1, 1]),
     write(call("append", "/NAME/a", "x"), None, (RECORD[0], lambda record: record["version"]), 1),
     write(call("transact", TXN), [True, 1, 2], RECORD, [1, 1], overwrite=[f"DELETE {KEY}"]),
-    # A plain `caucus txn` has no idempotency key. The command must not repeat it, and neither does the proxy.
-    dataclasses.replace(write(call("transact_without_key", TXN), [True, 1, 2], RECORD, [1, 1], overwrite=[f"DELETE {KEY}"]),
-                        faults=tuple(fault for fault in REQUEST_FAULTS + OUTAGES if "repeat" not in fault), is_retried=False),
+    write(call("transact_without_key", TXN), [True, 1, 2], RECORD, [1, 1], overwrite=[f"DELETE {KEY}"]),
     write(call("undo", "/NAME/", REVISION), None, RECORD, [1, 3], [KEYS[0], f"PUT {KEY} 2"]),
     # A batch accepts no idempotency key, so an import writes each key at least once.
     write(call("import", "/NAME/a", 5), None, (RECORD[0], lambda record: record["value"]), 5),

@@ -115,11 +115,11 @@ class Recipe:
     def scenarios(self) -> list[Scenario]:
         name, operations = self.operation, (self.operation, "lock.is_held", "lock.close")
         return [
-            Scenario(f"{name}-renewed", operations, self.renewed),
-            Scenario(f"{name}-disconnected", operations, self.disconnected, ("delay-response", "lose-response")),
-            Scenario(f"{name}-forced", (*operations, "lock.wait_lost"), self.forced),
+            Scenario(f"{name}-renewed", operations, self.renewed, routes="keepalive|GET"),
+            Scenario(f"{name}-disconnected", operations, self.disconnected, ("delay-response", "lose-response"), "POST"),
+            Scenario(f"{name}-forced", (*operations, "lock.wait_lost"), self.forced, routes="GET"),
             Scenario(f"{name}-cancelled-copy", operations, self.cancelled_copy, ("freeze-node",)),
-            Scenario(f"{name}-waiting", operations, self.waiting),
+            Scenario(f"{name}-waiting", operations, self.waiting, routes=self.enter),
             Scenario(name, operations, self.free),
         ]
 
@@ -157,7 +157,7 @@ async def revoked_lease(case: Case) -> None:
 
 SCENARIOS = [
     Scenario("lease-renewed", ("lease", "lease.is_alive", "lease.close"), renewed_lease),
-    Scenario("lease-revoked", ("lease", "lease.is_alive", "lease.wait_lost"), revoked_lease),
+    Scenario("lease-revoked", ("lease", "lease.is_alive", "lease.wait_lost"), revoked_lease, routes="keepalive"),
     *LOCK.scenarios(),
     *ELECTION.scenarios(),
     Scenario("lock-refused", ("lock",), refused_lock),
