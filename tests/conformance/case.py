@@ -10,7 +10,7 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from conformance.cluster import Outage
+from conformance.cluster import QUORUM_LOSS_S, Outage
 from conformance.programs import ClientError, Program
 from conformance.programs.command import CommandProgram
 from conformance.programs.python import AsyncioProgram, BlockingProgram
@@ -71,7 +71,7 @@ class Case:
     def may_fail(self) -> bool:
         """Whether the program may receive an error. A client that retries must hide each fault that ends within its timeout."""
         is_final = self.fault != "none" and self.scenario.is_sent_once(self.client)
-        return is_final or self.fault in ("stall-response", "lose-quorum")
+        return is_final or self.fault in ("stall-response", *QUORUM_LOSS_S)
 
     @property
     def missed_fault(self) -> bool:

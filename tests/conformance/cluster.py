@@ -9,9 +9,10 @@ import sys
 from conformance.rival import Rival
 from harness.cluster import Cluster
 
-OUTAGES = ("isolate-node", "freeze-node", "lose-quorum")
+# The first loss outlasts the timeout of a call. The second ends while the attempts of a call are still open.
+QUORUM_LOSS_S = {"lose-quorum": 12, "interrupt-quorum": 3}
+OUTAGES = ("isolate-node", "freeze-node", *QUORUM_LOSS_S)
 PEER_HOSTS = ("127.0.0.11", "127.0.0.12", "127.0.0.13")
-QUORUM_LOSS_S = 12
 START_INTERVAL_S = 0.025
 
 
@@ -62,13 +63,13 @@ class Outage:
     async def run(self, cluster: RelayedCluster, prepared: list[asyncio.Event], finished: list[asyncio.Event]) -> None:
         await asyncio.gather(*(event.wait() for event in prepared))
         try:
-            if self.kind == "lose-quorum":
+            if self.kind in QUORUM_LOSS_S:
                 cluster.isolate(*PEER_HOSTS)
                 self.started.set()
                 # The time counts from the turn of the last case.
                 await asyncio.sleep(START_INTERVAL_S)
                 await self.enter()
-                await asyncio.sleep(QUORUM_LOSS_S)
+                await asyncio.sleep(QUORUM_LOSS_S[self.kind])
             else:
                 if self.kind == "isolate-node":
                     cluster.isolate(PEER_HOSTS[0])
