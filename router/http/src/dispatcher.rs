@@ -354,11 +354,13 @@ impl Dispatcher {
         ignored: &mut Vec<String>,
     ) -> Handled {
         let frontend = self.frontend(context);
-        let recorder = ResponseRecorder::begin(key_use, frontend, parts, payload).await?;
+        let recorder =
+            ResponseRecorder::begin(key_use, context.route, frontend, parts, payload).await?;
         if let Some(replayed) = recorder.replay() {
             return Ok(replayed);
         }
-        let handled = self.handle(context, parts, payload).await;
+        let handler = self.handle(context, parts, payload).boxed();
+        let handled = recorder.run(handler).await;
         recorder.finish(handled, ignored).await
     }
 

@@ -6,13 +6,13 @@ use caucus_access::{Frontend, RequestSeal};
 use caucus_recipes::responses::{ReplayRecord, ResponseSlot};
 use caucus_ring::FormatLevel;
 use caucus_router::Outcome;
-use http::Response;
 use http::request::Parts;
+use http::{Method, Response};
 use http_body_util::{BodyExt, Either, Full};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
-use super::IdempotencyUse;
+use super::{ClientDisconnect, IdempotencyUse};
 use crate::body::strip_bom;
 use crate::call::TIMEOUT;
 use crate::handler::Handled;
@@ -21,14 +21,18 @@ use crate::params::Params;
 use crate::payload::Payload;
 use crate::problem::{Code, Problem};
 use crate::reply::{self, Body};
+use crate::route::Route;
 
-/// The timeout of each access to a record.
+/// The timeout of each access to a record. A write that needs its claim waits for its own timeout, if that is longer.
 const STEP_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The record of one request with an idempotency key.
 pub(crate) struct ResponseRecorder {
     key_use: IdempotencyUse,
+    needs_claim: bool,
+    /// Set if the record was unavailable, so that a retry cannot see this request.
+    ends_with: Option<ClientDisconnect>,
     /// Whether the request has no claim, because the cluster has assigned no revision.
     is_cluster_new: bool,
     /// `None` if the request runs without a record.
@@ -39,12 +43,15 @@ impl ResponseRecorder {
     /// Looks up the request, and claims it unless it has a response.
     pub(crate) async fn begin(
         key_use: IdempotencyUse,
+        route: &Route,
         frontend: &Frontend,
         parts: &Parts,
         payload: &mut Payload,
     ) -> Result<ResponseRecorder, Problem> {
         let mut recorder = ResponseRecorder {
             key_use,
+            needs_claim: needs_claim(key_use, route, &parts.method),
+            ends_with: None,
             is_cluster_new: false,
             slot: None,
         };
@@ -58,8 +65,10 @@ impl ResponseRecorder {
                 .await
             {
                 Ok(acquired) => recorder.slot = acquired,
-                Err(problem) if stops_write(key_use, problem.code) => return Err(problem),
-                Err(_) => {}
+                Err(problem) if stops_write(recorder.needs_claim, problem.code) => {
+                    return Err(problem);
+                }
+                Err(_) => recorder.ends_with = Some(ClientDisconnect::of(parts)),
             }
         }
         Ok(recorder)
@@ -78,7 +87,10 @@ impl ResponseRecorder {
         let may_run_again = self.key_use == IdempotencyUse::Recorded;
         let mut is_contended = false;
         loop {
-            let deadline = Instant::now() + STEP_TIMEOUT;
+            let mut deadline = Instant::now() + STEP_TIMEOUT;
+            if self.needs_claim {
+                deadline = deadline.max(wait_until);
+            }
             let failed = move |error: caucus_router::Error| match is_contended {
                 true => in_progress(),
                 false => Problem::from(error),
@@ -122,6 +134,18 @@ impl ResponseRecorder {
         let json = response.header("content-type", "application/json");
         let response = json.body(Full::new(found.body.clone()));
         response.ok().map(reply::whole)
+    }
+
+    /// Runs the handler. A write whose record was unavailable ends with its client, which may be retrying at another node.
+    pub(crate) async fn run(&self, handler: impl Future<Output = Handled>) -> Handled {
+        let Some(disconnect) = &self.ends_with else {
+            return handler.await;
+        };
+        tokio::select! {
+            biased;
+            () = disconnect.0.cancelled() => Err(in_progress()),
+            handled = handler => handled,
+        }
     }
 
     /// Records a successful response, or else adds the header's name to `ignored`.
@@ -203,12 +227,16 @@ fn is_not_applied(problem: &Problem) -> bool {
     }
 }
 
-/// Whether a failed access to the record fails the request. The records must not block the repair of a cluster, a standby
-/// or a full disk, so only a write that must never run twice depends on them, and only for a transient failure.
-/// Another request's claim stops every write.
-fn stops_write(key_use: IdempotencyUse, code: Code) -> bool {
+/// Whether a write fails while its record is unavailable. Administration must continue while a data group is down.
+fn needs_claim(key_use: IdempotencyUse, route: &Route, method: &Method) -> bool {
+    key_use == IdempotencyUse::AtMostOnce || route.is_recipe_write(method)
+}
+
+/// Whether a failed access to the record fails the request. Only a transient failure can, because the records must not
+/// block a standby or the repair of a full disk. Another request's claim stops every write.
+fn stops_write(needs_claim: bool, code: Code) -> bool {
     let is_transient = code.is_retryable() && code != Code::LimitReached;
-    code == Code::InProgress || key_use == IdempotencyUse::AtMostOnce && is_transient
+    code == Code::InProgress || needs_claim && is_transient
 }
 
 fn in_progress() -> Problem {
@@ -250,14 +278,48 @@ fn record_of(response: &Response<Body>) -> Option<ReplayRecord> {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt as _;
+
     use super::*;
+    use crate::route::RoutingTable;
 
     #[test]
-    fn an_unavailable_record_stops_only_a_write_that_must_not_run_twice() {
-        assert!(stops_write(IdempotencyUse::AtMostOnce, Code::Deadline));
-        assert!(!stops_write(IdempotencyUse::AtMostOnce, Code::NoSpace));
-        assert!(stops_write(IdempotencyUse::Recorded, Code::InProgress));
-        assert!(!stops_write(IdempotencyUse::Recorded, Code::Deadline));
+    fn an_unavailable_record_stops_recipes_but_no_repair() {
+        for (method, path, stops) in [
+            ("POST", "/v1/topics/t/consumers/c/seek", true),
+            ("PUT", "/v1/topics/t", true),
+            ("PUT", "/v1/services/s/i", true),
+            ("POST", "/v1/groups", true),
+            ("DELETE", "/v1/nodes/1", false),
+            ("PUT", "/v1/roles/r", false),
+            ("POST", "/v1/compact", false),
+        ] {
+            let request = http::Request::builder().method(method).uri(path);
+            let (parts, ()) = request.body(()).unwrap().into_parts();
+            let table = RoutingTable::get();
+            let route = table.route(&parts, |_| None);
+            let key_use = table.contract(route, &parts).unwrap().idempotency;
+            let needed = needs_claim(key_use, route, &parts.method);
+            assert_eq!(stops_write(needed, Code::Deadline), stops, "{path}");
+            assert!(stops_write(needed, Code::InProgress));
+            assert!(!stops_write(needed, Code::NoSpace));
+        }
+    }
+
+    #[test]
+    fn a_write_without_its_record_ends_with_its_client() {
+        let disconnect = ClientDisconnect::default();
+        let recorder = ResponseRecorder {
+            key_use: IdempotencyUse::Recorded,
+            needs_claim: false,
+            ends_with: Some(disconnect.clone()),
+            is_cluster_new: false,
+            slot: None,
+        };
+        let mut write = Box::pin(recorder.run(std::future::pending()));
+        assert!(write.as_mut().now_or_never().is_none());
+        disconnect.0.cancel();
+        assert!(matches!(write.now_or_never(), Some(Err(_))));
     }
 
     #[test]
