@@ -44,7 +44,9 @@ class Scenario:
     def supports(self, client: str) -> bool:
         return all(operation in CLIENTS[client].OPERATIONS for operation in self.operations)
 
-    def is_sent_once(self, client: str) -> bool:
+    def is_sent_once(self, client: str, is_old_server: bool) -> bool:
+        if is_old_server and any(operation in CLIENTS[client].SENT_ONCE_TO_OLD_SERVER for operation in self.operations):
+            return True
         return self.operations[0] in CLIENTS[client].SENT_ONCE
 
 
@@ -70,7 +72,7 @@ class Case:
     @property
     def may_fail(self) -> bool:
         """Whether the program may receive an error. A client that retries must hide each fault that ends within its timeout."""
-        is_final = self.fault != "none" and self.scenario.is_sent_once(self.client)
+        is_final = self.fault != "none" and self.scenario.is_sent_once(self.client, self.options.old_server)
         return is_final or self.fault in ("stall-response", *QUORUM_LOSS_S)
 
     @property

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use caucus_ring::FormatLevel;
 use caucus_router::Readiness;
 use http::{HeaderValue, StatusCode};
 use tokio::time::Instant;
@@ -47,6 +48,11 @@ pub(super) fn operations() -> Vec<Operation> {
 async fn healthz(call: HttpCall<'_>) -> Result<Answer, Problem> {
     let mut answer = plain("ok\n".to_owned());
     reply::set_node(answer.headers_mut(), call.frontend.local_node());
+    // An alarm prevents recorded responses.
+    if call.frontend.supports(FormatLevel::Release0_5) && call.frontend.alarms().is_empty() {
+        let full = HeaderValue::from_static("full");
+        answer.headers_mut().insert("caucus-idempotency", full);
+    }
     Ok(answer)
 }
 

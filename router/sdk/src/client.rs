@@ -18,6 +18,9 @@ use crate::{Campaign, Lease, LockRequest, Watch, clock, encoded};
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 /// The delay before re-entering a queue after losing the position in it.
 const PLACE_PAUSE: Duration = Duration::from_millis(100);
+/// The requests that may enter a queue without a wait. A refusal removes its entry, so the retry of a lost refusal gets
+/// `session_expired`, and only a new request learns the result.
+const IMMEDIATE_REQUESTS_MAX: u32 = 5;
 /// The longest wait that a node accepts in one request.
 const WAIT_MAX: Duration = Duration::from_secs(3600);
 /// The size limit of a request body. A node closes the connection during a much longer body, which loses its error.
@@ -171,6 +174,19 @@ impl Client {
         self.endpoints.send_for_text(&self.named(request)).await
     }
 
+    /// Adds a new idempotency key if the cluster fully supports such keys. Otherwise, the request is sent only once.
+    pub async fn with_key_if_supported(&self, request: Ask) -> Ask {
+        let probe = Ask::new(Method::GET, "/healthz".to_owned()).fail_fast();
+        let is_supported = self.endpoints.download(&probe).await.is_ok_and(|health| {
+            let support = health.headers().get("caucus-idempotency");
+            support.is_some_and(|it| it == "full")
+        });
+        match is_supported {
+            true => self.named(request),
+            false => request,
+        }
+    }
+
     fn named(&self, request: Ask) -> Ask {
         let number = self.names.next.fetch_add(1, Ordering::Relaxed);
         let name = format!("{:016x}-{number}", self.names.client);
@@ -185,9 +201,11 @@ impl Client {
         make_request: impl Fn(Duration) -> Ask,
     ) -> Result<Value, Error> {
         let started = tokio::time::Instant::now();
+        let mut immediate_requests = 0;
         loop {
             let left = || wait.saturating_sub(started.elapsed());
             let may_wait = !left().is_zero();
+            immediate_requests += u32::from(!may_wait);
             // Each request that replaces an abandoned one gets a new idempotency key. A frozen node of an earlier release
             // removes the queue entry of its disconnected client when it resumes, even if that entry now holds the lock.
             let limit = left().saturating_add(self.endpoints.timeout());
@@ -209,7 +227,7 @@ impl Client {
                 })
             })?;
             let reenters = |error: &Error| match error.code() {
-                Some("session_expired") => may_wait,
+                Some("session_expired") => immediate_requests < IMMEDIATE_REQUESTS_MAX,
                 Some("not_acquired") => wait > WAIT_MAX && !left().is_zero(),
                 _ => false,
             };

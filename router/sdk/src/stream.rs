@@ -36,6 +36,7 @@ pub struct ResumingStream {
     pub(crate) generation: Option<u64>,
     resumes_at_start: bool,
     lines: Option<Lines>,
+    connections: u64,
     /// The endpoint of the last attempt.
     index: usize,
     /// The start of the last attempt.
@@ -56,6 +57,7 @@ impl ResumingStream {
             generation: None,
             resumes_at_start,
             lines: None,
+            connections: 0,
             index: 0,
             opened: Instant::now(),
             retries: RetryState::new(),
@@ -66,6 +68,11 @@ impl ResumingStream {
     /// Sets the ID of the message after which the next connection starts.
     pub fn resume_after(&mut self, id: u64) {
         self.last = Some(id);
+    }
+
+    /// Returns the number of connections so far. Without a position, each one repeats the initial state.
+    pub fn connections(&self) -> u64 {
+        self.connections
     }
 
     /// Returns the next message other than a heartbeat, or a permanent error. A cancelled call loses no message.
@@ -109,6 +116,7 @@ impl ResumingStream {
                 if self.resumes_at_start {
                     self.last = self.last.or(lines.revision());
                 }
+                self.connections += 1;
                 self.lines.insert(lines)
             }
         };

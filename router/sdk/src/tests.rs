@@ -149,6 +149,16 @@ async fn a_write_without_a_key_prefers_a_ready_node_and_is_sent_once() {
 }
 
 #[tokio::test]
+async fn a_write_gets_no_key_unless_the_node_reports_support() {
+    let node = NodeStub::start(200, vec![transient(504, "deadline"), response(200, DONE)]).await;
+    let client = client_of(&[&node]);
+    let write = Ask::new(Method::POST, "/v1/txn".to_owned());
+    let write = client.with_key_if_supported(write).await;
+    client.endpoints().send(&write).await.unwrap_err();
+    assert!(!node.heads()[0].contains("idempotency-key"));
+}
+
+#[tokio::test]
 async fn a_write_without_a_key_avoids_a_node_that_has_lost_a_group() {
     let first =
         NodeStub::with_probes([200, 503], Duration::ZERO, vec![transient(504, "deadline")]).await;
@@ -201,6 +211,19 @@ async fn a_candidate_outlasts_an_outage_and_the_longest_wait_of_a_request() {
     let node = NodeStub::start(200, script).await;
     let leadership = client_of(&[&node]).election("a").lead().await;
     assert_eq!(leadership.unwrap().token(), 7);
+}
+
+#[tokio::test]
+async fn a_try_lock_whose_entry_is_gone_enters_again() {
+    let expired = response(409, r#"{"code":"session_expired"}"#);
+    for (last, code, requests) in [
+        (transient(409, "not_acquired"), "not_acquired", 2),
+        (expired.clone(), "session_expired", 5),
+    ] {
+        let node = NodeStub::start(200, vec![expired.clone(), last]).await;
+        let error = client_of(&[&node]).lock("a").acquire().await.unwrap_err();
+        assert_eq!((error.code(), node.heads().len()), (Some(code), requests));
+    }
 }
 
 #[tokio::test]

@@ -103,7 +103,7 @@ COMMANDS = STREAMS | HOLDS | {
     "topics.fetch": Command("topic fetch {0} {1} --member {2} --visible {visible}", each("messages")),
     "topics.ack": Command("topic ack {0} {1} {2}"),
 }
-OPTIONAL_WORDS = {"from_revision": " --from {from_revision}", "start": " --from {start}"}
+OPTIONAL_WORDS = {"from_revision": " --from {from_revision}", "start": " --from {start}", "permits": " --permits {permits}"}
 
 
 async def output_of(child: Child, success: int | None) -> bytes:
@@ -118,9 +118,10 @@ async def output_of(child: Child, success: int | None) -> bytes:
 
 class CommandProgram(Program):
     OPERATIONS = (*COMMANDS, "stream.next", "lock.is_held", "lock.wait_lost", "lock.close")
-    SENT_ONCE = ("transact_without_key", "delete_prefix", "compact", "leases.revoke", "locks.force", "services.register",
-                 "registration.set_status", "registration.close", "topics.set_retention", "topics.delete",
-                 "topics.create_consumer")
+    # router/sdk/README.md gives the reasons.
+    SENT_ONCE = ("leases.revoke", "locks.force", "services.register", "registration.set_status", "registration.close",
+                 "topics.set_retention", "topics.delete", "topics.create_consumer")
+    SENT_ONCE_TO_OLD_SERVER = ("transact_without_key", "delete_prefix", "config.set_schema", "config.delete_schema")
     instance = ""
     command: Command
 
@@ -132,6 +133,7 @@ class CommandProgram(Program):
             self.instance = " ".join(arguments[:2])
         template = command.words + "".join(OPTIONAL_WORDS.get(name, "") for name in named)
         words = template.format(*arguments, instance=self.instance, **named).split()
+        words += [f"--{named['kind']}"] if named.get("kind") in ("read", "write") else []
         words += [] if operation == "export" else ["-o", "json"]
         script = ["--", "sh", "-c", SCRIPT] if operation in HOLDS else []
         child = await self.spawn(self.options.cli, *words, "--timeout", self.options.timeout, *script)

@@ -13,6 +13,8 @@ const KEY: (&str, &str) = ("idempotency-key", "key");
 fn a_recorded_write_runs_once() {
     let cluster = DevCluster::start(Options::nodes(1));
     let client = &mut cluster.client(1);
+    let health = client.get("/healthz");
+    assert_eq!(health.header("caucus-idempotency"), Some("full"));
     let role = client.send_as("key", ("PUT", "/v1/roles/new"), &json!({}));
     assert_eq!(role.header("caucus-ignored"), Some("Idempotency-Key"));
     assert_eq!(kv::put(client, "/a", &json!(1))["revision"], 2);

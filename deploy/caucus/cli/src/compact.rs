@@ -35,7 +35,8 @@ pub struct Args {
 pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
     let Some(seconds) = args.keep else {
         let http_request = request(&json!({ "revision": args.revision }))?;
-        return args.target.print(&http_request).await;
+        // A second compaction to the same revision has no effect.
+        return args.target.print(&http_request.repeatable()).await;
     };
     let http_request = request(&json!({ "keep_seconds": seconds }))?;
     // Another node may have run for longer.

@@ -12,16 +12,14 @@ use crate::fatal::Fatal;
 use crate::json::{field, fields};
 
 /// Passes the messages of a stream to `show`, with failover between nodes, until `show` breaks or a non-retryable error
-/// occurs. `show` returns the position after which to resume, if the message has one. With `resumes_at_start`, the
-/// start revision is the first position, so that nothing is missed if the stream breaks before the first message.
+/// occurs. `show` returns the position after which to resume, if the message has one.
 pub(crate) async fn follow(
     cluster: &Cluster,
     path: &str,
-    resumes_at_start: bool,
     mut show: impl FnMut(&Message) -> ControlFlow<(), Option<u64>>,
 ) -> Result<(), Fatal> {
     let endpoints = Arc::new(cluster.connect()?);
-    let mut stream = ResumingStream::new(endpoints, path.to_owned(), resumes_at_start);
+    let mut stream = ResumingStream::new(endpoints, path.to_owned(), false);
     loop {
         let line = stream.next_line().await?;
         match show(&Message::read(&line)?) {

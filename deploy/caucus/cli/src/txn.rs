@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use hyper::header::CONTENT_TYPE;
 use serde::Deserialize;
+use serde_json::Value;
 use serde_json::value::RawValue;
 
 use crate::client_args::ClientArgs;
@@ -64,13 +65,19 @@ pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
         None => of_short_forms(&args).map_err(Fatal::setup)?.to_string(),
     };
     crate::request::check_size("the transaction", body.len())?;
+    let is_read = serde_json::from_str::<Value>(&body).is_ok_and(|txn| only_reads(&txn));
     let mut request = post("/v1/txn", body).header(CONTENT_TYPE, "application/json")?;
     if let Some(name) = &args.idempotency_key {
         let header = hyper::header::HeaderName::from_static("idempotency-key");
         request = request.header(header, name)?.repeatable();
     }
-    let endpoints = args.target.cluster.connect()?;
-    let response = endpoints.send_for_text(&request).await?;
+    let client = args.target.cluster.client()?;
+    if is_read {
+        request = request.repeatable();
+    } else if args.idempotency_key.is_none() {
+        request = client.with_key_if_supported(request).await;
+    }
+    let response = client.endpoints().send_for_text(&request).await?;
     args.target.output.print(&response)?;
     let done: TxnVerdict = serde_json::from_str(response.get()).map_err(|error| {
         Fatal::failed(format!(
@@ -81,6 +88,18 @@ pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
         true => Err(Fatal::failed("the transaction's conditions did not hold")),
         false => Ok(()),
     }
+}
+
+/// Whether both branches only read. Such a transaction can be repeated without an idempotency key.
+fn only_reads(txn: &Value) -> bool {
+    let is_read = |operation: &Value| {
+        operation.as_object().is_some_and(|verbs| {
+            let mut verbs = verbs.iter();
+            verbs.all(|(verb, body)| verb == "get" || (verb == "txn" && only_reads(body)))
+        })
+    };
+    let branches = [txn["then"].as_array(), txn["else"].as_array()];
+    txn.is_object() && branches.into_iter().flatten().flatten().all(is_read)
 }
 
 type RawJson = Box<RawValue>;
@@ -182,6 +201,15 @@ fn span(key: &str) -> Object {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_nested_write_is_no_read() {
+        for (verb, expected) in [("get", true), ("delete", false)] {
+            let inner = serde_json::json!({"else": [{verb: {"key": "a"}}]});
+            let txn = serde_json::json!({"then": [{"get": {"key": "a"}}, {"txn": inner}]});
+            assert_eq!(only_reads(&txn), expected);
+        }
+    }
 
     #[test]
     fn short_forms_are_parsed() {

@@ -1,7 +1,8 @@
 //! `caucus watch`: streams changes, with failover between nodes.
 
-use std::ops::ControlFlow;
+use std::sync::Arc;
 
+use caucus_sdk::ResumingStream;
 use serde_json::value::RawValue;
 
 use crate::endpoints::Cluster;
@@ -9,10 +10,12 @@ use crate::fatal::Fatal;
 use crate::json::{self, fields};
 use crate::output::{self, cell, print_bytes};
 use crate::request::Query;
-use crate::stream::{self, Message};
+use crate::stream::Message;
 
 /// The interval of progress notifications without `--progress`, in seconds.
 const PROGRESS_S: u64 = 60;
+/// The size up to which an initial state is printed only when it is complete.
+const STATE_BYTES_MAX: usize = 64 << 20;
 
 /// Options of `caucus watch`.
 #[derive(Debug, clap::Args)]
@@ -93,19 +96,59 @@ enum OutputFormat {
 /// Watches until it is interrupted, reaches `--count`, or gets a non-retryable error.
 pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
     let mut left = args.count.unwrap_or(u64::MAX);
-    let show = |message: &Message| {
-        if message.event != "progress" || args.progress.is_some() {
-            left = left.saturating_sub(changes(message).len() as u64);
+    let endpoints = Arc::new(args.cluster.connect()?);
+    let mut stream = ResumingStream::new(endpoints, path(&args), !args.initial);
+    let mut state = InitialStateBuffer::default();
+    loop {
+        let message = Message::read(&stream.next_line().await?)?;
+        let revision = message.number("revision");
+        if let Some(revision) = revision.filter(|_| message.event != "state") {
+            stream.resume_after(revision);
+        }
+        if message.event == "progress" && args.progress.is_none() {
+            continue;
+        }
+        for message in state.push(message, stream.connections(), STATE_BYTES_MAX) {
+            left = left.saturating_sub(changes(&message).len() as u64);
             // An error means that standard output is closed.
-            if print(message, args.output).is_err() || left == 0 {
-                return ControlFlow::Break(());
+            if print(&message, args.output).is_err() || left == 0 {
+                return Ok(());
             }
         }
-        // An incomplete initial state is requested again in full.
-        let revision = message.number("revision");
-        ControlFlow::Continue(revision.filter(|_| message.event != "state"))
-    };
-    stream::follow(&args.cluster, &path(&args), !args.initial, show).await
+    }
+}
+
+/// Delays the initial state until `synced`, because a new connection sends it again from a newer revision.
+#[derive(Default)]
+struct InitialStateBuffer {
+    connection: u64,
+    messages: Vec<Message>,
+    /// The size of the incomplete state, including the printed part.
+    bytes: usize,
+}
+
+impl InitialStateBuffer {
+    /// Returns the messages to print. A state above `bytes_max` is not delayed, so `reset` precedes its repetition.
+    fn push(&mut self, message: Message, connection: u64, bytes_max: usize) -> Vec<Message> {
+        let mut ready = Vec::new();
+        if connection != self.connection {
+            if self.bytes > bytes_max {
+                ready.extend(Message::of(r#"{"event":"reset"}"#));
+            }
+            self.messages.clear();
+            (self.connection, self.bytes) = (connection, 0);
+        }
+        let is_state = message.event == "state";
+        self.bytes = match is_state {
+            true => self.bytes + message.text.get().len(),
+            false => 0,
+        };
+        self.messages.push(message);
+        if !is_state || self.bytes > bytes_max {
+            ready.extend(std::mem::take(&mut self.messages));
+        }
+        ready
+    }
 }
 
 fn path(args: &Args) -> String {
@@ -189,6 +232,24 @@ mod tests {
 
     fn shown(message: &str) -> String {
         text(&Message::of(message).unwrap())
+    }
+
+    #[test]
+    fn an_interrupted_state_is_discarded_or_reset() {
+        for (bytes_max, expected) in [
+            (STATE_BYTES_MAX, "state synced changes"),
+            (20, "state state reset state synced changes"),
+            (0, "state state reset state synced changes"),
+        ] {
+            let (mut state, mut printed) = (InitialStateBuffer::default(), Vec::new());
+            let events = ["state", "state", "state", "synced", "changes"];
+            for (event, connection) in events.into_iter().zip([1, 1, 2, 2, 3]) {
+                let message = Message::of(&format!(r#"{{"event":"{event}"}}"#)).unwrap();
+                let ready = state.push(message, connection, bytes_max);
+                printed.extend(ready.into_iter().map(|message| message.event));
+            }
+            assert_eq!(printed.join(" "), expected);
+        }
     }
 
     #[test]

@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 from aiohttp import web
+from aiohttp.test_utils import RawTestServer
 
 import caucus
 from caucus import AsyncClient, Client, _http
@@ -96,3 +97,25 @@ def test_a_watch_delivers_a_revision_above_the_message_limit(client: Client, mon
     with client.watch("/fragments/", previous=True) as watch:
         client.delete_prefix("/fragments/")
         assert len(watch.next(TIMEOUT).changes) == 7
+
+
+@pytest.mark.parametrize(("status", "support", "attempts"), [(200, "full", 2), (200, "", 1), (404, "", 1)])
+def test_a_recorded_write_is_retried_only_if_the_node_honours_its_key(status: int, support: str, attempts: int) -> None:
+    keys: list[str] = []
+
+    async def handle(request: web.BaseRequest) -> web.StreamResponse:
+        if request.path == "/healthz":
+            return web.Response(status=status, headers={"Caucus-Idempotency": support})
+        keys.append(request.headers["Idempotency-Key"])
+        return web.Response(status=503 if len(keys) == 1 else 204)
+
+    async def main() -> str:
+        async with RawTestServer(handle, host=HOST) as node, AsyncClient(f"{HOST}:{node.port}", timeout=TIMEOUT) as client:
+            try:
+                await client.topics.delete("t")
+            except caucus.UnavailableError as error:
+                return error.outcome
+            return "done"
+
+    assert asyncio.run(main()) == ("done" if support else "unknown")
+    assert keys == keys[:1] * attempts

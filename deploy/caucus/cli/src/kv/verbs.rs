@@ -171,9 +171,11 @@ pub(super) async fn del(args: DelArgs) -> Result<(), Fatal> {
 async fn del_prefix(prefix: &str, target: &ClientArgs) -> Result<(), Fatal> {
     let txn = serde_json::json!({ "then": [{ "delete": { "prefix": prefix } }] });
     let path = format!("/v1/txn?timeout={}", PREFIX_TIMEOUT.as_secs());
-    let endpoints = target.cluster.connect()?;
+    let client = target.cluster.client()?;
     let request = post(path, txn).wait(PREFIX_TIMEOUT);
-    let done = progress::during("deleting", endpoints.send_for_json(&request)).await;
+    // Releases up to 0.4.0 refuse a large deletion that has an idempotency key.
+    let request = client.with_key_if_supported(request).await;
+    let done = progress::during("deleting", client.endpoints().send_for_json(&request)).await;
     let done = done.map_err(|error| match error.is_retryable() {
         true => Fatal::failed(format!(
             "{error}; keys may have been deleted, and running the command again deletes the rest"

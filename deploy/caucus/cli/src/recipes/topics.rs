@@ -212,7 +212,7 @@ pub(super) async fn run(command: Command, target: &RecipeArgs) -> Result<(), Fat
                 .repeatable()
         }
     };
-    // The other writes are sent once, because releases up to 0.4.0 ignore their idempotency keys.
+    // The other writes are sent once, because a recorded response adds keys to listings, watches and exports.
     target.send_and_print(request).await
 }
 

@@ -178,6 +178,7 @@ fn watch(v: &mut CommandView<'_>) {
     let changes = match v.response["event"].as_str() {
         Some("changes") => v.rows("changes"),
         Some("state") => std::slice::from_ref(v.response),
+        Some("reset") => return v.hint("The connection broke, so the state is listed again."),
         _ => return v.hint("The watch is up to date at revision {revision}."),
     };
     for change in changes {

@@ -13,7 +13,7 @@ WAIT_MAX = 3600.0
 
 @dataclass
 class Request:
-    """Every request must be safe to repeat, either by its nature or through `once`."""
+    """Every request must be safe to repeat, either by its nature or through `once` or `recorded`."""
 
     method: str
     path: str
@@ -25,6 +25,7 @@ class Request:
     """The monotonic time until which the server may block. Each attempt sends the remaining seconds as `wait`."""
     key: bytes | None = None
     """The key whose hint the request follows."""
+    is_recorded: bool = False
 
     def __str__(self) -> str:
         return f"{self.method} {self.path}"
@@ -37,6 +38,11 @@ class Request:
         """Adds an idempotency key, so that the cluster executes the request once however often it is sent."""
         self.headers["Idempotency-Key"] = uuid.uuid4().hex
         return self
+
+    def recorded(self) -> Self:
+        """Like `once`, for a write whose key the cluster ignores below format level 13 and during an alarm."""
+        self.is_recorded = True
+        return self.once()
 
     def with_value(self, value: object, content_type: str | None) -> Self:
         self.body, self.headers["Content-Type"] = value_body(value, content_type)

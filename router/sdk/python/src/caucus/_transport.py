@@ -125,7 +125,8 @@ class Transport:
 
     async def _retry(self, request: Request, read: Callable[[Response], Awaitable[T]], deadline: float) -> T:
         request, count = _with_timeout(request, self.timeout), len(self.pool.bases)
-        failures, tls_failures, is_unknown = 0, 0, False
+        failures, tls_failures = 0, 0
+        unknown: CaucusError | None = None
         while True:
             endpoint, hinted = self._current, self._hints.route(request.key)
             if hinted is self._hints.configured[endpoint]:
@@ -133,11 +134,13 @@ class Transport:
             try:
                 if hinted:
                     return await self._hinted_attempt(hinted, request, read, deadline - time.monotonic())
+                if unknown and request.is_recorded and not await self._records_responses(endpoint, deadline):
+                    break
                 seconds = min(deadline - time.monotonic(), _attempt_timeout(self.timeout) + request.remaining_wait())
                 return await self._attempt(endpoint, request, read, seconds)
             except CaucusError as error:
-                is_unknown = is_unknown or error.outcome == "unknown"
-                error.outcome = "unknown" if is_unknown else "not_applied"
+                unknown = error if error.outcome == "unknown" else unknown
+                error.outcome = "unknown" if unknown else "not_applied"
                 if not error.transient:
                     raise
                 if hinted and (isinstance(error, TransportError) or (isinstance(error, ServerError) and error.status >= 500)):
@@ -158,6 +161,23 @@ class Transport:
                     raise
                 log.debug("%s; retrying in %.2f s", error, pause)
             await asyncio.sleep(pause)
+        raise unknown
+
+    async def _records_responses(self, endpoint: int, deadline: float) -> bool:
+        """Whether a node reports that it recognizes the retry of a recorded write."""
+
+        async def read(response: Response) -> bool:
+            await response.read()
+            return response.header("Caucus-Idempotency") == "full"
+
+        seconds = min(deadline - time.monotonic(), _attempt_timeout(self.timeout))
+        try:
+            return await self._attempt(endpoint, Request("GET", "/healthz"), read, seconds)
+        except ServerError as error:
+            if error.transient:
+                raise
+            # A proxy hides the route.
+            return False
 
     async def _attempt(
         self, endpoint: int, request: Request, read: Callable[[Response], Awaitable[T]], seconds: float, probe: bool = True

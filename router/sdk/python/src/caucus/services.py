@@ -72,7 +72,7 @@ class AsyncRegistration(AsyncResource):
         if not (self._is_closed or self._transport.pool.is_inherited):
             self._is_closed = True
             await cancel(self._tasks)
-            await self._transport.find(Request("DELETE", self._path).once())
+            await self._transport.find(Request("DELETE", self._path).recorded())
 
     def _heartbeat(self) -> Request:
         return Request("POST", f"{self._path}/heartbeat", json=self._health)
@@ -97,7 +97,8 @@ class AsyncRegistration(AsyncResource):
                 return await self._transport.hedge(self._heartbeat(), ttl)
         except NotFoundError:
             sent = _clock.now()
-            await self._transport.send(Request("PUT", self._path, json=self._body | {"status": self._health["status"]}).once())
+            body = self._body | {"status": self._health["status"]}
+            await self._transport.send(Request("PUT", self._path, json=body).recorded())
             return sent
 
 
@@ -122,7 +123,7 @@ class AsyncServices(Api):
         body = present(address=address, port=port, tags=list(tags), metadata=metadata, critical_after=critical_after)
         body |= {"ttl": ttl} if check is None else {"check": present(**asdict(check))}
         sent = _clock.now()
-        done = await self._transport.send(Request("PUT", path, json=body).once())
+        done = await self._transport.send(Request("PUT", path, json=body).recorded())
         return AsyncRegistration(self._transport, path, body, sent, done.get("warnings", ()))
 
     async def instances(self, service: str, *, healthy: bool = False, tag: str | None = None) -> list[Instance]:
