@@ -22,9 +22,8 @@ REASONS = {
         "Endpoints::attempt", "Endpoints::is_ready", "Endpoints::open", "Endpoints::stream",
         "Lines::open", "Lines::next", "Lines::next_line"),
     "administers the history of the whole cluster": ("hold list", "hold take", "hold release", "hold enable", "hold disable"),
-    "serves only backups and standbys": ("Endpoints::download",),
-    "runs in the scenarios of the command line, so that the driver also compiles with the SDK of 0.4.0": (
-        "TopicStream::subscribe", "TopicStream::next_line", "ResumingStream::next_line", "Endpoints::keep_alive_within"),
+    "runs in the scenarios of the command line": (
+        "ResumingStream::next_line", "Endpoints::keep_alive_within", "Endpoints::download", "Client::with_key_if_supported"),
 }
 
 

@@ -4,7 +4,10 @@
 
 use std::time::Duration;
 
-use caucus_sdk::{Ask, Client, Endpoints, Error, Leadership, Lease, Lock, Watch, encoded};
+use caucus_sdk::{
+    Ask, Client, Endpoints, Error, Leadership, Lease, Lock, LockRequest, TopicStream, Watch,
+    encoded,
+};
 use futures::FutureExt as _;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
@@ -15,7 +18,8 @@ enum DriverObject {
     Lease(Lease),
     Lock(Lock),
     Leadership(Leadership),
-    Watch(mpsc::Receiver<Result<Value, Error>>),
+    /// The events of a watch or a topic.
+    Stream(mpsc::Receiver<Result<Value, Error>>),
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -80,7 +84,18 @@ async fn call_client(
             let (sender, events) = mpsc::channel(16);
             let watch = client.watch(name, call["from_revision"].as_u64());
             tokio::spawn(follow(watch, sender));
-            open(Value::Null, DriverObject::Watch(events))
+            open(Value::Null, DriverObject::Stream(events))
+        }
+        "topics.subscribe" | "topics.consume" => {
+            let (sender, events) = mpsc::channel(16);
+            let endpoints = client.endpoints().clone();
+            let start = call["start"].as_str().unwrap_or("last");
+            let stream = match second.as_str() {
+                Some(consumer) => TopicStream::consume(endpoints, name, consumer, None),
+                None => TopicStream::subscribe(endpoints, name, start, None).await?,
+            };
+            tokio::spawn(follow_topic(stream, sender));
+            open(Value::Null, DriverObject::Stream(events))
         }
         "lease" => {
             let lease = client.lease(seconds("ttl")).await?;
@@ -88,7 +103,7 @@ async fn call_client(
         }
         "lock" => {
             let request = client.lock(name).ttl(seconds("ttl")).wait(seconds("wait"));
-            let lock = request.acquire().await?;
+            let lock = with_kind(request, call).acquire().await?;
             open(json!(lock.token()), DriverObject::Lock(lock))
         }
         "campaign" => {
@@ -98,6 +113,15 @@ async fn call_client(
         }
         _ => panic!("unknown operation {operation}"),
     })
+}
+
+fn with_kind(request: LockRequest, call: &Value) -> LockRequest {
+    match (call["kind"].as_str(), call["permits"].as_u64()) {
+        (Some("read"), _) => request.read(),
+        (Some("write"), _) => request.write(),
+        (_, Some(permits)) => request.semaphore(permits.try_into().expect("few permits")),
+        _ => request,
+    }
 }
 
 async fn call_object(object: &mut DriverObject, name: &str, call: &Value) -> Result<Value, Error> {
@@ -116,10 +140,13 @@ async fn call_object(object: &mut DriverObject, name: &str, call: &Value) -> Res
             leader.proclaim(call["arguments"][0].clone()).await?;
             Value::Null
         }
-        ("next", DriverObject::Watch(events)) => {
-            let event = events.recv().await.expect("the watch is open")?;
-            let changes = event["changes"].as_array().expect("changes").iter();
-            changes.map(|change| change["value"].clone()).collect()
+        ("next", DriverObject::Stream(events)) => {
+            let event = events.recv().await.expect("the stream is open")?;
+            match event["changes"].as_array() {
+                Some(changes) => changes.iter().map(|it| it["value"].clone()).collect(),
+                None if event["event"] == "gone" => json!(["gap"]),
+                None => event.get("value").cloned().into_iter().collect(),
+            }
         }
         _ => panic!("the open object has no operation {name}"),
     })
@@ -130,7 +157,7 @@ async fn lost(object: &DriverObject) {
         DriverObject::Lease(lease) => lease.lost().await,
         DriverObject::Lock(lock) => lock.lost().await,
         DriverObject::Leadership(leader) => leader.lost().await,
-        DriverObject::Watch(_) => panic!("a watch cannot be lost"),
+        DriverObject::Stream(_) => panic!("a stream cannot be lost"),
     }
 }
 
@@ -139,7 +166,7 @@ async fn close(object: DriverObject) -> Result<Value, Error> {
         DriverObject::Lease(lease) => lease.revoke().await?,
         DriverObject::Lock(lock) => lock.release().await?,
         DriverObject::Leadership(leader) => leader.resign().await?,
-        DriverObject::Watch(_) => {}
+        DriverObject::Stream(_) => {}
     }
     Ok(Value::Null)
 }
@@ -151,6 +178,16 @@ async fn follow(mut watch: Watch, sender: mpsc::Sender<Result<Value, Error>>) {
             true => watch.next_line().await.map(|line| parse(&line)),
             false => watch.next().await,
         };
+        let has_failed = event.is_err();
+        if sender.send(event).await.is_err() || has_failed {
+            break;
+        }
+    }
+}
+
+async fn follow_topic(mut stream: TopicStream, sender: mpsc::Sender<Result<Value, Error>>) {
+    loop {
+        let event = stream.next_line().await.map(|line| parse(&line));
         let has_failed = event.is_err();
         if sender.send(event).await.is_err() || has_failed {
             break;

@@ -12,6 +12,7 @@ from conformance.case import LIMIT_S, Case, Scenario, expect
 from conformance.programs import ClientError
 
 WAIT_S = 600
+HOLDING = ("lock", "lock.is_held", "lock.close")
 
 
 @dataclasses.dataclass(frozen=True)
@@ -20,18 +21,22 @@ class Recipe:
     path: str
     enter: str
     leave: str
+    # The kind of lock that the program requests, and a kind that conflicts with it.
+    kind: dict[str, Any] = dataclasses.field(default_factory=dict)
+    rival_kind: dict[str, Any] = dataclasses.field(default_factory=dict)
 
     async def acquire(self, case: Case, ttl: int = 0) -> int:
         """A waiter must outlast every fault."""
         try:
-            return int(await case.call(self.operation, "NAME", ttl=ttl or case.options.ttl, wait=WAIT_S))
+            return int(await case.call(self.operation, "NAME", ttl=ttl or case.options.ttl, wait=WAIT_S, **self.kind))
         except ClientError as error:
             # The short request that precedes the wait has the ordinary timeout.
             assert self.enter not in case.proxy.last_requests, f"the waiter gave up: {error}"
             raise
 
     async def compete(self, case: Case, wait: float = 0) -> Any:
-        return await case.rival.send(f'POST {self.path}/{self.enter} {{"ttl": 600, "wait": {wait}}}', 409)
+        body = json.dumps({"ttl": 600, "wait": wait} | self.rival_kind)
+        return await case.rival.send(f"POST {self.path}/{self.enter} {body}", 409)
 
     async def entries(self, case: Case) -> list[Any]:
         queue = await case.rival.send(f"GET {self.path}")
@@ -112,8 +117,39 @@ class Recipe:
         assert not await case.call("lock.is_held"), "the program reports a hold after its loss"
         await case.refusal("", case.call("lock.close"))
 
+    async def refused(self, case: Case) -> None:
+        await self.compete(case)
+        await case.start_outage()
+        await case.refusal("not_acquired", case.call("lock", "NAME", ttl=case.options.ttl, wait=0, **self.kind))
+
+    async def shared(self, case: Case) -> None:
+        """The program holds beside a peer, excludes a third client, and releases only its own hold."""
+        peer = await dataclasses.replace(self, rival_kind=self.kind).compete(case)
+        await case.start_outage()
+        token = await self.acquire(case)
+        await case.settle()
+        third = await self.compete(case)
+        holders = [entry["token"] for entry in (await case.rival.send(f"GET {self.path}"))["holders"]]
+        if await case.call("lock.is_held"):
+            assert not third and {peer["token"], token} <= set(holders), f"the token is {token}, and {holders} hold"
+        else:
+            assert case.may_fail, "the program lost its hold"
+        await case.call("lock.close")
+        await case.settle()
+        tokens = [entry["token"] for entry in await self.entries(case)]
+        assert peer["token"] in tokens and token not in tokens, f"the release of {token} has left {tokens}"
+
+    def queue_scenarios(self, name: str) -> list[Scenario]:
+        """Renewals do not depend on the kind of a lock, so the other kinds omit them."""
+        return [
+            Scenario(f"{name}-cancelled-copy", HOLDING, self.cancelled_copy, ("freeze-node",)),
+            Scenario(f"{name}-waiting", HOLDING, self.waiting, routes=self.enter),
+            Scenario(f"{name}-refused", ("lock",), self.refused, routes=self.enter),
+            Scenario(name, HOLDING, self.free, routes="POST /v1/locks"),
+        ]
+
     def scenarios(self) -> list[Scenario]:
-        name, operations = self.operation, (self.operation, "lock.is_held", "lock.close")
+        name, operations = self.operation, (self.operation, *HOLDING[1:])
         return [
             Scenario(f"{name}-renewed", operations, self.renewed, routes="keepalive|GET"),
             Scenario(f"{name}-disconnected", operations, self.disconnected, ("delay-response", "lose-response"), "POST"),
@@ -126,12 +162,13 @@ class Recipe:
 
 LOCK = Recipe("lock", "/locks/NAME", "acquire", "release")
 ELECTION = Recipe("campaign", "/elections/NAME", "campaign", "resign")
+READ_LOCK = dataclasses.replace(LOCK, kind={"kind": "read"}, rival_kind={"kind": "write"})
+WRITE_LOCK = dataclasses.replace(LOCK, kind={"kind": "write"}, rival_kind={"kind": "read"})
 
 
-async def refused_lock(case: Case) -> None:
-    await LOCK.compete(case)
-    await case.start_outage()
-    await case.refusal("not_acquired", case.call("lock", "NAME", ttl=case.options.ttl, wait=0))
+def semaphore(permits: int) -> Recipe:
+    kind = {"kind": "semaphore", "permits": permits}
+    return dataclasses.replace(LOCK, kind=kind, rival_kind=kind)
 
 
 async def renewed_lease(case: Case) -> None:
@@ -160,5 +197,10 @@ SCENARIOS = [
     Scenario("lease-revoked", ("lease", "lease.is_alive", "lease.wait_lost"), revoked_lease, routes="keepalive"),
     *LOCK.scenarios(),
     *ELECTION.scenarios(),
-    Scenario("lock-refused", ("lock",), refused_lock),
+    Scenario("lock-refused", ("lock",), LOCK.refused),
+    *READ_LOCK.queue_scenarios("read-lock"),
+    *WRITE_LOCK.queue_scenarios("write-lock"),
+    *semaphore(1).queue_scenarios("semaphore"),
+    Scenario("read-lock-shared", HOLDING, READ_LOCK.shared, routes="POST /v1/locks"),
+    Scenario("semaphore-shared", HOLDING, semaphore(2).shared, routes="POST /v1/locks"),
 ]
