@@ -83,7 +83,6 @@ impl Router {
         answers: &mut [Option<Result<OpAnswer, Error>>],
     ) {
         let now = Instant::now();
-        let ends = deadline.min(now + self.shared.options.attempt_timeout);
         let firsts = self.send_first(ops, &due, now, deadline);
         let mut again = Vec::new();
         // The attempts are awaited sequentially. They still run concurrently, and only the awaited response wakes this
@@ -92,6 +91,7 @@ impl Router {
             let failed = match first {
                 Err(failed) => failed,
                 Ok((sent, pending)) => {
+                    let ends = deadline.min(now + self.attempt_timeout(&sent, now));
                     let answer = timeout_at(ends, pending).await;
                     match self.judge(&sent, answer, now) {
                         Ok(reply) => {

@@ -60,6 +60,7 @@ mod local;
 mod merge;
 mod metrics;
 mod near;
+mod passed_probe;
 mod read_ahead;
 mod ready;
 mod recovery;

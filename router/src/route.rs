@@ -7,9 +7,9 @@ use caucus_client::{NodeHandle, NodeLinks};
 use caucus_ring::{ClusterMap, Epoch, Group, GroupId, NodeId};
 use caucus_sync::ArcSwapOption;
 use caucus_sync::atomic::{AtomicU32, AtomicU64, Ordering};
-use tokio::time::Instant;
 
 use crate::failure_streak::{FailureStreak, TrackedKind};
+use crate::passed_probe::PassedProbe;
 
 /// The routing state, built once per map. State that changes between maps is kept in atomics.
 pub(crate) struct RoutingTable {
@@ -34,8 +34,8 @@ pub(crate) struct GroupRoute {
     leader_only_until_ms: AtomicU64,
     /// The leader's latest invitation to send an early grant, which serves one write.
     read_mark: ArcSwapOption<ReadMark>,
-    /// The last node that confirmed its leadership for a probe, and the time until which that result is reused.
-    probe: ArcSwapOption<(NodeId, Instant)>,
+    /// The last successful probe.
+    probe: ArcSwapOption<PassedProbe>,
     /// Indexed by [`TrackedKind`], and shared with the tables of earlier maps.
     streaks: Arc<[FailureStreak; 2]>,
 }
@@ -61,7 +61,7 @@ impl RoutingTable {
                     answered_ms: AtomicU64::new(known.map_or(0, GroupRoute::answered_ms)),
                     leader_only_until_ms: AtomicU64::new(0),
                     read_mark: ArcSwapOption::empty(),
-                    probe: ArcSwapOption::empty(),
+                    probe: ArcSwapOption::new(known.and_then(|known| known.probe.load_full())),
                     streaks: known.map_or_else(Arc::default, |known| known.streaks.clone()),
                 }
             })
@@ -189,14 +189,14 @@ impl GroupRoute {
     }
 
     /// Records a successful probe of a node.
-    pub(crate) fn record_probe(&self, node: NodeId, valid_until: Instant) {
-        self.probe.store(Some(Arc::new((node, valid_until))));
+    pub(crate) fn record_probe(&self, probe: PassedProbe) {
+        self.probe.store(Some(Arc::new(probe)));
     }
 
-    /// Whether a recent probe of the node has succeeded.
-    pub(crate) fn has_passed_probe(&self, node: NodeId, now: Instant) -> bool {
+    /// Returns the last successful probe, if it went to this node.
+    pub(crate) fn passed_probe(&self, node: NodeId) -> Option<PassedProbe> {
         let probe = self.probe.load().as_deref().copied();
-        probe.is_some_and(|(probed, valid_until)| probed == node && now < valid_until)
+        probe.filter(|probe| probe.node == node)
     }
 
     pub(crate) fn can_serve(&self) -> bool {

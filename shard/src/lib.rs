@@ -49,4 +49,5 @@ pub use options::Options;
 pub use other_groups::OtherGroups;
 pub use replica::idempotency_clock::MonotonicClock;
 pub use reporter::PlacementReporter;
+pub use sequencer::adaptive_timeout::AdaptiveTimeout;
 pub use write::revisions::RevisionSource;

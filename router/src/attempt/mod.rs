@@ -127,7 +127,7 @@ impl Router {
             failed = match self.submit(target, input, at_least, wanted, now, deadline) {
                 Err(failed) => Some(failed),
                 Ok((sent, pending)) => {
-                    let limit = self.shared.options.attempt_timeout;
+                    let limit = self.attempt_timeout(&sent, now);
                     let extended = match slow::is_scan(&body) || retry.may_queue() {
                         true => Some(deadline),
                         false => retry.extended_limit(limit).map(|it| deadline.min(now + it)),

@@ -3,9 +3,10 @@
 //! An attempt normally ends after the attempt timeout, and the request is retried. Retries alone would never finish a
 //! long scan, or a write to a group with slow disks, and they would lengthen a lock queue. For scans, cross-group
 //! transactions, and other requests after their first timeout, the router therefore keeps waiting while the node
-//! confirms its leadership for cheap reads.
+//! confirms its leadership for cheap reads. A slow quorum also delays these probes, so the timeout follows their latency.
 
 use std::pin::pin;
+use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_api::shard::{List, NoOpMode, Reply};
@@ -17,6 +18,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{RouteTarget, Sent};
 use crate::Router;
+use crate::passed_probe::{GROWTH_MAX, PassedProbe};
 use crate::retry::Retry;
 
 /// A successful probe serves all waiting requests for this fraction of the attempt timeout.
@@ -47,8 +49,17 @@ pub(crate) fn probe(vnodes: &VnodeSet) -> RequestBody {
 }
 
 impl Router {
+    /// Returns the timeout of an attempt, which is longer if its node has recently passed a slow probe.
+    pub(crate) fn attempt_timeout(&self, sent: &Sent, now: Instant) -> Duration {
+        let least = self.shared.options.attempt_timeout;
+        let group = sent.table.group(sent.group);
+        let passed = group.and_then(|group| group.passed_probe(sent.node));
+        passed.map_or(least, |passed| passed.attempt_timeout(least, now))
+    }
+
     /// Waits for a response until `deadline`. A failed node is abandoned after the attempt timeout, as for any other
-    /// request: half of that time passes before a probe, and the probe gets the other half.
+    /// request: half of that time passes before a probe, and the probe gets the other half. Earlier timeouts extend the
+    /// probe's half, because a probe that never finishes would never show its latency.
     pub(crate) async fn await_slow(
         &self,
         sent: &Sent,
@@ -56,15 +67,18 @@ impl Router {
         retry: &mut Retry,
         deadline: Instant,
     ) -> Result<Result<Reply, CallError>, Elapsed> {
-        let half = self.shared.options.attempt_timeout / 2;
+        let least = self.shared.options.attempt_timeout;
+        let extended = retry.extended_limit(least).unwrap_or(least);
+        let extended = extended.min(least * GROWTH_MAX);
         let mut pending = pin!(pending);
         loop {
-            let probe_at = deadline.min(Instant::now() + half);
+            let probe_at = deadline.min(Instant::now() + least / 2);
             let response = timeout_at(probe_at, &mut pending).await;
             if response.is_ok() || probe_at == deadline {
                 return response;
             }
-            let ends = deadline.min(probe_at + half);
+            let limit = extended.max(self.attempt_timeout(sent, probe_at));
+            let ends = deadline.min(probe_at + limit / 2);
             tokio::select! {
                 biased;
                 response = timeout_at(ends, &mut pending) => return response,
@@ -79,7 +93,9 @@ impl Router {
         let Some(group) = sent.table.group(sent.group) else {
             return false;
         };
-        if group.has_passed_probe(sent.node, now) {
+        let shared_for = self.shared.options.attempt_timeout / PROBE_SHARING_DIVISOR;
+        let passed = group.passed_probe(sent.node);
+        if passed.is_some_and(|passed| now < passed.sent_at + shared_for) {
             return true;
         }
         let input = (&probe(&VnodeSet::new()), NoOpMode::Execute);
@@ -90,8 +106,11 @@ impl Router {
         let is_listed = |reply: Reply| matches!(reply.body, Some(ReplyBody::Listed(_)));
         let leads = to.node == sent.node && pending.await.is_ok_and(is_listed);
         if leads {
-            let shared_for = self.shared.options.attempt_timeout / PROBE_SHARING_DIVISOR;
-            group.record_probe(sent.node, now + shared_for);
+            group.record_probe(PassedProbe {
+                node: sent.node,
+                sent_at: now,
+                took: now.elapsed(),
+            });
         }
         leads
     }

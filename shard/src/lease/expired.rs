@@ -24,6 +24,8 @@ const BATCH_LEASES_MAX: usize = 112;
 /// The timeout of a batch. It bounds how long other leases wait for one whose keys are in a group without a leader.
 /// Completed steps are not repeated.
 const BATCH_TIMEOUT: Duration = Duration::from_secs(2);
+/// The longest timeout for ending one lease. A retry repeats CLOSE and the reads, so a fixed timeout could fail forever.
+const SINGLE_TIMEOUT_MAX: Duration = Duration::from_secs(40);
 
 /// The leases that expired in one term and are waiting to be ended.
 #[derive(Debug, Default)]
@@ -93,20 +95,23 @@ impl Lessor {
 
     /// Ends one lease, retrying with backoff.
     async fn end_alone(&self, term: u64, lease: LeaseToEnd) {
-        let mut again = RETRY_DELAY;
+        let (mut again, mut limit) = (RETRY_DELAY, STEP_WAIT);
         while self.with(term, |_| ()).is_some() {
             let Ok(permit) = self.single_permits.acquire().await else {
                 return;
             };
             let leases = [lease];
-            let mut ending = pin!(self.end(term, &leases, Instant::now() + STEP_WAIT));
+            let mut ending = pin!(self.end(term, &leases, Instant::now() + limit));
             let early = timeout(BATCH_TIMEOUT, &mut ending).await;
             // A slow attempt keeps its locks and its places. It frees the permit, so that leases with keys in an
             // unavailable group do not block others.
             drop(permit);
             let ended = match early {
                 Ok(ended) => ended,
-                Err(_) => ending.await,
+                Err(_) => {
+                    limit = (2 * limit).min(SINGLE_TIMEOUT_MAX);
+                    ending.await
+                }
             };
             match ended {
                 Ok(_) => break,

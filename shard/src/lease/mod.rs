@@ -43,8 +43,8 @@ use crate::txn::TxnCoordinator;
 
 /// The maximum number of concurrent expiry batches per group. The limit lets other writes through.
 const ENDINGS_MAX: usize = 1;
-/// The maximum number of leases per group that are revoked individually at a time. A slow attempt counts only for the
-/// first fifth of its timeout.
+/// The maximum number of leases per group that are revoked individually at a time. A slow attempt counts only for its
+/// first two seconds.
 const SINGLE_ENDINGS_MAX: usize = 64;
 /// The maximum number of concurrent checkpoints per group.
 const CHECKPOINTS_MAX: usize = 256;

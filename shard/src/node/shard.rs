@@ -39,7 +39,7 @@ use crate::replica::LocalReplica;
 use crate::replica::idempotency_clock::{IdempotencyClock, MonotonicClock};
 use crate::reporter::PlacementReporter;
 use crate::scans::Scans;
-use crate::sequencer::adaptive_timeout::AdaptiveTimeout;
+use crate::sequencer::adaptive_timeout::{AdaptiveTimeout, BATCH_WAIT_MAX};
 use crate::sequencer::contention::ContentionTable;
 use crate::sequencer::{LockQueue, Sequencer, Sessions};
 use crate::throttle::{Foreground, Throttle};
@@ -345,7 +345,7 @@ impl Shard {
             revisions: self.inner.revisions.clone(),
             sessions: self.inner.sessions.clone(),
             options: options.clone(),
-            oracle_timeout: AdaptiveTimeout::new(options.oracle_timeout),
+            oracle_timeout: AdaptiveTimeout::new(options.oracle_timeout, BATCH_WAIT_MAX),
             batching: Default::default(),
             last_revision: 0,
         }

@@ -8,40 +8,44 @@ use std::time::Duration;
 
 /// The timeout as a multiple of the last observed latency.
 const SLACK: u32 = 4;
-/// The maximum timeout as a multiple of the minimum. A batch waits for the node's request in flight and then for its
-/// own, and each can take almost a second.
-const GROWTH_MAX: u32 = 40;
+/// The longest wait of a batch, which waits for the node's request in flight and then for its own.
+pub(crate) const BATCH_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// The timeout of the next oracle request.
 #[derive(Debug)]
-pub(crate) struct AdaptiveTimeout {
+pub struct AdaptiveTimeout {
     least: Duration,
+    most: Duration,
     now: Duration,
 }
 
 impl AdaptiveTimeout {
-    /// Creates a timeout with the given minimum.
-    pub(crate) fn new(least: Duration) -> AdaptiveTimeout {
-        AdaptiveTimeout { least, now: least }
+    /// Creates a timeout with the given bounds. The minimum takes precedence.
+    pub fn new(least: Duration, most: Duration) -> AdaptiveTimeout {
+        AdaptiveTimeout {
+            least,
+            most,
+            now: least,
+        }
     }
 
     /// Returns the timeout for the next request.
-    pub(crate) fn now(&self) -> Duration {
+    pub fn now(&self) -> Duration {
         self.now
     }
 
     /// Records the latency of a response.
-    pub(crate) fn answered(&mut self, took: Duration) {
+    pub fn answered(&mut self, took: Duration) {
         self.now = self.bounded(took * SLACK);
     }
 
     /// Records a timeout.
-    pub(crate) fn passed(&mut self) {
+    pub fn passed(&mut self) {
         self.now = self.bounded(self.now * 2);
     }
 
     fn bounded(&self, time: Duration) -> Duration {
-        time.clamp(self.least, self.least * GROWTH_MAX)
+        time.min(self.most).max(self.least)
     }
 }
 
@@ -52,8 +56,17 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     #[test]
+    fn a_small_minimum_does_not_lower_the_maximum() {
+        for (least, expected) in [(10_u32, 2000), (5000, 5000)] {
+            let mut timeout = AdaptiveTimeout::new(least * MS, BATCH_WAIT_MAX);
+            (0..40).for_each(|_| timeout.passed());
+            assert_eq!(timeout.now().as_millis(), expected);
+        }
+    }
+
+    #[test]
     fn timeout_adapts_to_observed_latency() {
-        let mut timeout = AdaptiveTimeout::new(50 * MS);
+        let mut timeout = AdaptiveTimeout::new(50 * MS, BATCH_WAIT_MAX);
         assert_eq!(timeout.now(), 50 * MS);
         timeout.passed();
         timeout.passed();

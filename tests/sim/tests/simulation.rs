@@ -152,6 +152,8 @@ fn simulated_seeds_pass_with_short_leases_and_a_distant_oracle() {
     for options in [
         ["--seed", "20", "--fairness", "short-leases"],
         ["--seed", "5002", "--length", "40"],
+        ["--seed", "5020", "--length", "40"],
+        ["--seed", "5035", "--length", "40"],
     ] {
         let (holds, output) = sim(&options);
         assert!(holds, "{output}");

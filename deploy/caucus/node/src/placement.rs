@@ -17,20 +17,18 @@ use caucus_client::{AuthCache, LocalPlacement, Maps, PlacementClient, PlacementE
 use caucus_metrics::BackgroundTask;
 use caucus_placement::Placement;
 use caucus_ring::{FormatLevel, NodeId};
-use caucus_shard::{PlacementReporter, RevisionSource};
-use caucus_sync::atomic::{AtomicBool, Ordering};
-use caucus_sync::{ArcSwapOption, Guard};
+use caucus_shard::{AdaptiveTimeout, PlacementReporter, RevisionSource};
+use caucus_sync::{ArcSwapOption, Guard, Mutex};
 use futures::future::BoxFuture;
 use prost::Message as _;
 use tokio::time::{Instant, timeout_at};
 
 use crate::last_known::LastKnown;
 
-/// The timeout of a revision request. The waiting batch retries much sooner.
-const ORACLE_TIMEOUT: Duration = Duration::from_millis(500);
-/// The timeout after a slow request, because a distant oracle needs several round trips. It is below the batch's longest
-/// wait, so that the client still forgets a leader that has stalled.
-const SLOW_ORACLE_TIMEOUT: Duration = Duration::from_millis(950);
+/// The shortest timeout of a revision request. The waiting batch retries much sooner.
+const ORACLE_TIMEOUT_MIN: Duration = Duration::from_millis(500);
+/// The longest timeout of a revision request. A distant oracle needs several round trips.
+const ORACLE_TIMEOUT_MAX: Duration = Duration::from_millis(1500);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout for reporting a step of a move. The vnodes are frozen in the meantime.
 const MOVE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -134,8 +132,7 @@ fn accounts_of(
 pub(crate) struct PlacementProxy {
     own: Arc<OwnPlacement>,
     client: PlacementClient,
-    /// Whether the last revision request used more than half of [`ORACLE_TIMEOUT`].
-    is_oracle_slow: Arc<AtomicBool>,
+    oracle_timeout: Arc<Mutex<AdaptiveTimeout>>,
 }
 
 impl RevisionSource for PlacementProxy {
@@ -144,15 +141,17 @@ impl RevisionSource for PlacementProxy {
             count,
             ..GrantRequest::default()
         });
-        let (is_slow, started) = (self.is_oracle_slow.clone(), Instant::now());
-        let limit = match is_slow.load(Ordering::Relaxed) {
-            true => SLOW_ORACLE_TIMEOUT,
-            false => ORACLE_TIMEOUT,
-        };
+        let (timeout, started) = (self.oracle_timeout.clone(), Instant::now());
+        let limit = timeout.lock().expect("the mutex is not poisoned").now();
         let response = self.call(question, limit);
         Box::pin(async move {
             let response = response.await;
-            is_slow.store(started.elapsed() > ORACLE_TIMEOUT / 2, Ordering::Relaxed);
+            let mut timeout = timeout.lock().expect("the mutex is not poisoned");
+            match started.elapsed() {
+                took if took < limit => timeout.answered(took),
+                _ => timeout.passed(),
+            }
+            drop(timeout);
             match response {
                 Ok(PlacementResponseBody::Granted(granted)) if granted.count == count => {
                     Some(granted.first)
@@ -225,10 +224,11 @@ impl PlacementProxy {
     /// Also makes the current local replica back the client's requests to the oracle.
     pub(crate) fn new(own: Arc<OwnPlacement>, client: PlacementClient) -> Arc<PlacementProxy> {
         client.set_local(WeakOwnPlacement(Arc::downgrade(&own)));
+        let timeout = AdaptiveTimeout::new(ORACLE_TIMEOUT_MIN, ORACLE_TIMEOUT_MAX);
         Arc::new(PlacementProxy {
             own,
             client,
-            is_oracle_slow: Arc::default(),
+            oracle_timeout: Arc::new(Mutex::new(timeout)),
         })
     }
 

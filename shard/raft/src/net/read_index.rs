@@ -6,6 +6,8 @@
 //!   group 7 ─┘                       └─ queued until the response arrives or times out
 //! ```
 //!
+//! Exchanges with a distant node overlap, because the queue would add a round trip to every confirmation.
+//!
 //! A replica supports the leader of a term as long as it has promised its vote to no other replica in that term and to
 //! none in a later term. It responds from the votes submitted to its log, which are recorded before any response that
 //! carries them is sent. The check involves neither openraft nor a log write.
@@ -26,11 +28,16 @@ use caucus_peer::{Batching, Peers, Service};
 use caucus_sync::Mutex;
 use prost::Message;
 use tokio::sync::oneshot;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::Directory;
 use crate::wire::{LeaderCheck, ReadIndexRequest, ReadIndexResponse};
 use crate::{ConfirmError, metrics};
+
+/// The round trip from which a node counts as distant.
+const DISTANT_FROM: Duration = Duration::from_millis(100);
+/// The interval between overlapping exchanges. Together with their timeout, it bounds their number.
+const OVERLAP_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The leadership checks to all peers, shared by the groups of a node.
 pub(crate) struct LeaderChecks {
@@ -64,6 +71,8 @@ impl NodeChecks {
 #[derive(Default)]
 struct CheckQueue {
     in_flight: bool,
+    /// Whether the last exchange had a response, and took at least [`DISTANT_FROM`].
+    is_distant: bool,
     waiting: Vec<QueuedCheck>,
     batching: Batching,
 }
@@ -106,7 +115,7 @@ impl LeaderChecks {
         loop {
             let batching = checks.lock().batching;
             batching.collect().await;
-            let questions = {
+            let (questions, is_distant) = {
                 let mut state = checks.lock();
                 if state.waiting.is_empty() {
                     state.in_flight = false;
@@ -114,22 +123,35 @@ impl LeaderChecks {
                 }
                 let questions = std::mem::take(&mut state.waiting);
                 state.batching.record(questions.len());
-                questions
+                (questions, state.is_distant)
             };
-            let request = questions.iter().map(|question| question.check);
-            let begun = Instant::now();
-            let supported = self.exchange(node, request.collect()).await;
-            if !supported.is_empty() {
-                checks.round_trip.record(begun.elapsed().as_secs_f64());
+            if is_distant {
+                let (this, checks) = (self.clone(), checks.clone());
+                tokio::spawn(async move { this.check(node, &checks, questions).await });
+                sleep(OVERLAP_INTERVAL).await;
+            } else {
+                self.check(node, &checks, questions).await;
             }
-            for (at, question) in questions.into_iter().enumerate() {
-                let answer = match supported.get(at) {
-                    Some(true) => VoterAnswer::Supported,
-                    Some(false) => VoterAnswer::Outvoted,
-                    None => VoterAnswer::Silent,
-                };
-                question.tally.count(question.check.to.replica, answer);
-            }
+        }
+    }
+
+    /// Runs one exchange, and counts its results.
+    async fn check(&self, node: u32, checks: &NodeChecks, questions: Vec<QueuedCheck>) {
+        let request = questions.iter().map(|question| question.check);
+        let begun = Instant::now();
+        let supported = self.exchange(node, request.collect()).await;
+        let took = begun.elapsed();
+        if !supported.is_empty() {
+            checks.round_trip.record(took.as_secs_f64());
+        }
+        checks.lock().is_distant = !supported.is_empty() && took >= DISTANT_FROM;
+        for (at, question) in questions.into_iter().enumerate() {
+            let answer = match supported.get(at) {
+                Some(true) => VoterAnswer::Supported,
+                Some(false) => VoterAnswer::Outvoted,
+                None => VoterAnswer::Silent,
+            };
+            question.tally.count(question.check.to.replica, answer);
         }
     }
 

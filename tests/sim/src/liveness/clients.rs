@@ -51,14 +51,17 @@ pub(super) struct Outages {
     wire: SimNetwork,
     clients: Mutex<BTreeMap<ClientName, Successes>>,
     lost_lease: OnceLock<u64>,
+    /// The time that writes get in addition to the usual timeout.
+    extra_write_time: Duration,
 }
 
 impl Outages {
-    pub(super) fn new(wire: SimNetwork) -> Outages {
+    pub(super) fn new(wire: SimNetwork, extra_write_time: Duration) -> Outages {
         Outages {
             wire,
             clients: Mutex::default(),
             lost_lease: OnceLock::new(),
+            extra_write_time,
         }
     }
 
@@ -174,7 +177,8 @@ impl Requester {
             let txn = keys
                 .iter()
                 .fold(TxnBuilder::new(), |txn, key| txn.put(key, put(value)));
-            let done = self.router.txn(txn.build(), None, deadline()).await;
+            let ends = deadline() + self.outages.extra_write_time;
+            let done = self.router.txn(txn.build(), None, ends).await;
             self.finish(done.is_ok()).await;
         }
     }

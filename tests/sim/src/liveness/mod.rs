@@ -8,6 +8,7 @@ mod clients;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use caucus_history::expiry::ExpiryBound;
 use caucus_ring::{ClusterMap, Group, GroupId};
@@ -34,6 +35,9 @@ const START_LIMIT: u64 = 30_000;
 const SLOW_SYNC: u64 = 3_000;
 /// The extra delay between the nodes of a slow quorum, in each direction and in ms.
 const SLOW_LINK: u64 = 100;
+/// The round trips by which a slow quorum extends the timeout of a write. A transaction over all groups needs about 20,
+/// and more while leaders change.
+const WRITE_ROUND_TRIPS: u64 = 50;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum LastingFault {
@@ -89,7 +93,7 @@ pub(crate) fn check(world: &mut SimWorld) -> Option<u64> {
     let is_spared = |host: &HostId| fault == LastingFault::AllDisks || !victims.contains(host);
     let healthy = Vec::from_iter(world.nodes().filter(is_spared));
     let hosts = [random.choice(healthy)?, world.fronts().start];
-    let outages = Arc::new(Outages::new(world.wire.clone()));
+    let outages = Arc::new(Outages::new(world.wire.clone(), extra_write_time(fault)));
     for host in hosts {
         clients::start(&world.hosts[host], host, &map, &outages)?;
     }
@@ -116,7 +120,7 @@ pub(crate) fn check(world: &mut SimWorld) -> Option<u64> {
     };
     world.wait(duration, |_| false);
     let lost = lost_groups(&map, &victims);
-    let longest = check_outages(world, &outages, &lost, (fault, &context, outage_max));
+    let longest = check_outages(world, &outages, &lost, &context, outage_max);
     if !lost.is_empty() {
         heal(world, &cuts);
         outages.reset();
@@ -158,6 +162,11 @@ fn heal(world: &mut SimWorld, cuts: &[Cut]) {
     }
 }
 
+fn extra_write_time(fault: LastingFault) -> Duration {
+    let extra = SLOW_LINK * u64::from(fault == LastingFault::SlowQuorum);
+    Duration::from_millis(WRITE_ROUND_TRIPS * 2 * extra)
+}
+
 fn expiry_bound(world: &SimWorld, fault: LastingFault, outage_ms: u64) -> ExpiryBound {
     let extra = SLOW_LINK * u64::from(fault == LastingFault::SlowQuorum);
     ExpiryBound {
@@ -173,14 +182,13 @@ fn check_outages(
     world: &mut SimWorld,
     outages: &Outages,
     lost: &BTreeSet<GroupId>,
-    (fault, context, outage_max): (LastingFault, &str, u64),
+    context: &str,
+    outage_max: u64,
 ) -> Option<u64> {
     let is_served = |activity: &Activity| match activity {
         Activity::Put(group) | Activity::Get(group) | Activity::KeepAlive(group) => {
             !lost.contains(group)
         }
-        // The round trips of a transaction over all groups can add up to more than the client's timeout.
-        Activity::Txn if fault == LastingFault::SlowQuorum => false,
         Activity::Txn | Activity::Watch => lost.is_empty(),
     };
     let (longest, (client, activity)) = outages.longest(is_served)?;
