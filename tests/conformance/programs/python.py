@@ -55,9 +55,7 @@ RESULTS: dict[str, Callable[[Any], Any]] = {
 
 class AsyncioProgram(Program):
     OPERATIONS = (*RESULTS, "watch_initial", "stream.next")
-    SENT_ONCE_TO_OLD_SERVER = ("config.set_schema", "config.delete_schema", "services.register", "registration.close",
-                               "topics.set_retention", "topics.delete", "topics.create_consumer", "topics.delete_consumer",
-                               "topics.seek")
+    SENT_ONCE_TO_OLD_SERVER = ("topics.delete", "topics.delete_consumer", "topics.seek")
     CLASS = "AsyncClient"
 
     def __init__(self, options: argparse.Namespace, urls: list[str]) -> None:

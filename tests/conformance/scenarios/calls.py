@@ -1,6 +1,7 @@
 """Single calls: the result is true, and a write happens once."""
 
 import asyncio
+import dataclasses
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -200,8 +201,9 @@ SCENARIOS = [
 
     read(call("services.instances", "NAME"), [2], [REGISTER_RIVAL]),
     write(REGISTER, None, INSTANCES, [[1, "passing"]], overwrite=[REGISTER_RIVAL]),
-    # The API repeats heartbeats, so the rival does not overwrite the status.
-    write(call("registration.set_status", "warning"), None, INSTANCES, [[1, "warning"]], opening=REGISTER),
+    # The API repeats heartbeats, so the rival does not overwrite the status. The registration has its own scenario.
+    dataclasses.replace(write(call("registration.set_status", "warning"), None, INSTANCES, [[1, "warning"]], opening=REGISTER),
+                        routes="heartbeat"),
     write(call("registration.close"), None, INSTANCES, [], overwrite=[REGISTER_RIVAL], opening=REGISTER),
 
     read(call("topics.offsets", "NAME"), [0, 1, 2], [PUBLISH]),

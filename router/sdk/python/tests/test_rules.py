@@ -100,7 +100,7 @@ def test_a_watch_delivers_a_revision_above_the_message_limit(client: Client, mon
 
 
 @pytest.mark.parametrize(("status", "support", "attempts"), [(200, "full", 2), (200, "", 1), (404, "", 1)])
-def test_a_recorded_write_is_retried_only_if_the_node_honours_its_key(status: int, support: str, attempts: int) -> None:
+def test_a_topic_deletion_is_retried_only_if_the_node_honours_its_key(status: int, support: str, attempts: int) -> None:
     keys: list[str] = []
 
     async def handle(request: web.BaseRequest) -> web.StreamResponse:
@@ -119,3 +119,24 @@ def test_a_recorded_write_is_retried_only_if_the_node_honours_its_key(status: in
 
     assert asyncio.run(main()) == ("done" if support else "unknown")
     assert keys == keys[:1] * attempts
+
+
+def test_idempotent_writes_are_retried_at_a_node_that_ignores_their_key() -> None:
+    writes: list[str] = []
+
+    async def handle(request: web.BaseRequest) -> web.StreamResponse:
+        if request.method == "GET":
+            return web.Response()
+        writes.append(request.path)
+        return web.Response(status=503) if len(writes) % 2 else web.json_response({"revision": 1})
+
+    async def main() -> None:
+        async with RawTestServer(handle, host=HOST) as node, AsyncClient(f"{HOST}:{node.port}", timeout=TIMEOUT) as client:
+            async with client.services.register("s", "i", HOST, 1, ttl=600):
+                await client.topics.set_retention("t", messages_max=1)
+                await client.topics.create_consumer("t", "c")
+            await client.config.set_schema("n/a", {})
+            await client.config.delete_schema("n/a")
+
+    asyncio.run(main())
+    assert len(writes) == 12

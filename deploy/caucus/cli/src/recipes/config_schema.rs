@@ -71,7 +71,7 @@ pub(super) async fn run(command: Command, target: &RecipeArgs) -> Result<(), Fat
             let schema = super::config_bundle::read(&file)?;
             crate::request::check_size("the schema", schema.len())?;
             let query = at(&path).flag("schema", true).flag("force", force);
-            target.change_recorded(put(query.0, schema)).await
+            target.change(put(query.0, schema)).await
         }
         Command::Get { path } => {
             let query = at(&path).flag("schema", true);
@@ -84,7 +84,7 @@ pub(super) async fn run(command: Command, target: &RecipeArgs) -> Result<(), Fat
         }
         Command::Delete { path } => {
             let query = at(&path).flag("schema", true);
-            target.change_recorded(delete(query.0)).await
+            target.change(delete(query.0)).await
         }
         Command::Check {
             path,

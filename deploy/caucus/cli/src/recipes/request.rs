@@ -57,14 +57,6 @@ impl RecipeArgs {
         self.output.print(&response)
     }
 
-    /// Like `change`, for a write that is sent once unless the cluster records its response.
-    pub(super) async fn change_recorded(&self, request: Ask) -> Result<(), Fatal> {
-        let client = self.cluster.client()?;
-        let request = client.with_key_if_supported(request).await;
-        let response = client.endpoints().send_for_text(&request).await?;
-        self.output.print(&response)
-    }
-
     /// Prints the messages of a stream until it is interrupted or gets a non-retryable error. `id` names the message
     /// field that holds the resume position, if there is one.
     pub(super) async fn follow(&self, path: &str, id: Option<&str>) -> Result<(), Fatal> {

@@ -145,7 +145,7 @@ pub(super) async fn run(command: Command, target: &RecipeArgs) -> Result<(), Fat
         } => {
             let body = Object::default().with("status", &status);
             let body = body.with("note", &note).end();
-            post(format!("{}/heartbeat", of(&service, &id)), body)
+            post(format!("{}/heartbeat", of(&service, &id)), body).repeatable()
         }
         Command::Deregister { service, id } => delete(of(&service, &id)),
         Command::Watch { service } => {

@@ -13,7 +13,7 @@ WAIT_MAX = 3600.0
 
 @dataclass
 class Request:
-    """Every request must be safe to repeat, either by its nature or through `once` or `recorded`."""
+    """Every request must be safe to repeat, either by its nature or through `once` or `destructive`."""
 
     method: str
     path: str
@@ -25,7 +25,7 @@ class Request:
     """The monotonic time until which the server may block. Each attempt sends the remaining seconds as `wait`."""
     key: bytes | None = None
     """The key whose hint the request follows."""
-    is_recorded: bool = False
+    is_destructive: bool = False
 
     def __str__(self) -> str:
         return f"{self.method} {self.path}"
@@ -39,9 +39,9 @@ class Request:
         self.headers["Idempotency-Key"] = uuid.uuid4().hex
         return self
 
-    def recorded(self) -> Self:
-        """Like `once`, for a write whose key the cluster ignores below format level 13 and during an alarm."""
-        self.is_recorded = True
+    def destructive(self) -> Self:
+        """Like `once`, for a write whose repetition loses messages. An unknown outcome is final if the key is ignored."""
+        self.is_destructive = True
         return self.once()
 
     def with_value(self, value: object, content_type: str | None) -> Self:

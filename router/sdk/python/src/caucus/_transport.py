@@ -134,7 +134,7 @@ class Transport:
             try:
                 if hinted:
                     return await self._hinted_attempt(hinted, request, read, deadline - time.monotonic())
-                if unknown and request.is_recorded and not await self._records_responses(endpoint, deadline):
+                if unknown and request.is_destructive and not await self._records_responses(endpoint, deadline):
                     break
                 seconds = min(deadline - time.monotonic(), _attempt_timeout(self.timeout) + request.remaining_wait())
                 return await self._attempt(endpoint, request, read, seconds)

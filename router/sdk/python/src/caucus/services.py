@@ -72,7 +72,7 @@ class AsyncRegistration(AsyncResource):
         if not (self._is_closed or self._transport.pool.is_inherited):
             self._is_closed = True
             await cancel(self._tasks)
-            await self._transport.find(Request("DELETE", self._path).recorded())
+            await self._transport.find(Request("DELETE", self._path).once())
 
     def _heartbeat(self) -> Request:
         return Request("POST", f"{self._path}/heartbeat", json=self._health)
@@ -98,7 +98,8 @@ class AsyncRegistration(AsyncResource):
         except NotFoundError:
             sent = _clock.now()
             body = self._body | {"status": self._health["status"]}
-            await self._transport.send(Request("PUT", self._path, json=body).recorded())
+            # The heartbeats repeat this write until it succeeds, so an idempotency key would only add records.
+            await self._transport.send(Request("PUT", self._path, json=body))
             return sent
 
 
@@ -123,7 +124,7 @@ class AsyncServices(Api):
         body = present(address=address, port=port, tags=list(tags), metadata=metadata, critical_after=critical_after)
         body |= {"ttl": ttl} if check is None else {"check": present(**asdict(check))}
         sent = _clock.now()
-        done = await self._transport.send(Request("PUT", path, json=body).recorded())
+        done = await self._transport.send(Request("PUT", path, json=body).once())
         return AsyncRegistration(self._transport, path, body, sent, done.get("warnings", ()))
 
     async def instances(self, service: str, *, healthy: bool = False, tag: str | None = None) -> list[Instance]:

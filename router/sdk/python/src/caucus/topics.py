@@ -125,23 +125,23 @@ class AsyncTopics(Api):
         self, topic: str, *, messages_max: int | None = None, bytes_max: int | None = None, age_seconds_max: int | None = None
     ) -> None:
         retention = present(messages_max=messages_max, bytes_max=bytes_max, age_seconds_max=age_seconds_max)
-        await self._transport.send(Request("PUT", _path(topic), json={"retention": retention}).recorded())
+        await self._transport.send(Request("PUT", _path(topic), json={"retention": retention}).once())
 
     async def delete(self, topic: str) -> None:
         """Deletes a topic and its consumers."""
-        await self._transport.find(Request("DELETE", _path(topic)).recorded())
+        await self._transport.find(Request("DELETE", _path(topic)).destructive())
 
     async def create_consumer(self, topic: str, consumer: str, start: Start = "first", *, shared: bool = False) -> None:
         """Creates a durable consumer. An existing consumer keeps its position and its kind."""
         body = {"from": await self._resolve(topic, start), "shared": shared}
         try:
-            await self._transport.send(Request("PUT", _path(topic, consumer), json=body).recorded())
+            await self._transport.send(Request("PUT", _path(topic, consumer), json=body).once())
         except ServerError as error:
             if error.code != "exists":
                 raise
 
     async def delete_consumer(self, topic: str, consumer: str) -> None:
-        await self._transport.find(Request("DELETE", _path(topic, consumer)).recorded())
+        await self._transport.find(Request("DELETE", _path(topic, consumer)).destructive())
 
     @opens
     async def consume(self, topic: str, consumer: str) -> AsyncStream[Message]:
@@ -169,4 +169,4 @@ class AsyncTopics(Api):
     async def seek(self, topic: str, consumer: str, offset: int, *, generation: int | None = None) -> None:
         """Moves a consumer to an offset."""
         request = Request("POST", f"{_path(topic, consumer)}/seek", json={"offset": offset}, headers=_headers(generation))
-        await self._transport.send(request.recorded())
+        await self._transport.send(request.destructive())
