@@ -10,7 +10,7 @@ use caucus_api::RequestBody;
 use caucus_api::shard::{self, Write};
 use futures::future::join_all;
 use prost::Message;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
 use crate::attempt::{RequestError, RouteTarget, Sent, Submission};
 use crate::failure_streak::TrackedKind;
@@ -90,9 +90,8 @@ impl Router {
         for (at, first) in firsts {
             let failed = match first {
                 Err(failed) => failed,
-                Ok((sent, pending)) => {
-                    let ends = deadline.min(now + self.attempt_timeout(&sent, now));
-                    let answer = timeout_at(ends, pending).await;
+                Ok((sent, mut pending)) => {
+                    let answer = self.await_attempt(&sent, &mut pending, now, deadline).await;
                     match self.judge(&sent, answer, now) {
                         Ok(reply) => {
                             answers[at] = Some(answer_of(&ops[at], reply));

@@ -133,9 +133,12 @@ impl Retry {
 
     /// Returns how long the next attempt may wait for a responsive leader, or `None` if no attempt has timed out yet.
     /// The limit doubles with each timeout, so that a write that takes longer than `attempt_timeout` still succeeds.
-    pub(crate) fn extended_limit(&self, attempt_timeout: Duration) -> Option<Duration> {
+    pub(crate) fn extended_limit(
+        &self,
+        attempt_timeout: impl FnOnce() -> Duration,
+    ) -> Option<Duration> {
         let factor = 1 << self.timeouts.min(DOUBLINGS_MAX);
-        (self.timeouts > 0).then(|| attempt_timeout.saturating_mul(factor))
+        (self.timeouts > 0).then(|| attempt_timeout().saturating_mul(factor))
     }
 
     /// Records that the group has a working leader, so that earlier failures no longer explain a missed deadline.

@@ -255,7 +255,7 @@ async fn each_timeout_doubles_the_limit_of_the_next_attempt() {
     let mut retry = Retry::new(true, 1);
     let mut limit_after = |error| {
         retry.step(error, now, now + 60 * second);
-        retry.extended_limit(second).map(|limit| limit.as_secs())
+        retry.extended_limit(|| second).map(|limit| limit.as_secs())
     };
     assert_eq!(limit_after(broken()), None);
     assert_eq!(limit_after(AttemptError::NoAnswer), Some(2));

@@ -13,7 +13,7 @@ use caucus_planted as planted;
 use caucus_ring::{Epoch, GroupId, NodeId};
 use prost::Message;
 use tokio::time::error::Elapsed;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::failure_streak::TrackedKind;
 use crate::retry::{AttemptError, Retry, RetryStep};
@@ -126,17 +126,18 @@ impl Router {
             let (now, input) = (Instant::now(), (&*body, retry.no_op_mode()));
             failed = match self.submit(target, input, at_least, wanted, now, deadline) {
                 Err(failed) => Some(failed),
-                Ok((sent, pending)) => {
-                    let limit = self.attempt_timeout(&sent, now);
+                Ok((sent, mut pending)) => {
                     let extended = match slow::is_scan(&body) || retry.may_queue() {
                         true => Some(deadline),
-                        false => retry.extended_limit(limit).map(|it| deadline.min(now + it)),
+                        false => retry
+                            .extended_limit(|| self.attempt_timeout(&sent, now))
+                            .map(|it| deadline.min(now + it)),
                     };
                     let answer = match extended {
                         Some(ends) => {
                             Box::pin(self.await_slow(&sent, pending, &mut retry, ends)).await
                         }
-                        None => timeout_at(deadline.min(now + limit), pending).await,
+                        None => self.await_attempt(&sent, &mut pending, now, deadline).await,
                     };
                     match self.judge(&sent, answer, now) {
                         Ok(reply) => return Ok(reply),

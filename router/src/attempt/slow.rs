@@ -48,6 +48,12 @@ pub(crate) fn probe(vnodes: &VnodeSet) -> RequestBody {
     })
 }
 
+/// Returns the attempt timeout after a request's earlier timeouts. A probe gets half of it.
+fn doubled_timeout(retry: &Retry, least: Duration) -> Duration {
+    let extended = retry.extended_limit(|| least).unwrap_or(least);
+    extended.min(least * GROWTH_MAX)
+}
+
 impl Router {
     /// Returns the timeout of an attempt, which is longer if its node has recently passed a slow probe.
     pub(crate) fn attempt_timeout(&self, sent: &Sent, now: Instant) -> Duration {
@@ -55,6 +61,28 @@ impl Router {
         let group = sent.table.group(sent.group);
         let passed = group.and_then(|group| group.passed_probe(sent.node));
         passed.map_or(least, |passed| passed.attempt_timeout(least, now))
+    }
+
+    /// Waits for a response until the attempt timeout. Only a late response costs the lookup of the last probe.
+    pub(crate) async fn await_attempt(
+        &self,
+        sent: &Sent,
+        pending: &mut Pending,
+        sent_at: Instant,
+        deadline: Instant,
+    ) -> Result<Result<Reply, CallError>, Elapsed> {
+        let mut ends = deadline.min(sent_at + self.shared.options.attempt_timeout);
+        loop {
+            let elapsed = match timeout_at(ends, &mut *pending).await {
+                Ok(response) => return Ok(response),
+                Err(elapsed) => elapsed,
+            };
+            let extended = deadline.min(sent_at + self.attempt_timeout(sent, sent_at));
+            if extended <= ends {
+                return Err(elapsed);
+            }
+            ends = extended;
+        }
     }
 
     /// Waits for a response until `deadline`. A failed node is abandoned after the attempt timeout, as for any other
@@ -68,8 +96,7 @@ impl Router {
         deadline: Instant,
     ) -> Result<Result<Reply, CallError>, Elapsed> {
         let least = self.shared.options.attempt_timeout;
-        let extended = retry.extended_limit(least).unwrap_or(least);
-        let extended = extended.min(least * GROWTH_MAX);
+        let extended = doubled_timeout(retry, least);
         let mut pending = pin!(pending);
         loop {
             let probe_at = deadline.min(Instant::now() + least / 2);
@@ -113,5 +140,26 @@ impl Router {
             });
         }
         leads
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::retry::AttemptError;
+
+    #[tokio::test]
+    async fn only_timeouts_double_the_limit_of_a_probe() {
+        let (now, least) = (Instant::now(), Duration::from_millis(1500));
+        let mut retry = Retry::new(true, 1);
+        for (error, expected) in [
+            (AttemptError::NoGroup, 1500),
+            (AttemptError::NoAnswer, 3000),
+            (AttemptError::NoAnswer, 4500),
+            (AttemptError::NoAnswer, 4500),
+        ] {
+            _ = retry.step(error, now, now + least);
+            assert_eq!(doubled_timeout(&retry, least).as_millis(), expected);
+        }
     }
 }

@@ -109,7 +109,7 @@ impl Lessor {
             let ended = match early {
                 Ok(ended) => ended,
                 Err(_) => {
-                    limit = (2 * limit).min(SINGLE_TIMEOUT_MAX);
+                    limit = limit_after_slow_attempt(limit);
                     ending.await
                 }
             };
@@ -126,5 +126,23 @@ impl Lessor {
             again = (2 * again).min(BATCH_TIMEOUT);
         }
         self.settle();
+    }
+}
+
+fn limit_after_slow_attempt(limit: Duration) -> Duration {
+    (2 * limit).min(SINGLE_TIMEOUT_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slow_attempts_double_the_limit_up_to_a_maximum() {
+        let mut limit = STEP_WAIT;
+        for expected in [20, 40, 40] {
+            limit = limit_after_slow_attempt(limit);
+            assert_eq!(limit.as_secs(), expected);
+        }
     }
 }

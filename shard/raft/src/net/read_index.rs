@@ -65,6 +65,65 @@ impl NodeChecks {
     fn lock(&self) -> MutexGuard<'_, CheckQueue> {
         self.state.lock().expect("the mutex is not poisoned")
     }
+
+    /// Queues a check, and returns whether the caller must start [`Self::serve`].
+    fn push(&self, check: QueuedCheck) -> bool {
+        let mut state = self.lock();
+        state.waiting.push(check);
+        !std::mem::replace(&mut state.in_flight, true)
+    }
+
+    /// Sends the queued checks until none remains.
+    async fn serve<F>(self: Arc<Self>, exchange: impl Fn(Vec<LeaderCheck>) -> F)
+    where
+        F: Future<Output = Vec<bool>> + Send + 'static,
+    {
+        loop {
+            let batching = self.lock().batching;
+            batching.collect().await;
+            let (questions, is_distant) = {
+                let mut state = self.lock();
+                if state.waiting.is_empty() {
+                    state.in_flight = false;
+                    return;
+                }
+                let questions = std::mem::take(&mut state.waiting);
+                state.batching.record(questions.len());
+                (questions, state.is_distant)
+            };
+            let response = exchange(questions.iter().map(|it| it.check).collect());
+            let counting = self.clone().count_results(questions, response);
+            if is_distant {
+                tokio::spawn(counting);
+                sleep(OVERLAP_INTERVAL).await;
+            } else {
+                counting.await;
+            }
+        }
+    }
+
+    /// Runs one exchange. Its results count only for its own checks, which were queued before it was sent.
+    async fn count_results(
+        self: Arc<Self>,
+        questions: Vec<QueuedCheck>,
+        response: impl Future<Output = Vec<bool>>,
+    ) {
+        let begun = Instant::now();
+        let supported = response.await;
+        let took = begun.elapsed();
+        if !supported.is_empty() {
+            self.round_trip.record(took.as_secs_f64());
+        }
+        self.lock().is_distant = !supported.is_empty() && took >= DISTANT_FROM;
+        for (at, question) in questions.into_iter().enumerate() {
+            let answer = match supported.get(at) {
+                Some(true) => VoterAnswer::Supported,
+                Some(false) => VoterAnswer::Outvoted,
+                None => VoterAnswer::Silent,
+            };
+            question.tally.count(question.check.to.replica, answer);
+        }
+    }
 }
 
 /// The queued checks. Each group has one check at a time, so the number of replicas bounds the queue.
@@ -103,60 +162,14 @@ impl LeaderChecks {
             let checks = nodes.entry(node).or_insert_with(|| NodeChecks::to(node));
             checks.clone()
         };
-        let mut state = checks.lock();
-        state.waiting.push(QueuedCheck { check, tally });
-        if !state.in_flight {
-            state.in_flight = true;
-            tokio::spawn(self.clone().serve(node, checks.clone()));
-        }
-    }
-
-    async fn serve(self: Arc<Self>, node: u32, checks: Arc<NodeChecks>) {
-        loop {
-            let batching = checks.lock().batching;
-            batching.collect().await;
-            let (questions, is_distant) = {
-                let mut state = checks.lock();
-                if state.waiting.is_empty() {
-                    state.in_flight = false;
-                    return;
-                }
-                let questions = std::mem::take(&mut state.waiting);
-                state.batching.record(questions.len());
-                (questions, state.is_distant)
-            };
-            if is_distant {
-                let (this, checks) = (self.clone(), checks.clone());
-                tokio::spawn(async move { this.check(node, &checks, questions).await });
-                sleep(OVERLAP_INTERVAL).await;
-            } else {
-                self.check(node, &checks, questions).await;
-            }
-        }
-    }
-
-    /// Runs one exchange, and counts its results.
-    async fn check(&self, node: u32, checks: &NodeChecks, questions: Vec<QueuedCheck>) {
-        let request = questions.iter().map(|question| question.check);
-        let begun = Instant::now();
-        let supported = self.exchange(node, request.collect()).await;
-        let took = begun.elapsed();
-        if !supported.is_empty() {
-            checks.round_trip.record(took.as_secs_f64());
-        }
-        checks.lock().is_distant = !supported.is_empty() && took >= DISTANT_FROM;
-        for (at, question) in questions.into_iter().enumerate() {
-            let answer = match supported.get(at) {
-                Some(true) => VoterAnswer::Supported,
-                Some(false) => VoterAnswer::Outvoted,
-                None => VoterAnswer::Silent,
-            };
-            question.tally.count(question.check.to.replica, answer);
+        if checks.push(QueuedCheck { check, tally }) {
+            let this = self.clone();
+            tokio::spawn(checks.serve(move |leaders| this.clone().exchange(node, leaders)));
         }
     }
 
     /// Returns the results in request order, or none if the node does not respond.
-    async fn exchange(&self, node: u32, leaders: Vec<LeaderCheck>) -> Vec<bool> {
+    async fn exchange(self: Arc<Self>, node: u32, leaders: Vec<LeaderCheck>) -> Vec<bool> {
         let Some(addr) = self.directory.peer_addr(node) else {
             return Vec::new();
         };
@@ -271,6 +284,51 @@ mod tests {
             tally.count(*voter, *answer);
         }
         result.try_recv().ok()
+    }
+
+    /// Confirms a term after `delay_ms`, and returns the result and its latency in ms. The only other voter takes as
+    /// many ms as the term's number, and supports only even terms.
+    async fn confirmed(checks: &Arc<NodeChecks>, delay_ms: u64, term: u64) -> (bool, u128) {
+        sleep(Duration::from_millis(delay_ms)).await;
+        let (tally, result) = Tally::open(vec![BTreeSet::from([1, 2])], 1);
+        let to = crate::wire::To {
+            group: 1,
+            replica: 2,
+        };
+        let check = LeaderCheck {
+            to,
+            term,
+            leader: 1,
+        };
+        let begun = Instant::now();
+        if checks.push(QueuedCheck { check, tally }) {
+            let voter = |leaders: Vec<LeaderCheck>| async move {
+                let term = leaders[0].term;
+                sleep(Duration::from_millis(term)).await;
+                vec![term.is_multiple_of(2)]
+            };
+            tokio::spawn(checks.clone().serve(voter));
+        }
+        (result.await.unwrap().is_ok(), begun.elapsed().as_millis())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_distant_exchanges_overlap_and_each_decides_its_own_checks() {
+        let checks = NodeChecks::to(2);
+        for (first, second, expected) in [
+            // The second check waits for the exchange with a near node.
+            (50, 200, ((true, 50), (true, 230))),
+            // Earlier support does not confirm a later check.
+            (200, 201, ((true, 200), (false, 201))),
+            // Responses may arrive out of order.
+            (301, 200, ((false, 301), (true, 200))),
+            // Prompt responses end the overlap.
+            (50, 50, ((true, 50), (true, 50))),
+            (50, 50, ((true, 50), (true, 80))),
+        ] {
+            let both = tokio::join!(confirmed(&checks, 0, first), confirmed(&checks, 20, second));
+            assert_eq!(both, expected);
+        }
     }
 
     #[test]
