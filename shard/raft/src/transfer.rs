@@ -18,7 +18,7 @@ use caucus_engine::SpaceState;
 use caucus_planted as planted;
 use caucus_sync::atomic::Ordering;
 use openraft::async_runtime::WatchReceiver;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::members::CAUGHT_UP_LAG_ENTRIES_MAX;
 use crate::{Group, Leadership, TransferError, metrics};
@@ -186,7 +186,12 @@ impl Group {
         while self.leadership().here && Instant::now() < deadline {
             for transfer_target in self.transfer_targets() {
                 let left = deadline.saturating_duration_since(Instant::now());
-                match self.transfer_lead(transfer_target.replica, left).await {
+                let transfer = self.transfer_lead(transfer_target.replica, left);
+                // The transfer's own limit does not cover the wait for a lagging voter.
+                let Ok(transferred) = timeout_at(deadline, transfer).await else {
+                    return !self.leadership().here;
+                };
+                match transferred {
                     Ok(_) => return true,
                     Err(error) => {
                         let (group, to) = (self.id(), transfer_target.node);

@@ -119,3 +119,20 @@ async fn a_stopped_voter_of_an_idle_group_is_the_last_transfer_target() {
     }
     cluster.end().await;
 }
+
+/// Timers fire in order, so a slow machine cannot fail the test.
+#[tokio::test]
+async fn a_resignation_ends_at_its_deadline_although_all_voters_lag() {
+    let (mut cluster, leader) = RaftTestCluster::three().await;
+    let group = cluster.nodes[&leader].group.clone();
+    for follower in [leader % 3 + 1, (leader + 1) % 3 + 1] {
+        cluster.stop(follower).await;
+    }
+    let term = group.leadership().term;
+    let _uncommitted = group.propose(term, Bytes::from_static(b"on")).await;
+    let deadline = Instant::now() + Duration::from_millis(20);
+    let late = deadline + Duration::from_millis(200);
+    let resigned = tokio::time::timeout_at(late, group.resign_leadership(deadline)).await;
+    assert!(resigned.is_ok(), "the resignation overran its deadline");
+    cluster.end().await;
+}
