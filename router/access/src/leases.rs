@@ -167,6 +167,21 @@ impl Frontend {
     /// Renews a lease that the principal may use.
     pub async fn keep_alive(&self, id: u64, deadline: Instant) -> Result<Duration, LeaseError> {
         self.enter(AuthAction::SignedIn, deadline).await?;
+        self.renew_admitted(id, deadline).await
+    }
+
+    /// Like `keep_alive`, for a stream that cannot refuse one renewal. The rate limit delays it by up to a second.
+    pub async fn keep_alive_paced(
+        &self,
+        id: u64,
+        deadline: Instant,
+    ) -> Result<Duration, LeaseError> {
+        self.allow(AuthAction::SignedIn, deadline).await?;
+        self.wait_for_rate_limit().await?;
+        self.renew_admitted(id, deadline).await
+    }
+
+    async fn renew_admitted(&self, id: u64, deadline: Instant) -> Result<Duration, LeaseError> {
         self.check_primary()?;
         if !self.may_use_all_leases() {
             Box::pin(self.allow_uses(vec![(id, Use::Renew)], deadline)).await?;

@@ -12,7 +12,7 @@ use caucus_etcd::etcdserverpb::{
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 use caucus_etcd::{Refusal, check};
-use caucus_router::LeaseError;
+use caucus_router::{LeaseError, Reason};
 use caucus_sync::Mutex;
 use futures::future::ready;
 use futures::stream::once;
@@ -36,9 +36,12 @@ const KEEPALIVES_OF_LEASE_MAX: u32 = 4;
 /// each new stream until that lease's TTL has passed, so an immediate end could withhold all other responses.
 const REFUSAL_DELAY: Duration = Duration::from_millis(500);
 
+/// Like [`REFUSAL_DELAY`], after a refusal by the rate limit. It also covers the second for which earlier renewals wait.
+const BACKLOG_DELAY: Duration = Duration::from_millis(1500);
+
 /// The reason why a keepalive has no response.
 enum KeepaliveFailure {
-    /// The cause is an outage or a rate limit, so the client's next keepalive may succeed.
+    /// The cause is an outage, so the client's next keepalive may succeed.
     Transient(Status),
     Refused(Status),
 }
@@ -58,7 +61,12 @@ impl From<Status> for KeepaliveFailure {
 
 impl From<LeaseError> for KeepaliveFailure {
     fn from(error: LeaseError) -> KeepaliveFailure {
-        not_leased(error).into()
+        match error {
+            LeaseError::Store(error) if matches!(error.reason, Reason::Limited(_)) => {
+                KeepaliveFailure::Refused(refused(error))
+            }
+            error => not_leased(error).into(),
+        }
     }
 }
 
@@ -107,8 +115,10 @@ impl KeepaliveTracker {
                 Ok(None)
             }
             Err(KeepaliveFailure::Transient(status) | KeepaliveFailure::Refused(status)) => {
-                if is_shared && status.code() == Code::PermissionDenied {
-                    sleep(REFUSAL_DELAY).await;
+                match status.code() {
+                    Code::PermissionDenied if is_shared => sleep(REFUSAL_DELAY).await,
+                    Code::ResourceExhausted if is_shared => sleep(BACKLOG_DELAY).await,
+                    _ => {}
                 }
                 Err(status)
             }
@@ -297,7 +307,7 @@ impl EtcdServices {
         }
         let renewal = match request.id {
             0 => Err(LeaseError::NotFound),
-            id => self.frontend.keep_alive(id as u64, deadline).await,
+            id => self.frontend.keep_alive_paced(id as u64, deadline).await,
         };
         let ttl = match renewal {
             Ok(ttl) => ttl.as_secs() as i64,
@@ -324,7 +334,7 @@ pub(super) fn not_leased(error: LeaseError) -> Status {
 
 #[cfg(test)]
 mod tests {
-    use caucus_router::{Denial, Error, Outcome, Reason};
+    use caucus_router::{Denial, Error, Outcome};
     use futures::stream::{empty, pending};
     use tokio_util::sync::CancellationToken;
 
@@ -340,7 +350,6 @@ mod tests {
         let tracker = KeepaliveTracker::default();
         assert!(tracker.begin(1) && tracker.begin(2));
         for answer in [
-            failed(Reason::Limited(String::new())),
             Err(Status::from(Refusal::NoLeader).into()),
             Err(Status::cancelled("forwarding timed out").into()),
             failed(Reason::Deadline),
@@ -357,6 +366,15 @@ mod tests {
             assert_eq!(ended.unwrap_err().code(), code);
             assert_eq!(begun.elapsed() >= REFUSAL_DELAY, is_delayed);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_rate_limit_ends_a_shared_stream_after_the_delayed_renewals() {
+        let (tracker, begun) = (KeepaliveTracker::default(), Instant::now());
+        assert!(tracker.begin(1) && tracker.begin(2));
+        let ended = tracker.end(2, failed(Reason::Limited(String::new()))).await;
+        assert_eq!(ended.unwrap_err().code(), Code::ResourceExhausted);
+        assert!(begun.elapsed() >= BACKLOG_DELAY);
     }
 
     #[tokio::test]
