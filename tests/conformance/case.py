@@ -45,9 +45,7 @@ class Scenario:
         return all(operation in CLIENTS[client].OPERATIONS for operation in self.operations)
 
     def is_sent_once(self, client: str, is_old_server: bool) -> bool:
-        if is_old_server and any(operation in CLIENTS[client].SENT_ONCE_TO_OLD_SERVER for operation in self.operations):
-            return True
-        return self.operations[0] in CLIENTS[client].SENT_ONCE
+        return is_old_server and any(operation in CLIENTS[client].SENT_ONCE_TO_OLD_SERVER for operation in self.operations)
 
 
 class Case:

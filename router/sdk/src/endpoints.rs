@@ -31,7 +31,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 pub use self::request::{Ask, BadHeader};
-pub use self::retry::Backoff;
+pub use self::retry::{Backoff, BatchRetries};
 pub(crate) use self::retry::{EndpointFailure, RetryState};
 use crate::address::{Address, UrlCredentials};
 use crate::hints::{HintPolicy, Hints};
@@ -99,6 +99,11 @@ impl Error {
             Error::Refused(problem) => Some(&problem.code),
             Error::NoAnswer { .. } => None,
         }
+    }
+
+    /// Whether a retry failed with this code after an attempt that may have been applied, and so may have caused the error.
+    pub fn may_be_own_effect(&self, code: &str) -> bool {
+        matches!(self, Error::Refused(problem) if problem.code == code && problem.detail.ends_with(retry::UNKNOWN_SUFFIX))
     }
 
     /// Whether a retry may succeed, later or at another endpoint.

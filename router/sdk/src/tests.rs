@@ -103,6 +103,23 @@ async fn the_error_code_selects_the_next_attempt() {
 }
 
 #[tokio::test]
+async fn only_a_retry_after_an_unknown_outcome_meets_its_own_effect() {
+    let gone = response(404, r#"{"code":"lease_not_found"}"#);
+    for (first, expected) in [
+        (transient(504, "deadline"), true),
+        (transient(429, "limit_reached"), false),
+        (gone.clone(), false),
+    ] {
+        let node = NodeStub::start(200, vec![first, gone.clone()]).await;
+        let revoke = Ask::new(Method::DELETE, "/v1/leases/1".to_owned()).repeatable();
+        let sent = client_of(&[&node]).endpoints().send(&revoke).await;
+        let error = sent.unwrap_err();
+        assert_eq!(error.may_be_own_effect("lease_not_found"), expected);
+        assert!(!error.may_be_own_effect("compacted"));
+    }
+}
+
+#[tokio::test]
 async fn a_lasting_limit_fails_at_once() {
     for detail in [
         "the quota allows at most 2 keys under `a`",

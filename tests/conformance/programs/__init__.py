@@ -26,9 +26,7 @@ class ClientError(Exception):
 
 class Program(abc.ABC):
     OPERATIONS: ClassVar[Collection[str]]
-    # The writes without an idempotency key. The client must not repeat them, and neither does the proxy.
-    SENT_ONCE: ClassVar[Collection[str]] = ()
-    # The further writes that are sent once if the server does not report `Caucus-Idempotency`.
+    # The writes that neither the client nor the proxy repeats if the server does not report `Caucus-Idempotency`.
     SENT_ONCE_TO_OLD_SERVER: ClassVar[Collection[str]] = ()
 
     def __init__(self, options: argparse.Namespace, urls: list[str]) -> None:

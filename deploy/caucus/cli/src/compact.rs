@@ -36,7 +36,13 @@ pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
     let Some(seconds) = args.keep else {
         let http_request = request(&json!({ "revision": args.revision }))?;
         // A second compaction to the same revision has no effect.
-        return args.target.print(&http_request.repeatable()).await;
+        let (endpoints, output) = (args.target.cluster.connect()?, args.target.output);
+        return match endpoints.send_for_text(&http_request.repeatable()).await {
+            Err(error) if error.may_be_own_effect("compacted") => {
+                output.print(&json!({ "compacted": args.revision }))
+            }
+            response => output.print(&response?),
+        };
     };
     let http_request = request(&json!({ "keep_seconds": seconds }))?;
     // Another node may have run for longer.

@@ -37,12 +37,20 @@ impl Endpoints {
 
     /// Like [`send`](Self::send). `build` is called again after each attempt that a node has refused or may still be
     /// executing. After a broken connection, the same request is sent again.
-    pub async fn send_each(&self, mut build: impl FnMut() -> Ask) -> Result<Bytes, Error> {
+    pub async fn send_each(&self, build: impl FnMut() -> Ask) -> Result<Bytes, Error> {
+        self.send_with(&mut RetryState::new(), build).await
+    }
+
+    pub(super) async fn send_with(
+        &self,
+        retries: &mut RetryState,
+        mut build: impl FnMut() -> Ask,
+    ) -> Result<Bytes, Error> {
         let mut request = build();
         if request.method != Method::GET && !self.starting_watches.is_closed() {
             _ = timeout(self.timeout, self.starting_watches.closed()).await;
+            retries.restart();
         }
-        let mut retries = RetryState::new();
         loop {
             let hinted = self.follow_hint(&request).await;
             let index = self.in_use();

@@ -5,6 +5,7 @@
 use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
+use bytes::Bytes;
 use hyper::Method;
 use hyper::header::RETRY_AFTER;
 use hyper::http::response::Parts;
@@ -15,6 +16,7 @@ use super::{Ask, Endpoints, Error, problem};
 
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
+pub(super) const UNKNOWN_SUFFIX: &str = "; an earlier attempt may have been applied";
 
 /// The pauses between rounds of attempts, which grow exponentially and have jitter.
 #[derive(Debug, Default)]
@@ -144,11 +146,57 @@ impl EndpointFailure {
     }
 }
 
+/// The retries of a batch, whose operations fail separately. All requests share one limit, which each progress restarts.
+#[derive(Debug)]
+pub struct BatchRetries<'a> {
+    endpoints: &'a Endpoints,
+    state: RetryState,
+}
+
+impl<'a> BatchRetries<'a> {
+    /// Starts the limit.
+    pub fn new(endpoints: &'a Endpoints) -> BatchRetries<'a> {
+        let state = RetryState {
+            is_batch: true,
+            ..RetryState::new()
+        };
+        BatchRetries { endpoints, state }
+    }
+
+    /// Like [`Endpoints::send`], but also waits for a cluster that accepts no connections yet.
+    pub async fn send(&mut self, request: &Ask) -> Result<Bytes, Error> {
+        self.endpoints
+            .send_with(&mut self.state, || request.clone())
+            .await
+    }
+
+    /// Applies the rules to an error within a response. Returns when the next attempt is due, or with the final error.
+    pub async fn failed(&mut self, request: &Ask, error: Error) -> Result<(), Error> {
+        let index = self.endpoints.in_use();
+        self.state
+            .failed(self.endpoints, index, request, error.into())
+            .await
+    }
+
+    /// Records that an operation has succeeded.
+    pub fn record_progress(&mut self) {
+        self.state.restart();
+    }
+
+    /// Returns the number of retries.
+    pub fn count(&self) -> u64 {
+        self.state.count
+    }
+}
+
 /// The failed attempts of one request or stream.
 #[derive(Debug)]
 pub(crate) struct RetryState {
     started: Instant,
     failures: usize,
+    /// The number of retries, including those before a restart.
+    count: u64,
+    is_batch: bool,
     /// The failures that indicate a wrong address or certificate.
     rejections: usize,
     backoff: Backoff,
@@ -163,11 +211,22 @@ impl RetryState {
         RetryState {
             started: Instant::now(),
             failures: 0,
+            count: 0,
+            is_batch: false,
             rejections: 0,
             backoff: Backoff::default(),
             is_unknown: false,
             last_sent: None,
         }
+    }
+
+    /// Restarts the limit and the pauses.
+    pub(super) fn restart(&mut self) {
+        *self = RetryState {
+            count: self.count,
+            is_batch: self.is_batch,
+            ..RetryState::new()
+        };
     }
 
     /// Applies the rules to a failure at endpoint `index`. Returns when the next attempt is due, or with the final error.
@@ -190,6 +249,7 @@ impl RetryState {
         if is_reported && !failure.is_permanent {
             (endpoints.report_failover)(&failure.error);
         }
+        self.count += 1;
         self.is_unknown |= failure.is_unknown;
         if !failure.is_unsent() {
             self.last_sent = Some(failure.error);
@@ -214,8 +274,9 @@ impl RetryState {
             RetryRule::SameNode => true,
             RetryRule::NextNode => self.failures.is_multiple_of(endpoints.len()),
         };
-        let is_stream = request.retry_limit == RetryLimit::Stream;
-        self.rejections += usize::from(failure.is_tls() || (failure.is_unsent() && !is_stream));
+        let awaits_cluster = self.is_batch || request.retry_limit == RetryLimit::Stream;
+        self.rejections +=
+            usize::from(failure.is_tls() || (failure.is_unsent() && !awaits_cluster));
         let is_misconfigured =
             !has_untried && self.rejections == self.failures && !endpoints.liveness.has_responded();
         let is_safe = request.is_repeatable() || failure.is_unsent();
@@ -242,9 +303,7 @@ impl RetryState {
         if self.is_unknown && request.method != Method::GET {
             match &mut error {
                 Error::NoAnswer { unsent, .. } => *unsent = false,
-                Error::Refused(problem) => {
-                    problem.detail += "; an earlier attempt may have been applied"
-                }
+                Error::Refused(problem) => problem.detail += UNKNOWN_SUFFIX,
             }
         }
         error

@@ -80,7 +80,7 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
     }
     if let Some(lease) = &args.force {
         let path = format!("{path}/holders/{}", encoded(lease));
-        return args.target.send_and_print(delete(path)).await;
+        return args.target.change_destructively(delete(path)).await;
     }
     hint_at_list("lock", name, &args.command);
     let mut request = args.target.cluster.client()?.lock(name);

@@ -136,7 +136,10 @@ pub(super) async fn run(command: Command, target: &RecipeArgs) -> Result<(), Fat
             let path = Query(at(&service)).flag("healthy", healthy);
             get(path.with("tag", tag).0)
         }
-        Command::Register(args) => put(of(&args.service, &args.id), args.body()),
+        Command::Register(args) => {
+            let request = put(of(&args.service, &args.id), args.body());
+            return target.change(request).await;
+        }
         Command::Heartbeat {
             service,
             id,
@@ -147,7 +150,11 @@ pub(super) async fn run(command: Command, target: &RecipeArgs) -> Result<(), Fat
             let body = body.with("note", &note).end();
             post(format!("{}/heartbeat", of(&service, &id)), body).repeatable()
         }
-        Command::Deregister { service, id } => delete(of(&service, &id)),
+        Command::Deregister { service, id } => {
+            let request = delete(of(&service, &id));
+            let result = target.cluster.client()?.once_for_text(request).await;
+            return target.print_deletion(result, "instance_not_found");
+        }
         Command::Watch { service } => {
             let path = format!("{}/watch", at(&service));
             return target.follow(&path, None).await;

@@ -166,21 +166,18 @@ pub(super) async fn run(command: Command, target: &RecipeArgs) -> Result<(), Fat
         } => return subscribe(&topic, &from, consumer, key.as_deref(), target).await,
         Command::Keep { topic, retention } => {
             let body = Object::default().with("retention", &retention);
-            put(at(&topic), body.end())
+            return target.change(put(at(&topic), body.end())).await;
         }
-        Command::Delete { topic } => delete(at(&topic)),
+        Command::Delete { topic } => return target.change_destructively(delete(at(&topic))).await,
         Command::Consumer {
             topic,
             name,
             from,
             shared,
-        } => {
-            let body = Object::default().with("from", &value_of(&from));
-            match name {
-                Some(name) => put(of(&topic, &name), body.with("shared", &shared).end()),
-                None => get(format!("{}/consumers", at(&topic))),
-            }
-        }
+        } => match name {
+            Some(name) => return create_consumer(of(&topic, &name), &from, shared, target).await,
+            None => get(format!("{}/consumers", at(&topic))),
+        },
         Command::Fetch {
             topic,
             name,
@@ -212,8 +209,21 @@ pub(super) async fn run(command: Command, target: &RecipeArgs) -> Result<(), Fat
                 .repeatable()
         }
     };
-    // The other writes are sent once, because a recorded response adds keys to listings, watches and exports.
     target.send_and_print(request).await
+}
+
+async fn create_consumer(
+    path: String,
+    from: &str,
+    shared: bool,
+    target: &RecipeArgs,
+) -> Result<(), Fatal> {
+    let body = Object::default().with("from", &value_of(from));
+    let request = put(path.clone(), body.with("shared", &shared).end());
+    match target.cluster.client()?.once_for_text(request).await {
+        Err(error) if error.may_be_own_effect("exists") => target.send_and_print(get(path)).await,
+        response => target.output.print(&response?),
+    }
 }
 
 async fn subscribe(

@@ -1,8 +1,8 @@
 //! Sends one chunk until each of its lines is written or has failed permanently.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use caucus_sdk::Backoff;
+use caucus_sdk::BatchRetries;
 use hyper::Method;
 use hyper::header::CONTENT_TYPE;
 use serde_json::Value;
@@ -32,16 +32,6 @@ pub(super) struct Sender {
     retry_timeout: Duration,
 }
 
-/// The result of one request.
-enum BatchAttempt {
-    /// One result per line, in order.
-    Responded(Vec<Result<(), Problem>>),
-    /// The whole request was rejected with a non-retryable error.
-    Refused(Problem),
-    /// The outcome is unknown. A retry may succeed, later or at another endpoint.
-    Later(String),
-}
-
 impl Sender {
     pub(super) fn new(endpoints: Endpoints, retry_timeout: Duration) -> Sender {
         Sender {
@@ -58,87 +48,92 @@ impl Sender {
             ..ChunkOutcome::default()
         };
         let mut waiting = vec![lines];
-        let mut progress = Instant::now();
-        let mut backoff = Backoff::default();
-        while let Some(lines) = waiting.pop() {
-            let (left, reason) = match self.attempt(&lines).await {
-                BatchAttempt::Responded(results) => {
-                    let before = outcome.written;
-                    let kept = settle(lines, results, &mut outcome);
-                    if outcome.written > before {
-                        (progress, backoff) = (Instant::now(), Backoff::default());
-                    }
-                    kept
+        let mut retries = BatchRetries::new(&self.endpoints);
+        while let Some(mut lines) = waiting.pop() {
+            match self.write(&mut lines, &mut retries, &mut outcome).await {
+                Ok(()) => {}
+                // The SDK has stopped retrying.
+                Err(error) if error.is_retryable() => {
+                    let left = waiting.iter().flatten().chain(&lines);
+                    outcome
+                        .failed
+                        .extend(left.map(|line| (line.number, error.to_string())));
+                    outcome.fatal_error = Some(error.to_string());
+                    break;
                 }
-                BatchAttempt::Refused(problem) if lines.len() == 1 => {
-                    outcome.failed.push((lines[0].number, problem.to_string()));
-                    continue;
+                Err(error) if lines.len() == 1 => {
+                    outcome.failed.push((lines[0].number, error.to_string()));
                 }
                 // One line fails the whole request, so bisect to find it.
-                BatchAttempt::Refused(_) => {
-                    let mut first = lines;
-                    let second = first.split_off(first.len() / 2);
-                    waiting.extend([second, first]);
-                    continue;
+                Err(_) => {
+                    let second = lines.split_off(lines.len() / 2);
+                    waiting.extend([second, lines]);
                 }
-                BatchAttempt::Later(reason) => (lines, reason),
-            };
-            if left.is_empty() {
-                continue;
             }
-            if progress.elapsed() >= self.retry_timeout {
-                waiting.push(left);
-                let lines = waiting.iter().flatten();
-                outcome
-                    .failed
-                    .extend(lines.map(|line| (line.number, reason.clone())));
-                outcome.fatal_error = Some(reason);
-                return outcome;
-            }
-            outcome.retries += 1;
-            waiting.push(left);
-            tokio::time::sleep(backoff.pause()).await;
         }
+        outcome.retries = retries.count();
         outcome
     }
 
-    async fn attempt(&self, lines: &[ImportLine]) -> BatchAttempt {
+    /// Writes the lines. After an error, `lines` holds the unresolved ones.
+    async fn write(
+        &self,
+        lines: &mut Vec<ImportLine>,
+        retries: &mut BatchRetries<'_>,
+        outcome: &mut ChunkOutcome,
+    ) -> Result<(), Error> {
+        loop {
+            let request = self.request(lines);
+            let body = retries.send(&request).await?;
+            let before = outcome.written;
+            let error = match results(&body, lines.len()) {
+                Some(results) => settle(lines, results, outcome),
+                None => Some(Error::NoAnswer {
+                    endpoint: self.endpoints.base(self.endpoints.in_use()).to_owned(),
+                    reason: "the response is not a batch result".to_owned(),
+                    unsent: false,
+                }),
+            };
+            if outcome.written > before {
+                retries.record_progress();
+            }
+            match error {
+                Some(error) => retries.failed(&request, error).await?,
+                None => return Ok(()),
+            }
+        }
+    }
+
+    fn request(&self, lines: &[ImportLine]) -> Ask {
         let operations: Vec<&str> = lines.iter().map(|line| line.operation.as_str()).collect();
         let body = format!("{{\"operations\":[{}]}}", operations.join(","));
-        let request = Ask::new(Method::POST, "/v1/batch".to_owned())
+        Ask::new(Method::POST, "/v1/batch".to_owned())
             .header(CONTENT_TYPE, "application/json")
             .expect("the header is valid")
-            .body(body);
-        match self.endpoints.send(&request.fail_fast()).await {
-            Ok(body) => match results(&body, lines.len()) {
-                Some(results) => BatchAttempt::Responded(results),
-                None => BatchAttempt::Later("the response is not a batch result".to_owned()),
-            },
-            Err(Error::Refused(problem)) if !problem.retryable => BatchAttempt::Refused(problem),
-            Err(error) => BatchAttempt::Later(error.to_string()),
-        }
+            .body(body)
+            .repeatable()
+            .retry_for(self.retry_timeout)
     }
 }
 
-/// Records the final results, and returns the lines to retry with the last error.
+/// Moves the lines with a final result to the outcome, and returns the last error of the remaining lines.
 fn settle(
-    lines: Vec<ImportLine>,
+    lines: &mut Vec<ImportLine>,
     results: Vec<Result<(), Problem>>,
     outcome: &mut ChunkOutcome,
-) -> (Vec<ImportLine>, String) {
-    let mut left = Vec::new();
-    let mut reason = String::new();
-    for (line, result) in lines.into_iter().zip(results) {
-        match result {
+) -> Option<Error> {
+    let mut last = None;
+    for (line, result) in std::mem::take(lines).into_iter().zip(results) {
+        match result.map_err(Error::Refused) {
             Ok(()) => outcome.written += 1,
-            Err(problem) if problem.retryable => {
-                reason = problem.to_string();
-                left.push(line);
+            Err(error) if error.is_retryable() => {
+                last = Some(error);
+                lines.push(line);
             }
-            Err(problem) => outcome.failed.push((line.number, problem.to_string())),
+            Err(error) => outcome.failed.push((line.number, error.to_string())),
         }
     }
-    (left, reason)
+    last
 }
 
 /// Parses the results of a batch. Returns `None` unless there is one result per operation.
