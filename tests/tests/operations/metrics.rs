@@ -361,6 +361,7 @@ fn clients_cannot_increase_label_cardinality() {
         "result",
         "route",
         "status",
+        "task",
         "version",
     ];
     let unknown: Vec<_> = labels
