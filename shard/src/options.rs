@@ -21,7 +21,7 @@ pub struct Options {
     /// The number of cores to which the throttle's share of scans applies; 0 counts as 1.
     pub scan_cores: u32,
     /// The wall clock, in ms of Unix time. Only the `mtime` of znodes depends on it.
-    pub unix_ms: fn() -> u64,
+    pub unix_ms: Option<fn() -> u64>,
     /// The maximum number of in-flight log entries per group.
     pub entries_in_flight_max: usize,
     /// While an entry is in flight, the next batch waits for this many writes or for `pipelined_bytes_min`.
@@ -54,7 +54,7 @@ impl Default for Options {
             read_cache_bytes: 2 << 20,
             long_reads_max: std::thread::available_parallelism().map_or(2, NonZeroUsize::get),
             scan_cores: 1,
-            unix_ms: || 0,
+            unix_ms: None,
             entries_in_flight_max: 2,
             pipelined_writes_min: 64,
             pipelined_bytes_min: 512 << 10,

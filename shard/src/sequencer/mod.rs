@@ -268,7 +268,7 @@ impl Sequencer {
             level,
             unix_ms: match level {
                 0 => 0,
-                _ => (self.options.unix_ms)(),
+                _ => self.options.unix_ms.map_or(0, |now| now()),
             },
             replace_max,
             first_revision,

@@ -222,7 +222,7 @@ impl RunningNode {
             clock: monotonic(),
             maps: maps.subscribe(),
             options: caucus_shard::Options {
-                unix_ms: context.settings.router.unix_ms,
+                unix_ms: Some(context.settings.router.unix_ms),
                 ..context.settings.shard.clone()
             },
             shutdown: context.shutdown.clone(),
