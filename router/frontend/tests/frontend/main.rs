@@ -6,6 +6,7 @@ mod browsers;
 mod cancellations;
 mod compactions;
 mod consumer_turns;
+mod deletion_fairness;
 mod deletions;
 mod described;
 mod disconnects;

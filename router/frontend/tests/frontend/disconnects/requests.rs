@@ -38,6 +38,50 @@ async fn abandoned_etcd_calls_leave_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn abandoned_operator_requests_leave_nothing() {
+    check_table(include_str!("operators.txt")).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn abandoned_operator_moves_finish_or_never_start() {
+    let gauges = ResourceGauges::default();
+    let _recording = gauges.install();
+    let mut node = InProcessNode::start(&gauges).await;
+    let (server, frontend) = (server(&node.frontend), node.frontend.clone());
+    let case =
+        |trial: Arc<CancellationTrial>| move_vnode(server.clone(), frontend.clone(), trial).boxed();
+    assert!(node.checker.check("vnode move", &case).await.unwrap() > 0);
+}
+
+/// Moves a key's vnode to the other group. The key must remain readable and writable.
+async fn move_vnode(
+    server: Arc<Server>,
+    frontend: Frontend,
+    trial: Arc<CancellationTrial>,
+) -> TrialResult {
+    let (key, map) = (format!("/k/moved/{}", trial.name), frontend.map().unwrap());
+    let (vnode, from) = map.locate(key.as_bytes());
+    let to = map.groups().iter().find(|it| it.id != from).unwrap().id;
+    let body = format!(r#"{{"vnodes": [{}], "to": {}}}"#, vnode.0, to.0);
+    let lines = format!(
+        "run POST /v1/rebalance/pause\nrun PUT /v1/kv/{key} 5\ncancel POST /v1/vnodes/move {body}"
+    );
+    run_case(server.clone(), &lines, trial.clone()).await?;
+    // The checker limits the duration of a case.
+    loop {
+        sleep(Duration::from_secs(1)).await;
+        if frontend.map().unwrap().pending().moves.is_empty() {
+            break;
+        }
+    }
+    if trial.point == 0 {
+        assert_eq!(frontend.map().unwrap().owner(vnode), to);
+    }
+    let lines = format!("run GET /v1/kv/{key}\nrun PUT /v1/kv/{key} 6");
+    run_case(server, &lines, trial).await
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_abandoned_large_deletion_removes_all_keys_or_none() {
     let gauges = ResourceGauges::default();
     let _recording = gauges.install();
@@ -154,11 +198,7 @@ pub(crate) fn server(frontend: &Frontend) -> Arc<Server> {
     Arc::new(Server::new(frontend.clone(), hooks, options, shutdown))
 }
 
-async fn run_case(
-    server: Arc<Server>,
-    lines: &'static str,
-    trial: Arc<CancellationTrial>,
-) -> TrialResult {
+async fn run_case(server: Arc<Server>, lines: &str, trial: Arc<CancellationTrial>) -> TrialResult {
     let (lines, mut last) = (expand(lines, &trial.name), String::new());
     for line in lines.lines() {
         let (role, request) = line.split_once(' ').unwrap();
