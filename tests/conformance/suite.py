@@ -46,9 +46,7 @@ class Suite:
         await self.run_message_faults([pair for pair in pairs if pair[0].compacts])
 
     def applies(self, scenario: Scenario, client: str, fault: str) -> bool:
-        # The command reports a missing lease, and cannot know that the proxy's copy has revoked it.
-        is_revocation = scenario.name == "leases.revoke"
-        if fault.startswith("repeat") and (is_revocation or scenario.is_sent_once(client, self.options.old_server)):
+        if fault.startswith("repeat") and scenario.is_sent_once(client, self.options.old_server):
             return False
         return fault in self.options.faults and fault in (scenario.faults or FAULTS)
 

@@ -31,8 +31,8 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 pub use self::request::{Ask, BadHeader};
-pub use self::retry::{Backoff, BatchRetries};
-pub(crate) use self::retry::{EndpointFailure, RetryState};
+pub use self::retry::BatchRetries;
+pub(crate) use self::retry::{Backoff, EndpointFailure, RetryState};
 use crate::address::{Address, UrlCredentials};
 use crate::hints::{HintPolicy, Hints};
 use crate::liveness::{EndpointLiveness, HttpClient};

@@ -6,7 +6,8 @@ use hyper::Method;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::{Ask, Backoff, Client, Error, Lease, ResumingStream, clock, encoded};
+use crate::endpoints::Backoff;
+use crate::{Ask, Client, Error, Lease, ResumingStream, clock, encoded};
 
 /// The longest TTL. The value repeats `caucus_api::limits::LEASE_TTL_S_MAX`.
 const LEASE_TTL_S_MAX: u64 = 9_000_000_000;

@@ -56,7 +56,7 @@ pub use caucus_tls::{ClientFiles, Identity, PemSection};
 pub use client::Client;
 pub use election::{Campaign, Leadership};
 pub use endpoints::{
-    Ask, Backoff, BadEndpoint, BadHeader, BatchRetries, Endpoints, Error, Problem, authorization,
+    Ask, BadEndpoint, BadHeader, BatchRetries, Endpoints, Error, Problem, authorization,
 };
 pub use hints::{AddressFilter, HintPolicy, Hints};
 pub use lease::Lease;

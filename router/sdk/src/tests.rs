@@ -120,6 +120,17 @@ async fn only_a_retry_after_an_unknown_outcome_meets_its_own_effect() {
 }
 
 #[tokio::test]
+async fn a_batch_avoids_an_isolated_node_and_is_retried() {
+    let isolated = NodeStub::start(503, vec![response(200, DONE)]).await;
+    let ready = NodeStub::start(200, vec![transient(504, "deadline"), response(200, DONE)]).await;
+    let client = client_of(&[&isolated, &ready]);
+    let batch = Ask::new(Method::POST, "/v1/batch".to_owned());
+    let mut retries = crate::BatchRetries::new(client.endpoints());
+    retries.send(&batch).await.unwrap();
+    assert_eq!((isolated.heads().len(), ready.heads().len()), (0, 2));
+}
+
+#[tokio::test]
 async fn a_lasting_limit_fails_at_once() {
     for detail in [
         "the quota allows at most 2 keys under `a`",

@@ -177,8 +177,7 @@ SCENARIOS = [
     read(call("leases.list"), 1, [GRANT]),
     read(call("leases.renew", "NAME"), 600, [GRANT]),
     write(call("leases.grant", "NAME", 600), 600, LEASE, True, overwrite=["DELETE /leases/NAME"]),
-    # A revocation has no key, so the rival does not grant the same ID again.
-    write(call("leases.revoke", "NAME"), None, LEASE, None, [GRANT]),
+    write(call("leases.revoke", "NAME"), None, LEASE, None, [GRANT], [GRANT]),
     read(call("locks.show", "NAME"), ["rival"], [GRANT, ACQUIRE]),
     write(call("locks.force", "NAME", "NAME"), None, HOLDERS, 0, [GRANT, ACQUIRE], [ACQUIRE]),
     read(call("leader", "NAME"), 1, ['POST /elections/NAME/campaign {"ttl": 600, "value": 1}']),

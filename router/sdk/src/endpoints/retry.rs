@@ -20,13 +20,13 @@ pub(super) const UNKNOWN_SUFFIX: &str = "; an earlier attempt may have been appl
 
 /// The pauses between rounds of attempts, which grow exponentially and have jitter.
 #[derive(Debug, Default)]
-pub struct Backoff {
+pub(crate) struct Backoff {
     rounds: u32,
 }
 
 impl Backoff {
     /// Returns the pause after another failed round.
-    pub fn pause(&mut self) -> Duration {
+    pub(crate) fn pause(&mut self) -> Duration {
         self.rounds = self.rounds.saturating_add(1);
         let longest = PAUSE_MAX.min(PAUSE_MIN * 2_u32.pow(self.rounds.min(10)));
         // The standard library seeds its hashers randomly.
@@ -163,7 +163,8 @@ impl<'a> BatchRetries<'a> {
         BatchRetries { endpoints, state }
     }
 
-    /// Like [`Endpoints::send`], but also waits for a cluster that accepts no connections yet.
+    /// Like [`Endpoints::send`], but also retries a request that is not [repeatable](Ask::repeatable), and waits for a
+    /// cluster that accepts no connections yet.
     pub async fn send(&mut self, request: &Ask) -> Result<Bytes, Error> {
         self.endpoints
             .send_with(&mut self.state, || request.clone())
@@ -279,7 +280,7 @@ impl RetryState {
             usize::from(failure.is_tls() || (failure.is_unsent() && !awaits_cluster));
         let is_misconfigured =
             !has_untried && self.rejections == self.failures && !endpoints.liveness.has_responded();
-        let is_safe = request.is_repeatable() || failure.is_unsent();
+        let is_safe = self.is_batch || request.is_repeatable() || failure.is_unsent();
         if is_misconfigured || !is_safe {
             return None;
         }

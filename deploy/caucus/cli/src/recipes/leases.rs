@@ -72,11 +72,8 @@ pub(super) async fn run(command: Command, target: &RecipeArgs) -> Result<(), Fat
             let path = path.with("limit", limit).with("after", after);
             target.send_and_print(get(path.0)).await
         }
-        Command::Revoke { lease } => {
-            let request = delete(at(&lease)).repeatable();
-            let result = target.cluster.connect()?.send_for_text(&request).await;
-            target.print_deletion(result, "lease_not_found")
-        }
+        // A second execution could revoke a new lease with the same ID.
+        Command::Revoke { lease } => target.change_destructively(delete(at(&lease))).await,
     }
 }
 

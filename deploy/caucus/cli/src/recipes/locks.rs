@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use caucus_sdk::{Lock, encoded};
+use serde_json::{Value, json};
 
 use super::held::{HeldResource, acquire, delay_for, finish, hint_at_list};
 use super::request::RecipeArgs;
 use crate::fatal::Fatal;
-use crate::request::{delete, get};
+use crate::request::{delete, get, post};
 
 /// Options of `caucus lock`.
 #[derive(Debug, clap::Args)]
@@ -79,8 +80,7 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
         return args.target.send_and_print(get(path)).await;
     }
     if let Some(lease) = &args.force {
-        let path = format!("{path}/holders/{}", encoded(lease));
-        return args.target.change_destructively(delete(path)).await;
+        return force(&path, lease, &args.target).await;
     }
     hint_at_list("lock", name, &args.command);
     let mut request = args.target.cluster.client()?.lock(name);
@@ -105,4 +105,43 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
     };
     let end = held.run(&args.command, &args.target, signals);
     finish(end.await, "the lock is lost", lock.release()).await
+}
+
+/// Releases a lease's entry by its fencing token, so that a retry cannot release a successor. A `DELETE` with an
+/// idempotency key would also need the group that records its response.
+async fn force(path: &str, lease: &str, target: &RecipeArgs) -> Result<(), Fatal> {
+    let client = target.cluster.client()?;
+    let lock = client.endpoints().send_for_json(&get(path)).await?;
+    if let Some(body) = release_body(&lock, lease) {
+        client.once(post(format!("{path}/release"), body)).await?;
+    } else {
+        // The server reports a malformed ID or a missing entry.
+        let request = delete(format!("{path}/holders/{}", encoded(lease)));
+        client.endpoints().send(&request).await?;
+    }
+    target.output.print(&Value::Null)
+}
+
+/// Returns the key and the token of the first holder or waiter with this lease.
+fn release_body(lock: &Value, lease: &str) -> Option<Value> {
+    let id = format!("{lease:0>16}").to_ascii_lowercase();
+    let lists = [lock["holders"].as_array()?, lock["waiters"].as_array()?];
+    let entry = lists.into_iter().flatten().find(|it| it["lease"] == id)?;
+    let key = entry["key"].as_str()?;
+    Some(json!({ "key": key, "token": entry["token"] }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_forced_release_names_the_token_of_its_lease() {
+        let entry = |id: u64| json!({"lease": format!("{id:016x}"), "key": "k", "token": id});
+        let lock = json!({"holders": [entry(7)], "waiters": [entry(10)]});
+        for (lease, token) in [("7", Some(7)), ("0A", Some(10)), ("8", None), ("+7", None)] {
+            let expected = token.map(|token| json!({"key": "k", "token": token}));
+            assert_eq!(release_body(&lock, lease), expected, "{lease}");
+        }
+    }
 }

@@ -3,9 +3,8 @@
 use std::ops::ControlFlow;
 
 use serde_json::json;
-use serde_json::value::RawValue;
 
-use crate::endpoints::{Ask, Cluster, Error};
+use crate::endpoints::{Ask, Cluster};
 use crate::fatal::Fatal;
 use crate::output::OutputFormat;
 use crate::request::{Query, get};
@@ -64,18 +63,6 @@ impl RecipeArgs {
         let request = client.with_key_if_supported(request).await;
         let response = client.endpoints().send_for_text(&request).await?;
         self.output.print(&response)
-    }
-
-    /// Prints the result of a deletion. The error `missing` is a success if an earlier attempt may have caused it.
-    pub(super) fn print_deletion(
-        &self,
-        result: Result<Box<RawValue>, Error>,
-        missing: &str,
-    ) -> Result<(), Fatal> {
-        match result {
-            Err(error) if error.may_be_own_effect(missing) => self.output.print(&json!(null)),
-            response => self.output.print(&response?),
-        }
     }
 
     /// Prints the messages of a stream until it is interrupted or gets a non-retryable error. `id` names the message

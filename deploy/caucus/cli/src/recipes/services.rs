@@ -152,8 +152,12 @@ pub(super) async fn run(command: Command, target: &RecipeArgs) -> Result<(), Fat
         }
         Command::Deregister { service, id } => {
             let request = delete(of(&service, &id));
-            let result = target.cluster.client()?.once_for_text(request).await;
-            return target.print_deletion(result, "instance_not_found");
+            return match target.cluster.client()?.once_for_text(request).await {
+                Err(error) if error.may_be_own_effect("instance_not_found") => {
+                    target.output.print(&serde_json::Value::Null)
+                }
+                response => target.output.print(&response?),
+            };
         }
         Command::Watch { service } => {
             let path = format!("{}/watch", at(&service));

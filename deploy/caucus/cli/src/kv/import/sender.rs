@@ -104,6 +104,8 @@ impl Sender {
         }
     }
 
+    /// The request is not `repeatable`, so each attempt gets its full timeout. An attempt that is abandoned earlier may
+    /// still run, and overwrite a later line.
     fn request(&self, lines: &[ImportLine]) -> Ask {
         let operations: Vec<&str> = lines.iter().map(|line| line.operation.as_str()).collect();
         let body = format!("{{\"operations\":[{}]}}", operations.join(","));
@@ -111,7 +113,6 @@ impl Sender {
             .header(CONTENT_TYPE, "application/json")
             .expect("the header is valid")
             .body(body)
-            .repeatable()
             .retry_for(self.retry_timeout)
     }
 }
