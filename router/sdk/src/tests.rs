@@ -276,6 +276,27 @@ async fn a_watch_reports_deep_json_and_continues() {
 }
 
 #[tokio::test]
+async fn a_stream_continues_after_invalid_utf8() {
+    const LATIN: &[u8] = b"{\"event\":\"changes\",\"revision\":7,\"changes\":[\"Z\xfcrich\"]}";
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    tokio::spawn(async move {
+        let (mut socket, _) = listener.accept().await?;
+        socket.read_u8().await?;
+        let rest = format!("\n{{\"event\":\"alive\"}}\n{CHANGE}");
+        let sent = [STREAM.as_bytes(), LATIN, rest.as_bytes()].concat();
+        socket.write_all(&sent).await?;
+        socket.read_to_end(&mut Vec::new()).await
+    });
+    let endpoints = Arc::new(Endpoints::new(&[url], LIMIT).unwrap());
+    let mut stream = crate::ResumingStream::new(endpoints, "/v1/watch".to_owned(), false);
+    for expected in [LATIN, CHANGE.trim_end().as_bytes()] {
+        let line = timeout(LIMIT, stream.next_line()).await.unwrap();
+        assert_eq!(line.unwrap(), expected);
+    }
+}
+
+#[tokio::test]
 async fn an_interrupted_revision_is_delivered_whole_and_once() {
     let part = "{\"event\":\"changes\",\"revision\":8,\"more\":true,\"changes\":[1.10]}\n";
     let end = "{\"event\":\"end\",\"code\":\"compacted\",\"retryable\":false}\n";

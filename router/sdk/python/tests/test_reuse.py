@@ -35,7 +35,7 @@ def test_a_block_campaigns_again_after_a_resignation(client: Client) -> None:
 
 
 def test_no_block_starts_without_the_lock(client: Client) -> None:
-    lock = client.lock("unheld", ttl=3, wait=0)
+    lock = client.lock("unheld", ttl=10, wait=0)
     client.delete(lock.key)
     assert lock.wait_lost(TIMEOUT)
     with pytest.raises(caucus.LostError), lock:

@@ -10,6 +10,32 @@ use proptest::prelude::*;
 
 static RING: LazyLock<Ring> = LazyLock::new(|| Ring::new(VNODES_DEFAULT).unwrap());
 
+/// The bytes that are significant to routing, and their neighbours.
+const ALPHABET: &[u8] = b"//ab.0{}\x00\xff";
+
+fn text(length: impl Into<prop::collection::SizeRange>) -> impl Strategy<Value = Vec<u8>> {
+    prop::collection::vec(prop::sample::select(ALPHABET), length)
+}
+
+fn any_rules() -> impl Strategy<Value = Rules> {
+    let rule = prop_oneof![
+        (1..5_u32).prop_map(Rule::Segments),
+        Just(Rule::Directory),
+        Just(Rule::WholeKey),
+        Just(Rule::Tag),
+    ];
+    let entry = (text(0..4), rule).prop_map(|(mut prefix, rule)| {
+        prefix.push(b'/');
+        RuleEntry { prefix, rule }
+    });
+    prop::collection::vec(entry, 0..5).prop_map(|mut entries| {
+        entries.retain(|entry| Rules::new(1, vec![entry.clone()]).is_ok());
+        entries.sort_by(|a, b| a.prefix.cmp(&b.prefix));
+        entries.dedup_by(|a, b| a.prefix == b.prefix);
+        Rules::new(1, entries).unwrap()
+    })
+}
+
 /// Returns related keys in random order: names, their directories, the ends of those, and names with a tag's braces.
 fn related_keys() -> impl Strategy<Value = Vec<Vec<u8>>> {
     let keys = any::<u64>().prop_map(|seed| {
@@ -100,6 +126,61 @@ fn all_keys(letters: &[u8], length: usize) -> Vec<Vec<u8>> {
     keys
 }
 
+fn check_complete(
+    rules: Rules,
+    start: Vec<u8>,
+    end: Vec<u8>,
+    tails: Vec<Vec<u8>>,
+) -> Result<(), TestCaseError> {
+    let vnodes = route_range(&rules, &RING, &start, &end);
+    for tail in tails {
+        // Keys near the start, near the end, and anywhere.
+        for stem in [&start[..], &end[..end.len().saturating_sub(1)], &[]] {
+            let key = [stem, &tail].concat();
+            let inside = key >= start && (end.is_empty() || key < end);
+            prop_assert!(
+                !inside || vnodes.contains(vnode(&rules, &key)),
+                "{}",
+                key.escape_ascii()
+            );
+        }
+    }
+    Ok(())
+}
+
+fn check_exact(rules: Rules, start: Vec<u8>, end: Vec<u8>) -> Result<(), TestCaseError> {
+    static KEYS: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| all_keys(b"/a{}\x00", 4));
+    let vnodes = route_range(&rules, &RING, &start, &end);
+    let inside = |key: &&Vec<u8>| **key >= start && (end.is_empty() || **key < end);
+    // Keys that extend the start, or a prefix of the start with its last byte incremented.
+    let raised = (0..start.len())
+        .filter_map(|at| Some([&start[..at], &[start[at].checked_add(1)?]].concat()));
+    // Also keys under the prefix of a rule inside the range.
+    let ruled = rules.entries().iter().map(|entry| entry.prefix.clone());
+    let stems: Vec<Vec<u8>> = raised.chain(ruled).chain([start.clone(), vec![]]).collect();
+    let keys: Vec<Vec<u8>> = stems
+        .iter()
+        .flat_map(|stem| KEYS.iter().map(move |tail| [&stem[..], tail].concat()))
+        .collect();
+    let seen: VnodeSet = keys
+        .iter()
+        .filter(inside)
+        .map(|key| vnode(&rules, key))
+        .collect();
+    prop_assert!(seen.is_subset(&vnodes));
+    if vnodes.len() < VNODES_DEFAULT as usize {
+        return Ok(());
+    }
+    // Returning all vnodes is correct only if the keys map to more than one.
+    prop_assert!(
+        seen.len() > 1,
+        "{} {}",
+        start.escape_ascii(),
+        end.escape_ascii()
+    );
+    Ok(())
+}
+
 proptest! {
     #![proptest_config(ProptestConfig {
         rng_seed: proptest::test_runner::RngSeed::Fixed(1),
@@ -120,38 +201,24 @@ proptest! {
 
     #[test]
     fn no_key_of_a_range_is_missed((rules, keys) in rules_and_keys()) {
-        let (start, end) = (keys[0].clone(), keys[1].clone());
-        let vnodes = route_range(&rules, &RING, &start, &end);
-        for tail in keys {
-            // Keys near the start, near the end, and anywhere.
-            for stem in [&start[..], &end[..end.len().saturating_sub(1)], &[]] {
-                let key = [stem, &tail].concat();
-                let inside = key >= start && (end.is_empty() || key < end);
-                prop_assert!(!inside || vnodes.contains(vnode(&rules, &key)), "{}", key.escape_ascii());
-            }
-        }
+        check_complete(rules, keys[0].clone(), keys[1].clone(), keys)?;
+    }
+
+    #[test]
+    fn no_key_between_short_bounds_is_missed(
+        rules in any_rules(), start in text(0..6), end in text(0..6), tails in prop::collection::vec(text(0..8), 30),
+    ) {
+        check_complete(rules, start, end, tails)?;
     }
 
     #[test]
     fn a_range_inside_one_routing_key_is_exact((rules, bounds) in rules_and_keys()) {
-        static KEYS: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| all_keys(b"/a{}\x00", 4));
-        let (start, end) = (bounds[0].clone(), bounds[1].clone());
-        let vnodes = route_range(&rules, &RING, &start, &end);
-        let inside = |key: &&Vec<u8>| **key >= start && (end.is_empty() || **key < end);
-        // Keys that extend the start, or a prefix of the start with its last byte incremented.
-        let raised = (0..start.len()).filter_map(|at| Some([&start[..at], &[start[at].checked_add(1)?]].concat()));
-        // Also keys under the prefix of a rule inside the range.
-        let ruled = rules.entries().iter().map(|entry| entry.prefix.clone());
-        let stems: Vec<Vec<u8>> = raised.chain(ruled).chain([start.clone(), vec![]]).collect();
-        let keys: Vec<Vec<u8>> =
-            stems.iter().flat_map(|stem| KEYS.iter().map(move |tail| [&stem[..], tail].concat())).collect();
-        let seen: VnodeSet = keys.iter().filter(inside).map(|key| vnode(&rules, key)).collect();
-        prop_assert!(seen.is_subset(&vnodes));
-        if vnodes.len() < VNODES_DEFAULT as usize {
-            return Ok(());
-        }
-        // Returning all vnodes is correct only if the keys map to more than one.
-        prop_assert!(seen.len() > 1, "{} {}", start.escape_ascii(), end.escape_ascii());
+        check_exact(rules, bounds[0].clone(), bounds[1].clone())?;
+    }
+
+    #[test]
+    fn a_range_with_short_bounds_is_exact(rules in any_rules(), start in text(0..8), end in text(0..8)) {
+        check_exact(rules, start, end)?;
     }
 
     #[test]

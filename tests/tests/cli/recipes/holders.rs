@@ -17,6 +17,10 @@ use super::{block_on, json, run, sdk};
 const WORKERS: &str = "sleep 300 & a=$!; setsid sleep 300 & b=$!; c=$(setsid sleep 300 >/dev/null & echo $!); \
     echo \"<$a $b $c $$|$CAUCUS_LOCK_KEY$CAUCUS_ELECTION_KEY>\"";
 
+/// Waits until the holder forwards signals. Its handlers for job control start after the command does.
+const SUPERVISED: &str =
+    "trap 'forwarded=1' USR2; kill -USR2 $PPID; until [ $forwarded ]; do sleep 0.01; done";
+
 /// Returns a shell command, in which `$JOB` is a script that starts the workers between `before` and `after`.
 fn shell(cluster: &DevCluster, line: &str, before: &str, after: &str) -> Command {
     // The test runner may ignore signals, and its children would inherit that.
@@ -25,7 +29,7 @@ fn shell(cluster: &DevCluster, line: &str, before: &str, after: &str) -> Command
     command
         .env("BINARY", process::caucus())
         .env("CAUCUS_ENDPOINTS", cluster.endpoints())
-        .env("JOB", format!("{before}\n{WORKERS}\n{after}"))
+        .env("JOB", format!("{SUPERVISED}\n{before}\n{WORKERS}\n{after}"))
         .process_group(0);
     command
 }
@@ -82,6 +86,7 @@ fn holders_end_all_processes_of_their_command() {
         the_release_awaits_the_last_worker(&cluster),
         only_a_normal_exit_leaves_daemons(&cluster),
         inherited_children_are_left_alone(&cluster),
+        ignored_signals_stay_ignored(&cluster),
         a_job_that_outsleeps_its_lease_is_killed(&cluster),
         a_command_keeps_its_terminal(&cluster),
     );
@@ -147,6 +152,13 @@ fn inherited_children_are_left_alone(cluster: &DevCluster) {
     holder.assert_ends(143);
     assert!(is_alive(inherited));
     process::send(inherited, Signal::KILL);
+}
+
+/// `nohup` relies on this.
+fn ignored_signals_stay_ignored(cluster: &DevCluster) {
+    let line = "trap '' HUP; exec \"$BINARY\" lock g -- sh -c 'kill -HUP $PPID $$; exit 3'";
+    let mut holder = ChildProcess::start(shell(cluster, line, "", ""), cluster.dir(), "nohup");
+    assert_eq!(holder.wait(LIMIT), Some(3), "{}", holder.stderr());
 }
 
 fn a_job_that_outsleeps_its_lease_is_killed(cluster: &DevCluster) {

@@ -33,6 +33,17 @@ fn response(address: &str, bytes: &[u8]) -> Vec<u8> {
     answer
 }
 
+/// Like [`response`], but the server must close the connection first.
+fn final_response(address: &str, bytes: &[u8]) -> Vec<u8> {
+    let mut stream = TcpStream::connect(address).expect("a connection");
+    stream.set_read_timeout(Some(RESPONSE_TIMEOUT)).unwrap();
+    stream.write_all(bytes).unwrap();
+    let mut answer = Vec::new();
+    let closed = stream.read_to_end(&mut answer);
+    closed.expect("the server closes the connection");
+    answer
+}
+
 fn hello() -> Vec<u8> {
     let connect = ConnectRequest {
         timeout_ms: SESSION_MS,
@@ -74,7 +85,7 @@ fn malformed_input_does_not_affect_other_clients() {
         run_at(&cluster.endpoints(), args).succeeds();
     }
     // Clients stop reconnecting after `AuthFailed` with the xid of an authentication.
-    let answer = response(&here, &encode_request(&many_watches()));
+    let answer = final_response(&here, &encode_request(&many_watches()));
     assert_eq!(answer[answer.len() - 16..][..4], (-4_i32).to_be_bytes());
     assert_eq!(answer[answer.len() - 4..], (-115_i32).to_be_bytes());
     assert_eq!(response(&here, b"ruok"), b"imok");
