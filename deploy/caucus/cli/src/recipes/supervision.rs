@@ -47,9 +47,11 @@ pub(super) async fn supervise(
     }
     signals.add_unless_ignored(&NOTIFYING)?;
     let program = command.get_program().to_string_lossy().into_owned();
-    let tree = ProcessTree::start(command);
-    let tree = tree.map_err(|error| Fatal::setup(format!("{program}: {error}")))?;
     signals.add_unless_ignored(&SUSPENDING)?;
+    // With a handler, a message from the background would be retried for ever under `stty tostop`.
+    let restore_job_control = || SUSPENDING.into_iter().for_each(stop_handling);
+    let tree = ProcessTree::start(command).inspect_err(|_| restore_job_control());
+    let tree = tree.map_err(|error| Fatal::setup(format!("{program}: {error}")))?;
     let mut job = SupervisedJob {
         tree,
         signals,
@@ -58,8 +60,7 @@ pub(super) async fn supervise(
     if let Some(signal) = job.run().await {
         job.end(signal).await;
     }
-    // With a handler, a message from the background would be retried for ever under `stty tostop`.
-    SUSPENDING.into_iter().for_each(stop_handling);
+    restore_job_control();
     let code = job.tree.code().filter(|_| lease.is_alive());
     Ok(code.map_or(HoldEnd::Lost, HoldEnd::Done))
 }
