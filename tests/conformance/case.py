@@ -45,7 +45,9 @@ class Scenario:
         return all(operation in CLIENTS[client].OPERATIONS for operation in self.operations)
 
     def is_sent_once(self, client: str, is_old_server: bool) -> bool:
-        return is_old_server and any(operation in CLIENTS[client].SENT_ONCE_TO_OLD_SERVER for operation in self.operations)
+        program = CLIENTS[client]
+        sent_once = {*program.SENT_ONCE, *(program.SENT_ONCE_TO_OLD_SERVER if is_old_server else ())}
+        return not sent_once.isdisjoint(self.operations)
 
 
 class Case:

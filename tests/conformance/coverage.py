@@ -23,7 +23,8 @@ REASONS = {
         "Lines::open", "Lines::next", "Lines::next_line"),
     "administers the history of the whole cluster": ("hold list", "hold take", "hold release", "hold enable", "hold disable"),
     "runs in the scenarios of the command line": (
-        "ResumingStream::next_line", "Endpoints::keep_alive_within", "Endpoints::download", "Client::with_key_if_supported"),
+        "ResumingStream::next_line", "Endpoints::keep_alive_within", "Endpoints::download", "Client::with_key_if_supported",
+        "BatchRetries::send", "BatchRetries::failed"),
 }
 
 

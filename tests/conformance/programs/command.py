@@ -119,7 +119,8 @@ async def output_of(child: Child, success: int | None) -> bytes:
 class CommandProgram(Program):
     OPERATIONS = (*COMMANDS, "stream.next", "lock.is_held", "lock.wait_lost", "lock.close")
     # router/sdk/README.md gives the reasons.
-    SENT_ONCE_TO_OLD_SERVER = ("transact_without_key", "delete_prefix", "leases.revoke", "topics.delete")
+    SENT_ONCE_TO_OLD_SERVER = ("transact_without_key", "delete_prefix", "topics.delete")
+    SENT_ONCE = ("leases.revoke",)
     instance = ""
     command: Command
 

@@ -72,8 +72,8 @@ pub(super) async fn run(command: Command, target: &RecipeArgs) -> Result<(), Fat
             let path = path.with("limit", limit).with("after", after);
             target.send_and_print(get(path.0)).await
         }
-        // A second execution could revoke a new lease with the same ID.
-        Command::Revoke { lease } => target.change_destructively(delete(at(&lease))).await,
+        // A retry could revoke a new lease with the same ID, and a recorded response would add a key to listings.
+        Command::Revoke { lease } => target.send_and_print(delete(at(&lease))).await,
     }
 }
 
