@@ -17,6 +17,8 @@ use caucus_api::{
 };
 use caucus_metrics::BackgroundTask;
 use caucus_ring::GroupId;
+use futures::FutureExt;
+use futures::future::join_all;
 use prost::Message;
 use tokio::time::Instant;
 
@@ -29,6 +31,8 @@ use crate::{Completion, Error, Outcome, Reason, Router};
 
 /// The maximum number of times that a write is retried after reopening its leases.
 pub(crate) const OPENINGS_MAX: usize = 4;
+/// The maximum number of concurrent openings of one transaction. Further openings run in sequence.
+const CONCURRENT_OPENINGS_MAX: usize = 16;
 
 /// The result of opening the leases that a transaction's puts refer to.
 #[derive(Debug, Default)]
@@ -92,6 +96,14 @@ impl Router {
             }
         });
         let mut found = Openings::default();
+        if places.len() > 1 {
+            let mut keys = Vec::new();
+            for place in &places {
+                let Some(put) = &place.put else { continue };
+                keys.push((place.key.clone(), put.lease));
+            }
+            found.missing = self.open_concurrently(keys, deadline).boxed().await?;
+        }
         for place in places {
             let Some(put) = &mut place.put else { continue };
             found.leases.insert(put.lease);
@@ -111,6 +123,36 @@ impl Router {
             }
         }
         Ok(found)
+    }
+
+    /// Caches the openings of keys and their leases, and returns the leases that do not exist.
+    async fn open_concurrently(
+        &self,
+        keys: Vec<(Bytes, u64)>,
+        deadline: Instant,
+    ) -> Result<BTreeSet<u64>, Error> {
+        let table = self.serving_table(deadline).await?;
+        let (mut seen, mut openings) = (BTreeSet::new(), Vec::new());
+        for (key, lease) in keys {
+            let (_, group) = table.map().locate(&key);
+            if seen.len() < CONCURRENT_OPENINGS_MAX && seen.insert((lease, group)) {
+                openings.push(async move {
+                    let mut put = Put {
+                        lease,
+                        ..Put::default()
+                    };
+                    (lease, self.open_for_put(&key, &mut put, deadline).await)
+                });
+            }
+        }
+        let mut missing = BTreeSet::new();
+        for (lease, result) in join_all(openings).await {
+            match result {
+                Err(error) if error.reason == Reason::LeaseNotFound => _ = missing.insert(lease),
+                result => result?,
+            }
+        }
+        Ok(missing)
     }
 
     /// Evicts cached openings that turned out to be stale.

@@ -15,6 +15,7 @@ use caucus_api::shard::{
 use caucus_api::txn::{always_changes, reads_only};
 use caucus_api::{ReplyBody, RequestBody, TxnOp, WriteAction};
 use caucus_ring::{ClusterMap, GroupId, Revision, Vnode, VnodeRanges, VnodeSet, lease_key};
+use futures::FutureExt;
 use prost::Message;
 use tokio::time::Instant;
 
@@ -114,10 +115,11 @@ impl Router {
                 self.forget_opened(&found.leases);
             } else if is_lease_missing(&transacted.done)
                 && !found.missing.is_empty()
+                && has_branches(&txn)
                 && missed.as_ref() != Some(&found.missing)
             {
                 // The lease may have been granted between the two steps. It is an error only if it is still missing on
-                // the next try.
+                // the next try. A transaction without branches would also have failed at the time of the first step.
                 missed = Some(found.missing);
             } else {
                 return Ok(transacted);
@@ -188,7 +190,9 @@ impl Router {
     ) -> Result<Option<Transacted>, Error> {
         let mut retry = Retry::new(true, under.id.sequence);
         loop {
-            let failed = match self.table() {
+            let table = self.table();
+            let epoch = table.as_ref().map(|table| table.epoch());
+            let failed = match table {
                 None => RequestError::Stale { is_unknown: false },
                 Some(table) => {
                     let (home, is_cross_group, write) = plan(table.map(), txn, under);
@@ -207,8 +211,20 @@ impl Router {
                 }
             };
             self.pause_for_map(failed, &mut retry, deadline).await?;
+            // A key's new group would reject the old opening, which costs a whole attempt. A failed opening reports
+            // that nothing was applied, and only `txn_whole` can confirm a missing lease of a branch.
+            let is_new_map = self.table().map(|table| table.epoch()) != epoch;
+            if is_new_map && !retry.is_unknown() && !has_branches(txn) {
+                self.open_for_txn(txn, deadline).boxed().await?;
+            }
         }
     }
+}
+
+/// Returns whether the stored data may determine which operations run.
+fn has_branches(txn: &Txn) -> bool {
+    let mut operations = txn.then.iter();
+    !txn.compares.is_empty() || operations.any(|it| matches!(it.operation, Some(TxnOp::Txn(_))))
 }
 
 fn transacted(reply: Reply) -> Result<Option<Transacted>, Error> {

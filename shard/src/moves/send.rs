@@ -45,8 +45,9 @@ const PASSES_MAX: usize = 20;
 const GENTLE_PASSES: usize = 4;
 /// The maximum freeze time. A move that has not finished by then restarts.
 const FREEZE_MAX: Duration = Duration::from_millis(1500);
-/// The maximum wait for lock holders and ending leases behind the freeze gate.
-const GATE_WAIT_MAX: Duration = Duration::from_millis(3500);
+/// The maximum wait for lock holders and ending leases behind the freeze gate. A rejected write also waits for the freeze,
+/// and must then finish within the default request timeout of 5 s.
+const GATE_WAIT_MAX: Duration = Duration::from_secs(2);
 /// The gate stays open for this long after it has not helped, for example because a coordinator is unavailable.
 const GATE_BACKOFF: Duration = Duration::from_secs(15);
 /// The backoff after a move was aborted because the destination lacks disk space.

@@ -151,6 +151,7 @@ fn slow_transfers_and_revocations_succeed_under_load() {
 fn simulated_seeds_pass_with_short_leases_and_a_distant_oracle() {
     for options in [
         ["--seed", "20", "--fairness", "short-leases"],
+        ["--seed", "7010", "--fairness", "short-leases"],
         ["--seed", "5002", "--length", "40"],
         ["--seed", "5020", "--length", "40"],
         ["--seed", "5035", "--length", "40"],
