@@ -34,9 +34,9 @@ async fn main() {
         let call = parse(line.as_bytes());
         let operation = call["operation"].as_str().expect("an operation");
         let result = match operation.split_once('.') {
+            None | Some(("topics", _)) => call_client(&client, operation, &call, &mut opened).await,
             Some((_, "close")) => close(opened.take().expect("an object")).await,
             Some((_, name)) => call_object(opened.as_mut().expect("an object"), name, &call).await,
-            None => call_client(&client, operation, &call, &mut opened).await,
         };
         let reply = match result {
             Ok(result) => json!({ "result": result }),
