@@ -1,10 +1,12 @@
 """A cluster whose nodes can be isolated or frozen, and the outages that all cases of a phase share."""
 
 import asyncio
+import itertools
 import pathlib
 import signal
 import subprocess
 import sys
+from collections.abc import Callable
 
 from conformance.rival import Rival
 from harness.cluster import Cluster
@@ -48,15 +50,21 @@ class RelayedCluster(Cluster):
 class Outage:
     """An outage starts when all cases are prepared. That of the first node lasts until no case needs it any longer."""
 
-    def __init__(self, kind: str) -> None:
+    def __init__(self, kind: str, log: Callable[[str], None]) -> None:
         self.kind = kind
+        self.log = log
         self.started = asyncio.Event()
         self.ended = asyncio.Event()
         self._turn = asyncio.Lock()
+        self._positions = itertools.count(1)
 
     async def enter(self) -> None:
         """The cases continue in turn, because a burst would delay the proxy beyond the clients' time limits."""
         await self.started.wait()
+        if self.kind in QUORUM_LOSS_S:
+            # The loss has a fixed length, so the lag of the event loop must not add up over the turns.
+            await asyncio.sleep(next(self._positions) * START_INTERVAL_S)
+            return
         async with self._turn:
             await asyncio.sleep(START_INTERVAL_S)
 
@@ -66,10 +74,7 @@ class Outage:
             if self.kind in QUORUM_LOSS_S:
                 cluster.isolate(*PEER_HOSTS)
                 self.started.set()
-                # The time counts from the turn of the last case.
-                await asyncio.sleep(START_INTERVAL_S)
-                await self.enter()
-                await asyncio.sleep(QUORUM_LOSS_S[self.kind])
+                await asyncio.sleep(len(prepared) * START_INTERVAL_S + QUORUM_LOSS_S[self.kind])
             else:
                 if self.kind == "isolate-node":
                     cluster.isolate(PEER_HOSTS[0])
@@ -82,7 +87,9 @@ class Outage:
         finally:
             cluster.isolate()
             cluster.nodes[1].send_signal(signal.SIGCONT)
+        self.log("cluster: the fault has ended")
         await await_service(cluster.endpoints)
+        self.log("cluster: all nodes serve requests")
         self.ended.set()
 
 

@@ -42,7 +42,7 @@ class Suite:
         for kind in OUTAGES:
             if cases := [self.case(*pair, kind) for pair in ordinary if self.applies(*pair, kind)]:
                 print(f"{self.counts.total()} cases in {time.monotonic() - began:.0f} s; next: {kind}", flush=True)
-                await self.run_outage(Outage(kind), cases)
+                await self.run_outage(kind, cases)
         await self.run_message_faults([pair for pair in pairs if pair[0].compacts])
 
     def applies(self, scenario: Scenario, client: str, fault: str) -> bool:
@@ -66,7 +66,15 @@ class Suite:
         random.Random(0).shuffle(plans)
         await self.run_cases(self.case(*plan) for plan in plans)
 
-    async def run_outage(self, outage: Outage, cases: list[Case]) -> None:
+    async def run_outage(self, kind: str, cases: list[Case]) -> None:
+        began = time.monotonic()
+
+        def log(text: str) -> None:
+            print(f"  after {time.monotonic() - began:.0f} s: {text}", flush=True)
+            for case in cases:
+                case.log(text)
+
+        outage = Outage(kind, log)
         for case in cases:
             case.outage = outage
         await asyncio.gather(outage.run(self.cluster, [case.prepared for case in cases], [case.finished for case in cases]),

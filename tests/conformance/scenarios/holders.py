@@ -69,7 +69,11 @@ class Recipe:
             yield waiter
             assert not waiter.done(), f"two holders overlap: the rival, and the program with token {waiter.result()}"
             await case.rival.send(f"POST {self.path}/{self.leave} {json.dumps(rival)}")
-            assert await waiter > rival["token"], "the fencing token did not increase"
+            case.log("rival: released")
+            # A stuck waiter with a long TTL must not prolong the outage until all other cases time out.
+            await asyncio.wait([waiter], timeout=LIMIT_S + case.options.ttl)
+            assert waiter.done(), "the waiter received no grant after the release"
+            assert waiter.result() > rival["token"], "the fencing token did not increase"
         finally:
             waiter.cancel()
 
