@@ -8,6 +8,7 @@
 //! The pinned revision covers the commits of the first wait, which may have been acknowledged before the read arrived. A
 //! transaction that has meanwhile locked another key of the read can commit below them, which requires the second wait.
 
+use caucus_api::shard::Position;
 use caucus_planted as planted;
 use caucus_state::ReplicaView;
 use caucus_state::txn::{LockMark, ReadBlocker, ReadWriteSet};
@@ -20,6 +21,8 @@ pub(crate) struct ReadBarrier {
     mark: LockMark,
     /// A revision that was granted before the first mark, so later holders commit above it.
     granted: u64,
+    /// The log position at the first mark. The pinned revision covers all entries up to it, but not all later ones.
+    pub(super) position: Position,
     /// The last move that had brought keys before the first mark.
     taken: u64,
     /// The pinned revision, and the last move that had brought keys by then.
@@ -41,6 +44,7 @@ impl ReadBarrier {
         ReadBarrier {
             mark: view.locks.mark(),
             granted: view.highest.max(at_least),
+            position: view.position(),
             taken: view.taken,
             pinned: None,
         }

@@ -265,7 +265,10 @@ impl Reads {
         if planted::is(planted::LOCKS_OF_EARLIER_VIEW) {
             view = self.replica.published.view();
         }
-        let position = job.what.at().is_none().then(|| view.position());
+        let position = job.what.at().is_none().then(|| match &job.barrier {
+            Some(barrier) if pinned.is_some_and(|at| at < view.highest) => barrier.position,
+            Some(_) | None => view.position(),
+        });
         match self.execute(&job, pinned, &view) {
             None => return Some(job.into_long()),
             Some(Ok((body, revision))) => {

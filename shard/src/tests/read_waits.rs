@@ -101,9 +101,12 @@ async fn a_listing_waits_at_most_twice_and_shows_one_revision() {
     commit(&cluster, 1000, higher).await;
     assert_waits(&cluster, &mut listing).await;
     lock(&cluster, 1002, &third).await;
-    outcome(cluster.call(cluster.put(&unlocked, "later")).await);
+    let later = cluster.call(cluster.put(&unlocked, "later")).await;
+    let omitted = later.position.expect("a write has a position");
+    outcome(later);
     commit(&cluster, 1001, lower).await;
     let reply = listing.reply().await;
+    assert!(reply.position.is_some_and(|at| at.index < omitted.index));
     let mut expected = vec![first, second];
     expected.sort();
     assert_eq!((reply.revision, keys(reply)), (higher, expected));
