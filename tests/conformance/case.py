@@ -40,6 +40,8 @@ class Scenario:
     routes: str = ""
     # A compaction affects all keys, so such a scenario runs after the others.
     compacts: bool = False
+    # The number of endpoints that the program knows, if not all.
+    endpoints: int | None = None
 
     def supports(self, client: str) -> bool:
         return all(operation in CLIENTS[client].OPERATIONS for operation in self.operations)
@@ -133,7 +135,7 @@ class Case:
             async with contextlib.AsyncExitStack() as stack, asyncio.timeout(CASE_LIMIT_S):
                 stack.push_async_callback(self.proxy.close)
                 await self.proxy.start()
-                self.program = CLIENTS[self.client](self.options, self.proxy.urls)
+                self.program = CLIENTS[self.client](self.options, self.proxy.urls[:self.scenario.endpoints])
                 stack.push_async_callback(self.program.close)
                 await self.scenario.run(self)
             assert self.fault != "none" or self._called >= set(self.scenario.operations), "a declared operation was not called"

@@ -93,11 +93,13 @@ class Recipe:
         await self.check_and_release(case, token)
 
     async def cancelled_copy(self, case: Case) -> None:
-        """A copy of the request waits at the node that fails, and is cancelled after the original has been granted."""
-        failing = len(case.proxy.nodes)
-        case.proxy.nodes = [case.proxy.nodes[1], *case.proxy.nodes[1:], case.proxy.nodes[0]]
+        """A copy of the request waits at the node that fails, and is cancelled after the original has been granted.
+
+        The program has one endpoint. After a failover it would enter again, behind the entry that the copy keeps.
+        """
+        case.proxy.nodes = [case.proxy.nodes[1], case.proxy.nodes[0]]
         async with self.behind_rival(case, WAIT_S) as waiter:
-            copy = case.proxy.spawn(case.proxy.send_copy(failing, case.proxy.last_requests[self.enter]))
+            copy = case.proxy.spawn(case.proxy.send_copy(1, case.proxy.last_requests[self.enter]))
             await asyncio.sleep(1)
             await case.start_outage()
         copy.cancel()
@@ -146,7 +148,7 @@ class Recipe:
     def queue_scenarios(self, name: str) -> list[Scenario]:
         """Renewals do not depend on the kind of a lock, so the other kinds omit them."""
         return [
-            Scenario(f"{name}-cancelled-copy", HOLDING, self.cancelled_copy, ("freeze-node",)),
+            Scenario(f"{name}-cancelled-copy", HOLDING, self.cancelled_copy, ("freeze-node",), endpoints=1),
             Scenario(f"{name}-waiting", HOLDING, self.waiting, routes=self.enter),
             Scenario(f"{name}-refused", ("lock",), self.refused, routes=self.enter),
             Scenario(name, HOLDING, self.free, routes="POST /v1/locks"),
@@ -158,7 +160,7 @@ class Recipe:
             Scenario(f"{name}-renewed", operations, self.renewed, routes="keepalive|GET"),
             Scenario(f"{name}-disconnected", operations, self.disconnected, ("delay-response", "lose-response"), "POST"),
             Scenario(f"{name}-forced", (*operations, "lock.wait_lost"), self.forced, routes="GET"),
-            Scenario(f"{name}-cancelled-copy", operations, self.cancelled_copy, ("freeze-node",)),
+            Scenario(f"{name}-cancelled-copy", operations, self.cancelled_copy, ("freeze-node",), endpoints=1),
             Scenario(f"{name}-waiting", operations, self.waiting, routes=self.enter),
             Scenario(name, operations, self.free),
         ]
