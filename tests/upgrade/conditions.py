@@ -37,7 +37,7 @@ def check_conditions(cluster: MixedCluster, node: int, level: int) -> None:
     send("POST", "/v1/txn", {"if": [{"key": name, "value": {"a": 1}}], "then": [{"delete": {"key": name}}]})
     expect(key, "value", None if level >= RELEASE_0_5_LEVEL else {"a": 1})
 
-    # A checked instance and its index entry change in one transaction. The check connects to the node itself.
+    # The index entry changes with its checked instance. The check connects to the node itself.
     host, port = cluster.endpoints[node - 1].rsplit(":", 1)
     instance = {"address": host, "port": int(port), "check": {"tcp": int(port), "interval": 1}, "critical_after": 60}
     for method, content, version in (("PUT", json.dumps(instance), 1), ("DELETE", None, None)):

@@ -1,7 +1,7 @@
 //! The index of the instances that have a health check.
 //!
-//! An entry changes in the same transaction as its instance. Releases up to 0.4.0 wrote it separately, so their data and
-//! their backups can lack an entry or have a stale one. The routers therefore reconcile the index with the registry.
+//! From format level 13, an entry changes in the same transaction as its instance. Earlier levels write it separately, so their
+//! data and backups can lack an entry or have a stale one. The routers therefore reconcile the index with the registry.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

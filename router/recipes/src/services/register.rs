@@ -4,7 +4,7 @@ use bytes::Bytes;
 use caucus_access::{AuthAction, Frontend};
 use caucus_api::shard::Record;
 use caucus_api::txn::TxnBuilder;
-use caucus_ring::Revision;
+use caucus_ring::{FormatLevel, Revision};
 use caucus_router::{Completion, LeaseError, Outcome};
 use futures::future::{BoxFuture, FutureExt as _};
 use tokio::time::Instant;
@@ -179,8 +179,21 @@ async fn store_with_index(
             return Ok(None);
         }
     }
+    // Below level 13, a group that has moved a vnode refuses the leased puts of another participant. The entry then
+    // follows the instance, and the reconciliation of the index covers a crash between the two.
+    let (entry, later) = match frontend.supports(FormatLevel::Release0_5) {
+        true => (entry, None),
+        false => (TxnBuilder::new(), Some(entry)),
+    };
     let refused = match frontend.execute_with_index(steps, entry, deadline).await {
-        Ok(done) if done.held && done.problem.is_none() => return Ok(Some(done.store)),
+        Ok(done) if done.held && done.problem.is_none() => {
+            if let Some(entry) = later {
+                let system = frontend.as_system();
+                let indexed = system.execute(entry, None, deadline).await;
+                indexed.map_err(after_write)?;
+            }
+            return Ok(Some(done.store));
+        }
         Ok(_) => Ok(None),
         Err(error) if error.outcome == Outcome::NotApplied => Err(error.into()),
         Err(error) => return Err(error.into()),
