@@ -10,6 +10,7 @@ use caucus_tls::LogBudget;
 
 use crate::extensions::Extensions;
 use crate::progress::ProgressCache;
+use crate::quotas::QuotaMeters;
 use crate::{Audit, CallerIdentity, Passwords, UsageTracker};
 
 /// A router that acts for one principal and enforces its permissions (`access`). Clones are cheap.
@@ -28,6 +29,7 @@ pub(crate) struct FrontendShared {
     pub(crate) denial_log: LogBudget,
     pub(crate) account: UsageTracker,
     pub(crate) progress: ProgressCache,
+    pub(crate) quotas: QuotaMeters,
     pub(crate) activity: OnceLock<Arc<Activity>>,
     extensions: Extensions,
 }
@@ -46,6 +48,7 @@ impl Frontend {
                 denial_log: LogBudget::default(),
                 account: UsageTracker::default(),
                 progress: ProgressCache::default(),
+                quotas: QuotaMeters::default(),
                 activity: OnceLock::new(),
                 extensions: Extensions::default(),
             }),
