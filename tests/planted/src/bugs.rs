@@ -238,6 +238,17 @@ bugs! {
     /// Fencing tokens wrap around after a while.
     TOKEN_RESTARTS = "token-restarts", breaks [10], seen by ["locks", "replay"];
 
+    // ---- Operator commands (placement, shard/raft) ----
+
+    /// The catalog rejects the replacement of one of seven replicas. The controller proposes nothing else, and reports nothing.
+    REPAIR_EXCEEDS_REPLICA_LIMIT = "repair-exceeds-replica-limit", breaks [14], seen by ["liveness"];
+    /// A node with a full disk receives new replicas.
+    FULL_DISK_TAKES_REPLICAS = "full-disk-takes-replicas", breaks [13], seen by ["liveness"];
+    /// A new group is placed on silent nodes. It cannot be removed, the status omits it, and lease listings wait for it.
+    GROUP_ON_DEAD_NODES = "group-on-dead-nodes", breaks [13], seen by ["liveness"];
+    /// A leader changes the voters without a fresh response from a quorum of the new ones.
+    UNCONFIRMED_VOTERS = "unconfirmed-voters", breaks [13], seen by ["liveness"];
+
     // ---- Races between threads (shard), which only random pauses expose ----
 
     /// A group that receives vnodes publishes its new scope before it resets the feed, which lacks their changes.
