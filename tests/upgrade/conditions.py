@@ -55,6 +55,17 @@ def check_conditions(cluster: MixedCluster, node: int, level: int) -> None:
     cluster.ask(node, "DELETE", user)
     expect(user, "roles", None)
 
+    # A role stores a cost limit once the format level allows it, and keeps it when a client omits it.
+    role, limits = f"/v1/roles/{name}", {"bytes_per_s": 1000}
+    status, text = cluster.ask(node, "PUT", role, json.dumps({"limits": limits}))
+    if level >= RELEASE_0_5_LEVEL:
+        send("PUT", role, {})
+        expect(role, "limits", limits)
+        cluster.ask(node, "DELETE", role)
+    elif json.loads(text).get("limits") or status < 400:
+        raise Failed(f"node {node} accepted a cost limit at format level {level}: {text}")
+    expect(role, "limits", None)
+
     # The late retry runs again until the format level records responses.
     topic = f"/v1/topics/{name}"
     for count, headers in ((1, {"idempotency-key": name}), (2, None), (1, {"idempotency-key": name})):

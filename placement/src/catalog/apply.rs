@@ -94,7 +94,7 @@ impl Catalog {
     }
 
     /// Requires format level 3, because older nodes would not enforce permissions.
-    fn change_accounts(&mut self, change: caucus_accounts::Change) -> HandlerResult {
+    fn change_accounts(&mut self, mut change: caucus_accounts::Change) -> HandlerResult {
         let cluster = self.cluster.as_ref().ok_or(Refusal::NotInitialized)?;
         level::needs(cluster, FormatLevel::Accounts)?;
         if change.stores_sasl_credential() {
@@ -105,6 +105,9 @@ impl Catalog {
         }
         if matches!(change, caucus_accounts::Change::Atomic(_)) {
             level::needs(cluster, FormatLevel::Release0_5)?;
+        }
+        if !cluster.pending.supports(FormatLevel::Release0_5) {
+            change.drop_cost_limits();
         }
         if change.records_restore() {
             level::needs(cluster, FormatLevel::HoldsAndFollowing)?;

@@ -37,7 +37,13 @@ impl Catalog {
             Some(FollowCommand::Advance(frontier)) if is_driver => {
                 ceiling::raise(&mut self.ceiling, Revision(frontier))
             }
-            Some(FollowCommand::CopyAccounts(changes)) if is_driver => self.copy_accounts(changes),
+            Some(FollowCommand::CopyAccounts(mut copied)) if is_driver => {
+                if !cluster.pending.supports(FormatLevel::Release0_5) {
+                    let changes = copied.changes.iter_mut().flat_map(|it| &mut it.change);
+                    changes.for_each(caucus_accounts::Change::drop_cost_limits);
+                }
+                self.copy_accounts(copied)
+            }
             Some(FollowCommand::Advance(_) | FollowCommand::CopyAccounts(_)) | None => {
                 Err(Refusal::Superseded)
             }

@@ -168,7 +168,7 @@ impl Frontend {
         change: Change,
         deadline: Instant,
     ) -> Result<u64, AccountChangeError> {
-        self.check_sasl_level([&change])
+        self.check_format_level([&change])
             .map_err(|why| AccountChangeError::Other("mixed_versions".to_owned(), why))?;
         let change = ChangeEnvelope {
             change: Some(change),
@@ -188,6 +188,29 @@ impl Frontend {
         // If this refresh fails, the auth_cache catches up in the background.
         self.shared.auth_cache.refresh(deadline).await;
         Ok(operated.change)
+    }
+
+    /// Rejects fields that the format level lacks. A placement leader of an older release would silently drop them.
+    pub(crate) fn check_format_level<'a>(
+        &self,
+        changes: impl IntoIterator<Item = &'a Change>,
+    ) -> Result<(), String> {
+        for change in changes {
+            let (what, level) = if change.stores_sasl_credential() {
+                ("the SASL credential", FormatLevel::Zxids)
+            } else if change.stores_cost_limits() {
+                ("a cost or connection limit", FormatLevel::Release0_5)
+            } else {
+                continue;
+            };
+            if !self.supports(level) {
+                let (name, level) = (change.summary().1, level.number());
+                return Err(format!(
+                    "{what} of `{name}` requires format level {level}; run `caucus cluster upgrade`"
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// Enables authentication.

@@ -245,7 +245,8 @@ impl Frontend {
         let saved_splits = metadata.splits.take();
         let mut plan = MetadataPlan::new(metadata, known.accounts(), map.rules())?;
         // The CLI would take `mixed_versions` to mean that no metadata can be restored, and continue without it.
-        self.check_sasl_level(&plan.users).map_err(invalid)?;
+        self.check_format_level(plan.users.iter().chain(&plan.definitions))
+            .map_err(invalid)?;
         let splits = SplitPlan::new(saved_splits, &map, &mut plan.result);
         if dry_run {
             return Ok(plan.result);
@@ -299,7 +300,7 @@ impl Frontend {
         use AccountRefusal::{RoleExists, UserExists};
         let options = ChangeOptions {
             must_exist: Some(false),
-            keeps_roles: false,
+            ..ChangeOptions::default()
         };
         let added = self.change_accounts_atomically(vec![change], options, deadline);
         match added.await {

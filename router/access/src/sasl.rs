@@ -4,9 +4,7 @@
 //! sufficient to authenticate over SASL, so a user has one only on request.
 
 use bytes::Bytes;
-use caucus_accounts::Change;
 use caucus_client::AuthSnapshot;
-use caucus_ring::FormatLevel;
 use caucus_router::{Denial, Error, Outcome};
 use md5::{Digest as _, Md5};
 use tokio::time::Instant;
@@ -130,24 +128,6 @@ impl Frontend {
         );
         let draft = client.draft("sign_in", || user.into());
         client.record_denial(draft).await;
-    }
-
-    /// Rejects SASL credentials below format level 10. A placement leader of an older release would silently drop them.
-    pub(crate) fn check_sasl_level<'a>(
-        &self,
-        changes: impl IntoIterator<Item = &'a Change>,
-    ) -> Result<(), String> {
-        if self.supports(FormatLevel::Zxids) {
-            return Ok(());
-        }
-        let mut changes = changes.into_iter();
-        let Some(change) = changes.find(|change| change.stores_sasl_credential()) else {
-            return Ok(());
-        };
-        let (_, user) = change.summary();
-        Err(format!(
-            "the SASL credential of `{user}` requires format level 10; run `caucus cluster upgrade`"
-        ))
     }
 }
 

@@ -7,6 +7,7 @@ use caucus_accounts::{
     AccountChanges, Accounts, Change, ChangeEnvelope, FollowCommand, Quota, UserSpec,
 };
 use caucus_api::backup::ClusterMetadata;
+use caucus_ring::FormatLevel;
 
 use crate::error::{FollowResult, refused};
 use crate::{FollowError, Follower};
@@ -26,6 +27,13 @@ pub(crate) async fn copy(
     })?;
     let known = follower.current_accounts().await?;
     let changes = differences(known.accounts(), wanted, secret.to_vec().into())?;
+    let map = follower.router.map();
+    let is_outdated = map.is_some_and(|map| !map.pending().supports(FormatLevel::Release0_5));
+    if is_outdated && changes.iter().any(Change::stores_cost_limits) {
+        return refused(
+            "the limits of the source's roles require format level 13; run `caucus cluster upgrade`",
+        );
+    }
     for part in changes.chunks(ENTRY_CHANGES_MAX) {
         let changes = part
             .iter()

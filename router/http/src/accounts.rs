@@ -76,7 +76,7 @@ enum Privilege {
     Compact,
 }
 
-/// Per-node limits for each user with this role. An omitted field means unlimited.
+/// Per-node limits for each user with this role. 0 means unlimited, and so does an omitted field, unless noted.
 #[derive(Default, serde::Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(inline)]
@@ -87,6 +87,14 @@ struct WantedLimits {
     watches: Option<u32>,
     /// The maximum number of live leases.
     leases: Option<u32>,
+    /// The maximum number of bytes written and returned per second. If omitted, the limit is kept.
+    bytes_per_s: Option<u64>,
+    /// The maximum number of bytes scanned per second. If omitted, the limit is kept.
+    scanned_bytes_per_s: Option<u64>,
+    /// The maximum number of concurrent expensive requests, such as listings. If omitted, the limit is kept.
+    expensive_requests: Option<u32>,
+    /// The maximum number of open connections. If omitted, the limit is kept.
+    connections: Option<u32>,
 }
 
 /// The role's level of cluster privileges. Each level includes the previous ones.
@@ -219,6 +227,7 @@ async fn set_user(call: HttpCall<'_>, name: &str) -> Result<Answer, Problem> {
     let options = ChangeOptions {
         must_exist: check_condition(&call, before.is_some())?,
         keeps_roles: wanted.roles.is_none(),
+        kept_limits: None,
     };
     let roles = wanted.roles.or_else(|| Some(before?.roles.clone()));
     let mut all = roles.iter().flatten();
@@ -276,13 +285,26 @@ async fn set_role(call: HttpCall<'_>, name: &str) -> Result<Answer, Problem> {
         WantedDuty::Rebalance => ClusterPrivilege::Rebalance,
         WantedDuty::Admin => ClusterPrivilege::Admin,
     };
+    let limits = wanted.limits.unwrap_or_default();
+    // A client of an earlier release omits these limits when it rewrites a role.
+    options.kept_limits = Some(UserLimits {
+        bytes_per_s: limits.bytes_per_s.is_none().into(),
+        scanned_bytes_per_s: limits.scanned_bytes_per_s.is_none().into(),
+        expensive_requests: limits.expensive_requests.is_none().into(),
+        connections: limits.connections.is_none().into(),
+        ..UserLimits::default()
+    });
     let role = Role {
         permissions: permissions.collect::<Result<_, _>>()?,
         duty: duty as i32,
-        limits: wanted.limits.map(|limits| UserLimits {
+        limits: Some(UserLimits {
             requests: limits.requests_per_s.unwrap_or(0),
             watches: limits.watches.unwrap_or(0),
             leases: limits.leases.unwrap_or(0),
+            bytes_per_s: limits.bytes_per_s.unwrap_or(0),
+            scanned_bytes_per_s: limits.scanned_bytes_per_s.unwrap_or(0),
+            expensive_requests: limits.expensive_requests.unwrap_or(0),
+            connections: limits.connections.unwrap_or(0),
         }),
         compact: wanted
             .privileges
@@ -411,9 +433,13 @@ fn role(name: &str, role: &Role) -> Value {
     shown["privileges"] = Vec::from_iter(compacts.then_some("compact")).into();
     let limits = role.limits.unwrap_or_default();
     let limits = [
-        ("requests_per_s", limits.requests),
-        ("watches", limits.watches),
-        ("leases", limits.leases),
+        ("requests_per_s", u64::from(limits.requests)),
+        ("watches", limits.watches.into()),
+        ("leases", limits.leases.into()),
+        ("bytes_per_s", limits.bytes_per_s),
+        ("scanned_bytes_per_s", limits.scanned_bytes_per_s),
+        ("expensive_requests", limits.expensive_requests.into()),
+        ("connections", limits.connections.into()),
     ];
     for (word, most) in limits.into_iter().filter(|(_, most)| *most > 0) {
         shown["limits"][word] = most.into();

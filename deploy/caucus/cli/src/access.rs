@@ -125,7 +125,7 @@ pub enum Role {
     },
 }
 
-/// The per-node limits for each user with the role. An omitted limit means unlimited.
+/// The per-node limits for each user with the role. An omitted limit means unlimited, unless noted.
 #[derive(Debug, clap::Args, serde::Serialize)]
 pub struct RoleLimits {
     /// The maximum number of requests per second, per user and node.
@@ -137,6 +137,26 @@ pub struct RoleLimits {
     /// The maximum number of leases, per user and node.
     #[arg(long, value_name = "COUNT")]
     leases: Option<u32>,
+    /// The maximum number of bytes written and returned per second, per user and node.
+    /// Without this option, an existing role keeps its limit; 0 removes it.
+    #[arg(long, value_name = "BYTES")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    bytes_per_s: Option<u64>,
+    /// The maximum number of bytes scanned per second, per user and node.
+    /// Without this option, an existing role keeps its limit; 0 removes it.
+    #[arg(long, value_name = "BYTES")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    scanned_bytes_per_s: Option<u64>,
+    /// The maximum number of concurrent expensive requests, such as listings, per user and node.
+    /// Without this option, an existing role keeps its limit; 0 removes it.
+    #[arg(long, value_name = "COUNT")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expensive_requests: Option<u32>,
+    /// The maximum number of open connections, per user and node.
+    /// Without this option, an existing role keeps its limit; 0 removes it.
+    #[arg(long, value_name = "COUNT")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    connections: Option<u32>,
 }
 
 /// `caucus quota`.

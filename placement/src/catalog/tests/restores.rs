@@ -68,3 +68,28 @@ fn level_13_ends_several_restores_in_one_entry() {
     assert!(catalog.apply(end()).changed.accounts);
     assert!(catalog.accounts().restores().unfinished.is_empty());
 }
+
+#[test]
+fn level_13_stores_the_cost_limits_that_older_replicas_drop() {
+    use caucus_accounts::{NewRole, Role, UserLimits};
+    let limits = Some(UserLimits {
+        bytes_per_s: 1 << 40,
+        connections: 3,
+        ..UserLimits::default()
+    });
+    let set = AccountsChange::SetRole(NewRole {
+        name: "tenant".to_owned(),
+        role: Some(Role {
+            limits,
+            ..Role::default()
+        }),
+    });
+    let (mut catalog, entry) = (registered(), Command::ChangeAccounts(set).encode());
+    for (level, expected) in [(12, None), (13, limits)] {
+        for command in [Command::RaiseLevel(level), Command::decode(&entry).unwrap()] {
+            assert!(catalog.apply(command).answer.is_ok());
+        }
+        let stored = Accounts::read(catalog.accounts().records(0).into_iter()).unwrap();
+        assert_eq!(stored.role("tenant").unwrap().limits, expected);
+    }
+}

@@ -16,7 +16,15 @@ const PERMISSIONS_SHOWN = 8;
 const ACCESS = { readwrite: 'read and write', read: 'read', write: 'write' };
 const SCOPES = { prefix: 'prefix', key: 'key', from: 'range' };
 /** @type {Record<string, string>} */
-const LIMITS = { requests_per_s: 'Requests per second', watches: 'Watches', leases: 'Leases' };
+const LIMITS = {
+  requests_per_s: 'Requests per second',
+  watches: 'Watches',
+  leases: 'Leases',
+  bytes_per_s: 'Bytes per second',
+  scanned_bytes_per_s: 'Scanned bytes per second',
+  expensive_requests: 'Concurrent expensive requests',
+  connections: 'Connections',
+};
 const PRIVILEGES = {
   none: 'none',
   status: 'status: view the cluster',
@@ -127,10 +135,13 @@ function permissionsOf(values) {
 function edit(accounts, role) {
   const rows = h('div', null, role?.permissions.map(permissionRow));
   const add = () => rows.appendChild(permissionRow({ access: 'readwrite', prefix: '', isNew: true })).firstChild.focus();
+  const maximum = (/** @type {string} */ name) => (name.includes('bytes') ? Number.MAX_SAFE_INTEGER : 2 ** 32 - 1);
+  // Only 0 removes a cost limit.
+  const cleared = (/** @type {string} */ name) => (role?.limits?.[name] ? 0 : undefined);
   const limits = Object.entries(LIMITS).map(([name, label]) =>
     labelled(
       label,
-      input(name, { type: 'number', min: 1, max: 2 ** 32 - 1, value: role?.limits?.[name], placeholder: 'none' }),
+      input(name, { type: 'number', min: 1, max: maximum(name), value: role?.limits?.[name], placeholder: 'none' }),
     ),
   );
   const compacts = Boolean(role?.privileges.includes('compact'));
@@ -150,7 +161,7 @@ function edit(accounts, role) {
       permissions: permissionsOf(values),
       duty: values.get('duty'),
       privileges: isKept ? undefined : ['compact'].filter((privilege) => values.has(privilege)),
-      limits: Object.fromEntries(Object.keys(LIMITS).map((limit) => [limit, Number(values.get(limit)) || undefined])),
+      limits: Object.fromEntries(Object.keys(LIMITS).map((key) => [key, Number(values.get(key)) || cleared(key)])),
     });
     return `The role ${name} was saved.`;
   });

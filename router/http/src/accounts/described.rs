@@ -132,7 +132,9 @@ fn of_roles() -> Vec<Operation> {
         .list("privileges", word("compact"))
         .has(
             "limits?",
-            fields().numbers("requests_per_s? watches? leases?"),
+            fields()
+                .numbers("requests_per_s? watches? leases?")
+                .numbers("bytes_per_s? scanned_bytes_per_s? expensive_requests? connections?"),
         );
     let role = role.named("Role");
     vec![

@@ -5,7 +5,7 @@ use std::fmt;
 use bytes::Bytes;
 use prost::{Message, Oneof};
 
-use crate::{Alarm, Following, Permission, Quota, RestoreStart, Role};
+use crate::{Alarm, Following, Permission, Quota, RestoreStart, Role, UserLimits};
 
 /// The protobuf envelope of a change.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -170,9 +170,30 @@ pub struct ChangeOptions {
     /// Whether a user's current roles take the place of those in the change.
     #[prost(bool, tag = "2")]
     pub keeps_roles: bool,
+    /// A mask: a role keeps its current value of each cost limit that is not 0 here.
+    #[prost(message, optional, tag = "3")]
+    pub kept_limits: Option<UserLimits>,
 }
 
 impl Change {
+    /// Whether the change stores a cost limit, which requires format level 13.
+    pub fn stores_cost_limits(&self) -> bool {
+        let Change::SetRole(set) = self else {
+            return false;
+        };
+        let limits = set.role.as_ref().and_then(|role| role.limits);
+        limits.is_some_and(|limits| limits != limits.without_cost_limits())
+    }
+
+    /// Removes the cost limits, as a replica of an earlier release does when it decodes the change.
+    pub fn drop_cost_limits(&mut self) {
+        if let Change::SetRole(set) = self
+            && let Some(role) = &mut set.role
+        {
+            role.limits = role.limits.map(UserLimits::without_cost_limits);
+        }
+    }
+
     /// Whether the change stores a SASL credential.
     pub fn stores_sasl_credential(&self) -> bool {
         matches!(self, Change::SetUser(user) if !user.sasl_digest.is_empty())

@@ -76,14 +76,18 @@ impl Accounts {
 impl UserLimits {
     /// Returns the stricter value of each limit.
     fn and(self, other: UserLimits) -> UserLimits {
-        let lower = |one: u32, other: u32| match (one, other) {
-            (0, limit) | (limit, 0) => limit,
-            (one, other) => one.min(other),
-        };
+        fn lower<T: Ord + Default>(one: T, other: T) -> T {
+            let set = [one, other].into_iter().filter(|it| *it != T::default());
+            set.min().unwrap_or_default()
+        }
         UserLimits {
             requests: lower(self.requests, other.requests),
             watches: lower(self.watches, other.watches),
             leases: lower(self.leases, other.leases),
+            bytes_per_s: lower(self.bytes_per_s, other.bytes_per_s),
+            scanned_bytes_per_s: lower(self.scanned_bytes_per_s, other.scanned_bytes_per_s),
+            expensive_requests: lower(self.expensive_requests, other.expensive_requests),
+            connections: lower(self.connections, other.connections),
         }
     }
 }

@@ -150,6 +150,32 @@ pub struct UserLimits {
     /// The maximum number of live leases.
     #[prost(uint32, tag = "3")]
     pub leases: u32,
+    /// The maximum number of bytes written and returned per second. This field and the later ones are the cost limits,
+    /// which require format level 13.
+    #[prost(uint64, tag = "4")]
+    pub bytes_per_s: u64,
+    /// The maximum number of bytes scanned per second.
+    #[prost(uint64, tag = "5")]
+    pub scanned_bytes_per_s: u64,
+    /// The maximum number of concurrent expensive requests.
+    #[prost(uint32, tag = "6")]
+    pub expensive_requests: u32,
+    /// The maximum number of open connections.
+    #[prost(uint32, tag = "7")]
+    pub connections: u32,
+}
+
+impl UserLimits {
+    /// Returns the limits that exist below format level 13.
+    #[must_use]
+    pub fn without_cost_limits(self) -> UserLimits {
+        UserLimits {
+            requests: self.requests,
+            watches: self.watches,
+            leases: self.leases,
+            ..UserLimits::default()
+        }
+    }
 }
 
 /// A storage quota on a prefix, shared by all users. A limit of 0 means unlimited.

@@ -89,6 +89,10 @@ fn strictest_role_limit_applies_except_to_root() {
         requests,
         watches,
         leases: 0,
+        bytes_per_s: u64::from(requests),
+        scanned_bytes_per_s: u64::from(watches),
+        expensive_requests: requests,
+        connections: watches,
     };
     accounts.apply(Change::AddUser(named("a"))).unwrap();
     for (name, limits) in [

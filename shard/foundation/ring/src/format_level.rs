@@ -38,7 +38,7 @@ pub enum FormatLevel {
     /// The formats of release 0.5.0.
     ///
     /// - Catalog: it records rebalancing plans, their outcomes and pending node removals. One entry applies a
-    ///   conditional account change, or aborts rebalancing.
+    ///   conditional account change, or aborts rebalancing. Roles have cost and connection limits.
     /// - Requests: routers record responses. The outcome of a transaction holds its branches and small results. The
     ///   duplicate check precedes a participant's refusal and the refusal for a moved lease. The byte limit ignores
     ///   unused values, and JSON comparisons ignore whitespace.

@@ -46,6 +46,10 @@ const ROLE: &[Column] = &[
     ("Requests/s", "limits.requests_per_s", Count),
     ("Watches", "limits.watches", Count),
     ("Leases", "limits.leases", Count),
+    ("Bytes/s", "limits.bytes_per_s", Bytes),
+    ("Scanned/s", "limits.scanned_bytes_per_s", Bytes),
+    ("Expensive", "limits.expensive_requests", Count),
+    ("Connections", "limits.connections", Count),
     ("Permissions", "summary", Note),
 ];
 

@@ -1,6 +1,22 @@
 //! Changes that depend on the current accounts. The catalog evaluates them, because a router's copy may be stale.
 
-use crate::{AccountRefusal, Accounts, AtomicChanges, Change, RoleFormat};
+use crate::{AccountRefusal, Accounts, AtomicChanges, Change, RoleFormat, UserLimits};
+
+/// Copies the cost limits that `mask` selects.
+fn keep_limits(wanted: &mut UserLimits, current: UserLimits, mask: UserLimits) {
+    if mask.bytes_per_s != 0 {
+        wanted.bytes_per_s = current.bytes_per_s;
+    }
+    if mask.scanned_bytes_per_s != 0 {
+        wanted.scanned_bytes_per_s = current.scanned_bytes_per_s;
+    }
+    if mask.expensive_requests != 0 {
+        wanted.expensive_requests = current.expensive_requests;
+    }
+    if mask.connections != 0 {
+        wanted.connections = current.connections;
+    }
+}
 
 impl Accounts {
     pub(super) fn apply_atomically(
@@ -16,6 +32,13 @@ impl Accounts {
             {
                 let roles = next.user(&user.name).map(|known| known.roles.clone());
                 user.roles = roles.unwrap_or_default();
+            }
+            if let Some(mask) = options.kept_limits
+                && let Change::SetRole(set) = &mut change
+                && let Some(current) = next.role(&set.name).and_then(|role| role.limits)
+            {
+                let role = set.role.get_or_insert_default();
+                keep_limits(role.limits.get_or_insert_default(), current, mask);
             }
             if next.meets(&change, options.must_exist)? {
                 has_changed |= next.apply_in(format, change)?;
@@ -52,6 +75,7 @@ mod tests {
             options: Some(ChangeOptions {
                 must_exist,
                 keeps_roles,
+                kept_limits: None,
             }),
         })
     }
