@@ -40,6 +40,8 @@ impl ReadAhead {
         let Some(ReplyBody::Listed(listed)) = &mut reply.body else {
             return None;
         };
+        // The page that fetched the reply has reported its cost.
+        reply.scanned_bytes = 0;
         listed.items.retain(|item| item.key >= *start);
         (!listed.items.is_empty() || !listed.more).then(|| reply.clone())
     }

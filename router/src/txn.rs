@@ -35,6 +35,8 @@ pub struct Transacted {
     /// The transaction's position in its group's log. `None` for a cross-group transaction, which appears in several
     /// logs, for a read-only one, which appears in none, and for one that an earlier attempt executed.
     pub position: Option<Position>,
+    /// The [cost](caucus_api::scan_cost) of the reads in all groups, also if the transaction has a problem.
+    pub scanned_bytes: u64,
 }
 
 /// Returns the deadline for a step that starts now.
@@ -92,8 +94,11 @@ impl Router {
         let whole = self.txn_whole(txn, name, no_op_mode, next()).await;
         match removal {
             Some(removal) if pieces::needs_chunks(&whole) => {
+                let refused = whole.map_or(0, |whole| whole.scanned_bytes);
                 // This rare path is boxed to keep the common future small.
-                Box::pin(self.remove_in_pieces(removal, name, next)).await
+                let mut removed = Box::pin(self.remove_in_pieces(removal, name, next)).await?;
+                removed.scanned_bytes += refused;
+                Ok(removed)
             }
             Some(_) | None => whole,
         }
@@ -135,6 +140,7 @@ impl Router {
         mut no_op_mode: NoOpMode,
         deadline: Instant,
     ) -> Result<Transacted, Error> {
+        let mut scanned = 0;
         if let Some(name) = name {
             let under = TxnIdentity {
                 id: name.id(self.highest()),
@@ -142,7 +148,7 @@ impl Router {
                 at_least: Revision(0),
                 no_op_mode: NoOpMode::Execute,
             };
-            let transacted = self.txn_under(txn, under, deadline).await?;
+            let transacted = self.txn_under(txn, under, &mut scanned, deadline).await?;
             return transacted.ok_or_else(|| unexpected_reply(Outcome::NotApplied));
         }
         let reads = reads_only(txn);
@@ -164,7 +170,7 @@ impl Router {
                 at_least,
                 no_op_mode,
             };
-            match self.txn_under(txn, under, deadline).await {
+            match self.txn_under(txn, under, &mut scanned, deadline).await {
                 Ok(Some(transacted)) => return Ok(transacted),
                 // A guessed no-op must be confirmed by a read. A transaction that does modify something is executed.
                 Ok(None) => {
@@ -181,11 +187,12 @@ impl Router {
         }
     }
 
-    /// Returns `None` if the leader skipped the transaction.
+    /// Returns `None` if the leader skipped the transaction. `scanned` adds up the cost of the calls.
     async fn txn_under(
         &self,
         txn: &mut Txn,
         mut under: TxnIdentity,
+        scanned: &mut u64,
         deadline: Instant,
     ) -> Result<Option<Transacted>, Error> {
         let mut retry = Retry::new(true, under.id.sequence);
@@ -205,7 +212,7 @@ impl Router {
                     let sent =
                         self.run_target(target, &body, under.at_least.0, retry, deadline, None);
                     match sent.await {
-                        Ok(reply) => return transacted(reply),
+                        Ok(reply) => return transacted(reply, scanned),
                         Err(failed) => failed,
                     }
                 }
@@ -227,12 +234,14 @@ fn has_branches(txn: &Txn) -> bool {
     !txn.compares.is_empty() || operations.any(|it| matches!(it.operation, Some(TxnOp::Txn(_))))
 }
 
-fn transacted(reply: Reply) -> Result<Option<Transacted>, Error> {
+fn transacted(reply: Reply, scanned: &mut u64) -> Result<Option<Transacted>, Error> {
+    *scanned += reply.scan_cost();
     match reply.body {
         Some(ReplyBody::Txn(done)) => Ok(Some(Transacted {
             done,
             revision: Revision(reply.revision),
             position: reply.position,
+            scanned_bytes: *scanned,
         })),
         Some(ReplyBody::Skipped(_)) => Ok(None),
         Some(_) | None => Err(unexpected_reply(Outcome::Unknown)),

@@ -22,6 +22,8 @@ pub(crate) struct Caller {
     pub(crate) read_mark: Option<Box<ReadMark>>,
     /// Returned with a participant's vote, to save the decision an oracle round.
     pub(crate) early_grant: Option<Box<EarlyGrant>>,
+    /// The cost of the request's reads so far.
+    pub(crate) scanned_bytes: u64,
 }
 
 impl Caller {
@@ -35,6 +37,7 @@ impl Caller {
             gone: None,
             read_mark: None,
             early_grant: None,
+            scanned_bytes: 0,
         }
     }
 
@@ -90,6 +93,7 @@ impl Caller {
             position,
             read_mark: self.read_mark,
             early_grant: self.early_grant,
+            scanned_bytes: self.scanned_bytes,
             timing: self.timing.and_then(|(since, timing)| {
                 let answered_us = micros(since, Instant::now());
                 let timing = Timing {

@@ -82,6 +82,8 @@ pub struct Page {
     pub compacted: Revision,
     /// The record of the extra key that was read with the range.
     pub beside: Option<Box<Record>>,
+    /// The [cost](caucus_api::scan_cost) of the groups' reads, including the keys that they only counted or filtered.
+    pub scanned_bytes: u64,
 }
 
 /// One attempt to read a page, with one routing table.
@@ -194,7 +196,9 @@ impl PageQuery<'_> {
         let requests = replies.iter_mut().zip(groups);
         let behind = requests.filter(|(reply, _)| reply.revision < newest);
         let again = behind.map(|(reply, group)| async move {
+            let discarded = reply.scanned_bytes;
             *reply = send_request(group, Revision(newest)).await?;
+            reply.scanned_bytes += discarded;
             Ok::<(), RequestError>(())
         });
         try_join_all(again).await?;
@@ -235,20 +239,25 @@ impl PageQuery<'_> {
         });
         if listing.near {
             let near = router.send_to_any_replica(table, group, &body, deadline);
-            return near.await;
+            return near.await.map(with_cost);
         }
         if parts == 1 && listing.revision.is_none() {
             let local =
                 router.read_locally((table, group), &body, listing.mode, at_least, deadline);
             if let Some(reply) = local.await {
-                return Ok(reply);
+                return Ok(with_cost(reply));
             }
         }
         let retry = Retry::new(false, u64::from(group.0));
         let target = RouteTarget::Group(table, group);
         let sent = router.run_target(target, &body, at_least.0, retry, deadline, None);
-        sent.await
+        sent.await.map(with_cost)
     }
+}
+
+fn with_cost(mut reply: Reply) -> Reply {
+    reply.scanned_bytes = reply.scan_cost();
+    reply
 }
 
 /// Returns the highest modification revision among the keys that a group listed.
@@ -265,6 +274,7 @@ fn page(replies: Vec<Reply>, listing: &Listing, at_least: Revision) -> Result<Pa
     let lowest = lowest.map_or(at_least, Revision);
     let mut pages = Vec::with_capacity(replies.len());
     let (mut count, mut bytes, mut hash, mut compacted) = (0, 0, 0_u64, 0);
+    let scanned_bytes = replies.iter().map(|reply| reply.scanned_bytes).sum();
     let mut beside = None;
     for reply in replies {
         match reply.body {
@@ -289,5 +299,6 @@ fn page(replies: Vec<Reply>, listing: &Listing, at_least: Revision) -> Result<Pa
         hash,
         compacted: Revision(compacted),
         beside,
+        scanned_bytes,
     })
 }

@@ -35,6 +35,7 @@ impl Transacted {
             },
             revision: Revision(*revision),
             position: None,
+            scanned_bytes: 0,
         })
     }
 

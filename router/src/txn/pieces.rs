@@ -105,6 +105,7 @@ impl Router {
             start: None,
             has_deleted: false,
             result: Some(Removed::default()),
+            scanned_bytes: 0,
             _permit: permit,
         };
         tokio::spawn(deletion.run());
@@ -136,6 +137,7 @@ struct LargeDeletion {
     has_deleted: bool,
     /// `None` if a compaction has removed a part of the result, or if no caller needs it.
     result: Option<Removed>,
+    scanned_bytes: u64,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -195,6 +197,7 @@ impl LargeDeletion {
                     done,
                     // The deletion spans several log entries.
                     position: None,
+                    scanned_bytes: self.scanned_bytes,
                 });
             }
             Err(error) => error,
@@ -251,14 +254,16 @@ impl LargeDeletion {
         Instant::now() + self.router.options().timeout_max
     }
 
-    async fn send(&self, txn: Txn, name: Option<IdempotencyKey>) -> Result<TxnDone, Error> {
+    async fn send(&mut self, txn: Txn, name: Option<IdempotencyKey>) -> Result<TxnDone, Error> {
         let (router, deadline) = (&self.router, self.next_step());
         let sent = router.txn_whole(txn, name, NoOpMode::Execute, deadline);
-        Ok(Box::pin(sent).await?.done)
+        let sent = Box::pin(sent).await?;
+        self.scanned_bytes += sent.scanned_bytes;
+        Ok(sent.done)
     }
 
     /// Stores an idempotency key in the home group, and returns the revision of its first use.
-    async fn mark(&self, name: IdempotencyKey) -> Result<Revision, Error> {
+    async fn mark(&mut self, name: IdempotencyKey) -> Result<Revision, Error> {
         let home = &self.removal.home;
         let mut span = only(home);
         // The start of a range need not be a valid key.
@@ -283,7 +288,7 @@ impl LargeDeletion {
     }
 
     /// Returns what a deletion at a revision would report. Fails if that does not fit in one response.
-    async fn read(&self, revision: Option<Revision>) -> Result<Removed, Error> {
+    async fn read(&mut self, revision: Option<Revision>) -> Result<Removed, Error> {
         let mut listing = Listing {
             revision,
             keys_only: !self.removal.previous,
@@ -293,6 +298,7 @@ impl LargeDeletion {
         loop {
             let page = self.router.list(&listing, Revision(0), self.next_step());
             let page = page.await?;
+            self.scanned_bytes += page.scanned_bytes;
             all.count += page.items.len() as u64;
             if self.removal.previous {
                 bytes += page.items.iter().map(size).sum::<usize>();
@@ -326,6 +332,7 @@ impl LargeDeletion {
         };
         loop {
             let page = self.router.list(&listing, start, self.next_step()).await?;
+            self.scanned_bytes += page.scanned_bytes;
             if page.items.is_empty() {
                 return Ok(TxnDone {
                     revision: self.router.granted(self.next_step()).await?.0,

@@ -186,6 +186,7 @@ fn without_answers(reply: &Reply) -> Reply {
         revision: reply.revision,
         position: reply.position,
         timing: reply.timing,
+        scanned_bytes: reply.scanned_bytes,
         ..Reply::default()
     }
 }

@@ -18,6 +18,7 @@ pub(super) fn evaluate(
     budget: Option<Budget>,
     rules_version: u64,
     replica: &ReplicaView,
+    scanned: &mut u64,
 ) -> Option<Result<(ReplyBody, u64), Failure>> {
     let snapshot = replica.engine.snapshot();
     let metered = budget.map(|budget| MeteredReader::new(snapshot.as_ref(), budget));
@@ -25,7 +26,7 @@ pub(super) fn evaluate(
         Some(metered) => metered,
         None => snapshot.as_ref(),
     };
-    let response = evaluate_on(reader, request, rules_version, replica);
+    let response = evaluate_on(reader, request, rules_version, replica, scanned);
     match metered.and_then(MeteredReader::interruption) {
         None => Some(response.map(|body| (body, 0))),
         Some(interrupted) => scan_failure(interrupted).map(Err),
@@ -37,6 +38,7 @@ fn evaluate_on(
     request: &Evaluate,
     rules_version: u64,
     replica: &ReplicaView,
+    scanned: &mut u64,
 ) -> Result<ReplyBody, Failure> {
     let scope = &replica.scope;
     let rules_version = request.rules_version.unwrap_or(rules_version);
@@ -64,11 +66,17 @@ fn evaluate_on(
     // A read-only transaction may read at the revision at which it is evaluated.
     let revision = request.revision.max(request.base.saturating_add(1));
     let mut view = View::new(store, ReadAt::Revision(request.base), revision);
+    let response = respond(tree, request, &mut view);
+    *scanned = view.scanned_bytes.get();
+    response
+}
+
+fn respond(tree: &Txn, request: &Evaluate, view: &mut View<'_>) -> Result<ReplyBody, Failure> {
     if !request.answers {
-        let part = survey(tree, &view).map_err(engine_failure)?;
+        let part = survey(tree, view).map_err(engine_failure)?;
         return Ok(ReplyBody::Prepared(part));
     }
-    match txn::answer(tree, &request.path, &mut view) {
+    match txn::answer(tree, &request.path, view) {
         Ok(answers) => Ok(ReplyBody::Txn(TxnDone {
             revision: request.revision,
             path: request.path.clone(),

@@ -21,6 +21,7 @@ impl Reads {
         when: ReadAt,
         job: &ReadJob,
         view: &ReplicaView,
+        scanned: &mut u64,
     ) -> Option<Result<(ReplyBody, u64), Failure>> {
         let requested_vnodes = match view.scope.vnodes(&list.vnodes, job.rules_version) {
             Ok(requested_vnodes) => requested_vnodes,
@@ -41,7 +42,9 @@ impl Reads {
         let shortened = job.permit.as_ref().and_then(|it| it.shorten(list));
         let list = shortened.as_ref().unwrap_or(list);
         let mut budget = job.budget();
-        let mut listed = match self.read_page(view, &requested_vnodes, (list, when), &mut budget) {
+        let page = self.read_page(view, &requested_vnodes, (list, when), &mut budget);
+        *scanned = budget.scanned_bytes();
+        let mut listed = match page {
             Ok(listed) => listed,
             Err(interrupted) => return scan_failure(interrupted).map(Err),
         };

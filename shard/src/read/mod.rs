@@ -269,7 +269,10 @@ impl Reads {
             Some(barrier) if pinned.is_some_and(|at| at < view.highest) => barrier.position,
             Some(_) | None => view.position(),
         });
-        match self.execute(&job, pinned, &view) {
+        let mut scanned = 0;
+        let executed = self.execute(&job, pinned, &view, &mut scanned);
+        job.caller.scanned_bytes += scanned;
+        match executed {
             None => return Some(job.into_long()),
             Some(Ok((body, revision))) => {
                 self.replica.meters.read.increment(1);
@@ -288,6 +291,7 @@ impl Reads {
         job: &ReadJob,
         pinned: Option<u64>,
         view: &ReplicaView,
+        scanned: &mut u64,
     ) -> Option<Result<(ReplyBody, u64), Failure>> {
         let (scope, rules_version) = (&view.scope, job.rules_version);
         let at = job.what.at().or(pinned);
@@ -297,7 +301,7 @@ impl Reads {
                 let vnode = scope.vnode(&get.key, rules_version);
                 vnode.and_then(|vnode| self.get(get, when, vnode, view))
             }
-            ReadRequest::List(list) => self.list(list, when, job, view)?,
+            ReadRequest::List(list) => self.list(list, when, job, view, scanned)?,
             ReadRequest::History(request) => {
                 let vnode = scope.vnode(&request.key, rules_version);
                 vnode.and_then(|vnode| history(request, pinned, vnode, view))
@@ -306,7 +310,7 @@ impl Reads {
             ReadRequest::Evaluate(evaluate, set) => {
                 // A no-op check has a small limit of its own.
                 let budget = (set.has_ranges() && !evaluate.guess).then(|| job.budget());
-                evaluation::evaluate(evaluate, budget, rules_version, view)?
+                evaluation::evaluate(evaluate, budget, rules_version, view, scanned)?
             }
             ReadRequest::Replay(request) => replay(request, rules_version, view),
         };

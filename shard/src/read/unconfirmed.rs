@@ -135,7 +135,10 @@ impl Reads {
             self.fail(job, Failure::Invalid(why.to_owned()));
             return None;
         }
-        match self.execute(&job, None, &self.replica.published.view()) {
+        let mut scanned = 0;
+        let executed = self.execute(&job, None, &self.replica.published.view(), &mut scanned);
+        job.caller.scanned_bytes += scanned;
+        match executed {
             None => return Some(job.into_long()),
             Some(Ok((body, _))) => {
                 self.replica.meters.read.increment(1);

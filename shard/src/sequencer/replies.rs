@@ -52,7 +52,7 @@ pub(super) fn finish(
                     "each write of a batch must get exactly one verdict (protocols.md §2)"
                 );
                 ticket.settle();
-                return answer(jobs, applied, txns, meters);
+                return answer(charged(jobs, &applied), applied, txns, meters);
             }
             None => Failure::Internal("a log entry returned no result".to_owned()),
         },
@@ -73,6 +73,16 @@ pub(super) fn finish(
     for job in jobs.into_iter().flatten() {
         job.caller.fail(failure.clone());
     }
+}
+
+/// Adds the cost of each write's reads to its reply.
+fn charged(mut jobs: Vec<Option<WriteJob>>, applied: &AppliedBatch) -> Vec<Option<WriteJob>> {
+    for &(index, bytes) in &applied.scanned_bytes {
+        if let Some(job) = &mut jobs[index] {
+            job.caller.scanned_bytes += bytes;
+        }
+    }
+    jobs
 }
 
 fn answer(

@@ -32,6 +32,7 @@ use caucus_planted as planted;
 use caucus_ring::{ClusterMap, FormatLevel};
 use caucus_state::WriteKeys;
 use caucus_state::{PreparedTxns, txn};
+use caucus_sync::atomic::{AtomicU64, Ordering};
 use caucus_sync::{Mutex, watch};
 use prost::Message;
 use tokio::sync::{Semaphore, mpsc};
@@ -58,6 +59,8 @@ const DRIVING_MAX: usize = 4096;
 #[derive(Clone)]
 pub(crate) struct TxnCoordinator {
     parts: Arc<Inner>,
+    /// In a [`metered`](Self::metered) handle: the read cost of all its steps.
+    scanned_bytes: Option<Arc<AtomicU64>>,
 }
 
 struct Inner {
@@ -97,6 +100,28 @@ impl TxnCoordinator {
                 waiting: Arc::new(Semaphore::new(WAITING_MAX)),
                 driving: Arc::new(Semaphore::new(DRIVING_MAX)),
             }),
+            scanned_bytes: None,
+        }
+    }
+
+    /// Returns a handle for the steps of one request.
+    fn metered(&self) -> TxnCoordinator {
+        TxnCoordinator {
+            parts: self.parts.clone(),
+            scanned_bytes: Some(Arc::default()),
+        }
+    }
+
+    fn add_cost(&self, reply: &Reply) {
+        if let Some(total) = &self.scanned_bytes {
+            total.fetch_add(reply.scanned_bytes, Ordering::Relaxed);
+        }
+    }
+
+    /// Adds the read cost of the completed steps to the request's reply.
+    fn charge(&self, caller: &mut Caller) {
+        if let Some(total) = &self.scanned_bytes {
+            caller.scanned_bytes += total.load(Ordering::Relaxed);
         }
     }
 
@@ -127,7 +152,7 @@ impl TxnCoordinator {
 
     /// Reconstructs the response to a transaction that was already executed.
     pub(crate) fn replay(&self, job: WriteJob, stored: TxnDone) {
-        let this = self.clone();
+        let this = self.metered();
         tokio::spawn(async move { this.replay_response(job, stored).await });
     }
 
@@ -205,7 +230,7 @@ impl TxnCoordinator {
         if !matches!(sent, Ok(Ok(()))) {
             return Err(Failure::Deadline { unknown: false });
         }
-        body(answer.await.ok())
+        body(answer.await.ok().inspect(|reply| self.add_cost(reply)))
     }
 
     /// Executes an internal single-group transaction, only in `term`. The transaction may be applied even if this call
@@ -276,7 +301,7 @@ impl TxnCoordinator {
         if self.parts.reads.try_send(job).is_err() {
             return Err(queue_is_full("reads"));
         }
-        body(answer.await.ok())
+        body(answer.await.ok().inspect(|reply| self.add_cost(reply)))
     }
 
     pub(crate) async fn call_group(
@@ -295,7 +320,8 @@ impl TxnCoordinator {
         body: RequestBody,
         deadline: Instant,
     ) -> Result<Reply, Failure> {
-        self.parts.others.call_leader(group, body, deadline).await
+        let reply = self.parts.others.call_leader(group, body, deadline).await;
+        reply.inspect(|reply| self.add_cost(reply))
     }
 
     /// Calls [`OtherGroups::is_gone`]. A removed group had no keys and no prepared or decided transactions.

@@ -17,16 +17,18 @@ use crate::write::no_op::has_changed;
 impl TxnCoordinator {
     /// Serves a read-only transaction. With `unsure`, the transaction may turn out to write, which the reply then
     /// reports.
-    pub(crate) fn read_only(&self, job: WriteJob, unsure: bool) {
+    pub(crate) fn read_only(&self, mut job: WriteJob, unsure: bool) {
         let Ok(place) = self.parts.waiting.clone().try_acquire_owned() else {
             return job
                 .caller
                 .fail(Failure::Busy("read-only transactions".to_owned()));
         };
-        let this = self.clone();
+        let this = self.metered();
         tokio::spawn(async move {
             let (at, encoded, deadline) = (job.caller.at_least, job.encoded.clone(), job.deadline);
-            match this.read_as_of(encoded, at, deadline).await {
+            let read = this.read_as_of(encoded, at, deadline).await;
+            this.charge(&mut job.caller);
+            match read {
                 // A transaction with a problem is also left to execution, which reports the problem.
                 Ok(done) if unsure && (done.problem.is_some() || has_changed(&done.answers)) => {
                     job.caller.answer(ReplyBody::Skipped(Unit {}), at);

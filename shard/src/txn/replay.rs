@@ -12,12 +12,13 @@ use super::attempt::unknown;
 use crate::write::job::WriteJob;
 
 impl TxnCoordinator {
-    pub(super) async fn replay_response(&self, job: WriteJob, stored: TxnDone) {
+    pub(super) async fn replay_response(&self, mut job: WriteJob, stored: TxnDone) {
         let revision = stored.revision;
         let answer = match Write::decode(job.encoded.clone()) {
             Ok(write) => self.read_request_again(&write, stored, job.deadline).await,
             Err(error) => Err(Failure::Internal(error.to_string())),
         };
+        self.charge(&mut job.caller);
         match answer {
             Ok(done) => job.caller.answer(ReplyBody::Txn(done), revision),
             // The transaction has been executed, so the failure must not say that nothing was applied.

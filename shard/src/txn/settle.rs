@@ -59,7 +59,7 @@ impl TxnCoordinator {
             let busy = Failure::Busy("cross-group transactions".to_owned());
             return job.caller.fail(busy);
         };
-        let this = self.clone();
+        let this = self.metered();
         tokio::spawn(async move {
             let begun = Instant::now();
             let id = write.id.unwrap_or_default();
@@ -74,6 +74,7 @@ impl TxnCoordinator {
             // A caller whose request was rejected as expired needs the current revision.
             let highest = this.parts.replica.published.view().highest;
             job.caller.at_least = job.caller.at_least.max(highest);
+            this.charge(&mut job.caller);
             match end {
                 Some(end) => this.report_outcome(job.caller, end, begun),
                 None => job.caller.answer(ReplyBody::Skipped(Unit {}), 0),

@@ -4,6 +4,7 @@
 //! restarts on a blocking thread, so that heartbeats, writes and point reads are not delayed. There it stops at its
 //! deadline or when its caller cancels it.
 
+use caucus_api::scan_cost;
 use caucus_engine::Error;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -37,6 +38,7 @@ pub struct Budget {
     deadline: Option<Instant>,
     gone: Option<CancellationToken>,
     step_bytes: usize,
+    scanned_bytes: u64,
 }
 
 impl Budget {
@@ -46,6 +48,7 @@ impl Budget {
             deadline: None,
             gone: None,
             step_bytes: 0,
+            scanned_bytes: 0,
         }
     }
 
@@ -53,8 +56,7 @@ impl Budget {
     pub fn until(deadline: Instant) -> Budget {
         Budget {
             deadline: Some(deadline),
-            gone: None,
-            step_bytes: 0,
+            ..Budget::inline()
         }
     }
 
@@ -63,8 +65,14 @@ impl Budget {
         Budget { gone, ..self }
     }
 
+    /// Returns the cost of all charged records.
+    pub fn scanned_bytes(&self) -> u64 {
+        self.scanned_bytes
+    }
+
     /// Charges one record whose key and value total `bytes`.
     pub fn spend(&mut self, bytes: usize) -> Result<(), Interrupted> {
+        self.scanned_bytes += scan_cost::of_record(bytes);
         self.step_bytes += bytes + RECORD_OVERHEAD_BYTES;
         if self.step_bytes <= STEP_BYTES {
             return Ok(());

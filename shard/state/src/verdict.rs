@@ -10,6 +10,8 @@ use crate::txn::Holder;
 pub struct AppliedBatch {
     /// The verdicts.
     pub verdicts: Vec<WriteVerdict>,
+    /// The index and the read cost of each write that has one, in order. Only the responding replica collects them.
+    pub scanned_bytes: Vec<(usize, u64)>,
     /// The highest revision applied in the group, including this batch.
     pub highest: u64,
     /// The log position of the batch.

@@ -44,6 +44,7 @@ pub mod latches;
 pub mod limits;
 pub mod range;
 pub mod recovery;
+pub mod scan_cost;
 pub mod standby;
 pub mod txn;
 pub mod znode;

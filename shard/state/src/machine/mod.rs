@@ -100,6 +100,8 @@ pub struct GroupState {
     unix_ms: Option<u64>,
     /// Whether a local caller is waiting for the entry's result.
     needs_response: bool,
+    /// The cost of the current write's reads on this replica.
+    scanned_bytes: u64,
 }
 
 /// The first revision of a batch whose writes have none (protocols.md §6).
@@ -157,6 +159,7 @@ impl GroupState {
             level: 0,
             unix_ms: None,
             needs_response: true,
+            scanned_bytes: 0,
         };
         (state, published)
     }
@@ -196,6 +199,18 @@ impl GroupState {
         );
     }
 
+    /// Sets the limits, the format level and the clock for the writes of a batch.
+    fn set_batch_rules(&mut self, batch: &Batch) {
+        self.replaced = 0;
+        self.level = batch.level;
+        let has_time = self.applies(FormatLevel::Release0_5) && batch.unix_ms > 0;
+        self.unix_ms = has_time.then_some(batch.unix_ms);
+        self.room = match usize::try_from(batch.replace_max) {
+            Ok(max @ 1..TXN_BYTES_MAX) => max,
+            Ok(_) | Err(_) => TXN_BYTES_MAX,
+        };
+    }
+
     fn batch(
         &mut self,
         txn: &mut Txn,
@@ -213,15 +228,9 @@ impl GroupState {
         self.time = batch.time_ms.max(self.idempotent.names().newest);
         self.idempotent.forget(txn, batch.forget_before_ms);
         let changed_before = self.changes.len();
-        self.replaced = 0;
-        self.level = batch.level;
-        let has_time = self.applies(FormatLevel::Release0_5) && batch.unix_ms > 0;
-        self.unix_ms = has_time.then_some(batch.unix_ms);
-        self.room = match usize::try_from(batch.replace_max) {
-            Ok(max @ 1..TXN_BYTES_MAX) => max,
-            Ok(_) | Err(_) => TXN_BYTES_MAX,
-        };
+        self.set_batch_rules(batch);
         let mut verdicts = Vec::with_capacity(batch.writes.len());
+        let mut scanned_bytes = Vec::new();
         let mut block_end = batch.first_revision;
         let entry_bytes: usize = batch.writes.iter().map(Bytes::len).sum();
         for bytes in &batch.writes {
@@ -235,6 +244,10 @@ impl GroupState {
                 }
                 None => WriteVerdict::Refused(WriteRejection::Malformed),
             });
+            let scanned = std::mem::take(&mut self.scanned_bytes);
+            if scanned > 0 && self.needs_response {
+                scanned_bytes.push((verdicts.len() - 1, scanned));
+            }
             if batch.first_revision != NO_REVISION {
                 let count = write.as_ref().map_or(1, revision_count);
                 block_end = block_end.saturating_add(count.into());
@@ -258,6 +271,7 @@ impl GroupState {
         forgotten.remove(txn);
         Ok(AppliedBatch {
             verdicts,
+            scanned_bytes,
             highest: self.highest,
             at,
             first: batch.first_revision,

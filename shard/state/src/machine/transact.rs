@@ -201,7 +201,7 @@ impl GroupState {
     /// Evaluates a transaction. Returns its path, this group's share of the responses, and its local writes. `others`
     /// holds the results of the other participants.
     pub(super) fn evaluate(
-        &self,
+        &mut self,
         txn: &Txn,
         routing: &Routing,
         vnodes: &VnodeRanges,
@@ -211,7 +211,19 @@ impl GroupState {
         let occupied = self.occupied.clone();
         let store = self.store(txn, routing, vnodes, &occupied);
         let mut view = View::new(store, ReadAt::Now, revision).within(self.room);
-        let compared = txn::survey(tree, &view)?;
+        let evaluated = self.evaluate_in(&mut view, tree, others);
+        self.scanned_bytes = view.scanned_bytes.get();
+        evaluated
+    }
+
+    fn evaluate_in(
+        &self,
+        view: &mut View<'_>,
+        tree: &api::Txn,
+        others: &[Part],
+    ) -> Result<(Vec<bool>, Vec<Answer>, TxnWrites), ExecError> {
+        let (store, revision) = (view.store, view.revision);
+        let compared = txn::survey(tree, view)?;
         let found = match others {
             [] => compared,
             others => {
@@ -224,10 +236,11 @@ impl GroupState {
         };
         let path = txn::path(tree, &txn::holds(tree, &found));
         let theirs = || others.iter().flat_map(|part| &part.problems);
-        let answers = match txn::answer(tree, &path, &mut view) {
+        let answers = match txn::answer(tree, &path, view) {
             Err(ExecError::Problem(problem)) => {
                 let before = View::new(store, ReadAt::Now, revision).within(self.room);
                 let problems = txn::problems(tree, &before)?;
+                *view.scanned_bytes.get_mut() += before.scanned_bytes.get();
                 let first = txn::first_problem(tree, &path, problems.iter().chain(theirs()));
                 return Err(ExecError::Problem(first.unwrap_or(problem)));
             }
@@ -244,10 +257,10 @@ impl GroupState {
                 }
                 false => Bytes::new(),
             },
-            keys: view.written,
-            event_orders: view.event_orders,
-            layers: view.layers,
-            leases: view.leases,
+            keys: std::mem::take(&mut view.written),
+            event_orders: std::mem::take(&mut view.event_orders),
+            layers: view.layers.take(),
+            leases: std::mem::take(&mut view.leases),
         };
         Ok((path, answers, written))
     }
@@ -381,7 +394,7 @@ impl GroupState {
     }
 
     fn look(
-        &self,
+        &mut self,
         txn: &Txn,
         routing: &Routing,
         vnodes: &VnodeRanges,
@@ -391,12 +404,14 @@ impl GroupState {
         let occupied = self.occupied.clone();
         let store = self.store(txn, routing, vnodes, &occupied);
         let mut view = View::new(store, ReadAt::Now, revision).within(self.room);
-        let compared = txn::survey(tree, &view)?;
-        let tried = match self.needs_response {
+        let compared = txn::survey(tree, &view);
+        let tried = match self.needs_response && compared.is_ok() {
             true => txn::try_all_paths(tree, &mut view, self.applies(FormatLevel::Release0_5))?,
             // Only the deciding coordinator needs the problems and the results.
             false => Part::default(),
         };
+        self.scanned_bytes = view.scanned_bytes.get();
+        let compared = compared?;
         Ok(Part { compared, ..tried })
     }
 
@@ -518,6 +533,7 @@ impl GroupState {
         let mut view = View::decided(store, revision);
         let answers = txn::answer_decided(tree, path, &mut view)?;
         let (written, event_orders, leases) = (view.written, view.event_orders, view.leases);
+        self.scanned_bytes = view.scanned_bytes.get();
         self.published.load().transacted(&routing, tree, &written);
         let mut effects = self.effects(txn);
         effects.install_all(&routing, written, &event_orders, revision)?;

@@ -102,7 +102,12 @@ impl StateHarness {
         &mut self,
         entries: &[TestLogEntry],
     ) -> Result<Vec<Option<AppliedBatch>>, Error> {
-        self.answered(entries)
+        let mut batches = self.answered::<AppliedBatch>(entries)?;
+        // Tests compare the results of replicas, whose read costs depend on their caches.
+        for batch in batches.iter_mut().flatten() {
+            batch.scanned_bytes.clear();
+        }
+        Ok(batches)
     }
 
     /// Like `try_round`, for results of any type.

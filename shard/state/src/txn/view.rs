@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, btree_map};
 use bytes::Bytes;
 use caucus_api::limits::{SERIES_BYTES_MAX, TXN_BYTES_MAX, TXN_KEYS_MAX};
 use caucus_api::shard::{LeaseStep, LeaseStepped, Problem, Put, Record, Span};
-use caucus_api::{ProblemKind, ZnodeRefusal};
+use caucus_api::{ProblemKind, ZnodeRefusal, scan_cost};
 use caucus_engine::{Error, Reader, keys};
 use caucus_ring::{Vnode, VnodeRanges, VnodeSet};
 
@@ -112,13 +112,6 @@ impl LocalStore<'_> {
             None => read(),
         }
     }
-
-    fn load(&self, key: &[u8], stored: StoredRecord, needs: Needs) -> Result<Record, Error> {
-        match needs {
-            Needs::Head => Ok(stored.record),
-            Needs::Value => stored.load(self.reader, self.storage, key),
-        }
-    }
 }
 
 /// The source of a range's records, in key order.
@@ -167,6 +160,8 @@ pub struct View<'a> {
     pub leases: LeaseChanges,
     /// The remaining read budget, in bytes of keys and values.
     pub(super) room: Cell<usize>,
+    /// The cost of the reads so far. It differs between replicas, so no decision may depend on it.
+    pub scanned_bytes: Cell<u64>,
     /// Whether the current read neither charges values nor retains large ones.
     skips_values: Cell<bool>,
     /// Whether a result depends on a read that only the responding replica executes.
@@ -185,6 +180,7 @@ impl<'a> View<'a> {
             layers: None,
             leases: LeaseChanges::default(),
             room: Cell::new(TXN_BYTES_MAX),
+            scanned_bytes: Cell::new(0),
             skips_values: Cell::new(false),
             is_response_local: Cell::new(false),
         }
@@ -226,6 +222,7 @@ impl<'a> View<'a> {
             layers: self.layers.clone(),
             leases: self.leases.clone(),
             room: Cell::new(room),
+            scanned_bytes: Cell::new(0),
             skips_values: Cell::new(false),
             is_response_local: Cell::new(false),
             ..*self
@@ -243,6 +240,21 @@ impl<'a> View<'a> {
     /// Charges a fork's reads to this view.
     pub(super) fn join(&self, fork: &View<'_>) {
         self.room.set(fork.room.get());
+        self.add_cost(fork.scanned_bytes.get());
+    }
+
+    fn add_cost(&self, bytes: u64) {
+        self.scanned_bytes.set(self.scanned_bytes.get() + bytes);
+    }
+
+    fn load(&self, key: &[u8], stored: StoredRecord, needs: Needs) -> Result<Record, Error> {
+        if needs == Needs::Head {
+            return Ok(stored.record);
+        }
+        if stored.is_separate() {
+            self.add_cost(scan_cost::of_record(stored.value_bytes()));
+        }
+        stored.load(self.store.reader, self.store.storage, key)
     }
 
     /// Runs a read that is not charged to the budget.
@@ -272,6 +284,7 @@ impl<'a> View<'a> {
     /// Charges a record to the transaction's budget. A separately stored value counts like an inline one: the limit is
     /// part of the replicated behaviour, so it must not depend on the layout.
     fn take(&self, key: &[u8], stored: &StoredRecord) -> Result<(), ExecError> {
+        self.add_cost(scan_cost::of_record(key.len() + stored.record.value.len()));
         let content_type = &stored.record.content_type;
         let value_bytes = usize::from(!self.skips_values.get()) * stored.value_bytes();
         let bytes = RECORD_BYTES + key.len() + value_bytes + content_type.len();
@@ -302,7 +315,7 @@ impl<'a> View<'a> {
         needs: Needs,
     ) -> Result<Option<Record>, ExecError> {
         let found = self.find(vnode, key, None)?;
-        let found = found.map(|found| self.store.load(key, found, needs));
+        let found = found.map(|found| self.load(key, found, needs));
         Ok(found.transpose()?)
     }
 
@@ -332,7 +345,7 @@ impl<'a> View<'a> {
             (_, Some(written)) => Ok(written.clone()),
             (Some(vnode), None) => {
                 let found = self.store.find(vnode, key, self.when)?;
-                let found = found.map(|found| self.store.load(key, found, Needs::Value));
+                let found = found.map(|found| self.load(key, found, Needs::Value));
                 found.transpose()
             }
         }
@@ -382,7 +395,7 @@ impl<'a> View<'a> {
         record: &mut Record,
     ) -> Result<(), Error> {
         if let Some(stored) = unread.remove(key) {
-            *record = self.store.load(key, stored, Needs::Value)?;
+            *record = self.load(key, stored, Needs::Value)?;
         }
         Ok(())
     }
