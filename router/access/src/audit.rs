@@ -7,47 +7,59 @@
 //!
 //! Only an admitted draft can record a change, so a change that cannot be audited is refused before it is applied.
 
+mod denials;
 mod queue;
+mod subjects;
 
-use bytes::Bytes;
 use caucus_accounts::Access;
-use caucus_api::shard::{Span, Txn};
-use caucus_api::{Failure, TxnOp, ZnodeStepKind, znode};
+use caucus_api::Failure;
+use caucus_api::shard::Txn;
 use caucus_client::PlacementError;
-use caucus_router::{Error, LeaseError, Outcome, Reason};
+use caucus_router::{Error, LeaseError, Outcome, Reason, Transacted};
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use tokio::time::Instant;
 
+use self::denials::DenialSource;
 pub use self::queue::Audit;
+use self::subjects::range;
+pub(crate) use self::subjects::{keys, text_prefix, written};
 use super::{AccountChangeError, AuthAction};
-use crate::json::name;
 use crate::{Frontend, not_applied};
 
-/// The maximum number of keys listed in one line.
-const KEYS_MAX: usize = 20;
-
 /// An audit line that lacks only its result.
-pub(super) struct AuditDraft(Value);
+pub(super) struct AuditDraft(Value, Option<Box<Txn>>);
 
 /// The audit line of an admitted change. It is queued on drop, so a change whose client disconnects is recorded too.
 pub(super) struct PendingAuditLine {
     audit: Audit,
     line: Value,
     result: &'static str,
+    /// The transaction, whose result determines the written keys.
+    txn: Option<Box<Txn>>,
 }
 
 impl Drop for PendingAuditLine {
     fn drop(&mut self) {
         if !self.line.is_null() {
             self.line["result"] = self.result.into();
-            self.audit.push_change(self.line.take());
+            if self.result == "failed" {
+                subjects::summarize(&mut self.line);
+            }
+            for line in subjects::split(self.line.take()) {
+                self.audit.push_change(line);
+            }
         }
     }
 }
 
 impl PendingAuditLine {
+    /// Sets a subject that only the result reveals.
+    pub(super) fn set_subject(&mut self, about: Value) {
+        self.line["about"] = about;
+    }
+
     /// Drops the line of a change that was not applied, and that the node admits again.
     pub(super) fn discard(mut self) {
         self.line = Value::Null;
@@ -60,8 +72,10 @@ pub(super) struct AuditAdmission<'a>(Option<&'a Audit>);
 impl AuditAdmission<'_> {
     /// Begins the line of a change that is about to be sent.
     pub(super) fn begin(&self, draft: Option<AuditDraft>) -> Option<PendingAuditLine> {
+        let AuditDraft(line, txn) = draft?;
         Some(PendingAuditLine {
-            line: draft?.0,
+            line,
+            txn,
             audit: self.0?.clone(),
             result: "unknown",
         })
@@ -77,6 +91,26 @@ pub(super) fn audited<T, E: AuditResult>(
         line.result = done.as_ref().map_or_else(E::audit_result, |_| "done");
     }
     done
+}
+
+/// Like [`audited`], and narrows the line of a transaction to its executed writes.
+pub(super) fn audited_txn(
+    line: Option<PendingAuditLine>,
+    done: Result<Transacted, Error>,
+) -> Result<Transacted, Error> {
+    let Some(mut line) = line else {
+        return done;
+    };
+    if let Ok(transacted) = &done {
+        if transacted.done.problem.is_some() {
+            line.result = "failed";
+            return done;
+        }
+        if let Some(txn) = line.txn.take() {
+            line.set_subject(subjects::executed(&txn, &transacted.done));
+        }
+    }
+    audited(Some(line), done)
 }
 
 /// Maps an error to the `result` field of an audit line.
@@ -162,7 +196,15 @@ impl Frontend {
         if !about.is_null() {
             line["about"] = about;
         }
-        Some(AuditDraft(line))
+        Some(AuditDraft(line, None))
+    }
+
+    /// Starts an audit line if the transaction may write. Its result belongs to [`audited_txn`].
+    pub(super) fn draft_of(&self, txn: &Txn) -> Option<AuditDraft> {
+        let about = self.is_audited().then(|| written(txn));
+        let about = about.filter(|about| !about.is_null())?;
+        let AuditDraft(line, _) = self.draft("txn", || about)?;
+        Some(AuditDraft(line, Some(Box::new(txn.clone()))))
     }
 
     /// Waits until the audit log has room for the principal's changes.
@@ -201,11 +243,18 @@ impl Frontend {
 
     /// Records a denied request.
     pub(super) async fn record_denial(&self, draft: Option<AuditDraft>) {
-        if let Some(AuditDraft(mut line)) = draft
+        if let Some(AuditDraft(mut line, _)) = draft
             && let Some(audit) = &self.shared.audit
         {
             line["result"] = "denied".into();
-            audit.push_denial(line).await;
+            subjects::summarize(&mut line);
+            let source = match self.user_name() {
+                Some(user) => DenialSource::User(user.to_owned()),
+                None => DenialSource::Anonymous(self.caller.from.map(|from| from.ip())),
+            };
+            if audit.admit_denial(source, &line) {
+                audit.push_denial(line).await;
+            }
         }
     }
 
@@ -235,66 +284,6 @@ impl Frontend {
     }
 }
 
-/// Returns up to `KEYS_MAX` keys as JSON.
-pub(super) fn keys<'a>(keys: impl Iterator<Item = &'a [u8]>) -> Value {
-    let keys = keys.take(KEYS_MAX).map(key);
-    keys.collect::<Vec<_>>().into()
-}
-
-fn key(key: &[u8]) -> Value {
-    let mut named = json!({});
-    name(&mut named, "key", key);
-    named
-}
-
-fn range(start: &[u8], end: &[u8]) -> Value {
-    let mut named = json!({});
-    name(&mut named, "from", start);
-    if !end.is_empty() {
-        name(&mut named, "to", end);
-    }
-    named
-}
-
-/// Returns the keys and ranges that a transaction may write, or null if there are none.
-pub(super) fn written(txn: &Txn) -> Value {
-    let mut found = Vec::new();
-    collect(txn, &mut found);
-    match found.is_empty() {
-        true => Value::Null,
-        false => found.into(),
-    }
-}
-
-fn collect(txn: &Txn, found: &mut Vec<Value>) {
-    for operation in txn.then.iter().chain(&txn.otherwise) {
-        if found.len() >= KEYS_MAX {
-            return;
-        }
-        let one = |written: &Bytes| key(written);
-        match &operation.operation {
-            Some(TxnOp::Place(place)) => found.push(one(&place.key)),
-            Some(TxnOp::Change(change)) => found.push(one(&change.key)),
-            Some(TxnOp::Sequence(sequence)) => found.push(one(&sequence.prefix)),
-            Some(TxnOp::Remove(remove)) => found.extend(remove.span.as_ref().map(span)),
-            Some(TxnOp::Znodes(requested)) => {
-                let written = requested.steps.iter();
-                let written = written.filter(|step| step.kind() != ZnodeStepKind::Check);
-                found.extend(written.map(|step| one(&znode::key_of_step(&requested.root, step))));
-            }
-            Some(TxnOp::Txn(inner)) => collect(inner, found),
-            Some(TxnOp::Range(_) | TxnOp::Lease(_)) | None => {}
-        }
-    }
-}
-
-fn span(span: &Span) -> Value {
-    match span.range {
-        true => range(&span.start, &span.end),
-        false => key(&span.start),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::mpsc;
@@ -307,7 +296,7 @@ mod tests {
         let append = move |text: &[u8]| sender.send(text.to_vec()).map_err(std::io::Error::other);
         let (audit, writing) = Audit::new(append, drop);
         let begin =
-            |did| AuditAdmission(Some(&audit)).begin(Some(AuditDraft(json!({ "did": did }))));
+            |did| AuditAdmission(Some(&audit)).begin(Some(AuditDraft(json!({ "did": did }), None)));
         drop(begin("put"));
         begin("txn").unwrap().discard();
         assert_eq!(audited::<_, Error>(begin("delete"), Ok(())), Ok(()));

@@ -8,7 +8,7 @@ use caucus_ring::Revision;
 use caucus_router::{Error, IdempotencyKey, Reason};
 use tokio::time::Instant;
 
-use crate::audit::audited;
+use crate::audit::audited_txn;
 use crate::{AuthAction, Frontend, not_applied};
 
 impl Frontend {
@@ -53,7 +53,7 @@ impl Frontend {
         let line = self.admit_txn(&mut txn, deadline).await?;
         txn.then.extend(index.build().then);
         let work = self.shared.router.txn(txn, None, deadline);
-        ExecutedTxn::new(audited(line, work.await)?, false)?.within_limits()
+        ExecutedTxn::new(audited_txn(line, work.await)?, false)?.within_limits()
     }
 }
 

@@ -81,7 +81,7 @@ impl Frontend {
                 self.enter(AuthAction::SignedIn, deadline).await?;
                 self.check_alarms(StoreEffect::Adds)?;
                 self.check_lease_limit(deadline).await?;
-                None
+                self.draft("grant_lease", || serde_json::Value::Null)
             }
             ForwardedAction::Renew(id) => {
                 self.enter(AuthAction::SignedIn, deadline).await?;

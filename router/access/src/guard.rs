@@ -22,7 +22,7 @@ use tokio::time::Instant;
 
 use super::AuthAction;
 use super::alarms::StoreEffect;
-use super::audit::{self, AuditDraft, PendingAuditLine, audited};
+use super::audit::{self, PendingAuditLine, audited, audited_txn};
 use crate::Frontend;
 
 /// Key operations, with the same semantics as the router's.
@@ -217,7 +217,7 @@ impl Frontend {
     ) -> Result<Transacted, Error> {
         let line = self.admit_txn(&mut txn, deadline).await?;
         let work = self.shared.router.txn(txn, name, deadline);
-        audited(line, work.await)
+        audited_txn(line, work.await)
     }
 
     /// Checks a transaction against alarms, lease permissions and quotas, and begins its audit line.
@@ -245,16 +245,7 @@ impl Frontend {
         self.check_quota_for_txn(&txn, next()).await?;
         let line = self.admit_change(self.draft_of(&txn), next()).await?;
         let work = self.shared.router.txn_unless_no_op(txn, no_op_mode, next);
-        audited(line, work.await)
-    }
-
-    /// Starts an audit line if the transaction may write.
-    fn draft_of(&self, txn: &Txn) -> Option<AuditDraft> {
-        let written = self.is_audited().then(|| audit::written(txn))?;
-        match written.is_null() {
-            true => None,
-            false => self.draft("txn", || written),
-        }
+        audited_txn(line, work.await)
     }
 
     /// Authorizes each operation separately: denied operations fail, and the others are executed.

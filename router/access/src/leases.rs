@@ -128,10 +128,16 @@ impl Frontend {
         self.enter(AuthAction::SignedIn, deadline).await?;
         self.check_effect(|| StoreEffect::Adds)?;
         self.check_lease_limit(deadline).await?;
+        let draft = self.draft("grant_lease", || id.map(|id| id.to_string()).into());
+        let mut line = self.admit_change(draft, deadline).await?;
         let this = self.clone();
         let granting = async move {
             let (router, owner) = (&this.shared.router, this.new_owner());
-            router.grant_to(owner, id, ttl_s, name, deadline).await
+            let granted = router.grant_to(owner, id, ttl_s, name, deadline).await;
+            if let (Some(line), Ok(granted)) = (&mut line, &granted) {
+                line.set_subject(granted.id.to_string().into());
+            }
+            crate::audit::audited(line, granted)
         };
         let counted = self.count_grant(granting, |granted: &Granted| Some(granted.id));
         counted.await

@@ -145,6 +145,9 @@ impl Frontend {
     }
 
     fn log_refusal(&self, budget: &LogBudget, what: &str, user: Option<&str>, reason: &str) {
+        const TEXT_BYTES_MAX: usize = 1024;
+        let user = user.map(|user| audit::text_prefix(user, TEXT_BYTES_MAX));
+        let reason = audit::text_prefix(reason, TEXT_BYTES_MAX);
         if let Some(suppressed) = budget.admit(self.caller.from, reason) {
             let from = self.caller.from.map(tracing::field::display);
             tracing::warn!(from, user, reason, suppressed, "client refused: {what}");

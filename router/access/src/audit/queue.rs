@@ -7,11 +7,14 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use caucus_sync::Mutex;
 use caucus_sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use serde_json::Value;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout, timeout_at};
+
+use super::denials::{DenialBudget, DenialSource};
 
 /// The maximum number of denials that wait to be written.
 const DENIALS_MAX: usize = 10_000;
@@ -33,7 +36,8 @@ pub struct Audit {
 struct QueueState {
     is_failing: AtomicBool,
     denials: Arc<Semaphore>,
-    /// The number of denials that found the queue full, and that no line reports yet.
+    budget: Mutex<DenialBudget>,
+    /// The number of denials that exceeded the budget or found the queue full, and that no line reports yet.
     dropped_denials: AtomicU64,
 }
 
@@ -58,6 +62,7 @@ impl Audit {
         let state = Arc::new(QueueState {
             is_failing: AtomicBool::new(false),
             denials: Arc::new(Semaphore::new(DENIALS_MAX)),
+            budget: Mutex::new(DenialBudget::default()),
             dropped_denials: AtomicU64::new(0),
         });
         let shared = state.clone();
@@ -90,6 +95,17 @@ impl Audit {
     /// Queues the line of a confirmed change.
     pub(super) fn push_change(&self, line: Value) {
         self.push(line, None);
+    }
+
+    /// Returns whether the line of a denial fits its source's budget, and counts it as dropped otherwise.
+    pub(super) fn admit_denial(&self, source: DenialSource, line: &Value) -> bool {
+        let bytes = line.to_string().len();
+        let mut budget = self.state.budget.lock().expect("the mutex is not poisoned");
+        let fits = budget.admit(source, bytes, Instant::now());
+        if !fits {
+            self.state.dropped_denials.fetch_add(1, Ordering::Relaxed);
+        }
+        fits
     }
 
     /// Queues the line of a denial. If the queue is full, this waits for a working log, and only counts the line otherwise.
@@ -164,8 +180,6 @@ async fn write(
 
 #[cfg(test)]
 mod tests {
-
-    use caucus_sync::Mutex;
     use serde_json::json;
 
     use super::*;
