@@ -116,10 +116,17 @@ fn may_transact(effective_permissions: &EffectivePermissions, txn: &Txn) -> bool
             }
             Some(TxnOp::Sequence(sequence)) => {
                 effective_permissions.may(Access::ReadWrite, &sequence.counter)
-                    && effective_permissions.may(Access::Write, &sequence.prefix)
+                    && may_number(effective_permissions, &sequence.prefix)
             }
             Some(TxnOp::Znodes(requested)) => requested.steps.iter().all(|step| {
                 let access = match step.kind() {
+                    ZnodeStepKind::Create if step.is_sequential => {
+                        let name = step.path.get(1..).unwrap_or_default();
+                        return may_number(
+                            effective_permissions,
+                            &[&requested.root[..], name].concat(),
+                        );
+                    }
                     ZnodeStepKind::Check => Access::Read,
                     _ => Access::Write,
                 };
@@ -130,14 +137,22 @@ fn may_transact(effective_permissions: &EffectivePermissions, txn: &Txn) -> bool
         })
 }
 
+/// Whether the user may write every key that appends a number to `prefix`. A number starts with `-` or a digit.
+fn may_number(effective_permissions: &EffectivePermissions, prefix: &[u8]) -> bool {
+    let (start, end) = ([prefix, b"-"].concat(), [prefix, b":"].concat());
+    effective_permissions.may_all(Access::Write, &start, &end)
+}
+
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
     use caucus_accounts::{Accounts, Change, NewUser, Permission, RoleBinding};
+    use caucus_api::shard::{Sequence, ZnodeStep, Znodes};
     use caucus_api::txn::TxnBuilder;
 
     use super::*;
 
+    /// A final `$` denotes a single key.
     fn permissions_of(permissions: &[(&str, Access)]) -> EffectivePermissions {
         let mut accounts = Accounts::default();
         let name = || "a".to_owned();
@@ -152,11 +167,12 @@ mod tests {
             role: name(),
         }));
         for (prefix, access) in permissions {
-            changes.push(Change::Permit(Permission::below(
-                "a",
-                prefix.as_bytes(),
-                *access,
-            )));
+            let mut permission =
+                Permission::below("a", prefix.trim_end_matches('$').as_bytes(), *access);
+            if prefix.ends_with('$') {
+                permission.range_end = Bytes::new();
+            }
+            changes.push(Change::Permit(permission));
         }
         for change in changes {
             accounts.apply(change).expect("the change is valid");
@@ -207,6 +223,40 @@ mod tests {
                 !AuthAction::Txn(&txn).is_granted(&effective_permissions),
                 "{txn:?}"
             );
+        }
+    }
+
+    #[test]
+    fn a_sequential_create_requires_permission_on_its_numbered_keys() {
+        let create = |path: &'static str| {
+            TxnOp::Znodes(Znodes {
+                root: znode::root("t"),
+                steps: vec![ZnodeStep {
+                    kind: ZnodeStepKind::Create as i32,
+                    path: path.into(),
+                    is_sequential: true,
+                    ..ZnodeStep::default()
+                }],
+                ..Znodes::default()
+            })
+        };
+        let sequence = TxnOp::Sequence(Sequence {
+            counter: "/n".into(),
+            prefix: "/m".into(),
+            ..Sequence::default()
+        });
+        for (operation, narrow, wide) in [
+            (create("/q"), "/@zk/t/q$", "/@zk/t/q"),
+            (create("/"), "/@zk/t/\0", "/@zk/t/"),
+            (sequence, "/m$", "/m"),
+        ] {
+            let txn = TxnBuilder::new().operation(operation).build();
+            let granted = [narrow, wide].map(|keys| {
+                let permissions =
+                    permissions_of(&[(keys, Access::Write), ("/n", Access::ReadWrite)]);
+                AuthAction::Txn(&txn).is_granted(&permissions)
+            });
+            assert_eq!(granted, [false, true], "{wide}");
         }
     }
 }

@@ -26,6 +26,13 @@ impl EtcdServices {
         request: &TxnRequest,
         call_deadlines: CallDeadlines,
     ) -> Result<TxnResponse, Status> {
+        // As in etcd, the branch that is not taken also requires permission.
+        let whole = tree::txn(request);
+        let allowed = self.frontend.allow(
+            caucus_access::AuthAction::Txn(&whole),
+            call_deadlines.next(),
+        );
+        allowed.await.map_err(reply::refused)?;
         let spans = spans(request);
         let moment = self
             .moment(&spans, (0, true), call_deadlines.next())
