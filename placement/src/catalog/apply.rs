@@ -113,6 +113,9 @@ impl Catalog {
             level::needs(cluster, FormatLevel::HoldsAndFollowing)?;
         }
         let format = match cluster.pending.supports(FormatLevel::Privileges) {
+            true if cluster.pending.supports(FormatLevel::Release0_5) => {
+                RoleFormat::WithIncarnations
+            }
             true => RoleFormat::WithPrivileges,
             false => RoleFormat::Legacy,
         };

@@ -62,3 +62,29 @@ fn sasl_credentials_require_level_10() {
     let accounts = catalog.accounts();
     assert_eq!(accounts.user("ann").unwrap().sasl_digest, "digest");
 }
+
+#[test]
+fn only_users_created_from_level_13_have_an_incarnation() {
+    let set = |catalog: &mut Catalog| {
+        let user = UserSpec {
+            name: "ann".to_owned(),
+            password: Some("hash".to_owned()),
+            ..UserSpec::default()
+        };
+        run(
+            catalog,
+            Command::ChangeAccounts(AccountsChange::SetUser(user)),
+        );
+        catalog.accounts().user("ann").unwrap().incarnation
+    };
+    let (mut catalog, needed) = (registered(), FormatLevel::Release0_5.number());
+    for level in [needed - 1, needed] {
+        run(&mut catalog, Command::RaiseLevel(level));
+        assert_eq!(set(&mut catalog), 0);
+    }
+    let delete = AccountsChange::DeleteUser("ann".to_owned());
+    run(&mut catalog, Command::ChangeAccounts(delete));
+    let recreated = set(&mut catalog);
+    assert_ne!(recreated, 0);
+    assert_eq!(set(&mut catalog), recreated);
+}

@@ -23,13 +23,25 @@ pub const PERMISSIONS_MAX: usize = 1_000;
 /// The maximum number of prefixes with a quota.
 pub const QUOTAS_MAX: usize = 100;
 
-/// The format in which roles are stored.
+/// The format in which roles and users are stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RoleFormat {
     /// Up to format level 5: every role with a write permission may compact. Replicas of older releases store the same bytes.
     Legacy,
     /// From format level 6 on: a role records the compaction privilege.
     WithPrivileges,
+    /// From format level 13 on: a new user also records its incarnation.
+    WithIncarnations,
+}
+
+impl RoleFormat {
+    /// Returns the incarnation of a user who is created at an accounts version.
+    fn incarnation(self, version: u64) -> u64 {
+        match self {
+            RoleFormat::Legacy | RoleFormat::WithPrivileges => 0,
+            RoleFormat::WithIncarnations => version,
+        }
+    }
 }
 
 impl Accounts {
@@ -62,7 +74,7 @@ impl Accounts {
                 was_off
             }
             Change::DisableAuth(()) => std::mem::take(&mut self.head.is_on),
-            Change::AddUser(user) => self.add_user(user, version)?,
+            Change::AddUser(user) => self.add_user(user, format, version)?,
             Change::SetPassword(NewUser { name, password }) => {
                 let mut user = self.user(&name).ok_or(AccountRefusal::NoUser)?.clone();
                 // A certificate-only user does not get a password.
@@ -72,7 +84,7 @@ impl Accounts {
                 (user.since, user.sasl_digest) = (version, Bytes::new());
                 self.put_user(name, user, version)?
             }
-            Change::SetUser(settled) => self.settle(settled, version)?,
+            Change::SetUser(settled) => self.settle(settled, format, version)?,
             Change::DeleteUser(name) => {
                 if self.head.is_on && name == ROOT {
                     return Err(AccountRefusal::RootRequired);
@@ -118,7 +130,12 @@ impl Accounts {
         Ok(has_changed)
     }
 
-    fn add_user(&mut self, added: NewUser, version: u64) -> Result<bool, AccountRefusal> {
+    fn add_user(
+        &mut self,
+        added: NewUser,
+        format: RoleFormat,
+        version: u64,
+    ) -> Result<bool, AccountRefusal> {
         let NewUser { name, password } = added;
         check_name(&name)?;
         if self.user(&name).is_some() {
@@ -127,6 +144,7 @@ impl Accounts {
         let user = User {
             password,
             since: version,
+            incarnation: format.incarnation(version),
             ..User::default()
         };
         self.put_user(name, user, version)
@@ -154,7 +172,12 @@ impl Accounts {
         self.put_role(set.name, role, format, version)
     }
 
-    fn settle(&mut self, settled: UserSpec, version: u64) -> Result<bool, AccountRefusal> {
+    fn settle(
+        &mut self,
+        settled: UserSpec,
+        format: RoleFormat,
+        version: u64,
+    ) -> Result<bool, AccountRefusal> {
         let UserSpec {
             name,
             password,
@@ -181,6 +204,7 @@ impl Accounts {
                 since: version,
                 roles,
                 sasl_digest,
+                incarnation: before.map_or(format.incarnation(version), |user| user.incarnation),
             },
         };
         self.put_user(name, user, version)
@@ -291,7 +315,9 @@ impl Accounts {
         role.compact = match format {
             RoleFormat::Legacy => None,
             // The first change of a legacy role records the privilege as it was before that change.
-            RoleFormat::WithPrivileges => role.compact.or(Some(before.is_some_and(Role::compacts))),
+            RoleFormat::WithPrivileges | RoleFormat::WithIncarnations => {
+                role.compact.or(Some(before.is_some_and(Role::compacts)))
+            }
         };
         if before == Some(&role) {
             return Ok(false);

@@ -96,6 +96,9 @@ pub struct User {
     /// The credential for SASL DIGEST-MD5, derived from the same password as `password`. Empty for none.
     #[prost(bytes = "bytes", tag = "60")]
     pub sasl_digest: Bytes,
+    /// The accounts version at which the user was created, or 0 if that was below format level 13.
+    #[prost(uint64, tag = "61")]
+    pub incarnation: u64,
 }
 
 impl fmt::Debug for User {
