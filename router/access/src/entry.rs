@@ -14,7 +14,7 @@ use http::header::{AUTHORIZATION, COOKIE as COOKIES};
 use http::{HeaderMap, HeaderValue};
 use tokio::time::{Instant, sleep};
 
-use super::{CallerIdentity, Principal, tokens};
+use super::{CallerIdentity, ConnectionSlot, Principal, tokens};
 use crate::Frontend;
 
 /// The cookie in which the console stores its token.
@@ -38,6 +38,8 @@ pub struct Peer {
     pub is_encrypted: bool,
     /// The connection's last authenticated user.
     pub seen: CachedAuth,
+    /// The connection's handle to the connection limits.
+    pub slot: ConnectionSlot,
 }
 
 /// Caches the user of a connection's last request, because the next request almost always has the same one.

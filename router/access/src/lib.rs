@@ -21,6 +21,7 @@ mod audit;
 mod auth_action;
 mod budget;
 mod combined;
+mod connections;
 mod contents;
 mod disconnects;
 mod entry;
@@ -64,6 +65,9 @@ pub use self::audit::Audit;
 pub use self::auth_action::AuthAction;
 pub use self::budget::{BudgetReservation, ConnectionBudget, RequestCharge};
 pub use self::combined::CombinedTxn;
+pub use self::connections::{
+    ClientConnections, ClientPort, ConnectionPermit, ConnectionSlot, PortLimiter,
+};
 pub use self::contents::{BackupSelection, ContentsError};
 pub use self::disconnects::{is_closed_by_client, log_disconnect, log_routine_disconnect};
 pub use self::entry::{CachedAuth, Peer, cookie};

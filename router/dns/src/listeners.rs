@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use caucus_access::{log_disconnect, log_routine_disconnect};
+use caucus_access::{ConnectionSlot, PortLimiter, log_disconnect, log_routine_disconnect};
 use caucus_metrics::BackgroundTask;
 use metrics::gauge;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -52,15 +52,20 @@ pub(crate) async fn serve_udp(socket: Arc<UdpSocket>, responder: Arc<Responder>)
 pub(crate) async fn serve_tcp(
     listener: TcpListener,
     responder: Arc<Responder>,
-    connections_max: usize,
+    limiter: PortLimiter,
 ) {
     let mut connections = JoinSet::new();
     let open = gauge!(CONNECTIONS);
     loop {
+        while connections.try_join_next().is_some() {}
         open.set(connections.len() as f64);
         tokio::select! {
-            accepted = listener.accept(), if connections.len() < connections_max => match accepted {
-                Ok((stream, _)) => _ = connections.spawn(serve_connection(stream, responder.clone())),
+            accepted = listener.accept() => match accepted {
+                Ok((stream, from)) => {
+                    let permit = limiter.admit(from).await;
+                    let serving = serve_connection(stream, permit.slot(), responder.clone());
+                    connections.spawn(permit.run(serving));
+                }
                 Err(error) => back_off(error).await,
             },
             Some(_) = connections.join_next() => {}
@@ -68,9 +73,10 @@ pub(crate) async fn serve_tcp(
     }
 }
 
-async fn serve_connection(mut stream: TcpStream, responder: Arc<Responder>) {
+async fn serve_connection(mut stream: TcpStream, slot: ConnectionSlot, responder: Arc<Responder>) {
     _ = stream.set_nodelay(true);
     while let Ok(Some(())) = timeout(EXCHANGE_TIMEOUT, exchange(&mut stream, &responder)).await {
+        slot.set_busy(true);
         yield_now().await;
     }
     if let Ok(from) = stream.peer_addr() {

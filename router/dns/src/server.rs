@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use caucus_access::{AuthCache, Frontend, RoleFilter};
+use caucus_access::{AuthCache, ClientConnections, ClientPort, Frontend, RoleFilter};
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
@@ -42,6 +42,8 @@ pub struct Sockets {
     pub udp: UdpSocket,
     /// The TCP listener.
     pub tcp: TcpListener,
+    /// The connections of all of the node's client ports.
+    pub connections: ClientConnections,
 }
 
 /// Answers queries until the future is dropped. `frontend` needs read permission on all services.
@@ -73,11 +75,10 @@ pub async fn serve(sockets: Sockets, frontend: Frontend, auth_cache: AuthCache, 
     for _ in 0..Handle::current().metrics().num_workers() {
         tasks.spawn(listeners::serve_udp(udp.clone(), responder.clone()));
     }
-    tasks.spawn(listeners::serve_tcp(
-        sockets.tcp,
-        responder,
-        options.connections_max,
-    ));
+    let limiter = sockets
+        .connections
+        .port(ClientPort::Dns, options.connections_max);
+    tasks.spawn(listeners::serve_tcp(sockets.tcp, responder, limiter));
     tasks.join_all().await;
 }
 

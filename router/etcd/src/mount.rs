@@ -150,9 +150,16 @@ impl Mount {
 
     /// Returns the response to a gRPC call or a gateway request that was not admitted.
     pub fn refusal(parts: &Parts, error: caucus_router::Error) -> Response<Body> {
+        let status = match &error.reason {
+            // The usual text, `no leader`, would make Go's client abandon its watches.
+            caucus_router::Reason::Unavailable(why) => {
+                Status::unavailable(format!("caucus: {why}"))
+            }
+            _ => refused(error),
+        };
         match is_grpc(parts) {
-            true => refused(error).into_http(),
-            false => gateway::failure(&refused(error)),
+            true => status.into_http(),
+            false => gateway::failure(&status),
         }
     }
 

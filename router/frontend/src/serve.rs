@@ -5,7 +5,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use caucus_access::{CachedAuth, Frontend, Peer, log_disconnect};
+use caucus_access::{
+    CachedAuth, ClientConnections, ClientPort, ConnectionPermit, ConnectionSlot, Frontend, Peer,
+    PortLimiter, log_disconnect,
+};
 use caucus_etcd_server::{EtcdOptions, Mount, NodeFacts};
 use caucus_http::traces::Traces;
 use caucus_http::{Backups, Hooks, MetricsText, Server, ServerOptions};
@@ -15,7 +18,6 @@ use caucus_tls::{ClientAcceptor, Stream};
 use metrics::gauge;
 use rustix::net::sockopt;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -45,8 +47,10 @@ pub struct ServingNode {
 /// Settings of the client port.
 #[derive(Debug, Clone)]
 pub struct HttpOptions {
-    /// The maximum number of open connections. Further connections wait in the backlog.
+    /// The maximum number of established connections.
     pub connections_max: usize,
+    /// The connections of all of the node's client ports.
+    pub connections: ClientConnections,
     /// The timeout for reading request headers. A connection with no request in flight for this long is also closed.
     pub header_read_timeout: Duration,
     /// The timeout for receiving a request body.
@@ -66,7 +70,8 @@ pub struct HttpOptions {
 impl Default for HttpOptions {
     fn default() -> Self {
         HttpOptions {
-            connections_max: 10_000,
+            connections_max: 20_000,
+            connections: ClientConnections::default(),
             header_read_timeout: Duration::from_secs(75),
             body_timeout: Duration::from_secs(30),
             // Each lock waiter occupies a stream, and the holder needs another one to release the lock.
@@ -99,7 +104,9 @@ async fn accept_all(
 ) {
     let server = Arc::new(server(frontend, &options, here, shutdown.clone()));
     let options = Arc::new(options);
-    let permits = Arc::new(Semaphore::new(options.connections_max));
+    let limiter = options
+        .connections
+        .port(ClientPort::Http, options.connections_max);
     let tasks = TaskTracker::new();
     let open = gauge!(HTTP_CONNECTIONS);
     let grace_ended = CancellationToken::new();
@@ -109,16 +116,16 @@ async fn accept_all(
         // Use child tokens: polling the shared ones at every wakeup would contend with all other connections on their
         // locks.
         let ends = (shutdown.child_token(), grace_ended.child_token());
-        tasks.spawn(async move {
-            serve_connection((stream, address), &server, &options, ends).await;
+        let accepted = (stream, address, permit.slot());
+        tasks.spawn(permit.run(async move {
+            serve_connection(accepted, &server, &options, ends).await;
             drop(counted);
-            drop(permit);
-        });
+        }));
     };
     loop {
         let accepted = tokio::select! {
             () = shutdown.cancelled() => break,
-            accepted = accept(&listener, &permits) => accepted,
+            accepted = accept(&listener, &limiter) => accepted,
         };
         match accepted {
             Ok(accepted) => serve(accepted),
@@ -129,7 +136,7 @@ async fn accept_all(
             }
         }
     }
-    close(listener, &permits).into_iter().for_each(serve);
+    close(listener, &limiter).into_iter().for_each(serve);
     tasks.close();
     _ = timeout(FIRST_REQUEST_GRACE, tasks.wait()).await;
     grace_ended.cancel();
@@ -140,29 +147,25 @@ async fn accept_all(
 /// refused connection, but not after a reset.
 const FIRST_REQUEST_GRACE: Duration = Duration::from_millis(250);
 
-type Accepted = (TcpStream, SocketAddr, OwnedSemaphorePermit);
+type Accepted = (TcpStream, SocketAddr, ConnectionPermit);
 
 /// Closes the listener, and returns the connections in its backlog, which the kernel would reset.
-fn close(listener: TcpListener, permits: &Arc<Semaphore>) -> Vec<Accepted> {
+fn close(listener: TcpListener, limiter: &PortLimiter) -> Vec<Accepted> {
     let Ok(listener) = listener.into_std() else {
         return Vec::new();
     };
     let next = || {
-        let permit = permits.clone().try_acquire_owned().ok()?;
         let (stream, address) = listener.accept().ok()?;
+        let address = unmapped(address);
+        let permit = limiter.try_admit(address)?;
         stream.set_nonblocking(true).ok()?;
-        Some((TcpStream::from_std(stream).ok()?, unmapped(address), permit))
+        Some((TcpStream::from_std(stream).ok()?, address, permit))
     };
     std::iter::from_fn(next).collect()
 }
 
-/// Accepts a connection. The permit is acquired first, so connections beyond the limit consume no resources.
-pub(crate) async fn accept(
-    listener: &TcpListener,
-    permits: &Arc<Semaphore>,
-) -> io::Result<Accepted> {
-    let permit = permits.clone().acquire_owned().await;
-    let permit = permit.map_err(|_| io::Error::other("the server is closed"))?;
+/// Accepts a connection, and waits until the port has room for it.
+pub(crate) async fn accept(listener: &TcpListener, limiter: &PortLimiter) -> io::Result<Accepted> {
     let (stream, address) = listener.accept().await?;
     stream.set_nodelay(true)?;
     // An idle watch writes nothing, so only TCP keepalive detects that the client's machine is gone.
@@ -172,7 +175,8 @@ pub(crate) async fn accept(
         sockopt::set_tcp_keepidle(&stream, TCP_KEEPALIVE_IDLE)?;
         sockopt::set_tcp_keepintvl(&stream, TCP_KEEPALIVE_INTERVAL)?;
     }
-    Ok((stream, unmapped(address), permit))
+    let address = unmapped(address);
+    Ok((stream, address, limiter.admit(address).await))
 }
 
 /// A listener on `[::]` reports an IPv4 client as `::ffff:a.b.c.d`. Logs and audit records show the IPv4 address instead.
@@ -183,7 +187,7 @@ fn unmapped(mut address: SocketAddr) -> SocketAddr {
 
 /// Performs the TLS handshake, if any, within the timeout. Returns `None` on failure, timeout or shutdown.
 pub(crate) async fn enter(
-    (stream, address): (TcpStream, SocketAddr),
+    (stream, address, slot): (TcpStream, SocketAddr, ConnectionSlot),
     (protocol, acceptor, handshake_timeout): (&str, &ClientAcceptor, Duration),
     shutdown: &CancellationToken,
 ) -> Option<(Stream, Peer)> {
@@ -204,12 +208,13 @@ pub(crate) async fn enter(
         certificate: stream.certified_name().map(Arc::from),
         is_encrypted: stream.is_encrypted(),
         seen: CachedAuth::default(),
+        slot,
     };
     Some((stream, peer))
 }
 
 async fn serve_connection(
-    accepted: (TcpStream, SocketAddr),
+    accepted: (TcpStream, SocketAddr, ConnectionSlot),
     server: &Server,
     options: &HttpOptions,
     (shutdown, grace_ended): (CancellationToken, CancellationToken),

@@ -1,10 +1,9 @@
 //! The listener, which accepts connections up to a limit.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
-use caucus_access::Frontend;
+use caucus_access::{ClientConnections, ClientPort, ConnectionSlot, Frontend, PortLimiter};
 use caucus_metrics::BackgroundTask;
 use caucus_metrics::GaugeGuard;
 pub use caucus_zookeeper_server::{
@@ -12,7 +11,6 @@ pub use caucus_zookeeper_server::{
 };
 use caucus_zookeeper_server::{GREETING_MAX, Server};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -25,35 +23,37 @@ pub fn start(
     listener: TcpListener,
     frontend: Frontend,
     options: Options,
+    connections: &ClientConnections,
     shutdown: CancellationToken,
 ) -> JoinHandle<()> {
-    tokio::spawn(accept_all(listener, frontend, options, shutdown))
+    let limiter = connections.port(ClientPort::ZooKeeper, options.connections_max);
+    tokio::spawn(accept_all(listener, frontend, options, limiter, shutdown))
 }
 
 async fn accept_all(
     listener: TcpListener,
     frontend: Frontend,
     options: Options,
+    limiter: PortLimiter,
     shutdown: CancellationToken,
 ) {
-    let permits = Arc::new(Semaphore::new(options.connections_max));
     let server = Server::new(frontend, options);
     let tasks = TaskTracker::new();
     server.spawn_background_tasks(&tasks, &shutdown);
     loop {
         let accepted = tokio::select! {
             () = shutdown.cancelled() => break,
-            accepted = accept(&listener, &permits) => accepted,
+            accepted = accept(&listener, &limiter) => accepted,
         };
         match accepted {
             Ok((stream, address, permit)) => {
                 let (server, shutdown) = (server.clone(), shutdown.child_token());
-                tasks.spawn(async move {
+                let accepted = (stream, address, permit.slot());
+                tasks.spawn(permit.run(async move {
                     let counted = GaugeGuard::new(server.connections());
-                    handle_connection((stream, address), &server, shutdown).await;
+                    handle_connection(accepted, &server, shutdown).await;
                     drop(counted);
-                    drop(permit);
-                });
+                }));
             }
             Err(error) => {
                 // The usual cause is running out of file descriptors, so wait for other connections to close.
@@ -68,7 +68,7 @@ async fn accept_all(
 }
 
 async fn handle_connection(
-    accepted: (TcpStream, SocketAddr),
+    accepted: (TcpStream, SocketAddr, ConnectionSlot),
     server: &Server,
     cut: CancellationToken,
 ) {

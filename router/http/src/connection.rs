@@ -124,9 +124,11 @@ async fn serve_connection(
         // HTTP/1 serves one request at a time, so the limits of a request also bound its connection.
         let budget = (!is_old).then(|| budget.clone());
         async move {
+            peer.slot.set_busy(true);
             // Boxed because HTTP/2 moves the enclosing future several times before it is polled.
             let answering = Box::pin(dispatcher.answer(request, &peer, budget.as_ref()));
             let (mut answer, charge) = answering.await;
+            peer.slot.set_busy(false);
             if is_old {
                 log_unread_body(peer.address, &answer);
             }

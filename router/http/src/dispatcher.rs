@@ -8,9 +8,9 @@ use caucus_access::{AuthAction, ConnectionBudget, Frontend, Peer, RequestCharge}
 use caucus_accounts::ClusterPrivilege;
 use caucus_router::{Outcome, Trace};
 use futures::future::{BoxFuture, FutureExt};
-use http::header::{CONTENT_LENGTH, ORIGIN};
+use http::header::{CONNECTION, CONTENT_LENGTH, ORIGIN};
 use http::request::Parts;
-use http::{Method, Request, Response};
+use http::{HeaderValue, Method, Request, Response, Version};
 use hyper::body::{Body as _, Incoming};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -22,7 +22,7 @@ use super::payload::Payload;
 use super::problem::{Code, Problem};
 use super::reply::{Body, streamed, whole};
 use super::traces::RequestTracer;
-use super::{Hooks, Mounts, ServerOptions, batch, kv, listing, stream, txn};
+use super::{Hooks, Mounts, ServerOptions, batch, connection_limits, kv, listing, stream, txn};
 use crate::contract::{
     AbandonedWrites, ClientDisconnect, IdempotencyUse, ResponseRecorder, set_ignored,
 };
@@ -114,6 +114,15 @@ impl Dispatcher {
             true => Box::pin(self.frontend.admit(&parts.headers, peer)).await,
             false => None,
         };
+        if peer.slot.is_provisional() {
+            let client = client_frontend.as_ref().unwrap_or(&self.frontend);
+            let check = connection_limits::establish(&peer.slot, client, route, parts.uri.path());
+            if let Err(error) = Box::pin(check).await {
+                let refusal = Box::pin(self.refuse_connection(route, &parts, body, error)).await;
+                meter.finish(refusal.status());
+                return (refusal, charge);
+            }
+        }
         if let Some((budget, frontend)) = budget.zip(client_frontend.as_ref()) {
             budget.identify(frontend);
         }
@@ -153,6 +162,25 @@ impl Dispatcher {
         let charge = budget.request(fields.sum::<usize>() + path.len() + host.len())?;
         parts.extensions.insert(charge.clone());
         Ok(charge)
+    }
+
+    /// Refuses a request at a connection limit. An HTTP/2 connection stays open, or its client would reconnect at once.
+    async fn refuse_connection(
+        &self,
+        route: &Route,
+        parts: &Parts,
+        body: Incoming,
+        error: caucus_router::Error,
+    ) -> Response<Body> {
+        if parts.version >= Version::HTTP_2 {
+            return self.over_budget(route, parts, error);
+        }
+        // Unread data would reset the connection and discard the response.
+        Payload::new(parts, body, self.body_timeout).drain().await;
+        let mut refusal = self.over_budget(route, parts, error);
+        let close = HeaderValue::from_static("close");
+        refusal.headers_mut().insert(CONNECTION, close);
+        refusal
     }
 
     fn over_budget(

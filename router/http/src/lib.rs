@@ -20,6 +20,7 @@ mod change;
 mod compact;
 mod condition;
 mod connection;
+mod connection_limits;
 mod contract;
 mod cors;
 mod discovery;

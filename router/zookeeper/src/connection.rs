@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use super::client::{Client, PendingZkReply, ZkBatchResult};
 use super::disconnect::Disconnector;
 use super::failure::ZkFailure;
-use super::handshake::greet;
+use super::handshake::{establish, greet};
 use super::keepalive::{SessionRegistration, ZkTimeouts};
 use super::pipeline::{self, PipelinedRequest};
 use super::slow::RunningZkBatch;
@@ -75,7 +75,8 @@ pub(super) async fn serve_client(
 ) {
     let mut wire = ZkFraming::new(stream, tree.options.frame_bytes_max);
     let from = peer.address;
-    let greeting = timeout(greeting_max, greet(&mut wire, tree));
+    let greeting = greet(&mut wire, tree, (&peer, &caller_frontend));
+    let greeting = timeout(greeting_max, greeting);
     let Some(greeted) = cut.run_until_cancelled(greeting).await else {
         return;
     };
@@ -143,6 +144,10 @@ impl ZkConnection {
         let mut last_activity = Instant::now();
         let mut timer = pin!(sleep_until(self.check_timeouts(last_activity)?));
         loop {
+            // A resumed session has closed its previous connection by now, so it can take that connection's room.
+            if self.client.peer.slot.is_provisional() && self.client.is_admitted() {
+                establish(&self.client.peer, &self.client.frontend, Duration::ZERO).await?;
+            }
             self.take_requests();
             self.fill_output();
             let was_full = !self.has_room();

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use caucus_access::{Frontend, Peer};
 use caucus_zookeeper::jute::{Input, Jute, Malformed, frame};
 use caucus_zookeeper::{Code, ConnectRequest, ConnectResponse};
 
@@ -21,8 +22,10 @@ const SESSION_WAIT_MAX: Duration = Duration::from_secs(8);
 pub(super) async fn greet(
     wire: &mut ZkFraming,
     tree: &ZnodeTree,
+    (peer, client): (&Peer, &Frontend),
 ) -> Result<Option<(ZkSession, u64)>, ZkFailure> {
     let greeting = loop {
+        peer.slot.set_busy(!wire.arrived.is_empty());
         if let Some(word) = wire.arrived.get(..4)
             && let Some(answer) = four_letter::answer(tree, word).await
         {
@@ -46,6 +49,9 @@ pub(super) async fn greet(
     let seen = connect_request.last_zxid.max(0).cast_unsigned();
     if connect_request.session == 0 {
         // A rejected client must not leave a new session behind.
+        if tree.options.required_auth_schemes.is_empty() {
+            establish(peer, client, client.options().timeout).await?;
+        }
         is_known(seen, tree).await?;
     }
     let session = session(&connect_request, tree).await?;
@@ -77,6 +83,16 @@ pub(super) async fn greet(
         return Err(ZkFailure::Disconnect(why.to_owned()));
     };
     Ok(Some((session, seen)))
+}
+
+/// Applies the connection limits. A refusal closes the connection, so that the client tries another node.
+pub(super) async fn establish(
+    peer: &Peer,
+    client: &Frontend,
+    wait_max: Duration,
+) -> Result<(), ZkFailure> {
+    let established = Box::pin(peer.slot.establish(client, wait_max)).await;
+    established.map_err(|error| ZkFailure::Disconnect(error.to_string()))
 }
 
 /// Opens or resumes the requested session. Returns `None` if it has expired.

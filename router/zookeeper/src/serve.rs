@@ -25,7 +25,7 @@ pub struct Options {
     pub session_timeout_min: Duration,
     /// The maximum session timeout.
     pub session_timeout_max: Duration,
-    /// The maximum number of connections. Further connections wait to be accepted.
+    /// The maximum number of established connections.
     pub connections_max: usize,
     /// The maximum size of a client message, in bytes.
     pub frame_bytes_max: usize,

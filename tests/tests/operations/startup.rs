@@ -299,7 +299,8 @@ fn clients_cannot_exhaust_a_low_open_file_limit() {
         let readiness = client.request("GET", "/readyz", &[], b"");
         readiness.is_ok_and(|response| response.status == 200)
     });
-    // The connections beyond the limit fill the backlog, and then time out.
+    // A request establishes the connection, so the idle connections beyond the limit evict only each other.
+    kv::put(&mut client, "/key", &json!(0));
     let target = address.parse().expect("an address");
     let connect = |_| TcpStream::connect_timeout(&target, Duration::from_secs(1)).ok();
     let _idle: Vec<TcpStream> = (0..500).map_while(connect).collect();

@@ -53,7 +53,7 @@ fn dig_and_a_forwarding_resolver_find_healthy_instances() {
         through_dnsmasq(cluster, dig),
         health_changes(cluster, dig),
         malformed_packets(cluster, dig),
-        connection_limit(dig),
+        connection_limit(cluster, dig),
         cache_limit(cluster, dig),
         role_permissions(cluster, dig),
     );
@@ -166,8 +166,12 @@ fn malformed_packets(cluster: &DevCluster, dig: &Dig) {
     dig.assert_output(WEB, &["192.0.2.1"]);
 }
 
-/// Two stalled clients hold all connections until their timeout. A third client then gets its pipelined responses.
-fn connection_limit(dig: &Dig) {
+/// Two stalled clients hold all connections. A third client evicts one and gets its pipelined responses; the other times out.
+fn connection_limit(cluster: &DevCluster, dig: &Dig) {
+    let evictions = || {
+        Scrape::of(&mut cluster.client(1)).sum("caucus_limits_evictions_total", &[("port", "dns")])
+    };
+    let before = evictions();
     let stopwatch = Stopwatch::start();
     let stalled = [connect(dig, b""), connect(dig, &TCP_QUERY[..9])];
     let mut waiting = connect(dig, &TCP_QUERY.repeat(2));
@@ -179,10 +183,11 @@ fn connection_limit(dig: &Dig) {
         waiting.read_exact(&mut response).unwrap();
         assert_eq!(response[..8], [0, 7, 0x84, 0, 0, 1, 0, 1]);
     }
-    assert!(stopwatch.elapsed().as_secs() >= 5);
+    assert!(evictions() > before);
     for mut stream in stalled {
         assert_eq!(stream.read(&mut [0]).unwrap(), 0);
     }
+    assert!(stopwatch.elapsed().as_secs() >= 5);
 }
 
 /// The 51st instance appears once another instance has been deregistered.

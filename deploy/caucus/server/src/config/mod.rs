@@ -108,6 +108,7 @@ pub(crate) struct Listen {
     pub(crate) probes: String,
     pub(crate) advertise_client: String,
     pub(crate) advertise_peer: String,
+    pub(crate) connections_per_address_max: usize,
 }
 
 /// The highest thread count for which one data group per node is enough.

@@ -2,6 +2,7 @@
 
 use caucus_dns::Sockets;
 use caucus_frontend::Frontend;
+use caucus_frontend::access::ClientConnections;
 use caucus_node::Serving;
 use tokio_util::sync::CancellationToken;
 
@@ -9,13 +10,17 @@ use crate::config::{NodeRole, ValidatedConfig};
 use crate::listen::{self, listen, listen_udp};
 
 /// Binds the port. Returns `None` if it is not configured or the node is not a router.
-pub(super) async fn open(config: &ValidatedConfig) -> Result<Option<Sockets>, listen::Error> {
+pub(super) async fn open(
+    config: &ValidatedConfig,
+    connections: &ClientConnections,
+) -> Result<Option<Sockets>, listen::Error> {
     let Some(address) = config.dns().filter(|_| config.has(NodeRole::Router)) else {
         return Ok(None);
     };
     Ok(Some(Sockets {
         udp: listen_udp("listen.dns", address).await?,
         tcp: listen("listen.dns", address).await?,
+        connections: connections.clone(),
     }))
 }
 

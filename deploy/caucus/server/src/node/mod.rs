@@ -129,14 +129,14 @@ pub(crate) async fn run(
     let mut data_dir = DataDir::open(&config)?;
     let client_port = listen("listen.client", config.listen.client).await?;
     let peer_port = listen("listen.peer", config.listen.peer).await?;
-    let dns_port = dns::open(&config).await?;
     let audit = open_audit(&config)?;
     let schedule = BackupSchedule::new(&config.backup);
     let peer_acceptor = peer_tls::acceptor(&config.tls)?;
     let acceptor = client_acceptor(&config)?;
-    let zookeeper = zookeeper::Port::open(&config, &acceptor).await?;
-    let probes = ProbeServer::new(acceptor, peer_acceptor.clone(), commit);
+    let probes = ProbeServer::new(&config, acceptor, peer_acceptor.clone(), commit);
     let probes = probes.map_err(NodeError::System)?;
+    let dns_port = dns::open(&config, &probes.connections).await?;
+    let zookeeper = zookeeper::Port::open(&config, &probes.acceptor, &probes.connections).await?;
     probes.open_port(&config, &shutdown).await?;
     let has_started = shutdown.child_token();
     let client_port = tokio::spawn(probes.clone().hold(client_port, has_started.clone()));
@@ -364,6 +364,7 @@ async fn serve_clients(
     let trees = zookeeper.map(|port| port.start(frontend.clone(), number, shutdown.clone()));
     let options = HttpOptions {
         connections_max: config.http.connections_max,
+        connections: probes.connections,
         header_read_timeout: Duration::from_millis(config.http.header_timeout_ms),
         body_timeout: Duration::from_millis(config.http.body_timeout_ms),
         shutdown_grace: Duration::from_millis(config.http.shutdown_timeout_ms),

@@ -11,6 +11,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use caucus_engine::Engine;
 use caucus_frontend::Frontend;
+use caucus_frontend::access::{
+    ClientConnections, ClientPort, ConnectionPermit, ConnectionSlot, PortLimiter,
+};
 use caucus_frontend::http::{CoalescingStream, Code, MetricsText};
 use caucus_frontend::metrics::QuotaObserver;
 use caucus_metrics::BackgroundTask;
@@ -28,7 +31,6 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use serde_json::json;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -61,11 +63,14 @@ pub(super) struct ProbeServer {
     observer: Arc<OnceLock<NodeObserver>>,
     pub(super) metrics_text: MetricsText,
     pub(super) acceptor: ClientAcceptor,
+    /// The connections of all of the node's client ports.
+    pub(super) connections: ClientConnections,
 }
 
 impl ProbeServer {
     /// Also installs the metrics recorder of the process.
     pub(super) fn new(
+        config: &ValidatedConfig,
         acceptor: ClientAcceptor,
         peer_acceptor: Option<Arc<Acceptor>>,
         commit: &'static str,
@@ -78,6 +83,7 @@ impl ProbeServer {
             node,
             observer,
             acceptor,
+            connections: ClientConnections::new(config.listen.connections_per_address_max),
         })
     }
 
@@ -146,19 +152,16 @@ impl ProbeServer {
         end: CancellationToken,
     ) -> TcpListener {
         let porter = Arc::new(self);
-        let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        let limiter = porter.connections.port(ClientPort::Probes, CONNECTIONS_MAX);
         loop {
             let accepted = tokio::select! {
                 () = end.cancelled() => return port,
-                accepted = accept(&port, &permits) => accepted,
+                accepted = accept(&port, &limiter) => accepted,
             };
             match accepted {
                 Ok((stream, permit)) => {
-                    tokio::spawn(
-                        porter
-                            .clone()
-                            .serve(detail, stream, permit, end.child_token()),
-                    );
+                    let (porter, slot) = (porter.clone(), permit.slot());
+                    tokio::spawn(permit.run(porter.serve(detail, stream, slot, end.child_token())));
                 }
                 // The usual cause is a lack of file descriptors.
                 Err(error) => {
@@ -173,7 +176,7 @@ impl ProbeServer {
         self: Arc<Self>,
         detail: &'static str,
         stream: TcpStream,
-        _permit: OwnedSemaphorePermit,
+        slot: ConnectionSlot,
         end: CancellationToken,
     ) {
         let Ok(Ok(stream)) = timeout(CONNECTION_AGE_MAX, self.acceptor.enter(stream)).await else {
@@ -188,6 +191,7 @@ impl ProbeServer {
             .max_concurrent_streams(STREAMS_MAX);
         let stream = CoalescingStream::new(stream, Default::default());
         let service = service_fn(move |request: Request<Incoming>| {
+            slot.set_busy(true);
             let porter = self.clone();
             async move { Ok::<_, Infallible>(porter.response(detail, request).await) }
         });
@@ -267,15 +271,13 @@ fn refusal(detail: &'static str, head: &http::request::Parts) -> Response<Full<B
     refusal
 }
 
-/// Accepts a connection. The permit is acquired first, so that the limit applies before a connection uses any
-/// resources.
+/// Accepts a connection, and waits until the port has room for it.
 async fn accept(
     port: &TcpListener,
-    permits: &Arc<Semaphore>,
-) -> io::Result<(TcpStream, OwnedSemaphorePermit)> {
-    let permit = permits.clone().acquire_owned().await;
-    let permit = permit.map_err(|_| io::Error::other("the port is closed"))?;
-    Ok((port.accept().await?.0, permit))
+    limiter: &PortLimiter,
+) -> io::Result<(TcpStream, ConnectionPermit)> {
+    let (stream, from) = port.accept().await?;
+    Ok((stream, limiter.admit(from).await))
 }
 
 fn text(text: String) -> Response<Full<Bytes>> {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use caucus_frontend::Frontend;
+use caucus_frontend::access::ClientConnections;
 use caucus_frontend::zookeeper::{KerberosOptions, Options, start};
 use caucus_ring::NodeId;
 use caucus_tls::ClientAcceptor;
@@ -17,6 +18,7 @@ use crate::listen::{self, listen};
 pub(super) struct Port {
     listener: TcpListener,
     options: Options,
+    connections: ClientConnections,
 }
 
 impl Port {
@@ -24,6 +26,7 @@ impl Port {
     pub(super) async fn open(
         config: &ValidatedConfig,
         acceptor: &ClientAcceptor,
+        connections: &ClientConnections,
     ) -> Result<Option<Port>, listen::Error> {
         let Some(address) = config.zookeeper().filter(|_| config.has(NodeRole::Router)) else {
             return Ok(None);
@@ -46,6 +49,7 @@ impl Port {
         });
         Ok(Some(Port {
             listener: listen("listen.zookeeper", address).await?,
+            connections: connections.clone(),
             options: Options {
                 tree: settings.tree.clone(),
                 session_timeout_min: Duration::from_millis(settings.session_timeout_ms_min),
@@ -78,6 +82,12 @@ impl Port {
             node: node.0,
             ..self.options
         };
-        start(self.listener, frontend, options, shutdown)
+        start(
+            self.listener,
+            frontend,
+            options,
+            &self.connections,
+            shutdown,
+        )
     }
 }

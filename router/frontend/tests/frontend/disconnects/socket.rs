@@ -59,5 +59,6 @@ pub(crate) fn peer(address: SocketAddr) -> Peer {
         certificate: None,
         is_encrypted: false,
         seen: CachedAuth::default(),
+        slot: Default::default(),
     }
 }
