@@ -2,13 +2,17 @@
 
 use caucus_api::shard::RequestId;
 use caucus_ring::Revision;
-use xxhash_rust::xxh3::Xxh3;
+use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
+
+use crate::{Error, Reason};
 
 /// A client's idempotency key and a fingerprint of the request content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct IdempotencyKey {
     id: u128,
     fingerprint: u64,
+    /// Another fingerprint under which the request may have been executed. Without one, this equals `fingerprint`.
+    alternate: u64,
 }
 
 impl IdempotencyKey {
@@ -23,11 +27,46 @@ impl IdempotencyKey {
         for part in content {
             update(&mut fingerprint, part);
         }
+        // 0 denotes a request without an idempotency key.
+        let fingerprint = fingerprint.digest().max(1);
         IdempotencyKey {
             id: id.digest128(),
-            // 0 denotes a request without an idempotency key.
-            fingerprint: fingerprint.digest().max(1),
+            fingerprint,
+            alternate: fingerprint,
         }
+    }
+
+    /// Adds a user to the fingerprint, which a group stores if `is_stored` is set. A retry matches the fingerprint with or
+    /// without the user, so the setting can change between attempts.
+    #[must_use]
+    pub fn with_user(self, user: &str, is_stored: bool) -> IdempotencyKey {
+        let own = xxh3_64_with_seed(user.as_bytes(), self.fingerprint).max(1);
+        match is_stored {
+            true => IdempotencyKey {
+                fingerprint: own,
+                ..self
+            },
+            false => IdempotencyKey {
+                alternate: own,
+                ..self
+            },
+        }
+    }
+
+    /// Whether a stored fingerprint belongs to this request.
+    pub fn matches(&self, fingerprint: u64) -> bool {
+        fingerprint == self.fingerprint || fingerprint == self.alternate
+    }
+
+    /// Returns the key for another attempt, if the group may have stored the alternate fingerprint.
+    pub(crate) fn after(name: Option<Self>, error: Error) -> Result<IdempotencyKey, Error> {
+        let name = name
+            .filter(|name| error.reason == Reason::NameTaken && name.alternate != name.fingerprint);
+        name.map(|name| IdempotencyKey {
+            fingerprint: name.alternate,
+            ..name
+        })
+        .ok_or(error)
     }
 
     pub(crate) fn id(&self, stamp: Revision) -> RequestId {
@@ -44,6 +83,7 @@ impl IdempotencyKey {
         IdempotencyKey {
             id: self.id ^ u128::from(step),
             fingerprint: self.fingerprint.wrapping_add(1).max(1),
+            alternate: self.alternate.wrapping_add(1).max(1),
         }
     }
 

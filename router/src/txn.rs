@@ -108,14 +108,19 @@ impl Router {
     async fn txn_whole(
         &self,
         mut txn: Txn,
-        name: Option<IdempotencyKey>,
+        mut name: Option<IdempotencyKey>,
         no_op_mode: NoOpMode,
         deadline: Instant,
     ) -> Result<Transacted, Error> {
         let mut missed = None;
         for _ in 0..OPENINGS_MAX {
             let found = self.open_for_txn(&mut txn, deadline).await?;
-            let transacted = self.txn_once(&mut txn, name, no_op_mode, deadline).await?;
+            let transacted = loop {
+                match self.txn_once(&mut txn, name, no_op_mode, deadline).await {
+                    Ok(transacted) => break transacted,
+                    Err(error) => name = Some(IdempotencyKey::after(name, error)?),
+                }
+            };
             if is_not_open(&transacted.done) {
                 self.forget_opened(&found.leases);
             } else if is_lease_missing(&transacted.done)

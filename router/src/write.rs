@@ -31,7 +31,7 @@ impl Router {
     pub async fn write(
         &self,
         mut write: Write,
-        name: Option<IdempotencyKey>,
+        mut name: Option<IdempotencyKey>,
         deadline: Instant,
     ) -> Result<Written, Error> {
         let key = write.key.clone();
@@ -46,7 +46,13 @@ impl Router {
                 leases.insert(put.lease);
             }
             let reply = self.write_once(&mut write, name, NoOpMode::Execute, deadline);
-            let reply = reply.await?;
+            let reply = match reply.await {
+                Ok(reply) => reply,
+                Err(error) => {
+                    name = Some(IdempotencyKey::after(name, error)?);
+                    continue;
+                }
+            };
             match &reply.body {
                 Some(ReplyBody::Txn(done)) if is_not_open(done) && openings < OPENINGS_MAX => {
                     openings += 1;

@@ -32,6 +32,7 @@ mod forwarding;
 mod frontend;
 mod guard;
 mod holds;
+mod incarnation;
 pub mod json;
 mod latched;
 mod leases;

@@ -27,8 +27,8 @@ impl Frontend {
             false => &[],
         };
         let cluster = self.map()?.cluster_id().0;
-        let user = self.user_name().unwrap_or_default();
-        RequestSeal::new(&cluster, secret, user, request)
+        let user = self.qualified_user().unwrap_or_default();
+        RequestSeal::new(&cluster, secret, &user, request)
     }
 }
 

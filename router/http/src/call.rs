@@ -98,7 +98,7 @@ impl<'a> HttpCall<'a> {
             self.parts.method.as_str().as_bytes(),
             self.parts.uri.path().as_bytes(),
         ];
-        idempotency::name(self.parts, &scope, &[body])
+        idempotency::name(self.frontend, self.parts, &scope, &[body])
     }
 
     /// Rejects all other methods.

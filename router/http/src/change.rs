@@ -55,7 +55,7 @@ async fn change(call: HttpCall<'_>, path: &str, how: &str) -> Result<Answer, Pro
     let timeout = call.timeout(&params)?;
     let body = call.payload.read().await?;
     let scope: [&[u8]; 2] = [how.as_bytes(), &key];
-    let name = idempotency::name(call.parts, &scope, &[&body])?;
+    let name = idempotency::name(call.frontend, call.parts, &scope, &[&body])?;
     let by = match how {
         "append" => By::Append(body),
         _ => By::Add(body::parse_any::<IncrementBody>(&body)?.by.unwrap_or(1)),

@@ -1,5 +1,6 @@
 //! The `Idempotency-Key` header.
 
+use caucus_access::Frontend;
 use caucus_router::IdempotencyKey;
 use http::request::Parts;
 
@@ -14,6 +15,7 @@ const NAME_BYTES_MAX: usize = 255;
 /// Returns the request's idempotency key, if any. `scope` and `content` are as for [`IdempotencyKey::new`]. The content
 /// type and the conditional headers are added to the content.
 pub(crate) fn name(
+    frontend: &Frontend,
     parts: &Parts,
     scope: &[&[u8]],
     content: &[&[u8]],
@@ -40,5 +42,5 @@ pub(crate) fn name(
         header("if-none-match"),
     ];
     all.extend(content);
-    Ok(Some(IdempotencyKey::new(scope, name, &all)))
+    Ok(Some(frontend.idempotency_key(scope, name, &all)))
 }

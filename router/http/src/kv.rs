@@ -236,6 +236,7 @@ async fn put(call: HttpCall<'_>, path_key: Option<&str>) -> Result<Answer, Probl
     let content_type = call.content_type()?;
     let value = call.payload.read().await?;
     let name = idempotency::name(
+        call.frontend,
         call.parts,
         &[b"put", &key],
         &[&value, params.get("lease").unwrap_or(b"")],
@@ -353,7 +354,7 @@ async fn delete(call: HttpCall<'_>, path_key: Option<&str>) -> Result<Answer, Pr
         condition = Some(wanted);
         content.push(&body);
     }
-    let name = idempotency::name(call.parts, &[b"delete", &key], &content)?;
+    let name = idempotency::name(call.frontend, call.parts, &[b"delete", &key], &content)?;
     let delete = delete_of(key.clone(), condition);
     let written = call.frontend.write(delete, name, deadline).await?;
     let mut body = Vec::with_capacity(48);

@@ -193,7 +193,7 @@ pub(super) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
         compare_bytes(&mut txn);
     }
     let smallest = smallest_key(&mut txn);
-    let name = idempotency::name(call.parts, &[b"txn", &smallest], &[&body])?;
+    let name = idempotency::name(call.frontend, call.parts, &[b"txn", &smallest], &[&body])?;
     let deadline = Instant::now() + timeout;
     let transacted = call.frontend.txn(txn.clone(), name, deadline).await;
     let transacted = transacted.or_else(Transacted::branches_only)?;

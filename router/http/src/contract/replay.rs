@@ -179,7 +179,7 @@ impl ResponseRecorder {
 /// different request with the same key has its own record.
 fn seal_of(frontend: &Frontend, parts: &Parts, body: &[u8]) -> Option<RequestSeal> {
     // An empty or oversized key identifies no request.
-    idempotency::name(parts, &[], &[]).ok()?;
+    idempotency::name(frontend, parts, &[], &[]).ok()?;
     let (method, path) = (parts.method.as_str(), parts.uri.path());
     let stable = without_wait(path, body);
     let mut request = vec![

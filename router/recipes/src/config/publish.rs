@@ -150,7 +150,7 @@ fn published_before(
         let Some((record, request)) = record.zip(Request::read(record)?) else {
             continue;
         };
-        if request.fingerprint != name.fingerprint() {
+        if !name.matches(request.fingerprint) {
             return Err(Error::Store(caucus_router::Error {
                 reason: caucus_router::Reason::NameTaken,
                 outcome: caucus_router::Outcome::NotApplied,

@@ -1,0 +1,69 @@
+//! The identity under which a user owns leases, idempotency keys and restored znodes (`router/PROTOCOLS.md`).
+
+use aws_lc_rs::digest::{Context, Digest, SHA256};
+use caucus_accounts::ClusterPrivilege;
+use caucus_ring::FormatLevel;
+use caucus_router::IdempotencyKey;
+
+use crate::{AuthAction, Frontend};
+
+impl Frontend {
+    /// Returns the incarnation of an existing user.
+    pub(crate) fn incarnation_of(&self, user: &str) -> Option<u64> {
+        let known = self.shared.auth_cache.now();
+        known
+            .as_deref()?
+            .accounts()
+            .user(user)
+            .map(|user| user.incarnation)
+    }
+
+    /// Returns the user's name and incarnation, separated by a NUL, which no name contains.
+    pub(crate) fn qualified_user(&self) -> Option<String> {
+        let user = self.user_name()?;
+        Some(format!(
+            "{user}\0{}",
+            self.incarnation_of(user).unwrap_or(0)
+        ))
+    }
+
+    /// Like [`IdempotencyKey::new`], for a key that never returns the result of another user's request.
+    pub fn idempotency_key(
+        &self,
+        scope: &[&[u8]],
+        name: &[u8],
+        content: &[&[u8]],
+    ) -> IdempotencyKey {
+        let Some(user) = self.user_name() else {
+            return IdempotencyKey::new(scope, name, content);
+        };
+        if self.incarnation_of(user) == Some(0) {
+            // A retry must find the request that the user sent before the upgrade, so the id stays the same.
+            let is_stored = self.supports(FormatLevel::Release0_5);
+            return IdempotencyKey::new(scope, name, content).with_user(user, is_stored);
+        }
+        IdempotencyKey::new(&[], self.digest_with_user(scope, name).as_ref(), content)
+    }
+
+    /// Returns `ZnodeStep::importer` for the principal's restores, which is 0 if ACLs do not apply to them.
+    pub fn znode_importer(&self) -> u64 {
+        if !self.supports(FormatLevel::Release0_5)
+            || self.may(AuthAction::ClusterPrivilege(ClusterPrivilege::Admin))
+        {
+            return 0;
+        }
+        let mut first = [0; 8];
+        first.copy_from_slice(&self.digest_with_user(&[], &[]).as_ref()[..8]);
+        u64::from_be_bytes(first).max(1)
+    }
+
+    fn digest_with_user(&self, scope: &[&[u8]], name: &[u8]) -> Digest {
+        let user = self.qualified_user().unwrap_or_default();
+        let mut context = Context::new(&SHA256);
+        for part in scope.iter().copied().chain([name, user.as_bytes()]) {
+            context.update(&(part.len() as u64).to_be_bytes());
+            context.update(part);
+        }
+        context.finish()
+    }
+}
