@@ -65,6 +65,14 @@ const IN_FOLLOWER: [Bug; 3] = [
     planted::PROMOTION_REPEATS_REVISIONS,
 ];
 
+/// The bugs that require the careless operator.
+const UNDER_OPERATOR: [Bug; 4] = [
+    planted::REPAIR_EXCEEDS_REPLICA_LIMIT,
+    planted::FULL_DISK_TAKES_REPLICAS,
+    planted::GROUP_ON_DEAD_NODES,
+    planted::UNCONFIRMED_VOTERS,
+];
+
 /// The bugs that require a load of the fairness phase.
 const UNDER_LOAD: &[(Bug, SteadyLoad)] =
     &[(planted::READ_WAITS_FOR_LATER_TXNS, SteadyLoad::Committing)];
@@ -104,6 +112,11 @@ pub(crate) fn faults_for(name: &str) -> impl Iterator<Item = SimFaultKind> {
 /// Whether the search for this bug uses `--follow`.
 pub(crate) fn needs_follower(name: &str) -> bool {
     IN_FOLLOWER.iter().any(|bug| bug.name() == name)
+}
+
+/// Whether the search for this bug uses `--operator`.
+pub(crate) fn needs_operator(name: &str) -> bool {
+    UNDER_OPERATOR.iter().any(|bug| bug.name() == name)
 }
 
 /// Returns the load, if the search for this bug uses `--fairness`.

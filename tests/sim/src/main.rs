@@ -12,6 +12,7 @@
 
 mod backups;
 mod cancellation;
+mod careless;
 mod census;
 mod clients;
 mod contention;
@@ -112,6 +113,9 @@ struct Args {
     /// Run only the cancellation phase, with all of its cases
     #[arg(long, conflicts_with_all = ["census", "follow", "fairness"])]
     cancellations: bool,
+    /// Simulate a careless operator, who sends random commands and then follows the advice of the status
+    #[arg(long, conflicts_with_all = ["census", "follow", "fairness", "cancellations", "with"])]
+    operator: bool,
     /// Directory in which the histories of failed runs are saved
     #[arg(long, value_name = "DIR", default_value = "target/sim")]
     keep: PathBuf,
@@ -184,6 +188,7 @@ fn main() -> ExitCode {
         only_fairness: args.fairness.is_some(),
         load: args.fairness.flatten(),
         only_cancellations: args.cancellations,
+        has_careless_operator: args.operator,
         traces: args.trace,
         keep: args.keep,
     });

@@ -6,14 +6,14 @@
 
 use std::collections::BTreeMap;
 use std::io::Read as _;
-use std::process::{Command, ExitCode, Stdio};
+use std::process::{Child, Command, ExitCode, ExitStatus, Stdio};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use serde_json::{Value, json};
 
-use crate::{Args, follow, hunts};
+use crate::{Args, careless, follow, hunts};
 
 /// A run counts as hung once it has used this much CPU time, or has used none for this long. Wall-clock time alone is
 /// unreliable on a busy machine.
@@ -46,7 +46,7 @@ struct SeedSummary {
     failed: BTreeMap<u64, String>,
 }
 
-/// Runs the requested seeds, and prints a line for each failure and a final summary.
+/// Runs the requested seeds, and prints each failure at once and a summary at the end.
 pub(crate) fn run(args: &Args) -> ExitCode {
     let first = args.from.unwrap_or_else(fresh);
     match args.planted.as_deref() {
@@ -68,17 +68,10 @@ pub(crate) fn run(args: &Args) -> ExitCode {
 
 fn plain(args: &Args, first: u64) -> ExitCode {
     let sum = all(args, None, first);
-    for (seed, wrong) in &sum.failed {
-        println!("seed {seed} failed: {wrong}");
-        let program = std::env::args().next().unwrap_or_default();
-        println!(
-            "  repeat it with: {program} {}",
-            arguments(args, None, *seed).join(" ")
-        );
-    }
     let is_unrestricted =
         args.with.is_empty() && !args.basic && args.fairness.is_none() && !args.cancellations;
     let unreached = match (is_unrestricted, args.follow) {
+        (true, false) if args.operator => sum.unreached(&careless::rare_paths()),
         (true, false) => sum.unreached(&RARE_PATHS),
         (true, true) => sum.unreached(&follow::RARE_PATHS),
         (false, _) => Vec::new(),
@@ -118,7 +111,10 @@ fn hunt(args: &Args, name: &str, first: u64) -> bool {
         Some((seed, wrong)) => {
             let wrong: String = wrong.chars().take(160).collect();
             let mut without = SeedSummary::default();
-            without.add(*seed, &one(args, Some(name), false, *seed));
+            without.add(
+                *seed,
+                &one(args, Some(name), false, *seed, &mut String::new()),
+            );
             match without.failed.get(seed) {
                 Some(wrong) => {
                     println!("| {name} | seed {seed} also fails without the bug | {wrong} |")
@@ -154,9 +150,13 @@ fn all(args: &Args, planted: Option<&str>, first: u64) -> SeedSummary {
                     if seed >= first + args.seeds {
                         return;
                     }
-                    let report = one(args, planted, true, seed);
+                    let mut journal = String::new();
+                    let report = one(args, planted, true, seed, &mut journal);
                     let mut sum = sum.lock().expect("the mutex is not poisoned");
                     sum.add(seed, &report);
+                    if let Some(wrong) = sum.failed.get(&seed).filter(|_| planted.is_none()) {
+                        print_failure(args, seed, wrong, &journal);
+                    }
                     let is_found = planted.is_some() && !sum.failed.is_empty();
                     found.fetch_or(is_found, Ordering::Relaxed);
                 }
@@ -166,6 +166,13 @@ fn all(args: &Args, planted: Option<&str>, first: u64) -> SeedSummary {
     let mut sum = sum.into_inner().expect("the mutex is not poisoned");
     sum.seconds = begun.elapsed().as_secs();
     sum
+}
+
+fn print_failure(args: &Args, seed: u64, wrong: &str, journal: &str) {
+    println!("{journal}seed {seed} failed: {wrong}");
+    let program = std::env::args().next().unwrap_or_default();
+    let arguments = arguments(args, None, seed).join(" ");
+    println!("  repeat it with: {program} {arguments}");
 }
 
 /// Returns a fresh seed based on the current time.
@@ -189,6 +196,9 @@ fn arguments(args: &Args, bug: Option<&str>, seed: u64) -> Vec<String> {
         Some(None) => words.push_str(" --fairness"),
         None => {}
     }
+    if args.operator || bug.is_some_and(hunts::needs_operator) {
+        words.push_str(" --operator");
+    }
     if args.cancellations {
         words.push_str(" --cancellations");
     }
@@ -199,8 +209,15 @@ fn arguments(args: &Args, bug: Option<&str>, seed: u64) -> Vec<String> {
     words.split(' ').map(str::to_owned).collect()
 }
 
-/// Runs one seed with the faults that `bug` requires. The bug itself is planted only if `plants` is set.
-fn one(args: &Args, bug: Option<&str>, plants: bool, seed: u64) -> Result<Value, String> {
+/// Runs one seed with the faults that `bug` requires. The bug itself is planted only if `plants` is set. The lines
+/// before the report go to `journal`.
+fn one(
+    args: &Args,
+    bug: Option<&str>,
+    plants: bool,
+    seed: u64,
+    journal: &mut String,
+) -> Result<Value, String> {
     let program = std::env::current_exe().map_err(|error| error.to_string())?;
     let mut command = Command::new(program);
     command.args(arguments(args, bug, seed));
@@ -210,11 +227,26 @@ fn one(args: &Args, bug: Option<&str>, plants: bool, seed: u64) -> Result<Value,
     }
     command.stdin(Stdio::null()).stdout(Stdio::piped());
     let mut child = command.spawn().map_err(|error| error.to_string())?;
-    // The child prints a single line at the end, which fits in the pipe buffer.
+    let mut output = child.stdout.take().expect("stdout is piped");
+    // A journal may not fit in the pipe buffer.
+    let (status, read) = std::thread::scope(|scope| {
+        let exit = scope.spawn(|| await_exit(&mut child));
+        let read = output.read_to_string(journal);
+        (exit.join().expect("the wait does not panic"), read)
+    });
+    let status = status?;
+    read.map_err(|error| error.to_string())?;
+    let last = journal.trim_end().rfind('\n').map_or(0, |at| at + 1);
+    let line = journal.split_off(last);
+    serde_json::from_str(&line).map_err(|_| format!("{status}: {}", line.trim_end()))
+}
+
+/// Waits for a run, and kills it if it hangs.
+fn await_exit(child: &mut Child) -> Result<ExitStatus, String> {
     let (mut worked, mut since) = (Duration::ZERO, Instant::now());
-    let status = loop {
+    loop {
         if let Some(status) = child.try_wait().map_err(|error| error.to_string())? {
-            break status;
+            return Ok(status);
         }
         let now = cpu_time(child.id()).unwrap_or(worked);
         if now > worked {
@@ -230,13 +262,7 @@ fn one(args: &Args, bug: Option<&str>, plants: bool, seed: u64) -> Result<Value,
             ));
         }
         std::thread::sleep(CHECK_INTERVAL);
-    };
-    let mut text = String::new();
-    let mut output = child.stdout.take().expect("stdout is piped");
-    let read = output.read_to_string(&mut text);
-    read.map_err(|error| error.to_string())?;
-    let line = text.lines().last().unwrap_or_default();
-    serde_json::from_str(line).map_err(|_| format!("{status}: {line}"))
+    }
 }
 
 /// Returns the CPU time of a process, or `None` if the process does not exist.
@@ -300,7 +326,7 @@ mod tests {
             Args::parse_from("sim --seeds 9 --length 60 --basic --with rot,split".split(' '));
         let expected = "--seed 7 --length 60 --basic --with rot --with split";
         assert_eq!(arguments(&args, None, 7).join(" "), expected);
-        for option in ["--fairness", "--fairness short-leases"] {
+        for option in ["--fairness", "--fairness short-leases", "--operator"] {
             let args = Args::parse_from(format!("sim {option}").split(' '));
             let expected = format!("--seed 7 --length 300 {option}");
             assert_eq!(arguments(&args, None, 7).join(" "), expected);

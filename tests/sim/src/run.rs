@@ -10,6 +10,7 @@ use caucus_planted::Mark;
 use serde_json::{Value, json};
 
 use crate::cancellation;
+use crate::careless;
 use crate::entropy;
 use crate::fairness::{self, FairnessOptions, SteadyLoad};
 use crate::faults::SimFaultKind;
@@ -46,6 +47,8 @@ pub(crate) struct RunOptions {
     pub(crate) load: Option<SteadyLoad>,
     /// Whether the run consists of the cancellation phase.
     pub(crate) only_cancellations: bool,
+    /// Whether the run is the scenario of the careless operator.
+    pub(crate) has_careless_operator: bool,
     /// The bug to plant.
     pub(crate) planted: Option<caucus_planted::Bug>,
     /// Whether to print the trace.
@@ -87,6 +90,10 @@ pub(crate) fn run(order: RunOptions) -> SeedReport {
 }
 
 fn simulate_phases(order: &RunOptions) -> SeedReport {
+    if order.has_careless_operator {
+        let (world, checked) = careless::simulate(order.seed, Trace::new(order.traces));
+        return report(&world, json!({ "checked": checked }));
+    }
     if order.only_fairness {
         return simulate_fairness(order);
     }

@@ -82,6 +82,32 @@ fn sample_of_seeds_passes() {
     assert!(output.contains("fairness"), "no fairness phase: {output}");
 }
 
+#[test]
+fn a_careless_operator_cannot_wedge_a_cluster() {
+    let (holds, output) = sim(&["--operator", "--from", FIRST, "--seeds", "3"]);
+    assert!(holds && output.contains("episode"), "{output}");
+}
+
+/// A run of this length also fails unless every command was accepted.
+#[test]
+fn simulated_seeds_pass_with_a_careless_operator() {
+    let (holds, output) = sim(&["--operator", "--from", FIRST, "--seeds", SEEDS]);
+    assert!(holds, "{output}");
+}
+
+#[test]
+fn simulated_seeds_find_the_bugs_of_operator_commands() {
+    for bug in [
+        "repair-exceeds-replica-limit",
+        "full-disk-takes-replicas",
+        "group-on-dead-nodes",
+        "unconfirmed-voters",
+    ] {
+        let (is_found, output) = sim(&["--planted", bug, "--from", FIRST, "--seeds", "60"]);
+        assert!(is_found, "{output}");
+    }
+}
+
 /// A run of this length also fails if it misses a rare path.
 #[test]
 fn simulated_seeds_pass() {
