@@ -65,6 +65,15 @@ struct UnwrittenZkBatch {
     unix_ms: u64,
 }
 
+/// Removes the watches of a connection when it is dropped, which includes an eviction.
+struct ZkWatchCleanup<'a>(&'a ZnodeTree, u64);
+
+impl Drop for ZkWatchCleanup<'_> {
+    fn drop(&mut self) {
+        self.0.lane.table().leave(self.1);
+    }
+}
+
 /// Serves a client until either side closes the connection or `cut` is cancelled.
 pub(super) async fn serve_client(
     stream: Stream,
@@ -92,6 +101,7 @@ pub(super) async fn serve_client(
     };
     let cut = Disconnector::new(cut);
     let number = tree.count();
+    let watches = ZkWatchCleanup(tree, number);
     let (events, notifications) = mpsc::channel(EVENTS_MAX);
     let ids = super::identity::of_connection(&wire.stream, from, &tree.options);
     let stats = ConnectionStats::new(from, &session, tree.now_ms());
@@ -124,7 +134,8 @@ pub(super) async fn serve_client(
             None => ZkFailure::Ended("the node is shutting down"),
         }),
     };
-    let mut wire = talk.unregister(number, ended.as_ref().err());
+    let mut wire = talk.unregister(ended.as_ref().err());
+    drop(watches);
     wire.end().await;
     if ended.is_ok() {
         wire.linger().await;
@@ -199,15 +210,14 @@ impl ZkConnection {
         timeouts.check(Instant::now())
     }
 
-    /// Releases everything but the socket.
-    fn unregister(self, number: u64, failure: Option<&ZkFailure>) -> ZkFraming {
+    /// Releases everything but the socket and the watches.
+    fn unregister(self, failure: Option<&ZkFailure>) -> ZkFraming {
         if let Some(failure) = failure {
             failure.log_disconnect(self.client.peer.address, "");
         }
         if let Some(run) = &self.run {
             run.record_abandoned();
         }
-        self.client.tree.lane.table().leave(number);
         self.wire
     }
 
