@@ -1,6 +1,7 @@
 //! Users and permissions on real nodes: through the CLI and etcdctl, on open watches, with client certificates, and for
 //! every request type.
 
+mod connections;
 mod etcdctl;
 mod isolation;
 mod key_names;
