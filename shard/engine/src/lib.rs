@@ -53,6 +53,7 @@
 mod batch;
 mod engine;
 mod error;
+mod in_place;
 pub mod keys;
 pub mod memory;
 pub mod record;
@@ -61,3 +62,4 @@ pub mod rocks;
 pub use batch::{Op, Space, WriteBatch};
 pub use engine::{Direction, Engine, Reader, Scan, Snapshot, SpaceState, Stats, SyncDone, Visitor};
 pub use error::Error;
+pub use in_place::run_in_place;

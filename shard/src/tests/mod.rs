@@ -22,6 +22,7 @@ mod replicas;
 mod requests;
 mod results;
 mod rules;
+mod scan_costs;
 mod scans;
 mod support;
 mod transactions;

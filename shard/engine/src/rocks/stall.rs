@@ -7,8 +7,8 @@
 
 use super::failure;
 use crate::error::Result;
+use crate::run_in_place;
 use rocksdb::{DB, ErrorKind, WriteBatch, WriteOptions};
-use tokio::runtime::{Handle, RuntimeFlavor};
 
 /// Writes the batch that `encode` builds, overriding only the `no_slowdown` setting of `options`.
 pub(super) fn write(
@@ -23,16 +23,7 @@ pub(super) fn write(
     }
     options.set_no_slowdown(false);
     let batch = encode()?;
-    run_blocking(|| db.write_opt(batch, &options)).map_err(failure)
-}
-
-/// Runs blocking work while the runtime moves its other tasks to another worker. A current-thread runtime runs the work
-/// inline.
-pub(super) fn run_blocking<T>(work: impl FnOnce() -> T) -> T {
-    match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
-        Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
-        Ok(_) | Err(_) => work(),
-    }
+    run_in_place(|| db.write_opt(batch, &options)).map_err(failure)
 }
 
 #[cfg(test)]

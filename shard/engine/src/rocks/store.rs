@@ -176,7 +176,7 @@ impl RocksStore {
         let mut options = WriteOptions::default();
         options.disable_wal(!batch.is_logged());
         let written = if self.space.free_bytes() < self.memtables_bytes {
-            stall::run_blocking(|| self.write_or_refuse(batch, options))
+            crate::run_in_place(|| self.write_or_refuse(batch, options))
         } else {
             stall::write(&self.db, options, || self.encode(batch))
         };

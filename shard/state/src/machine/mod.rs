@@ -38,7 +38,7 @@ use crate::record::{
 };
 use crate::replica_view::ReplicaView;
 use crate::scope::Routing;
-use crate::txn::revision_count;
+use crate::txn::{apply_cost, revision_count};
 use crate::verdict::{AppliedBatch, WriteRejection, WriteVerdict};
 use crate::write::Effects;
 use crate::write_cache::WriteCache;
@@ -246,7 +246,7 @@ impl GroupState {
             });
             let scanned = std::mem::take(&mut self.scanned_bytes);
             if scanned > 0 && self.needs_response {
-                scanned_bytes.push((verdicts.len() - 1, scanned));
+                scanned_bytes.push((verdicts.len() - 1, apply_cost(scanned)));
             }
             if batch.first_revision != NO_REVISION {
                 let count = write.as_ref().map_or(1, revision_count);

@@ -236,10 +236,10 @@ fn scan(range: &RangeRead, view: &View<'_>) -> Result<Ranged, ExecError> {
     });
     let mut items: Vec<Item> = items.collect();
     let add_values = |unread: &mut Unread, items: &mut [Item]| {
-        let mut records = items
+        let records = items
             .iter_mut()
             .filter_map(|i| Some((&i.key, i.record.as_mut()?)));
-        records.try_for_each(|(key, record)| view.add_value(unread, key, record))
+        view.add_values(unread, records)
     };
     // Values are read after the filter and the limit, unless they decide the order. Followers discard the response.
     let is_wanted = view.store.needs_response && !range.count_only;

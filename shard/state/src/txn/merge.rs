@@ -4,8 +4,12 @@ use bytes::Bytes;
 use caucus_api::arrange::arrange;
 use caucus_api::shard::{Answer, Compared, Part, Placed, Removed, Txn};
 use caucus_api::{TxnOp, TxnOpAnswer};
+use caucus_engine::run_in_place;
 
 use super::tree;
+
+/// A sort of more items would occupy an async worker for milliseconds.
+const INLINE_ITEMS_MAX: usize = 4096;
 
 /// Merges the results of all groups for each compare.
 pub fn merge_parts<'p>(parts: impl IntoIterator<Item = &'p Part>) -> Vec<Compared> {
@@ -74,7 +78,10 @@ fn merge(op: Option<&TxnOp>, kinds: Vec<TxnOpAnswer>) -> Option<TxnOpAnswer> {
                     more |= ranged.more;
                 }
             }
-            let mut ranged = arrange(range, items, count);
+            let mut ranged = match items.len() > INLINE_ITEMS_MAX {
+                true => run_in_place(|| arrange(range, items, count)),
+                false => arrange(range, items, count),
+            };
             ranged.more |= more;
             if range.keys_only {
                 // Clear the values last, because the items may be sorted by value.

@@ -10,6 +10,7 @@ use caucus_api::{ProblemKind, ZnodeRefusal, scan_cost};
 use caucus_engine::{Error, Reader, keys};
 use caucus_ring::{Vnode, VnodeRanges, VnodeSet};
 
+use super::long_reads::repeat;
 use crate::directories;
 use crate::leases::{self, LeaseChanges, LeaseTable};
 use crate::packing::SEPARATE_BYTES_MIN;
@@ -380,24 +381,26 @@ impl<'a> View<'a> {
     ) -> Result<BTreeMap<Bytes, Record>, ExecError> {
         let (mut found, mut unread) = self.collect_heads(span, at, enough)?;
         if needs == Needs::Value {
-            for (key, record) in &mut found {
-                self.add_value(&mut unread, key, record)?;
-            }
+            self.add_values(&mut unread, found.iter_mut())?;
         }
         Ok(found)
     }
 
-    /// Loads the value of a record from [`collect_heads`](Self::collect_heads).
-    pub(super) fn add_value(
+    /// Loads the values of records from [`collect_heads`](Self::collect_heads).
+    pub(super) fn add_values<'r>(
         &self,
         unread: &mut Unread,
-        key: &[u8],
-        record: &mut Record,
+        mut records: impl Iterator<Item = (&'r Bytes, &'r mut Record)>,
     ) -> Result<(), Error> {
-        if let Some(stored) = unread.remove(key) {
-            *record = self.load(key, stored, Needs::Value)?;
-        }
-        Ok(())
+        repeat(&self.scanned_bytes, || {
+            let Some((key, record)) = records.next() else {
+                return Ok(false);
+            };
+            if let Some(stored) = unread.remove(key) {
+                *record = self.load(key, stored, Needs::Value)?;
+            }
+            Ok(!unread.is_empty())
+        })
     }
 
     /// Like [`collect`](Self::collect), but separately stored values are left empty.
@@ -445,7 +448,10 @@ impl<'a> View<'a> {
             }
         };
         let (mut last, mut has_values) = (None, true);
-        while let Some((key, stored)) = source.next()? {
+        repeat::<ExecError>(&self.scanned_bytes, || {
+            let Some((key, stored)) = source.next()? else {
+                return Ok(false);
+            };
             if found.len() >= TXN_KEYS_MAX {
                 return Err(ExecError::problem(ProblemKind::TooManyKeys));
             }
@@ -458,10 +464,8 @@ impl<'a> View<'a> {
             let cut = found.len() + 1 == wanted;
             last = cut.then(|| key.clone());
             found.insert(key, record);
-            if cut {
-                break;
-            }
-        }
+            Ok(!cut)
+        })?;
         let is_whole = last.is_none() && unread.is_empty() && has_values;
         if let Some((cache, name)) = directory.filter(|_| !is_known && is_whole) {
             cache.keep_directory(name, &found);
