@@ -150,17 +150,22 @@ impl Confirmer {
             let leader = led.leader.filter(|_| !led.here);
             return Err(ConfirmError::NotLeader { leader });
         }
-        self.supported(led.term).await?;
+        self.supported(led.term, None).await?;
         if !planted::is(planted::CONFIRMED_BEFORE_OWN_ENTRY) {
             self.applied(led.term).await?;
         }
         Ok(Confirmed { term: led.term })
     }
 
-    /// Checks that a majority supports this replica as the leader of `term`.
-    async fn supported(&self, term: u64) -> Result<(), ConfirmError> {
+    /// Checks that a majority supports this replica as the leader of `term`, and also a majority of the `next` voters.
+    pub(crate) async fn supported(
+        &self,
+        term: u64,
+        next: Option<BTreeSet<u64>>,
+    ) -> Result<(), ConfirmError> {
         let membership = membership(&self.raft);
-        let configs: Vec<BTreeSet<u64>> = membership.membership().get_joint_config().clone();
+        let mut configs: Vec<BTreeSet<u64>> = membership.membership().get_joint_config().clone();
+        configs.extend(next);
         let voters: BTreeSet<u64> = configs.iter().flatten().copied().collect();
         let (tally, result) = Tally::open(configs, self.replica);
         for voter in voters.into_iter().filter(|voter| *voter != self.replica) {

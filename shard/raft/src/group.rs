@@ -51,7 +51,7 @@ pub struct Group {
     pub(crate) acked: Arc<Acked>,
     pub(crate) transfer_gate: Arc<TransferGate>,
     pub(crate) space_reports: Arc<SpaceReports>,
-    confirmer: Arc<Confirmer>,
+    pub(crate) confirmer: Arc<Confirmer>,
     leadership: watch::Receiver<Leadership>,
     meters: Arc<metrics::GroupMeters>,
     leaders: Arc<AtomicU64>,

@@ -11,6 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use caucus_planted as planted;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::impls::ChangeMembers;
@@ -38,6 +39,8 @@ pub struct Members {
     pub is_committed: bool,
     /// The id of the membership entry.
     entry: Option<LogId>,
+    /// The leader's term.
+    term: u64,
 }
 
 impl Members {
@@ -72,6 +75,7 @@ impl Group {
             is_joint: membership.get_joint_config().len() > 1,
             is_committed: metrics.committed_membership_config.log_id() == stored.log_id(),
             entry: *stored.log_id(),
+            term: metrics.current_term,
         })
     }
 
@@ -142,8 +146,9 @@ impl Group {
     ///
     /// # Errors
     ///
-    /// Nothing is changed if the membership differs from `seen` or this replica is not a leader that has committed an
-    /// entry of its term. After any other error, the change may be partially done, and a retry completes it.
+    /// Nothing is changed if the membership or the term differs from `seen`, if this replica is not a leader that has
+    /// committed an entry of its term, or if no quorum of the new voters responds now. After any other error, the change
+    /// may be partially done, and a retry completes it.
     pub async fn set_voters(
         &self,
         voters: BTreeSet<u64>,
@@ -162,11 +167,22 @@ impl Group {
             last_membership_log_id: seen.entry,
         };
         // openraft does not wait for an entry of the leader's term. A confirmation does.
-        let confirmed = self.confirm().await.map_err(|error| match error {
+        let refused = |error| match error {
             ConfirmError::NotLeader { leader } => ProposeError::NotLeader { leader },
             ConfirmError::NoQuorum => ProposeError::NotLeader { leader: None },
             ConfirmError::Stopped(reason) => ProposeError::Stopped(reason),
-        })?;
+        };
+        let confirmed = self.confirm().await.map_err(refused)?;
+        if confirmed.term != seen.term {
+            return Err(ProposeError::NotLeader { leader: None });
+        }
+        // The entry takes effect when it is appended, and only a quorum of the new voters could revert it.
+        if let ChangeMembers::ReplaceAllVoters(voters) = &change
+            && !planted::is(planted::UNCONFIRMED_VOTERS)
+        {
+            let supported = self.confirmer.supported(seen.term, Some(voters.clone()));
+            supported.await.map_err(refused)?;
+        }
         let same_term = Precondition::CommittedLeaderId {
             committed_leader_id: committed(confirmed.term),
         };

@@ -92,7 +92,8 @@ async fn step(
     let Some(seen) = group.members() else { return };
     let (number, voters) = (wanted.change.number, wanted.voters());
     if seen.voters == voters && seen.learners.is_empty() && !seen.is_joint {
-        if seen.is_committed {
+        // A deposed leader must not end a rollback while its successor still carries out the original change.
+        if seen.is_committed && group.confirm().await.is_ok() && group.members() == Some(seen) {
             placement.end_change(group.id(), number).await;
         }
         return;

@@ -103,3 +103,19 @@ async fn new_leader_commits_an_entry_before_it_changes_the_membership() {
     assert_eq!(changed, Ok(()));
     cluster.end().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_change_needs_a_fresh_response_from_a_quorum_of_the_new_voters() {
+    let (mut cluster, leader) = RaftTestCluster::three().await;
+    cluster.await_responsive(leader).await;
+    let group = cluster.nodes[&leader].group.clone();
+    let (stopped, running) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    cluster.stop(stopped).await;
+    let seen = group.members().unwrap();
+    for (other, is_accepted) in [(stopped, false), (running, true)] {
+        let voters = BTreeSet::from([leader, other].map(replica));
+        let changed = within("the response", group.set_voters(voters, &seen)).await;
+        assert_eq!(changed.is_ok(), is_accepted, "{changed:?}");
+    }
+    cluster.end().await;
+}
