@@ -7,11 +7,13 @@
 pub(crate) mod lost;
 mod rebuild;
 pub(crate) mod takeover;
+mod unstarted;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use caucus_metrics::BackgroundTask;
+use caucus_planted as planted;
 use caucus_raft::{Confirmed, Group, TRANSFER_TIMEOUT};
 use caucus_ring::{ClusterId, FormatLevel, NodeId, Replica, ReplicaId, ReplicaRole};
 use caucus_sync::watch;
@@ -23,7 +25,7 @@ use crate::parts::{Bootstrap, PlacementParts, Voter};
 use crate::planner::{self, PlannerLimits};
 use crate::propose::{ProposalError, propose};
 use crate::reports::Reports;
-use crate::scheduler::{self, Action, Decision, Health, Policy};
+use crate::scheduler::{self, Action, Decision, Health, Policy, Proposal};
 use crate::view::CatalogView;
 
 /// The polling interval. Nodes can stop reporting without a catalog change, and failed steps need a retry.
@@ -106,7 +108,8 @@ impl Controller {
         let (catalog, term) = (self.view.catalog(), self.group.leadership().term);
         let health = self.reports.health(term, &catalog);
         let (command, decisions) = decide(&catalog, &health, &self.beginning, self.limits);
-        self.reports.record(term, &catalog, &decisions);
+        self.reports
+            .record(term, &catalog, &adjust(&catalog, &health), &decisions);
         if command.is_none() {
             self.transfer_oracle(&decisions, &health).await;
             return false;
@@ -208,16 +211,37 @@ pub(crate) fn decide(
     if catalog.groups().next().is_none() {
         return (command, Vec::new());
     }
+    let (change, decisions) = next_change(catalog, health, limits);
+    let command = command.filter(|command| catalog.refusal(command).is_none());
+    (command.or(change), decisions)
+}
+
+/// Returns the first repair or admitted command that the catalog accepts. A rejected one stays out of the log until the
+/// catalog would accept it, and appears in the decisions.
+pub(crate) fn next_change(
+    catalog: &Catalog,
+    health: &Health,
+    limits: PlannerLimits,
+) -> (Option<Command>, Vec<Decision>) {
     let adjusted = adjust(catalog, health);
-    let decisions = scheduler::schedule(catalog, &adjusted, limits);
-    let command = command
-        .or_else(|| takeover::next(catalog, health))
-        .or_else(|| planner::repair(catalog, &adjusted.usable, &adjusted.dead, limits))
-        .or_else(|| rebuild::next(catalog, health, limits))
-        .or_else(|| lost::next(catalog))
-        .or_else(|| catalog.due_removal())
-        .or_else(|| catalog.abandon_plan(&adjusted.dead))
-        .or_else(|| decisions.iter().find_map(Decision::command).cloned());
+    let mut decisions = scheduler::schedule(catalog, &adjusted, limits);
+    let repairs = takeover::next(catalog, health)
+        .into_iter()
+        .chain(planner::repairs(catalog, &adjusted, limits))
+        .chain(rebuild::next(catalog, health, limits))
+        .chain(lost::next(catalog))
+        .chain(catalog.due_removal())
+        .chain(catalog.abandon_plan(&adjusted.dead))
+        .chain(unstarted::removals(catalog, &adjusted));
+    let is_checked = !planted::is(planted::REPAIR_EXCEEDS_REPLICA_LIMIT);
+    for command in repairs {
+        let Some(refusal) = catalog.refusal(&command).filter(|_| is_checked) else {
+            return (Some(command), decisions);
+        };
+        let proposal = Proposal::new(Policy::Repair, "a repair or drain".to_owned(), command);
+        decisions.push(Decision::rejected(proposal, refusal));
+    }
+    let command = decisions.iter().find_map(Decision::command).cloned();
     (command, decisions)
 }
 

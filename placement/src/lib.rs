@@ -18,7 +18,7 @@
 //! assert!(outcome.answer.is_ok() && outcome.changed.ceiling);
 //! ```
 //!
-//! `catalog`, `planner`, `scheduler`, `liveness` and `grants` are pure, and the other modules drive them. Every replica serves the
+//! `catalog`, `planner`, `scheduler`, `progress`, `liveness` and `grants` are pure, and the other modules drive them. Every replica serves the
 //! cluster map that it has applied. The leader serves all other requests.
 
 pub mod catalog;
@@ -33,6 +33,7 @@ mod operate;
 mod oracle;
 mod parts;
 pub mod planner;
+mod progress;
 mod propose;
 mod recovery;
 mod reports;

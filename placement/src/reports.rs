@@ -7,7 +7,9 @@ use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use caucus_api::health::View;
-use caucus_api::placement::{HealthSummary, Leads, NodeReport, NodeStatus, Report, Reported};
+use caucus_api::placement::{
+    BlockedWork, HealthSummary, Leads, NodeReport, NodeStatus, Report, Reported,
+};
 use caucus_ring::{FormatLevel, GroupId, NodeId, ReplicaId, Vnode};
 use caucus_sync::Mutex;
 use tokio::sync::Notify;
@@ -16,7 +18,7 @@ use crate::catalog::Catalog;
 use crate::liveness::{self, NodeLiveness, NodeState, ReportedLeader};
 use crate::parts::{PlacementClock, PlacementParts};
 use crate::planner::{self, Blocker, PlannerLimits};
-use crate::scheduler::{Decision, Health};
+use crate::scheduler::{Decision, Health, NodeImpairment};
 use crate::view::CatalogView;
 use crate::work::LoadTracker;
 
@@ -111,7 +113,11 @@ impl Reports {
             load: report.asks_load.then(|| work.recorded_load()),
             accounts: self.view.accounts().version(),
             hand_over: advice.filter(|_| self.limits.is_auto),
-            health: self.summary(&catalog, liveness, now),
+            health: self.summary(&catalog, liveness, work.progress.blocked(), now),
+            blocked: match report.asks_all {
+                true => work.progress.blocked().to_vec(),
+                false => Vec::new(),
+            },
             rejoin: self.should_rejoin(report, &catalog, liveness, now),
             is_removed: catalog.has_removed(node),
             are_holds_overridden: report.asks_all && self.view.holds().is_overridden,
@@ -124,6 +130,7 @@ impl Reports {
         &self,
         catalog: &Catalog,
         liveness: &NodeLiveness,
+        blocked: &[BlockedWork],
         now: Duration,
     ) -> Option<HealthSummary> {
         let mut last = self.summary.lock().expect("the mutex is not poisoned");
@@ -137,7 +144,7 @@ impl Reports {
             let view = View::new(&map, Some(&nodes)).with_alarms(accounts.alarms());
             let view = view.with_unfinished_restores(accounts.restores().unfinished.len());
             let view = view.with_overridden_holds(self.view.holds().is_overridden);
-            *last = Some((now, view.summary()));
+            *last = Some((now, view.with_blocked_work(blocked).summary()));
         }
         last.as_ref().map(|(_, summary)| summary.clone())
     }
@@ -207,6 +214,7 @@ impl Reports {
         let known = self.about.lock().expect("the mutex is not poisoned");
         let mut health = Health {
             to_rebuild,
+            overflowed: work.progress.overflowed(now),
             led_for: liveness.age(now),
             oracle: catalog
                 .placement()
@@ -221,20 +229,30 @@ impl Reports {
             }
             if liveness.silent_for(id, now) >= SILENT_AFTER {
                 health.silent.insert(id);
+            } else if !liveness.has_reported(id) {
+                health.awaits_reports = true;
             }
             if health.led_for >= SILENT_AFTER && liveness.silent_for(id, now) < REPORT_CURRENT_FOR {
                 health.reporting.insert(id);
             }
             let about = known.get(&id);
+            let latest = about.filter(|_| liveness.has_reported(id));
+            if let Some(impairment) = latest.and_then(NodeImpairment::of) {
+                health.impaired.insert(id, impairment);
+            }
             if about.is_some_and(|about| !about.contradicted_groups.is_empty()) {
                 health.contradicted.insert(id);
             }
             // A level reported in an earlier term may come from a different release.
-            if let Some(about) = known.get(&id).filter(|_| liveness.has_reported(id)) {
+            if let Some(about) = latest {
                 health
                     .levels
                     .insert(id, about.level.max(FormatLevel::Initial.number()));
             }
+        }
+        if let Some(stop) = catalog.pending().stop {
+            let entry = health.impaired.entry(stop.node);
+            entry.or_insert(NodeImpairment::Stopping);
         }
         // A node that is low on disk space declines leadership, and takes no keys.
         let has_room = |id: &NodeId| known.get(id).is_none_or(|about| !about.low_space);
@@ -256,9 +274,17 @@ impl Reports {
     }
 
     /// Records a round of the scheduler.
-    pub(crate) fn record(&self, term: u64, catalog: &Catalog, decisions: &[Decision]) {
+    pub(crate) fn record(
+        &self,
+        term: u64,
+        catalog: &Catalog,
+        health: &Health,
+        decisions: &[Decision],
+    ) {
+        let now = (self.clock)();
         let mut current = self.lock();
-        let (_, work) = self.of(&mut current, term, (self.clock)());
+        let (_, work) = self.of(&mut current, term, now);
+        work.progress.record(catalog, health, decisions, now);
         work.record(catalog, decisions);
     }
 

@@ -71,7 +71,7 @@ impl CatalogView {
         }
     }
 
-    /// Returns the catalog as of the last epoch change. Its ceiling, accounts and holds may be stale;
+    /// Returns the catalog as of the last change of its epoch, plans or node removals. Its ceiling, accounts and holds may be stale;
     /// [`CatalogView::applied`], [`CatalogView::accounts`] and [`CatalogView::holds`] have the current ones.
     pub fn catalog(&self) -> Arc<Catalog> {
         self.lock().catalog.clone()
@@ -137,7 +137,7 @@ impl CatalogView {
             true => catalog.ceiling().0,
             false => following.switched_at,
         };
-        let epoch = {
+        let published = {
             let mut state = self.lock();
             state.frontier = Frontier {
                 revision,
@@ -150,7 +150,7 @@ impl CatalogView {
             if let Some(holds) = catalog.holds().filter(|holds| **holds != state.holds) {
                 state.holds = holds.clone();
             }
-            state.catalog.epoch()
+            state.catalog.clone()
         };
         // A node that learns of a follower's new phase must find the oracle in that phase.
         self.accounts.send_if_modified(|known| {
@@ -160,15 +160,20 @@ impl CatalogView {
             }
             has_changed
         });
-        if catalog.epoch() <= epoch {
+        let has_new_map = catalog.epoch() > published.epoch();
+        let has_new_work =
+            catalog.epoch() == published.epoch() && !catalog.has_same_work(&published);
+        if !has_new_map && !has_new_work {
             return;
         }
-        let map = catalog.cluster_map();
+        let map = has_new_map.then(|| catalog.cluster_map());
         // Publish the catalog first, so that a task woken by the map reads a catalog that is at least as new.
         let mut catalog = Arc::new(catalog.clone());
         // Every grant takes this lock, so the previous catalog is freed outside it.
         std::mem::swap(&mut self.lock().catalog, &mut catalog);
-        self.map.send_replace(map.map(Arc::new));
+        if let Some(map) = map {
+            self.map.send_replace(map.map(Arc::new));
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

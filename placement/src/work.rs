@@ -11,6 +11,7 @@ use caucus_ring::{ClusterMap, GroupId, NodeId, Vnode};
 use crate::catalog::Catalog;
 use crate::colocation::{ColocationInputs, ColocationTracker};
 use crate::planner::{GROUP_COST_MIN, PlannerLimits, VnodeLoad, Weights};
+use crate::progress::WorkTracker;
 use crate::scheduler::{Action, Decision, Health, Policy, Timers};
 use crate::split_tracker::{SplitConditions, SplitTracker};
 
@@ -26,6 +27,7 @@ const KEYS_MAX: usize = 32;
 pub(crate) struct LoadTracker {
     pub(crate) splits: SplitTracker,
     pub(crate) colocation: ColocationTracker,
+    pub(crate) progress: WorkTracker,
     /// By vnode and group. The group is 0 unless the vnode is split.
     vnodes: BTreeMap<(Vnode, u32), VnodeLoadRecord>,
     keys: BTreeMap<NodeId, Vec<KeyLoad>>,
@@ -184,7 +186,7 @@ impl LoadTracker {
     pub(crate) fn record(&mut self, catalog: &Catalog, decisions: &[Decision]) {
         self.timers.record(catalog, decisions);
         self.transfers.clear();
-        for Decision { proposal, hold } in decisions {
+        for Decision { proposal, hold, .. } in decisions {
             if let (&Action::Transfer { group, from, to }, None) = (&proposal.action, hold)
                 && group != GroupId::PLACEMENT
             {

@@ -283,8 +283,8 @@ impl Router {
     /// Returns all leases, sorted by id.
     pub async fn leases(&self, deadline: Instant) -> Result<Vec<LeaseStatus>, LeaseError> {
         let table = self.serving_table(deadline).await?;
-        let groups = table.groups().iter().map(|group| group.id());
-        let requests = groups.map(|group| async move {
+        let groups = Vec::from_iter(table.groups_in_use().map(|group| group.id()));
+        let requests = groups.into_iter().map(|group| async move {
             let call = Call::List(Unit {});
             leases_of(Some(
                 self.call_lease_group(|_| group, call, deadline).await?,

@@ -122,7 +122,7 @@ impl Router {
         }
         let now_ms = self.age_ms(Instant::now());
         let age_ms_max = ANSWER_AGE_MAX.as_millis() as u64;
-        let (recent, others): (Vec<_>, Vec<_>) = table.groups().iter().partition(|group| {
+        let (recent, others): (Vec<_>, Vec<_>) = table.groups_in_use().partition(|group| {
             let answered = group.answered_ms();
             answered != 0 && now_ms.saturating_sub(answered) <= age_ms_max
         });

@@ -95,6 +95,13 @@ impl RoutingTable {
         &self.groups
     }
 
+    /// Returns the groups that serve or own keys.
+    pub(crate) fn groups_in_use(&self) -> impl Iterator<Item = &GroupRoute> {
+        let includes_all = caucus_planted::is(caucus_planted::GROUP_ON_DEAD_NODES);
+        let groups = self.groups.iter();
+        groups.filter(move |group| includes_all || self.map.is_in_use(group.id))
+    }
+
     /// Returns the data group with this id.
     pub(crate) fn group(&self, id: GroupId) -> Option<&GroupRoute> {
         let found = self.groups.binary_search_by_key(&id, |group| group.id);

@@ -80,6 +80,11 @@ impl Catalog {
         CatalogOutcome { answer, changed }
     }
 
+    /// Returns the reason why the catalog would reject a command.
+    pub(crate) fn refusal(&self, command: &Command) -> Option<Refusal> {
+        self.clone().apply(command.clone()).answer.err()
+    }
+
     /// The only place where the epoch advances.
     fn record(&mut self, change: Change) -> ChangedRecords {
         let has_new_map = matches!(change, Change::Map | Change::MapAndAccounts);

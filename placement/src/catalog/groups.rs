@@ -82,7 +82,7 @@ fn check_one(
         return Err(taken);
     }
     let following = GroupId(record.id.0.checked_add(1).ok_or(taken)?);
-    members(&record.replicas)?;
+    members(&record.replicas, false)?;
     let mut ids: Vec<ReplicaId> = record.replicas.iter().map(|replica| replica.id).collect();
     ids.sort_unstable();
     for id in ids {

@@ -97,7 +97,7 @@ fn check_settings(settings: &ClusterSettings) -> Result<(), Refusal> {
 fn check_placement(replicas: &[Replica]) -> Result<(), Refusal> {
     let group = GroupId::PLACEMENT;
     let refusal = |fault| Refusal::Group { group, fault };
-    members(replicas).map_err(refusal)?;
+    members(replicas, false).map_err(refusal)?;
     let mut ids = BTreeSet::new();
     for replica in replicas {
         bounds("a node id", replica.node.0.into(), 1, NODE_ID_MAX.into())?;
@@ -113,9 +113,11 @@ fn check_placement(replicas: &[Replica]) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Validates the member list of any group.
-pub(super) fn members(replicas: &[Replica]) -> Result<(), GroupFault> {
-    if replicas.is_empty() || replicas.len() > REPLICAS_PER_GROUP_MAX as usize {
+/// Validates the member list of any group. A group that `may_replace` a replica has room for its successor.
+pub(super) fn members(replicas: &[Replica], may_replace: bool) -> Result<(), GroupFault> {
+    let has_successor = may_replace && replicas.iter().any(|replica| !replica.role.votes());
+    let limit = REPLICAS_PER_GROUP_MAX as usize + usize::from(has_successor);
+    if replicas.is_empty() || replicas.len() > limit {
         return Err(GroupFault::ReplicaCount(replicas.len()));
     }
     let mut nodes = BTreeSet::new();

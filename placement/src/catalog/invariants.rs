@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use caucus_ring::{ClusterMap, Epoch, GroupId, Replica, ReplicaRole};
+use caucus_ring::{ClusterMap, Epoch, FormatLevel, GroupId, Replica, ReplicaRole};
 
 use super::Catalog;
 use super::init::members;
@@ -82,7 +82,8 @@ impl CatalogCluster {
         replicas: &[Replica],
         ids: &mut BTreeSet<u64>,
     ) -> Result<(), Violation> {
-        members(replicas).map_err(|fault| Violation(format!("group {group}: {fault}")))?;
+        members(replicas, self.pending.supports(FormatLevel::Release0_5))
+            .map_err(|fault| Violation(format!("group {group}: {fault}")))?;
         for replica in replicas {
             let given = replica.id.0 > 0 && replica.id < self.next_replica;
             must(given, || {
@@ -110,7 +111,9 @@ impl CatalogCluster {
                 (Some(joins), leaves) => {
                     joins == ReplicaRole::Learner && leaves != Some(ReplicaRole::Learner)
                 }
-                (None, leaves) => leaves.is_some(),
+                (None, Some(_)) => true,
+                // A removal was rolled back.
+                (None, None) => self.pending.supports(FormatLevel::Release0_5),
             };
             let is_right = is_right && are_there;
             must(is_right, || {

@@ -155,7 +155,9 @@ pub(super) fn retire(
     if is_retired(cluster, group) {
         return Ok((CommandOutput::Done, Change::Nothing));
     }
-    let is_free = cluster.check_active(group).is_ok()
+    // A group that has never started has never had keys or transactions.
+    let may_be_starting = cluster.pending.supports(FormatLevel::Release0_5);
+    let is_free = (may_be_starting || cluster.check_active(group).is_ok())
         && cluster
             .pending
             .is_emptied(group, &cluster.owners, &cluster.splits);

@@ -6,7 +6,8 @@
 //! ```
 //!
 //! The catalog decides and the group follows, so successive leaders of the group all work toward the same membership. A
-//! rollback does not delete the change: it turns it into a change that only removes the joining replica. The placement
+//! rollback does not delete the change: it turns it into a change that only removes the joining replica. From format level
+//! 13, the removal of a voter can be rolled back too, by a change in which no replica joins or leaves. The placement
 //! group changes its membership in the same way.
 
 use caucus_planted as planted;
@@ -56,7 +57,10 @@ pub(super) fn change(cluster: &mut CatalogCluster, wanted: ChangeReplicas) -> Ha
     let joins = joins.transpose().map_err(fault)?;
     let mut replicas = group.replicas.clone();
     replicas.extend(joins);
-    members(&replicas).map_err(fault)?;
+    let may_replace = leaves.is_some()
+        && cluster.pending.supports(FormatLevel::Release0_5)
+        && !planted::is(planted::REPAIR_EXCEEDS_REPLICA_LIMIT);
+    members(&replicas, may_replace).map_err(fault)?;
     let change = ReplicaChange {
         number: cluster.take_change_number(),
         joins: joins.map(|replica| replica.id),
@@ -103,13 +107,23 @@ pub(super) fn undo(
     cluster: &mut CatalogCluster,
     ChangeId { group, number }: ChangeId,
 ) -> HandlerResult {
-    let known = cluster.pending.replicas.get(&group);
-    let Some(joins) = known.and_then(|known| known.joins.filter(|_| known.number == number)) else {
+    let known = cluster.pending.replicas.get(&group).copied();
+    let known = known.filter(|known| known.number == number);
+    let joins = known.and_then(|known| known.joins);
+    let leaves = known.and_then(|known| cluster.group(group)?.replica(known.leaves?).copied());
+    let keeps_voter = leaves.is_some_and(|replica| replica.role.votes())
+        && cluster.pending.supports(FormatLevel::Release0_5);
+    if joins.is_none() && !keeps_voter {
         // The change has already completed or been rolled back.
         return Ok((CommandOutput::Done, Change::Nothing));
+    }
+    let rollback = ReplicaChange {
+        number: cluster.take_change_number(),
+        joins: None,
+        leaves: joins,
     };
-    let removal = begin_removal(cluster, group, joins);
-    Ok((CommandOutput::Changing(removal), Change::Map))
+    cluster.pending.replicas.insert(group, rollback);
+    Ok((CommandOutput::Changing(rollback.number), Change::Map))
 }
 
 /// Replaces the group's membership change with one that only removes a replica, and returns its number.

@@ -150,6 +150,12 @@ impl Catalog {
         Catalog::default()
     }
 
+    /// Whether two catalogs agree on the work that an operator can request without a new epoch.
+    pub(crate) fn has_same_work(&self, other: &Catalog) -> bool {
+        let both = self.cluster.as_ref().zip(other.cluster.as_ref());
+        both.is_none_or(|(one, other)| one.plans == other.plans && one.removing == other.removing)
+    }
+
     /// Returns the version of the cluster map.
     pub fn epoch(&self) -> Epoch {
         self.epoch

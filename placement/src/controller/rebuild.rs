@@ -24,7 +24,7 @@ pub(super) fn next(catalog: &Catalog, health: &Health, limits: PlannerLimits) ->
         }))
     });
     // A command that is rejected at every step would block the other rebuilds and all rebalancing.
-    commands.find(|command| catalog.clone().apply(command.clone()).answer.is_ok())
+    commands.find(|command| catalog.refusal(command).is_none())
 }
 
 /// Logs and counts an applied command, if it has started a rebuild.

@@ -54,7 +54,7 @@ fn step(catalog: &Catalog, takeover: &Takeover) -> Option<Command> {
     };
     let command = Command::ChangeNode(takeover.old, change);
     // The new node may lack a role. A command that is rejected at every step would block all repairs.
-    let is_accepted = catalog.clone().apply(command.clone()).answer.is_ok();
+    let is_accepted = catalog.refusal(&command).is_none();
     is_accepted.then_some(command)
 }
 

@@ -19,6 +19,7 @@ use caucus_api::placement::{
     ChangeReport, ChangeStatus, EmptyGroup, Error, LeavingNode, MoveReplica, MoveReport,
     MoveStatus, Operate, OperationResult, move_status,
 };
+use caucus_planted as planted;
 use caucus_raft::{TRANSFER_TIMEOUT, TransferError};
 use caucus_ring::{FormatLevel, GroupId, NodeId};
 
@@ -29,7 +30,7 @@ use crate::catalog::{
 };
 use crate::controller::{adjust, takeover};
 use crate::planner;
-use crate::responses::{Handled, invalid, unexpected_output};
+use crate::responses::{Handled, invalid, unavailable, unexpected_output};
 use crate::scheduler::{Constraints, Health, Hold, Policy, Proposal};
 use crate::service::Placement;
 
@@ -63,6 +64,15 @@ impl Placement {
         let operation = operate
             .operation
             .ok_or_else(|| invalid("unknown operation"))?;
+        if let Operation::MoveReplica(_)
+        | Operation::AddGroups(_)
+        | Operation::Plan(_)
+        | Operation::CheckPlan(_) = operation
+            && self.adjusted_health(term).1.awaits_reports
+        {
+            // The router retries. A wait here could outlast its attempt, and the command would then run twice.
+            return Err(unavailable(&Hold::AwaitsReports.why()));
+        }
         let result = match self.run(operation, term).await {
             Ok(result) => result,
             Err(Rejected(refusal, detail)) => OperationResult {
@@ -144,7 +154,7 @@ impl Placement {
                 let detail = "the directory is pinned: run `caucus pin PREFIX --undo` first";
                 ("bad_target", detail.to_owned())
             }
-            Some(hold @ Hold::Reserved { .. }) => {
+            Some(hold @ (Hold::Reserved { .. } | Hold::AwaitsReports)) => {
                 ("in_progress", hold.why() + ": try again in a few seconds")
             }
             Some(hold @ Hold::UnfitNode(_)) => {
@@ -247,9 +257,7 @@ impl Placement {
 
     fn add_groups(&self, count: u32, term: u64) -> OperatorResult<Command> {
         let (catalog, health) = self.adjusted_health(term);
-        planner::more_groups(&catalog, &health.usable, health.oracle, count as usize)
-            .map(Command::CreateGroups)
-            .map_err(|error| Rejected("unavailable", error.to_string()))
+        new_groups(&catalog, &health, count).map_err(|why| Rejected("unavailable", why))
     }
 
     /// Handles a progress report from the source group of a move. The response always carries the move's current state.
@@ -380,6 +388,30 @@ impl Placement {
             is_wanted: current.is_some_and(|change| change.number == id.number),
         }))
     }
+}
+
+/// Plans groups on the nodes that can take replicas. Repairs add the replicas for which no node is available yet.
+pub(crate) fn new_groups(
+    catalog: &Catalog,
+    health: &Health,
+    count: u32,
+) -> Result<Command, String> {
+    let targets = match planted::is(planted::GROUP_ON_DEAD_NODES) {
+        true => health.usable.clone(),
+        false => health.targets(catalog),
+    };
+    let group = catalog.next_group();
+    let has_role = |node: &&NodeId| catalog.can_hold(group, **node);
+    let mut unfit = health.usable.difference(&targets).filter(has_role);
+    // The new groups would otherwise acknowledge writes with fewer copies than the other groups.
+    if 2 * targets.iter().filter(has_role).count() <= catalog.replicas_wanted(group)
+        && let Some(hold) = unfit.find_map(|node| health.obstacle(*node))
+    {
+        return Err(format!("too few nodes can take a replica: {}", hold.why()));
+    }
+    planner::more_groups(catalog, &targets, health.oracle, count as usize)
+        .map(Command::CreateGroups)
+        .map_err(|error| error.to_string())
 }
 
 fn named(nodes: &[NodeId]) -> String {

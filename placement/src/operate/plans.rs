@@ -9,7 +9,7 @@ use super::vnodes::no_vnode;
 use super::{OperatorResult, Rejected};
 use crate::catalog::{Catalog, Command, CommandOutput, Plan, PlanCommand, PlanSteps, Refusal};
 use crate::planner::{self, PlannerLimits};
-use crate::scheduler::{self, Health, Hold};
+use crate::scheduler::{self, Health};
 use crate::service::Placement;
 
 /// The maximum number of planning attempts when each plan is stale by the time it is applied.
@@ -161,8 +161,8 @@ fn prepare(
     }
     let created = steps.new_groups.iter().filter(|(id, _)| is_new(*id));
     let nodes = Vec::from_iter(created.flat_map(|(_, nodes)| nodes).copied());
-    if let Some(node) = nodes.into_iter().find(|it| !health.usable.contains(it)) {
-        return Err(Rejected("bad_target", Hold::UnfitNode(node).why()));
+    if let Some(hold) = nodes.into_iter().find_map(|it| health.obstacle(it)) {
+        return Err(Rejected("bad_target", hold.why()));
     }
     let command = Command::Plans(PlanCommand::Apply(epoch, steps.clone()));
     Ok((steps, Some(command)))

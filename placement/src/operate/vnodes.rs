@@ -7,17 +7,18 @@ use caucus_ring::{Epoch, FormatLevel, GroupId, PlannedMove, Vnode, VnodeSet};
 
 use super::{OperatorError, OperatorResult, Rejected};
 use crate::catalog::{Catalog, Command, MoveStep, Plan, PlanCommand, SplitCommand};
-use crate::controller::adjust;
+use crate::controller::{adjust, next_change};
 use crate::service::Placement;
-use crate::{planner, scheduler};
+use crate::{planner, progress};
 
 impl Placement {
     pub(super) fn explain(&self, term: u64) -> OperationResult {
         let catalog = self.view.catalog();
         let health = self.reports.health(term, &catalog);
-        let decisions = scheduler::schedule(&catalog, &adjust(&catalog, &health), self.limits);
+        let (_, decisions) = next_change(&catalog, &health, self.limits);
         let [contention, mut skew] = self.reports.blockers(term);
         let mut held = planner::explain(&catalog, &health.usable);
+        held.extend(progress::explain(&catalog, &adjust(&catalog, &health)));
         for decision in decisions {
             let list = if decision.is_skew() {
                 &mut skew

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use caucus_api::health::spread_gain;
-use caucus_ring::{Group, GroupState, Node, NodeId};
+use caucus_ring::{FormatLevel, Group, GroupState, Node, NodeId};
 
 use crate::catalog::{Catalog, ChangeReplicas, REPLICAS_PER_GROUP_MAX};
 
@@ -16,7 +16,7 @@ const UNEVEN: usize = 3;
 type ReplicaCounts = BTreeMap<NodeId, usize>;
 
 /// Returns the next move of a replica: to a zone with fewer replicas of its group, or else from the fullest node to the
-/// emptiest, if their counts differ enough. `usable` holds the live nodes.
+/// emptiest, if their counts differ enough. `usable` holds the nodes that can take replicas.
 ///
 /// Each step reduces the sum of the squared counts of a group's replicas per zone, or keeps that sum and reduces the one per
 /// node. The process therefore converges.
@@ -32,6 +32,11 @@ pub fn even(catalog: &Catalog, usable: &BTreeSet<NodeId>) -> Option<ChangeReplic
         counts.entry(replica.node).and_modify(|count| *count += 1);
     }
     let placement = catalog.placement().filter(is_well);
+    // Below format level 13, the limit includes the successor of a moving replica.
+    let is_movable = |group: &Group| {
+        group.replicas.len() < REPLICAS_PER_GROUP_MAX as usize
+            || pending.supports(FormatLevel::Release0_5)
+    };
     // Manually placed groups come last, because admission holds their moves back.
     [false, true].into_iter().find_map(|is_manual| {
         let is_candidate =
@@ -43,11 +48,6 @@ pub fn even(catalog: &Catalog, usable: &BTreeSet<NodeId>) -> Option<ChangeReplic
             .find_map(|group| to_other_zone(catalog, group, &counts))
             .or_else(|| to_emptier_node(catalog, &data, &counts))
     })
-}
-
-/// A move needs room for one more replica.
-fn is_movable(group: &Group) -> bool {
-    group.replicas.len() < REPLICAS_PER_GROUP_MAX as usize
 }
 
 /// Returns the nodes of a group's replicas.

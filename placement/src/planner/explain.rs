@@ -1,8 +1,8 @@
-//! Explains to an operator which changes are in progress, and what blocks repairs. The scheduler explains its proposals itself.
+//! Explains to an operator which changes are in progress. `progress` and the scheduler explain those that wait.
 
 use std::collections::BTreeSet;
 
-use caucus_ring::{FormatLevel, Group, GroupId, NodeId, Vnode};
+use caucus_ring::{FormatLevel, GroupId, NodeId, Vnode};
 
 use super::Weights;
 use crate::catalog::Catalog;
@@ -18,7 +18,7 @@ pub struct Blocker {
     pub remedy: String,
 }
 
-/// Returns the changes in progress and the blocked repairs. `usable` holds the live nodes.
+/// Returns the changes in progress. `usable` holds the live nodes.
 pub fn explain(catalog: &Catalog, usable: &BTreeSet<NodeId>) -> Vec<Blocker> {
     let pending = catalog.pending();
     let mut found = Vec::new();
@@ -58,18 +58,10 @@ pub fn explain(catalog: &Catalog, usable: &BTreeSet<NodeId>) -> Vec<Blocker> {
             Some(node) => {
                 format!("node {node} is catching up as a learner before it becomes a voter")
             }
+            None if change.leaves.is_none() => "a removal is being rolled back".to_owned(),
             None => "a replica is being removed".to_owned(),
         };
         add_finding(format!("the replicas of {}", group_name(*id)), why, "");
-    }
-    let placement = catalog.placement();
-    for group in placement.iter().chain(catalog.groups()) {
-        if !pending.replicas.contains_key(&group.id)
-            && let Some((why, remedy)) = stuck(catalog, group, usable)
-        {
-            let what = format!("the replicas of {}", group_name(group.id));
-            add_finding(what, why.to_owned(), remedy);
-        }
     }
     found.extend(of_vnodes(catalog));
     found
@@ -127,41 +119,5 @@ pub fn group_name(group: GroupId) -> String {
     match group {
         GroupId::PLACEMENT => "the placement group".to_owned(),
         group => format!("group {group}"),
-    }
-}
-
-/// Returns the reason why a group's needed membership change has not started, and the remedy.
-fn stuck(
-    catalog: &Catalog,
-    group: &Group,
-    usable: &BTreeSet<NodeId>,
-) -> Option<(&'static str, &'static str)> {
-    let draining = catalog.pending().draining;
-    let leaves = group.replicas.iter().map(|replica| replica.node);
-    let leaves = leaves.filter(|node| draining.contains(node)).max();
-    let live = group.replicas.iter();
-    let live = live
-        .filter(|replica| usable.contains(&replica.node))
-        .count();
-    let has_few = group.replicas.len() < catalog.replicas_wanted(group.id);
-    if leaves.is_none() && !has_few {
-        return None;
-    }
-    if 2 * live <= group.replicas.len() {
-        return Some((
-            "a majority of the replicas are silent, and a membership change needs a quorum",
-            "start their nodes",
-        ));
-    }
-    let is_free = |node: &NodeId| {
-        let is_there = group.replica_on(*node).is_some();
-        !is_there && !draining.contains(node) && catalog.can_hold(group.id, *node)
-    };
-    match usable.iter().any(is_free) {
-        true => Some((
-            "waiting for other groups: the number of concurrent membership changes is limited",
-            "",
-        )),
-        false => Some(("no node that is up can host another replica", "add a node")),
     }
 }

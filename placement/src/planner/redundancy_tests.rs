@@ -7,6 +7,7 @@ use caucus_ring::{FormatLevel, Group, GroupId, NodeId, Roles};
 use super::tests::{all, catalog};
 use super::{PlannerLimits, even, initial, repair, shrink};
 use crate::catalog::{Catalog, ChangeId, ChangeReplicas, Command};
+use crate::scheduler::Health;
 
 fn apply(catalog: &mut Catalog, command: Command) {
     catalog.apply(command).answer.unwrap();
@@ -23,9 +24,15 @@ fn apply(catalog: &mut Catalog, command: Command) {
 fn converge(catalog: &mut Catalog, dead: &[u32]) {
     let dead = BTreeSet::from_iter(dead.iter().copied().map(NodeId));
     let (live, limits) = (&all(catalog) - &dead, PlannerLimits::default());
+    let health = Health {
+        usable: live.clone(),
+        reporting: live.clone(),
+        dead,
+        ..Health::default()
+    };
     for _ in 0..100 {
-        let next = repair(catalog, &live, &dead, limits).or_else(|| {
-            shrink(catalog, &live)
+        let next = repair(catalog, &health, limits).or_else(|| {
+            shrink(catalog, &health)
                 .or_else(|| even(catalog, &live))
                 .map(Command::ChangeReplicas)
         });

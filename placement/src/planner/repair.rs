@@ -1,11 +1,12 @@
 //! Plans the replacement of replicas on draining or dead nodes, and new replicas for under-replicated groups.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use caucus_ring::{FormatLevel, Group, GroupId, GroupState, NodeId};
+use caucus_ring::{FormatLevel, Group, GroupId, GroupState, NodeId, PendingChanges};
 
 use super::PlannerLimits;
 use crate::catalog::{Catalog, ChangeId, ChangeReplicas, Command};
+use crate::scheduler::Health;
 
 /// A group that needs another replica.
 struct RepairCandidate<'c> {
@@ -19,43 +20,38 @@ struct RepairCandidate<'c> {
     waits: bool,
 }
 
-/// Returns the next membership change, if one is needed and possible. Groups with the fewest live replicas have
-/// priority.
-///
-/// `usable` holds the live nodes, and `dead` the nodes that have exceeded the dead timeout.
-pub fn repair(
-    catalog: &Catalog,
-    usable: &BTreeSet<NodeId>,
-    dead: &BTreeSet<NodeId>,
-    limits: PlannerLimits,
-) -> Option<Command> {
-    let pending = catalog.pending();
+/// Returns the first of the [`repairs`] that the catalog accepts.
+pub(crate) fn repair(catalog: &Catalog, health: &Health, limits: PlannerLimits) -> Option<Command> {
+    let mut all = repairs(catalog, health, limits).into_iter();
+    all.find(|command| catalog.refusal(command).is_none())
+}
+
+/// Returns the alternatives for the next membership change, the most urgent first: rollbacks, and then the groups with
+/// the fewest live replicas.
+pub(crate) fn repairs(catalog: &Catalog, health: &Health, limits: PlannerLimits) -> Vec<Command> {
+    let (pending, placement, dead) = (catalog.pending(), catalog.placement(), &health.dead);
     if !pending.supports(FormatLevel::Moves) {
-        return None;
+        return Vec::new();
     }
-    let placement = catalog.placement()?;
-    let groups = || std::iter::once(&placement).chain(catalog.groups());
-    let mut busy = BTreeSet::new();
-    for (id, change) in &pending.replicas {
-        let group = groups().find(|group| group.id == *id);
-        let joins = change.joins.and_then(|joins| group?.replica(joins));
-        let Some(joins) = joins else { continue };
-        if dead.contains(&joins.node) || pending.draining.contains(&joins.node) {
-            return Some(Command::UndoReplicas(ChangeId {
-                group: *id,
-                number: change.number,
-            }));
+    let groups = || placement.iter().chain(catalog.groups());
+    let mut commands = Vec::from_iter(groups().filter_map(|it| rollback(it, &pending, health)));
+    let (mut busy, mut running) = (BTreeSet::<NodeId>::new(), 0);
+    for (group, change) in groups().filter_map(|it| Some((it, pending.replicas.get(&it.id)?))) {
+        let joins = change.joins.and_then(|id| Some(group.replica(id)?.node));
+        // A change that cannot proceed copies nothing, and must not hold up other groups.
+        if health.has_quorum(group) && joins.is_none_or(|node| health.is_live(node)) {
+            busy.extend(joins);
+            running += 1;
         }
-        busy.insert(joins.node);
     }
-    if pending.replicas.len() >= limits.replica_changes {
-        return None;
+    if running >= limits.replica_changes {
+        return commands;
     }
     let goes = |node: &NodeId| pending.draining.contains(node) || dead.contains(node);
     let lacking = |group| {
         let group: &Group = group;
         let nodes = || group.replicas.iter().map(|replica| replica.node);
-        let live = nodes().filter(|node| usable.contains(node)).count();
+        let live = nodes().filter(|node| health.is_live(*node)).count();
         let is_settled =
             group.state == GroupState::Active && !pending.replicas.contains_key(&group.id);
         // A membership change needs a quorum.
@@ -75,27 +71,46 @@ pub fn repair(
     };
     let mut lacking: Vec<RepairCandidate<'_>> = groups().filter_map(lacking).collect();
     lacking.sort_by_key(|lacking| (lacking.waits, lacking.live, lacking.group.id));
-    lacking
-        .into_iter()
-        .find_map(|RepairCandidate { group, from, .. }| {
-            let to = place(catalog, group, from, |node| {
-                usable.contains(node) && !busy.contains(node) && !goes(node)
-            })?;
-            Some(Command::ChangeReplicas(ChangeReplicas {
-                group: group.id,
-                to: Some(to),
-                from,
-            }))
-        })
+    let free = &health.targets(catalog) - &busy;
+    let mut loads = BTreeMap::from_iter(free.into_iter().map(|node| (node, 0_usize)));
+    for replica in catalog.groups().flat_map(|group| &group.replicas) {
+        loads.entry(replica.node).and_modify(|load| *load += 1);
+    }
+    for RepairCandidate { group, from, .. } in lacking {
+        let heir = from.and_then(|from| pending.heirs.get(&from).copied());
+        let (to, group) = (place(catalog, group, from, heir, &loads), group.id);
+        if to.is_some() {
+            commands.push(Command::ChangeReplicas(ChangeReplicas { group, to, from }));
+        }
+    }
+    commands
+}
+
+/// Returns the rollback of a change whose target has failed since it was chosen, or whose leaving voter is needed now.
+fn rollback(group: &Group, pending: &PendingChanges, health: &Health) -> Option<Command> {
+    let change = pending.replicas.get(&group.id)?;
+    let node = group.replica(change.joins.or(change.leaves)?)?.node;
+    let is_due = match change.joins {
+        Some(_) => {
+            health.dead.contains(&node) || pending.draining.contains(&node) || health.is_full(node)
+        }
+        None => pending.supports(FormatLevel::Release0_5) && health.needs_voter(group, node),
+    };
+    is_due.then_some(Command::UndoReplicas(ChangeId {
+        group: group.id,
+        number: change.number,
+    }))
 }
 
 /// Returns the best node for a new replica of `group` that replaces the one on `from`. The order of preference is the
 /// designated replacement of `from`, the zone with the fewest replicas of the group, and the node with the fewest replicas.
+/// `loads` holds the available nodes, with their numbers of replicas.
 fn place(
     catalog: &Catalog,
     group: &Group,
     from: Option<NodeId>,
-    may: impl Fn(&NodeId) -> bool,
+    heir: Option<NodeId>,
+    loads: &BTreeMap<NodeId, usize>,
 ) -> Option<NodeId> {
     let replicas = group.replicas.iter();
     let stays = replicas.filter(|replica| Some(replica.node) != from);
@@ -105,22 +120,14 @@ fn place(
     let nodes = catalog.nodes().map(|record| &record.node);
     let free = nodes.filter(|node| {
         let has_none = group.replica_on(node.id).is_none();
-        catalog.can_hold(group.id, node.id) && may(&node.id) && has_none
+        catalog.can_hold(group.id, node.id) && loads.contains_key(&node.id) && has_none
     });
-    let load = |id: NodeId| {
-        catalog
-            .groups()
-            .filter(|g| g.replica_on(id).is_some())
-            .count()
-    };
-    let heirs = catalog.pending().heirs;
-    let heir = from.and_then(|from| heirs.get(&from).copied());
     let best = free.min_by_key(|node| {
         let is_other = Some(node.id) != heir;
         (
             is_other,
             zones.iter().filter(|zone| **zone == node.zone).count(),
-            load(node.id),
+            loads[&node.id],
             node.id,
         )
     });

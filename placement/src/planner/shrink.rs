@@ -1,15 +1,14 @@
 //! Plans the removal of replicas after the replication factor was lowered.
 
-use std::collections::BTreeSet;
-
-use caucus_ring::{Group, GroupState, Node, NodeId};
+use caucus_ring::{Group, GroupState, Node};
 
 use super::even::members;
 use crate::catalog::{Catalog, ChangeReplicas};
+use crate::scheduler::Health;
 
-/// Returns the next removal of a surplus replica. `live` holds the nodes with a current report: a removal cannot be
-/// undone, and waits for a quorum of the remaining voters.
-pub fn shrink(catalog: &Catalog, live: &BTreeSet<NodeId>) -> Option<ChangeReplicas> {
+/// Returns the next removal of a surplus replica. Only the nodes with a current report count as live.
+pub(crate) fn shrink(catalog: &Catalog, health: &Health) -> Option<ChangeReplicas> {
+    let live = &health.reporting;
     let (pending, placement) = (catalog.pending(), catalog.placement());
     let is_due = |group: &&Group| {
         let live_count = group
@@ -25,7 +24,7 @@ pub fn shrink(catalog: &Catalog, live: &BTreeSet<NodeId>) -> Option<ChangeReplic
     };
     let group = catalog.groups().chain(&placement).find(is_due)?;
     let members = members(catalog, group);
-    // A silent node loses its replica first, so the remaining voters keep their live majority.
+    // A silent or impaired node loses its replica first, so the remaining voters keep their live majority.
     let from = members.iter().max_by_key(|node| {
         let is_neighbor = |other: &&&Node| other.zone == node.zone;
         let load = catalog
@@ -33,6 +32,7 @@ pub fn shrink(catalog: &Catalog, live: &BTreeSet<NodeId>) -> Option<ChangeReplic
             .filter(|it| it.replica_on(node.id).is_some());
         (
             !live.contains(&node.id),
+            health.impaired.contains_key(&node.id),
             pending.draining.contains(&node.id),
             members.iter().filter(is_neighbor).count(),
             group.preferred_leader() != Some(node.id),

@@ -494,6 +494,14 @@ fn blocked_changes_have_a_reason_and_a_remedy() {
     let about = |what: &str| held.iter().find(|held| held.what.contains(what));
     assert!(about("automatic rebalancing").is_some_and(|held| held.remedy.contains("resume")));
     assert!(about("node 4").is_some_and(|held| held.why.contains("silent")));
-    let stuck = about("the replicas of group 1").unwrap();
+    let health = scheduler::Health {
+        usable: nodes,
+        ..Default::default()
+    };
+    let waiting = crate::progress::explain(&catalog, &health);
+    let stuck = waiting
+        .iter()
+        .find(|it| it.what.contains("the replicas of group 1"))
+        .unwrap();
     assert!(stuck.why.contains("no node that is up"), "{stuck:?}");
 }

@@ -6,7 +6,7 @@ use caucus_ring::{FormatLevel, GroupId, GroupState, NodeId, PendingChanges, Spli
 
 use super::policy::{Condition, StoppedBy};
 use super::{Action, Health, Hold, Policy, Proposal};
-use crate::catalog::{Catalog, Command};
+use crate::catalog::{Catalog, ChangeReplicas, Command, Refusal};
 use crate::planner::PlannerLimits;
 
 /// A proposal, and the reason why it is not admitted.
@@ -14,9 +14,19 @@ use crate::planner::PlannerLimits;
 pub(crate) struct Decision {
     pub(crate) proposal: Proposal,
     pub(crate) hold: Option<Hold>,
+    /// The cause of [`Hold::Rejected`].
+    pub(crate) refusal: Option<Refusal>,
 }
 
 impl Decision {
+    pub(crate) fn rejected(proposal: Proposal, refusal: Refusal) -> Decision {
+        Decision {
+            proposal,
+            hold: Some(Hold::Rejected),
+            refusal: Some(refusal),
+        }
+    }
+
     /// Returns the command of an admitted proposal.
     pub(crate) fn command(&self) -> Option<&Command> {
         match (&self.proposal.action, self.hold) {
@@ -28,17 +38,36 @@ impl Decision {
 
 /// Decides on proposals in the order of their priority. A round admits one command, because that command changes the
 /// catalog on which the other proposals are based, and one leadership transfer per node.
-pub(crate) fn admit(mut proposals: Vec<Proposal>, constraints: &Constraints<'_>) -> Vec<Decision> {
+pub(crate) fn admit(proposals: Vec<Proposal>, constraints: &Constraints<'_>) -> Vec<Decision> {
+    admit_unless(proposals, constraints, |_| None)
+}
+
+/// Like [`admit`], but a command with a `refusal` leaves its turn to the next one.
+pub(super) fn admit_unless(
+    mut proposals: Vec<Proposal>,
+    constraints: &Constraints<'_>,
+    refusal: impl Fn(&Command) -> Option<Refusal>,
+) -> Vec<Decision> {
     proposals.sort_by_key(|proposal| proposal.policy);
-    let mut taken = BTreeSet::new();
+    let mut taken = BTreeSet::<Option<NodeId>>::new();
     let decide = |proposal: Proposal| {
         let slot = match proposal.action {
             Action::Transfer { group, from, .. } if group != GroupId::PLACEMENT => Some(from),
             Action::Transfer { .. } | Action::Command(_) => None,
         };
         let hold = constraints.hold(&proposal);
+        if let (Action::Command(command), None) = (&proposal.action, hold)
+            && !taken.contains(&slot)
+            && let Some(refusal) = refusal(command)
+        {
+            return Decision::rejected(proposal, refusal);
+        }
         let hold = hold.or_else(|| (!taken.insert(slot)).then_some(Hold::Priority));
-        Decision { proposal, hold }
+        Decision {
+            proposal,
+            hold,
+            refusal: None,
+        }
     };
     proposals.into_iter().map(decide).collect()
 }
@@ -172,18 +201,37 @@ impl<'a> Constraints<'a> {
                 .map(Hold::NoQuorum)
                 .or(is_full.then_some(Hold::NoSpace(to)));
         }
-        let to = match action {
-            Action::Transfer { to, .. } => *to,
-            Action::Command(Command::ChangeReplicas(change)) => change.to?,
-            Action::Command(_) => return None,
-        };
-        if let Some(&old) = self.health.reserved.get(&to) {
-            return Some(Hold::Reserved { new: to, old });
+        match action {
+            Action::Transfer { to, .. } => self.absence(*to),
+            Action::Command(Command::ChangeReplicas(change)) => self.membership(change),
+            Action::Command(_) => None,
         }
-        (self.catalog.node(to).is_some() && !self.live.contains(&to)).then_some(Hold::UnfitNode(to))
     }
 
-    /// A removal cannot be undone, and a node may have failed since the plan chose the replicas that stay.
+    fn absence(&self, node: NodeId) -> Option<Hold> {
+        self.catalog.node(node)?;
+        self.health
+            .obstacle(node)
+            .filter(|_| !self.live.contains(&node))
+    }
+
+    /// The catalog rejects an unknown group or node.
+    fn membership(&self, change: &ChangeReplicas) -> Option<Hold> {
+        let placement = self.catalog.placement();
+        let mut groups = self.catalog.groups().chain(&placement);
+        let group = groups.find(|it| it.id == change.group)?;
+        match change.to {
+            // A repeated command places no replica.
+            Some(to) if group.replica_on(to).is_some() => self.absence(to),
+            Some(to) => self.catalog.node(to).and(self.health.obstacle(to)),
+            None => {
+                let needed = change.from.filter(|it| self.health.needs_voter(group, *it));
+                needed.map(|node| Hold::NeededVoter(group.id, node))
+            }
+        }
+    }
+
+    /// A node may have failed since the plan chose the replicas that stay.
     fn planned_removal(&self, proposal: &Proposal) -> Option<Hold> {
         let Action::Command(Command::ChangeReplicas(change)) = &proposal.action else {
             return None;

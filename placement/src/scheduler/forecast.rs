@@ -23,7 +23,8 @@ pub(crate) struct Forecast {
 /// Whether a forecast shows the changes of a policy.
 fn is_forecast(policy: Policy, scales_groups: bool) -> bool {
     match policy {
-        Policy::Shrink
+        Policy::Repair
+        | Policy::Shrink
         | Policy::PlannedReplicas
         | Policy::Replicas
         | Policy::Ranges
@@ -44,6 +45,9 @@ pub(crate) fn forecast(catalog: &Catalog, health: &Health, limits: PlannerLimits
     let mut unhindered = Health {
         usable: health.usable.clone(),
         dead: health.dead.clone(),
+        silent: health.silent.clone(),
+        impaired: health.impaired.clone(),
+        overflowed: health.overflowed.clone(),
         reporting: health.reporting.clone(),
         oracle: health.oracle,
         weights: health.weights.clone(),
@@ -92,7 +96,7 @@ pub(crate) fn forecast(catalog: &Catalog, health: &Health, limits: PlannerLimits
 /// Runs the controller until it is idle, and records its new groups and membership changes.
 fn simulate(future: &mut Catalog, health: &Health, limits: PlannerLimits, steps: &mut PlanSteps) {
     let scales_groups = limits.is_auto && future.pending().supports(FormatLevel::Release0_5);
-    let repair = |it: &Catalog| planner::repair(it, &health.usable, &health.dead, limits);
+    let repair = |it: &Catalog| planner::repair(it, health, limits);
     for _ in 0..PLAN_STEPS_MAX / 2 {
         let next = repair(future).or_else(|| {
             let constraints = Constraints::new(future, health, PlannerLimits::default());

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use caucus_ring::{GroupId, NodeId, ReplicaId};
 
-use super::{Proposal, Timers};
+use super::{NodeImpairment, Proposal, Timers};
 use crate::planner::Weights;
 
 /// The estimated bytes of moves, by directory, source and destination.
@@ -14,7 +14,7 @@ pub(crate) type RangeMoveBytes = BTreeMap<(Vec<u8>, (GroupId, GroupId)), u64>;
 /// Node health, as seen by the leader of a term.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Health {
-    /// The nodes on which replicas may be placed.
+    /// The nodes that are neither suspect nor dead. [`Health::targets`] has those that can take a replica.
     pub(crate) usable: BTreeSet<NodeId>,
     /// The nodes whose replicas must be rebuilt elsewhere.
     pub(crate) dead: BTreeSet<NodeId>,
@@ -22,6 +22,11 @@ pub(crate) struct Health {
     pub(crate) silent: BTreeSet<NodeId>,
     /// The nodes with a current report; none until all have had the time to report to this leader.
     pub(crate) reporting: BTreeSet<NodeId>,
+    /// Whether this leader is new, and a node has neither reported to it nor become silent.
+    pub(crate) awaits_reports: bool,
+    pub(crate) impaired: BTreeMap<NodeId, NodeImpairment>,
+    /// The nodes whose disk has recently filled up while they received a replica.
+    pub(crate) overflowed: BTreeSet<NodeId>,
     /// The new nodes that are about to replace another node, each with that node.
     pub(crate) reserved: BTreeMap<NodeId, NodeId>,
     /// The corrupt replicas that can be rebuilt safely and automatically.
@@ -56,8 +61,7 @@ pub(crate) struct Health {
 }
 
 impl Health {
-    /// Returns the nodes that optional changes may use. A change on a node that has just failed would block all
-    /// balancing until the node is declared dead.
+    /// Returns the usable nodes that send heartbeats.
     pub(crate) fn live(&self) -> BTreeSet<NodeId> {
         &self.usable - &self.silent
     }

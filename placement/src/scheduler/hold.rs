@@ -5,8 +5,8 @@ use std::time::Duration;
 use caucus_ring::{GroupId, NodeId};
 
 use super::policy::Condition;
-use super::{Action, Decision, Policy};
-use crate::catalog::{Command, ScaleGroups};
+use super::{Action, Decision, NodeImpairment, Policy};
+use crate::catalog::{Command, GroupFault, Refusal, ScaleGroups};
 use crate::planner::Blocker;
 
 /// The reason why a proposal is not admitted.
@@ -26,6 +26,12 @@ pub(crate) enum Hold {
     AppliedPlan(u64),
     ManualPlacement,
     UnfitNode(NodeId),
+    Impaired(NodeId, NodeImpairment),
+    Overflowed(NodeId),
+    AwaitsReports,
+    NeededVoter(GroupId, NodeId),
+    /// The catalog would reject the command.
+    Rejected,
     /// A replica on the new node would prevent it from replacing the old one.
     Reserved {
         new: NodeId,
@@ -51,6 +57,16 @@ impl Hold {
         )
     }
 
+    /// Whether the hold ends with time, or with the changes in progress.
+    pub(crate) fn is_temporary(self) -> bool {
+        match self {
+            Hold::Waits(condition) => {
+                !matches!(condition, Condition::NodeDown | Condition::GroupUnready)
+            }
+            hold => hold.is_queued() || hold == Hold::AwaitsReports,
+        }
+    }
+
     pub(crate) fn why(self) -> String {
         let text = match self {
             Hold::FormatLevel => "the cluster's format level does not support moves",
@@ -67,6 +83,15 @@ impl Hold {
                 "an operator has moved vnodes or replicas within the last hour"
             }
             Hold::UnfitNode(node) => return format!("node {node} is not sending heartbeats"),
+            Hold::Impaired(node, it) => return format!("node {node} {}", it.predicate()),
+            Hold::Overflowed(node) => {
+                return format!("node {node} has recently run out of space for a new replica");
+            }
+            Hold::AwaitsReports => "the new placement leader is waiting for the nodes' reports",
+            Hold::NeededVoter(group, node) => {
+                return format!("group {group} would have no healthy quorum without node {node}");
+            }
+            Hold::Rejected => "the catalog rejects the change",
             Hold::Reserved { new, old } => {
                 return format!(
                     "node {new} is about to replace node {old} at the same peer address"
@@ -109,7 +134,10 @@ impl Decision {
             (Some(Hold::Delay(time)), Policy::AddGroups | Policy::RemoveGroup) => {
                 format!("the number of groups changes {} s after the number of nodes", time.as_secs())
             }
-            (Some(hold), _) => hold.why(),
+            (Some(hold), _) => match &self.refusal {
+                Some(refusal) => format!("{}: {refusal}", hold.why()),
+                None => hold.why(),
+            },
         };
         let remedy = self.hold.map(|hold| self.remedy(hold)).unwrap_or_default();
         Blocker { what, why, remedy }
@@ -124,6 +152,17 @@ impl Decision {
 
     fn remedy(&self, hold: Hold) -> String {
         let text = match (hold, self.proposal.policy) {
+            (Hold::Rejected, _) => match self.refusal {
+                // Format level 13 has room for the successor of one of seven replicas.
+                Some(
+                    Refusal::Level { .. }
+                    | Refusal::Group {
+                        fault: GroupFault::ReplicaCount(_),
+                        ..
+                    },
+                ) => "caucus cluster upgrade",
+                Some(_) | None => "",
+            },
             (Hold::FormatLevel, _) => "caucus cluster upgrade",
             (Hold::LostWrites, _) => "caucus cluster status",
             (Hold::Following, _) => "caucus follow status",
@@ -132,6 +171,13 @@ impl Decision {
             (Hold::Colocated, _) => "keep the keys of a transaction in one directory",
             (Hold::SplitsDisabled, _) => "caucus split --auto on",
             (Hold::Paused, _) => "caucus rebalance resume",
+            // An abort does not cancel the removal of a group.
+            (Hold::NoQuorum(_) | Hold::NoSpace(_), Policy::EmptyGroup) => {
+                "repair the group's nodes"
+            }
+            (_, Policy::PlannedReplicas) if !hold.is_temporary() => {
+                "repair the nodes, or run `caucus rebalance abort`"
+            }
             (Hold::NoQuorum(_) | Hold::NoSpace(_), _) => {
                 "repair the group's nodes, or run `caucus rebalance abort`"
             }
@@ -152,6 +198,10 @@ impl Decision {
             },
             (
                 Hold::UnfitNode(_)
+                | Hold::Impaired(..)
+                | Hold::Overflowed(_)
+                | Hold::AwaitsReports
+                | Hold::NeededVoter(..)
                 | Hold::Reserved { .. }
                 | Hold::ManualPlacement
                 | Hold::Waits(_)

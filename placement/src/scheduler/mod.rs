@@ -8,6 +8,7 @@
 //! `policy` has the table that says which of them apply to each policy. All functions are pure.
 
 mod admission;
+mod fitness;
 mod forecast;
 mod health;
 mod hold;
@@ -16,6 +17,7 @@ mod proposals;
 mod timers;
 
 pub(crate) use admission::{Constraints, Decision, admit};
+pub(crate) use fitness::NodeImpairment;
 #[cfg(test)]
 pub(crate) use forecast::Forecast;
 pub(crate) use forecast::forecast;
@@ -30,7 +32,8 @@ use crate::planner::PlannerLimits;
 /// Returns the decisions on the proposals of all policies, highest priority first.
 pub(crate) fn schedule(catalog: &Catalog, health: &Health, limits: PlannerLimits) -> Vec<Decision> {
     let constraints = Constraints::new(catalog, health, limits);
-    admit(proposals::propose(catalog, health), &constraints)
+    let proposals = proposals::propose(catalog, health);
+    admission::admit_unless(proposals, &constraints, |command| catalog.refusal(command))
 }
 
 #[cfg(test)]

@@ -11,6 +11,8 @@ use crate::catalog::{Command, SplitCommand, SplitTarget};
 pub(crate) enum Policy {
     /// A single command of an operator.
     Operator,
+    /// A repair. Repairs bypass admission, so only those that the catalog would reject have a decision.
+    Repair,
     /// Removes replicas after the replication factor was lowered.
     Shrink,
     /// Starts the membership changes of an operator's plan.
@@ -144,7 +146,7 @@ impl Policy {
             GroupUnready,
         ];
         let (stopped_by, waits_for, delay_s, cooldown_s): (_, &[Condition], _, _) = match self {
-            Policy::Operator | Policy::Shrink => (Nothing, &[], 0, 0),
+            Policy::Operator | Policy::Repair | Policy::Shrink => (Nothing, &[], 0, 0),
             // Nodes that join together get their groups together.
             Policy::AddGroups => (PauseOrSetting, SCALING, 60, 0),
             // A removed node is often replaced.

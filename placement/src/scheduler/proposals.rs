@@ -11,8 +11,11 @@ pub(super) fn propose(catalog: &Catalog, health: &Health) -> Vec<Proposal> {
     let planned = applied.and_then(|it| it.remaining.replicas.first().copied());
     let replicas = [
         (Policy::PlannedReplicas, planned),
-        (Policy::Shrink, planner::shrink(catalog, &health.reporting)),
-        (Policy::Replicas, planner::even(catalog, &health.live())),
+        (Policy::Shrink, planner::shrink(catalog, health)),
+        (
+            Policy::Replicas,
+            planner::even(catalog, &health.targets(catalog)),
+        ),
     ];
     let replicas = replicas.into_iter();
     let mut all =
@@ -35,9 +38,9 @@ fn of_replicas(policy: Policy, change: ChangeReplicas) -> Proposal {
 }
 
 fn of_groups(catalog: &Catalog, health: &Health) -> Option<Proposal> {
-    let (live, current) = (health.live(), catalog.remaining_groups());
-    let target @ planner::GroupTarget { nodes, groups } = planner::group_target(catalog, &live)?;
-    let command = planner::scale_groups(catalog, &live, health.oracle, target)?;
+    let (fit, current) = (health.targets(catalog), catalog.remaining_groups());
+    let target @ planner::GroupTarget { nodes, groups } = planner::group_target(catalog, &fit)?;
+    let command = planner::scale_groups(catalog, &fit, health.oracle, target)?;
     let policy = match groups > current {
         true => Policy::AddGroups,
         false => Policy::RemoveGroup,

@@ -174,7 +174,14 @@ fn a_delay_restarts_with_another_proposal_and_a_cooldown_follows_a_change() {
             ..Proposal::new(policy, String::new(), Command::Pause(false))
         };
         let hold = timers.hold(&proposal);
-        timers.record(&catalog, &[Decision { proposal, hold }]);
+        timers.record(
+            &catalog,
+            &[Decision {
+                proposal,
+                hold,
+                refusal: None,
+            }],
+        );
         if hold.is_none() {
             timers.start_cooldown(policy);
         }

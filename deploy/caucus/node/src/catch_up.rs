@@ -58,7 +58,7 @@ impl CatchUp<'_> {
         let mut is_done = true;
         for group in groups() {
             is_done &= !group.replicas.iter().any(|r| is_predecessor(r.node));
-            is_done &= self.has_caught_up(group);
+            is_done &= !map.is_in_use(group.id) || self.has_caught_up(group);
         }
         is_done
     }

@@ -62,12 +62,11 @@ impl ObservedCluster {
     pub(super) fn view(&self) -> View<'_> {
         let reports = self.reported.as_ref().map(|reported| &*reported.nodes);
         let view = View::new(&self.map, reports).with_alarms(&self.alarms);
-        let is_overridden = self
-            .reported
-            .as_ref()
-            .is_some_and(|it| it.are_holds_overridden);
-        view.with_unfinished_restores(self.unfinished_restores)
-            .with_overridden_holds(is_overridden)
+        let view = view.with_unfinished_restores(self.unfinished_restores);
+        match &self.reported {
+            Some(reported) => view.with_findings(reported),
+            None => view,
+        }
     }
 
     /// Returns the placement leader's record of a node, or `None` if the release does not report it.

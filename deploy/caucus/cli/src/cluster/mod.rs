@@ -431,21 +431,30 @@ async fn change_replicas(
     wait: bool,
 ) -> Result<(), Fatal> {
     let path = format!("/v1/groups/{group}/move-replica");
-    print_response(target, &post(path, wanted).repeatable()).await?;
+    let response = target.fetch(&post(path, wanted).repeatable()).await?;
+    let number = response["change"].as_u64();
+    show(response, target.output)?;
     if !wait {
         return Ok(());
     }
-    // The responding node may not have learned of the change yet.
-    let left = |group: &Value| {
-        let replicas = group["replicas"].as_array()?;
+    let (path, mut has_started) = (format!("/v1/groups/{group}"), false);
+    let left = |group: &Value| -> Result<u64, Fatal> {
+        let replicas = group["replicas"].as_array();
+        let replicas = replicas.ok_or_else(|| unexpected_response(&path))?;
         let is_on = |node: &Value| replicas.iter().any(|replica| replica["node"] == *node);
         let has_come = wanted.get("to").is_none_or(is_on);
         let has_gone = wanted.get("from").is_none_or(|from| !is_on(from));
-        Some(u64::from(
-            !(group["change"].is_null() && has_come && has_gone),
-        ))
+        // The responding node may not have learned of the change yet.
+        has_started |= number.is_some() && group["change"]["change"].as_u64() >= number;
+        match (group["change"].is_null(), has_come && has_gone) {
+            (true, true) => Ok(0),
+            (true, false) if has_started => Err(Fatal::failed(
+                "the change was rolled back: see `caucus cluster status`",
+            )),
+            _ => Ok(1),
+        }
     };
-    wait_for("replicas", target, &format!("/v1/groups/{group}"), left).await
+    poll("replicas", target, &path, left).await
 }
 
 async fn print(target: ClientArgs, path: String) -> Result<(), Fatal> {

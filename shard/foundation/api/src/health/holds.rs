@@ -15,7 +15,11 @@ impl View<'_> {
 
     /// Returns the reporting nodes that store history on a nearly full disk.
     pub fn nearly_full_nodes(&self) -> Vec<u32> {
-        let nodes = self.map.nodes().iter().filter(|node| node.roles.shard);
+        let nodes = self
+            .map
+            .nodes()
+            .iter()
+            .filter(|node| self.stores_history(node.id));
         let full = nodes.filter(|node| {
             self.about(node.id).is_some_and(|about| {
                 about.low_space || about.free_bytes < about.disk_bytes / STORE_TO_FREE_MAX

@@ -19,6 +19,7 @@ mod stop;
 #[cfg(test)]
 mod tests;
 mod view;
+mod work;
 
 pub use caucus_accounts::AlarmKind;
 use caucus_ring::{ClusterMap, GroupId};
@@ -122,6 +123,8 @@ kinds! {
     HoldsOverridden "holds_overridden",
     /// A restore or an import is running, or was interrupted.
     RestoreUnfinished "restore_unfinished",
+    /// An accepted change of the cluster makes no progress.
+    WorkBlocked "work_blocked",
     /// Nodes run different releases.
     MixedReleases "mixed_releases",
 }

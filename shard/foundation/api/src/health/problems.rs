@@ -34,6 +34,7 @@ impl View<'_> {
         }
         found.extend(self.failing_requests());
         found.extend(self.missing_replicas());
+        found.extend(self.blocked_work());
         found.extend(self.alarm());
         found.extend(self.mismatches());
         found.extend(self.unfinished_restore());
@@ -165,12 +166,15 @@ impl View<'_> {
         }
         let (status, effect) = self.failing_writes(node, |_| true);
         let (number, free_mib) = (node.id, about.free_bytes >> 20);
+        let compact = match self.stores_history(number) {
+            true => ", or discard history with `caucus compact`",
+            false => "",
+        };
         Some(HealthProblem {
             status,
             kind: Kind::DiskFull,
             problem: format!("the disk of node {number} is full ({free_mib} MiB free){effect}"),
-            advice: "free or add disk space, or discard history with `caucus compact`; the node recovers by itself"
-                .to_owned(),
+            advice: format!("free or add disk space{compact}; the node recovers by itself"),
         })
     }
 

@@ -80,7 +80,7 @@ impl<'a> View<'a> {
     pub fn warnings(&self) -> Vec<HealthWarning> {
         let crowded = self.groups().filter(|group| self.could_spread(group));
         let crowded = Vec::from_iter(crowded.map(|group| group.id.0));
-        Vec::from_iter((!crowded.is_empty()).then(|| HealthWarning {
+        let spread = (!crowded.is_empty()).then(|| HealthWarning {
             kind: "zone_spread",
             problem: format!(
                 "the replicas of {} share a zone, although another zone has room",
@@ -89,7 +89,8 @@ impl<'a> View<'a> {
             advice: "automatic rebalancing spreads them while all their nodes are up; without it, run `caucus group \
                      move-replica`"
                 .to_owned(),
-        }))
+        });
+        spread.into_iter().chain(self.paused_work()).collect()
     }
 
     fn could_spread(&self, group: &Group) -> bool {

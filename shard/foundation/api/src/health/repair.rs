@@ -181,6 +181,11 @@ impl<'a> View<'a> {
                     "node {other} has its address now: `caucus node replace {node} --with {other}`"
                 )
             }
+            // The placement leader would still refuse the removal.
+            None if !self.suspects.contains(&node.0) => {
+                "start it, or check its log and its network; if its disk is lost, run `caucus rejoin --data-dir DIR` \
+                 on its machine first".to_owned()
+            }
             None => format!(
                 "start it, or check its log and its network; if its disk is lost, run `caucus rejoin --data-dir DIR` \
                  on its machine first; if the machine is lost, add a node and run `caucus node remove {node} --dead`"

@@ -6,7 +6,7 @@ use caucus_accounts::Alarm;
 use caucus_ring::{ClusterMap, Group, GroupId, NodeId, Replica};
 
 use super::Access;
-use crate::placement::{Contact, NodeReport, NodeStatus, ReplicaReport};
+use crate::placement::{BlockedWork, Contact, NodeReport, NodeStatus, ReplicaReport};
 
 /// Nodes report every second. A node is silent once it has missed a report by another second.
 const SILENT_AFTER_MS: u64 = 2000;
@@ -46,6 +46,9 @@ pub struct View<'a> {
     pub(super) alarms: &'a [Alarm],
     pub(super) unfinished_restores: usize,
     pub(super) are_holds_overridden: bool,
+    pub(super) blocked: &'a [BlockedWork],
+    /// The nodes that have been silent for long enough to be removed as dead.
+    pub(super) suspects: &'a [u32],
     nodes: BTreeMap<u32, &'a NodeReport>,
     /// The replicas of reporting nodes, by group and replica id.
     replicas: BTreeMap<(u32, u64), &'a ReplicaReport>,
@@ -69,6 +72,8 @@ impl<'a> View<'a> {
             alarms: &[],
             unfinished_restores: 0,
             are_holds_overridden: false,
+            blocked: &[],
+            suspects: &[],
             nodes: nodes.iter().map(|seen| (seen.node, seen)).collect(),
             replicas: replicas.map(|r| ((r.group, r.replica), r)).collect(),
             cut_off: BTreeSet::new(),
@@ -95,8 +100,14 @@ impl<'a> View<'a> {
     /// The placement group, and the data groups that serve or own keys.
     pub(super) fn groups(&self) -> impl Iterator<Item = &'a Group> {
         let map = self.map;
-        let counts = |group: &&Group| group.state.can_serve() || map.owners().contains(&group.id);
+        let counts = move |group: &&Group| map.is_in_use(group.id);
         std::iter::once(map.placement()).chain(map.groups().iter().filter(counts))
+    }
+
+    /// Whether a node has a replica of a data group, so that a compaction can free space on it.
+    pub(super) fn stores_history(&self, node: NodeId) -> bool {
+        let mut groups = self.map.groups().iter();
+        groups.any(|group| group.replica_on(node).is_some())
     }
 
     pub(super) fn seen(&self, node: NodeId) -> Option<&'a NodeReport> {

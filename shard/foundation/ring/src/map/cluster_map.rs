@@ -136,6 +136,11 @@ impl ClusterMap {
         &self.content.pending
     }
 
+    /// Whether a group serves or owns keys. No request may wait for any other group, because it may never start.
+    pub fn is_in_use(&self, group: GroupId) -> bool {
+        self.group(group).is_some_and(|it| it.state.can_serve()) || self.owners().contains(&group)
+    }
+
     /// Returns the content of the map.
     pub fn content(&self) -> &MapContent {
         &self.content

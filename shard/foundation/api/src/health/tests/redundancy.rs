@@ -4,6 +4,7 @@ use caucus_ring::{ClusterMap, NodeId, StopReservation};
 
 use super::{Reports, content, map};
 use crate::health::{Kind, View};
+use crate::placement::{BlockedWork, Reported};
 
 /// Returns a map with one node for each zone. The first `voters` nodes hold the replicas.
 fn zoned(zones: &str, voters: usize) -> ClusterMap {
@@ -78,4 +79,47 @@ fn a_reservation_blocks_the_stop_of_all_other_nodes() {
     let reasons = |node| View::new(&map, Some(&reports.0)).reasons_not_to_stop(NodeId(node), 500);
     assert!(reasons(2).is_empty());
     assert_eq!(reasons(3), ["node 2 has reserved its stop"]);
+}
+
+#[test]
+fn a_full_node_without_replicas_needs_no_compaction() {
+    let map = zoned("aaaa", 3);
+    for (node, stores_history) in [(3, true), (4, false)] {
+        let mut reports = Reports::healthy(4);
+        reports.about(node).low_space = true;
+        let view = View::new(&map, Some(&reports.0));
+        assert_eq!(view.nearly_full_nodes().len(), usize::from(stores_history));
+        assert_eq!(
+            view.problems()[0].advice.contains("compact"),
+            stores_history
+        );
+    }
+}
+
+#[test]
+fn blocked_work_is_a_problem_and_paused_work_a_warning() {
+    let (map, reports) = (map(3), Reports::healthy(3));
+    for is_paused in [false, true] {
+        let work = [BlockedWork {
+            is_paused,
+            ..BlockedWork::default()
+        }];
+        let view = View::new(&map, Some(&reports.0)).with_blocked_work(&work);
+        assert_eq!(view.summary().has(Kind::WorkBlocked), !is_paused);
+        assert_eq!(view.warnings().len(), usize::from(is_paused));
+    }
+}
+
+#[test]
+fn only_the_removal_of_a_suspect_node_is_recommended() {
+    let (map, mut reports) = (map(3), Reports::healthy(3));
+    reports.node(3).silent_ms = 5000;
+    for (suspects, is_recommended) in [(vec![], false), (vec![3], true)] {
+        let reported = Reported {
+            suspects,
+            ..Reported::default()
+        };
+        let view = View::new(&map, Some(&reports.0)).with_findings(&reported);
+        assert_eq!(view.problems()[0].advice.contains("--dead"), is_recommended);
+    }
 }

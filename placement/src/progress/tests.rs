@@ -1,0 +1,255 @@
+//! Tests that accepted commands complete, or that the status names their obstacle.
+
+use std::time::Duration;
+
+use caucus_api::placement::BlockedWork;
+use caucus_raft::Position;
+use caucus_ring::FormatLevel::{self, HoldsAndFollowing, Release0_5};
+use caucus_ring::{GroupId, NodeId};
+
+use super::WorkTracker;
+use crate::CatalogView;
+use crate::catalog::{Catalog, ChangeId, ChangeReplicas, Command, NodeChange};
+use crate::controller::next_change;
+use crate::operate::new_groups;
+use crate::planner::scaling_tests::{cluster_of, join};
+use crate::planner::{PlannerLimits, Weights};
+use crate::scheduler::tests::healthy;
+use crate::scheduler::{Constraints, Decision, Health, Hold, NodeImpairment, Policy, Proposal};
+
+const GROUP: GroupId = GroupId(1);
+
+struct OperatedCatalog {
+    catalog: Catalog,
+    health: Health,
+}
+
+impl OperatedCatalog {
+    /// The placement group and one data group are on the first three nodes.
+    fn new(nodes: u32, level: FormatLevel) -> OperatedCatalog {
+        let mut catalog = cluster_of(64, 3, 1, level);
+        let health = healthy(&catalog, &Weights::default());
+        (4..=nodes).for_each(|id| join(&mut catalog, id, id));
+        let mut cluster = OperatedCatalog { catalog, health };
+        cluster.apply(Command::Pause(true));
+        cluster.settle();
+        cluster.health.usable = (1..=nodes).map(NodeId).collect();
+        cluster.health.reporting = cluster.health.live();
+        cluster
+    }
+
+    fn apply(&mut self, command: Command) {
+        self.catalog.apply(command).answer.unwrap();
+        let stored = Catalog::decode(&self.catalog.encode(), self.catalog.ceiling()).unwrap();
+        assert_eq!(stored.pending().replicas, self.catalog.pending().replicas);
+    }
+
+    fn drain(&mut self, node: u32) {
+        self.apply(Command::ChangeNode(NodeId(node), NodeChange::Drain));
+    }
+
+    fn kill(&mut self, node: u32) {
+        self.health.silent.insert(NodeId(node));
+        self.health.reporting.remove(&NodeId(node));
+    }
+
+    fn fill(&mut self, node: u32) {
+        self.health
+            .impaired
+            .insert(NodeId(node), NodeImpairment::Full);
+    }
+
+    fn round(&self) -> (Option<Command>, Vec<Decision>) {
+        next_change(&self.catalog, &self.health, PlannerLimits::default())
+    }
+
+    /// Runs the controller, and completes its membership changes.
+    fn settle(&mut self) {
+        for _ in 0..50 {
+            let Some(command) = self.round().0 else {
+                return;
+            };
+            self.apply(command);
+            for (group, change) in self.catalog.pending().replicas {
+                let number = change.number;
+                self.apply(Command::EndReplicas(ChangeId { group, number }));
+            }
+        }
+        panic!("the controller does not converge");
+    }
+
+    fn nodes(&self, group: GroupId) -> Vec<u32> {
+        let replicas = &self.catalog.group(group).unwrap().replicas;
+        let mut nodes = Vec::from_iter(replicas.iter().map(|it| it.node.0));
+        nodes.sort_unstable();
+        nodes
+    }
+
+    fn tracked(&self, seconds: u64) -> WorkTracker {
+        let mut tracker = WorkTracker::default();
+        for now in [0, seconds].map(Duration::from_secs) {
+            tracker.record(&self.catalog, &self.health, &self.round().1, now);
+        }
+        tracker
+    }
+
+    fn blocked(&self) -> Vec<BlockedWork> {
+        self.tracked(2).blocked().to_vec()
+    }
+
+    fn hold(&self, command: Command) -> Option<Hold> {
+        let constraints = Constraints::new(&self.catalog, &self.health, PlannerLimits::default());
+        constraints.hold(&Proposal::new(Policy::Operator, String::new(), command))
+    }
+
+    fn upgrade(&mut self) {
+        self.apply(Command::RaiseLevel(Release0_5.number()));
+        self.settle();
+        assert!(self.tracked(9999).blocked().is_empty());
+    }
+}
+
+fn change(from: Option<u32>, to: Option<u32>) -> Command {
+    let (group, from, to) = (GROUP, from.map(NodeId), to.map(NodeId));
+    Command::ChangeReplicas(ChangeReplicas { group, to, from })
+}
+
+fn draining_one_of_seven() -> OperatedCatalog {
+    let mut cluster = OperatedCatalog::new(8, HoldsAndFollowing);
+    cluster.apply(Command::SetReplication(7));
+    cluster.settle();
+    cluster.drain(2);
+    cluster
+}
+
+#[test]
+fn one_of_seven_replicas_is_replaced_from_level_13() {
+    let mut cluster = draining_one_of_seven();
+    assert_eq!(cluster.round().0, None);
+    assert_eq!(cluster.blocked()[0].remedy, "run `caucus cluster upgrade`");
+    cluster.upgrade();
+    assert_eq!(cluster.nodes(GROUP), [1, 3, 4, 5, 6, 7, 8]);
+    join(&mut cluster.catalog, 9, 9);
+    assert!(cluster.catalog.refusal(&change(None, Some(9))).is_some());
+}
+
+#[test]
+fn a_rejected_repair_does_not_block_other_changes() {
+    let mut cluster = draining_one_of_seven();
+    cluster.apply(Command::SetReplication(5));
+    cluster.settle();
+    assert_eq!(cluster.nodes(GROUP).len(), 5);
+}
+
+#[test]
+fn unfit_nodes_take_no_replicas() {
+    let faults: [fn(&mut OperatedCatalog, u32); 2] = [OperatedCatalog::fill, OperatedCatalog::kill];
+    for fault in faults {
+        let mut cluster = OperatedCatalog::new(5, Release0_5);
+        fault(&mut cluster, 4);
+        assert!(cluster.hold(change(None, Some(4))).is_some());
+        cluster.drain(2);
+        cluster.settle();
+        assert_eq!(cluster.nodes(GROUP), [1, 3, 5]);
+        cluster.apply(new_groups(&cluster.catalog, &cluster.health, 1).unwrap());
+        assert_eq!(cluster.nodes(GroupId(2)), [1, 3, 5]);
+        cluster.drain(3);
+        let blocked = cluster.blocked();
+        assert!(blocked[0].why.contains("node 4"), "{blocked:?}");
+        assert!(blocked[0].remedy.ends_with("`caucus node undrain 3`"));
+        fault(&mut cluster, 5);
+        assert!(new_groups(&cluster.catalog, &cluster.health, 1).is_err());
+    }
+}
+
+#[test]
+fn a_target_that_fills_up_is_replaced_and_backs_off() {
+    let mut cluster = OperatedCatalog::new(5, Release0_5);
+    cluster.drain(2);
+    cluster.apply(change(Some(2), Some(4)));
+    cluster.fill(4);
+    let tracker = cluster.tracked(1);
+    let counts = [9, 10].map(|now| tracker.overflowed(Duration::from_secs(now)).len());
+    assert_eq!(counts, [1, 0]);
+    cluster.settle();
+    assert_eq!(cluster.nodes(GROUP), [1, 3, 5]);
+}
+
+#[test]
+fn a_change_is_reported_when_its_target_dies_or_its_time_is_up() {
+    let mut cluster = OperatedCatalog::new(4, Release0_5);
+    cluster.apply(change(Some(2), Some(4)));
+    assert_eq!(
+        [1799, 1800].map(|now| cluster.tracked(now).blocked().len()),
+        [0, 1]
+    );
+    cluster.kill(4);
+    assert!(
+        cluster.blocked()[0]
+            .remedy
+            .ends_with("`caucus node drain 4`")
+    );
+    cluster.drain(4);
+    cluster.settle();
+    assert!(cluster.blocked().is_empty());
+}
+
+#[test]
+fn the_removal_of_a_needed_voter_is_rolled_back_from_level_13() {
+    let mut cluster = OperatedCatalog::new(3, HoldsAndFollowing);
+    cluster.apply(Command::SetReplication(2));
+    cluster.apply(change(Some(3), None));
+    cluster.kill(2);
+    let hold = Hold::NeededVoter(GROUP, NodeId(3));
+    assert_eq!(cluster.hold(change(Some(3), None)), Some(hold));
+    let (group, number) = (GROUP, cluster.catalog.pending().replicas[&GROUP].number);
+    cluster.apply(Command::UndoReplicas(ChangeId { group, number }));
+    assert_eq!(cluster.round().0, None);
+    assert_eq!(cluster.blocked()[0].why, hold.why());
+    cluster.upgrade();
+    assert_eq!(cluster.nodes(GROUP), [1, 3]);
+}
+
+#[test]
+fn a_lower_factor_keeps_the_replica_that_has_space() {
+    let mut cluster = OperatedCatalog::new(3, Release0_5);
+    cluster.fill(1);
+    cluster.fill(2);
+    cluster.apply(Command::SetReplication(1));
+    cluster.settle();
+    assert_eq!(cluster.nodes(GROUP), [3]);
+}
+
+#[test]
+fn a_group_that_cannot_start_is_discarded_from_level_13() {
+    let group = GroupId(2);
+    for command in [
+        Command::EmptyGroup(group, true),
+        Command::ChangeNode(NodeId(4), NodeChange::Drain),
+    ] {
+        let mut cluster = OperatedCatalog::new(5, HoldsAndFollowing);
+        cluster.apply(new_groups(&cluster.catalog, &cluster.health, 1).unwrap());
+        cluster.kill(4);
+        cluster.kill(5);
+        cluster.apply(command);
+        cluster.settle();
+        assert_eq!(cluster.blocked()[0].what, "the start of group 2");
+        let map = cluster.catalog.cluster_map().unwrap();
+        assert_eq!(
+            [0, 1, 2].map(|id| map.is_in_use(GroupId(id))),
+            [true, true, false]
+        );
+        cluster.upgrade();
+        assert!(cluster.catalog.group(group).is_none());
+    }
+}
+
+#[test]
+fn the_controller_sees_work_that_starts_without_a_new_epoch() {
+    let (mut cluster, view) = (OperatedCatalog::new(4, Release0_5), CatalogView::new());
+    for (index, change) in [(1, NodeChange::Drain), (2, NodeChange::DrainAndRemove)] {
+        cluster.apply(Command::ChangeNode(NodeId(4), change));
+        view.publish(&cluster.catalog, Position { term: 1, index });
+    }
+    assert!(view.catalog().due_removal().is_some());
+}

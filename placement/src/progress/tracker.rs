@@ -1,0 +1,120 @@
+//! The time that unfinished work has spent in its state. It lives in the placement leader's memory; the caller passes the time.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use caucus_api::placement::BlockedWork;
+use caucus_planted as planted;
+use caucus_ring::NodeId;
+
+use super::inventory::{WorkState, unfinished};
+use crate::catalog::Catalog;
+use crate::planner::Blocker;
+use crate::scheduler::{Decision, Health};
+
+/// The maximum number of causes in the status.
+const REPORTED_MAX: usize = 20;
+/// A rollback frees the space of its replica, so without a backoff the same node would be chosen again at once.
+const OVERFLOW_BACKOFF_MIN: Duration = Duration::from_secs(10);
+const OVERFLOW_BACKOFF_MAX: Duration = Duration::from_secs(600);
+
+/// Returns the time in a state after which the status reports the work.
+fn time_limit(state: WorkState) -> Duration {
+    match state {
+        WorkState::Blocked | WorkState::Paused => Duration::from_secs(2),
+        WorkState::Due => Duration::from_secs(60),
+        WorkState::Copying => Duration::from_secs(1800),
+        WorkState::Queued => Duration::MAX,
+    }
+}
+
+/// The last time that a node's disk was full while the node received a replica.
+#[derive(Debug, Default)]
+struct DiskOverflow {
+    change: u64,
+    at: Duration,
+    backoff: Duration,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct WorkTracker {
+    since: BTreeMap<(WorkState, String), Duration>,
+    blocked: Vec<BlockedWork>,
+    overflows: BTreeMap<NodeId, DiskOverflow>,
+}
+
+impl WorkTracker {
+    /// Records a round of the controller.
+    pub(crate) fn record(
+        &mut self,
+        catalog: &Catalog,
+        health: &Health,
+        decisions: &[Decision],
+        now: Duration,
+    ) {
+        self.record_overflows(catalog, health, now);
+        if planted::is(planted::REPAIR_EXCEEDS_REPLICA_LIMIT)
+            || planted::is(planted::GROUP_ON_DEAD_NODES)
+        {
+            return;
+        }
+        let before = std::mem::take(&mut self.since);
+        self.blocked.clear();
+        let mut all = unfinished(catalog, health, decisions);
+        all.sort_by_key(|(state, _)| *state);
+        for (state, Blocker { what, why, remedy }) in all {
+            let key = (state, what.clone());
+            let since = before.get(&key).copied().unwrap_or(now);
+            self.since.insert(key, since);
+            // One cause often blocks many groups. `rebalance explain` lists them all.
+            let is_new = self
+                .blocked
+                .iter()
+                .all(|it| it.why != why || it.remedy != remedy);
+            if is_new
+                && now.saturating_sub(since) >= time_limit(state)
+                && self.blocked.len() < REPORTED_MAX
+            {
+                let is_paused = state == WorkState::Paused;
+                self.blocked.push(BlockedWork {
+                    what,
+                    why,
+                    remedy,
+                    is_paused,
+                });
+            }
+        }
+    }
+
+    fn record_overflows(&mut self, catalog: &Catalog, health: &Health, now: Duration) {
+        self.overflows.retain(|id, _| catalog.node(*id).is_some());
+        let (changes, placement) = (catalog.pending().replicas, catalog.placement());
+        for group in placement.iter().chain(catalog.groups()) {
+            if let Some(change) = changes.get(&group.id)
+                && let Some(joins) = change.joins.and_then(|id| group.replica(id))
+                && health.is_full(joins.node)
+            {
+                let last = self.overflows.entry(joins.node).or_default();
+                if change.number > last.change {
+                    last.backoff =
+                        (last.backoff * 2).clamp(OVERFLOW_BACKOFF_MIN, OVERFLOW_BACKOFF_MAX);
+                    (last.change, last.at) = (change.number, now);
+                }
+            }
+        }
+    }
+
+    /// Returns the work that the status reports.
+    pub(crate) fn blocked(&self) -> &[BlockedWork] {
+        &self.blocked
+    }
+
+    /// Returns the nodes whose backoff is running.
+    pub(crate) fn overflowed(&self, now: Duration) -> BTreeSet<NodeId> {
+        let recent = self
+            .overflows
+            .iter()
+            .filter(|(_, it)| now < it.at + it.backoff);
+        recent.map(|(node, _)| *node).collect()
+    }
+}
