@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use caucus_api::health::{HealthProblem, Kind, View};
+use caucus_api::health::{HealthProblem, HealthWarning, Kind, View};
 use caucus_api::placement::operate::Operation;
 use caucus_api::placement::{Blocker, Explain, ListPlans, PlanStatus};
 use caucus_router::Router;
@@ -18,6 +18,8 @@ use super::work;
 const POLL_INTERVAL: u64 = 1_000;
 /// The time without progress after which the operator acts, in ms.
 const REACTION_TIME: u64 = DETECTION_BOUND;
+/// The same for a slow operator, who also sees the advice for suspect nodes.
+const SLOW_REACTION_TIME: u64 = 30_000;
 /// The time without progress after which the status must have offered a remedy, in ms.
 const STUCK_BOUND: u64 = 90_000;
 /// The time after which a cluster that keeps changing counts as livelocked, in ms.
@@ -28,6 +30,7 @@ const REPETITIONS_MAX: u32 = 3;
 /// The responses of `caucus cluster status`, `rebalance explain` and `rebalance history`.
 pub(super) struct ClusterStatus {
     problems: Vec<HealthProblem>,
+    warnings: Vec<HealthWarning>,
     explanation: Vec<Blocker>,
     plans: Vec<PlanStatus>,
     /// Whether a placement leader has responded to all three.
@@ -44,11 +47,14 @@ impl ClusterStatus {
         );
         let map = router.map().expect("the router has served before");
         let view = View::new(&map, reported.as_ref().map(|it| &it.nodes[..]));
-        let view =
-            view.with_overridden_holds(reported.as_ref().is_some_and(|it| it.are_holds_overridden));
+        let view = match &reported {
+            Some(reported) => view.with_findings(reported),
+            None => view,
+        };
         ClusterStatus {
             is_complete: reported.is_some() && explained.is_ok() && listed.is_ok(),
             problems: view.problems(),
+            warnings: view.warnings(),
             explanation: explained.unwrap_or_default().held,
             plans: listed.unwrap_or_default().plans,
         }
@@ -65,6 +71,9 @@ impl ClusterStatus {
                 it.problem,
                 it.advice
             ));
+        }
+        for it in &self.warnings {
+            cluster.note(format!("warning: {} => {}", it.problem, it.advice));
         }
         for it in &self.explanation {
             cluster.note(format!("explain: {}: {} => {}", it.what, it.why, it.remedy));
@@ -98,7 +107,7 @@ impl ClusterStatus {
     }
 
     /// Returns the remedies that apply now. A missing quorum comes first, because it blocks the other remedies.
-    fn remedies(&self, cluster: &OperatedCluster, has_work: bool) -> RuleResult<Vec<SimRemedy>> {
+    fn remedies(&self, cluster: &OperatedCluster) -> RuleResult<Vec<SimRemedy>> {
         let mut found = Vec::new();
         for is_urgent in [true, false] {
             for problem in self
@@ -112,14 +121,10 @@ impl ClusterStatus {
                 return Ok(found);
             }
         }
-        // A pause is the operator's own decision, so only the explanation has to name it.
-        if has_work
-            && self
-                .explanation
-                .iter()
-                .any(|it| it.remedy == "caucus rebalance resume")
-        {
-            found.push(SimRemedy::Run(Operation::Pause(false)));
+        // A pause is the operator's own decision, so the status only warns of the work that it suspends.
+        for warning in self.warnings.iter().filter(|it| it.kind == "work_paused") {
+            let commands = remedies::recommended(&warning.advice, None)?;
+            found.extend(commands.into_iter().map(SimRemedy::Run));
         }
         Ok(found)
     }
@@ -140,9 +145,8 @@ pub(super) fn follow(cluster: &mut OperatedCluster) -> RuleResult {
     let (begun, mut changed) = (cluster.world.now, cluster.world.now);
     let (mut last_work, mut was_settled) = (Vec::<String>::new(), false);
     let mut repetitions = BTreeMap::<String, u32>::new();
-    // A slow operator sees the advice for stuck changes while their causes last.
     let mut reaction_time = match cluster.random.u8(..6) {
-        0 => STUCK_BOUND / 2,
+        0 => SLOW_REACTION_TIME,
         _ => REACTION_TIME,
     };
     while cluster.world.now < begun + SETTLE_BOUND {
@@ -163,15 +167,14 @@ pub(super) fn follow(cluster: &mut OperatedCluster) -> RuleResult {
             changed = requested;
         }
         (last_work, was_settled) = (work, is_settled);
-        let has_work = !last_work.is_empty();
-        let delay = match has_work {
-            true => reaction_time,
-            false => REACTION_TIME,
+        let delay = match last_work.is_empty() {
+            true => REACTION_TIME,
+            false => reaction_time,
         };
         if requested < changed + delay {
             continue;
         }
-        let remedies = status.remedies(cluster, has_work)?;
+        let remedies = status.remedies(cluster)?;
         if !remedies.is_empty() {
             status.print(cluster);
             let remedy = pick(&mut cluster.random, &remedies);

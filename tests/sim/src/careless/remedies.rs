@@ -9,7 +9,7 @@ use caucus_ring::NodeId;
 
 use super::cluster::{OperatedCluster, RuleResult};
 use super::commands::SimCommand;
-use super::machines::{SimMachine, all_groups, has_live_majority};
+use super::machines::{SimMachine, all_groups, has_live_majority, host_of};
 use super::work::{eligible_nodes, lacks_nodes};
 use crate::wire::HostId;
 
@@ -21,6 +21,8 @@ const JOIN_BOUND: u64 = 60_000;
 #[derive(Clone, Debug)]
 pub(super) enum SimRemedy {
     Start(Vec<HostId>),
+    /// Performs the stop that a node has reserved.
+    Restart(HostId),
     FreeDisk(HostId),
     AddNode,
     /// Gives a machine up, adds a node, and runs the command.
@@ -79,9 +81,13 @@ pub(super) fn of_problem(
         }
         return Ok(found);
     }
+    let stopping = stopping_host(cluster, problem);
+    found.extend(stopping.map(SimRemedy::Restart));
+    // The backoff of a node outlasts its full disk.
+    let is_delayed = stopping.is_some() || problem.problem.contains("recently run out of space");
     // A cluster without faults that has enough nodes must finish its work without help.
     let has_faults = !cluster.members(SimMachine::has_fault).is_empty();
-    let is_blocked = has_faults || lacks_nodes(map) || is_short;
+    let is_blocked = has_faults || is_delayed || lacks_nodes(map) || is_short;
     let applies = if problem.kind == Kind::ReplicasMissing {
         is_short
     } else {
@@ -96,8 +102,18 @@ pub(super) fn of_problem(
     Ok(found)
 }
 
+/// Returns the running host whose reservation to stop causes a problem.
+fn stopping_host(cluster: &OperatedCluster, problem: &HealthProblem) -> Option<HostId> {
+    let node = cluster.map.pending().stop?.node;
+    let host = host_of(&cluster.machines, node)?;
+    let is_cause = problem
+        .problem
+        .contains(&format!("node {node} is about to stop"));
+    (is_cause && cluster.world.hosts[host].is_up()).then_some(host)
+}
+
 /// Parses the commands in a text. `factor` is the replication factor that the nodes allow, if the current one is higher.
-fn recommended(advice: &str, factor: Option<u32>) -> RuleResult<Vec<Operation>> {
+pub(super) fn recommended(advice: &str, factor: Option<u32>) -> RuleResult<Vec<Operation>> {
     let mut found = Vec::new();
     for command in advice
         .split('`')
@@ -115,7 +131,7 @@ fn recommended(advice: &str, factor: Option<u32>) -> RuleResult<Vec<Operation>> 
         };
         found.extend(match (words.join(" ").as_str(), &numbers[..]) {
             ("node remove --dead", &[node]) => Some(change_node(node, Change::Remove, 0)),
-            ("node add", &[node]) => Some(change_node(node, Change::Add, 0)),
+            ("node undrain", &[node]) => Some(change_node(node, Change::Add, 0)),
             ("node drain", &[node]) => Some(change_node(node, Change::Drain, 0)),
             ("node replace --with", &[node, heir]) => {
                 Some(change_node(node, Change::Replace, heir))
@@ -158,6 +174,10 @@ impl SimRemedy {
         match self {
             SimRemedy::Start(hosts) => hosts.into_iter().for_each(|it| cluster.start(it)),
             SimRemedy::FreeDisk(host) => cluster.set_space(host, SpaceState::Ok),
+            SimRemedy::Restart(host) => {
+                cluster.kill(host);
+                cluster.start(host);
+            }
             SimRemedy::AddNode => add_node(cluster)?,
             SimRemedy::Abandon(host, operation) => {
                 cluster.machines[host].is_lost = true;
