@@ -113,6 +113,7 @@ impl Catalog {
         }
         if !cluster.pending.supports(FormatLevel::Release0_5) {
             change.drop_cost_limits();
+            self.accounts.check_legacy_capacity(&change)?;
         }
         if change.records_restore() {
             level::needs(cluster, FormatLevel::HoldsAndFollowing)?;

@@ -37,12 +37,9 @@ impl Catalog {
             Some(FollowCommand::Advance(frontier)) if is_driver => {
                 ceiling::raise(&mut self.ceiling, Revision(frontier))
             }
-            Some(FollowCommand::CopyAccounts(mut copied)) if is_driver => {
-                if !cluster.pending.supports(FormatLevel::Release0_5) {
-                    let changes = copied.changes.iter_mut().flat_map(|it| &mut it.change);
-                    changes.for_each(caucus_accounts::Change::drop_cost_limits);
-                }
-                self.copy_accounts(copied)
+            Some(FollowCommand::CopyAccounts(copied)) if is_driver => {
+                let is_legacy = !cluster.pending.supports(FormatLevel::Release0_5);
+                self.copy_accounts(copied, is_legacy)
             }
             Some(FollowCommand::Advance(_) | FollowCommand::CopyAccounts(_)) | None => {
                 Err(Refusal::Superseded)
@@ -73,9 +70,13 @@ impl Catalog {
         Ok((CommandOutput::Accounts { version }, change))
     }
 
-    fn copy_accounts(&mut self, copied: AccountChanges) -> HandlerResult {
+    fn copy_accounts(&mut self, copied: AccountChanges, is_legacy: bool) -> HandlerResult {
         let mut accounts = self.accounts.clone();
-        for change in copied.changes.into_iter().filter_map(|it| it.change) {
+        for mut change in copied.changes.into_iter().filter_map(|it| it.change) {
+            if is_legacy {
+                change.drop_cost_limits();
+                accounts.check_legacy_capacity(&change)?;
+            }
             accounts.apply(change)?;
         }
         self.accounts = accounts;

@@ -36,6 +36,9 @@ use crate::{AccountChangeError, AuthAction, Frontend, Principal};
 
 /// The maximum number of concurrent changes to the accounts.
 const CHANGES_IN_FLIGHT_MAX: usize = 32;
+/// The limits of one entry of the catalog. Changes share entries, because each entry rewrites all quotas.
+const ENTRY_CHANGES_MAX: usize = 100;
+const ENTRY_BYTES_MAX: usize = 64 << 10;
 /// The page size of the check for keys. A page fits the records of a new ZooKeeper tree and one more key.
 const PAGE_KEYS: usize = 8;
 
@@ -75,6 +78,22 @@ fn unavailable(why: String) -> Error {
     crate::unavailable(why, Outcome::Unknown)
 }
 
+/// Groups changes into entries of the catalog.
+fn entries_of(changes: Vec<Change>, changes_max: usize) -> Vec<Vec<Change>> {
+    let (mut entries, mut bytes) = (Vec::<Vec<Change>>::new(), 0);
+    for change in changes {
+        bytes += change.encoded_len();
+        match entries.last_mut() {
+            Some(last) if last.len() < changes_max && bytes <= ENTRY_BYTES_MAX => last.push(change),
+            Some(_) | None => {
+                bytes = change.encoded_len();
+                entries.push(vec![change]);
+            }
+        }
+    }
+    entries
+}
+
 impl MetadataPlan {
     /// Plans the changes, and validates them on a copy of the accounts.
     fn new(
@@ -85,8 +104,7 @@ impl MetadataPlan {
         let mut plan = MetadataPlan::default();
         plan.add_rules(metadata.rules, rules)?;
         for quota in metadata.quotas {
-            let mut quotas = accounts.quotas().iter();
-            let same = quotas.find(|own| own.prefix == quota.prefix);
+            let same = accounts.quota(&quota.prefix);
             let name = String::from_utf8_lossy(&quota.prefix);
             if plan.lacks("quota", &name, same.map(|own| *own == quota)) {
                 plan.definitions.push(Change::SetQuota(quota));
@@ -283,30 +301,47 @@ impl Frontend {
         // The rules determine which prefixes are directories.
         self.restore_splits(splits, &mut plan.result, deadline)
             .await?;
+        let entry_changes = match self.supports(FormatLevel::Release0_5) {
+            true => ENTRY_CHANGES_MAX,
+            false => 1,
+        };
         for changes in [take(&mut plan.definitions), take(&mut plan.users)] {
-            let changes = futures::stream::iter(changes);
-            let changes = changes.map(|change| self.add_if_absent(change, deadline));
+            let changes = futures::stream::iter(entries_of(changes, entry_changes));
+            let changes = changes.map(|entry| self.add_absent(entry, deadline));
             let changes = changes.buffer_unordered(CHANGES_IN_FLIGHT_MAX);
             changes.try_collect::<()>().await?;
         }
         Ok(plan)
     }
 
-    async fn add_if_absent(
+    async fn add_absent(
         &self,
-        change: Change,
+        changes: Vec<Change>,
         deadline: Instant,
     ) -> Result<(), AccountChangeError> {
+        if !self.add_if_all_absent(changes.clone(), deadline).await? && changes.len() > 1 {
+            for change in changes {
+                self.add_if_all_absent(vec![change], deadline).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn add_if_all_absent(
+        &self,
+        changes: Vec<Change>,
+        deadline: Instant,
+    ) -> Result<bool, AccountChangeError> {
         use AccountRefusal::{RoleExists, UserExists};
         let options = ChangeOptions {
             must_exist: Some(false),
             ..ChangeOptions::default()
         };
-        let added = self.change_accounts_atomically(vec![change], options, deadline);
+        let added = self.change_accounts_atomically(changes, options, deadline);
         match added.await {
             // Another request has created the account since the plan, and a restore replaces nothing.
-            Err(AccountChangeError::Refused(UserExists | RoleExists)) => Ok(()),
-            added => added,
+            Err(AccountChangeError::Refused(UserExists | RoleExists)) => Ok(false),
+            added => added.map(|()| true),
         }
     }
 
@@ -378,6 +413,17 @@ mod tests {
             ..ClusterMetadata::default()
         };
         MetadataPlan::new(metadata, &accounts, &Rules::default())
+    }
+
+    #[test]
+    fn small_changes_share_entries() {
+        let mut changes = vec![Change::SetUser(user("ann", "", &[])); 152];
+        changes[150] = Change::SetUser(user("bob", &"x".repeat(ENTRY_BYTES_MAX), &[]));
+        let entries = entries_of(changes, ENTRY_CHANGES_MAX);
+        assert_eq!(
+            Vec::from_iter(entries.iter().map(Vec::len)),
+            [100, 50, 1, 1]
+        );
     }
 
     #[test]

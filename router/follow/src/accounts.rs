@@ -80,7 +80,8 @@ fn differences(
         .into_iter()
         .filter(|name| !roles.contains(name));
     all.extend(roles.map(|name| Change::DeleteRole(name.to_owned())));
-    let is_removed = |quota: &&Quota| wanted.quotas.iter().all(|it| it.prefix != quota.prefix);
+    let prefixes: BTreeSet<&[u8]> = wanted.quotas.iter().map(|it| &it.prefix[..]).collect();
+    let is_removed = |quota: &&Quota| !prefixes.contains(&quota.prefix[..]);
     let removed = known.quotas().iter().filter(is_removed);
     let removed = removed.map(|quota| Quota {
         prefix: quota.prefix.clone(),

@@ -93,3 +93,22 @@ fn level_13_stores_the_cost_limits_that_older_replicas_drop() {
         assert_eq!(stored.role("tenant").unwrap().limits, expected);
     }
 }
+
+#[test]
+fn level_13_stores_more_than_100_quotas() {
+    let mut catalog = registered();
+    for (level, expected) in [(12, 100), (13, 101)] {
+        assert!(catalog.apply(Command::RaiseLevel(level)).answer.is_ok());
+        for number in 0..101_usize {
+            let set = AccountsChange::SetQuota(caucus_accounts::Quota {
+                prefix: number.to_string().into(),
+                keys: 1,
+                bytes: 0,
+            });
+            let answer = catalog.apply(Command::ChangeAccounts(set)).answer;
+            assert_eq!(answer.is_ok(), number < expected);
+        }
+        let stored = Accounts::read(catalog.accounts().records(0).into_iter()).unwrap();
+        assert_eq!(stored.quotas().len(), expected);
+    }
+}

@@ -8,8 +8,9 @@ use bytes::Bytes;
 
 use crate::state::{NameBucket, bucket_of};
 use crate::{
-    Access, AccountRefusal, Accounts, Change, ClusterPrivilege, NewRole, NewUser, Permission,
-    PermissionRevocation, Quota, ROOT, Role, RoleBinding, User, UserLimits, UserSpec, alarms,
+    Access, AccountRefusal, Accounts, Change, ClusterPrivilege, LEGACY_QUOTAS_MAX, NewRole,
+    NewUser, Permission, PermissionRevocation, ROOT, Role, RoleBinding, User, UserLimits, UserSpec,
+    alarms,
 };
 
 /// The maximum length of a user or role name.
@@ -17,11 +18,11 @@ pub const NAME_BYTES_MAX: usize = 255;
 /// The maximum number of users in a cluster.
 pub const USERS_MAX: usize = 100_000;
 /// The maximum number of roles in a cluster.
-pub const ROLES_MAX: usize = 10_000;
+pub const ROLES_MAX: usize = 20_000;
+/// The same limit below format level 13.
+const LEGACY_ROLES_MAX: usize = 10_000;
 /// The maximum number of permissions per role.
 pub const PERMISSIONS_MAX: usize = 1_000;
-/// The maximum number of prefixes with a quota.
-pub const QUOTAS_MAX: usize = 100;
 
 /// The format in which roles and users are stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,7 +112,7 @@ impl Accounts {
             }
             Change::Forbid(forbidden) => self.forbid(&forbidden, format, version)?,
             Change::Atomic(atomic) => return self.apply_atomically(format, atomic),
-            Change::SetQuota(quota) => self.set_quota(quota)?,
+            Change::SetQuota(quota) => self.set_quota(quota, version)?,
             Change::RaiseSequenceOffset(offset) => self.raise_sequence_offset(offset),
             Change::ActivateAlarm(alarm) => alarms::activate(&mut self.head.alarms, alarm)?,
             Change::DeactivateAlarm(alarm) => alarms::deactivate(&mut self.head.alarms, alarm),
@@ -266,18 +267,29 @@ impl Accounts {
         self.put_role(forbidden.role.clone(), role, format, version)
     }
 
-    fn set_quota(&mut self, quota: Quota) -> Result<bool, AccountRefusal> {
-        let quotas = &mut self.head.quotas;
-        let known = quotas.binary_search_by(|known| known.prefix.cmp(&quota.prefix));
-        match (known, quota.keys == 0 && quota.bytes == 0) {
-            (Ok(place), false) if quotas[place] == quota => return Ok(false),
-            (Ok(place), false) => quotas[place] = quota,
-            (Ok(place), true) => _ = quotas.remove(place),
-            (Err(_), true) => return Ok(false),
-            (Err(_), false) if quotas.len() >= QUOTAS_MAX => return Err(AccountRefusal::TooMany),
-            (Err(place), false) => quotas.insert(place, quota),
+    /// Checks a change against the numbers of quotas and roles that apply below format level 13.
+    ///
+    /// # Errors
+    ///
+    /// A replica of an older release would reject the change.
+    pub fn check_legacy_capacity(&self, change: &Change) -> Result<(), AccountRefusal> {
+        let is_excess = match change {
+            Change::SetQuota(quota) if quota.keys > 0 || quota.bytes > 0 => {
+                self.quota(&quota.prefix).is_none() && self.quotas().len() >= LEGACY_QUOTAS_MAX
+            }
+            Change::AddRole(name) | Change::SetRole(NewRole { name, .. }) => {
+                self.role(name).is_none() && self.role_count() >= LEGACY_ROLES_MAX
+            }
+            _ => false,
+        };
+        match is_excess {
+            true => Err(AccountRefusal::TooMany),
+            false => Ok(()),
         }
-        Ok(true)
+    }
+
+    fn role_count(&self) -> usize {
+        self.parts.iter().map(|part| part.roles.len()).sum()
     }
 
     fn raise_sequence_offset(&mut self, offset: u64) -> bool {
@@ -322,8 +334,7 @@ impl Accounts {
         if before == Some(&role) {
             return Ok(false);
         }
-        let count: usize = self.parts.iter().map(|part| part.roles.len()).sum();
-        if before.is_none() && count >= ROLES_MAX {
+        if before.is_none() && self.role_count() >= ROLES_MAX {
             return Err(AccountRefusal::TooMany);
         }
         self.part(&name, version).roles.insert(name, role);

@@ -32,6 +32,7 @@ mod apply;
 mod change;
 mod following;
 mod permissions;
+mod quotas;
 mod refusal;
 mod restores;
 mod state;
@@ -40,13 +41,14 @@ mod state;
 mod tests;
 
 pub use alarms::{ALARMS_MAX, Alarm, AlarmKind};
-pub use apply::{NAME_BYTES_MAX, PERMISSIONS_MAX, QUOTAS_MAX, ROLES_MAX, RoleFormat, USERS_MAX};
+pub use apply::{NAME_BYTES_MAX, PERMISSIONS_MAX, ROLES_MAX, RoleFormat, USERS_MAX};
 pub use change::{
     AccountChanges, AtomicChanges, Change, ChangeEnvelope, ChangeOptions, FollowCommand,
     FollowEnvelope, NewRole, NewUser, PermissionRevocation, RoleBinding, UserSpec,
 };
 pub use following::Following;
 pub use permissions::EffectivePermissions;
+pub use quotas::{LEGACY_QUOTAS_MAX, QUOTAS_MAX};
 pub use refusal::AccountRefusal;
 pub use restores::{RestoreStart, Restores};
 pub use state::{

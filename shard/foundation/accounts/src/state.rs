@@ -234,6 +234,10 @@ pub(crate) struct AccountsHeader {
     /// Absent unless the cluster has followed another store, or had a standby. Requires format level 12.
     #[prost(message, optional, tag = "81")]
     pub(crate) following: Option<Following>,
+    /// The version of the last change to the quotas, if there are more than 100. A delta from that version on omits
+    /// them. Requires format level 13.
+    #[prost(uint64, optional, tag = "90")]
+    pub(crate) quotas_version: Option<u64>,
 }
 
 impl fmt::Debug for AccountsHeader {
@@ -359,8 +363,19 @@ impl Accounts {
     pub fn delta(&self, since: u64) -> AccountsDelta {
         let parts = self.parts.iter().enumerate();
         let changed = parts.filter(|(_, part)| part.version > since);
+        let head = AccountsHeader {
+            quotas: match self.head.quotas_version {
+                Some(version) if version <= since => Vec::new(),
+                Some(_) | None => self.head.quotas.clone(),
+            },
+            secret: self.head.secret.clone(),
+            alarms: self.head.alarms.clone(),
+            restores: self.head.restores.clone(),
+            following: self.head.following.clone(),
+            ..self.head
+        };
         AccountsDelta {
-            head: Some(self.head.clone()),
+            head: Some(head),
             parts: changed
                 .map(|(number, part)| (number as u32, NameBucket::clone(part)))
                 .collect(),
@@ -369,7 +384,10 @@ impl Accounts {
 
     /// Applies the changes since [`version`](Self::version).
     pub fn take(&mut self, delta: AccountsDelta) {
-        self.head = delta.head.unwrap_or_default();
+        let before = std::mem::replace(&mut self.head, delta.head.unwrap_or_default());
+        if self.head.quotas_version.is_some() && self.head.quotas.is_empty() {
+            self.head.quotas = before.quotas;
+        }
         for (number, part) in delta.parts {
             if let Some(known) = self.parts.get_mut(number as usize) {
                 *known = Arc::new(part);

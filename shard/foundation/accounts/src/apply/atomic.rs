@@ -55,9 +55,7 @@ impl Accounts {
             (Change::SetUser(it), Some(false)) if self.user(&it.name).is_some() => Err(UserExists),
             (Change::SetRole(it), Some(true)) if self.role(&it.name).is_none() => Err(NoRole),
             (Change::SetRole(it), Some(false)) if self.role(&it.name).is_some() => Err(RoleExists),
-            (Change::SetQuota(it), Some(wanted)) => {
-                Ok(self.quotas().iter().any(|own| own.prefix == it.prefix) == wanted)
-            }
+            (Change::SetQuota(it), Some(wanted)) => Ok(self.quota(&it.prefix).is_some() == wanted),
             _ => Ok(true),
         }
     }
