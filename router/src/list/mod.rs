@@ -76,6 +76,8 @@ pub struct Page {
     pub count: u64,
     /// The total size in bytes of the keys and values in the range, for a count-only listing.
     pub bytes: u64,
+    /// The bytes of metadata that count toward quotas, for a count-only listing without a hash.
+    pub metadata_bytes: u64,
     /// The sum of the hashes of all records in the range, if requested.
     pub hash: u64,
     /// The highest compacted revision among the groups that were read.
@@ -289,6 +291,7 @@ fn page(replies: Vec<Reply>, listing: &Listing, at_least: Revision) -> Result<Pa
             Some(_) | None => return Err(unexpected_reply(Outcome::Read)),
         }
     }
+    let metadata_bytes = pages.iter().map(|page| page.metadata_bytes).sum();
     let merged = merge(pages, listing.limit).ok_or_else(|| unexpected_reply(Outcome::Read))?;
     Ok(Page {
         items: merged.items,
@@ -296,6 +299,7 @@ fn page(replies: Vec<Reply>, listing: &Listing, at_least: Revision) -> Result<Pa
         revision: listing.revision.unwrap_or(lowest),
         count,
         bytes,
+        metadata_bytes,
         hash,
         compacted: Revision(compacted),
         beside,

@@ -23,6 +23,7 @@ pub fn list(
     if list.count_only && !list.hash {
         let totals = range.count(known, &mut |bytes| budget.spend(bytes))?;
         (listed.count, listed.bytes) = (totals.keys, totals.bytes);
+        listed.metadata_bytes = totals.metadata_bytes;
         return Ok(listed);
     }
     let limit = (list.limit as usize).clamp(1, PAGE_KEYS_MAX);

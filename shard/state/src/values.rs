@@ -229,6 +229,14 @@ pub(crate) fn encoded_len(stored: &[u8]) -> Result<usize, Error> {
 pub(crate) struct Summary {
     pub mod_revision: u64,
     pub value_bytes: u64,
+    pub metadata_bytes: u64,
+}
+
+/// Returns the size of a record's content type and znode metadata, as in its [`Summary`].
+pub(crate) fn metadata_bytes(record: &Record) -> u64 {
+    let znode = record.znode.as_deref().map_or(0, Message::encoded_len);
+    let directory = record.directory.as_deref().map_or(0, Message::encoded_len);
+    (record.content_type.len() + znode + directory) as u64
 }
 
 /// Summarizes a stored form without allocating.
@@ -253,6 +261,8 @@ fn summarize(mut encoded: &[u8]) -> Option<Summary> {
                 encoded = encoded.get(usize::try_from(number).ok()?..)?;
                 if tag == VALUE_TAG {
                     summary.value_bytes = number;
+                } else {
+                    summary.metadata_bytes += number;
                 }
             }
             // A record has no field of another type.
@@ -304,6 +314,7 @@ mod tests {
         let expected = Summary {
             mod_revision: 300,
             value_bytes: 2000,
+            metadata_bytes: metadata_bytes(&record),
         };
         let inline = record.encode_to_vec();
         assert_eq!(summary(&inline), Ok(expected));

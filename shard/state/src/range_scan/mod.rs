@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use std::ops::{ControlFlow, Range};
 
 use bytes::Bytes;
+use caucus_api::limits::charged_metadata_bytes;
 use caucus_engine::keys;
 use caucus_engine::{Direction, Error, Reader, Scan, Space};
 use caucus_ring::{Vnode, VnodeRanges};
@@ -57,6 +58,8 @@ pub struct Totals {
     pub keys: u64,
     /// The bytes of keys and values.
     pub bytes: u64,
+    /// The bytes of metadata that count toward quotas.
+    pub metadata_bytes: u64,
 }
 
 /// The limits of one read of a vnode.
@@ -134,6 +137,8 @@ impl<'a> KeyRange<'a> {
                     spend(key.len() + stored.record.value.len())?;
                     totals.keys += 1;
                     totals.bytes += (key.len() + stored.value_bytes()) as u64;
+                    let metadata = values::metadata_bytes(&stored.record);
+                    totals.metadata_bytes += charged_metadata_bytes(&key, metadata);
                 }
                 from = found.resume;
             }
@@ -154,6 +159,8 @@ impl<'a> KeyRange<'a> {
             if self.when.shows(summary.mod_revision) {
                 totals.keys += 1;
                 totals.bytes += (key.len() - prefix_bytes) as u64 + summary.value_bytes;
+                totals.metadata_bytes +=
+                    charged_metadata_bytes(&key[prefix_bytes..], summary.metadata_bytes);
             }
             spend(key.len() + stored.len())
         };
