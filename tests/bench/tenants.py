@@ -168,8 +168,9 @@ def run(options: argparse.Namespace) -> int:
         time.sleep(IDLE_S)
         cores = (machine.total_cpu_seconds(cluster) - cpu_s) / IDLE_S / NODES
         after = sum(map(machine.rss_bytes, measured))
+    each_kib = (after - before) / max(1, sum(working[1:])) / 1024
     print(report.plain([
         ["tenants", "connections", "working", "KiB per connection", "MiB per node", "idle cores per node"],
-        [f"{len(tenants):,}", f"{len(clients):,}", f"{sum(working):,}", f"{(after - before) / max(1, sum(working[1:])) / 1024:.0f}",
+        [f"{len(tenants):,}", f"{len(clients):,}", f"{sum(working):,}", f"{each_kib:.0f}",
          f"{after / len(measured) / MEBIBYTE:,.0f}", f"{cores:.3f}"]]))
     return int(sum(working) < len(clients))

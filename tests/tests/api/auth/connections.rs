@@ -9,7 +9,8 @@ use caucus_tests::ports::zookeeper_address;
 use caucus_tests::process::run_at;
 use caucus_tests::wait::{LIMIT, wait_until};
 use caucus_tests::{DevCluster, Options};
-use caucus_zookeeper::{Auth, Client as ZkClient, Request};
+use caucus_zookeeper::client::Client as ZkClient;
+use caucus_zookeeper::{Auth, Request};
 use serde_json::Value;
 use tokio::runtime::{Builder, Runtime};
 
