@@ -57,6 +57,14 @@ groups:
         annotations:
           summary: "Scheduled backups are failing"
           runbook_url: docs/operate/monitoring.md#caucusbackupfails
+      - alert: CaucusConnectionLimit
+        expr: max by (job) (max_over_time(caucus_cluster_problems{job="caucus",kind="connection_limit"}[2m])) == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A node has reached its connection limit"
+          runbook_url: docs/operate/monitoring.md#caucusconnectionlimit
       - alert: CaucusHoldsOverridden
         expr: max by (job) (caucus_cluster_problems{job="caucus",kind="holds_overridden"}) == 1
         for: 10m

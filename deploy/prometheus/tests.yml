@@ -547,6 +547,23 @@ tests:
               runbook_url: docs/operate/monitoring.md#caucusbackupfails
   - interval: 15s
     input_series:
+      - series: 'caucus_cluster_problems{job="caucus",kind="connection_limit",instance="a:1"}'
+        values: "0x60 1x50 0 1x10"
+    alert_rule_test:
+      - eval_time: 14m
+        alertname: CaucusConnectionLimit
+        exp_alerts: []
+      - eval_time: 29m
+        alertname: CaucusConnectionLimit
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: caucus
+            exp_annotations:
+              summary: "A node has reached its connection limit"
+              runbook_url: docs/operate/monitoring.md#caucusconnectionlimit
+  - interval: 15s
+    input_series:
       - series: 'caucus_cluster_problems{job="caucus",kind="holds_overridden",instance="a:1"}'
         values: "0x60 1x60"
     alert_rule_test:

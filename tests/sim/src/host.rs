@@ -405,5 +405,6 @@ fn hooks() -> NodeHooks {
         rejoin: None,
         backup_failure: Arc::new(|| None),
         is_certificate_expired: Arc::new(|| false),
+        reached_connection_limits: Arc::new(Vec::new),
     }
 }

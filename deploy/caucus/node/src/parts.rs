@@ -94,6 +94,8 @@ pub struct NodeHooks {
     pub backup_failure: Arc<dyn Fn() -> Option<String> + Send + Sync>,
     /// Returns whether the node's certificate for peers has expired.
     pub is_certificate_expired: Arc<dyn Fn() -> bool + Send + Sync>,
+    /// Returns the connection limits that the client ports have reached.
+    pub reached_connection_limits: Arc<dyn Fn() -> Vec<String> + Send + Sync>,
 }
 
 /// The dependencies from which a node is built.

@@ -154,9 +154,18 @@ impl Reporter {
             failing_writes: failing.writes,
             stalled_watches: failing.watches,
             is_certificate_expired: (self.context.hooks.is_certificate_expired)(),
+            reached_connection_limits: self.reached_connection_limits(),
         };
         self.add_corrupt_replicas(&mut about);
         about
+    }
+
+    fn reached_connection_limits(&self) -> Vec<String> {
+        let map = self.serving.router.map();
+        match map.is_some_and(|map| map.pending().supports(FormatLevel::Release0_5)) {
+            true => (self.context.hooks.reached_connection_limits)(),
+            false => Vec::new(),
+        }
     }
 
     /// Lists the corrupt replicas, including those that could not start. A contradicted replica is listed separately, so

@@ -133,14 +133,14 @@ pub(crate) async fn run(
     let schedule = BackupSchedule::new(&config.backup);
     let peer_acceptor = peer_tls::acceptor(&config.tls)?;
     let acceptor = client_acceptor(&config)?;
-    let probes = ProbeServer::new(&config, acceptor, peer_acceptor.clone(), commit);
-    let probes = probes.map_err(NodeError::System)?;
+    let probes = ProbeServer::new(&config, acceptor, peer_acceptor.clone(), commit)?;
     let dns_port = dns::open(&config, &probes.connections).await?;
     let zookeeper = zookeeper::Port::open(&config, &probes.acceptor, &probes.connections).await?;
     probes.open_port(&config, &shutdown).await?;
     let has_started = shutdown.child_token();
     let client_port = tokio::spawn(probes.clone().hold(client_port, has_started.clone()));
     let engine = storage::open(&config, &data_dir)?;
+    let rejoin = rejoiner.hook(&engine);
     let node = RunningNode::start(NodeParts {
         settings: settings(&config, &data_dir),
         engine: engine.clone(),
@@ -148,7 +148,7 @@ pub(crate) async fn run(
         cluster_id: data_dir.cluster_id().map(Into::into),
         storage_id: data_dir.storage_id().into(),
         net: peer_tls::net(&config.tls, peer_net(&config))?,
-        hooks: hooks(&schedule, rejoiner.hook(&engine), &peer_acceptor, commit),
+        hooks: hooks(&schedule, rejoin, &peer_acceptor, &probes, commit),
         listener: peer_tls::listener(&config.tls, peer_acceptor, peer_port),
         shutdown: shutdown.clone(),
     })
@@ -455,10 +455,11 @@ fn hooks(
     schedule: &Option<BackupSchedule>,
     rejoin: Arc<dyn AutoRejoin>,
     peer_acceptor: &Option<Arc<Acceptor>>,
+    probes: &ProbeServer,
     commit: &'static str,
 ) -> NodeHooks {
     let failure = schedule.as_ref().map(BackupSchedule::failure);
-    let acceptor = peer_acceptor.clone();
+    let (acceptor, connections) = (peer_acceptor.clone(), probes.connections.clone());
     let is_expired = |it: &Acceptor| it.expires_at() < (unix_ms() / 1000) as i64;
     NodeHooks {
         commit,
@@ -466,6 +467,7 @@ fn hooks(
         rejoin: Some(rejoin),
         backup_failure: Arc::new(move || failure.as_ref()?.borrow().clone()),
         is_certificate_expired: Arc::new(move || acceptor.as_deref().is_some_and(is_expired)),
+        reached_connection_limits: Arc::new(move || connections.reached_limits()),
     }
 }
 

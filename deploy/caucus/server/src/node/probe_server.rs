@@ -34,6 +34,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::NodeError;
 use super::telemetry::{self, MetricSources};
 use crate::config::ValidatedConfig;
 use crate::listen::{self, listen};
@@ -74,12 +75,13 @@ impl ProbeServer {
         acceptor: ClientAcceptor,
         peer_acceptor: Option<Arc<Acceptor>>,
         commit: &'static str,
-    ) -> Result<ProbeServer, String> {
+    ) -> Result<ProbeServer, NodeError> {
         let node = Arc::new(OnceLock::new());
         let observer = Arc::new(OnceLock::new());
         let acceptors = [acceptor.acceptor().cloned(), peer_acceptor];
         Ok(ProbeServer {
-            metrics_text: telemetry::install(node.clone(), observer.clone(), acceptors, commit)?,
+            metrics_text: telemetry::install(node.clone(), observer.clone(), acceptors, commit)
+                .map_err(NodeError::System)?,
             node,
             observer,
             acceptor,

@@ -114,6 +114,7 @@ fn hooks() -> NodeHooks {
         rejoin: None,
         backup_failure: Arc::new(|| None),
         is_certificate_expired: Arc::new(|| false),
+        reached_connection_limits: Arc::new(Vec::new),
     }
 }
 

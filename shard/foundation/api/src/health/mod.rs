@@ -117,6 +117,8 @@ kinds! {
     CertificateExpired "certificate_expired",
     /// A node cannot write its audit log, so it refuses changes.
     AuditFailing "audit_failing",
+    /// A client port of a node has reached its connection limit.
+    ConnectionLimit "connection_limit",
     /// The last scheduled backup failed.
     BackupFailing "backup_failing",
     /// A nearly full disk overrides the history holds.

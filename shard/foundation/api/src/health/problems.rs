@@ -307,6 +307,12 @@ fn of_report(node: &Node, about: &NodeStatus) -> Vec<HealthProblem> {
             "make `audit.file` writable, or free space on its disk; the node recovers by itself";
         found.push(degraded(Kind::AuditFailing, problem, advice.to_owned()));
     }
+    for limit in &about.reached_connection_limits {
+        let problem = format!("node {number} has reached its connection limit, {limit}");
+        let advice = "close unused clients, or raise that setting and the open file limit (`LimitNOFILE=`) and restart the \
+                      node; `listen.connections_per_address_max` and `caucus role set --connections` limit single clients";
+        found.push(degraded(Kind::ConnectionLimit, problem, advice.to_owned()));
+    }
     if !about.backup_failure.is_empty() {
         let problem = format!("backups fail on node {number}: {}", about.backup_failure);
         let advice = "check the destination `backup.to`, its credentials and `backup.key_file`";

@@ -219,6 +219,18 @@ fn writes_fail_if_a_quorum_needs_a_hung_disk() {
 }
 
 #[test]
+fn a_connection_limit_does_not_prevent_the_restart_that_raises_it() {
+    let mut reports = Reports::healthy(3);
+    for node in 1..=3 {
+        reports.about(node).reached_connection_limits = vec!["a setting".to_owned()];
+    }
+    let problems = reports.problems();
+    assert_eq!(Status::of(&problems), Status::Degraded);
+    assert_eq!(problems[2].kind, Kind::ConnectionLimit);
+    assert_eq!(reports.reasons_not_to_stop(3), "");
+}
+
+#[test]
 fn failing_requests_are_a_problem_unless_another_one_explains_them() {
     let mut reports = Reports::healthy(3);
     reports.about(2).failing_writes = vec![GROUP.0, 99];
