@@ -50,6 +50,7 @@ pub enum FormatLevel {
     ///   the gap that it has reported.
     /// - ZooKeeper: batches carry the `mtime` for puts of znodes, and `setData` clears the content type. A session's
     ///   secret depends on its tree. A sequential create with the path `/` waits for locks on the new child.
+    /// - Connections: nodes report the limits that they have reached.
     Release0_5 = 13,
 }
 
