@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use caucus_api::limits::LEASE_TTL_S_MAX;
 use caucus_api::shard::lease_call::Call;
-use caucus_api::shard::{AttachedTo, LeaseCall, LeaseIds, LeaseNow, LeaseStep, Unit};
+use caucus_api::shard::{AttachedTo, CheckedLease, LeaseCall, LeaseIds, LeaseNow, LeaseStep, Unit};
 use caucus_api::txn::{TxnBuilder, lease_step};
 use caucus_api::{LeaseStepKind, ReplyBody, RequestBody};
-use caucus_ring::{GroupId, Revision, Vnode};
+use caucus_ring::{FormatLevel, GroupId, Revision, Vnode};
 use futures::future::{join_all, try_join_all};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
@@ -51,6 +51,8 @@ pub struct LeaseStatus {
     pub grant: Revision,
     /// The user who was granted the lease, if one is recorded.
     pub owner: Option<String>,
+    /// The owner's incarnation, if it is recorded.
+    pub owner_incarnation: Option<u64>,
     /// Whether the lease is a ZooKeeper session.
     pub is_session: bool,
     /// The groups in which keys may be attached to the lease.
@@ -300,7 +302,24 @@ impl Router {
 
     /// Revokes a lease, and returns the revision of its keys' deletion. When this returns, none of them is visible.
     pub async fn revoke(&self, id: u64, deadline: Instant) -> Result<Revision, LeaseError> {
-        match self.call_home(id, Call::Revoke(id), deadline).await? {
+        self.revoke_checked(id, None, deadline).await
+    }
+
+    /// Like [`revoke`](Self::revoke). From format level 13, a lease with another revision than `grant` counts as missing.
+    pub async fn revoke_checked(
+        &self,
+        id: u64,
+        grant: Option<Revision>,
+        deadline: Instant,
+    ) -> Result<Revision, LeaseError> {
+        let is_supported = self
+            .map()
+            .is_some_and(|map| map.pending().supports(FormatLevel::Release0_5));
+        let call = match grant.filter(|_| is_supported) {
+            Some(Revision(grant)) => Call::RevokeChecked(CheckedLease { id, grant }),
+            None => Call::Revoke(id),
+        };
+        match self.call_home(id, call, deadline).await? {
             // A leader of an earlier release reports only its highest revision.
             ReplyBody::Outcome(outcome) if outcome.revision == 0 => Ok(self.highest()),
             ReplyBody::Outcome(outcome) => Ok(Revision(outcome.revision)),
@@ -326,7 +345,7 @@ impl Router {
         call: Call,
         deadline: Instant,
     ) -> Result<ReplyBody, crate::Error> {
-        let is_write = matches!(call, Call::Revoke(_));
+        let is_write = matches!(call, Call::Revoke(_) | Call::RevokeChecked(_));
         let body = RequestBody::Lease(LeaseCall { call: Some(call) });
         // A revocation may wait for locks, and a second attempt would report the lease as missing.
         let mut retry = Retry::new(is_write, 0).with_queueing(is_write);
@@ -356,12 +375,17 @@ fn leases_of(answer: Option<ReplyBody>) -> Result<Vec<LeaseNow>, crate::Error> {
 }
 
 fn status(lease: LeaseNow) -> LeaseStatus {
+    let (owner, incarnation) = lease
+        .owner
+        .split_once('\0')
+        .unwrap_or((lease.owner.as_str(), ""));
     LeaseStatus {
         id: lease.id,
         ttl: Duration::from_secs(lease.ttl_s),
         rest: Duration::from_millis(lease.rest_ms),
         grant: Revision(lease.grant),
-        owner: Some(lease.owner).filter(|owner| !owner.is_empty()),
+        owner: (!owner.is_empty()).then(|| owner.to_owned()),
+        owner_incarnation: incarnation.parse().ok(),
         is_session: lease.is_session,
         groups: lease.groups,
     }

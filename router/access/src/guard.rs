@@ -30,11 +30,11 @@ impl Frontend {
     /// Writes one key. The write requires permission, and counts against limits and quotas.
     pub async fn write(
         &self,
-        write: Write,
+        mut write: Write,
         name: Option<IdempotencyKey>,
         deadline: Instant,
     ) -> Result<Written, Error> {
-        self.check_write(&write, deadline).await?;
+        self.check_write(&mut write, deadline).await?;
         let line = self
             .admit_change(self.draft_of_write(&write), deadline)
             .await?;
@@ -43,7 +43,7 @@ impl Frontend {
     }
 
     /// Checks a write against permissions, limits, alarms and quotas.
-    async fn check_write(&self, write: &Write, deadline: Instant) -> Result<(), Error> {
+    async fn check_write(&self, write: &mut Write, deadline: Instant) -> Result<(), Error> {
         self.enter(of_write(write), deadline).await?;
         self.check_effect(|| StoreEffect::of_write(write))?;
         self.allow_leases_of_write(write, deadline).await?;
@@ -257,8 +257,8 @@ impl Frontend {
         let mut answers = Vec::with_capacity(ops.len());
         let (mut allowed, mut lines) = (Vec::new(), Vec::new());
         let mut admission = None;
-        for op in ops {
-            let mut verdict = match &op {
+        for mut op in ops {
+            let mut verdict = match &mut op {
                 Op::Write(write) => self.check_write(write, deadline).await,
                 Op::Get { key } => {
                     self.enter(AuthAction::Key(Access::Read, key), deadline)

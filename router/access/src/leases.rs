@@ -10,7 +10,10 @@
 //!
 //! A key is attached to another user's lease only if the owner may write that key, so the owner can still revoke the lease.
 //!
-//! The check reads the lease before the operation is sent. It is not atomic with the operation.
+//! The check reads the lease before the operation is sent. The operation is bound to the checked grant, because the ID
+//! may be granted again meanwhile (`router/PROTOCOLS.md`).
+
+mod checked;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,11 +23,14 @@ use caucus_accounts::Access;
 use caucus_api::shard::{Put, Txn, Write};
 use caucus_api::txn::for_each_operation;
 use caucus_api::{LeaseStepKind, TxnOp, WriteAction};
-use caucus_ring::Revision;
-use caucus_router::{Completion, Error, Granted, IdempotencyKey, LeaseError, LeaseStatus, Outcome};
+use caucus_ring::{FormatLevel, Revision};
+use caucus_router::{
+    Completion, Denial, Error, Granted, IdempotencyKey, LeaseError, LeaseStatus, Outcome, Reason,
+};
 use futures::future::{join_all, try_join_all};
 use tokio::time::Instant;
 
+use self::checked::CheckedGrants;
 use super::AuthAction;
 use super::alarms::StoreEffect;
 use crate::Frontend;
@@ -105,12 +111,13 @@ impl Uses {
 }
 
 /// Records the owner in every grant of a transaction.
-fn set_owner(txn: &mut Txn, owner: &str) {
+fn set_owner(txn: &mut Txn, frontend: &Frontend) {
     for_each_operation(txn, &mut |operation| {
         if let TxnOp::Lease(step) = operation
             && step.kind() == LeaseStepKind::Grant
+            && let Some(owner) = frontend.new_owner()
         {
-            owner.clone_into(&mut step.owner);
+            step.owner = owner;
         }
     });
 }
@@ -133,7 +140,9 @@ impl Frontend {
         let this = self.clone();
         let granting = async move {
             let (router, owner) = (&this.shared.router, this.new_owner());
-            let granted = router.grant_to(owner, id, ttl_s, name, deadline).await;
+            let granted = router
+                .grant_to(owner.as_deref(), id, ttl_s, name, deadline)
+                .await;
             if let (Some(line), Ok(granted)) = (&mut line, &granted) {
                 line.set_subject(granted.id.to_string().into());
             }
@@ -190,7 +199,9 @@ impl Frontend {
     async fn renew_admitted(&self, id: u64, deadline: Instant) -> Result<Duration, LeaseError> {
         self.check_primary()?;
         if !self.may_use_all_leases() {
-            Box::pin(self.allow_uses(vec![(id, Use::Renew)], deadline)).await?;
+            Box::pin(self.allow_uses(vec![(id, Use::Renew)], deadline))
+                .await?
+                .of(id)?;
         }
         self.shared.router.keep_alive(id, deadline).await
     }
@@ -226,7 +237,8 @@ impl Frontend {
         }
         let renewals = homes.into_values().map(|ids| async move {
             let uses = ids.iter().map(|id| (*id, Use::Renew)).collect();
-            self.allow_uses(uses, deadline).await?;
+            let checked = self.allow_uses(uses, deadline).await?;
+            let ids = checked.0.into_keys().collect();
             self.shared.router.keep_all_alive(ids, deadline).await
         });
         let mut ttls = BTreeMap::new();
@@ -253,8 +265,19 @@ impl Frontend {
         self.check_readable()?;
         let keys = self.shared.router.lease_keys(lease, deadline).await?;
         for key in &keys {
-            self.allow(AuthAction::Key(Access::Read, key), deadline)
-                .await?;
+            let mut allowed = self
+                .allow(AuthAction::Key(Access::Read, key), deadline)
+                .await;
+            // The caller has not sent the key, so the error must not name it.
+            if let Err(error) = &mut allowed
+                && let Reason::Denied(Denial::NoRight(why)) = &mut error.reason
+            {
+                *why = format!(
+                    "the user may not read all keys of the lease {:016x}",
+                    lease.id
+                );
+            }
+            allowed?;
         }
         Ok(keys)
     }
@@ -284,26 +307,30 @@ impl Frontend {
 
     /// Revokes a lease that the principal may use, and returns the revision that deleted its keys.
     pub async fn revoke(&self, id: u64, deadline: Instant) -> Result<Revision, LeaseError> {
+        let mut grant = None;
         if !self.may_use_all_leases() {
             self.enter(AuthAction::SignedIn, deadline).await?;
-            Box::pin(self.allow_uses(vec![(id, Use::Revoke)], deadline)).await?;
+            let checked = Box::pin(self.allow_uses(vec![(id, Use::Revoke)], deadline)).await?;
+            grant = Some(checked.of(id)?);
         }
         self.check_effect(|| StoreEffect::Removes)?;
-        self.revoke_allowed(id, deadline).await
+        self.revoke_allowed(id, grant, deadline).await
     }
 
     /// Revokes the lease of a recipe after its key was deleted. The deletion is applied already, so a lease that the principal
     /// may not revoke is left to expire, and an error never claims that nothing was applied.
     pub async fn revoke_released(&self, id: u64, deadline: Instant) -> Result<(), Error> {
         let revoked = async {
+            let mut grant = None;
             self.check_primary()?;
             if !self.may_use_all_leases() {
                 let lease = self.shared.router.lease(id, deadline).await?;
+                grant = Some(lease.grant);
                 if !self.may_use(&lease, &Use::Revoke, deadline).await? {
                     return Ok(());
                 }
             }
-            self.revoke_allowed(id, deadline).await.map(drop)
+            self.revoke_allowed(id, grant, deadline).await.map(drop)
         };
         match Box::pin(revoked).await {
             Ok(()) | Err(LeaseError::NotFound | LeaseError::Exists) => Ok(()),
@@ -314,10 +341,15 @@ impl Frontend {
         }
     }
 
-    async fn revoke_allowed(&self, id: u64, deadline: Instant) -> Result<Revision, LeaseError> {
+    async fn revoke_allowed(
+        &self,
+        id: u64,
+        grant: Option<Revision>,
+        deadline: Instant,
+    ) -> Result<Revision, LeaseError> {
         let draft = self.draft("revoke_lease", || id.to_string().into());
         let line = self.admit_change(draft, deadline).await?;
-        let work = self.shared.router.revoke(id, deadline);
+        let work = self.shared.router.revoke_checked(id, grant, deadline);
         crate::audit::audited(line, work.await)
     }
 }
@@ -327,18 +359,21 @@ impl Frontend {
     /// Rejects a write that attaches its key to a lease which the principal may not use.
     pub(super) async fn allow_leases_of_write(
         &self,
-        write: &Write,
+        write: &mut Write,
         deadline: Instant,
     ) -> Result<(), Error> {
-        let mut uses = Uses::default();
-        match &write.action {
+        match &mut write.action {
             Some(WriteAction::Put(put)) if put.lease != 0 && !self.may_use_all_leases() => {
-                uses.attach(&write.key, Some(put), &[]);
+                let uses = vec![(put.lease, Use::Attach(vec![write.key.clone()]))];
+                let checked = Box::pin(self.allow_uses(uses, deadline)).await?;
+                if self.supports(FormatLevel::Release0_5) {
+                    checked.bind_put(put);
+                }
+                Ok(())
             }
-            Some(WriteAction::Txn(txn)) if !self.may_use_all_leases() => uses.collect(txn),
-            _ => return Ok(()),
+            Some(WriteAction::Txn(txn)) => Box::pin(self.allow_leases_of_txn(txn, deadline)).await,
+            _ => Ok(()),
         }
-        Box::pin(self.allow_uses(uses.into_list(), deadline)).await
     }
 
     /// Authorizes the leases that a transaction uses, and makes the principal the owner of those that it grants.
@@ -347,22 +382,30 @@ impl Frontend {
         txn: &mut Txn,
         deadline: Instant,
     ) -> Result<(), Error> {
-        if let Some(owner) = self.new_owner() {
-            set_owner(txn, owner);
+        if self.user_name().is_some() {
+            set_owner(txn, self);
         }
         if self.may_use_all_leases() {
             return Ok(());
         }
         let mut uses = Uses::default();
         uses.collect(txn);
-        match uses.into_list() {
-            uses if uses.is_empty() => Ok(()),
-            uses => Box::pin(self.allow_uses(uses, deadline)).await,
+        let uses = uses.into_list();
+        if !uses.is_empty() {
+            let checked = Box::pin(self.allow_uses(uses, deadline)).await?;
+            if self.supports(FormatLevel::Release0_5) {
+                checked.bind_txn(txn);
+            }
         }
+        Ok(())
     }
 
-    /// Authorizes lease operations. A missing lease passes, because the operation itself reports that error.
-    async fn allow_uses(&self, uses: Vec<(u64, Use)>, deadline: Instant) -> Result<(), Error> {
+    /// Authorizes the operations on the leases that exist, and returns those leases.
+    async fn allow_uses(
+        &self,
+        uses: Vec<(u64, Use)>,
+        deadline: Instant,
+    ) -> Result<CheckedGrants, Error> {
         let not_applied = |error: Error| crate::not_applied(error.reason);
         let ids: Vec<u64> = uses.iter().map(|(id, _)| *id).collect();
         let leases = self.shared.router.leases_by_id(&ids, deadline).await;
@@ -377,7 +420,8 @@ impl Frontend {
             }
             try_join_all(checks).await.map_err(not_applied)?;
         }
-        Ok(())
+        let grants = leases.values().map(|lease| (lease.id, lease.grant));
+        Ok(CheckedGrants(grants.collect()))
     }
 
     async fn allow_use(
@@ -436,8 +480,9 @@ impl Frontend {
 
     /// Whether the owner of a lease, if that user exists, may write keys. A ZooKeeper session accepts only its own znodes.
     fn owner_may_write(&self, lease: &LeaseStatus, keys: &[Bytes]) -> bool {
+        let owner = self.owner_of(lease);
         let known = self.shared.auth_cache.now();
-        let owner = lease.owner.as_deref().zip(known.as_deref());
+        let owner = owner.zip(known.as_deref());
         let permissions = owner.and_then(|(owner, known)| known.permissions_of(owner));
         !lease.is_session
             && permissions.is_none_or(|permissions| {
@@ -459,14 +504,23 @@ impl Frontend {
     }
 
     fn owns(&self, lease: &LeaseStatus) -> bool {
-        lease.owner.is_some() && lease.owner.as_deref() == self.principal().name()
+        lease.owner.as_deref() == self.user_name() && self.owner_of(lease).is_some()
+    }
+
+    /// The owner's name, unless the lease belongs to a deleted user of that name.
+    fn owner_of<'a>(&self, lease: &'a LeaseStatus) -> Option<&'a str> {
+        let (owner, recorded) = (lease.owner.as_deref()?, lease.owner_incarnation);
+        (recorded.is_none() || recorded == self.incarnation_of(owner)).then_some(owner)
     }
 
     /// The owner to record in a grant. Below the required format level, replicas of older releases would drop it.
-    fn new_owner(&self) -> Option<&str> {
-        self.principal()
-            .name()
+    fn new_owner(&self) -> Option<String> {
+        if self.supports(FormatLevel::Release0_5) {
+            return self.qualified_user();
+        }
+        self.user_name()
             .filter(|_| self.records_privileges())
+            .map(str::to_owned)
     }
 }
 

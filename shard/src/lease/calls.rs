@@ -61,6 +61,7 @@ impl Lessor {
         let ids = match call {
             Call::KeepAlive(named) | Call::Show(named) => &named.ids[..],
             Call::Revoke(id) => std::slice::from_ref(id),
+            Call::RevokeChecked(lease) => std::slice::from_ref(&lease.id),
             Call::List(_) | Call::Attached(_) => &[],
         };
         if ids.len() > IDS_MAX {
@@ -117,7 +118,10 @@ impl Lessor {
                 let all = self.replica.published.leases().all();
                 return self.now(term, all.into_iter().map(|(id, _)| id));
             }
-            Call::Revoke(id) => (self.revoke(term, *id, deadline).await?, 1),
+            Call::Revoke(id) => (self.revoke(term, *id, None, deadline).await?, 1),
+            Call::RevokeChecked(it) => {
+                (self.revoke(term, it.id, Some(it.grant), deadline).await?, 1)
+            }
             Call::Attached(request) => {
                 return self.committed_keys(request).await.map(ReplyBody::Attached);
             }
@@ -208,6 +212,7 @@ impl Lessor {
         self: &Arc<Self>,
         term: u64,
         id: u64,
+        checked_grant: Option<u64>,
         deadline: Instant,
     ) -> Result<ReplyBody, Failure> {
         let mut settled = self.settled.subscribe();
@@ -222,6 +227,11 @@ impl Lessor {
                 Some(None) => _ = settled.changed().await,
             }
         };
+        if checked_grant.is_some_and(|checked| checked != grant) {
+            self.with(term, |expiry| expiry.release(id, grant));
+            self.settle();
+            return Ok(ReplyBody::Leases(Leases::default()));
+        }
         let this = self.clone();
         let ending = tokio::spawn(async move {
             let ended = this.end(term, &[(id, grant)], deadline).await;

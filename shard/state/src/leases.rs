@@ -220,15 +220,19 @@ impl LeaseChanges {
         if put.lease == 0 {
             return Ok(0);
         }
+        let checked = |grant: u64| match put.checked_grant == 0 || put.checked_grant == grant {
+            true => Ok(grant),
+            false => Err(ProblemKind::LeaseNotFound),
+        };
         if let Some(lease) = self.lease(table, put.lease) {
             return match lease.ends {
                 true => Err(ProblemKind::LeaseNotFound),
-                false => Ok(lease.grant),
+                false => checked(lease.grant),
             };
         }
         match put.lease_open {
             0 => Err(ProblemKind::LeaseNotFound),
-            open if self.opened(table, put.lease) == Some(open) => Ok(put.lease_grant),
+            open if self.opened(table, put.lease) == Some(open) => checked(put.lease_grant),
             _ => Err(ProblemKind::LeaseNotOpen),
         }
     }
@@ -445,5 +449,31 @@ mod tests {
         table.set(1, Some(lease));
         assert!(buffer.is_unique());
         assert_eq!(table.get(1).unwrap().secret, buffer.slice(..16));
+    }
+
+    #[test]
+    fn a_key_is_attached_only_to_the_checked_grant() {
+        let table = LeaseTable::default();
+        table.set(
+            1,
+            Some(Lease {
+                grant: 5,
+                ..Lease::default()
+            }),
+        );
+        table.set_open(2, Some(9));
+        for (lease, lease_grant, lease_open) in [(1, 0, 0), (2, 5, 9)] {
+            let attached = [0, 5, 4].map(|checked_grant| {
+                let put = Put {
+                    lease,
+                    lease_grant,
+                    lease_open,
+                    checked_grant,
+                    ..Put::default()
+                };
+                LeaseChanges::default().may_attach(&table, &put)
+            });
+            assert_eq!(attached, [Ok(5), Ok(5), Err(ProblemKind::LeaseNotFound)]);
+        }
     }
 }
