@@ -139,11 +139,12 @@ impl ExecutedTxn {
         Some(record.map_or(0, |record| record.mod_revision))
     }
 
-    /// Whether a znode operation was rejected.
-    pub fn has_refused(&self) -> bool {
-        self.answers.iter().any(
-            |answer| matches!(&answer.answer, Some(TxnOpAnswer::Znodes(done)) if done.refusal != 0),
-        )
+    /// Returns the result of the first znode operation that was rejected.
+    pub fn refused_znodes(&self) -> Option<&caucus_api::shard::ZnodesDone> {
+        self.answers.iter().find_map(|answer| match &answer.answer {
+            Some(TxnOpAnswer::Znodes(done)) if done.refusal != 0 => Some(done),
+            Some(_) | None => None,
+        })
     }
 
     /// Takes the range result of operation `at` in the executed branch.

@@ -118,7 +118,9 @@ impl Restored {
         }
         let mut units: Vec<Znodes> = Vec::new();
         let mut bytes = 0;
-        for (root, step) in self.steps {
+        let importer = frontend.znode_importer();
+        for (root, mut step) in self.steps {
+            step.importer = importer;
             let more = step.record.as_ref().map_or(0, |record| record.value.len());
             check_size(&step, more, &map)?;
             bytes += more + step.path.len() + 64;
@@ -141,7 +143,11 @@ impl Restored {
         for unit in units {
             let txn = TxnBuilder::new().operation(TxnOp::Znodes(unit));
             let done = frontend.execute(txn, None, deadline).await?.possible()?;
-            if done.has_refused() {
+            if let Some(refused) = done.refused_znodes() {
+                if refused.refusal() == caucus_api::ZnodeRefusal::NoRight {
+                    let why = "a znode's ACL forbids the restore: use an empty tree, or the `admin` privilege";
+                    return Err(Problem::new(Code::PermissionDenied, why));
+                }
                 let why = "cannot restore part of a ZooKeeper tree without its parent znodes";
                 return Err(Problem::new(Code::Impossible, why));
             }

@@ -1,6 +1,6 @@
 //! A restore can store any numbers in the records of a znode, and all later log entries must still apply.
 
-use caucus_api::shard::{Directory, Record, Znode, ZnodeStep};
+use caucus_api::shard::{Directory, Record, Znode, ZnodeAcl, ZnodeStep};
 use caucus_api::{ZnodeKind, ZnodeRefusal, ZnodeStepKind, znode};
 
 use super::znodes::{ZnodeFixture, create, delete, step};
@@ -76,4 +76,61 @@ fn znode_with_the_highest_counts_gains_and_loses_children() {
     tree.run(vec![delete("/a/b")]).unwrap();
     tree.end();
     assert_eq!(metadata(&tree).1.children, u32::MAX - 2);
+}
+
+fn world(permissions: u32) -> Vec<ZnodeAcl> {
+    vec![ZnodeAcl {
+        permissions,
+        scheme: "world".to_owned(),
+        id: "anyone".to_owned(),
+    }]
+}
+
+/// Returns the import of a read-only znode.
+fn protected(path: &str, importer: u64) -> ZnodeStep {
+    let node = Znode {
+        acl: world(znode::permission::READ),
+        ..Znode::default()
+    };
+    let record = Record {
+        version: 1,
+        znode: Some(Box::new(node)),
+        ..Record::default()
+    };
+    ZnodeStep {
+        record: Some(record),
+        importer,
+        ..step(ZnodeStepKind::Import, path)
+    }
+}
+
+#[test]
+fn an_import_passes_only_the_acls_that_its_importer_restored() {
+    let mut tree = ZnodeFixture::new();
+    let parent = ZnodeStep {
+        acl: world(znode::permission::CREATE),
+        ..create("/bob")
+    };
+    tree.run(vec![parent, create("/bob/open")]).unwrap();
+    for path in ["\0/root", "a", "a/b", "a", "zookeeper/config", "bob/new"] {
+        tree.run(vec![protected(path, 1)]).unwrap();
+    }
+    tree.rig = tree.rig.restart();
+    let removal = |path: &str| ZnodeStep {
+        record: None,
+        ..protected(path, 1)
+    };
+    for refused in [
+        protected("bob", 1),
+        protected("bob/", 1),
+        removal("bob/open"),
+        protected("a", 2),
+        protected("a/missing/c", 2),
+    ] {
+        assert_eq!(tree.run(vec![refused]), Err((0, ZnodeRefusal::NoRight)));
+    }
+    tree.run(vec![removal("a/b")]).unwrap();
+    // Administrators and earlier releases name no importer.
+    tree.run(vec![protected("a", 0)]).unwrap();
+    assert!(tree.run(vec![protected("a", 1)]).is_err());
 }

@@ -17,6 +17,7 @@
 
 mod compare;
 mod execute;
+mod import_acls;
 mod journal;
 pub(crate) mod json_text;
 mod locks;

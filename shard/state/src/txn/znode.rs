@@ -182,6 +182,9 @@ impl ZnodeExecutor<'_, '_> {
             ZnodeStepKind::Expire => self.expire(step),
             ZnodeStepKind::Found => self.found(),
             ZnodeStepKind::Import => {
+                if !super::import_acls::allow(&self.request.root, step, self.view)? {
+                    return Err(ZnodeRefusal::NoRight.into());
+                }
                 let key = [&self.request.root[..], &step.path].concat().into();
                 let record = step.record.clone();
                 let record = record.map(|record| imported(record, step, self.view.revision));
@@ -347,13 +350,14 @@ impl ZnodeExecutor<'_, '_> {
         if let Some(mut record) = self.get(&key)?
             && let Some(directory) = &mut record.directory
         {
-            directory.acl = step.acl.clone();
+            (directory.acl, directory.importer) = (step.acl.clone(), 0);
             record.mod_revision = self.view.revision;
             record.version = record.version.saturating_add(1);
             self.set(key, Some(record));
         }
         let znode = Znode {
             acl: step.acl.clone(),
+            importer: 0,
             acl_version: znode.acl_version.wrapping_add(1),
             ..znode
         };
@@ -423,7 +427,7 @@ impl ZnodeExecutor<'_, '_> {
     }
 }
 
-fn read_only() -> ZnodeAcl {
+pub(super) fn read_only() -> ZnodeAcl {
     ZnodeAcl {
         permissions: permission::READ,
         scheme: "world".to_owned(),
@@ -454,9 +458,11 @@ fn imported(record: Record, step: &ZnodeStep, revision: u64) -> Record {
     };
     if let Some(znode) = &mut record.znode {
         znode.data_revision = zxid(znode.data_revision);
+        znode.importer = step.importer;
     }
     if let Some(directory) = &mut record.directory {
         directory.child_revision = zxid(directory.child_revision);
+        directory.importer = step.importer;
     }
     record
 }

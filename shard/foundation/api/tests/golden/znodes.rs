@@ -41,6 +41,7 @@ fn znodes_and_directory_records() {
                 is_null: true,
                 kind: ZnodeKind::Ttl as i32,
                 ttl_ms: 9,
+                importer: 0,
             }
             .into(),
         ),
@@ -55,6 +56,7 @@ fn znodes_and_directory_records() {
                 child_revision: 300,
                 acl: vec![acl()],
                 journal: None,
+                importer: 0,
             }
             .into(),
         ),

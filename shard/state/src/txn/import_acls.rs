@@ -1,0 +1,85 @@
+//! The ACL checks of a restore by a user without the `admin` privilege (`router/PROTOCOLS.md`).
+
+use bytes::Bytes;
+use caucus_api::ZnodeKind;
+use caucus_api::shard::{Record, ZnodeAcl, ZnodeStep};
+use caucus_api::znode::{self, permission};
+
+use super::view::{ExecError, View};
+use super::znode::read_only;
+use crate::versions::Needs;
+
+/// The maximum number of ancestors that are searched for an ACL. A backup lists parents first.
+const ANCESTORS_MAX: usize = 32;
+
+/// The ACLs in the two records of a znode, each with its importer.
+type StoredAcls = Vec<(Vec<ZnodeAcl>, u64)>;
+
+/// Returns whether the ACLs allow an import.
+pub(super) fn allow(root: &[u8], step: &ZnodeStep, view: &View<'_>) -> Result<bool, ExecError> {
+    if step.importer == 0 {
+        return Ok(true);
+    }
+    let key = znode::key_of_step(root, step);
+    // An entry of the expiry index precedes its znode in a backup, and only its deletion affects that znode.
+    let due = key
+        .strip_prefix(&znode::all_due(root)[..])
+        .filter(|_| step.record.is_none());
+    let Some(path) = due
+        .map(Bytes::copy_from_slice)
+        .or_else(|| znode::path(root, &key))
+    else {
+        return Ok(true);
+    };
+    let grants = |acls: &StoredAcls, wanted: u32| {
+        acls.iter()
+            .all(|(acl, importer)| *importer == step.importer || znode::allows(acl, &[], wanted))
+    };
+    let own = acls_of(root, &path, view)?;
+    let is_built_in =
+        path == "/zookeeper/config" && own.iter().all(|(acl, _)| *acl == [read_only()]);
+    if !is_built_in && !grants(&own, permission::ADMIN) {
+        return Ok(false);
+    }
+    let wanted = match (own.is_empty(), &step.record) {
+        (true, None) => return Ok(true),
+        (true, Some(_)) => permission::CREATE,
+        (false, Some(record)) if keeps_znode(record, key == znode::key(root, &path)) => {
+            return Ok(true);
+        }
+        (false, Some(_) | None) => permission::DELETE,
+    };
+    let mut above = &path[..];
+    for _ in 0..ANCESTORS_MAX {
+        if above == b"/" {
+            return Ok(true);
+        }
+        above = znode::parent(above);
+        let acls = acls_of(root, above, view)?;
+        if !acls.is_empty() {
+            return Ok(grants(&acls, wanted));
+        }
+    }
+    Ok(false)
+}
+
+/// Whether a record neither removes its znode nor makes it expire.
+fn keeps_znode(record: &Record, is_znode_key: bool) -> bool {
+    let kind = record.znode.as_ref().map(|znode| znode.kind());
+    record.lease == 0 && (!is_znode_key || kind == Some(ZnodeKind::Plain))
+}
+
+fn acls_of(root: &[u8], path: &[u8], view: &View<'_>) -> Result<StoredAcls, ExecError> {
+    let mut acls = Vec::new();
+    for key in [znode::key(root, path), znode::directory(root, path)] {
+        let Some(vnode) = view.mine(&key) else {
+            continue;
+        };
+        let read = || view.get_needed(vnode, &key, Needs::Head);
+        if let Some(record) = view.charging(Needs::Head, read)? {
+            acls.extend(record.znode.map(|it| (it.acl, it.importer)));
+            acls.extend(record.directory.map(|it| (it.acl, it.importer)));
+        }
+    }
+    Ok(acls)
+}
