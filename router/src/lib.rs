@@ -96,5 +96,6 @@ pub use retention::Retention;
 pub use router::{Read, Router, RouterOptions};
 pub use timeline::AgeLookup;
 pub use trace::{Attempt, Trace, steps_of};
+pub use txn::pieces::with_deletion_share;
 pub use txn::{Transacted, smallest_key};
 pub use write::Written;

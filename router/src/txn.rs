@@ -4,7 +4,7 @@
 //! transaction if it is the only participant, and coordinates it otherwise (protocols.md §3, §6).
 
 mod forgotten;
-mod pieces;
+pub(crate) mod pieces;
 
 use std::collections::{BTreeMap, BTreeSet};
 

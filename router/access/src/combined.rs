@@ -9,9 +9,9 @@ use crate::audit::{PendingAuditLine, audited};
 use crate::{AuthAction, ExecutedTxn, Frontend};
 
 impl Frontend {
-    /// Authorizes a read that the node performs for several requests, and counts it against the rate limit.
+    /// Authorizes a read that the node performs for several requests, and admits it under the user's limits.
     pub async fn admit_shared_read(&self, txn: TxnBuilder, deadline: Instant) -> Result<(), Error> {
-        self.enter(AuthAction::Txn(&txn.build()), deadline).await
+        self.enter_txn(&txn.build(), deadline).await.map(drop)
     }
 }
 
@@ -32,6 +32,8 @@ impl CombinedTxn {
     ) -> Result<(), Error> {
         let mut txn = txn.build();
         caller.enter(AuthAction::Txn(&txn), deadline).await?;
+        // A wait at the byte limit would delay the requests of other users.
+        caller.charge_bytes(|| prost::Message::encoded_len(&txn));
         let line = caller.admit_txn(&mut txn, deadline).await?;
         self.lines.extend(line);
         self.last = Some((caller.clone(), txn));

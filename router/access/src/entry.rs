@@ -48,8 +48,8 @@ pub struct CachedAuth(Arc<Mutex<Option<LastAuth>>>);
 
 #[derive(Debug)]
 struct LastAuth {
-    /// The header value that carried the credentials.
-    shown: HeaderValue,
+    /// The header value that carried the credentials, or `None` for the client certificate.
+    shown: Option<HeaderValue>,
     /// The accounts version at which the credentials were valid.
     version: u64,
     at: Instant,
@@ -60,15 +60,17 @@ struct LastAuth {
 const AUTH_CACHE_TTL: Duration = Duration::from_secs(5);
 
 impl CachedAuth {
-    fn caller(&self, shown: &HeaderValue, version: u64) -> Option<Arc<CallerIdentity>> {
+    fn caller(&self, shown: Option<&HeaderValue>, version: u64) -> Option<Arc<CallerIdentity>> {
         let last = self.0.lock().expect("the mutex is not poisoned");
         let last = last.as_ref().filter(|last| {
-            last.version == version && last.shown == shown && last.at.elapsed() < AUTH_CACHE_TTL
+            last.version == version
+                && last.shown.as_ref() == shown
+                && last.at.elapsed() < AUTH_CACHE_TTL
         });
         last.map(|last| last.caller.clone())
     }
 
-    fn remember(&self, shown: HeaderValue, version: u64, caller: Arc<CallerIdentity>) {
+    fn remember(&self, shown: Option<HeaderValue>, version: u64, caller: Arc<CallerIdentity>) {
         let last = LastAuth {
             shown,
             version,
@@ -97,7 +99,9 @@ impl Frontend {
             .get(AUTHORIZATION)
             .or_else(|| headers.get(TOKEN_HEADERS[0]));
         let version = self.accounts_version();
-        if let Some(caller) = shown.and_then(|shown| peer.seen.caller(shown, version)) {
+        let is_cached =
+            shown.is_some() || (peer.certificate.is_some() && self::shown(headers).is_none());
+        if is_cached && let Some(caller) = peer.seen.caller(shown, version) {
             return Some(self.for_caller(caller));
         }
         let mut principal = Box::pin(self.identify(headers, peer)).await;
@@ -110,12 +114,13 @@ impl Frontend {
             *permissions = found.map(|found| (version, found));
         }
         let is_user = matches!(principal, Principal::User { .. });
-        let caller = Arc::new(CallerIdentity { principal, from });
+        let admitted = self.acting_as(principal, from);
         // `version` may be older than the one checked against, which only causes another check.
-        if let Some(shown) = shown.filter(|_| is_user) {
-            peer.seen.remember(shown.clone(), version, caller.clone());
+        if is_cached && is_user {
+            peer.seen
+                .remember(shown.cloned(), version, admitted.caller.clone());
         }
-        Some(self.for_caller(caller))
+        Some(admitted)
     }
 
     async fn identify(&self, headers: &HeaderMap, peer: &Peer) -> Principal {

@@ -9,7 +9,7 @@ use caucus_router::{Error, IdempotencyKey, Reason};
 use tokio::time::Instant;
 
 use crate::audit::audited_txn;
-use crate::{AuthAction, Frontend, not_applied};
+use crate::{Frontend, not_applied};
 
 impl Frontend {
     /// Executes a transaction of a known structure, at most once per idempotency key. A transaction that exceeds a limit
@@ -34,10 +34,14 @@ impl Frontend {
     ) -> Result<ExecutedTxn, Error> {
         let (mut txn, system) = (txn.build(), system.build());
         assert!(reads_only(&system), "every write requires permission");
-        self.enter(AuthAction::Txn(&txn), deadline).await?;
+        let charge = self.enter_txn(&txn, deadline).await?;
         txn.compares.extend(system.compares);
         txn.then.extend(system.then);
-        ExecutedTxn::new(self.authorized_txn(txn, None, deadline).await?, false)?.within_limits()
+        ExecutedTxn::new(
+            self.authorized_txn(txn, charge, None, deadline).await?,
+            false,
+        )?
+        .within_limits()
     }
 
     /// Like [`execute`](Self::execute), but appends the operations of `index`, which maintain the server's own index of
@@ -49,11 +53,15 @@ impl Frontend {
         deadline: Instant,
     ) -> Result<ExecutedTxn, Error> {
         let mut txn = txn.build();
-        self.enter(AuthAction::Txn(&txn), deadline).await?;
+        let charge = self.enter_txn(&txn, deadline).await?;
         let line = self.admit_txn(&mut txn, deadline).await?;
         txn.then.extend(index.build().then);
-        let work = self.shared.router.txn(txn, None, deadline);
-        ExecutedTxn::new(audited_txn(line, work.await)?, false)?.within_limits()
+        let work = std::pin::pin!(self.shared.router.txn(txn, None, deadline));
+        ExecutedTxn::new(
+            audited_txn(line, self.metered_txn(charge, work).await)?,
+            false,
+        )?
+        .within_limits()
     }
 }
 

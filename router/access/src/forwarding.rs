@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use crate::alarms::StoreEffect;
 use crate::audit::{self, PendingAuditLine, audited};
-use crate::{AuthAction, Frontend, not_applied};
+use crate::{AuthAction, Frontend, StepCharge, Upkeep, not_applied};
 
 /// The effect of a forwarded request, in the terms of this cluster.
 #[derive(Debug)]
@@ -21,7 +21,7 @@ pub enum ForwardedAction {
     Keys(&'static str, Txn),
     /// Discards history up to a revision.
     Compact(Revision),
-    /// Grants a lease.
+    /// Grants a lease, for which the caller holds a [`LeaseSlot`](crate::LeaseSlot).
     Grant,
     /// Renews a lease.
     Renew(u64),
@@ -35,15 +35,19 @@ pub enum ForwardedAction {
 #[derive(Default)]
 pub struct ForwardPermit {
     line: Option<PendingAuditLine>,
+    charge: StepCharge,
     /// The leases on whose keys the principal also needs write permission. The caller must read those keys from the
     /// source, because the copy of the leases lags.
     pub leases: BTreeSet<u64>,
 }
 
 impl ForwardPermit {
-    /// Records the result in the audit log.
-    pub fn finish(self, result: Result<(), Outcome>) {
-        _ = audited(self.line, result);
+    /// Records the result in the audit log, and charges the size of the response.
+    pub fn finish(self, result: Result<usize, Outcome>) {
+        if let Ok(bytes) = result {
+            self.charge.finish(bytes);
+        }
+        _ = audited(self.line, result.map(drop));
     }
 
     /// Records nothing, for a request that this cluster then serves itself.
@@ -68,7 +72,7 @@ impl Frontend {
                 return Ok(permit);
             }
             ForwardedAction::Keys(did, txn) => {
-                self.enter(AuthAction::Txn(txn), deadline).await?;
+                permit.charge = self.enter_txn(txn, deadline).await?;
                 self.check_alarms(StoreEffect::of_txn(txn))?;
                 permit.leases = check_puts(txn)?;
                 self.check_quota_for_txn(txn, deadline).await?;
@@ -80,16 +84,17 @@ impl Frontend {
             ForwardedAction::Grant => {
                 self.enter(AuthAction::SignedIn, deadline).await?;
                 self.check_alarms(StoreEffect::Adds)?;
-                self.check_lease_limit(deadline).await?;
                 self.draft("grant_lease", || serde_json::Value::Null)
             }
             ForwardedAction::Renew(id) => {
-                self.enter(AuthAction::SignedIn, deadline).await?;
+                self.allow(AuthAction::SignedIn, deadline).await?;
+                self.wait_for_rate_limit(Some((Upkeep::Keepalive, 0)))
+                    .await?;
                 permit.leases.insert(*id);
                 None
             }
             ForwardedAction::Revoke(id) => {
-                self.enter(AuthAction::SignedIn, deadline).await?;
+                self.enter_upkeep(Upkeep::Release, deadline).await?;
                 self.check_alarms(StoreEffect::Removes)?;
                 permit.leases.insert(*id);
                 self.draft("revoke_lease", || id.to_string().into())

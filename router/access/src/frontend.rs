@@ -9,6 +9,7 @@ use caucus_router::Router;
 use caucus_tls::LogBudget;
 
 use crate::extensions::Extensions;
+use crate::limits::RequestScope;
 use crate::progress::ProgressCache;
 use crate::quotas::QuotaMeters;
 use crate::{Audit, CallerIdentity, Passwords, UsageTracker};
@@ -18,6 +19,8 @@ use crate::{Audit, CallerIdentity, Passwords, UsageTracker};
 pub struct Frontend {
     pub(crate) shared: Arc<FrontendShared>,
     pub(crate) caller: Arc<CallerIdentity>,
+    /// The user's request that the operations of this handle belong to.
+    pub(crate) request: Option<Arc<RequestScope>>,
 }
 
 pub(crate) struct FrontendShared {
@@ -53,6 +56,7 @@ impl Frontend {
                 extensions: Extensions::default(),
             }),
             caller: Arc::default(),
+            request: None,
         }
     }
 

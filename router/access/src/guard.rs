@@ -1,5 +1,6 @@
 //! Wrappers around the router's operations that enforce permissions.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,12 +19,14 @@ use caucus_router::{
     AgeLookup, Completion, Error, IdempotencyKey, Listing, Op, OpAnswer, Page, PlacementFacts,
     Read, Readiness, RouterOptions, Transacted, Written,
 };
+use prost::Message as _;
 use tokio::time::Instant;
 
 use super::AuthAction;
 use super::alarms::StoreEffect;
 use super::audit::{self, PendingAuditLine, audited, audited_txn};
-use crate::Frontend;
+use crate::limits::MeteredResult as _;
+use crate::{Frontend, StepCharge, StepDemand, Upkeep};
 
 /// Key operations, with the same semantics as the router's.
 impl Frontend {
@@ -34,17 +37,20 @@ impl Frontend {
         name: Option<IdempotencyKey>,
         deadline: Instant,
     ) -> Result<Written, Error> {
+        let charge = self
+            .enter_step(of_write(&write), StepDemand::Write(&write), deadline)
+            .await?;
         self.check_write(&mut write, deadline).await?;
         let line = self
             .admit_change(self.draft_of_write(&write), deadline)
             .await?;
         let work = self.shared.router.write(write, name, deadline);
-        audited(line, work.await)
+        let done = work.await;
+        audited(line, charge.settle(done))
     }
 
-    /// Checks a write against permissions, limits, alarms and quotas.
+    /// Checks an admitted write against lease permissions, alarms and quotas.
     async fn check_write(&self, write: &mut Write, deadline: Instant) -> Result<(), Error> {
-        self.enter(of_write(write), deadline).await?;
         self.check_effect(|| StoreEffect::of_write(write))?;
         self.allow_leases_of_write(write, deadline).await?;
         self.check_quota(write, deadline).await
@@ -64,7 +70,8 @@ impl Frontend {
         key: Bytes,
         deadline: Instant,
     ) -> Result<Option<Written>, Error> {
-        self.enter(AuthAction::Key(Access::Write, &key), deadline)
+        let demand = StepDemand::Control(Some(Upkeep::Release));
+        self.enter_step(AuthAction::Key(Access::Write, &key), demand, deadline)
             .await?;
         self.check_effect(|| StoreEffect::Removes)?;
         let draft = self.draft("delete", || audit::keys([&key[..]].into_iter()));
@@ -81,9 +88,8 @@ impl Frontend {
         at_least: Revision,
         deadline: Instant,
     ) -> Result<Read, Error> {
-        self.enter(AuthAction::Key(Access::Read, &key), deadline)
-            .await?;
-        self.shared.router.get(key, head, at_least, deadline).await
+        let charge = self.enter_get(&key, deadline).await?;
+        charge.settle(self.shared.router.get(key, head, at_least, deadline).await)
     }
 
     /// Reads one key, strictly serializably. The read requires read permission.
@@ -93,9 +99,8 @@ impl Frontend {
         head: bool,
         deadline: Instant,
     ) -> Result<Read, Error> {
-        self.enter(AuthAction::Key(Access::Read, &key), deadline)
-            .await?;
-        self.shared.router.get_global(key, head, deadline).await
+        let charge = self.enter_get(&key, deadline).await?;
+        charge.settle(self.shared.router.get_global(key, head, deadline).await)
     }
 
     /// Reads one key, optionally at a past revision. The read requires read permission.
@@ -107,10 +112,9 @@ impl Frontend {
         at_least: Revision,
         deadline: Instant,
     ) -> Result<Read, Error> {
-        self.enter(AuthAction::Key(Access::Read, &key), deadline)
-            .await?;
+        let charge = self.enter_get(&key, deadline).await?;
         let read = self.shared.router.get_at(key, head, at, at_least, deadline);
-        read.await
+        charge.settle(read.await)
     }
 
     /// Reads `key`, and `beside` from the same vnode at the same revision. Both keys require read permission, unless
@@ -122,8 +126,7 @@ impl Frontend {
         at_least: Revision,
         deadline: Instant,
     ) -> Result<(Read, Option<shard::Record>), Error> {
-        self.enter(AuthAction::Key(Access::Read, &key), deadline)
-            .await?;
+        let charge = self.enter_get(&key, deadline).await?;
         if !beside.is_empty() && !is_same_znode(&key, &beside) {
             self.allow(AuthAction::Key(Access::Read, &beside), deadline)
                 .await?;
@@ -132,7 +135,7 @@ impl Frontend {
             .shared
             .router
             .get_with_sibling((key, beside), mode, at_least, deadline);
-        read.await
+        charge.settle(read.await)
     }
 
     /// Reads one key from a nearby replica. The read requires read permission.
@@ -143,9 +146,8 @@ impl Frontend {
         at: Revision,
         deadline: Instant,
     ) -> Result<Read, Error> {
-        self.enter(AuthAction::Key(Access::Read, &key), deadline)
-            .await?;
-        self.shared.router.get_near(key, head, at, deadline).await
+        let charge = self.enter_get(&key, deadline).await?;
+        charge.settle(self.shared.router.get_near(key, head, at, deadline).await)
     }
 
     /// Reads past versions of a key. The read requires read permission.
@@ -156,10 +158,15 @@ impl Frontend {
         limit: usize,
         deadline: Instant,
     ) -> Result<(shard::Changes, Revision), Error> {
-        self.enter(AuthAction::Key(Access::Read, &key), deadline)
+        let charge = self
+            .enter_step(
+                AuthAction::Key(Access::Read, &key),
+                StepDemand::Scan,
+                deadline,
+            )
             .await?;
         let history = self.shared.router.history(key, below, limit, deadline);
-        history.await
+        charge.settle(history.await)
     }
 
     /// Reads one page of a range. The read requires read permission on the range, and on `listing.beside` unless that
@@ -171,12 +178,14 @@ impl Frontend {
         deadline: Instant,
     ) -> Result<Page, Error> {
         let auth_action = AuthAction::Range(Access::Read, &listing.start, &listing.end);
-        self.enter(auth_action, deadline).await?;
+        let charge = self
+            .enter_step(auth_action, StepDemand::Scan, deadline)
+            .await?;
         if !listing.beside.is_empty() && !is_same_znode(&listing.beside, &listing.start) {
             self.allow(AuthAction::Key(Access::Read, &listing.beside), deadline)
                 .await?;
         }
-        self.shared.router.list(listing, at_least, deadline).await
+        charge.settle(self.shared.router.list(listing, at_least, deadline).await)
     }
 
     /// Visits the items of all pages of a listing at one revision, and returns that revision.
@@ -204,20 +213,21 @@ impl Frontend {
         name: Option<IdempotencyKey>,
         deadline: Instant,
     ) -> Result<Transacted, Error> {
-        self.enter(AuthAction::Txn(&txn), deadline).await?;
-        self.authorized_txn(txn, name, deadline).await
+        let charge = self.enter_txn(&txn, deadline).await?;
+        self.authorized_txn(txn, charge, name, deadline).await
     }
 
     /// Executes a transaction whose key permissions have been checked.
     pub(crate) async fn authorized_txn(
         &self,
         mut txn: Txn,
+        charge: StepCharge,
         name: Option<IdempotencyKey>,
         deadline: Instant,
     ) -> Result<Transacted, Error> {
         let line = self.admit_txn(&mut txn, deadline).await?;
-        let work = self.shared.router.txn(txn, name, deadline);
-        audited_txn(line, work.await)
+        let work = pin!(self.shared.router.txn(txn, name, deadline));
+        audited_txn(line, self.metered_txn(charge, work).await)
     }
 
     /// Checks a transaction against alarms, lease permissions and quotas, and begins its audit line.
@@ -239,13 +249,13 @@ impl Frontend {
         no_op_mode: NoOpMode,
         next: &(dyn Fn() -> Instant + Sync),
     ) -> Result<Transacted, Error> {
-        self.enter(AuthAction::Txn(&txn), next()).await?;
+        let charge = self.enter_txn(&txn, next()).await?;
         self.check_effect(|| StoreEffect::of_txn(&txn))?;
         self.allow_leases_of_txn(&mut txn, next()).await?;
         self.check_quota_for_txn(&txn, next()).await?;
         let line = self.admit_change(self.draft_of(&txn), next()).await?;
-        let work = self.shared.router.txn_unless_no_op(txn, no_op_mode, next);
-        audited_txn(line, work.await)
+        let work = pin!(self.shared.router.txn_unless_no_op(txn, no_op_mode, next));
+        audited_txn(line, self.metered_txn(charge, work).await)
     }
 
     /// Authorizes each operation separately: denied operations fail, and the others are executed.
@@ -254,14 +264,25 @@ impl Frontend {
         if is_unchecked && !self.has_quotas() && !self.is_restricted() {
             return self.shared.router.batch(ops, deadline).await;
         }
+        // The batch waits once at the cost limits, and each operation counts against the rate limit.
+        let sizes = ops.iter().map(size_of_op).sum();
+        let (whole, demand) = (self.clone().prepaid(), StepDemand::Batch(ops.len(), sizes));
+        let charge = match whole.admit_step(demand, true, deadline).await {
+            Ok(charge) => charge,
+            Err(error) => return ops.iter().map(|_| Err(error.clone())).collect(),
+        };
+        let each = self.for_caller(self.caller.clone());
         let mut answers = Vec::with_capacity(ops.len());
         let (mut allowed, mut lines) = (Vec::new(), Vec::new());
         let mut admission = None;
         for mut op in ops {
             let mut verdict = match &mut op {
-                Op::Write(write) => self.check_write(write, deadline).await,
+                Op::Write(write) => match each.enter(of_write(write), deadline).await {
+                    Ok(()) => self.check_write(write, deadline).await,
+                    Err(error) => Err(error),
+                },
                 Op::Get { key } => {
-                    self.enter(AuthAction::Key(Access::Read, key), deadline)
+                    each.enter(AuthAction::Key(Access::Read, key), deadline)
                         .await
                 }
             };
@@ -283,6 +304,7 @@ impl Frontend {
             answers.push(verdict.err());
         }
         let results = self.shared.router.batch(allowed, deadline).await;
+        charge.finish(results.iter().flatten().map(|it| it.returned_bytes()).sum());
         let done = lines.into_iter().zip(results);
         let mut done = done.map(|(line, result)| audited(line, result));
         let answers = answers.into_iter();
@@ -331,6 +353,13 @@ impl Frontend {
         self.check_effect(|| StoreEffect::Compacts)?;
         let draft = self.draft("compact", || revision.0.into());
         self.admit_change(draft, deadline).await
+    }
+}
+
+fn size_of_op(op: &Op) -> usize {
+    match op {
+        Op::Write(write) => write.encoded_len(),
+        Op::Get { key } => key.len(),
     }
 }
 

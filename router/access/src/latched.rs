@@ -18,6 +18,7 @@ use caucus_router::{LatchMode, LatchProgress};
 use caucus_sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use crate::limits::LatchShare;
 use crate::{AuthAction, Frontend};
 
 /// The first interval after which a waiter reads again, because it may no longer need to write. The interval doubles.
@@ -34,6 +35,7 @@ pub struct LatchedUpdate {
     /// Set while an attempt repeats a read only because the request had to wait.
     system: Option<Frontend>,
     progress: watch::Receiver<LatchProgress>,
+    _share: Option<LatchShare>,
     /// Whether the latches were held when the attempt began.
     was_held: bool,
     /// Whether the attempt was not allowed to write.
@@ -56,7 +58,7 @@ impl Frontend {
     }
 
     /// Starts an update that latches the `written` keys exclusively, and the `compared` keys as given. A principal that
-    /// may not write the former gets no latch, so it cannot delay others.
+    /// may not write the former gets no latch, so it cannot delay others. Neither does a user at a limit.
     pub fn update_of_all(
         &self,
         written: Vec<Bytes>,
@@ -68,11 +70,16 @@ impl Frontend {
             keys.extend(written.into_iter().map(|key| (key, LatchMode::Exclusive)));
             keys.extend(compared);
         }
+        let share = self.acquire_latch_share(keys.len());
+        if share.is_none() {
+            keys.clear();
+        }
         let left = deadline.saturating_duration_since(Instant::now());
         LatchedUpdate {
             caller: self.clone(),
             system: None,
             progress: self.shared.router.latch(&keys, latch_hash, deadline),
+            _share: share,
             was_held: false,
             is_deferred: false,
             attempts: 0,

@@ -33,7 +33,7 @@ use tokio::time::Instant;
 use self::checked::CheckedGrants;
 use super::AuthAction;
 use super::alarms::StoreEffect;
-use crate::Frontend;
+use crate::{Frontend, StepDemand, Upkeep};
 
 /// The number of leases whose keys one request reads concurrently.
 const LOOKUPS_MAX: usize = 32;
@@ -134,7 +134,7 @@ impl Frontend {
     ) -> Result<Granted, LeaseError> {
         self.enter(AuthAction::SignedIn, deadline).await?;
         self.check_effect(|| StoreEffect::Adds)?;
-        self.check_lease_limit(deadline).await?;
+        let slot = self.reserve_lease(None, deadline).await?;
         let draft = self.draft("grant_lease", || id.map(|id| id.to_string()).into());
         let mut line = self.admit_change(draft, deadline).await?;
         let this = self.clone();
@@ -146,26 +146,13 @@ impl Frontend {
             if let (Some(line), Ok(granted)) = (&mut line, &granted) {
                 line.set_subject(granted.id.to_string().into());
             }
+            match &granted {
+                Err(LeaseError::Store(error)) if error.outcome == Outcome::Unknown => drop(slot),
+                known => slot.finish(known.as_ref().ok().map(|granted| granted.id)),
+            }
             crate::audit::audited(line, granted)
         };
-        let counted = self.count_grant(granting, |granted: &Granted| Some(granted.id));
-        counted.await
-    }
-
-    /// Runs a grant, and counts its lease against the principal's limit even if the request is cancelled.
-    pub fn count_grant<T: Send + 'static, E: Send + 'static>(
-        &self,
-        granting: impl Future<Output = Result<T, E>> + Send + 'static,
-        id_of: fn(&T) -> Option<u64>,
-    ) -> Completion<Result<T, E>> {
-        let this = self.clone();
-        Completion::new(async move {
-            let granted = granting.await;
-            if let Some(id) = granted.as_ref().ok().and_then(id_of) {
-                this.count_lease(id);
-            }
-            granted
-        })
+        Completion::new(granting).await
     }
 
     /// Chooses a lease id that belongs to the group of a key.
@@ -181,7 +168,7 @@ impl Frontend {
 
     /// Renews a lease that the principal may use.
     pub async fn keep_alive(&self, id: u64, deadline: Instant) -> Result<Duration, LeaseError> {
-        self.enter(AuthAction::SignedIn, deadline).await?;
+        self.enter_upkeep(Upkeep::Keepalive, deadline).await?;
         self.renew_admitted(id, deadline).await
     }
 
@@ -192,7 +179,8 @@ impl Frontend {
         deadline: Instant,
     ) -> Result<Duration, LeaseError> {
         self.allow(AuthAction::SignedIn, deadline).await?;
-        self.wait_for_rate_limit().await?;
+        self.wait_for_rate_limit(Some((Upkeep::Keepalive, 0)))
+            .await?;
         self.renew_admitted(id, deadline).await
     }
 
@@ -212,7 +200,7 @@ impl Frontend {
         ids: Vec<u64>,
         deadline: Instant,
     ) -> Result<Vec<(u64, Option<Duration>)>, LeaseError> {
-        self.enter(AuthAction::SignedIn, deadline).await?;
+        self.enter_upkeep(Upkeep::Keepalive, deadline).await?;
         self.check_primary()?;
         if self.may_use_all_leases() {
             return self.shared.router.keep_all_alive(ids, deadline).await;
@@ -261,9 +249,11 @@ impl Frontend {
         lease: &LeaseStatus,
         deadline: Instant,
     ) -> Result<Vec<Bytes>, LeaseError> {
-        self.enter(AuthAction::SignedIn, deadline).await?;
+        let charge = self
+            .enter_step(AuthAction::SignedIn, StepDemand::Scan, deadline)
+            .await?;
         self.check_readable()?;
-        let keys = self.shared.router.lease_keys(lease, deadline).await?;
+        let keys = charge.settle(self.shared.router.lease_keys(lease, deadline).await)?;
         for key in &keys {
             let mut allowed = self
                 .allow(AuthAction::Key(Access::Read, key), deadline)
@@ -285,8 +275,11 @@ impl Frontend {
     /// Lists all leases for a principal that may read all keys. Other users see their own leases, and ownerless leases
     /// whose keys they may read.
     pub async fn leases(&self, deadline: Instant) -> Result<Vec<LeaseStatus>, LeaseError> {
-        self.enter(AuthAction::SignedIn, deadline).await?;
+        let charge = self
+            .enter_step(AuthAction::SignedIn, StepDemand::Scan, deadline)
+            .await?;
         let leases = self.shared.router.leases(deadline).await?;
+        charge.finish(size_of_val(&leases[..]));
         if self.may(AuthAction::Range(Access::Read, &[], &[])) {
             return Ok(leases);
         }
@@ -307,9 +300,9 @@ impl Frontend {
 
     /// Revokes a lease that the principal may use, and returns the revision that deleted its keys.
     pub async fn revoke(&self, id: u64, deadline: Instant) -> Result<Revision, LeaseError> {
+        self.enter_upkeep(Upkeep::Release, deadline).await?;
         let mut grant = None;
         if !self.may_use_all_leases() {
-            self.enter(AuthAction::SignedIn, deadline).await?;
             let checked = Box::pin(self.allow_uses(vec![(id, Use::Revoke)], deadline)).await?;
             grant = Some(checked.of(id)?);
         }
@@ -350,7 +343,7 @@ impl Frontend {
         let draft = self.draft("revoke_lease", || id.to_string().into());
         let line = self.admit_change(draft, deadline).await?;
         let work = self.shared.router.revoke_checked(id, grant, deadline);
-        crate::audit::audited(line, work.await)
+        crate::audit::audited(line, work.await).inspect(|_| self.uncount_lease(id))
     }
 }
 
@@ -503,7 +496,7 @@ impl Frontend {
         self.may(AuthAction::Range(Access::Write, &[], &[]))
     }
 
-    fn owns(&self, lease: &LeaseStatus) -> bool {
+    pub(crate) fn owns(&self, lease: &LeaseStatus) -> bool {
         lease.owner.as_deref() == self.user_name() && self.owner_of(lease).is_some()
     }
 

@@ -55,6 +55,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use caucus_accounts::{Access, ClusterPrivilege};
+use caucus_api::shard::Txn;
 pub use caucus_client::AuthCache;
 use caucus_router::{Denial, Error, Outcome, Reason};
 use caucus_tls::LogBudget;
@@ -77,7 +78,8 @@ pub use self::forwarding::{ForwardPermit, ForwardedAction};
 pub use self::frontend::Frontend;
 pub use self::latched::LatchedUpdate;
 pub use self::leases::is_index_key;
-pub(crate) use self::limits::UsageTracker;
+pub use self::limits::{LeaseSlot, StepCharge, Upkeep, UserCounters, WatchPermit};
+pub(crate) use self::limits::{StepDemand, UsageTracker};
 pub use self::metrics::describe as describe_metrics;
 pub(crate) use self::passwords::Passwords;
 pub(crate) use self::principal::{CallerIdentity, Principal};
@@ -95,11 +97,18 @@ impl Frontend {
         Frontend {
             shared: self.shared.clone(),
             caller,
+            request: None,
         }
     }
 
     fn acting_as(&self, principal: Principal, from: Option<SocketAddr>) -> Frontend {
-        self.for_caller(Arc::new(CallerIdentity { principal, from }))
+        let (users, cache) = (&self.shared.account, &self.shared.auth_cache);
+        let usage = principal.name().map(|name| users.of(name, cache));
+        self.for_caller(Arc::new(CallerIdentity {
+            principal,
+            from,
+            usage,
+        }))
     }
 
     /// Returns a handle with every permission, for the node's background work and for work shared by clients that are
@@ -190,9 +199,50 @@ impl Frontend {
         self.allow(auth_action, deadline).await
     }
 
-    /// Like `allow`, and counts one request against the user's rate limit. Also rejects a read of keys that a follower
-    /// hides.
+    /// Like `enter_step`, for a step that transfers no keys or values.
     async fn enter(&self, auth_action: AuthAction<'_>, deadline: Instant) -> Result<(), Error> {
+        self.enter_step(auth_action, StepDemand::Control(None), deadline)
+            .await
+            .map(drop)
+    }
+
+    /// Like `enter`, for any user's step that maintains a lease.
+    async fn enter_upkeep(&self, upkeep: Upkeep, deadline: Instant) -> Result<(), Error> {
+        let demand = StepDemand::Control(Some(upkeep));
+        self.enter_step(AuthAction::SignedIn, demand, deadline)
+            .await
+            .map(drop)
+    }
+
+    /// Like `enter_step`, for the read of one key.
+    fn enter_get<'a>(
+        &'a self,
+        key: &'a [u8],
+        deadline: Instant,
+    ) -> impl Future<Output = Result<StepCharge, Error>> {
+        self.enter_step(
+            AuthAction::Key(Access::Read, key),
+            StepDemand::Get(key),
+            deadline,
+        )
+    }
+
+    /// Like `enter_step`, for a transaction.
+    fn enter_txn<'a>(
+        &'a self,
+        txn: &'a Txn,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<StepCharge, Error>> {
+        self.enter_step(AuthAction::Txn(txn), StepDemand::Txn(txn), deadline)
+    }
+
+    /// Like `allow`, and admits the step under the user's limits. Also rejects a read of keys that a follower hides.
+    async fn enter_step(
+        &self,
+        auth_action: AuthAction<'_>,
+        demand: StepDemand<'_>,
+        deadline: Instant,
+    ) -> Result<StepCharge, Error> {
         if !self.is_plainly_allowed(&auth_action) {
             Box::pin(self.allow(auth_action, deadline)).await?;
             if let AuthAction::Key(Access::Read, _) | AuthAction::Range(Access::Read, ..) =
@@ -201,7 +251,8 @@ impl Frontend {
                 self.check_readable()?;
             }
         }
-        self.spend(auth_action.is_write())
+        self.admit_step(demand, auth_action.is_write(), deadline)
+            .await
     }
 
     /// Whether the cached accounts allow an action, and hide no keys.

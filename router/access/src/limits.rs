@@ -1,44 +1,95 @@
-//! Per-node limits on a user's requests, watches and leases.
+//! Admission under a user's limits, for all protocols. `router/access/README.md` states the rules.
+//!
+//! ```text
+//!  step ─▶ reserve, for upkeep ──────────────────────────────────────────────────┬─▶ router ─▶ actual cost
+//!            └─▶ rate limit, once per request ─▶ scan queue ─▶ byte queue ───────┘
+//! ```
 
-use std::collections::{HashMap, HashSet};
-use std::sync::Arc;
+mod admission;
+mod demand;
+mod held;
+#[cfg(test)]
+mod tests;
+mod usage;
+
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
-use caucus_accounts::UserLimits;
-use caucus_router::{Error, LeaseError, Outcome, Reason};
-use caucus_sync::Mutex;
+use caucus_router::{Error, Outcome, Reason, Transacted, with_deletion_share};
+use caucus_sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use tokio::time::{Instant, sleep};
 
-use super::Principal;
-use crate::Frontend;
+pub use self::admission::StepCharge;
+use self::demand::StepCost;
+pub use self::demand::Upkeep;
+pub(crate) use self::demand::{MeteredResult, StepDemand};
+pub(crate) use self::held::LatchShare;
+pub use self::held::{LeaseSlot, WatchPermit};
+pub use self::usage::UserCounters;
+use self::usage::{RESERVE_UNIT_BYTES, UsageState, UserLimit};
+pub(crate) use self::usage::{UsageTracker, UserUsage};
 use crate::metrics::LIMITS_REFUSALS_TOTAL;
+use crate::{AuthAction, Frontend};
 
-/// The burst allowance of an idle user, as a duration at the allowed rate.
-const BURST: Duration = Duration::from_secs(1);
-/// The interval at which a user's leases are checked for expiry while the user is at the limit.
-const LEASE_RECHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The longest delay of a request that its client cannot retry.
+const PACING_MAX: Duration = Duration::from_secs(1);
 
-/// Per-user usage on this node.
+/// The state that the steps of one client request share. The flags change only under the user's lock.
 #[derive(Default)]
-pub(crate) struct UsageTracker {
-    users: Mutex<HashMap<Arc<str>, UserUsage>>,
+pub(crate) struct RequestScope {
+    /// The reserve for the whole request.
+    upkeep: Option<Upkeep>,
+    is_counted: AtomicBool,
+    /// Whether the rate limit has admitted the request.
+    is_paid: AtomicBool,
+    /// Whether `upkeep` has admitted the request.
+    is_reserved: AtomicBool,
+    latches: AtomicUsize,
 }
 
-/// One user's usage.
-#[derive(Default)]
-struct UserUsage {
-    /// The time at which all admitted requests would finish at the allowed rate.
-    due: Option<Instant>,
-    /// The strong count is the number of open watches plus one.
-    watches: Arc<()>,
-    leases: HashSet<u64>,
-    /// The last time that expired leases were removed from `leases`.
-    looked: Option<Instant>,
+impl RequestScope {
+    /// Charges a step to a reserve or to the rate limit, and returns its cost for the queues.
+    fn pay(
+        &self,
+        usage: &UserUsage,
+        state: &mut UsageState,
+        mut cost: StepCost,
+    ) -> Result<StepCost, Error> {
+        state.counters.requests += u64::from(!self.is_counted.load(Ordering::Relaxed));
+        self.is_counted.store(true, Ordering::Relaxed);
+        let is_paid = self.is_paid.load(Ordering::Relaxed);
+        // An admitted request renews leases and opens watches without a further charge.
+        let is_free = self.is_reserved.load(Ordering::Relaxed)
+            || (is_paid && self.upkeep.is_none() && !cost.may_wait);
+        let upkeep = self.upkeep.or(cost.upkeep);
+        cost.upkeep = upkeep.filter(|upkeep| is_free || state.take_reserve(*upkeep));
+        if cost.upkeep.is_some() {
+            // A step that only looks like upkeep does not pay for the rest of its request.
+            self.is_reserved
+                .store(self.upkeep.is_some(), Ordering::Relaxed);
+        } else if !is_paid {
+            spend(usage, state, cost.is_write, Duration::ZERO)?;
+            self.is_paid.store(true, Ordering::Relaxed);
+        }
+        cost.may_wait &= cost.upkeep.is_none() && self.latches.load(Ordering::Relaxed) == 0;
+        Ok(cost)
+    }
 }
 
-/// Counts one open watch against its user's limit until dropped.
-pub(super) struct WatchPermit {
-    _one: Arc<()>,
+/// Counts a request against the rate limit, and returns the delay after which the limit admits it.
+fn spend(
+    usage: &UserUsage,
+    state: &mut UsageState,
+    is_write: bool,
+    delay_max: Duration,
+) -> Result<Duration, Error> {
+    let delay = state.requests.delay();
+    if delay > delay_max {
+        return Err(usage.refuse(state, UserLimit::Requests, is_write));
+    }
+    state.requests.add(1);
+    state.counters.waits += u64::from(!delay.is_zero());
+    Ok(delay)
 }
 
 /// Counts a refusal under the label `limit`, and returns its error.
@@ -54,121 +105,157 @@ pub(crate) fn limited(limit: &'static str, is_write: bool, why: String) -> Error
 }
 
 impl Frontend {
-    /// Returns the principal's name and limits, if it has any limits.
-    fn limits(&self) -> Option<(&Arc<str>, UserLimits)> {
-        let Principal::User {
-            name, permissions, ..
-        } = self.principal()
-        else {
-            return None;
-        };
-        let limits = permissions.as_ref()?.1.limits();
-        (limits != UserLimits::default()).then_some((name, limits))
+    #[inline]
+    fn user_state(&self) -> Option<(&Arc<UserUsage>, MutexGuard<'_, UsageState>)> {
+        let usage = self.caller.usage.as_ref()?;
+        Some((usage, usage.current(&self.shared.auth_cache)))
     }
 
-    /// Counts a request against the principal's rate limit.
-    pub(super) fn spend(&self, is_write: bool) -> Result<(), Error> {
-        self.reserve_request(is_write, Duration::ZERO).map(drop)
+    fn with_scope(mut self, scope: RequestScope) -> Frontend {
+        self.request = self.caller.usage.is_some().then(|| Arc::new(scope));
+        self
     }
 
-    /// Counts a read that its client cannot retry, and delays it to keep the principal's rate. Fails if other delayed reads
-    /// have used up the next second too.
-    pub async fn wait_for_rate_limit(&self) -> Result<(), Error> {
-        let delay = self.reserve_request(false, BURST)?;
+    /// Returns a handle whose operations together count as one request. Otherwise each of them counts.
+    #[must_use]
+    pub fn for_request(self) -> Frontend {
+        self.with_scope(RequestScope::default())
+    }
+
+    /// Returns a handle for a caller that charges each request itself, with [`charge_request`](Self::charge_request).
+    /// The cost limits still apply.
+    #[must_use]
+    pub fn prepaid(self) -> Frontend {
+        self.with_scope(RequestScope {
+            is_counted: true.into(),
+            is_paid: true.into(),
+            ..RequestScope::default()
+        })
+    }
+
+    /// Returns a handle for one request, all of whose operations use a reserve.
+    #[must_use]
+    pub fn for_upkeep(&self, upkeep: Upkeep) -> Frontend {
+        self.clone().with_scope(RequestScope {
+            upkeep: Some(upkeep),
+            ..RequestScope::default()
+        })
+    }
+
+    /// Counts one request of a batch, a pipeline or a stream against the rate limit.
+    #[inline]
+    pub fn charge_request(&self, upkeep: Option<Upkeep>, is_write: bool) -> Result<(), Error> {
+        self.charge_within(upkeep.map(|it| (it, 0)), is_write, Duration::ZERO)
+            .map(drop)
+    }
+
+    /// Like [`charge_request`](Self::charge_request), but delays a request that its client cannot retry. Fails if other
+    /// delayed requests have used up the next second too. `upkeep` includes the size of the request.
+    pub async fn wait_for_rate_limit(&self, upkeep: Option<(Upkeep, usize)>) -> Result<(), Error> {
+        let delay = self.charge_within(upkeep, false, PACING_MAX)?;
         if !delay.is_zero() {
             sleep(delay).await;
         }
         Ok(())
     }
 
-    /// Counts a request, and returns the delay after which the rate limit admits it.
-    #[inline]
-    fn reserve_request(&self, is_write: bool, delay_max: Duration) -> Result<Duration, Error> {
-        let Some((name, limits)) = self.limits().filter(|(_, limits)| limits.requests > 0) else {
+    fn charge_within(
+        &self,
+        upkeep: Option<(Upkeep, usize)>,
+        is_write: bool,
+        delay_max: Duration,
+    ) -> Result<Duration, Error> {
+        let Some((usage, mut state)) = self.user_state() else {
             return Ok(Duration::ZERO);
         };
-        let now = Instant::now();
-        let mut users = self.shared.account.users();
-        let usage = users.entry(name.clone()).or_default();
-        let due = usage.due.map_or(now, |due| due.max(now));
-        let delay = due.saturating_duration_since(now + BURST);
-        if delay > delay_max {
-            let why = format!(
-                "the user `{name}` is limited to {} requests per second per node",
-                limits.requests
-            );
-            return Err(limited("requests", is_write, why));
+        state.counters.requests += 1;
+        if let Some((upkeep, bytes)) = upkeep
+            && state.take_reserve(upkeep)
+        {
+            state.reserves[upkeep as usize].add(bytes as u64 / RESERVE_UNIT_BYTES);
+            return Ok(Duration::ZERO);
         }
-        usage.due = Some(due + Duration::from_secs(1) / limits.requests);
-        Ok(delay)
+        spend(usage, &mut state, is_write, delay_max)
     }
 
-    /// Counts a watch against the principal's limit until the ticket is dropped.
-    pub(super) fn acquire_watch_permit(&self) -> Result<Option<WatchPermit>, Error> {
-        let Some((name, limits)) = self.limits().filter(|(_, limits)| limits.watches > 0) else {
+    /// Charges bytes that cannot wait, such as watch events. Returns the time until the byte limit admits more.
+    pub fn charge_bytes(&self, bytes: impl FnOnce() -> usize) -> Duration {
+        let bytes = self.caller.usage.as_ref().map_or(0, |_| bytes() as u64);
+        let Some((_, mut state)) = self.user_state() else {
+            return Duration::ZERO;
+        };
+        state.counters.bytes += bytes;
+        state.bytes.add(bytes);
+        state.bytes.delay()
+    }
+
+    fn begin_step(&self, usage: &Arc<UserUsage>, cost: StepCost) -> Result<StepCharge, Error> {
+        let mut state = usage.current(&self.shared.auth_cache);
+        let cost = match &self.request {
+            Some(request) => request.pay(usage, &mut state, cost)?,
+            None => RequestScope::default().pay(usage, &mut state, cost)?,
+        };
+        Ok(StepCharge::new(usage, &mut state, cost))
+    }
+
+    /// Admits an authorized step under the user's limits.
+    pub(crate) async fn admit_step(
+        &self,
+        demand: StepDemand<'_>,
+        is_write: bool,
+        deadline: Instant,
+    ) -> Result<StepCharge, Error> {
+        let Some(usage) = &self.caller.usage else {
+            return Ok(StepCharge::default());
+        };
+        let waiting = match self.begin_step(usage, demand.cost(is_write))? {
+            charge if charge.must_wait() => Box::pin(charge.wait(deadline)),
+            charge => return Ok(charge),
+        };
+        waiting.await
+    }
+
+    /// Authorizes and charges a scan that the node shares between requests. Returns `None` if the user has a cost limit:
+    /// the request must then read with its own handle, whose pages are measured and can wait without delaying others.
+    pub async fn admit_shared_scan(
+        &self,
+        action: AuthAction<'_>,
+        deadline: Instant,
+    ) -> Result<Option<StepCharge>, Error> {
+        self.allow(action, deadline).await?;
+        let limits = self.user_state().map(|(_, state)| state.limits);
+        if limits.is_some_and(|it| {
+            it.bytes_per_s > 0 || it.scanned_bytes_per_s > 0 || it.expensive_requests > 0
+        }) {
             return Ok(None);
-        };
-        let mut users = self.shared.account.users();
-        let usage = users.entry(name.clone()).or_default();
-        if Arc::strong_count(&usage.watches) > limits.watches as usize {
-            let why = format!(
-                "the user `{name}` is limited to {} watches per node",
-                limits.watches
-            );
-            return Err(limited("watches", false, why));
         }
-        let one = usage.watches.clone();
-        Ok(Some(WatchPermit { _one: one }))
+        self.admit_step(StepDemand::Scan, false, deadline)
+            .await
+            .map(Some)
     }
 
-    /// Fails if the principal has reached its lease limit.
-    pub(super) async fn check_lease_limit(&self, deadline: Instant) -> Result<(), LeaseError> {
-        let Some((name, limits)) = self.limits().filter(|(_, limits)| limits.leases > 0) else {
-            return Ok(());
+    /// Runs an admitted transaction, and charges its result. The caller pins the work, so this future is small.
+    pub(crate) async fn metered_txn<F>(
+        &self,
+        mut charge: StepCharge,
+        work: F,
+    ) -> Result<Transacted, Error>
+    where
+        F: Future<Output = Result<Transacted, Error>> + Unpin,
+    {
+        let usage = self.caller.usage.as_ref();
+        let Some(usage) = usage.filter(|it| charge.is_expensive() && it.state().has_shares) else {
+            let done = work.await;
+            return charge.settle(done);
         };
-        let max = limits.leases as usize;
-        let now = Instant::now();
-        let is_looking = {
-            let mut users = self.shared.account.users();
-            let usage = users.entry(name.clone()).or_default();
-            if usage.leases.len() < max {
-                return Ok(());
-            }
-            let is_due = usage
-                .looked
-                .is_none_or(|looked| now > looked + LEASE_RECHECK_INTERVAL);
-            if is_due {
-                usage.looked = Some(now);
-            }
-            is_due
-        };
-        if is_looking {
-            let alive = self.shared.router.leases(deadline).await?;
-            let alive: HashSet<u64> = alive.iter().map(|lease| lease.id).collect();
-            let mut users = self.shared.account.users();
-            let usage = users.entry(name.clone()).or_default();
-            usage.leases.retain(|lease| alive.contains(lease));
-            if usage.leases.len() < max {
-                return Ok(());
-            }
-        }
-        // The Rust client's `is_lasting_limit` matches this text.
-        let why = format!("the user `{name}` is limited to {max} leases per node");
-        Err(limited("leases", true, why).into())
+        charge.may_continue = true;
+        let done = with_deletion_share(usage.large_deletions.clone(), work).await;
+        charge.may_continue = matches!(&done, Err(error) if error.outcome == Outcome::Unknown);
+        charge.settle(done)
     }
 
-    /// Counts a granted lease against the principal's limit.
-    pub(super) fn count_lease(&self, id: u64) {
-        if let Some((name, _)) = self.limits().filter(|(_, limits)| limits.leases > 0) {
-            let mut users = self.shared.account.users();
-            let usage = users.entry(name.clone()).or_default();
-            usage.leases.insert(id);
-        }
-    }
-}
-
-impl UsageTracker {
-    fn users(&self) -> std::sync::MutexGuard<'_, HashMap<Arc<str>, UserUsage>> {
-        self.users.lock().expect("the mutex is not poisoned")
+    /// Returns the counters of the users that this node has authenticated, in no order. The caller checks the privilege.
+    pub fn user_counters(&self) -> Vec<(Arc<str>, UserCounters)> {
+        self.shared.account.counters()
     }
 }

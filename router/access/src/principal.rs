@@ -8,6 +8,7 @@ use caucus_client::AuthSnapshot;
 use caucus_router::Denial;
 
 use super::AuthAction;
+use crate::limits::UserUsage;
 
 /// An identity. The default is anonymous.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,10 +36,12 @@ impl Default for Principal {
 }
 
 /// A principal, and the remote address of its connection.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct CallerIdentity {
     pub(crate) principal: Principal,
     pub(crate) from: Option<SocketAddr>,
+    /// Set if the principal is a user.
+    pub(crate) usage: Option<Arc<UserUsage>>,
 }
 
 impl Principal {

@@ -249,6 +249,7 @@ impl QuotaObserver {
         let frontend = Frontend {
             shared: self.0.upgrade()?,
             caller: Arc::default(),
+            request: None,
         };
         let known = frontend.shared.auth_cache.now().clone()?;
         let counted = Vec::from_iter(known.accounts().quotas().iter().filter_map(|quota| {

@@ -1,6 +1,7 @@
 //! A principal's watches, which end when their read permission is revoked.
 
 use std::collections::HashMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_accounts::Access;
@@ -9,12 +10,15 @@ use caucus_ring::Revision;
 use caucus_router::watch::{End, WatchMessage, WatchSpec, WatchUpdate};
 use caucus_router::{Error, Reason};
 use metrics::{Gauge, gauge};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 use super::AuthAction;
 use super::limits::WatchPermit;
-use crate::Frontend;
 use crate::metrics::WATCHES;
+use crate::{Frontend, StepDemand, Upkeep};
+
+/// The interval at which paused watches look for a raised limit.
+const PAUSE_STEP: Duration = Duration::from_secs(1);
 
 /// The router's watches, with permission checks.
 pub struct Watches {
@@ -24,6 +28,8 @@ pub struct Watches {
     seen: HashMap<u64, AuthorizedRange>,
     gauge: Gauge,
     delays_at_rate_limit: bool,
+    /// The time at which the byte limit has paid for the delivered events.
+    paused_until: Option<Instant>,
 }
 
 struct AuthorizedRange {
@@ -65,12 +71,13 @@ impl Frontend {
             seen: HashMap::new(),
             gauge: gauge!(WATCHES),
             delays_at_rate_limit: false,
+            paused_until: None,
         }
     }
 
     /// Fails if the principal lacks the permission for a watch, or has reached its limit of watches.
     pub async fn check_watch(&self, spec: &WatchSpec, deadline: Instant) -> Result<(), Error> {
-        drop(self.acquire_watch_permit()?);
+        drop(self.acquire_watch_permit(false)?);
         self.allow(read_of(&spec.start, spec.end.as_ref()), deadline)
             .await
     }
@@ -98,15 +105,21 @@ impl Watches {
                 start: spec.start.clone(),
                 end: spec.end.clone(),
                 version: self.router.accounts_version(),
-                _ticket: self.router.acquire_watch_permit()?,
+                _ticket: self.router.acquire_watch_permit(false)?,
                 _counted: GaugeGuard::new(&self.gauge),
             };
+            let upkeep = spec.from.map(|_| Upkeep::WatchRestoration);
             if self.delays_at_rate_limit {
                 self.router.allow(seen.auth_action(), deadline).await?;
                 self.router.check_readable()?;
-                self.router.wait_for_rate_limit().await.map_err(as_busy)?;
+                self.router
+                    .wait_for_rate_limit(upkeep.map(|it| (it, 0)))
+                    .await
+                    .map_err(as_busy)?;
             } else {
-                self.router.enter(seen.auth_action(), deadline).await?;
+                self.router
+                    .enter_step(seen.auth_action(), StepDemand::Control(upkeep), deadline)
+                    .await?;
             }
             authorized = Some((watch, seen));
         }
@@ -133,7 +146,7 @@ impl Watches {
     }
 
     /// Limits how often the later watches across groups poll them.
-    pub(crate) fn pace(&mut self, interval_min: std::time::Duration) {
+    pub(crate) fn pace(&mut self, interval_min: Duration) {
         self.watches.pace(interval_min);
     }
 
@@ -145,7 +158,24 @@ impl Watches {
     /// Returns the next message of any watch. A watch delivers no more events once this node learns that its permission
     /// was revoked. Cancel safe.
     pub async fn next(&mut self) -> WatchMessage {
+        while let Some(until) = self.paused_until {
+            let now = Instant::now();
+            match now < until && !self.router.charge_bytes(|| 0).is_zero() {
+                true => sleep_until(until.min(now + PAUSE_STEP)).await,
+                false => self.paused_until = None,
+            }
+        }
         let mut message = self.watches.next().await;
+        if let WatchUpdate::Events { events, .. } = &message.update
+            && !events.is_empty()
+        {
+            let sizes = events.iter().map(|event| {
+                let records = event.record.iter().chain(&event.previous);
+                event.key.len() + records.map(|it| it.value.len()).sum::<usize>()
+            });
+            let delay = self.router.charge_bytes(|| sizes.sum());
+            self.paused_until = (!delay.is_zero()).then(|| Instant::now() + delay);
+        }
         if let WatchUpdate::Ended(_) = &message.update {
             self.seen.remove(&message.watch);
         }

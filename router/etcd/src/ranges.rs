@@ -58,8 +58,13 @@ impl EtcdServices {
     ) -> Result<Bytes, Status> {
         let span = tree::span(&request.key, &request.range_end);
         let action = AuthAction::Range(Access::Read, &span.start, &span.end);
-        let allowed = self.frontend.allow(action, call_deadlines.next()).await;
-        allowed.map_err(refused)?;
+        let admitted = self
+            .frontend
+            .admit_shared_scan(action, call_deadlines.next());
+        let Some(charge) = admitted.await.map_err(refused)? else {
+            let response = self.read_range(request, call_deadlines).await?;
+            return framed_range(response).await;
+        };
         let request_key = request.encode_to_vec().into();
         // The shared read runs as the system, because each request is authorized separately.
         let this = EtcdServices {
@@ -77,6 +82,9 @@ impl EtcdServices {
             .alike
             .read(request_key, call_deadlines.until, reading)
             .await;
+        if let Some(Ok(response)) = &answer {
+            charge.finish(response.len());
+        }
         answer.unwrap_or_else(|| Err(Status::deadline_exceeded("context deadline exceeded")))
     }
 }

@@ -18,7 +18,7 @@ use caucus_api::txn::{TxnBuilder, only};
 use caucus_api::{ProblemKind, TxnOp, TxnOpAnswer};
 use caucus_metrics::BackgroundTask;
 use caucus_ring::Revision;
-use tokio::sync::{Notify, OwnedSemaphorePermit, oneshot};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::{DeadlineFn, Transacted, smallest_key};
@@ -32,6 +32,18 @@ const SINGLE_KEYS: usize = 256;
 /// The maximum size of the deleted keys and values in one response.
 const PREVIOUS_BYTES_MAX: usize = 256 << 20;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+tokio::task_local! {
+    static DELETION_SHARE: Arc<Semaphore>;
+}
+
+/// Makes a large deletion in `work` hold a permit of `share` until it ends, which can be after its request.
+pub fn with_deletion_share<F: Future>(
+    share: Arc<Semaphore>,
+    work: F,
+) -> impl Future<Output = F::Output> {
+    DELETION_SHARE.scope(share, work)
+}
 
 /// A range deletion that is the only operation of its transaction.
 pub(super) struct LoneRemoval {
@@ -84,9 +96,19 @@ impl Router {
         name: Option<IdempotencyKey>,
         next: DeadlineFn<'_>,
     ) -> Result<Transacted, Error> {
-        let permit = self.shared.large_deletions.clone().acquire_owned();
+        // The user's share comes first, so a user at its limit is not in the node's queue.
+        let permit = async {
+            let own = match DELETION_SHARE.try_with(Arc::clone) {
+                Ok(share) => Some(share.acquire_owned().await?),
+                Err(_) => None,
+            };
+            let of_node = self.shared.large_deletions.clone().acquire_owned().await;
+            of_node.map(|of_node| (own, of_node))
+        };
         let Ok(Ok(permit)) = timeout_at(next(), permit).await else {
-            let why = format!("this node already runs {LARGE_DELETIONS_MAX} large deletions");
+            let why = format!(
+                "this node already runs {LARGE_DELETIONS_MAX} large deletions, or the user's share"
+            );
             return Err(Error {
                 reason: Reason::Busy(why),
                 // An earlier request with the same key may have started.
@@ -138,7 +160,7 @@ struct LargeDeletion {
     /// `None` if a compaction has removed a part of the result, or if no caller needs it.
     result: Option<Removed>,
     scanned_bytes: u64,
-    _permit: OwnedSemaphorePermit,
+    _permit: (Option<OwnedSemaphorePermit>, OwnedSemaphorePermit),
 }
 
 impl Drop for LargeDeletion {

@@ -22,7 +22,7 @@ use super::watches::{Notification, PendingZkWatch, WatchSubscriber, ZkWatchKind}
 #[derive(Clone)]
 pub(super) struct Client {
     pub(super) tree: Arc<ZnodeTree>,
-    /// The frontend bound to the client's principal.
+    /// The frontend bound to the client's principal. It is prepaid: each request is charged before it executes.
     pub(super) frontend: Frontend,
     pub(super) peer: Arc<Peer>,
     pub(super) session: ZkSession,
@@ -294,6 +294,7 @@ impl Client {
             1 => ZkWatchKind::Recursive,
             _ => return Ok(Err(Code::BadArguments)),
         };
+        self.frontend.charge_request(None, false)?;
         self.tree.lane.ensure_started(deadline).await?;
         // Changes from before this request do not trigger the watch.
         let now = self.frontend.granted(deadline).await?;

@@ -114,7 +114,7 @@ pub(super) async fn serve_client(
         client: Arc::new(Client {
             reader: WatchSubscriber::new(number, events, cut.clone(), &caller_frontend, &ids),
             tree: tree.clone(),
-            frontend: caller_frontend,
+            frontend: caller_frontend.prepaid(),
             peer: Arc::new(peer),
             session,
             ids,

@@ -72,7 +72,7 @@ impl Client {
         let lane = &self.tree.lane;
         lane.table()
             .identify(&mut client.reader, &frontend, &client.ids);
-        client.frontend = frontend;
+        client.frontend = frontend.prepaid();
         client
     }
 

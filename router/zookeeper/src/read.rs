@@ -67,6 +67,15 @@ fn watched(request: &Request) -> Option<(&str, ZkWatchKind)> {
     read.watch.then_some((&read.path, kind))
 }
 
+fn over_limit() -> ZkReadResult {
+    ZkReadResult {
+        answer: Err(Code::QuotaExceeded),
+        at: u64::MAX,
+        shown: 0,
+        watch: None,
+    }
+}
+
 impl Client {
     /// Executes a read. A requested watch is registered before the read starts, and stays pending for any result.
     pub(super) async fn read(
@@ -76,19 +85,18 @@ impl Client {
         deadline: Instant,
     ) -> Result<ZkReadResult, ZkFailure> {
         let Some((path, kind)) = watched(request) else {
-            return self.look(request, seen, deadline).await;
+            return self
+                .charge_and_look(request, ZkReadPoint::Latest(seen), deadline)
+                .await;
         };
         Box::pin(self.tree.lane.ensure_started(deadline)).await?;
         let watch = self.tree.lane.table().add_pending(&self.reader, path, kind);
         let Ok(watch) = watch else {
-            return Ok(ZkReadResult {
-                answer: Err(Code::QuotaExceeded),
-                at: u64::MAX,
-                shown: 0,
-                watch: None,
-            });
+            return Ok(over_limit());
         };
-        let mut found = self.look(request, seen, deadline).await?;
+        let mut found = self
+            .charge_and_look(request, ZkReadPoint::Latest(seen), deadline)
+            .await?;
         found.watch = Some(watch);
         Ok(found)
     }
@@ -101,6 +109,20 @@ impl Client {
         deadline: Instant,
     ) -> BoxFuture<'a, Result<ZkReadResult, ZkFailure>> {
         self.look_at(request, ZkReadPoint::Latest(seen), deadline)
+    }
+
+    /// Counts the first execution of a read against the rate limit. `sync` and `multiRead` charge themselves.
+    fn charge_and_look<'a>(
+        &'a self,
+        request: &'a Request,
+        point: ZkReadPoint,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<ZkReadResult, ZkFailure>> {
+        let charges_itself = matches!(request, Request::Sync(_) | Request::MultiRead(_));
+        match charges_itself || self.frontend.charge_request(None, false).is_ok() {
+            true => self.look_at(request, point, deadline),
+            false => Box::pin(std::future::ready(Ok(over_limit()))),
+        }
     }
 
     fn look_at<'a>(
@@ -201,7 +223,7 @@ impl Client {
     /// Returns the tree's revision. The request reveals no znode, so it needs no permission on one.
     async fn sync(&self, point: ZkReadPoint, deadline: Instant) -> Result<u64, ZkFailure> {
         self.frontend.allow(AuthAction::SignedIn, deadline).await?;
-        self.frontend.wait_for_rate_limit().await?;
+        self.frontend.wait_for_rate_limit(None).await?;
         let seen = match point {
             ZkReadPoint::Latest(seen) => Revision(seen),
             ZkReadPoint::At(revision) => return Ok(revision),
@@ -222,7 +244,9 @@ impl Client {
     ) -> Result<ZkResponse, ZkFailure> {
         let (mut found, mut bytes) = (Vec::new(), 0);
         for steps in reads.chunks(STEPS_MAX) {
-            let looks = steps.iter().map(|read| self.look_at(read, point, deadline));
+            let looks = steps
+                .iter()
+                .map(|read| self.charge_and_look(read, point, deadline));
             for step in try_join_all(looks).await? {
                 bytes += step.answer.as_ref().map_or(0, response_bytes);
                 found.push(step);

@@ -1,6 +1,7 @@
 //! Write operations. Each request is an atomic unit with its own zxid, and a batch of requests shares one log entry.
 
 use bytes::Bytes;
+use caucus_access::Upkeep;
 use caucus_api::limits::KEY_BYTES_MAX;
 use caucus_api::shard::{ZnodeDone, ZnodeStep, Znodes, ZnodesDone};
 use caucus_api::{ZnodeKind, ZnodeRefusal, ZnodeStepKind, znode};
@@ -33,8 +34,42 @@ mod flags {
 type ValidatedZnodeStep = Result<ZnodeStep, Code>;
 
 impl Client {
-    /// Executes writes in one log entry. If the batch is rejected as a whole, retries each write separately.
+    /// Counts each write against the rate limit, and executes the admitted ones.
     pub(super) async fn write_all(
+        &self,
+        requests: &[PipelinedRequest],
+        deadline: Instant,
+    ) -> Result<ZkBatchResult, ZkFailure> {
+        let (mut all, mut rest) = (ZkBatchResult::default(), requests);
+        while !rest.is_empty() {
+            let count = rest
+                .iter()
+                .take_while(|it| self.charge_write(&it.request))
+                .count();
+            if count > 0 {
+                let ran = self.write_admitted(&rest[..count], deadline).await?;
+                if count == requests.len() {
+                    return Ok(ran);
+                }
+                all.replies.extend(ran.replies);
+            }
+            let refusal = rest
+                .get(count)
+                .map(|it| PendingZkReply::new(it, Err(Code::QuotaExceeded)));
+            all.replies.extend(refusal);
+            rest = rest.get(count + 1..).unwrap_or_default();
+        }
+        Ok(all)
+    }
+
+    /// Returns whether the rate limit admits a write. A deletion may release a lock.
+    fn charge_write(&self, request: &Request) -> bool {
+        let upkeep = matches!(request, Request::Delete(_)).then_some(Upkeep::Release);
+        self.frontend.charge_request(upkeep, true).is_ok()
+    }
+
+    /// Executes writes in one log entry. If the batch is rejected as a whole, retries each write separately.
+    async fn write_admitted(
         &self,
         requests: &[PipelinedRequest],
         deadline: Instant,

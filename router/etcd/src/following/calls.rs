@@ -33,7 +33,7 @@ pub(crate) enum CallClass {
 
 /// A request with a response from etcd.
 pub(crate) trait EtcdRpc: Send + Sync + 'static {
-    type Response: Send + 'static;
+    type Response: prost::Message + Send + 'static;
 
     fn send<'a>(
         &self,

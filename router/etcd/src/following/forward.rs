@@ -52,7 +52,8 @@ impl EtcdServices {
                 permit.withdraw();
                 return Ok(None);
             };
-            permit.finish(result.as_ref().map(drop).map_err(outcome));
+            let bytes = result.as_ref().map(prost::Message::encoded_len);
+            permit.finish(bytes.map_err(outcome));
             if let Ok(response) = &mut result {
                 let header = Q::header(response);
                 let revision = header.as_ref().map_or(0, |header| header.revision);

@@ -48,10 +48,17 @@ impl EtcdServices {
         deadline: Instant,
     ) -> Forwarding<'a, LeaseGrantResponse> {
         let (this, request) = (self.clone(), *request);
-        let granting = async move { this.forward(&request, deadline).await };
-        let id_of = |granted: &Option<LeaseGrantResponse>| granted.as_ref().map(|it| it.id as u64);
-        let counted = self.frontend.count_grant(granting, id_of);
-        Box::pin(counted)
+        Box::pin(caucus_router::Completion::new(async move {
+            let slot = this
+                .frontend
+                .reserve_lease(None, deadline)
+                .await
+                .map_err(refused)?;
+            let granted = this.forward(&request, deadline).await;
+            let lease = granted.as_ref().ok().and_then(Option::as_ref);
+            slot.finish(lease.map(|lease| lease.id as u64));
+            granted
+        }))
     }
 
     /// Forwards the query of a lease. The user needs read permission on the returned keys.

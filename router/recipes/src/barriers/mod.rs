@@ -14,7 +14,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_access::Frontend;
+use caucus_access::{Frontend, Upkeep};
 use caucus_api::ProblemKind;
 use caucus_api::shard::compare::{Relation, Target};
 use caucus_api::shard::{Compare, Put, RangeRead};
@@ -385,6 +385,7 @@ pub async fn leave(
     until: Instant,
     deadline: Instant,
 ) -> Result<Revision, Error> {
+    let frontend = &frontend.for_upkeep(Upkeep::Release);
     let (own_frontend, name, key) = (frontend.clone(), barrier.to_owned(), key.clone());
     let leaving = async move {
         let left = remove_party(&own_frontend, &name, (&key, token), deadline).await?;

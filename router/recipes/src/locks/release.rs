@@ -1,7 +1,7 @@
 //! Releases, force-releases and checks locks.
 
 use bytes::Bytes;
-use caucus_access::Frontend;
+use caucus_access::{Frontend, Upkeep};
 use caucus_ring::Revision;
 use caucus_router::IdempotencyKey;
 use tokio::time::Instant;
@@ -33,6 +33,7 @@ pub async fn force(
     lease: u64,
     deadline: Instant,
 ) -> Result<Revision, Error> {
+    let frontend = &frontend.for_upkeep(Upkeep::Release);
     let (attempts, _) = super::show(frontend, lock, deadline).await?;
     let mut attempts = attempts.into_iter();
     let attempt = attempts.find(|attempt| attempt.lease == lease);
@@ -48,6 +49,7 @@ pub async fn check(
     token: u64,
     deadline: Instant,
 ) -> Result<Revision, Error> {
+    let frontend = &frontend.for_upkeep(Upkeep::HolderCheck);
     let (attempts, revision) = super::show(frontend, lock, deadline).await?;
     let mut attempts = attempts.into_iter();
     match attempts.find(|attempt| attempt.key == *key && attempt.token == token) {

@@ -5,12 +5,12 @@
 //! first member can act as the leader.
 
 use bytes::Bytes;
-use caucus_access::Frontend;
+use caucus_access::{Frontend, LeaseSlot, Upkeep};
 use caucus_api::ProblemKind;
 use caucus_api::shard::{Put, Record};
 use caucus_api::txn::TxnBuilder;
 use caucus_ring::Revision;
-use caucus_router::IdempotencyKey;
+use caucus_router::{IdempotencyKey, Outcome};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -114,11 +114,18 @@ pub async fn join(
     let id = id.unwrap_or_else(|| format!("{lease:016x}"));
     let key = key_in(KIND, group, &[&id]);
     let mut steps = TxnBuilder::new().if_created(&key, 0);
+    let mut slot = LeaseSlot::default();
     if own {
+        slot = frontend.reserve_lease(Some(lease), deadline).await?;
         steps = steps.grant(lease, joining.ttl_s);
     }
     let steps = steps.put(&key, put(&joining.metadata, own, lease));
     let done = frontend.execute(steps, name, deadline).await;
+    match &done {
+        Ok(done) => slot.finish((done.held && done.problem.is_none()).then_some(lease)),
+        Err(error) if error.outcome == Outcome::NotApplied => slot.finish(None),
+        Err(_) => drop(slot),
+    }
     let done = done.map_err(|error| match error.reason {
         caucus_router::Reason::LeaseNotFound => Error::LeaseNotFound,
         _ => Error::Store(error),
@@ -173,12 +180,16 @@ pub async fn leave(
     name: Option<IdempotencyKey>,
     deadline: Instant,
 ) -> Result<Revision, Error> {
+    let frontend = &frontend.for_upkeep(Upkeep::Release);
     let key = key_in(KIND, group, &[id]);
     let Some((record, own)) = find(frontend, &key, joined, deadline).await? else {
         return executed_before(frontend, &key, joined, name, deadline).await;
     };
     let (created, own) = (record.create_revision, own.then_some(record.lease));
     let given = release_entry(frontend, &key, created, own, name, deadline).await?;
+    if let Some(lease) = given.and(own) {
+        frontend.uncount_lease(lease);
+    }
     given.ok_or(Error::NotFound)
 }
 

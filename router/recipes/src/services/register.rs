@@ -1,7 +1,7 @@
 //! Registration, heartbeats and deregistration of instances.
 
 use bytes::Bytes;
-use caucus_access::{AuthAction, Frontend};
+use caucus_access::{AuthAction, Frontend, Upkeep};
 use caucus_api::shard::Record;
 use caucus_api::txn::TxnBuilder;
 use caucus_ring::{FormatLevel, Revision};
@@ -215,6 +215,7 @@ pub async fn heartbeat(
     health: &Health,
     deadline: Instant,
 ) -> Result<Revision, Error> {
+    let frontend = &frontend.for_upkeep(Upkeep::Keepalive);
     record_health(frontend, service, id, health, None, deadline).await
 }
 
@@ -301,6 +302,7 @@ pub async fn deregister(
     id: &str,
     deadline: Instant,
 ) -> Result<Revision, Error> {
+    let frontend = &frontend.for_upkeep(Upkeep::Release);
     let keys = InstanceKeys::of(service, id);
     let mut update = frontend.update_of(&keys.health, deadline);
     while update.next_attempt().await {

@@ -17,6 +17,7 @@
 
 mod changes;
 mod lane;
+mod principal;
 mod queue;
 mod restore;
 mod table;

@@ -1,6 +1,6 @@
 //! Restores a client's watches after a reconnect, and reports the changes that it missed.
 
-use caucus_access::AuthAction;
+use caucus_access::{AuthAction, Upkeep};
 use caucus_accounts::Access;
 use caucus_api::znode;
 use caucus_planted as planted;
@@ -65,7 +65,9 @@ impl Client {
         persistent: Option<&SetWatches2>,
         deadline: Instant,
     ) -> Result<ZkBatchResult, ZkFailure> {
-        let restored = self.restore_watches(once.clone(), deadline).await;
+        let restored = self
+            .restore_watches(once.clone(), request.bytes, deadline)
+            .await;
         let restored = restored.and_then(|missed| {
             persistent.map_or(Ok(()), |set| self.restore_persistent(set))?;
             Ok(missed)
@@ -85,7 +87,7 @@ impl Client {
         Ok(ran)
     }
 
-    /// Logs that the watches exceed the connection's memory limit, as they would at every reconnect.
+    /// Logs that the watches exceed a limit of the connection or its user, as they would at every reconnect.
     fn over_limit(&self, error: &caucus_router::Error) -> ZkFailure {
         not_restored(error).log_disconnect(self.peer.address, "");
         Code::AuthFailed.into()
@@ -95,14 +97,16 @@ impl Client {
     async fn restore_watches(
         &self,
         set: SetWatches,
+        bytes: usize,
         deadline: Instant,
     ) -> Result<Vec<Notification>, ZkFailure> {
         // The request counts once against the rate limit, so its reads run as the system.
         self.frontend
-            .wait_for_rate_limit()
+            .wait_for_rate_limit(Some((Upkeep::WatchRestoration, bytes)))
             .await
             .map_err(not_restored)?;
-        let system = self.as_system();
+        let mut system = self.as_system();
+        system.reader = self.reader.restoring();
         let started = self.tree.lane.ensure_started(deadline).await;
         started.map_err(|error| ZkFailure::Store(error.to_string()))?;
         // The missed events precede those that arrive from now on.
@@ -131,13 +135,13 @@ impl Client {
 
     /// Restores the persistent watches.
     fn restore_persistent(&self, set: &SetWatches2) -> Result<(), ZkFailure> {
-        let seen = set.once.seen.cast_unsigned();
+        let (reader, seen) = (self.reader.restoring(), set.once.seen.cast_unsigned());
         for (paths, kind) in [
             (&set.persistent, ZkWatchKind::Persistent),
             (&set.recursive, ZkWatchKind::Recursive),
         ] {
             for path in paths {
-                let added = self.tree.lane.table().add(&self.reader, path, kind, seen);
+                let added = self.tree.lane.table().add(&reader, path, kind, seen);
                 added.map_err(|error| self.over_limit(&error))?;
             }
         }
@@ -153,7 +157,7 @@ impl Client {
         deadline: Instant,
     ) -> Result<Option<Notification>, ZkFailure> {
         let lane = &self.tree.lane;
-        let watch = lane.table().add_pending(&self.reader, &path, of.kind());
+        let watch = lane.table().add_pending(&system.reader, &path, of.kind());
         let watch = watch.map_err(|error| self.over_limit(&error))?;
         let (mut at, mut shown) = (seen.cast_unsigned(), 0);
         let key = znode::key(&self.tree.root, path.as_bytes());

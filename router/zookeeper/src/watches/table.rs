@@ -3,17 +3,16 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use caucus_access::{AuthAction, BudgetReservation, ConnectionBudget, Frontend};
-use caucus_accounts::Access;
+use caucus_access::{BudgetReservation, ConnectionBudget, Frontend};
 use caucus_api::limits::KEY_BYTES_MAX;
 use caucus_api::shard::{ZnodeAcl, ZnodeId};
 use caucus_api::znode::{self, permission};
-use caucus_router::Denial;
 use caucus_sync::atomic::{AtomicUsize, Ordering};
 use caucus_zookeeper::EventType;
 use metrics::{Gauge, gauge};
 use tokio::sync::mpsc;
 
+use super::principal::{ZkWatchPermit, ZkWatchPrincipal};
 use super::queue::{Notification, ZkEventQueue};
 use crate::acl::is_super;
 use crate::disconnect::Disconnector;
@@ -56,37 +55,6 @@ impl ZkWatchKind {
     }
 }
 
-/// The principal of a connection, as far as its watches depend on it.
-pub(crate) trait ZkWatchPrincipal: Send + Sync + 'static {
-    /// Whether the principal has read permission on a key.
-    fn may_read(&self, key: &[u8]) -> bool;
-
-    /// Whether the user was deleted or has changed its password since the connection authenticated.
-    fn is_revoked(&self) -> bool {
-        false
-    }
-
-    /// Raises the limits of a connection if the principal is trusted.
-    fn raise_limits(&self, budget: &ConnectionBudget);
-}
-
-impl ZkWatchPrincipal for Frontend {
-    fn may_read(&self, key: &[u8]) -> bool {
-        !matches!(
-            self.judge(&AuthAction::Key(Access::Read, key)),
-            Some(Err(_))
-        )
-    }
-
-    fn is_revoked(&self) -> bool {
-        self.judge(&AuthAction::SignedIn) == Some(Err(Denial::BadToken))
-    }
-
-    fn raise_limits(&self, budget: &ConnectionBudget) {
-        budget.identify(self);
-    }
-}
-
 /// A connection that can set watches.
 #[derive(Clone)]
 pub(crate) struct WatchSubscriber {
@@ -97,6 +65,7 @@ pub(crate) struct WatchSubscriber {
     /// The number of this connection's watches in the table.
     watches: Arc<AtomicUsize>,
     budget: ConnectionBudget,
+    is_restoring: bool,
 }
 
 impl WatchSubscriber {
@@ -114,6 +83,15 @@ impl WatchSubscriber {
             ids: ids.into(),
             watches: Arc::default(),
             budget: ConnectionBudget::default(),
+            is_restoring: false,
+        }
+    }
+
+    /// Returns the handle that adds the watches of a previous connection.
+    pub(super) fn restoring(&self) -> WatchSubscriber {
+        WatchSubscriber {
+            is_restoring: true,
+            ..self.clone()
         }
     }
 
@@ -159,6 +137,7 @@ impl WatchSubscriber {
             return true;
         }
         if may_see && notified.insert(self.number) {
+            self.principal.charge_event(happened.path.len());
             self.events.push(notification, watch.kind.is_once());
         }
         !watch.kind.is_once()
@@ -173,6 +152,7 @@ struct ZkWatch {
     /// Events at or below this revision are ignored.
     seen: u64,
     _reservation: BudgetReservation,
+    permit: ZkWatchPermit,
 }
 
 /// The handle of one request's pending watch.
@@ -181,6 +161,7 @@ pub(crate) struct PendingZkWatch {
     id: u64,
     path: String,
     kind: ZkWatchKind,
+    permit: ZkWatchPermit,
 }
 
 /// A connection with its watches.
@@ -257,7 +238,23 @@ impl ZkWatchTable {
         seen: u64,
     ) -> Result<(), caucus_router::Error> {
         reader.events.hold();
-        self.insert(reader, path, kind, seen, None)
+        let permit = self.permit(reader, path, kind)?;
+        self.insert(reader, path, kind, seen, None, permit)
+    }
+
+    /// Returns the permit of an equal watch, or a new one.
+    fn permit(
+        &self,
+        reader: &WatchSubscriber,
+        path: &str,
+        kind: ZkWatchKind,
+    ) -> Result<ZkWatchPermit, caucus_router::Error> {
+        let known = self.known.get(&reader.number);
+        let watches = known.and_then(|known| known.watches.get(path));
+        match watches.and_then(|all| all.iter().find(|watch| watch.kind == kind)) {
+            Some(equal) => Ok(equal.permit.clone()),
+            None => reader.principal.permit(reader.is_restoring),
+        }
     }
 
     /// Registers a pending watch before the read that sets it.
@@ -269,8 +266,14 @@ impl ZkWatchTable {
     ) -> Result<PendingZkWatch, caucus_router::Error> {
         self.last_pending_id += 1;
         let (id, path) = (self.last_pending_id, path.to_owned());
-        self.insert(reader, &path, kind, 0, Some(id))?;
-        Ok(PendingZkWatch { id, path, kind })
+        let permit = self.permit(reader, &path, kind)?;
+        self.insert(reader, &path, kind, 0, Some(id), permit.clone())?;
+        Ok(PendingZkWatch {
+            id,
+            path,
+            kind,
+            permit,
+        })
     }
 
     /// Removes a pending watch whose read did not set it.
@@ -283,7 +286,11 @@ impl ZkWatchTable {
         let mut buffered = self.take_buffered(reader, &watch).into_iter();
         if let Some(event) = buffered.find(|event| event.revision > seen) {
             reader.events.push(event, true);
-        } else if self.add(reader, &watch.path, watch.kind, seen).is_err() {
+            return;
+        }
+        reader.events.hold();
+        let added = self.insert(reader, &watch.path, watch.kind, seen, None, watch.permit);
+        if added.is_err() {
             // The pending watch has just freed the same amount of the budget. Even so, no watch may be lost silently.
             let reason = "the watches exceed the memory limit of a connection";
             reader.events.fail(reason);
@@ -298,6 +305,7 @@ impl ZkWatchTable {
         kind: ZkWatchKind,
         seen: u64,
         pending_id: Option<u64>,
+        permit: ZkWatchPermit,
     ) -> Result<(), caucus_router::Error> {
         if !self.is_running {
             reader.events.fail(ENDED);
@@ -332,6 +340,7 @@ impl ZkWatchTable {
             pending: pending_id.map(|id| Box::new((id, Vec::new()))),
             seen,
             _reservation,
+            permit,
         });
         self.paths.entry(path).or_default().insert(reader.number);
         reader.watches.fetch_add(1, Ordering::Release);
@@ -437,6 +446,16 @@ impl ZkWatchTable {
         reader.ids = ids.into();
         if let Some(known) = self.known.get_mut(&reader.number) {
             known.reader = reader.clone();
+            // Watches from before the authentication count from now on.
+            let watches = known.watches.values_mut().flatten();
+            for watch in watches.filter(|watch| watch.permit.is_none()) {
+                let Ok(permit) = reader.principal.permit(true) else {
+                    return reader
+                        .events
+                        .fail("the watches exceed the limit of the user");
+                };
+                watch.permit = permit;
+            }
         }
     }
 

@@ -8,7 +8,8 @@ use futures::FutureExt as _;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use super::table::{ZkWatchPrincipal, ZkWatchTable, ZnodeChange};
+use super::principal::ZkWatchPrincipal;
+use super::table::{ZkWatchTable, ZnodeChange};
 use super::{Notification, PendingZkWatch, WatchSubscriber, ZkWatchKind};
 use crate::client::ZkReadResult;
 use crate::disconnect::Disconnector;
