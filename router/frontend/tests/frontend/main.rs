@@ -17,6 +17,7 @@ mod listings;
 mod malformed;
 mod names;
 mod operators;
+mod ownership;
 mod redirects;
 mod schemas;
 mod serializable;

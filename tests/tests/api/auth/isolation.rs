@@ -99,6 +99,9 @@ fn users_are_isolated_from_each_other() {
     health_checks_stay_inside_the_allowed_networks(&node);
     account_inputs_mean_what_they_say(&node);
     refusals_are_logged(&node);
+    idempotency_keys_belong_to_their_user(&node);
+    unreadable_keys_are_neither_named_nor_accepted(&node);
+    a_recreated_user_inherits_no_lease(&node);
     owners_survive_a_restart(&mut node, &owned);
 }
 
@@ -296,6 +299,59 @@ fn refusals_are_logged(node: &AuthNode) {
         "{log}"
     );
     assert!(!log.contains("hunter2"), "{log}");
+}
+
+fn idempotency_keys_belong_to_their_user(node: &AuthNode) {
+    use base64::Engine as _;
+    let [first, other, retry] = [ANN, BOB, ANN].map(|user| {
+        let basic = format!("Basic {}", base64::prelude::BASE64_STANDARD.encode(user));
+        let headers = [
+            ("authorization", basic.as_str()),
+            ("content-type", "application/json"),
+            ("idempotency-key", "same"),
+        ];
+        let mut client = node.0.client(1);
+        let granted = client.request("POST", "/v1/leases", &headers, br#"{"ttl": 600}"#);
+        let body: Value = serde_json::from_str(&granted.expect("a response").text()).expect("JSON");
+        lease_of(&body)
+    });
+    assert_ne!(first, other);
+    assert_eq!(first, retry);
+}
+
+fn unreadable_keys_are_neither_named_nor_accepted(node: &AuthNode) {
+    let lease = lease_of(&node.allowed(ANN, "POST /v1/leases", &json!({ "ttl": 600 })));
+    node.allowed(
+        ANN,
+        &format!("PUT /v1/kv/%2Fann%2Fmerger?lease={lease}"),
+        &json!(1),
+    );
+    let shown = node.send(
+        EVE,
+        &format!("GET /v1/leases/{lease}?keys=true"),
+        &Value::Null,
+    );
+    assert_eq!(shown.status, 403, "{}", shown.text());
+    assert!(!shown.text().contains("merger"), "{}", shown.text());
+    // The branch that is not taken reads `/ann/k`.
+    let read = json!({ "request_range": { "key": "L2Fubi9r", "serializable": true } });
+    let txn = json!({ "failure": [read] });
+    node.allowed(ANN, "POST /v3/kv/txn", &txn);
+    node.denied(EVE, "POST /v3/kv/txn", &txn);
+}
+
+fn a_recreated_user_inherits_no_lease(node: &AuthNode) {
+    let lease = lease_of(&node.allowed(BOB, "POST /v1/leases", &json!({ "ttl": 600 })));
+    let set = "user set bob --roles bob --new-password pw";
+    node.root(set).succeeds();
+    node.allowed(
+        BOB,
+        &format!("POST /v1/leases/{lease}/keepalive"),
+        &Value::Null,
+    );
+    node.allowed(ROOT, "DELETE /v1/users/bob", &Value::Null);
+    node.root(set).succeeds();
+    node.cannot_use(BOB, &lease);
 }
 
 fn owners_survive_a_restart(node: &mut AuthNode, lease: &str) {
