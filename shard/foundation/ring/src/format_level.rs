@@ -46,6 +46,8 @@ pub enum FormatLevel {
     ///   unused values, and JSON comparisons ignore whitespace.
     /// - Leases: the deletion of a lease's keys has the wait-die age of the lease. A participant checks the home of a
     ///   lease only for its own puts.
+    /// - Users: new users and their leases record an incarnation, and idempotency keys depend on the user. Attaches
+    ///   and revocations name the checked grant. Imports of znodes obey ACLs, and record their importer.
     /// - Recipes: leaders serve latches. The deletion of a large topic writes a tombstone, and a fetched range stores
     ///   the gap that it has reported.
     /// - ZooKeeper: batches carry the `mtime` for puts of znodes, and `setData` clears the content type. A session's
