@@ -44,6 +44,8 @@ pub enum FormatLevel {
     /// - Requests: routers record responses. The outcome of a transaction holds its branches and small results. The
     ///   duplicate check precedes a participant's refusal and the refusal for a moved lease. The byte limit ignores
     ///   unused values, and JSON comparisons ignore whitespace.
+    /// - Quotas: the catalog holds 10,000 quotas and 20,000 roles, and its deltas omit a long list of unchanged quotas.
+    ///   Counts include large metadata.
     /// - Leases: the deletion of a lease's keys has the wait-die age of the lease. A participant checks the home of a
     ///   lease only for its own puts.
     /// - Users: new users and their leases record an incarnation, and idempotency keys depend on the user. Attaches
