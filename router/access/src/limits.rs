@@ -1,4 +1,4 @@
-//! Admission under a user's limits, for all protocols. `router/access/README.md` states the rules.
+//! Admission under a user's limits, for all protocols. `limits/README.md` states the rules.
 //!
 //! ```text
 //!  step ─▶ reserve, for upkeep ──────────────────────────────────────────────────┬─▶ router ─▶ actual cost

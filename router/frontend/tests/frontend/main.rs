@@ -23,3 +23,4 @@ mod schemas;
 mod serializable;
 mod support;
 mod topics;
+mod user_limits;

@@ -155,3 +155,21 @@ fn prefix_quota_is_enforced() {
     }
     run_at(&endpoints, "quota set /app/ --keys 0").fails(1, &["greater than 0"]);
 }
+
+#[test]
+fn cost_limits_survive_a_rewrite_and_member_leases_count() {
+    let cluster = DevCluster::start(Options::nodes(1));
+    let endpoints = cluster.endpoints();
+    enable_auth(&endpoints);
+    let as_root = |args: &str| run_at(&endpoints, &format!("{args} --user root:secret")[..]);
+    as_root("role set few --bytes-per-s 9000 --expensive-requests 2 --watches 1").succeeds();
+    as_root("role set few --readwrite / --expensive-requests 0 --leases 1").succeeds();
+    as_root("user set ann --roles few --new-password pw").succeeds();
+    let node = &mut cluster.client(1);
+    let role = request_as(node, "ann:pw", ("GET", "/v1/roles/few"), &Value::Null).done();
+    assert_eq!(role["limits"], json!({ "leases": 1, "bytes_per_s": 9000 }));
+
+    let (join, body) = (("POST", "/v1/members/a"), json!({ "ttl": 1000 }));
+    request_as(node, "ann:pw", join, &body).done();
+    request_as(node, "ann:pw", join, &body).assert_problem(429, "limit_reached");
+}

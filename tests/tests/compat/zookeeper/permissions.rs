@@ -110,3 +110,41 @@ fn restored_watches_fire_or_their_connection_closes() {
         assert!(reader.take_events().is_empty());
     });
 }
+
+#[test]
+fn watches_and_pipelined_writes_count_against_user_limits() {
+    let cluster = DevCluster::start(Options::nodes(1));
+    let endpoints = cluster.endpoints();
+    for args in [
+        "user set root --roles root --new-password secret",
+        "role set app --readwrite /@zk/ --requests-per-s 10 --watches 1",
+        "user set ann --roles app --new-password secret",
+        "auth enable",
+    ] {
+        run_at(&endpoints, args).succeeds();
+    }
+    run(async {
+        let here = address(&cluster, 1);
+        let client = &mut Client::open(&here, SESSION_MS).await.expect("a session");
+        call(client, show("ann:secret")).await.unwrap();
+        for (path, code) in [
+            ("/a", Code::NoNode),
+            ("/a", Code::NoNode),
+            ("/b", Code::QuotaExceeded),
+        ] {
+            let mut watched = read(path);
+            watched.watch = true;
+            assert_eq!(call(client, Request::Exists(watched)).await, Err(code));
+        }
+        let (started, mut created) = (tokio::time::Instant::now(), 0);
+        for number in 0..200 {
+            client.enqueue(create(&format!("/{number}"), 0));
+        }
+        client.flush().await.unwrap();
+        for _ in 0..200 {
+            created += u128::from(client.answer().await.unwrap().answer.is_ok());
+        }
+        let allowed = 12 + started.elapsed().as_millis() / 100;
+        assert!((1..=allowed).contains(&created), "{created}");
+    });
+}

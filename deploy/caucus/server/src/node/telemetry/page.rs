@@ -69,7 +69,7 @@ const LABELS: [(&str, &str); 26] = [
     (
         "limit",
         "the exceeded limit: `requests`, `watches`, `leases`, `keys`, `bytes`, `connection_requests`, \
-         `connection_responses`, `connection_watches`",
+         `connection_responses`, `connection_watches`, `bytes_per_s`, `scanned_bytes_per_s`, `expensive_requests`",
     ),
     ("method", "`GET`, `PUT`, `POST`, `DELETE`, `HEAD`, `other`"),
     ("node", "the ID of a peer node"),
