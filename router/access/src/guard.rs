@@ -76,6 +76,7 @@ impl Frontend {
         self.check_effect(|| StoreEffect::Removes)?;
         let draft = self.draft("delete", || audit::keys([&key[..]].into_iter()));
         let line = self.admit_change(draft, deadline).await?;
+        self.note_deletion(&key);
         let work = self.shared.router.delete_if_there(key, deadline);
         audited(line, work.await)
     }

@@ -108,6 +108,7 @@ impl Frontend {
             principal,
             from,
             usage,
+            is_quota_exempt: false,
         }))
     }
 

@@ -40,6 +40,8 @@ impl Default for Principal {
 pub(crate) struct CallerIdentity {
     pub(crate) principal: Principal,
     pub(crate) from: Option<SocketAddr>,
+    /// See [`Frontend::exempt_from_quotas`](crate::Frontend::exempt_from_quotas).
+    pub(crate) is_quota_exempt: bool,
     /// Set if the principal is a user.
     pub(crate) usage: Option<Arc<UserUsage>>,
 }

@@ -1,6 +1,6 @@
 //! Quotas on key prefixes.
 
-use caucus_accounts::{Change, ClusterPrivilege, Quota};
+use caucus_accounts::{Change, ClusterPrivilege, LEGACY_QUOTAS_MAX, Quota};
 use serde_json::{Value, json};
 
 use super::accounts::refused;
@@ -27,7 +27,7 @@ struct Wanted {
 pub(super) fn operations() -> Vec<Operation> {
     let used = fields().numbers("keys bytes").named("Used");
     let quota = fields().key_names("prefix").numbers("keys? bytes?");
-    let quota = quota.has("used", used).named("Quota");
+    let quota = quota.has("used?", used).named("Quota");
     let quotas = fields().list("quotas", quota).named("Quotas");
     let codes = &[
         Code::NotSignedIn,
@@ -73,24 +73,37 @@ async fn remove(call: HttpCall<'_>) -> Result<Value, Problem> {
 async fn change(call: HttpCall<'_>, keys: u64, bytes: u64) -> Result<Value, Problem> {
     let prefix = named(call.params, "prefix", "prefix64")?;
     let quota = Change::SetQuota(Quota {
-        prefix,
+        prefix: prefix.clone(),
         keys,
         bytes,
     });
     let changed = call.frontend.change_accounts(quota, call.deadline).await;
     changed.map_err(refused)?;
-    list(call).await
+    show(call, Some(&prefix[..])).await
 }
 
 async fn list(call: HttpCall<'_>) -> Result<Value, Problem> {
+    show(call, None).await
+}
+
+/// Among more than 100 quotas, the response to a change lists only the changed one.
+async fn show(call: HttpCall<'_>, changed: Option<&[u8]>) -> Result<Value, Problem> {
     let (frontend, deadline) = (call.frontend, call.deadline);
     require(frontend, ClusterPrivilege::Status, deadline).await?;
     let known = frontend.newest_accounts(deadline).await?;
     let names = KeyNames::of(frontend);
     let mut quotas: Vec<Value> = Vec::new();
-    for quota in known.accounts().quotas() {
-        let (keys, bytes) = frontend.used_below(quota, deadline).await?;
-        let mut one = json!({ "used": { "keys": keys, "bytes": bytes } });
+    let accounts = known.accounts();
+    let shown = match changed.filter(|_| accounts.quotas().len() > LEGACY_QUOTAS_MAX) {
+        Some(prefix) => accounts.quota(prefix).map_or(&[][..], std::slice::from_ref),
+        None => accounts.quotas(),
+    };
+    let usage = frontend.quota_usage(accounts, shown, deadline).await?;
+    for (quota, used) in shown.iter().zip(usage) {
+        let mut one = json!({});
+        if let Some((keys, bytes)) = used {
+            one["used"] = json!({ "keys": keys, "bytes": bytes });
+        }
         names.write(&mut one, "prefix", &quota.prefix);
         for (word, most) in [("keys", quota.keys), ("bytes", quota.bytes)] {
             if most > 0 {

@@ -8,16 +8,16 @@ import { directoryLink } from './links.js';
 import { every } from './page.js';
 import { hiddenName } from './reports.js';
 import { permissions } from './session.js';
-import { act, badge, button, cliHint, count, labelled, rowActions, size, table } from './ui.js';
+import { Pager, act, badge, button, cliHint, count, labelled, rowActions, size, table } from './ui.js';
 import { h, patch } from './view.js';
 
-/** Each refresh makes the node scan the keys of all quotas. */
+/** Each refresh can make the node scan the keys under the quotas. */
 const REFRESH = 30_000;
 const QUOTAS = '/v1/quotas?timeout=60';
 const UNITS = ['B', 'KiB', 'MiB', 'GiB'];
 const NEARLY_FULL = 0.8;
 
-/** @typedef {(response: {quotas: any[]}) => void} Draw */
+/** @typedef {() => Promise<void>} Reload */
 
 /** @param {Uint8Array} prefix */
 const quotaPath = (prefix) => `${QUOTAS}&prefix64=${encodeURIComponent(toBase64(prefix))}`;
@@ -27,15 +27,17 @@ const nameOf = (quota) => shown(field(quota, 'prefix'));
 /** @param {import('./page.js').Page} page */
 export function show(page) {
   const isAdmin = permissions.canAdminister();
-  /** @type {Draw} */
-  const draw = ({ quotas }) => {
-    const create = () => edit(quotas, draw);
+  /** @type {any[]} */
+  let quotas = [];
+  const draw = () => {
+    const [rows, controls] = pager.of(quotas, 'a prefix');
+    const create = () => edit(quotas, reload);
     const actions = (/** @type {any} */ quota) =>
       !quota.prefix_hidden &&
       rowActions(
         nameOf(quota),
-        () => edit(quotas, draw, quota),
-        () => remove(quota, draw),
+        () => edit(quotas, reload, quota),
+        () => remove(quota, reload),
       );
     patch(
       page.root,
@@ -48,29 +50,37 @@ export function show(page) {
             head: 'Prefix',
             cell: (quota) => hiddenName(quota, 'prefix') ?? directoryLink(field(quota, 'prefix')),
           },
-          { head: 'Keys', cell: (quota) => usage(quota.used.keys, quota.keys, count) },
-          { head: 'Size', cell: (quota) => usage(quota.used.bytes, quota.bytes, size) },
+          { head: 'Keys', cell: (quota) => usage(quota.used?.keys, quota.keys, count) },
+          { head: 'Size', cell: (quota) => usage(quota.used?.bytes, quota.bytes, size) },
           isAdmin && { head: 'Actions', cell: actions },
         ],
-        quotas,
+        rows,
         (quota) => (quota.prefix_hidden ? quotas.indexOf(quota) : nameOf(quota)),
         'No quotas.',
       ),
+      controls,
       cliHint('caucus quota list', curl('/v1/quotas')),
     );
   };
-  return every(page, REFRESH, async () => draw(await get(QUOTAS, page.signal)));
+  const pager = new Pager(draw, (quota) => (quota.prefix_hidden ? '' : nameOf(quota)));
+  /** @type {Reload} */
+  const reload = async () => {
+    quotas = (await get(QUOTAS, page.signal)).quotas;
+    draw();
+  };
+  return every(page, REFRESH, reload);
 }
 
-/** @param {number} used @param {number | undefined} limit @param {(value: number) => string} format */
+/** @param {number | undefined} used @param {number | undefined} limit @param {(value: number) => string} format */
 function usage(used, limit, format) {
+  if (used === undefined) return h('span', { class: 'quiet' }, `not counted yet, ${limit ? `limit ${format(limit)}` : 'no limit'}`);
   if (!limit) return [format(used), h('span', { class: 'quiet' }, ', no limit')];
   const meter = h('meter', { max: limit, high: NEARLY_FULL * limit, value: used, 'aria-label': 'Usage' });
   return [meter, ` ${format(used)} of ${format(limit)} `, used >= limit && badge('full', 'bad')];
 }
 
-/** @param {any[]} quotas @param {Draw} draw @param {any} [quota] */
-function edit(quotas, draw, quota) {
+/** @param {any[]} quotas @param {Reload} reload @param {any} [quota] */
+function edit(quotas, reload, quota) {
   const power = quota?.bytes ? UNITS.findLastIndex((_, at) => quota.bytes % 1024 ** at === 0) : UNITS.indexOf('MiB');
   const number = { type: 'number', min: 1, placeholder: 'no limit' };
   const fields = [
@@ -89,16 +99,18 @@ function edit(quotas, draw, quota) {
       throw new Problem({ title: 'not saved', detail: `${shown(prefix)} already has a quota` });
     }
     const bytes = Number(values.get('size')) * 1024 ** Number(values.get('power'));
-    draw(await change('PUT', quotaPath(prefix), { keys: Number(values.get('keys')), bytes }));
+    await change('PUT', quotaPath(prefix), { keys: Number(values.get('keys')), bytes });
+    await reload();
     return `The quota on ${shown(prefix)} was saved.`;
   });
 }
 
-/** @param {any} quota @param {Draw} draw */
-function remove(quota, draw) {
+/** @param {any} quota @param {Reload} reload */
+function remove(quota, reload) {
   const text = h('p', null, 'The keys under the prefix are kept.');
   return act({ title: `Delete the quota on ${nameOf(quota)}?`, text, yes: 'Delete', isDanger: true }, async () => {
-    draw(await change('DELETE', quotaPath(field(quota, 'prefix'))));
+    await change('DELETE', quotaPath(field(quota, 'prefix')));
+    await reload();
     return `The quota on ${nameOf(quota)} was deleted.`;
   });
 }

@@ -1,0 +1,168 @@
+//! Counts the usage under quotas, and reports it to listings and scrapes.
+
+use std::cmp::Reverse;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use caucus_accounts::{Accounts, LEGACY_QUOTAS_MAX, Quota};
+use caucus_api::range::prefix_end;
+use caucus_metrics::BackgroundTask;
+use caucus_ring::{FormatLevel, Revision};
+use caucus_router::{Error, Listing, Reason};
+use futures::future::{BoxFuture, try_join_all};
+use tokio::time::{Instant, timeout_at};
+
+use super::QuotaMeters;
+use super::meter::{
+    CONCURRENT_COUNTS, COUNT_AGE_MAX, CountResult, QuotaUsage, SharedCount, UsageSource, uncounted,
+};
+use crate::frontend::FrontendShared;
+use crate::{Frontend, not_applied};
+
+/// The maximum number of quotas in the metrics.
+const OBSERVED_MAX: usize = 100;
+/// The maximum time for which a long listing counts.
+const LISTING_TIME_MAX: Duration = Duration::from_secs(2);
+
+impl UsageSource for Frontend {
+    fn scan_usage(&self, quota: &Quota) -> BoxFuture<'static, CountResult> {
+        let listing = Listing {
+            start: quota.prefix.clone(),
+            end: prefix_end(&quota.prefix).unwrap_or_default(),
+            limit: 1,
+            count_only: true,
+            ..Listing::default()
+        };
+        let router = self.shared.router.clone();
+        let counts_metadata = self.supports(FormatLevel::Release0_5);
+        Box::pin(async move {
+            let deadline = Instant::now() + router.options().timeout_max;
+            match router.list(&listing, Revision(0), deadline).await {
+                Ok(page) => Ok(QuotaUsage {
+                    keys: page.count,
+                    bytes: page.bytes + u64::from(counts_metadata) * page.metadata_bytes,
+                }),
+                Err(error) => {
+                    BackgroundTask::Usage.retries(&error);
+                    Err(error.reason)
+                }
+            }
+        })
+    }
+
+    fn admitting_nodes(&self) -> u64 {
+        self.map().map_or(1, |map| map.nodes().len() as u64)
+    }
+}
+
+impl Frontend {
+    /// Returns the keys and the bytes under some quotas of `accounts`. The call refreshes the oldest counts for a
+    /// limited time. Only a listing of more than 100 quotas can have `None` for a quota without a count.
+    pub async fn quota_usage(
+        &self,
+        accounts: &Accounts,
+        quotas: &[Quota],
+        deadline: Instant,
+    ) -> Result<Vec<Option<(u64, u64)>>, Error> {
+        let usage = self.shared.quotas.list(accounts, quotas, self, deadline);
+        usage.await.map_err(not_applied)
+    }
+}
+
+impl QuotaMeters {
+    pub(super) async fn list(
+        &self,
+        accounts: &Accounts,
+        quotas: &[Quota],
+        source: &dyn UsageSource,
+        deadline: Instant,
+    ) -> Result<Vec<Option<(u64, u64)>>, Reason> {
+        let meters = Vec::from_iter(quotas.iter().map(|quota| self.meter(quota, accounts)));
+        let times = meters.iter().map(|meter| meter.last().map(|(at, _)| at));
+        let mut due = Vec::from_iter(times.zip(0..quotas.len()));
+        let (is_long, now) = (quotas.len() > LEGACY_QUOTAS_MAX, Instant::now());
+        let mut patience = deadline.saturating_duration_since(now) / 2;
+        if is_long {
+            due.retain(|(at, _)| at.is_none_or(|at| at + COUNT_AGE_MAX <= now));
+            patience = patience.min(LISTING_TIME_MAX);
+        }
+        due.sort_unstable();
+        // The counts of writes queue behind one chunk, and not behind the whole listing.
+        for chunk in due.chunks(CONCURRENT_COUNTS) {
+            let mut counts = Vec::<SharedCount>::new();
+            for (_, index) in chunk {
+                counts.extend(meters[*index].refresh(&quotas[*index], source));
+            }
+            let is_required = !is_long && chunk[0].0.is_none();
+            let until = if is_required {
+                deadline
+            } else {
+                now + patience
+            };
+            match timeout_at(until, try_join_all(counts)).await {
+                Ok(Ok(_)) => {}
+                Ok(Err(reason)) => return Err(reason),
+                Err(_) => break,
+            }
+        }
+        let usage = meters.iter().map(|meter| match meter.last() {
+            None if !is_long => Err(uncounted()),
+            last => Ok(last.map(|(_, used)| (used.keys, used.bytes))),
+        });
+        usage.collect()
+    }
+
+    pub(super) fn fullest(
+        &self,
+        quotas: &[Quota],
+        source: &dyn UsageSource,
+    ) -> Vec<(Bytes, u64, u64)> {
+        let mut counted = Vec::from_iter(quotas.iter().filter_map(|quota| {
+            let meter = self.find(quota)?;
+            let (at, used) = meter.last()?;
+            Some((quota, used, at, meter))
+        }));
+        let percent = |used: u64, most: u64| used.saturating_mul(100).checked_div(most);
+        counted.sort_by_cached_key(|(quota, used, ..)| {
+            Reverse(percent(used.keys, quota.keys).max(percent(used.bytes, quota.bytes)))
+        });
+        counted.truncate(OBSERVED_MAX);
+        if let Some((quota, _, _, meter)) = counted.iter().min_by_key(|(_, _, at, _)| *at) {
+            meter.refresh(quota, source);
+        }
+        let usage = counted.into_iter();
+        usage
+            .map(|(quota, used, ..)| (quota.prefix.clone(), used.keys, used.bytes))
+            .collect()
+    }
+}
+
+/// Reads the usage under quotas for a scrape. It does not keep the frontend, and thus the audit log, open.
+pub struct QuotaObserver(Weak<FrontendShared>);
+
+impl QuotaObserver {
+    /// Observes the counts of a frontend and its clones.
+    pub fn new(frontend: &Frontend) -> QuotaObserver {
+        QuotaObserver(Arc::downgrade(&frontend.shared))
+    }
+
+    /// Returns the prefix, the keys and the bytes of the 100 fullest quotas that this node has counted.
+    ///
+    /// The call also refreshes the oldest of these counts in the background, because deletions and writes through other
+    /// nodes start no count. A count is a scan, so one call starts at most one.
+    pub fn observe(&self) -> Option<Vec<(Bytes, u64, u64)>> {
+        let frontend = Frontend {
+            shared: self.0.upgrade()?,
+            caller: Arc::default(),
+            request: None,
+        };
+        let known = frontend.shared.auth_cache.now().clone()?;
+        Some(
+            frontend
+                .shared
+                .quotas
+                .fullest(known.accounts().quotas(), &frontend),
+        )
+    }
+}
