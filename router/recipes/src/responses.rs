@@ -69,7 +69,7 @@ impl ResponseSlot {
         let hour = (frontend.options().unix_ms)() / HOUR_MS + 1;
         let mut slot = ResponseSlot {
             found: None,
-            system: frontend.as_system(),
+            system: frontend.as_system().exempt_from_quotas(),
             seal,
             hours: [hour - 1, hour, hour + 1],
             revisions: [0; 3],

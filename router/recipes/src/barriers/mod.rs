@@ -336,7 +336,8 @@ impl Party {
             relation: Relation::Greater as i32,
             target: Some(Target::Count((parties as u64).saturating_sub(1))),
         });
-        let transacted = self.frontend.txn(txn, None, self.deadline()).await;
+        let frontend = self.frontend.exempt_from_quotas();
+        let transacted = frontend.txn(txn, None, self.deadline()).await;
         transacted.or_else(Transacted::revision_only)?;
         Ok(())
     }

@@ -198,7 +198,13 @@ pub async fn publish(
         }
         let time_ms = (frontend.options().unix_ms)();
         let steps = write(publication, name, &known, time_ms);
-        let done = frontend
+        // A deletion adds a version, but only once per value.
+        let mut edits = publication.edits.iter();
+        let writer = match edits.all(|(_, edit, _)| matches!(edit, Edit::Delete)) {
+            true => frontend.exempt_from_quotas(),
+            false => frontend.clone(),
+        };
+        let done = writer
             .execute_with_system_reads(steps, known.schemas.if_unchanged(), deadline)
             .await?;
         if done.held {

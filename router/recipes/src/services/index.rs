@@ -100,5 +100,6 @@ async fn repair(
     let check = Instance::read(&record).and_then(|instance| instance.check);
     let steps = update(&service, &id, check.map(|_| record.lease));
     let steps = steps.if_changed(&key, record.mod_revision);
+    let system = system.exempt_from_quotas();
     system.execute(steps, None, deadline).await.map(drop)
 }

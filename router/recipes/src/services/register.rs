@@ -188,7 +188,7 @@ async fn store_with_index(
     let refused = match frontend.execute_with_index(steps, entry, deadline).await {
         Ok(done) if done.held && done.problem.is_none() => {
             if let Some(entry) = later {
-                let system = frontend.as_system();
+                let system = frontend.as_system().exempt_from_quotas();
                 let indexed = system.execute(entry, None, deadline).await;
                 indexed.map_err(after_write)?;
             }
@@ -239,6 +239,7 @@ pub(super) async fn record_health(
     probed: Option<&Record>,
     deadline: Instant,
 ) -> Result<Revision, Error> {
+    let frontend = &frontend.exempt_from_quotas();
     let keys = InstanceKeys::of(service, id);
     let mut update = frontend.update_of(&keys.health, deadline);
     while update.next_attempt().await {

@@ -169,6 +169,7 @@ pub(super) async fn trim(
         return Ok(TrimProgress::Complete);
     }
     let steps = steps.put(&inside(topic, "r"), encode(&after, 0));
+    let frontend = frontend.exempt_from_quotas();
     let done = frontend.execute(steps, None, deadline).await?.possible()?;
     match done.held && !policy.is_exceeded(status.next, total, now_ms, &after) {
         true => Ok(TrimProgress::Complete),
@@ -261,7 +262,12 @@ pub async fn set_policy(
             .guard(topic)
             .if_created(&key, previous.map_or(0, |record| record.create_revision))
             .put(&key, encode(policy, 0));
-        let (frontend, topic) = (frontend.clone(), topic.to_owned());
+        // A policy is the way to shrink a topic that has filled its quota.
+        let frontend = match counter {
+            Some(_) => frontend.exempt_from_quotas(),
+            None => frontend.clone(),
+        };
+        let topic = topic.to_owned();
         let attempt = Completion::new(async move {
             let done = frontend.execute(steps, None, deadline).await?.possible()?;
             if done.held {

@@ -19,6 +19,8 @@ use super::view::TopicView;
 const BATCH_MAX: usize = 256;
 /// A write admits no more requests after this time. Near a quota, each admission takes a read.
 const ADMISSION_TIME_MAX: Duration = Duration::from_millis(100);
+/// A full quota refuses no fetch that leaves a consumer with at most this many ranges.
+const QUOTA_FREE_RANGES_MAX: usize = 64;
 /// A request waits this long past its deadline for the store's error, which names the cause.
 const ERROR_GRACE: Duration = Duration::from_millis(10);
 
@@ -250,9 +252,12 @@ impl ConsumerTurns {
                     continue;
                 }
                 let txn = write_txn(&self.topic, &self.name, consumer, revision);
-                let admitted = combined
-                    .supersede(&request.caller, txn, request.deadline)
-                    .await;
+                let is_fetch = matches!(result, Ok((_, ConsumerChange::Fetched(_))));
+                let caller = match is_fetch && consumer.ranges.len() > QUOTA_FREE_RANGES_MAX {
+                    true => request.caller.clone(),
+                    false => request.caller.exempt_from_quotas(),
+                };
+                let admitted = combined.supersede(&caller, txn, request.deadline).await;
                 if let Err(error) = admitted {
                     request.respond(Err(error.into()));
                     continue;

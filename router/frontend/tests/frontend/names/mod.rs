@@ -2,6 +2,7 @@
 
 mod keys;
 mod permissions;
+mod quotas;
 mod recipes;
 
 use std::sync::Arc;
