@@ -12,6 +12,7 @@ from upgrade.conditions import check_conditions
 from upgrade.latches import check_latches
 from upgrade.leases import check_lease_ends
 from upgrade.plans import check_plans
+from upgrade.quotas import check_quotas
 from upgrade.removals import check_removal
 from upgrade.results import check_compaction, check_refused_retry, check_results, create
 from upgrade.topics import check_gap
@@ -64,6 +65,7 @@ def check_requests(cluster: MixedCluster, node: int, level: int) -> None:
     check_lease_ends(cluster, node)
     check_refused_retry(cluster, node, level)
     check_gap(cluster, node, level)
+    check_quotas(cluster, node, level)
 
 
 def upgrade(cluster: MixedCluster, load: Transfers, old: pathlib.Path, new: pathlib.Path, pods: int) -> None:
