@@ -50,6 +50,11 @@ impl ForwardPermit {
         _ = audited(self.line, result.map(drop));
     }
 
+    /// Frees the place among the user's expensive requests, before a call that blocks on other clients.
+    pub fn begin_waiting(&mut self) {
+        std::mem::take(&mut self.charge).finish(0);
+    }
+
     /// Records nothing, for a request that this cluster then serves itself.
     pub fn withdraw(self) {
         if let Some(line) = self.line {

@@ -23,7 +23,7 @@ pub use self::admission::StepCharge;
 use self::demand::StepCost;
 pub use self::demand::Upkeep;
 pub(crate) use self::demand::{MeteredResult, StepDemand};
-pub(crate) use self::held::LatchShare;
+pub(crate) use self::held::{CountedUserConnection, LatchShare};
 pub use self::held::{LeaseSlot, WatchPermit};
 pub use self::usage::UserCounters;
 use self::usage::{RESERVE_UNIT_BYTES, UsageState, UserLimit};

@@ -1,6 +1,6 @@
 //! The step from a provisional connection to an established one.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use caucus_accounts::ClusterPrivilege;
@@ -10,6 +10,7 @@ use tokio::time::{Instant, timeout};
 
 use super::ClientConnections;
 use super::ledger::{ConnectionOwner, ConnectionRefusal};
+use crate::limits::CountedUserConnection;
 use crate::metrics::LIMITS_REFUSALS_TOTAL;
 use crate::{Frontend, Principal, not_applied};
 
@@ -26,6 +27,7 @@ struct SharedConnectionSlot {
     id: u64,
     /// A hint that saves the requests of an established connection from taking the ledger's lock.
     is_established: AtomicBool,
+    counted: OnceLock<CountedUserConnection>,
 }
 
 impl ConnectionSlot {
@@ -34,6 +36,7 @@ impl ConnectionSlot {
             connections,
             id,
             is_established: AtomicBool::new(false),
+            counted: OnceLock::new(),
         })))
     }
 
@@ -59,8 +62,15 @@ impl ConnectionSlot {
 
     /// Establishes the connection if the limits allow that now, for a request that is served in either case.
     pub fn establish_if_possible(&self, client: &Frontend) {
-        if let Some(owner) = owner_of(client) {
-            _ = self.try_establish(&owner);
+        if owner_of(client).is_some_and(|owner| self.try_establish(&owner).is_ok()) {
+            self.count_for(client);
+        }
+    }
+
+    fn count_for(&self, client: &Frontend) {
+        if let (Some(slot), Some(usage)) = (&self.0, &client.caller.usage) {
+            slot.counted
+                .get_or_init(|| CountedUserConnection::new(usage));
         }
     }
 
@@ -75,6 +85,7 @@ impl ConnectionSlot {
             return Ok(());
         };
         let Err(refusal) = self.wait_for_room(&owner, wait_max).await else {
+            self.count_for(client);
             return Ok(());
         };
         let (error, log) = (refused(refusal, &owner), &slot.connections.0.refusal_log);

@@ -26,6 +26,23 @@ impl Drop for WatchPermit {
     }
 }
 
+/// Adds a connection to its user's counters until dropped.
+#[derive(Debug)]
+pub(crate) struct CountedUserConnection(Arc<UserUsage>);
+
+impl CountedUserConnection {
+    pub(crate) fn new(usage: &Arc<UserUsage>) -> CountedUserConnection {
+        usage.state().counters.connections += 1;
+        CountedUserConnection(usage.clone())
+    }
+}
+
+impl Drop for CountedUserConnection {
+    fn drop(&mut self) {
+        self.0.state().counters.connections -= 1;
+    }
+}
+
 /// The leases that count against a user's limit.
 #[derive(Debug, Default)]
 pub(super) struct CountedLeases {

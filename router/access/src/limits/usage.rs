@@ -39,6 +39,8 @@ pub struct UserCounters {
     pub refusals: u64,
     /// The total of granted leases, of the kinds that the lease limit counts.
     pub lease_grants: u64,
+    /// The number of established connections.
+    pub connections: u64,
     /// The number of open watches.
     pub watches: u64,
     /// The number of leases that count against the lease limit, or 0 without that limit.

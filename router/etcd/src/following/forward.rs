@@ -37,13 +37,17 @@ impl EtcdServices {
         deadline: Instant,
         until: Instant,
     ) -> Forwarding<'a, Q::Response> {
+        let is_blocking = until != deadline;
         Box::pin(async move {
             let class = request.class();
             let Some(etcd) = self.target(class, deadline).await? else {
                 return Ok(None);
             };
             let admitted = self.frontend.admit_forwarded(request.action(), deadline);
-            let permit = admitted.await.map_err(not_leased)?;
+            let mut permit = admitted.await.map_err(not_leased)?;
+            if is_blocking {
+                permit.begin_waiting();
+            }
             let relayed = match self.allow_leases(&etcd, &permit, deadline).await {
                 Ok(()) => relay(self, request, class, until).await,
                 Err(error) => etcd.confirm(Err(error)).await,
