@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use caucus_api::limits::charged_metadata_bytes;
+use caucus_api::quota::charged_metadata_bytes;
 use caucus_api::shard::change::By;
 use caucus_api::shard::{Operation, Put, Record, Txn, ZnodeAcl, ZnodeStep};
 use caucus_api::{TxnOp, ZnodeStepKind, znode};

@@ -42,6 +42,7 @@ pub mod holds;
 pub mod interests;
 pub mod latches;
 pub mod limits;
+pub mod quota;
 pub mod range;
 pub mod recovery;
 pub mod scan_cost;

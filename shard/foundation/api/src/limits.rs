@@ -44,14 +44,3 @@ pub const STOP_RESERVATION_SECONDS: std::ops::RangeInclusive<u32> = 5..=3600;
 /// The maximum time that a change to users or roles waits for the acknowledgements of all nodes. A slower node is
 /// partitioned or stalled.
 pub const ACCOUNTS_ACK_TIMEOUT: Duration = Duration::from_secs(4);
-/// The size of a record's content type and znode metadata that counts toward no quota.
-const FREE_METADATA_BYTES: u64 = 512;
-
-/// Returns the part of a record's metadata that counts toward quotas. A tree's journal is free, because deletions write it.
-#[inline]
-pub fn charged_metadata_bytes(key: &[u8], bytes: u64) -> u64 {
-    match bytes <= FREE_METADATA_BYTES || crate::znode::is_journal(key) {
-        true => 0,
-        false => bytes - FREE_METADATA_BYTES,
-    }
-}

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use std::ops::{ControlFlow, Range};
 
 use bytes::Bytes;
-use caucus_api::limits::charged_metadata_bytes;
+use caucus_api::quota::charged_metadata_bytes;
 use caucus_engine::keys;
 use caucus_engine::{Direction, Error, Reader, Scan, Space};
 use caucus_ring::{Vnode, VnodeRanges};

@@ -214,7 +214,7 @@ pub(super) fn read_range(
         let record = record.map_err(|error| error.to_string())?;
         totals.keys += 1;
         let metadata = crate::values::metadata_bytes(&record);
-        totals.metadata_bytes += caucus_api::limits::charged_metadata_bytes(&key, metadata);
+        totals.metadata_bytes += caucus_api::quota::charged_metadata_bytes(&key, metadata);
         totals.bytes += (key.len() + record.value.len()) as u64;
         found.insert(key, record);
     }
