@@ -154,8 +154,8 @@ pub(super) fn recommended(advice: &str, factor: Option<u32>) -> RuleResult<Vec<O
             ("rebalance abort", []) => Some(Operation::Abort(Abort {})),
             ("rebalance apply", []) => Some(Operation::Plan(Plan::default())),
             ("rebalance resume", []) => Some(Operation::Pause(false)),
-            // The operator has read these already.
-            ("cluster status" | "rebalance explain" | "rebalance history", []) => None,
+            // These commands change nothing.
+            ("cluster status" | "hold list" | "rebalance explain", []) => None,
             // No disk is lost in this scenario, and history is not what fills one.
             ("rejoin --data-dir DIR" | "compact", []) => None,
             _ => {
