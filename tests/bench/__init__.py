@@ -7,4 +7,5 @@ figures      measured values and their bounds
 load         runs the load generator
 pods         operations on a large store of pods
 profiles     CPU profiles
+tenancy      users and their limits
 """
