@@ -26,7 +26,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use caucus_cli::fatal::Fatal;
-use caucus_cli::{notice, run, views};
+use caucus_cli::{notice, run, stdout, views};
 use caucus_server::{cert, rejoin, server};
 use clap::{ArgMatches, FromArgMatches};
 
@@ -45,7 +45,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// Runs the command line of the process.
 pub fn main() -> ExitCode {
     caucus_server::allow_huge_pages(false);
-    match execute(parse()) {
+    match parse().map_or_else(print_usage, execute) {
         Ok(()) => ExitCode::SUCCESS,
         Err(fatal) => {
             if !fatal.message.is_empty() {
@@ -56,13 +56,20 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Parses the command line and selects the command's terminal view. An invalid command line ends the process.
-fn parse() -> Command {
-    let matches = matches(std::env::args_os()).unwrap_or_else(|error| error.exit());
+/// Parses the command line and selects the command's terminal view.
+fn parse() -> Result<Command, clap::Error> {
+    let matches = matches(std::env::args_os())?;
     views::select(&matches);
-    Cli::from_arg_matches(&matches)
-        .unwrap_or_else(|error| error.exit())
-        .command
+    Ok(Cli::from_arg_matches(&matches)?.command)
+}
+
+/// Prints the help, the version, or the reason why the command line is invalid.
+fn print_usage(usage: clap::Error) -> Result<(), Fatal> {
+    let printed = stdout::print_with(|| usage.print());
+    match usage.use_stderr() {
+        true => Err(Fatal::silent(2)),
+        false => stdout::has_reader(printed).map(drop),
+    }
 }
 
 fn matches(args: impl IntoIterator<Item = OsString>) -> Result<ArgMatches, clap::Error> {

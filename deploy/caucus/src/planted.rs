@@ -7,7 +7,7 @@ use std::process::ExitCode;
 fn main() -> ExitCode {
     let enabled = caucus_planted::enable_from_environment();
     if let Err(why) = enabled.and_then(|_| pauses::enable_from_environment()) {
-        eprintln!("error: {why}");
+        caucus_cli::notice!("error: {why}");
         return ExitCode::from(2);
     }
     caucus::main()

@@ -7,6 +7,7 @@ mod dev;
 mod doctor;
 mod follow;
 mod manual;
+mod output_errors;
 mod recipes;
 mod terminal;
 mod verbatim;

@@ -6,6 +6,7 @@ mod cycles;
 mod discarded_errors;
 mod error_codes;
 mod names;
+mod output;
 mod pages;
 mod profiles;
 mod sandbox;

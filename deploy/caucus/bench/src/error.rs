@@ -41,6 +41,9 @@ pub(crate) enum Error {
         /// The underlying I/O error.
         cause: std::io::Error,
     },
+    /// The report cannot be written.
+    #[error("{0}")]
+    Output(String),
     /// The load generator itself failed.
     #[error("load thread failed: {0}")]
     Thread(String),

@@ -44,6 +44,7 @@ use caucus_cli::fatal::Fatal;
 use caucus_cli::json::value_of;
 use caucus_cli::output::{OutputFormat, print_bytes};
 use caucus_cli::run::block_on_main_thread;
+use caucus_cli::stdout::has_reader;
 
 pub use args::Args;
 use error::Error;
@@ -61,12 +62,11 @@ async fn measure(args: Args, is_development_build: bool) -> Result<(), Error> {
                 "warning: this binary is a development build; measure with the production build of deploy/local/build"
             );
         }
-        // A closed standard output is not an error.
-        _ = print_bytes(text.as_bytes());
+        has_reader(print_bytes(text.as_bytes())).map_err(|error| Error::Output(error.message))
     };
     if let Some(nodes) = args.kubernetes.nodes {
         let report = kubernetes::drive(Arc::clone(&args), nodes).await?;
-        print(render(args.output, report.to_table(), &report));
+        print(render(args.output, report.to_table(), &report))?;
         let unmet = report.unmet();
         return match unmet.is_empty() {
             true => Ok(()),
@@ -75,7 +75,7 @@ async fn measure(args: Args, is_development_build: bool) -> Result<(), Error> {
     }
     if let Some(operation) = args.kubernetes.operation {
         let report = kubernetes::drive_pods(Arc::clone(&args), operation).await?;
-        print(render(args.output, report.to_table(), &report));
+        print(render(args.output, report.to_table(), &report))?;
         let count = report.errors;
         return report
             .first_error
@@ -86,7 +86,7 @@ async fn measure(args: Args, is_development_build: bool) -> Result<(), Error> {
         false => driver::drive(Arc::clone(&args)).await?,
     };
     let report = report::BenchReport::new(&args, &outcome);
-    print(render(args.output, report.to_table(), &report));
+    print(render(args.output, report.to_table(), &report))?;
     match report.requests {
         0 => Err(Error::NoSuccess(report.first_error.unwrap_or_default())),
         _ => Ok(()),

@@ -32,5 +32,5 @@ pub mod txn;
 pub mod views;
 pub mod watch;
 
-pub use caucus_process::{clock, fatal};
+pub use caucus_process::{clock, fatal, stderr, stdout};
 use caucus_process::{secrets, text};

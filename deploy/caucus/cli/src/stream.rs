@@ -1,7 +1,6 @@
 //! Reads the messages of a stream verbatim. A message with invalid UTF-8 does not end the stream: it is decoded
 //! lossily, with a warning.
 
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use caucus_sdk::ResumingStream;
@@ -10,22 +9,26 @@ use serde_json::value::RawValue;
 use crate::endpoints::Cluster;
 use crate::fatal::Fatal;
 use crate::json::{field, fields};
+use crate::output::OutputFormat;
+use crate::stdout::has_reader;
 
-/// Passes the messages of a stream to `show`, with failover between nodes, until `show` breaks or a non-retryable error
-/// occurs. `show` returns the position after which to resume, if the message has one.
+/// Prints the messages of a stream, with failover between nodes, until the reader exits or a non-retryable error occurs.
+/// `id` names the field with the position after which to resume, if the messages have one.
 pub(crate) async fn follow(
     cluster: &Cluster,
     path: &str,
-    mut show: impl FnMut(&Message) -> ControlFlow<(), Option<u64>>,
+    id: Option<&str>,
+    output: OutputFormat,
 ) -> Result<(), Fatal> {
     let endpoints = Arc::new(cluster.connect()?);
     let mut stream = ResumingStream::new(endpoints, path.to_owned(), false);
     loop {
-        let line = stream.next_line().await?;
-        match show(&Message::read(&line)?) {
-            ControlFlow::Continue(Some(position)) => stream.resume_after(position),
-            ControlFlow::Continue(None) => {}
-            ControlFlow::Break(()) => return Ok(()),
+        let message = Message::read(&stream.next_line().await?)?;
+        if !has_reader(output.print_message(&message.text))? {
+            return Ok(());
+        }
+        if let Some(position) = id.and_then(|id| message.number(id)) {
+            stream.resume_after(position);
         }
     }
 }
@@ -50,7 +53,7 @@ impl Message {
         let revision = message.number("revision");
         let revision =
             revision.map_or(String::new(), |revision| format!(" of revision {revision}"));
-        eprintln!(
+        crate::notice!(
             "a value{revision} is not UTF-8: \u{fffd} replaces the invalid bytes; `caucus kv get KEY` \
              returns the raw value"
         );

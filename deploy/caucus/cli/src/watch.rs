@@ -10,6 +10,7 @@ use crate::fatal::Fatal;
 use crate::json::{self, fields};
 use crate::output::{self, cell, print_bytes};
 use crate::request::Query;
+use crate::stdout::has_reader;
 use crate::stream::Message;
 
 /// The interval of progress notifications without `--progress`, in seconds.
@@ -110,8 +111,7 @@ pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
         }
         for message in state.push(message, stream.connections(), STATE_BYTES_MAX) {
             left = left.saturating_sub(changes(&message).len() as u64);
-            // An error means that standard output is closed.
-            if print(&message, args.output).is_err() || left == 0 {
+            if !has_reader(print(&message, args.output))? || left == 0 {
                 return Ok(());
             }
         }

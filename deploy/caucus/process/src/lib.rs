@@ -1,4 +1,4 @@
-//! The interface between a command and its process: the exit code, standard output, input files and the wall clock.
+//! The interface between a command and its process: the exit code, standard streams, input files and the wall clock.
 //!
 //! The server and the client commands both build on this crate, so that neither depends on the other.
 #![allow(clippy::disallowed_methods, reason = "a command uses the real clock")]
@@ -8,6 +8,7 @@ pub mod escape;
 pub mod fatal;
 pub mod key_file;
 pub mod secrets;
+pub mod stderr;
 pub mod stdout;
 pub mod text;
 

@@ -1,4 +1,10 @@
-//! Standard output, which may be a terminal.
+//! Standard output, which may be a terminal. All commands write through this module, as `tests/tests/tidy/output.rs` checks.
+//!
+//! | failure | result |
+//! |---|---|
+//! | closed pipe (`head` has exited) | exit code 1 without a message; 0 for streams, help and benchmarks |
+//! | closed descriptor (`>&-`) | none, because Rust's runtime opens `/dev/null` in its place |
+//! | any other, such as a full disk | exit code 1 with the cause |
 
 use std::io::{self, IsTerminal as _, Write as _, stdout};
 
@@ -25,10 +31,27 @@ pub fn print_bytes(bytes: &[u8]) -> Result<(), Fatal> {
 
 /// Writes to standard output. A closed pipe (`| head`) ends the process without a message.
 pub fn print_verbatim(bytes: &[u8]) -> Result<(), Fatal> {
-    let mut out = stdout().lock();
-    match out.write_all(bytes).and_then(|()| out.flush()) {
+    print_with(|| stdout().write_all(bytes))
+}
+
+/// Like [`print_verbatim`], for a library that writes to standard output itself.
+pub fn print_with(write: impl FnOnce() -> io::Result<()>) -> Result<(), Fatal> {
+    match write().and_then(|()| stdout().flush()) {
         Ok(()) => Ok(()),
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Err(Fatal::silent(1)),
         Err(error) => Err(Fatal::failed(format!("standard output: {error}"))),
     }
+}
+
+/// Takes the result of a print, and returns `false` for a closed pipe, which is the usual end of a stream.
+pub fn has_reader(printed: Result<(), Fatal>) -> Result<bool, Fatal> {
+    match printed {
+        Err(error) if error.message.is_empty() => Ok(false),
+        printed => printed.map(|()| true),
+    }
+}
+
+/// Returns a writer for an archive. The caller must flush it and report a closed pipe, because a partial archive is useless.
+pub fn archive_writer() -> impl io::Write {
+    io::BufWriter::new(stdout())
 }

@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use caucus_process::fatal::Fatal;
+use caucus_process::stderr;
+use caucus_process::stdout::print_bytes;
 use caucus_tls::{Identity, is_ca, names_issuer};
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa,
@@ -53,8 +55,9 @@ pub fn run(args: &Args) -> Result<(), Fatal> {
     let valid = Duration::days(i64::from(args.days));
     make(&args.dir, &host_names(&args.host)?, &args.client, valid)?;
     let dir = args.dir.display();
-    println!("{dir}/ca.crt {dir}/node.crt {dir}/node.key {dir}/client.crt {dir}/client.key");
-    Ok(())
+    let paths =
+        format!("{dir}/ca.crt {dir}/node.crt {dir}/node.key {dir}/client.crt {dir}/client.key\n");
+    print_bytes(paths.as_bytes())
 }
 
 /// Checks the values of `--host`. A name with a port or a scheme would never match a host.
@@ -144,10 +147,10 @@ fn existing_issuer(files: &Identity) -> Result<Issuer<'static, KeyPair>, Fatal> 
     let (cert, key) = files.read_ca().map_err(Fatal::setup)?;
     // Caucus trusts any certificate that it is given as a CA, so the result may still serve its purpose.
     if !is_ca(&cert) {
-        eprintln!(
+        stderr::write_line(&format!(
             "warning: {} is not marked as a CA (basicConstraints CA:TRUE); other TLS clients may reject the certificates that it signs",
             files.cert.display()
-        );
+        ));
     }
     let pair = KeyPair::try_from(&key).map_err(|error| failed(&files.key, error))?;
     let issuer = Issuer::from_ca_cert_der(&cert, pair);

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use caucus_process::fatal::Fatal;
 use caucus_process::listed;
+use caucus_process::stderr;
 use caucus_process::stdout::print_bytes;
 use rustix::process::{
     Pid, Resource, Rlimit, Signal, getppid, getrlimit, set_parent_process_death_signal, setrlimit,
@@ -164,7 +165,7 @@ pub fn config(command: ConfigCommand) -> Result<(), Fatal> {
         ConfigCommand::Check(args) => {
             let (config, warnings) = layers(args)?.check_with_warnings()?;
             for warning in warnings {
-                eprintln!("warning: {warning}");
+                stderr::write_line(&format!("warning: {warning}"));
             }
             print_bytes(config.redacted().to_toml().as_bytes())
         }
@@ -175,7 +176,7 @@ pub fn config(command: ConfigCommand) -> Result<(), Fatal> {
 pub fn check_environment() -> Result<(), Fatal> {
     let (_, warnings) = config::file_and_environment(None)?.check_with_warnings()?;
     for warning in warnings {
-        eprintln!("warning: {warning}");
+        stderr::write_line(&format!("warning: {warning}"));
     }
     Ok(())
 }

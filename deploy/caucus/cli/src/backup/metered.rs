@@ -105,7 +105,7 @@ impl RestoreTarget for Metered<'_> {
             if let Some(line) = self.count(bytes, Instant::now())
                 && self.bar.is_hidden()
             {
-                eprintln!("{line}");
+                crate::notice!("{line}");
             }
             Ok(())
         })

@@ -143,7 +143,7 @@ async fn create(args: CreateArgs) -> Result<(), Fatal> {
     let mut source = Remote::new(args.target.cluster.connect()?);
     source.bar = bar.clone();
     if args.place == "-" {
-        let out = std::io::BufWriter::new(std::io::stdout());
+        let out = crate::stdout::archive_writer();
         let made = caucus_backup::write_tar(out, &source, &backup_options).await?;
         bar.finish_and_clear();
         notice!(

@@ -67,7 +67,7 @@ pub(super) async fn status(target: &ClientArgs, wait: &WaitArgs) -> Result<(), F
             print_bytes(table::status_text(&cluster).as_bytes())?;
             // Scripts rely on the lines of the standard output.
             for warning in items(&cluster["warnings"]) {
-                eprintln!("warning: {}", plain(&warning["problem"]));
+                crate::notice!("warning: {}", plain(&warning["problem"]));
             }
             if let Some(line) = views::follow_summary(&cluster) {
                 notice!("{line}");

@@ -132,7 +132,7 @@ fn credentials(given: &str) -> Result<(String, String), Fatal> {
     let (name, terminal) = (trimmed(given), console::Term::stderr());
     let mut password = trimmed(&std::env::var("CAUCUS_FROM_PASSWORD").unwrap_or_default());
     if password.is_empty() && stdin().is_terminal() && terminal.is_term() {
-        eprint!("Password for the source: ");
+        crate::stderr::write_prompt("Password for the source: ")?;
         password = terminal.read_secure_line().map_err(Fatal::failed)?;
     }
     match password.is_empty() {

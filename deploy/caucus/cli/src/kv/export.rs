@@ -60,9 +60,9 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
         }
     }
     drop(bar);
-    eprintln!("exported {count} keys");
+    crate::notice!("exported {count} keys");
     if leased > 0 {
-        eprintln!(
+        crate::notice!(
             "{leased} of them have a lease, which is not exported: --skip-leased omits such keys"
         );
     }

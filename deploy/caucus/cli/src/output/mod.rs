@@ -79,8 +79,8 @@ impl OutputFormat {
 pub(crate) fn print_preview(preview: &impl Serialize, plain: &str) -> Result<(), Fatal> {
     let preview = serde_json::value::to_raw_value(preview).map_err(Fatal::failed)?;
     match views::render(&preview).filter(|_| terminal::stderr_is_active()) {
-        Some(screen) => eprintln!("{}", screen.text()),
-        None => eprint!("{plain}"),
+        Some(screen) => crate::stderr::write_line(screen.text()),
+        None => crate::stderr::write(plain),
     }
     Ok(())
 }

@@ -1,14 +1,12 @@
 //! Sends the requests of the recipe commands and prints their responses.
 
-use std::ops::ControlFlow;
-
 use serde_json::json;
 
 use crate::endpoints::{Ask, Cluster};
 use crate::fatal::Fatal;
 use crate::output::OutputFormat;
 use crate::request::{Query, get};
-use crate::stream::{self, Message};
+use crate::stream;
 
 /// The cluster to connect to and the output format.
 #[derive(Debug, clap::Args)]
@@ -68,11 +66,6 @@ impl RecipeArgs {
     /// Prints the messages of a stream until it is interrupted or gets a non-retryable error. `id` names the message
     /// field that holds the resume position, if there is one.
     pub(super) async fn follow(&self, path: &str, id: Option<&str>) -> Result<(), Fatal> {
-        let show = |message: &Message| match self.output.print_message(&message.text) {
-            Ok(()) => ControlFlow::Continue(id.and_then(|id| message.number(id))),
-            // Standard output is closed.
-            Err(_) => ControlFlow::Break(()),
-        };
-        stream::follow(&self.cluster, path, show).await
+        stream::follow(&self.cluster, path, id, self.output).await
     }
 }

@@ -13,6 +13,7 @@ use super::request::RecipeArgs;
 use crate::fatal::Fatal;
 use crate::json::{Object, value_of};
 use crate::request::{check_size, delete, get, post, put};
+use crate::stdout::has_reader;
 use crate::stream::Message;
 use crate::text;
 
@@ -240,8 +241,7 @@ async fn subscribe(
     };
     loop {
         let message = Message::read(&stream.next_line().await?)?;
-        if target.output.print_message(&message.text).is_err() {
-            // Standard output is closed.
+        if !has_reader(target.output.print_message(&message.text))? {
             return Ok(());
         }
     }

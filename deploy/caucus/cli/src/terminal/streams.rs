@@ -2,6 +2,7 @@
 
 use std::io::{IsTerminal as _, stderr, stdin};
 
+use caucus_process::stderr::{write_line, write_prompt};
 use caucus_process::stdout::{is_active, is_set};
 use console::Term;
 
@@ -48,7 +49,7 @@ pub(crate) fn prompt(question: &str, refusal: &str) -> Result<String, Fatal> {
     if !stdin().is_terminal() {
         return Err(Fatal::setup(format!("nothing was changed: {refusal}")));
     }
-    eprint!("{question} ");
+    write_prompt(&format!("{question} "))?;
     let mut answer = String::new();
     stdin().read_line(&mut answer).map_err(Fatal::failed)?;
     Ok(answer.trim().to_owned())
@@ -57,18 +58,18 @@ pub(crate) fn prompt(question: &str, refusal: &str) -> Result<String, Fatal> {
 /// Prints a line to standard error. On a terminal, control characters are escaped and the severity is colored.
 pub fn print_notice(message: &str) {
     if !stderr_is_active() {
-        return eprintln!("{message}");
+        return write_line(message);
     }
     let message = escape_bytes(message.as_bytes());
     for (label, tone) in [("error:", Tone::Bad), ("warning:", Tone::Warning)] {
         if let Some(rest) = message.strip_prefix(label) {
-            return eprintln!("{}{rest}", Screen::new().paint(tone, label));
+            return write_line(&format!("{}{rest}", Screen::new().paint(tone, label)));
         }
     }
-    eprintln!("{message}");
+    write_line(&message);
 }
 
-/// Like `eprintln!`, for a message that may quote keys, values or names.
+/// Formats a line for standard error, which may quote keys, values or names.
 #[macro_export]
 macro_rules! notice {
     ($($argument:tt)+) => {

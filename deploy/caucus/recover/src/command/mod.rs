@@ -14,6 +14,7 @@ use caucus_cli::fatal::Fatal;
 use caucus_cli::notice;
 use caucus_cli::output::{OutputFormat, print_bytes};
 use caucus_cli::run::block_on_main_thread;
+use caucus_cli::stderr;
 use caucus_engine::Engine;
 use caucus_engine::rocks::{Options, RocksEngine};
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
@@ -110,7 +111,7 @@ pub fn run(args: RecoverArgs) -> Result<(), Fatal> {
     if let Some(to) = to {
         if !args.yes {
             if !is_table {
-                eprint!("{}", text::describe(report, &cluster));
+                stderr::write(&text::describe(report, &cluster));
             }
             confirm(to)?;
         }
@@ -206,11 +207,11 @@ fn bar(length: u64, template: &str) -> ProgressBar {
 }
 
 fn confirm(to: &str) -> Result<(), Fatal> {
-    eprint!("Write this state as a backup to {to}? [y/N] ");
+    stderr::write_prompt(&format!("Write this state as a backup to {to}? [y/N] "))?;
     let mut answer = String::new();
     let length = io::stdin().read_line(&mut answer).map_err(Fatal::failed)?;
     if length == 0 || !io::stdin().is_terminal() {
-        eprintln!();
+        stderr::write("\n");
     }
     match answer.trim().to_ascii_lowercase().as_str() {
         "y" | "yes" => Ok(()),

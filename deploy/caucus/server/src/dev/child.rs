@@ -8,6 +8,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitStatus, Stdio};
 
 use caucus_process::fatal::Fatal;
+use caucus_process::stderr;
 use caucus_sync::watch;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, AsyncRead, BufReader};
@@ -128,7 +129,7 @@ async fn relay(node: u32, errors: impl AsyncRead + Unpin) -> Option<String> {
     while let Ok(Some(line)) = lines.next_line().await {
         match line.strip_prefix("error: ") {
             Some(error) => last = Some(error.to_owned()),
-            None => eprintln!("[node {node}] {line}"),
+            None => stderr::write_line(&format!("[node {node}] {line}")),
         }
     }
     last

@@ -19,6 +19,7 @@ mod supervisor;
 use std::path::PathBuf;
 
 use caucus_process::fatal::Fatal;
+use caucus_process::stdout::print_bytes;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cert;
@@ -85,8 +86,8 @@ pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
         exit_with_parent(parent)?;
     }
     if args.add_node {
-        println!("{}", add_node::request(&args.data_dir).await?);
-        return Ok(());
+        let added = add_node::request(&args.data_dir).await?;
+        return print_bytes(format!("{added}\n").as_bytes());
     }
     let mut interrupt = signal(SignalKind::interrupt()).map_err(Fatal::failed)?;
     let mut terminate = signal(SignalKind::terminate()).map_err(Fatal::failed)?;

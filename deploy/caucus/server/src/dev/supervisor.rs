@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use caucus_process::fatal::Fatal;
+use caucus_process::stderr;
+use caucus_process::stdout::print_bytes;
 use caucus_sdk::{ClientFiles, Endpoints, Identity};
 use caucus_sync::watch;
 use tokio::sync::mpsc;
@@ -57,14 +59,14 @@ impl DevSupervisor {
             if is_member || self.running.is_empty() {
                 return Err(error);
             }
-            eprintln!("{}", error.message);
+            stderr::write_line(&error.message);
         }
         let url = self.running[0].url();
-        println!("ready {url}");
-        eprint!("{}", hints::next_steps(&self.args, &url));
+        print_bytes(format!("ready {url}\n").as_bytes())?;
+        stderr::write(&hints::next_steps(&self.args, &url));
         while !self.running.is_empty() {
             tokio::select! {
-                (_, end) = self.next_exit() => eprintln!("{}", end.message),
+                (_, end) = self.next_exit() => stderr::write_line(&end.message),
                 () = requests.receive() => requests.respond(self.add_node().await),
             }
         }
@@ -73,7 +75,7 @@ impl DevSupervisor {
 
     fn start(&mut self, place: DevNode) -> Result<(), Fatal> {
         let pid = child::start(&place, self.stop.subscribe(), self.ended.clone())?;
-        eprintln!("node {} pid {pid} {}", place.id, place.url());
+        stderr::write_line(&format!("node {} pid {pid} {}", place.id, place.url()));
         self.running.push(place);
         Ok(())
     }
@@ -99,7 +101,7 @@ impl DevSupervisor {
             if is_awaited(id) {
                 return Ok(Some((id, end)));
             }
-            eprintln!("{}", end.message);
+            stderr::write_line(&end.message);
         }
     }
 
@@ -117,7 +119,7 @@ impl DevSupervisor {
             self.start(place)?;
             let started = timeout(READY_TIMEOUT, self.await_ready(Some(id))).await;
             if let Ok(Ok(Some((_, end)))) = &started {
-                eprintln!("{}", end.message);
+                stderr::write_line(&end.message);
             }
             match started {
                 Ok(Ok(None)) => return Ok(format!("Node {id} is ready at {url}.")),
@@ -151,7 +153,7 @@ impl DevSupervisor {
         while !self.running.is_empty() {
             let (_, end) = self.next_exit().await;
             if child::is_crash(&end) {
-                eprintln!("{}", end.message);
+                stderr::write_line(&end.message);
             }
         }
     }
