@@ -49,7 +49,7 @@ impl Client {
         Ok(Client::of(Endpoints::new(endpoints, TIMEOUT_DEFAULT)?))
     }
 
-    /// Like `new`, with the CA and client certificate files for `https://` endpoints.
+    /// Like `new`, with the CA and client certificate files for `https://` endpoints. New connections use renewed files.
     pub fn with_tls(endpoints: &[String], files: &ClientFiles) -> Result<Client, BadEndpoint> {
         let endpoints = Endpoints::with_tls(endpoints, TIMEOUT_DEFAULT, files)?;
         Ok(Client::of(endpoints))

@@ -180,13 +180,13 @@ impl Endpoints {
         Endpoints::with_tls(bases, timeout, &ClientFiles::default())
     }
 
-    /// Like `new`, with the CA and client certificate files for `https://` endpoints.
+    /// Like `new`, with the CA and client certificate files for `https://` endpoints. New connections use renewed files.
     pub fn with_tls(
         bases: &[String],
         timeout: Duration,
         files: &ClientFiles,
     ) -> Result<Endpoints, BadEndpoint> {
-        Endpoints::with_tls_config(bases, timeout, &|| files.config())
+        Endpoints::with_tls_config(bases, timeout, &|| files.reloading_config())
     }
 
     /// Like `new`, with a function that builds the TLS configuration. It is called only for `https://` endpoints.

@@ -16,4 +16,5 @@ mod routes;
 mod splits;
 mod startup;
 mod tls;
+mod tls_renewal;
 mod traces;

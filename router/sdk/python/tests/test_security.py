@@ -57,6 +57,32 @@ def test_tls_failures_are_reported(secure: Cluster, certs: Path) -> None:
         Client(secure.endpoints[0].replace("https", "http"), ca=certs / "ca.crt")
 
 
+def test_renewed_files_apply_once_they_match(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr("caucus._options._CHECK_INTERVAL", 0)
+    used, renewed = tmp_path / "used", tmp_path / "renewed"
+    for directory in (used, renewed):
+        assert run("cert", "--dir", directory).returncode == 0
+    with contextlib.closing(Cluster(tmp_path, 1, used)) as cluster:
+        cluster.heal()
+        tls: ClientOptions = {
+            "ca": used / "ca.crt",
+            "cert": used / "client.crt",
+            "key": used / "client.key",
+            "timeout": TIMEOUT,
+        }
+        with Client(cluster.endpoints, **tls) as client:
+            (renewed / "client.crt").replace(used / "client.crt")
+            assert [client.increment("/count") for _ in range(2)] == [1, 2]
+            assert caplog.text.count("keeping the current certificates") == 1
+            cluster.kill(0)
+            for file in list(renewed.iterdir()):
+                file.replace(used / file.name)
+            cluster.heal()
+            assert client.increment("/count") == 3
+
+
 def test_a_late_gevent_patch_keeps_certificates_verified(secure: Cluster, certs: Path, tmp_path: Path) -> None:
     """A preloading server creates the client before its worker applies the patch."""
     assert run("cert", "--dir", tmp_path).returncode == 0

@@ -15,6 +15,7 @@ mod explain;
 mod files;
 mod log_budget;
 mod reload;
+mod renewal;
 mod revocation;
 mod server;
 mod subject;

@@ -1,6 +1,6 @@
 //! A value built from files, and rebuilt when they change.
 
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
@@ -38,7 +38,12 @@ struct State<T> {
 }
 
 impl<T> Reloading<T> {
-    pub(crate) fn new(files: Vec<PathBuf>, make: Make<T>) -> Result<Reloading<T>, Error> {
+    pub(crate) fn new(mut files: Vec<PathBuf>, make: Make<T>) -> Result<Reloading<T>, Error> {
+        // A second read of a pipe would wait for another writer.
+        let is_pipe = |file: &PathBuf| file.metadata().is_ok_and(|it| it.file_type().is_fifo());
+        if files.iter().any(is_pipe) {
+            files.clear();
+        }
         // Take the stamps before reading, so that a concurrent change triggers a reload.
         let of = stamps(&files);
         let state = State {
@@ -83,6 +88,12 @@ impl<T> Reloading<T> {
             }
         }
         state.made.clone()
+    }
+}
+
+impl<T> std::fmt::Debug for Reloading<T> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Reloading").finish_non_exhaustive()
     }
 }
 

@@ -1,3 +1,4 @@
+mod renewal;
 mod verification;
 
 use std::fs;

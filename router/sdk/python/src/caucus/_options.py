@@ -5,6 +5,7 @@ import logging
 import os
 import re
 import ssl
+import time
 from collections.abc import Sequence
 
 from yarl import URL
@@ -12,6 +13,9 @@ from yarl import URL
 from caucus._encoding import key_bytes
 
 FilePath = str | os.PathLike[str]
+
+_CHECK_INTERVAL = 1.0
+"""The minimum seconds between checks of the TLS files."""
 
 
 def parse_endpoints(endpoints: str | Sequence[str], default_scheme: str) -> list[str]:
@@ -51,19 +55,45 @@ def authorization(user: str | None, password: str | None, token: str | None) -> 
 
 
 class TlsFiles:
-    """The CA file and the client certificate."""
+    """The CA file and the client certificate, which are reloaded when they change."""
 
     def __init__(self, ca: FilePath | None, cert: FilePath | None, key: FilePath | None) -> None:
         if cert is None and key is not None:
             raise ValueError("`key` requires `cert`")
         self._files = [None if path is None else os.path.abspath(path) for path in (ca, cert, key)]
+        # The stamps precede the read, so that a concurrent change causes a reload.
+        self._loaded = self._seen = self._stamps()
         self._context = self._load()
+        self._checked_at = time.monotonic()
+        # A second read of a pipe would wait for another writer.
+        self._can_reload = all(os.path.isfile(path) for path in self._files if path)
 
     def context(self) -> ssl.SSLContext:
         # gevent replaces the class, and aiohttp verifies no certificate if the context is an instance of the former class.
         if not isinstance(self._context, ssl.SSLContext):
             self._context = self._load()
+        if self._can_reload and time.monotonic() - self._checked_at >= _CHECK_INTERVAL:
+            self._checked_at = time.monotonic()
+            self._reload()
         return self._context
+
+    def _reload(self) -> None:
+        stamps = self._stamps()
+        try:
+            if stamps != self._loaded:
+                self._context, self._loaded = self._load(), stamps
+        except ValueError as error:
+            # Only one of the files may have been replaced so far. The next check tries again.
+            if stamps != self._seen:
+                logging.getLogger("caucus").warning("%s; keeping the current certificates", error)
+        self._seen = stamps
+
+    def _stamps(self) -> list[tuple[int, int, int]]:
+        try:
+            found = [os.stat(path) for path in self._files if path]
+        except OSError:
+            return []
+        return [(file.st_ino, file.st_mtime_ns, file.st_size) for file in found]
 
     def _load(self) -> ssl.SSLContext:
         ca, cert, key = self._files
