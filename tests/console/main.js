@@ -11,6 +11,7 @@ import { enablesAuthentication, managesQuotas, managesRoles, restrictsAUser } fr
 import { complaints, displayed, launch, open } from './browser.js';
 import { start } from './cluster.js';
 import { filtersServices, seesAStandby, seesInvisibleCharacters, seesResourceUsage } from './display.js';
+import { seesAFollowerProblem, seesBackups, seesHolds } from './history.js';
 import { addsAGroup, addsASchema, editsAKey, putsAKey, rollsBack } from './newcomer.js';
 import { browsesABusyDirectory, filtersEvents, findsLoad, seesANodeFail } from './operator.js';
 
@@ -38,6 +39,9 @@ try {
     ['sees invisible characters and long text', () => seesInvisibleCharacters(page, cluster.nodes[2])],
     ['filters services by health and tag', () => filtersServices(page, cluster.nodes[2])],
     ['sees group sizes, CPU and memory', () => seesResourceUsage(page)],
+    ['sees a hold, which a compaction breaks', () => seesHolds(program)],
+    ['sees the problem of a follower in its health', () => seesAFollowerProblem(cluster.nodes[2])],
+    ['sees which revisions the backups cover', () => seesBackups(cluster.nodes[2])],
     ['opens the console of a standby', () => seesAStandby(program, cluster.nodes[2])],
     ['enables authentication, and signs in', () => enablesAuthentication(page, other)],
     ['manages roles and users', () => managesRoles(page, cluster.nodes[2])],

@@ -42,6 +42,7 @@ assets! {
     "exact.js" "exact.js" SCRIPT,
     "follow.js" "follow.js" SCRIPT,
     "form.js" "form.js" SCRIPT,
+    "holds.js" "holds.js" SCRIPT,
     "hot.js" "hot.js" SCRIPT,
     "key.js" "key.js" SCRIPT,
     "keys.js" "keys.js" SCRIPT,

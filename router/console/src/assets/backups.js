@@ -38,7 +38,7 @@ function draw({ place, every_minutes: minutes, backups, cluster, failure }) {
   return [
     h('p', null, state, ` Every ${minutes} minutes an incremental backup is written to `, h('code', null, place), '.', cause),
     table(
-      'Newest first. You can restore to any revision between the first and the last backup',
+      'Newest first. A restore can reach the revision of a full backup, or any revision that its incremental backups cover',
       [
         { head: 'Time', cell: (backup) => moment(Date.parse(backup.time)) },
         { head: 'Cluster', cell: (backup) => (isOwn(backup) ? 'this cluster' : backup.cluster.slice(0, 8)) },

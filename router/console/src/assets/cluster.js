@@ -1,9 +1,10 @@
 // @ts-check
-/** The cluster page: health, nodes and groups. */
+/** The cluster page: health, nodes, groups and history holds. */
 
 import { curl, get } from './api.js';
 import { colour } from './colours.js';
 import { followBanner, followSection } from './follow.js';
+import { holdsSection } from './holds.js';
 import { every, polled, to } from './page.js';
 import { getReport, nodeLink } from './reports.js';
 import { permissions } from './session.js';
@@ -20,6 +21,8 @@ const STATES = {
   degraded: ['warn', 'All requests are served, but the cluster needs attention.'],
   unavailable: ['bad', 'Some requests fail.'],
 };
+/** @type {['warn', string]} */
+const ATTENTION = ['warn', 'The nodes and groups work, but a problem needs attention.'];
 
 /** @param {import('./page.js').Page} page */
 export async function show({ root, signal, ...page }) {
@@ -31,6 +34,7 @@ export async function show({ root, signal, ...page }) {
   );
   const followStatus = polled('/v1/follow', REFRESH_SLOW, signal, () => Boolean(cluster?.follow));
   const traffic = polled('/v1/traffic', REFRESH_SLOW, signal);
+  const holds = polled('/v1/holds', REFRESH_SLOW, signal);
   const draw = () =>
     patch(
       root,
@@ -40,6 +44,7 @@ export async function show({ root, signal, ...page }) {
       h('section', null, h('h2', null, 'Nodes'), nodes(cluster, traffic()?.nodes ?? [])),
       h('section', null, h('h2', null, 'Groups'), groups(cluster, pager)),
       cliHint('caucus cluster', curl('/v1/cluster')),
+      holds() && holdsSection(holds()),
     );
   await every({ root, signal, ...page }, REFRESH, async () => {
     const [all, placement] = await Promise.all([getReport('/v1/cluster', signal), get('/v1/groups/0', signal)]);
@@ -51,7 +56,9 @@ export async function show({ root, signal, ...page }) {
 /** @param {any} cluster */
 function health({ status, tolerates, ...cluster }) {
   const problems = [...cluster.problems, ...(cluster.warnings ?? [])];
-  const [kind, meaning] = STATES[status] ?? ['warn', ''];
+  // The status covers only nodes and groups. Warnings and the problem of a follower do not change it.
+  const needsAttention = status === 'healthy' && (problems.length > 0 || cluster.follow?.problem);
+  const [kind, meaning] = needsAttention ? ATTENTION : (STATES[status] ?? ['warn', '']);
   const problem = (/** @type {any} */ found) =>
     h(
       'li',
