@@ -20,7 +20,7 @@ const COMMANDS: [(&str, i32); 11] = [
     ("version", 1),
     ("cert --dir certs", 1),
     ("kv list /k/", 1),
-    ("kv export /k/", 1),
+    ("kv export", 1),
     ("lock job", 1),
 ];
 
@@ -78,7 +78,7 @@ fn failed_output_is_reported_unless_its_reader_has_exited() {
 fn lost_messages_and_closed_descriptors_keep_the_exit_code() {
     let cluster = start();
     for (args, code) in [
-        ("kv export /k/", 0),
+        ("kv export", 0),
         ("backup create -", 0),
         ("kv get /none", 1),
         ("server --config none.toml", 2),

@@ -31,11 +31,21 @@ const PRINTS: [&str; 5] = [
 ];
 const DISCARDS: [&str; 6] = ["_ = ", "drop(", ".is_err()", ".is_ok()", ".ok()", "match "];
 
+/// Queries of a stream, and the start of the server's log queue.
+const HARMLESS: [&str; 4] = [
+    "().is_terminal",
+    "Term::std",
+    "use_stderr",
+    "STDERR.start(std::io::stderr",
+];
+
 /// Whether a line writes to a stream directly, or replaces the error of a print.
 fn is_unchecked(line: &str) -> bool {
-    let line = line.replace("().is_terminal", "").replace("Term::std", "");
+    let line = HARMLESS
+        .iter()
+        .fold(line.to_owned(), |line, it| line.replace(it, " "));
     let has = |patterns: &[&str]| patterns.iter().any(|it| line.contains(it));
-    has(&DIRECT) || (has(&PRINTS) && has(&DISCARDS) && !has(&["fingerprint("]))
+    has(&DIRECT) || (has(&PRINTS) && has(&DISCARDS))
 }
 
 fn is_product(path: &str) -> bool {
