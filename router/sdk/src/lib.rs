@@ -62,6 +62,7 @@ pub use hints::{AddressFilter, HintPolicy, Hints};
 pub use lease::Lease;
 pub use lines::Lines;
 pub use lock::{Lock, LockRequest};
+pub use rustls::ClientConfig;
 pub use stream::ResumingStream;
 pub use topic::TopicStream;
 pub use watch::Watch;

@@ -48,6 +48,21 @@ fn running_commands_use_renewed_certificates() {
 }
 
 #[test]
+fn a_half_renewed_pair_does_not_end_a_command_that_connects_again() {
+    let site = Site::start_without_users(1, SETTINGS);
+    let mut top = ChildProcess::start(client(&site, "top --every 1s -o json"), site.dir(), "top");
+    let reports = |top: &ChildProcess| top.stdout().matches("\n\n").count();
+    wait_until("the first report", LIMIT, || reports(&top) > 0);
+    std::fs::copy(site.path("certs/node.key"), site.path("certs/client.key"))
+        .expect("the key exists");
+    let before = reports(&top);
+    wait_until("two more reports", LIMIT, || {
+        assert_eq!(top.ended(), None, "{}", top.stderr());
+        reports(&top) >= before + 2
+    });
+}
+
+#[test]
 fn a_repeated_follow_command_installs_renewed_certificates() {
     let [mut primary, standby] = [SETTINGS; 2].map(|it| Site::start_without_users(1, it));
     let (url, certs) = (primary.url(1), primary.path("certs"));

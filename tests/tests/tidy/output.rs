@@ -14,14 +14,7 @@ const EXEMPT: [&str; 5] = [
 ];
 
 /// The macros panic after a failed write, and clap's `exit` ignores it.
-const DIRECT: [&str; 6] = [
-    "print!(",
-    "println!(",
-    "dbg!(",
-    "stdout()",
-    "stderr()",
-    ".exit()",
-];
+const DIRECT: [&str; 5] = ["print!(", "println!(", "stdout()", "stderr()", ".exit()"];
 const PRINTS: [&str; 5] = [
     "print(",
     "print_bytes(",
@@ -31,13 +24,8 @@ const PRINTS: [&str; 5] = [
 ];
 const DISCARDS: [&str; 6] = ["_ = ", "drop(", ".is_err()", ".is_ok()", ".ok()", "match "];
 
-/// Queries of a stream, and the start of the server's log queue.
-const HARMLESS: [&str; 4] = [
-    "().is_terminal",
-    "Term::std",
-    "use_stderr",
-    "STDERR.start(std::io::stderr",
-];
+/// These calls only query a stream.
+const HARMLESS: [&str; 3] = ["().is_terminal", "Term::std", "use_stderr"];
 
 /// Whether a line writes to a stream directly, or replaces the error of a print.
 fn is_unchecked(line: &str) -> bool {

@@ -3,11 +3,12 @@
 mod sign_in;
 mod tls;
 
+use std::sync::OnceLock;
 use std::time::Duration;
 
 pub use caucus_process::listed;
-use caucus_sdk::ClientFiles;
 pub use caucus_sdk::{Ask, Endpoints, Error, Problem};
+use caucus_sdk::{ClientConfig, ClientFiles};
 use clap::error::ErrorKind;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 
@@ -137,7 +138,15 @@ pub(crate) fn connect(
     timeout: Duration,
     files: &ClientFiles,
 ) -> Result<Endpoints, Fatal> {
-    let endpoints = Endpoints::with_tls(bases, timeout, files);
+    // A command that connects again must not fail on files that are being renewed, so it keeps its first configuration.
+    static FIRST: OnceLock<(ClientFiles, ClientConfig)> = OnceLock::new();
+    let config = || match FIRST.get() {
+        Some((loaded, config)) if loaded == files => Ok(config.clone()),
+        _ => files.reloading_config().inspect(|config| {
+            FIRST.get_or_init(|| (files.clone(), config.clone()));
+        }),
+    };
+    let endpoints = Endpoints::with_tls_config(bases, timeout, &config);
     // A TLS error names its file.
     endpoints.map_err(|bad| match bad.is_tls() {
         true => Fatal::setup(bad.to_string()),
