@@ -32,6 +32,7 @@ pub(crate) struct CompiledSchema {
     operand_bytes: usize,
     /// The type that the schema describes, if text does not match it.
     other_type: Option<&'static str>,
+    has_annex_b: bool,
 }
 
 impl CompiledSchema {
@@ -46,12 +47,16 @@ impl CompiledSchema {
         let path = job.path.clone();
         let compiled = budget.run(|| {
             let compiled = CompiledSchema::compile(job)?;
-            let is_admitted = job.admission != Admission::Portable || portable::check(&job.schema);
-            Ok::<_, String>(is_admitted.then_some(compiled))
+            let missing_level = match job.admission {
+                Admission::Portable | Admission::StrictPatterns if compiled.has_annex_b => Some(13),
+                Admission::Portable => (!portable::check(&job.schema)).then_some(12),
+                Admission::Stored | Admission::New | Admission::StrictPatterns => None,
+            };
+            Ok::<_, String>((compiled, missing_level))
         });
         match compiled {
-            Ok(Ok(Some(compiled))) => Ok(compiled),
-            Ok(Ok(None)) => Err(Error::NotPortable { path }),
+            Ok(Ok((compiled, None))) => Ok(compiled),
+            Ok(Ok((_, Some(level)))) => Err(Error::NotPortable { path, level }),
             Ok(Err(why)) => {
                 let why = printable(&why);
                 Err(Error::InvalidSchema { path, why })
@@ -75,7 +80,7 @@ impl CompiledSchema {
             values.for_each(|(value, _)| add_names(&value, names));
         });
         let linked = linked::write(&all, &patterns)?;
-        let lengths = patterns.lengths;
+        let (lengths, has_annex_b) = (patterns.lengths, patterns.has_annex_b);
         let validator = patterns
             .into_options()
             .build(timed(&linked))
@@ -88,6 +93,7 @@ impl CompiledSchema {
         Ok(CompiledSchema {
             validator,
             lengths,
+            has_annex_b,
             other_type: text::other_type(&all),
             pointer_bytes: pointers.max().unwrap_or(0) + linked::PREFIX_BYTES + names_bytes,
             operand_bytes: operands

@@ -33,6 +33,8 @@ pub enum Admission {
     Stored,
     /// The schema is new.
     New,
+    /// The schema is new, and nodes below format level 13 must be able to compile it.
+    StrictPatterns,
     /// The schema is new, and nodes below format level 12 must be able to compile it.
     Portable,
 }
@@ -60,10 +62,12 @@ pub enum Error {
         why: String,
     },
     /// A node of an earlier release would reject all publications under this schema.
-    #[error("the schema of `{path}` requires format level 12; see `caucus cluster upgrade`")]
+    #[error("the schema of `{path}` requires format level {level}; see `caucus cluster upgrade`")]
     NotPortable {
         /// The path of the schema.
         path: String,
+        /// The lowest format level at which all nodes can compile the schema.
+        level: u32,
     },
     /// Values violate their schemas.
     #[error("{0}")]

@@ -7,6 +7,7 @@
 //!  structure    finds the subschemas in use, and bounds the work and the stack depth between two accesses to the value
 //!  patterns     bounds the size of regular expressions, and the length of the strings that they match
 //!  interpreter  matches the patterns that the validator's engine rejects, such as those with lookaround
+//!  annex_b      rewrites JavaScript's lenient pattern syntax for the interpreter
 //!  linked       writes the schema that the validator compiles, which has only resolved references
 //!  metered      checks the deadline and the memory of errors at each access to the value
 //! ```
@@ -16,6 +17,7 @@
 )]
 
 mod ambiguity;
+mod annex_b;
 mod compiled;
 mod interpreter;
 mod job;

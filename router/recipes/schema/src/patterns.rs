@@ -10,6 +10,7 @@ use std::sync::Arc;
 use jsonschema::{Keyword, PatternOptions, Regex, Retrieve, ValidationError, ValidationOptions};
 use serde_json::{Map, Value, json};
 
+use crate::annex_b;
 use crate::interpreter::Interpreted;
 use crate::metered::{Exceeded, Metered, timed};
 use crate::structure::Subschema;
@@ -49,6 +50,8 @@ impl LengthLimits {
 /// The patterns of a schema.
 pub(crate) struct Patterns<'a> {
     pub(crate) lengths: LengthLimits,
+    /// Whether a pattern is valid only under Annex B of ECMA-262.
+    pub(crate) has_annex_b: bool,
     /// The size class of each pattern; 0 if it is interpreted.
     sizes: HashMap<&'a str, usize>,
     /// The sum of the size classes, and the same sum over each use of a pattern.
@@ -66,6 +69,7 @@ impl<'a> Patterns<'a> {
     pub(crate) fn check(all: &[Subschema<'a>]) -> Result<Patterns<'a>, String> {
         let mut patterns = Patterns {
             lengths: LengthLimits::NONE,
+            has_annex_b: false,
             sizes: HashMap::new(),
             compiled_bytes: 0,
             used_bytes: 0,
@@ -110,7 +114,10 @@ impl<'a> Patterns<'a> {
             let room = COMPILED_BYTES_MAX.min(TOTAL_BYTES_MAX - self.compiled_bytes);
             let size = compiled_size(pattern, room).unwrap_or(0);
             if size == 0 {
-                let interpreted = Arc::new(Interpreted::new(timed(pattern))?);
+                let interpreted = Arc::new(Interpreted::new(timed(pattern)).or_else(|_| {
+                    self.has_annex_b = true;
+                    Interpreted::new(&annex_b::to_strict(pattern))
+                })?);
                 self.interpreted.insert(pattern.to_owned(), interpreted);
             }
             self.compiled_bytes += size;

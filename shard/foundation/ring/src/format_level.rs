@@ -51,7 +51,7 @@ pub enum FormatLevel {
     /// - Users: new users and their leases record an incarnation, and idempotency keys depend on the user. Attaches
     ///   and revocations name the checked grant. Imports of znodes obey ACLs, and record their importer.
     /// - Recipes: leaders serve latches. The deletion of a large topic writes a tombstone, and a fetched range stores
-    ///   the gap that it has reported.
+    ///   the gap that it has reported. The patterns of a schema may use Annex B of ECMA-262.
     /// - ZooKeeper: batches carry the `mtime` for puts of znodes, and `setData` clears the content type. A session's
     ///   secret depends on its tree. A sequential create with the path `/` waits for locks on the new child.
     /// - Connections: nodes report the limits that they have reached.

@@ -49,6 +49,35 @@ fn patterns_follow_ecma_262() {
 }
 
 #[test]
+fn patterns_may_use_the_syntax_of_annex_b() {
+    for (pattern, matching, other) in [
+        (r"^[\w-.]+$", "a-b.c", "a,b"),
+        (r"^[+-\d]+$", "+-1", ","),
+        (r"^(?!-)[^\s-_]{2}$", "ab", "a-"),
+        (r"^\${[a-z]+}$", "${ab}", "$ab"),
+        (r"^{{.{1,2}}}]$", "{{ab}}]", "{{abc}}]"),
+        (r"^a{,2}$", "a{,2}", "aa"),
+        (r"^\é\i\k\xg\u1[\B\<]$", "éikxgu1<", "éikxgu1b"),
+        (r"^(a)\101\8[\1]\400$", "aA8\u{1} 0", "aA8a 0"),
+        (r"^\c1[\c1]$", "\\c1\u{11}", "c11"),
+        (r"^[\p{L}-.]+$", "é-.", "{"),
+    ] {
+        let schema = json!({"pattern": pattern, "patternProperties": {pattern: false}});
+        assert!(check(&schema, &json!(matching)).is_ok(), "{pattern}");
+        assert!(check(&schema, &json!(other)).is_err(), "{pattern}");
+        assert!(check(&schema, &json!({matching: 1})).is_err(), "{pattern}");
+        assert!(check(&schema, &json!({other: 1})).is_ok(), "{pattern}");
+    }
+    for pattern in [r"[\w-.", "[z-a]", "{1}", "a{2,1}", "a\\", r"a\Z", r"\1{(a)"] {
+        let result = check(&json!({"pattern": pattern}), &json!(1));
+        assert!(
+            matches!(result, Err(Error::InvalidSchema { .. })),
+            "{pattern}"
+        );
+    }
+}
+
+#[test]
 fn lookaround_selects_field_names() {
     let schema = json!({
         "patternProperties": {"^(?!x-)": {"type": "integer"}, "^(?!x)": {"minimum": 1}, "(?<=q)z": false},

@@ -75,6 +75,21 @@ fn new_forms_wait_for_format_level_12() {
 }
 
 #[test]
+fn annex_b_patterns_wait_for_format_level_13() {
+    let schema = json!({"pattern": r"^[\w-.]+$"}).to_string();
+    for admission in [Admission::Portable, Admission::StrictPatterns] {
+        let result = admit(&schema, admission);
+        assert!(
+            matches!(result, Err(Error::NotPortable { level: 13, .. })),
+            "{result:?}"
+        );
+    }
+    assert!(admit(&schema, Admission::New).is_ok());
+    assert!(admit(&schema, Admission::Stored).is_ok());
+    assert!(admit(r#"{"pattern": "^(?!a)"}"#, Admission::StrictPatterns).is_ok());
+}
+
+#[test]
 fn a_stored_schema_is_exempt_from_later_checks() {
     let repeated = r#"{"required": ["a"], "required": []}"#;
     assert!(admit(repeated, Admission::New).is_err());
