@@ -3,6 +3,7 @@
 import argparse
 import json
 import pathlib
+import subprocess
 import time
 import tomllib
 import urllib.error
@@ -18,9 +19,11 @@ VALUES = programs.ROOT / "tests/helm/values"
 # The syntax of TOML, YAML, the shell, Kubernetes and Helm.
 AWKWARD_TEXT = "\"a' $(POD_NAME) $$ `b` \\n: #{{ c }} é"
 OUTAGE_S = 20
+# The first release with a chart, whose image has `PREVIOUS_TAG`.
+PREVIOUS_COMMIT = "633ed463"
 
 
-def install_secure(release: Release) -> None:
+def install_secure(release: Release, chart: pathlib.Path = CHART, values: pathlib.Path = VALUES) -> None:
     """Mutual TLS from cert-manager, authentication, encrypted backups and monitoring."""
     kubelet = release.kubelet
     kubelet.create_secret("root", {"password": f"{AWKWARD_TEXT}\n"})
@@ -29,7 +32,7 @@ def install_secure(release: Release) -> None:
         "metadata": {"name": "backups"},
         "spec": {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}}})
     extra = {"audit": {"file": f"/var/lib/caucus/{AWKWARD_TEXT}"}, "raft": {"log_bytes_max": 134217728}}
-    release.run("helm", "install", "caucus", CHART, "--wait", "--values", VALUES / "secure.yaml",
+    release.run("helm", "install", "caucus", chart, "--wait", "--values", values / "secure.yaml",
                 "--set-json", f"extraConfig={json.dumps(extra)}")
     release.password = AWKWARD_TEXT
     release.writer.start()
@@ -146,6 +149,33 @@ def adoption(release: Release, options: argparse.Namespace) -> None:
     require(release.caucus("auth", "status")["enabled"], "authentication is disabled")
 
 
+def upgrade(release: Release, _: argparse.Namespace) -> None:
+    """A release of the previous chart moves to this chart, with its stored values and with its values files."""
+    def settle(step: str, is_previous: bool = False) -> None:
+        require(release.settle(step, 3) == {1: 1, 2: 2, 3: 3}, f"a node lost its ID in `{step}`")
+        images = {pod.container["image"] for pod in release.servers()}
+        require(all(image.endswith(f":{PREVIOUS_TAG}") == is_previous for image in images), f"`{step}` runs {images}")
+        require(release.caucus("auth", "status")["enabled"], "authentication is disabled")
+
+    directory = release.kubelet.directory
+    archive = subprocess.run(["git", "-C", programs.ROOT, "archive", PREVIOUS_COMMIT, "deploy", "tests/bench/helm-values"],
+                             capture_output=True, check=False)
+    require(archive.returncode == 0, f"this part requires the commit {PREVIOUS_COMMIT}: {archive.stderr.decode()}")
+    subprocess.run(["tar", "-x", "-C", directory], input=archive.stdout, check=True)
+    chart, values = directory / "deploy/helm/caucus", directory / "tests/bench/helm-values"
+    validate(release, [chart / "values.yaml", *sorted(values.glob("*.yaml"))])
+    install_secure(release, chart, values)
+    release.upgrade("--wait")
+    settle("upgrade with --reuse-values")
+    release.run("helm", "rollback", "caucus", "1")
+    settle("rollback to the previous chart", is_previous=True)
+    files = ("--values", chart / "values.yaml", "--values", values / "secure.yaml")
+    release.run("helm", "upgrade", "caucus", CHART, "--wait", *files, "--set", f"image.tag={PREVIOUS_TAG}")
+    settle("upgrade with the previous files and image", is_previous=True)
+    release.run("helm", "upgrade", "caucus", CHART, "--wait", *files)
+    settle("upgrade with the previous files")
+
+
 def argo(release: Release, _: argparse.Namespace) -> None:
     """Without `lookup`, the pre-upgrade hook enforces the rules about the installed release."""
     release.kubelet.issue("peer", [f"*.caucus-nodes.{release.kubelet.namespace}.svc"])
@@ -163,16 +193,20 @@ def argo(release: Release, _: argparse.Namespace) -> None:
     release.verify()
 
 
-def manifests(release: Release, _: argparse.Namespace) -> None:
+def validate(release: Release, files: list[pathlib.Path]) -> None:
     """The API server validates every set of values strictly, including the hooks."""
-    for values in sorted(VALUES.glob("*.yaml")):
+    for values in files:
         file = release.kubelet.directory / values.name
         file.write_text(release.run("helm", "template", values.stem, CHART, "--values", values))
         created = release.run("kubectl", "create", "--dry-run=server", "--validate=strict", "--warnings-as-errors", "-f", file)
         note(f"{values.name}: the API server accepts all {len(created.splitlines())} objects")
 
 
-PARTS = {part.__name__: part for part in (manifests, scaling, interruption, rollout, adoption, argo)}
+def manifests(release: Release, _: argparse.Namespace) -> None:
+    validate(release, sorted(VALUES.glob("*.yaml")))
+
+
+PARTS = {part.__name__: part for part in (manifests, scaling, interruption, rollout, adoption, upgrade, argo)}
 # The address families of each part's pods, if they are not IPv4 alone.
 FAMILIES = {"scaling": ["IPv6"], "rollout": ["IPv6", "IPv4"], "argo": ["IPv6"]}
 
