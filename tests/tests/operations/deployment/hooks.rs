@@ -1,6 +1,7 @@
 //! The lifecycle hooks against the running nodes of `pods.rs`. `tests/helm/run` tests scale-downs, which need the pods' names.
 
 use std::fs;
+use std::process::Command;
 
 use caucus_tests::process::{Finished, finish};
 use caucus_tests::wait::{LIMIT, wait_until};
@@ -19,9 +20,14 @@ pub(super) fn check_all(pods: &mut LoopbackPods) {
 }
 
 fn hook(pods: &LoopbackPods, pod: u16, line: &str) -> Finished {
+    finish(&mut hook_command(pods, pod, line))
+}
+
+fn hook_command(pods: &LoopbackPods, pod: u16, line: &str) -> Command {
     let password = pods.volume(pod).with_file_name("password");
     let mut command = pods.command(pod, line);
-    finish(command.args(["--password-file", plain(&password)]))
+    command.args(["--password-file", plain(&password)]);
+    command
 }
 
 fn pre_upgrade(pods: &LoopbackPods, flags: &str) -> Finished {
@@ -64,10 +70,12 @@ fn check_pre_stop(pods: &mut LoopbackPods) {
     // Pod 3 holds the reservation.
     let brief = format!("{} --delay=0s", stop.replace("=3600s", "=1s"));
     hook(pods, 1, &brief).assert_stderr(0, &["is not safe to stop", "has ended"]);
+    pods.kill(3);
+    let stop = stop.replace("=3600s", "=60s");
+    check_shutdown(pods, &format!("{stop} --delay=0s --shutdown-wait=0s"));
     // A former placement leader would still give a verdict from its last reports, so pod 1 restarts too.
     pods.kill(1);
     pods.kill(2);
-    pods.kill(3);
     pods.start(1);
     wait_until("a check without a verdict", LIMIT, || {
         let log = hook(pods, 1, &brief).stderr;
@@ -77,6 +85,18 @@ fn check_pre_stop(pods: &mut LoopbackPods) {
     pods.start(2);
     pods.start(3);
     pods.await_ready();
+}
+
+/// Pod 3 has stopped, and does not return.
+fn check_shutdown(pods: &LoopbackPods, line: &str) {
+    std::thread::scope(|scope| {
+        for pod in [1, 2] {
+            let mut command = hook_command(pods, pod, line);
+            scope.spawn(move || {
+                finish(&mut command).assert_stderr(0, &["all running nodes are waiting to stop"]);
+            });
+        }
+    });
 }
 
 fn check_enable_auth(pods: &LoopbackPods) {

@@ -10,6 +10,7 @@ mod pre_stop;
 mod pre_upgrade;
 mod prepare_volume;
 mod setting_changes;
+mod shutdown;
 
 use caucus_process::block_on_main_thread;
 

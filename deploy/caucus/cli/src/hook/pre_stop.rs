@@ -8,6 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use super::client::{HookConnection, send};
 use super::identity::RegisteredNode;
+use super::shutdown;
 use crate::endpoints::{Endpoints, Error};
 use crate::fatal::Fatal;
 use crate::notice;
@@ -29,6 +30,10 @@ pub struct Args {
     /// The longest wait for a quorum without the node.
     #[arg(long, value_name = "DURATION", value_parser = crate::times::duration)]
     quorum_wait: Duration,
+
+    /// The longest wait for a stopped node to return while all other nodes are waiting to stop.
+    #[arg(long, default_value = "120s", value_name = "DURATION", value_parser = crate::times::duration)]
+    shutdown_wait: Duration,
 
     /// The final delay, in which the Services stop routing to the pod.
     #[arg(long, default_value = "5s", value_name = "DURATION", value_parser = crate::times::duration)]
@@ -56,6 +61,7 @@ async fn wait_for_quorum(args: &Args) -> Result<(), Fatal> {
         return Ok(());
     };
     let (begun, mut inconclusive) = (Instant::now(), 0);
+    let mut shutdown_since: Option<Instant> = None;
     let endpoints = args.connection.connect()?;
     while begun.elapsed() < args.quorum_wait && inconclusive < INCONCLUSIVE_CHECKS_MAX {
         let checked = check(&endpoints, node).await;
@@ -67,6 +73,18 @@ async fn wait_for_quorum(args: &Args) -> Result<(), Fatal> {
             StopCheck::Unsafe(reasons) => {
                 notice!("node {node} is not safe to stop: {reasons}");
                 inconclusive = 0;
+                let announced = shutdown::announce(&endpoints, node).await;
+                let is_shutdown = announced.unwrap_or_else(|error| {
+                    notice!("the check for a shutdown of the cluster failed: {error}");
+                    false
+                });
+                shutdown_since = is_shutdown.then(|| shutdown_since.unwrap_or_else(Instant::now));
+                if shutdown_since.is_some_and(|since| since.elapsed() >= args.shutdown_wait) {
+                    notice!(
+                        "all running nodes are waiting to stop, and no other node has returned"
+                    );
+                    break;
+                }
             }
             StopCheck::Inconclusive(cause) => {
                 notice!("the check of node {node} has no verdict: {cause}");

@@ -1,0 +1,67 @@
+//! Detects the shutdown of a whole cluster, in which the preStop hooks would wait for a node that does not return.
+//!
+//! While a node is down, each waiting hook is a member of one group. A membership expires after its hook has ended. A
+//! cluster that refuses writes, such as a standby, has no members, so its hooks wait for the whole `--quorum-wait`.
+
+use serde_json::{Value, json};
+
+use super::client::send;
+use crate::endpoints::{Endpoints, Error};
+use crate::request::{get, post};
+
+const GROUP: &str = "/v1/members/caucus-pre-stop";
+const MEMBER_TTL_SECONDS: u32 = 30;
+
+/// Announces that this node waits to stop. Returns whether a node is down, and all others wait too.
+pub(super) async fn announce(endpoints: &Endpoints, node: u32) -> Result<bool, Error> {
+    let nodes = send(endpoints, get("/v1/nodes")).await?;
+    let nodes = nodes.as_array().map(Vec::as_slice).unwrap_or_default();
+    if !nodes.iter().any(is_down) {
+        return Ok(false);
+    }
+    let members: Vec<Value> = endpoints.field(&send(endpoints, get(GROUP)).await?, "members")?;
+    let id = node.to_string();
+    let request = match find(&members, &id) {
+        Some(member) => {
+            let lease: String = endpoints.field(member, "lease")?;
+            post(format!("/v1/leases/{lease}/keepalive"), "")
+        }
+        None => post(GROUP, json!({ "id": id, "ttl": MEMBER_TTL_SECONDS })),
+    };
+    send(endpoints, request).await?;
+    Ok(are_all_waiting(nodes, &members))
+}
+
+fn is_down(node: &Value) -> bool {
+    matches!(node["state"].as_str(), Some("silent" | "suspect"))
+}
+
+fn find<'a>(members: &'a [Value], id: &str) -> Option<&'a Value> {
+    members.iter().find(|member| member["id"] == id)
+}
+
+fn are_all_waiting(nodes: &[Value], members: &[Value]) -> bool {
+    let mut running = nodes.iter().filter(|node| !is_down(node));
+    running.all(|node| find(members, &node["node"].to_string()).is_some())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_without_a_waiting_hook_rules_out_a_shutdown() {
+        let members = [json!({"id": "1"}), json!({"id": "2"})];
+        for (state, expected) in [
+            ("silent", true),
+            ("suspect", true),
+            ("up", false),
+            ("unknown", false),
+        ] {
+            let nodes = [(1, "up"), (2, "up"), (3, state)];
+            let nodes = nodes.map(|(node, state)| json!({"node": node, "state": state}));
+            assert_eq!(are_all_waiting(&nodes, &members), expected, "{state}");
+            assert!(!are_all_waiting(&nodes, &members[..1]), "{state}");
+        }
+    }
+}
