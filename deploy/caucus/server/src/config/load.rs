@@ -198,6 +198,10 @@ fn read_value(text: &str, current: Option<&Value>) -> Value {
     }
     let parsed = format!("value = {text}").parse::<Table>().ok();
     match parsed.and_then(|mut table| table.remove("value")) {
+        // Helm and other templates put numbers, booleans and lists in quotes.
+        Some(Value::String(inner)) if current.is_some_and(|it| !it.is_str()) => {
+            read_value(&inner, current)
+        }
         Some(value) => value,
         None if matches!(current, Some(Value::Array(_))) => Value::Array(
             text.split(',')
@@ -285,6 +289,27 @@ mod tests {
         assert_eq!(config.cluster.seeds, ["a:1", "b:2"]);
         let config = with(&["cluster.seeds=[\"a:1\"]"]).unwrap();
         assert_eq!(config.cluster.seeds, ["a:1"]);
+    }
+
+    #[test]
+    fn quoted_values_take_the_type_of_their_field() {
+        for (field, text, expected) in [
+            ("raft.log_bytes_max", "8589934592", Value::Integer(8 << 30)),
+            (
+                "cluster.rejoin_after_data_loss",
+                "true",
+                Value::Boolean(true),
+            ),
+            ("cluster.seeds", "a:1,b:2", Value::from(vec!["a:1", "b:2"])),
+            ("node.zone", "1", Value::from("1")),
+        ] {
+            let (section, name) = field.split_once('.').unwrap();
+            let variable = format!("CAUCUS_{section}_{name}").to_uppercase();
+            let layers = Layers::reference().environment([(variable, format!("\"{text}\""))]);
+            assert_eq!(layers.unwrap().merged[section][name], expected);
+        }
+        let text = message(Layers::reference().assignment("raft.log_bytes_max=\"8Gi\""));
+        assert!(text.contains("invalid type"), "{text}");
     }
 
     #[test]
