@@ -43,6 +43,11 @@ const ANSWER_BYTES_MAX: usize = 64 << 20;
 /// The maximum length of a plain-text error body that is included in an error.
 const LINE_BYTES_MAX: usize = 200;
 
+/// The limit of the HTTP library.
+const URL_BYTES_MAX: usize = 65_534;
+const URL_TOO_LONG: &str =
+    "a key, a name or a parameter is too long for a URL; a key may have at most 4096 bytes";
+
 /// An invalid endpoint or TLS configuration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
@@ -397,7 +402,11 @@ impl Endpoints {
     ) -> Result<Response<Incoming>, EndpointFailure> {
         let request = self.http_request(&self.bases[index], http_request);
         let request = request.map_err(|error| {
-            EndpointFailure::permanent(self.no_answer(index, error.to_string(), true))
+            let reason = match self.bases[index].len() + http_request.path.len() > URL_BYTES_MAX {
+                true => URL_TOO_LONG.to_owned(),
+                false => error.to_string(),
+            };
+            EndpointFailure::permanent(self.no_answer(index, reason, true))
         })?;
         let answer = self.client.request(request).await.map_err(|error| {
             let unsent = error.is_connect();
@@ -523,6 +532,14 @@ mod tests {
             ["http://a:1", "http://b:2"]
         );
         assert!(of(" ,").is_err());
+    }
+
+    #[tokio::test]
+    async fn a_key_beyond_the_url_limit_names_the_key_limit() {
+        let endpoints = Endpoints::new(&["a:1".to_owned()], Duration::from_secs(1)).unwrap();
+        let request = Ask::new(Method::GET, format!("/v1/kv/{}", "k".repeat(100_000)));
+        let error = endpoints.attempt(0, &request).await.unwrap_err();
+        assert!(error.to_string().ends_with(URL_TOO_LONG), "{error}");
     }
 
     #[test]

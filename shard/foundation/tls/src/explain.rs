@@ -3,6 +3,7 @@
 use std::error::Error;
 use std::io;
 
+use rustls::pki_types::ServerName;
 use rustls::{AlertDescription, CertificateError, PeerIncompatible};
 
 const NO_COMMON_VERSION: &str = "the two sides have no TLS version in common";
@@ -102,13 +103,7 @@ pub(crate) fn certificate_fault(error: &CertificateError) -> String {
         CertificateError::NotValidForNameContext {
             expected,
             presented,
-        } => {
-            let host = expected.to_str();
-            return format!(
-                "its subjectAltName does not include `{host}`; it has {}",
-                names(presented)
-            );
-        }
+        } => return name_fault(expected, presented),
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
             "its extended key usage does not allow this use; a client needs clientAuth, a server serverAuth, and a peer both"
         }
@@ -136,14 +131,31 @@ pub(crate) fn certificate_fault(error: &CertificateError) -> String {
     fault.to_owned()
 }
 
-/// The names of a certificate, which the library formats as `DnsName("a")` or `IpAddress(10.0.0.1)`.
-fn names(presented: &[String]) -> String {
-    let names = presented.iter().map(|name| match name.split_once('(') {
-        Some((_, name)) => name.trim_matches(['"', ')']),
-        None => name.as_str(),
-    });
-    match names.collect::<Vec<_>>().join(", ") {
-        names if names.is_empty() => "no names, and the common name is not used".to_owned(),
-        names => names,
+/// Explains why no name of a certificate matches. The library formats them as `DnsName("a")` or `IpAddress(10.0.0.1)`.
+fn name_fault(expected: &ServerName<'_>, presented: &[String]) -> String {
+    let host = expected.to_str();
+    let mut names = Vec::new();
+    for entry in presented {
+        let (kind, name) = entry.split_once('(').unwrap_or(("", entry.as_str()));
+        let name = name.trim_matches(['"', ')']);
+        if ServerName::try_from(name).is_ok_and(|name| name.to_str() == host) {
+            let found = match kind {
+                "DnsName" => "a DNS name",
+                _ => "another type of name",
+            };
+            let wanted = match expected {
+                ServerName::IpAddress(_) => "IP",
+                _ => "DNS",
+            };
+            return format!(
+                "its subjectAltName lists `{host}` as {found}; reissue it with `{wanted}:{host}`"
+            );
+        }
+        names.push(name);
     }
+    if names.is_empty() {
+        names.push("no names, and the common name is not used");
+    }
+    let names = names.join(", ");
+    format!("its subjectAltName does not include `{host}`; it has {names}")
 }

@@ -186,6 +186,30 @@ async fn a_self_signed_ca_certificate_is_accepted_if_it_is_trusted() {
 }
 
 #[tokio::test]
+async fn a_name_of_the_wrong_type_is_explained() {
+    let ca = TestCa::new();
+    let (mut params, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+    params.subject_alt_names = vec![
+        rcgen::SanType::DnsName("127.0.0.1".try_into().unwrap()),
+        rcgen::SanType::URI("localhost".try_into().unwrap()),
+    ];
+    let identity = ca.save("node", &params.signed_by(&key, &ca.issuer).unwrap(), &key);
+    let server = Acceptor::open(ca.server(identity)).unwrap();
+    for (host, expected) in [
+        (
+            "127.0.0.1:1",
+            "as a DNS name; reissue it with `IP:127.0.0.1`",
+        ),
+        (HOST, "reissue it with `DNS:localhost`"),
+    ] {
+        let (_, error) = connect_pair(&server, ca.client(None), host)
+            .await
+            .unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[tokio::test]
 async fn both_sides_name_a_missing_extended_key_usage() {
     let ca = TestCa::new();
     let (mut params, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
