@@ -9,6 +9,7 @@ use caucus_sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::oneshot;
 
 use crate::dialer::PeerDialer;
+use crate::link::WrongPort;
 use crate::{CallError, Frame, Link, Service};
 
 /// The in-flight requests of one link, by id.
@@ -75,7 +76,9 @@ impl Lane {
     /// Returns the error for calls on a closed link.
     fn broken(&self) -> CallError {
         let addr = self.addr.to_string();
-        match self.refusal() {
+        // Only an HTTP response proves that no node has received the request.
+        let http = self.link.wrong_port().filter(|it| *it == WrongPort::Http);
+        match self.refusal().or(http.map(|sign| sign.to_string())) {
             Some(reason) => CallError::Unreachable { addr, reason },
             None => CallError::Broken { addr },
         }

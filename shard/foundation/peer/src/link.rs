@@ -39,6 +39,17 @@ pub(crate) enum LinkEnd {
     },
 }
 
+/// A sign that a dialed address is not a peer port.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum WrongPort {
+    #[error("the address responds with HTTP, like a client port; use the peer port (listen.peer)")]
+    Http,
+    #[error(
+        "the address ends connections without a valid response; check that it is a peer port (listen.peer), and that tls.peers is compatible"
+    )]
+    NoFrame,
+}
+
 /// One end of a connection. Cheap to share; closed when its tasks end.
 #[derive(Debug)]
 pub struct Link {
@@ -49,6 +60,8 @@ pub struct Link {
     hello: OnceLock<Hello>,
     /// Whether either side has rejected the link.
     refused: AtomicBool,
+    /// Set if the other side has ended the link before its first frame.
+    wrong_port: OnceLock<WrongPort>,
 }
 
 impl Link {
@@ -73,6 +86,7 @@ impl Link {
             gone: gone.clone(),
             hello: OnceLock::new(),
             refused: AtomicBool::new(false),
+            wrong_port: OnceLock::new(),
         });
         let (reader, writer) = tokio::io::split(socket);
         let stop = gone.clone();
@@ -90,7 +104,9 @@ impl Link {
             {
                 let _close = gone.clone().drop_guard();
                 let read = read_frames(reader, &reading, end, |frame| on_frame(&reading, frame));
-                gone.run_until_cancelled(read).await;
+                if let Some(Some(sign)) = gone.run_until_cancelled(read).await {
+                    reading.wrong_port.get_or_init(|| sign);
+                }
             }
             on_end();
         });
@@ -148,6 +164,10 @@ impl Link {
     /// Whether either node has rejected the other. Such a link carries only the hellos.
     pub(crate) fn is_refused(&self) -> bool {
         self.refused.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn wrong_port(&self) -> Option<WrongPort> {
+        self.wrong_port.get().copied()
     }
 
     pub(crate) fn greet(&self, hello: Hello, refused: bool) -> bool {
@@ -208,13 +228,14 @@ async fn write_batch(
     socket.flush().await
 }
 
+/// Reads until the link ends. The result is `None` if a frame has arrived.
 async fn read_frames(
     mut socket: ReadHalf<Box<dyn Socket>>,
     link: &Link,
     end: LinkEnd,
     mut on_frame: impl FnMut(Frame) -> bool,
-) {
-    let mut buffer = BytesMut::new();
+) -> Option<WrongPort> {
+    let (mut buffer, mut sign) = (BytesMut::new(), Some(WrongPort::NoFrame));
     let (response, hello_deadline) = match end {
         LinkEnd::Dialing(response) => (Some(response), None),
         LinkEnd::Accepting {
@@ -235,19 +256,23 @@ async fn read_frames(
         let bytes_max = hello_deadline.map_or(FRAME_BYTES_MAX, |_| HELLO_BYTES_MAX);
         match Frame::decode(&mut buffer, bytes_max) {
             Ok(Some(frame)) => {
+                sign = None;
                 if !on_frame(frame) {
-                    return;
+                    return None;
                 }
                 continue;
             }
             Ok(None) => {}
+            // The dialer reports this failure, together with the address.
+            Err(_) if sign.is_some() && response.is_some() => {
+                return buffer
+                    .starts_with(b"HTTP/")
+                    .then_some(WrongPort::Http)
+                    .or(sign);
+            }
             Err(length) => {
-                tracing::warn!(
-                    length,
-                    bytes_max,
-                    "peer sent a frame with an invalid length"
-                );
-                return;
+                log_invalid_length(length, bytes_max, sign.is_some());
+                return sign;
             }
         }
         // `decode` reserves the rest of a large frame. A further reservation would copy that frame.
@@ -261,13 +286,24 @@ async fn read_frames(
         };
         match read {
             Ok(Ok(1..)) => {}
-            Ok(_) => return,
-            Err(_) => return tracing::debug!("peer sent no hello in time"),
+            Ok(_) => return sign,
+            Err(_) => {
+                tracing::debug!("peer sent no hello in time");
+                return sign;
+            }
         }
         if let Some(response) = &response {
             response.clear();
         }
     }
+}
+
+fn log_invalid_length(length: usize, bytes_max: usize, is_first: bool) {
+    let cause = match is_first {
+        true => "a caller of the peer port uses another protocol; clients need the client port",
+        false => "peer sent a frame with an invalid length",
+    };
+    tracing::warn!(length, bytes_max, "{cause}");
 }
 
 #[cfg(test)]

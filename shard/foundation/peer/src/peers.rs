@@ -11,9 +11,12 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::dialer::PeerDialer;
 use crate::lane::Calls;
-use crate::link::LinkEnd;
+use crate::link::{LinkEnd, WrongPort};
 use crate::path_state::{Paths, PeerPath, Via};
 use crate::{CallError, Fence, Frame, Hello, Lane, Link, Net, PeersOptions, Service, Socket};
+
+/// The number of consecutive links without a frame that cause a warning. A restart of the peer can explain fewer.
+const UNANSWERED_LINKS_MIN: u64 = 3;
 
 /// Handles incoming frames that are not responses to calls.
 pub trait Handler: Send + Sync + 'static {
@@ -125,6 +128,20 @@ struct State {
     failed: Option<(Instant, CallError)>,
     /// The time at which the latest lane was found to be rejected.
     refused: Option<Instant>,
+    /// The number of consecutive lanes that the other side has ended before its first frame.
+    unanswered: u64,
+}
+
+impl State {
+    /// Replaces the closed lane. Returns the sign of a wrong port once in each series of unanswered lanes.
+    fn replace_lane(&mut self, lane: Lane) -> Option<WrongPort> {
+        let sign = self
+            .lane
+            .replace(lane)
+            .and_then(|old| old.link.wrong_port());
+        self.unanswered = sign.map_or(0, |_| self.unanswered + 1);
+        sign.filter(|_| self.unanswered == UNANSWERED_LINKS_MIN)
+    }
 }
 
 impl Peer {
@@ -207,7 +224,9 @@ impl Peer {
             }
         };
         let lane = self.make_lane(socket)?;
-        state.lane = Some(lane.clone());
+        if let Some(error) = state.replace_lane(lane.clone()) {
+            tracing::warn!(addr = %self.addr, %error, "peer is unreachable");
+        }
         if state.failed.take().is_some() {
             tracing::info!(addr = %self.addr, "peer is reachable again");
         }
@@ -294,6 +313,53 @@ impl Peer {
             Err(_) => Err(CallError::Broken {
                 addr: self.addr.to_string(),
             }),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{self, Cursor};
+
+    use futures::future::BoxFuture;
+
+    use super::*;
+
+    /// A server that sends these bytes and closes the connection.
+    struct FixedReplyNet(&'static str);
+
+    impl Net for FixedReplyNet {
+        fn connect(&self, _addr: String) -> BoxFuture<'static, io::Result<Box<dyn Socket>>> {
+            let socket = tokio::io::join(Cursor::new(self.0), tokio::io::sink());
+            Box::pin(async move { Ok(Box::new(socket) as Box<dyn Socket>) })
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_port_of_another_protocol_is_reported_once() {
+        for (reply, expected) in [
+            ("HTTP/1.1 400 Bad Request\r\n\r\n", Some(WrongPort::Http)),
+            ("SSH-2.0-server\r\n", Some(WrongPort::NoFrame)),
+            ("", Some(WrongPort::NoFrame)),
+            // A valid frame precedes the HTTP text.
+            ("\x09\0\0\0\x7f\0\0\0\0\0\0\0\0HTTP/1.1 400 Bad", None),
+        ] {
+            let (net, hello) = (Arc::new(FixedReplyNet(reply)), Hello::new("test", 1));
+            let peer = Peers::new(net, hello, PeersOptions::default()).peer("a:1");
+            let call = peer.call(Service::Placement, Bytes::new(), Duration::from_secs(1));
+            let error = call.await.unwrap_err();
+            let is_http = expected == Some(WrongPort::Http);
+            assert_eq!(error.is_unsent(), is_http, "{error}");
+            assert_eq!(error.to_string().contains("client port"), is_http);
+            // A refusal would stop a node that is joining.
+            assert_eq!(peer.refusal().await, None);
+            let (mut state, mut reported) = (State::default(), Vec::new());
+            for _ in 0..5 {
+                let lane = peer.own_lane().await.unwrap();
+                lane.link.gone().await;
+                reported.push(state.replace_lane(lane));
+            }
+            assert_eq!(reported, [None, None, None, expected, None]);
         }
     }
 }
