@@ -1,14 +1,17 @@
-"""Arguments of the wrong type."""
+"""Arguments of the wrong type or size."""
 
 import asyncio
 import datetime
 import math
+import ssl
 from collections.abc import Callable
 from typing import Any
 
 import pytest
 
-from caucus import Client, txn
+from caucus import Client, ServerError, TransportError, txn
+from caucus._encoding import JSON, _warn_of_double_encoding
+from caucus._http import _translated
 from cluster import HOST
 
 ANY: Any = txn
@@ -78,3 +81,35 @@ def test_keys_that_collide_in_json_are_rejected(client: Client, value: object) -
     stored = client.get("/colliding")
     assert stored is not None
     assert stored.value == {"1": 2, "2": 3}
+
+
+@pytest.mark.parametrize("length", [5000, 100_000, 1_000_000])
+def test_a_long_key_names_the_limit(client: Client, length: int) -> None:
+    key = "/" + "k" * length
+    for call in (lambda: client.get(key), lambda: client.put(key, 1), lambda: client.delete(key)):
+        with pytest.raises(ServerError, match="at most 4096 bytes") as failed:
+            call()
+        assert len(str(failed.value)) < 1000 and failed.value.outcome == "not_applied"
+
+
+def test_an_error_without_a_body_names_its_status(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("caucus._http._TARGET_BYTES_MAX", math.inf)
+    with pytest.raises(ServerError, match="http_414: URI Too Long"):
+        client.get("k" * 70_000)
+
+
+def test_an_address_that_the_certificate_lacks_names_the_required_type() -> None:
+    with pytest.raises(TransportError, match="with `IP:`, not with `DNS:`"), _translated("GET /", is_write=False):
+        raise ssl.SSLCertVerificationError(1, f"IP address mismatch, certificate is not valid for '{HOST}'.")
+
+
+def test_serialized_json_in_a_string_causes_one_warning(client: Client, caplog: pytest.LogCaptureFixture) -> None:
+    writes: list[Callable[..., object]] = [client.put, client.config.put, client.config.validate, txn.put]
+    for write in writes:
+        _warn_of_double_encoding.cache_clear()
+        caplog.clear()
+        for value, warnings in ((b"[1]", 0), ("text", 0), ("[1]", 1), ("[2]", 1)):
+            write("twice/encoded", value, content_type=JSON)
+            assert caplog.text.count("stored as a JSON string") == warnings
+    stored = client.get("twice/encoded")
+    assert stored is not None and stored.value == "[2]"

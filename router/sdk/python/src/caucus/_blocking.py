@@ -4,7 +4,7 @@ import functools
 from collections.abc import Awaitable, Callable
 from typing import Any, ClassVar, Concatenate, Generic, ParamSpec, Self, TypeVar
 
-from caucus._loop_thread import LoopThread
+from caucus._loop_thread import LoopThread, Owner
 from caucus.errors import ClosedError
 from caucus.resources import AsyncResource
 
@@ -20,6 +20,7 @@ class Facade(Generic[A_co]):
 
     def __init__(self, thread: LoopThread, inner: A_co) -> None:
         self._thread = thread
+        self._owner = thread.owner() or Owner()
         self._inner = inner
 
     def _bind(self) -> tuple[LoopThread, A_co]:
@@ -33,7 +34,7 @@ class ClientPart(Facade[A_co]):
     _ATTRIBUTE: ClassVar[str]
 
     def _bind(self) -> tuple[LoopThread, A_co]:
-        thread = self._thread.current()
+        thread = self._thread.current(self._owner)
         return thread, getattr(thread.client, self._ATTRIBUTE)
 
 

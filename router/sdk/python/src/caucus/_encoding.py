@@ -1,7 +1,10 @@
 """Converts keys and values between Python and the HTTP API."""
 
 import base64
+import functools
 import json
+import logging
+from contextlib import suppress
 from typing import Any
 from urllib.parse import quote
 
@@ -69,12 +72,29 @@ def _essence(content_type: str) -> str:
     return content_type.partition(";")[0].strip().lower()
 
 
+@functools.cache
+def _warn_of_double_encoding() -> None:
+    """Logs once per process."""
+    logging.getLogger("caucus").warning(
+        "a str with the content type %s is stored as a JSON string; pass serialized JSON as bytes, or pass the object", JSON
+    )
+
+
+def _check_double_encoding(value: object, content_type: str | None) -> None:
+    if content_type and isinstance(value, str) and _essence(content_type) == JSON:
+        # Text that does not parse is an ordinary string.
+        with suppress(ValueError, RecursionError):
+            json.loads(value)
+            _warn_of_double_encoding()
+
+
 def value_body(value: object, content_type: str | None) -> tuple[bytes, str]:
     """Returns the request body that stores a value, and its media type."""
     if isinstance(value, _BINARY_TYPES):
         return bytes(value), content_type or _BYTES
     if isinstance(value, str) and _essence(content_type or _TEXT) != JSON:
         return value.encode(), content_type or _TEXT
+    _check_double_encoding(value, content_type)
     return dump(value), content_type or JSON
 
 
@@ -82,6 +102,7 @@ def value_fields(value: object, content_type: str | None = None) -> Fields:
     """Returns the fields that carry a value inside a JSON body."""
     if isinstance(value, _BINARY_TYPES):
         return present(value64=base64.b64encode(value).decode(), content_type=content_type)
+    _check_double_encoding(value, content_type)
     return {"value": value, **present(content_type=content_type)}
 
 

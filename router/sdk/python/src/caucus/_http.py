@@ -23,6 +23,8 @@ MESSAGE_BYTES_MAX = 64 << 20
 REVISION_BYTES_MAX = 512 << 20
 """The size of the fragments of one revision. JSON escapes can make a deletion of 64 MiB six times as large."""
 _FOREIGN_DETAIL_MAX = 200
+_TARGET_BYTES_MAX = 65534
+"""A node rejects a longer path and query without an explanation, or closes the connection."""
 STREAMED_BYTES_MIN = 1 << 20
 _DRAINED_BYTES_MAX = 4 << 20
 """A node that rejects a longer body closes the connection, so its error reaches only a client that has not sent the body."""
@@ -51,7 +53,10 @@ def _translated(context: str, is_write: bool, delivery: Delivery | None = None) 
     except (aiohttp.ClientError, OSError) as cause:
         # With TLS 1.3, the server's rejection of a client certificate arrives as an alert after the handshake.
         is_tls = isinstance(cause, aiohttp.ClientSSLError) or "_ALERT_" in str(cause)
-        error = (TLSError if is_tls else TransportError)(f"{context} failed: {str(cause) or type(cause).__name__}")
+        reason = str(cause) or type(cause).__name__
+        if "IP address mismatch" in reason:
+            reason += "; the subjectAltName must list the address with `IP:`, not with `DNS:`"
+        error = (TLSError if is_tls else TransportError)(f"{context} failed: {reason}")
         if is_write and not is_tls and (delivery is None or delivery.is_connected):
             error.outcome = "unknown"
         raise error from cause
@@ -153,7 +158,7 @@ class Response:
             # The response comes from an intermediary, such as a proxy that has lost its backend.
             problem = {
                 "code": f"http_{status}",
-                "detail": body[:_FOREIGN_DETAIL_MAX].decode(errors="replace").strip(),
+                "detail": body[:_FOREIGN_DETAIL_MAX].decode(errors="replace").strip() or self._inner.reason or "",
                 "retryable": status >= 500 or status == 429,
                 "outcome": "unknown" if self._is_write and status >= 500 else "not_applied",
             }
@@ -216,7 +221,10 @@ class Pool:
 
         `learn` receives the node hint of either.
         """
-        context = f"{request} at {base}"
+        context, target = f"{request} at {base}", request.target()
+        if len(target) > _TARGET_BYTES_MAX:
+            detail = "a key, a name or a parameter is too long for a URL; a key may have at most 4096 bytes"
+            raise from_problem(context, {"code": "http_414", "status": 414, "detail": detail})
         delivery = delivery or Delivery()
         _delivery.set(delivery)
 
@@ -232,7 +240,7 @@ class Pool:
             inner = await session.request(
                 request.method,
                 # `encoded` disables the normalization of escapes and dot segments.
-                URL(base + request.target(), encoded=True),
+                URL(base + target, encoded=True),
                 # aiohttp warns about large `bytes`, which it would write in one piece.
                 data=body if body is None or len(body) < STREAMED_BYTES_MIN else io.BytesIO(body),
                 headers=self._headers | headers,

@@ -9,6 +9,7 @@ import asyncio
 import atexit
 import os
 import sys
+import weakref
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -32,10 +33,14 @@ class _Call:
     task: asyncio.Task[Any] | None = None
 
 
+class Owner:
+    """Every synchronous object of a client references its owner. Without one, the thread ends after its last keepalive."""
+
+
 class LoopThread:
     """An asyncio client in a daemon thread, which keeps leases alive while the calling threads are busy."""
 
-    def __init__(self, client: AsyncClient) -> None:
+    def __init__(self, client: AsyncClient, owner: Owner) -> None:
         _check_interpreter()
         self.client = client
         self.is_closed = False
@@ -52,6 +57,21 @@ class LoopThread:
         self._join = start_native("caucus", self._serve)
         self._starting.acquire()
         self._check_running()
+        self.owner = weakref.ref(owner, self._on_dropped)
+
+    def _on_dropped(self, _: object) -> None:
+        """Runs in any thread, possibly inside the garbage collector, so it must not block."""
+        # The thread may have ended, or belong to the parent process.
+        with suppress(ClosedError, RuntimeError):
+            self._check_running()
+            self._loop.call_soon_threadsafe(self._stop_when_idle)
+
+    def _stop_when_idle(self, _: object = None) -> None:
+        tasks = [*self.client._transport.keepalives, *(call.task for call in list(self._calls))]
+        if busy := next((task for task in tasks if task and not task.done()), None):
+            busy.add_done_callback(self._stop_when_idle)
+        else:
+            self._stop.set()
 
     def _serve(self) -> None:
         _running.add(self)
@@ -93,18 +113,22 @@ class LoopThread:
         self._lock = _thread.RLock()
         self._end("the client is closed" if self.is_closed else FORKED)
 
-    def current(self) -> "LoopThread":
-        """Returns this thread, or in a forked child its replacement, which has its own connections."""
-        if os.getpid() == self._pid or self.is_closed:
+    def current(self, owner: Owner) -> "LoopThread":
+        """Returns this thread, or its replacement, which has its own connections.
+
+        A forked child needs a replacement. So does a finalizer that the garbage collector runs after it has dropped the owner.
+        """
+        is_forked = os.getpid() != self._pid
+        if self.is_closed or (not is_forked and self.owner()):
             return self
         # A fork in C code runs no hooks.
-        if self._end_reason is None:
+        if is_forked and self._end_reason is None:
             self._disown()
         with self._lock:
-            if self._end_reason != FORKED:
+            if self._end_reason != FORKED and self.owner():
                 return self
-            self._successor = self._successor or LoopThread(self.client._unconnected_copy())
-        return self._successor.current()
+            self._successor = self._successor or LoopThread(self.client._unconnected_copy(), owner)
+        return self._successor.current(owner)
 
     def _check_running(self) -> None:
         _check_interpreter()

@@ -9,6 +9,7 @@ from urllib.parse import quote
 from caucus._encoding import JSON, Fields, dump, key_bytes, value_body
 
 WAIT_MAX = 3600.0
+_SHOWN_PATH_MAX = 500
 
 
 @dataclass
@@ -28,7 +29,7 @@ class Request:
     is_destructive: bool = False
 
     def __str__(self) -> str:
-        return f"{self.method} {self.path}"
+        return f"{self.method} {self.path[:_SHOWN_PATH_MAX]}" + ("..." if len(self.path) > _SHOWN_PATH_MAX else "")
 
     @property
     def is_write(self) -> bool:

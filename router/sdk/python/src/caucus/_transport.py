@@ -71,6 +71,7 @@ class Transport:
         self._current = 0
         self._slots = asyncio.Semaphore(CONCURRENT_REQUESTS_MAX)
         self._tasks: set[asyncio.Task[None]] = set()
+        self.keepalives: set[asyncio.Task[None]] = set()
         pinned_in_children.add(self)
 
     def spawn(self, coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
@@ -80,6 +81,13 @@ class Transport:
         task.add_done_callback(self._tasks.discard)
         if self.pool.is_closed:
             task.cancel()
+        return task
+
+    def spawn_keepalive(self, coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Like `spawn`, for a task that must continue when the application drops the client."""
+        task = self.spawn(coroutine)
+        self.keepalives.add(task)
+        task.add_done_callback(self.keepalives.discard)
         return task
 
     async def close(self) -> None:

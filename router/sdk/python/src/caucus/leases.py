@@ -32,7 +32,7 @@ class AsyncLease(AsyncResource):
         self._reason: str | None = None
         self._is_closed = False
         self._ended = asyncio.Event()
-        self._keeper = transport.spawn(self._keep_alive())
+        self._keeper = transport.spawn_keepalive(self._keep_alive())
         self._keeper.add_done_callback(lambda _: self._lose("the client was closed, or its event loop ended"))
 
     @property

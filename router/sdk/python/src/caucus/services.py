@@ -59,7 +59,7 @@ class AsyncRegistration(AsyncResource):
         # A heartbeat with the previous status must not overtake a change of the status.
         self._sending = asyncio.Lock()
         self._is_closed = False
-        self._tasks = [] if "check" in body else [transport.spawn(self._send_heartbeats(body["ttl"], sent))]
+        self._tasks = [] if "check" in body else [transport.spawn_keepalive(self._send_heartbeats(body["ttl"], sent))]
 
     async def set_status(self, status: Status, note: str = "") -> None:
         """Reports a status immediately, and in all later heartbeats."""

@@ -7,7 +7,7 @@ from typing import Self, TypeVar, Unpack, cast
 from caucus._arguments import checked
 from caucus._blocking import ClientPart, Facade, Resource, blocking, wrapping
 from caucus._blocks import Blocks
-from caucus._loop_thread import LoopThread
+from caucus._loop_thread import LoopThread, Owner
 from caucus._threads import deferred
 from caucus.client import AsyncClient, ClientOptions
 from caucus.config import AsyncConfig, ConfigEntry, ConfigUpdate
@@ -113,7 +113,7 @@ class Lock(_Losable[AsyncLock]):
         return lock._thread, lock._inner
 
     def __enter__(self) -> Self:
-        thread = self._thread.current()
+        thread = self._thread.current(self._owner)
         inner = thread.run(lambda: self._inner._for_block(thread.client._transport))
         lock = self if inner is self._inner else type(self)(thread, inner)
         self._blocks.enter(lock)
@@ -223,11 +223,11 @@ class Client(Resource[AsyncClient]):
 
     def __init__(self, endpoints: str | Sequence[str], **options: Unpack[ClientOptions]) -> None:
         # Invalid arguments must fail before the thread starts.
-        inner = AsyncClient(endpoints, **options)
-        super().__init__(LoopThread(inner), inner)
+        inner, owner = AsyncClient(endpoints, **options), Owner()
+        super().__init__(LoopThread(inner, owner), inner)
 
     def _bind(self) -> tuple[LoopThread, AsyncClient]:
-        thread = self._thread.current()
+        thread = self._thread.current(self._owner)
         return thread, thread.client
 
     get = blocking(AsyncClient.get)
