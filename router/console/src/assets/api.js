@@ -89,7 +89,8 @@ export async function problemOf(response) {
   try {
     return new Problem(JSON.parse(text));
   } catch {
-    return new Problem({ title: `HTTP ${response.status}`, detail: text.slice(0, 300), status: response.status });
+    const detail = text.slice(0, 300) || response.statusText;
+    return new Problem({ title: `HTTP ${response.status}`, detail, status: response.status });
   }
 }
 
