@@ -13,7 +13,7 @@ mod subjects;
 
 use caucus_accounts::Access;
 use caucus_api::Failure;
-use caucus_api::shard::Txn;
+use caucus_api::shard::{Txn, TxnDone};
 use caucus_client::PlacementError;
 use caucus_router::{Error, LeaseError, Outcome, Reason, Transacted};
 use serde_json::{Value, json};
@@ -26,7 +26,7 @@ pub use self::queue::Audit;
 use self::subjects::range;
 pub(crate) use self::subjects::{keys, text_prefix, written};
 use super::{AccountChangeError, AuthAction};
-use crate::{Frontend, not_applied};
+use crate::{Frontend, Principal, not_applied};
 
 /// An audit line that lacks only its result.
 pub(super) struct AuditDraft(Value, Option<Box<Txn>>);
@@ -58,6 +58,13 @@ impl PendingAuditLine {
     /// Sets a subject that only the result reveals.
     pub(super) fn set_subject(&mut self, about: Value) {
         self.line["about"] = about;
+    }
+
+    /// Narrows the line of a transaction to its executed writes.
+    pub(super) fn narrow(&mut self, done: &TxnDone) {
+        if let Some(txn) = self.txn.take() {
+            self.set_subject(subjects::executed(&txn, done));
+        }
     }
 
     /// Drops the line of a change that was not applied, and that the node admits again.
@@ -106,9 +113,7 @@ pub(super) fn audited_txn(
             line.result = "failed";
             return done;
         }
-        if let Some(txn) = line.txn.take() {
-            line.set_subject(subjects::executed(&txn, &transacted.done));
-        }
+        line.narrow(&transacted.done);
     }
     audited(Some(line), done)
 }
@@ -178,17 +183,25 @@ impl Frontend {
         self.shared.audit.is_some()
     }
 
+    /// The audit log, if it records the principal's changes.
+    pub(super) fn audit_log(&self) -> Option<&Audit> {
+        let audit = self.shared.audit.as_ref();
+        audit.filter(|_| !matches!(self.principal(), Principal::System))
+    }
+
     /// Starts an audit line. Returns `None` if the audit log is disabled or the principal is the system.
     pub(super) fn draft(&self, did: &str, about: impl FnOnce() -> Value) -> Option<AuditDraft> {
-        if !self.is_audited() || self.is_system() {
-            return None;
-        }
+        self.audit_log()?;
+        let user = match self.principal() {
+            Principal::Restore(user) => user.as_deref(),
+            principal => principal.name(),
+        };
         let now_ms = (self.options().unix_ms)();
         let now = OffsetDateTime::from_unix_timestamp_nanos(i128::from(now_ms) * 1_000_000);
         let now = now.ok().and_then(|now| now.format(&Rfc3339).ok());
         let mut line = json!({
             "time": now,
-            "user": self.principal().name(),
+            "user": user,
             "from": self.caller.from.map(|from| from.to_string()),
             "did": did,
         });
@@ -212,7 +225,7 @@ impl Frontend {
         &self,
         deadline: Instant,
     ) -> Result<AuditAdmission<'_>, Error> {
-        let audit = self.shared.audit.as_ref().filter(|_| !self.is_system());
+        let audit = self.audit_log();
         if let Some(audit) = audit {
             let confirmed = Box::pin(audit.confirm(deadline)).await;
             confirmed.map_err(|()| not_applied(Reason::AuditFailing))?;
@@ -241,12 +254,22 @@ impl Frontend {
         audited(self.admit_change(draft, deadline).await?, Ok(()))
     }
 
+    /// Records a completed action that a failing audit log must not prevent. The lines have a budget, as denials do.
+    pub async fn record_action(&self, did: &str, lease: Option<u64>) {
+        let draft = self.draft(did, || lease.map(|id| id.to_string()).into());
+        Box::pin(self.record_within_budget(draft, "done")).await;
+    }
+
     /// Records a denied request.
     pub(super) async fn record_denial(&self, draft: Option<AuditDraft>) {
+        self.record_within_budget(draft, "denied").await;
+    }
+
+    async fn record_within_budget(&self, draft: Option<AuditDraft>, result: &str) {
         if let Some(AuditDraft(mut line, _)) = draft
             && let Some(audit) = &self.shared.audit
         {
-            line["result"] = "denied".into();
+            line["result"] = result.into();
             subjects::summarize(&mut line);
             let source = match self.user_name() {
                 Some(user) => DenialSource::User(user.to_owned()),

@@ -5,7 +5,7 @@ use caucus_api::txn::TxnBuilder;
 use caucus_router::Error;
 use tokio::time::Instant;
 
-use crate::audit::{PendingAuditLine, audited};
+use crate::audit::{PendingAuditLine, audited_txn};
 use crate::{AuthAction, ExecutedTxn, Frontend};
 
 impl Frontend {
@@ -47,7 +47,7 @@ impl CombinedTxn {
         };
         let mut done = caller.shared.router.txn(txn, None, deadline).await;
         for line in self.lines {
-            done = audited(Some(line), done);
+            done = audited_txn(Some(line), done);
         }
         Ok(ExecutedTxn::new(done?, false)?.possible()?.held)
     }

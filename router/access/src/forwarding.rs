@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use caucus_api::TxnOp;
 use caucus_api::limits::KEY_BYTES_MAX;
-use caucus_api::shard::Txn;
+use caucus_api::shard::{Txn, TxnDone};
 use caucus_api::txn::{for_each_operation, reads_only};
 use caucus_ring::Revision;
 use caucus_router::{LeaseError, Outcome, Reason};
@@ -50,6 +50,23 @@ impl ForwardPermit {
         _ = audited(self.line, result.map(drop));
     }
 
+    /// Narrows the audit line to the executed branches. `path` has the result of each transaction, in preorder.
+    pub fn set_path(&mut self, path: Vec<bool>) {
+        if let Some(line) = &mut self.line {
+            line.narrow(&TxnDone {
+                path,
+                ..TxnDone::default()
+            });
+        }
+    }
+
+    /// Names the granted lease in the audit line.
+    pub fn set_granted(&mut self, id: u64) {
+        if let Some(line) = &mut self.line {
+            line.set_subject(id.to_string().into());
+        }
+    }
+
     /// Frees the place among the user's expensive requests, before a call that blocks on other clients.
     pub fn begin_waiting(&mut self) {
         std::mem::take(&mut self.charge).finish(0);
@@ -83,6 +100,7 @@ impl Frontend {
                 self.check_quota_for_txn(txn, deadline).await?;
                 match reads_only(txn) {
                     true => None,
+                    false if *did == "txn" => self.draft_of(txn),
                     false => self.draft(did, || audit::written(txn)),
                 }
             }

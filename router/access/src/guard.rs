@@ -261,7 +261,8 @@ impl Frontend {
 
     /// Authorizes each operation separately: denied operations fail, and the others are executed.
     pub async fn batch(&self, ops: Vec<Op>, deadline: Instant) -> Vec<Result<OpAnswer, Error>> {
-        let is_unchecked = self.is_system() || !self.identifies_clients();
+        let is_unchecked =
+            (self.is_system() && self.audit_log().is_none()) || !self.identifies_clients();
         if is_unchecked && !self.has_quotas() && !self.is_restricted() {
             return self.shared.router.batch(ops, deadline).await;
         }

@@ -181,7 +181,8 @@ impl Frontend {
         self.allow(AuthAction::SignedIn, deadline).await?;
         self.wait_for_rate_limit(Some((Upkeep::Keepalive, 0)))
             .await?;
-        self.renew_admitted(id, deadline).await
+        let paid = self.clone().prepaid();
+        paid.renew_admitted(id, deadline).await
     }
 
     async fn renew_admitted(&self, id: u64, deadline: Instant) -> Result<Duration, LeaseError> {

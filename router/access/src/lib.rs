@@ -132,7 +132,7 @@ impl Frontend {
 
     #[inline]
     fn is_system(&self) -> bool {
-        matches!(self.principal(), Principal::System | Principal::Restore)
+        matches!(self.principal(), Principal::System | Principal::Restore(_))
     }
 
     /// Whether the cluster has reached a format level. A node without a cluster map assumes that it has not.
@@ -186,7 +186,7 @@ impl Frontend {
     ///
     /// # Errors
     ///
-    /// [`Reason::Denied`], or the permissions cannot be loaded from the placement group.
+    /// [`Reason::Denied`], [`Reason::Limited`] for a denial beyond the rate limit, or the permissions cannot be loaded.
     pub async fn allow(&self, auth_action: AuthAction<'_>, deadline: Instant) -> Result<(), Error> {
         match self.judge(&auth_action) {
             Some(Ok(())) => Ok(()),
@@ -282,6 +282,13 @@ impl Frontend {
             true => Outcome::NotApplied,
             false => Outcome::Read,
         };
+        // A denial costs a request to the placement group, so the rate limit applies first.
+        if let Some(Err(Denial::NoRight(_))) = self.judge(&auth_action)
+            && let Err(error) = self.charge_denial(auth_action.is_write())
+        {
+            self.audit_denial(&auth_action).await;
+            return Err(error);
+        }
         loop {
             let is_new = self.shared.auth_cache.refresh(deadline).await;
             let reason = match self.judge(&auth_action) {

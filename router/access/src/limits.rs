@@ -198,6 +198,15 @@ impl Frontend {
         Ok(StepCharge::new(usage, &mut state, cost))
     }
 
+    /// Counts a denied request against the rate limit, unless an earlier step has paid for it.
+    pub(crate) fn charge_denial(&self, is_write: bool) -> Result<(), Error> {
+        let Some(usage) = &self.caller.usage else {
+            return Ok(());
+        };
+        self.begin_step(usage, StepDemand::Control(None).cost(is_write))
+            .map(drop)
+    }
+
     /// Admits an authorized step under the user's limits.
     pub(crate) async fn admit_step(
         &self,

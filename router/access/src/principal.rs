@@ -15,8 +15,8 @@ use crate::limits::UserUsage;
 pub(crate) enum Principal {
     /// The node, which has every permission.
     System,
-    /// An authorized full restore: like `System`, and exempt from quotas.
-    Restore,
+    /// An authorized full restore: like `System`, but exempt from quotas, and audited under the name of its user.
+    Restore(Option<Arc<str>>),
     /// A client without valid credentials, with the error that its requests receive while authentication is enabled.
     Anonymous(Denial),
     /// An authenticated user.
@@ -50,7 +50,7 @@ impl Principal {
     /// The user name, if the principal is a user.
     pub(crate) fn name(&self) -> Option<&str> {
         match self {
-            Principal::System | Principal::Restore | Principal::Anonymous(_) => None,
+            Principal::System | Principal::Restore(_) | Principal::Anonymous(_) => None,
             Principal::User { name, .. } => Some(name),
         }
     }
@@ -62,7 +62,7 @@ impl Principal {
         auth_action: &AuthAction<'_>,
     ) -> Option<Result<(), Denial>> {
         let (name, since, cached) = match self {
-            Principal::System | Principal::Restore => return Some(Ok(())),
+            Principal::System | Principal::Restore(_) => return Some(Ok(())),
             Principal::Anonymous(_) | Principal::User { .. } if !known?.accounts().is_on() => {
                 return Some(Ok(()));
             }

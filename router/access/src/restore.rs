@@ -218,7 +218,8 @@ impl Frontend {
         self.allow_full_restore(deadline).await?;
         let draft = self.draft("restore", || serde_json::Value::Null);
         self.record_admitted(draft, deadline).await?;
-        Ok(self.acting_as(Principal::Restore, self.caller.from))
+        let user = self.user_name().map(Arc::from);
+        Ok(self.acting_as(Principal::Restore(user), self.caller.from))
     }
 
     /// Grants a lease of a backup to its original owner. An equal lease counts as granted, so a retry succeeds.
@@ -226,9 +227,11 @@ impl Frontend {
         self.allow_full_restore(deadline).await?;
         self.check_effect(|| StoreEffect::Adds)?;
         let owner = Some(lease.owner.as_str()).filter(|owner| !owner.is_empty());
+        let draft = self.draft("grant_lease", || lease.id.to_string().into());
+        let line = self.admit_change(draft, deadline).await?;
         let router = &self.shared.router;
         let granted = router.grant_to(owner, Some(lease.id), lease.ttl_s, None, deadline);
-        match granted.await {
+        match crate::audit::audited(line, granted.await) {
             Err(LeaseError::Exists) => {
                 let own = router.lease(lease.id, deadline).await?;
                 let is_same = own.owner.as_deref() == owner

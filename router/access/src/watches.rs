@@ -110,7 +110,10 @@ impl Watches {
             };
             let upkeep = spec.from.map(|_| Upkeep::WatchRestoration);
             if self.delays_at_rate_limit {
-                self.router.allow(seen.auth_action(), deadline).await?;
+                // Each denied watch of a stream counts as a request.
+                let each = self.router.for_caller(self.router.caller.clone());
+                let allowed = each.allow(seen.auth_action(), deadline).await;
+                allowed.map_err(as_busy)?;
                 self.router.check_readable()?;
                 self.router
                     .wait_for_rate_limit(upkeep.map(|it| (it, 0)))

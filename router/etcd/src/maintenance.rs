@@ -54,6 +54,7 @@ impl Maintenance for EtcdServices {
         let work = async {
             let done = self.node.defragment().await;
             done.map_err(|why| Status::internal(format!("caucus: {why}")))?;
+            self.frontend.record_action("defragment", None).await;
             let (current, _) = self.seen().await;
             Ok(DefragmentResponse {
                 header: Some(self.header(current)),

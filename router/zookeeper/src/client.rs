@@ -260,7 +260,12 @@ impl Client {
         // Revoke as the system, so that the ephemeral znodes are deleted regardless of the client's permissions.
         let frontend = self.tree.frontend.as_system();
         match frontend.revoke(self.session.id, deadline).await {
-            Ok(_) | Err(LeaseError::NotFound) => {}
+            Ok(_) => {
+                self.frontend
+                    .record_action("close_session", Some(self.session.id))
+                    .await
+            }
+            Err(LeaseError::NotFound) => {}
             // The node has stopped renewing the session, so no error may leave the connection open.
             Err(error) => return Err(ZkFailure::Store(error.to_string())),
         }

@@ -55,7 +55,10 @@ pub(super) async fn greet(
         is_known(seen, tree).await?;
     }
     let session = session(&connect_request, tree).await?;
-    if session.is_some() {
+    if let Some(session) = &session {
+        if connect_request.session == 0 {
+            client.record_action("open_session", Some(session.id)).await;
+        }
         is_known(seen, tree).await?;
     }
     let answer = match &session {

@@ -36,7 +36,8 @@ pub struct Audit {
 struct QueueState {
     is_failing: AtomicBool,
     denials: Arc<Semaphore>,
-    budget: Mutex<DenialBudget>,
+    /// The budgets of denials and of recorded actions. Many sessions must not hide a denial.
+    budgets: Mutex<[DenialBudget; 2]>,
     /// The number of denials that exceeded the budget or found the queue full, and that no line reports yet.
     dropped_denials: AtomicU64,
 }
@@ -62,7 +63,7 @@ impl Audit {
         let state = Arc::new(QueueState {
             is_failing: AtomicBool::new(false),
             denials: Arc::new(Semaphore::new(DENIALS_MAX)),
-            budget: Mutex::new(DenialBudget::default()),
+            budgets: Mutex::default(),
             dropped_denials: AtomicU64::new(0),
         });
         let shared = state.clone();
@@ -100,7 +101,12 @@ impl Audit {
     /// Returns whether the line of a denial fits its source's budget, and counts it as dropped otherwise.
     pub(super) fn admit_denial(&self, source: DenialSource, line: &Value) -> bool {
         let bytes = line.to_string().len();
-        let mut budget = self.state.budget.lock().expect("the mutex is not poisoned");
+        let mut budgets = self
+            .state
+            .budgets
+            .lock()
+            .expect("the mutex is not poisoned");
+        let budget = &mut budgets[usize::from(line["result"] == "done")];
         let fits = budget.admit(source, bytes, Instant::now());
         if !fits {
             self.state.dropped_denials.fetch_add(1, Ordering::Relaxed);

@@ -90,7 +90,7 @@ impl Frontend {
     /// Whether any quota is set. Most clusters have none.
     #[inline]
     pub(super) fn has_quotas(&self) -> bool {
-        if matches!(self.principal(), Principal::Restore) {
+        if matches!(self.principal(), Principal::Restore(_)) {
             return false;
         }
         let known = self.shared.auth_cache.now();

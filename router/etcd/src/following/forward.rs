@@ -1,8 +1,11 @@
 //! Authorizes a call, sends it to etcd, and carries it across a promotion.
 
+use std::any::Any;
+
 use caucus_access::{AuthAction, ForwardPermit};
 use caucus_accounts::Access;
-use caucus_etcd::etcdserverpb::LeaseTimeToLiveRequest;
+use caucus_etcd::OpResponse;
+use caucus_etcd::etcdserverpb::{LeaseGrantResponse, LeaseTimeToLiveRequest, TxnResponse};
 use caucus_follow::etcd::is_fenced;
 use caucus_ring::Revision;
 use futures::future::BoxFuture;
@@ -56,6 +59,9 @@ impl EtcdServices {
                 permit.withdraw();
                 return Ok(None);
             };
+            if let Ok(response) = &result {
+                audit_response(&mut permit, response);
+            }
             let bytes = result.as_ref().map(prost::Message::encoded_len);
             permit.finish(bytes.map_err(outcome));
             if let Ok(response) = &mut result {
@@ -120,6 +126,25 @@ impl EtcdServices {
     }
 }
 
+/// Completes the audit line with the subjects that only the response reveals.
+fn audit_response(permit: &mut ForwardPermit, response: &dyn Any) {
+    if let Some(txn) = response.downcast_ref::<TxnResponse>() {
+        permit.set_path(executed_path(txn));
+    } else if let Some(granted) = response.downcast_ref::<LeaseGrantResponse>() {
+        permit.set_granted(granted.id as u64);
+    }
+}
+
+fn executed_path(txn: &TxnResponse) -> Vec<bool> {
+    let mut path = vec![txn.succeeded];
+    for operation in &txn.responses {
+        if let Some(OpResponse::ResponseTxn(inner)) = &operation.response {
+            path.extend(executed_path(inner));
+        }
+    }
+    path
+}
+
 /// Sends an authorized request. Only a request that etcd's alarm has rejected is sent again.
 async fn relay<Q: EtcdRpc>(
     services: &EtcdServices,
@@ -141,4 +166,31 @@ async fn relay<Q: EtcdRpc>(
         }
     }
     Ok(None)
+}
+
+#[cfg(test)]
+mod tests {
+    use caucus_etcd::etcdserverpb::ResponseOp;
+
+    use super::*;
+
+    fn txn(succeeded: bool, nested: Vec<TxnResponse>) -> TxnResponse {
+        let responses = nested.into_iter().map(|inner| ResponseOp {
+            response: Some(OpResponse::ResponseTxn(inner)),
+        });
+        TxnResponse {
+            header: None,
+            succeeded,
+            responses: responses.collect(),
+        }
+    }
+
+    #[test]
+    fn the_executed_path_is_in_preorder() {
+        let nested = vec![txn(true, vec![txn(true, vec![])]), txn(false, vec![])];
+        assert_eq!(
+            executed_path(&txn(false, nested)),
+            [false, true, true, false]
+        );
+    }
 }

@@ -12,7 +12,7 @@ use caucus_router::LatchMode;
 use caucus_schema::{Admission, Document, Job};
 use tokio::time::Instant;
 
-use super::{ValidationError, worker};
+use super::{FieldViolation, ValidationError, Violations, worker};
 use crate::config::{Error, Expect, Path, read};
 
 /// The number of current values that are read and validated together.
@@ -68,12 +68,19 @@ impl Schemas {
         values: &[(Path, Record)],
         deadline: Instant,
     ) -> Result<(), Error> {
-        let jobs = self
-            .0
-            .iter()
-            .filter_map(|(path, schema)| Some(job(path, &schema.as_ref()?.value, values)));
-        let jobs = jobs.filter(|job| !job.documents.is_empty()).collect();
-        worker::validate(frontend, jobs, deadline).await
+        let (mut readable, mut hidden) = (Vec::new(), Vec::new());
+        for (path, schema) in &self.0 {
+            let found = schema.as_ref().map(|it| job(path, &it.value, values));
+            let found = found.filter(|job| !job.documents.is_empty());
+            match frontend.may_see_key(&path.schema()) {
+                true => readable.extend(found),
+                false => hidden.extend(found),
+            }
+        }
+        worker::validate(frontend, readable, deadline).await?;
+        worker::validate(frontend, hidden, deadline)
+            .await
+            .map_err(without_schema)
     }
 
     async fn read(
@@ -86,6 +93,26 @@ impl Schemas {
         let mut done = frontend.execute(steps, None, deadline).await?;
         Ok((schemas.with_results(&mut done, 0), done.store))
     }
+}
+
+/// Removes the field names, constants and patterns of a schema from an error.
+fn without_schema(mut error: Error) -> Error {
+    const HINT: &str = "the details require read permission on the schema";
+    if let Error::Validation(ValidationError::InvalidSchema { why, .. }) = &mut error {
+        *why = HINT.to_owned();
+    }
+    if let Error::Validation(ValidationError::SchemaViolation(Violations(all))) = &mut error {
+        for violation in all.iter_mut() {
+            *violation = FieldViolation {
+                path: std::mem::take(&mut violation.path),
+                field: String::new(),
+                keyword: String::new(),
+                message: format!("the value violates its schema; {HINT}"),
+            };
+        }
+        all.dedup();
+    }
+    error
 }
 
 /// Pairs the schema at `path` with the values to which it applies.
@@ -195,7 +222,8 @@ pub async fn set(
             continue;
         }
         let admission = match frontend.supports(FormatLevel::HoldsAndFollowing) {
-            true => Admission::New,
+            true if frontend.supports(FormatLevel::Release0_5) => Admission::New,
+            true => Admission::StrictPatterns,
             false => Admission::Portable,
         };
         let new = Job {
