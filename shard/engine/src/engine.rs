@@ -126,8 +126,8 @@ pub trait Engine: Reader + Send + Sync + 'static {
     /// Compresses new blob files until the engine closes, because the state has large records that are not compressed.
     fn compress_blob_files(&self) {}
 
-    /// Returns whether there is space for user writes. The call is cheap: the file system is queried at most every 100
-    /// ms.
+    /// Returns whether there is space for user writes. The call is cheap: a background thread queries the file system
+    /// every 100 ms.
     fn space(&self) -> SpaceState;
 
     /// Returns the approximate size on disk of each key range, or 0 if unknown. Not for the hot path: each range is
@@ -144,8 +144,13 @@ pub trait Engine: Reader + Send + Sync + 'static {
         vec![0; ranges.len()]
     }
 
-    /// Returns statistics for metrics. Not for the hot path.
+    /// Returns statistics for metrics. Not for the hot path: the call may block on disk I/O.
     fn stats(&self) -> Stats;
+
+    /// Like [`Engine::stats`], for callers that must not wait for a hung disk. The size of the WAL may be a second old.
+    fn recent_stats(&self) -> Stats {
+        self.stats()
+    }
 }
 
 /// Engine statistics. A field is zero if it does not apply to the implementation.

@@ -1,5 +1,7 @@
 //! Errors of storage operations.
 
+use std::path::Path;
+
 /// The result type of this crate.
 pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
 
@@ -83,5 +85,18 @@ impl From<std::io::Error> for Error {
             }
             _ => Error::Io { context },
         }
+    }
+}
+
+/// Adds the path to the error of a file operation, because the operating system omits it.
+pub trait AtPath {
+    /// Prefixes the message of an error with `path`, and keeps its kind.
+    fn at(self, path: &Path) -> Self;
+}
+
+impl<T> AtPath for std::io::Result<T> {
+    fn at(self, path: &Path) -> Self {
+        let path = path.display();
+        self.map_err(|error| std::io::Error::new(error.kind(), format!("{path}: {error}")))
     }
 }

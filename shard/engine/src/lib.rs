@@ -61,5 +61,5 @@ pub mod rocks;
 
 pub use batch::{Op, Space, WriteBatch};
 pub use engine::{Direction, Engine, Reader, Scan, Snapshot, SpaceState, Stats, SyncDone, Visitor};
-pub use error::Error;
+pub use error::{AtPath, Error};
 pub use in_place::run_in_place;

@@ -244,3 +244,22 @@ fn interrupted_first_open_is_restarted() {
     drop(open(directory.path()).expect("open"));
     drop(open(directory.path()).expect("open"));
 }
+
+#[test]
+fn an_unreadable_file_is_named() {
+    for name in ["FORMAT", "MANIFEST-MARK", "db/CURRENT", "db/999999.log"] {
+        let directory = tempfile::tempdir().expect("directory");
+        drop(open(directory.path()).expect("open"));
+        // Unlike missing permissions, a directory also fails the reads of root.
+        let file = directory.path().join(name);
+        if file.exists() {
+            std::fs::remove_file(&file).expect("remove");
+        }
+        std::fs::create_dir(&file).expect("create");
+        let error = open(directory.path())
+            .map(drop)
+            .expect_err(name)
+            .to_string();
+        assert!(error.contains(&format!("{}: ", file.display())), "{error}");
+    }
+}

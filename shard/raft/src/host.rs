@@ -96,6 +96,7 @@ impl Host {
             ),
             waits: Arc::new(NodeWaits {
                 disk: writer.wait.clone(),
+                disk_probe: Default::default(),
                 oracle: Default::default(),
                 peers: parts.peers.clone(),
             }),
@@ -157,6 +158,18 @@ impl Host {
     /// without it.
     pub fn note_oracle(&self, has_responded: bool) {
         self.waits.oracle.set(!has_responded);
+    }
+
+    /// Returns a function that records whether a probe of the disk is in progress. A probe that hangs stalls all replicas.
+    pub fn disk_probe_hook(&self) -> impl Fn(bool) + Send + use<> {
+        let clock = self.waits.disk_probe.clone();
+        move |is_waiting| clock.set(is_waiting)
+    }
+
+    /// Returns the duration of the current probe of the disk, if it has reached the limit of a stall.
+    pub fn disk_probe_stall(&self) -> Option<Duration> {
+        let lasted = self.waits.disk_probe.since()?.elapsed();
+        (lasted >= self.options.contact_timeout()).then_some(lasted)
     }
 
     /// Returns whether an initial member of a group may start with an empty log, because the other members report that

@@ -32,7 +32,7 @@ const CORE_HANG_MAX: Duration = Duration::from_secs(60);
 /// What a replica is waiting for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StallCause {
-    /// The node writes or syncs the log.
+    /// The node writes or syncs the log, or probes its disk.
     Disk,
     /// The replica applies a committed entry.
     Apply,
@@ -106,7 +106,7 @@ impl WaitClock {
         *since = is_waiting.then(|| since.unwrap_or_else(Instant::now));
     }
 
-    fn since(&self) -> Option<Instant> {
+    pub(crate) fn since(&self) -> Option<Instant> {
         *self.0.lock().expect("the mutex is not poisoned")
     }
 }
@@ -114,6 +114,8 @@ impl WaitClock {
 /// The waits that affect all replicas of a node.
 pub(crate) struct NodeWaits {
     pub(crate) disk: Arc<WaitClock>,
+    /// The wait for a probe of the disk, which also runs on an idle node.
+    pub(crate) disk_probe: Arc<WaitClock>,
     pub(crate) oracle: WaitClock,
     pub(crate) peers: Arc<Peers>,
 }
@@ -203,7 +205,9 @@ impl Stalls {
     ) -> Option<Stall> {
         let limit = options.contact_timeout();
         let interval = Duration::from_millis(options.heartbeat_interval_ms);
-        let storage = stall(StallCause::Disk, node.disk.since()).max(apply);
+        let probe = stall(StallCause::Disk, node.disk_probe.since());
+        let disk = stall(StallCause::Disk, node.disk.since()).max(probe);
+        let storage = disk.max(apply);
         let core = core.filter(|_| storage.is_none_or(|it| it.lasted < limit));
         let hang = core.map_or(Duration::ZERO, |_| self.lock().core_hang + interval);
         self.lock().core_hang = hang;

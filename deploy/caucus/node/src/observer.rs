@@ -49,7 +49,7 @@ impl NodeObserver {
             shard.record_gauges();
         }
         let reported = context.reported.borrow().clone();
-        Some((context.engine.stats(), reported))
+        Some((context.engine.recent_stats(), reported))
     }
 
     /// Returns the history holds if the node leads the placement group with a quorum.

@@ -50,12 +50,12 @@ impl Reporter {
             catch_up::wait(self.node, &self.context, &self.serving).await;
             self.is_catching_up.store(false, Ordering::Relaxed);
             // Report first, so that the cluster's status does not lag behind the node's readiness.
-            self.report(&self.context.engine.stats(), None).await;
+            self.report(&self.context.engine.recent_stats(), None).await;
             self.serving.router.set_catching_up(false);
         };
         let leaving = async {
             self.context.leaving.cancelled().await;
-            self.report(&self.context.engine.stats(), None).await;
+            self.report(&self.context.engine.recent_stats(), None).await;
         };
         tokio::join!(self.report_periodically(), caught_up, leaving);
     }
@@ -67,7 +67,7 @@ impl Reporter {
         let (mut counted, mut delivered) = (Instant::now(), Instant::now());
         for number in 1_u32.. {
             tick.tick().await;
-            let stats = context.engine.stats();
+            let stats = context.engine.recent_stats();
             let load = match &serving.shard {
                 Some(shard) if number.is_multiple_of(LOAD_EVERY) => {
                     let passed = counted.elapsed();
@@ -127,6 +127,8 @@ impl Reporter {
                 }),
             }
         };
+        // A node without replicas has no other stall.
+        let probe = self.context.host.disk_probe_stall().unwrap_or_default();
         let failing = self.serving.router.failing_groups();
         let mut about = NodeStatus {
             release: RELEASE.to_owned(),
@@ -145,7 +147,7 @@ impl Reporter {
             corrupt_replicas: Vec::new(),
             contradicted_groups: Vec::new(),
             rejoin_obstacle: self.rejoin_obstacle(stats).unwrap_or_default(),
-            stall_ms: storage_stall(&groups).as_millis() as u64,
+            stall_ms: storage_stall(&groups).max(probe).as_millis() as u64,
             was_stalled: groups
                 .iter()
                 .any(|it| it.stall_within(STALL_PROBATION).is_some()),

@@ -8,7 +8,7 @@
 use super::failure;
 use super::store::RocksStore;
 use crate::Space;
-use crate::error::{Error, Result};
+use crate::error::{AtPath, Error, Result};
 use caucus_metrics::BackgroundTask;
 use caucus_sync::Mutex;
 use caucus_sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -139,7 +139,7 @@ impl RocksStore {
         for file in &files {
             let path = file.path(self.db().path());
             let expected = file.bytes + (HEADER_BYTES + FOOTER_BYTES) as u64;
-            let cause = match fs::metadata(&path).map(|found| found.len()) {
+            let cause = match fs::metadata(&path).at(&path).map(|found| found.len()) {
                 Ok(bytes) if bytes == expected => continue,
                 Ok(bytes) => format!("the file has {bytes} bytes instead of {expected}"),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => MISSING.to_owned(),

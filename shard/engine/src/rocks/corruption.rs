@@ -7,7 +7,7 @@
 use caucus_sync::Mutex;
 
 use super::blobs;
-use crate::error::Error;
+use crate::error::{AtPath, Error};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -32,7 +32,8 @@ struct Finding {
 impl CorruptionRecord {
     /// Reads the record of an earlier run, if there is one.
     pub(super) fn open(path: &Path, database: &Path) -> io::Result<Self> {
-        let finding = match fs::read(path.join(RECORD)) {
+        let file = path.join(RECORD);
+        let finding = match fs::read(&file).at(&file) {
             Ok(bytes) => Some(Finding {
                 text: String::from_utf8_lossy(&bytes).trim().to_owned(),
                 is_saved: true,
@@ -66,7 +67,7 @@ impl CorruptionRecord {
         let mut finding = self.lock();
         if finding.is_none() {
             log(&context);
-            let saved = self.save(&context);
+            let saved = self.save(&context).at(&self.path.join(RECORD));
             if let Err(error) = &saved {
                 tracing::warn!(%error, "cannot save the corruption record; retrying every second");
             }

@@ -4,7 +4,7 @@
 //! it, a missing database is data loss rather than a fresh start: an engine that silently started empty would make its
 //! replicas forget their votes.
 
-use crate::error::{Error, Result};
+use crate::error::{AtPath, Error, Result};
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -20,6 +20,11 @@ pub(super) fn database(path: &Path) -> PathBuf {
     path.join(DATABASE)
 }
 
+/// Returns the file that the engine in `path` keeps open and locked. Closing another descriptor of it would release the lock.
+pub fn lock_file(path: &Path) -> PathBuf {
+    database(path).join("LOCK")
+}
+
 /// Returns whether the directory has a format file.
 pub(super) fn is_sealed(path: &Path) -> bool {
     path.join(FORMAT).exists()
@@ -28,10 +33,11 @@ pub(super) fn is_sealed(path: &Path) -> bool {
 /// Checks the directory before RocksDB opens it, and creates it if it is missing. Returns whether it is new, in which
 /// case the caller creates the database and then calls [`seal`].
 pub(super) fn prepare(path: &Path) -> Result<bool> {
-    fs::create_dir_all(path)?;
-    match fs::read(path.join(FORMAT)) {
+    fs::create_dir_all(path).at(path)?;
+    let (format, current) = (path.join(FORMAT), database(path).join("CURRENT"));
+    match fs::read(&format).at(&format) {
         Ok(content) if content == CONTENT.as_bytes() => {
-            if database(path).join("CURRENT").exists() {
+            if current.try_exists().at(&current)? {
                 Ok(false)
             } else {
                 Err(Error::Corruption {
@@ -42,7 +48,7 @@ pub(super) fn prepare(path: &Path) -> Result<bool> {
         Ok(content) => Err(Error::Format {
             context: format!(
                 "{} contains {:?}, but this release requires {CONTENT:?}",
-                path.join(FORMAT).display(),
+                format.display(),
                 String::from_utf8_lossy(&content[..content.len().min(64)]),
             ),
         }),
@@ -56,8 +62,8 @@ pub(super) fn prepare(path: &Path) -> Result<bool> {
 
 /// Fails if the directory contains unrelated files.
 fn check_no_foreign_files(path: &Path) -> Result<()> {
-    for entry in fs::read_dir(path)? {
-        let name = entry?.file_name();
+    for entry in fs::read_dir(path).at(path)? {
+        let name = entry.at(path)?.file_name();
         // These entries come from a new file system or from an interrupted first open.
         if name != DATABASE && name != FORMAT_PART && name != "lost+found" {
             return Err(Error::Format {
@@ -71,13 +77,13 @@ fn check_no_foreign_files(path: &Path) -> Result<()> {
 /// Writes the format file durably, syncing the file, its directory and the parent directory.
 pub(super) fn seal(path: &Path) -> Result<()> {
     let part = path.join(FORMAT_PART);
-    let mut file = File::create(&part)?;
-    file.write_all(CONTENT.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(&part, path.join(FORMAT))?;
-    File::open(path)?.sync_all()?;
-    if let Some(parent) = path.canonicalize()?.parent() {
-        File::open(parent)?.sync_all()?;
+    let mut file = File::create(&part).at(&part)?;
+    file.write_all(CONTENT.as_bytes()).at(&part)?;
+    file.sync_all().at(&part)?;
+    fs::rename(&part, path.join(FORMAT)).at(&part)?;
+    File::open(path).at(path)?.sync_all().at(path)?;
+    if let Some(parent) = path.canonicalize().at(path)?.parent() {
+        File::open(parent).at(parent)?.sync_all().at(parent)?;
     }
     Ok(())
 }

@@ -34,7 +34,6 @@ fn run(mailbox: &Mailbox<bool>, store: &RocksStore) {
             return;
         }
         store.apply_blob_request();
-        store.refresh_space();
         store.note_manifest();
         probe.step(store);
         store.corruption.maintain();

@@ -5,7 +5,7 @@
 //! records a length that the manifest durably had. The mark may lag, which only weakens the check, and a lost mark
 //! disables the check. It must never overstate the length.
 
-use crate::error::{Error, Result};
+use crate::error::{AtPath, Error, Result};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::Path;
@@ -23,10 +23,13 @@ pub(super) struct Length {
 impl Length {
     /// Returns the length of the current manifest.
     fn now(database: &Path) -> io::Result<Length> {
-        let name = fs::read_to_string(database.join("CURRENT"))?
+        let current = database.join("CURRENT");
+        let name = fs::read_to_string(&current)
+            .at(&current)?
             .trim_end()
             .to_owned();
-        let bytes = fs::metadata(database.join(&name))?.len();
+        let manifest = database.join(&name);
+        let bytes = fs::metadata(&manifest).at(&manifest)?.len();
         Ok(Length { name, bytes })
     }
 
@@ -53,14 +56,15 @@ impl Length {
 
 /// Checks, before RocksDB opens, that the manifest is not shorter or older than the mark.
 pub(super) fn check(path: &Path, database: &Path) -> Result<()> {
-    let text = match fs::read(path.join(MARK)) {
+    let file = path.join(MARK);
+    let text = match fs::read(&file).at(&file) {
         Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(error.into()),
     };
     let corrupt = |context: String| Err(Error::Corruption { context });
     let Some(mark) = Length::parse(&text) else {
-        return corrupt(format!("{} is corrupt", path.join(MARK).display()));
+        return corrupt(format!("{} is corrupt", file.display()));
     };
     let now = match Length::now(database) {
         Ok(now) => now,
@@ -84,13 +88,15 @@ pub(super) fn note(path: &Path, database: &Path, known: &mut Option<Length>) -> 
         return Ok(());
     }
     // RocksDB may have written the manifest but not yet synced it.
-    File::open(database.join(&now.name))?.sync_data()?;
+    let manifest = database.join(&now.name);
+    let synced = File::open(&manifest).and_then(|file| file.sync_data());
+    synced.at(&manifest)?;
     let part = path.join(MARK_PART);
-    let mut file = File::create(&part)?;
-    file.write_all(now.to_text().as_bytes())?;
-    file.sync_data()?;
+    let mut file = File::create(&part).at(&part)?;
+    file.write_all(now.to_text().as_bytes()).at(&part)?;
+    file.sync_data().at(&part)?;
     // A power loss leaves either the old or the new file, and both are valid.
-    fs::rename(&part, path.join(MARK))?;
+    fs::rename(&part, path.join(MARK)).at(&part)?;
     *known = Some(now);
     Ok(())
 }

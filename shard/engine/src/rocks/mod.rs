@@ -66,10 +66,12 @@ mod stopped;
 mod store;
 mod syncer;
 mod threads;
+mod usage;
 mod verify;
 mod wal;
 mod worker;
 
+pub use format::lock_file;
 pub use options::Options;
 pub use stopped::StoppedStore;
 
@@ -87,6 +89,7 @@ use std::path::Path;
 use std::sync::Arc;
 use store::RocksStore;
 use syncer::Syncer;
+use usage::DiskUsageSampler;
 
 /// The RocksDB engine.
 ///
@@ -97,6 +100,7 @@ pub struct RocksEngine {
     syncer: Syncer,
     reclaim: Reclaim,
     keeper: Keeper,
+    usage: DiskUsageSampler,
     store: Arc<RocksStore>,
 }
 
@@ -108,10 +112,12 @@ impl RocksEngine {
         let syncer = Syncer::start(Arc::clone(&store))?;
         let reclaim = Reclaim::start(Arc::clone(&store))?;
         let keeper = Keeper::start(Arc::clone(&store))?;
+        let usage = DiskUsageSampler::start(Arc::clone(&store))?;
         Ok(Self {
             syncer,
             reclaim,
             keeper,
+            usage,
             store,
         })
     }
@@ -174,7 +180,17 @@ impl Engine for RocksEngine {
     }
 
     fn stats(&self) -> Stats {
-        let mut stats = Stats::default();
+        Stats {
+            wal_bytes: self.store.wal_bytes(),
+            ..self.recent_stats()
+        }
+    }
+
+    fn recent_stats(&self) -> Stats {
+        let mut stats = Stats {
+            wal_bytes: self.usage.wal_bytes(),
+            ..Stats::default()
+        };
         self.store.stats(&mut stats);
         self.syncer.stats(&mut stats);
         stats

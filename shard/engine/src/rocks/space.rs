@@ -8,22 +8,16 @@ use caucus_metrics::BackgroundTask;
 use caucus_sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use crate::SpaceState;
-use crate::error::{Error, Result};
+use crate::error::{AtPath, Result};
 use std::path::{Path, PathBuf};
-use std::time::Instant;
 
 /// Deletes are rejected too when less than this fraction of the reserve is free.
 const FULL_DIVISOR: u64 = 4;
-
-/// The age at which the cached free space is refreshed.
-const REFRESH_MS: u64 = 100;
 
 /// The cached free space of a file system. The fields are independent hints, so relaxed ordering suffices.
 pub(super) struct SpaceGuard {
     path: PathBuf,
     reserve_bytes: u64,
-    started: Instant,
-    checked_ms: AtomicU64,
     free_bytes: AtomicU64,
     /// The bytes written since the last check, so that a fast writer cannot exhaust the reserve within one refresh
     /// period.
@@ -33,19 +27,14 @@ pub(super) struct SpaceGuard {
 
 impl SpaceGuard {
     pub(super) fn new(path: &Path, reserve_bytes: u64) -> Result<Self> {
-        // Real time is intentional: it only rate-limits checks of a real disk.
-        #[allow(clippy::disallowed_methods)]
-        let started = Instant::now();
         let guard = Self {
             path: path.to_owned(),
             reserve_bytes,
-            started,
-            checked_ms: AtomicU64::new(0),
             free_bytes: AtomicU64::new(0),
             written_bytes: AtomicU64::new(0),
             low: AtomicBool::new(false),
         };
-        guard.refresh(0);
+        guard.refresh();
         Ok(guard)
     }
 
@@ -67,13 +56,10 @@ impl SpaceGuard {
         self.written_bytes.fetch_add(bytes, Relaxed);
     }
 
-    /// Returns the state, refreshing it if the last check is too old or too much was written since.
+    /// Returns the state, refreshing it if too much was written since the last check.
     pub(super) fn state(&self) -> SpaceState {
-        let now_ms = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
-        let old = now_ms.saturating_sub(self.checked_ms.load(Relaxed)) >= REFRESH_MS;
-        let busy = self.written_bytes.load(Relaxed) > self.reserve_bytes / 4;
-        if old || busy {
-            self.refresh(now_ms);
+        if self.written_bytes.load(Relaxed) > self.reserve_bytes / 4 {
+            self.refresh();
         }
         match self.low.load(Relaxed) {
             true if self.free_bytes.load(Relaxed) < self.reserve_bytes / FULL_DIVISOR => {
@@ -84,8 +70,8 @@ impl SpaceGuard {
         }
     }
 
-    fn refresh(&self, now_ms: u64) {
-        self.checked_ms.store(now_ms, Relaxed);
+    /// Queries the file system, which may block.
+    pub(super) fn refresh(&self) {
         self.written_bytes.store(0, Relaxed);
         match file_system(&self.path) {
             Ok((free, _)) => {
@@ -108,7 +94,9 @@ impl SpaceGuard {
 
 /// Returns the available and total bytes of the file system that holds `path`.
 pub(super) fn file_system(path: &Path) -> Result<(u64, u64)> {
-    let fs = rustix::fs::statvfs(path).map_err(|errno| Error::from(std::io::Error::from(errno)))?;
+    let fs = rustix::fs::statvfs(path)
+        .map_err(std::io::Error::from)
+        .at(path)?;
     Ok((
         fs.f_bavail.saturating_mul(fs.f_frsize),
         fs.f_blocks.saturating_mul(fs.f_frsize),

@@ -6,7 +6,7 @@
 
 use super::store::{OpenMode, RocksStore};
 use super::{Options, blobs, format};
-use crate::error::{Error, Result};
+use crate::error::{AtPath, Error, Result};
 use crate::{Direction, Reader, Scan, Snapshot, Space};
 use bytes::Bytes;
 use std::fs::{self, File};
@@ -32,19 +32,19 @@ impl StoppedStore {
 }
 
 fn mirror_files(from: &Path, to: &Path) -> io::Result<()> {
-    fs::create_dir_all(to)?;
-    for entry in fs::read_dir(from)? {
-        let entry = entry?;
+    fs::create_dir_all(to).at(to)?;
+    for entry in fs::read_dir(from).at(from)? {
+        let entry = entry.at(from)?;
         let (name, original) = (entry.file_name(), entry.path());
-        let text = name.to_string_lossy();
+        let (text, copy) = (name.to_string_lossy(), to.join(&name));
         if text.ends_with(".sst") || text.ends_with(blobs::SUFFIX) {
-            std::os::unix::fs::symlink(original, to.join(&name))?;
+            std::os::unix::fs::symlink(original, &copy).at(&copy)?;
         } else if original.is_file() {
             // `fs::copy` would also copy read-only permissions.
-            io::copy(
-                &mut File::open(original)?,
-                &mut File::create(to.join(&name))?,
-            )?;
+            let mut source = File::open(&original).at(&original)?;
+            let mut target = File::create(&copy).at(&copy)?;
+            // Either file may be the cause.
+            io::copy(&mut source, &mut target).at(&copy).at(&original)?;
         }
     }
     Ok(())

@@ -409,7 +409,12 @@ impl RocksStore {
     }
 
     pub(super) fn refresh_space(&self) {
-        self.space.state();
+        self.space.refresh();
+    }
+
+    /// Lists the WAL files, which may block.
+    pub(super) fn wal_bytes(&self) -> u64 {
+        wal::size_bytes(&self.directory)
     }
 
     pub(super) fn stats(&self, stats: &mut Stats) {
@@ -435,7 +440,6 @@ impl RocksStore {
             .saturating_sub(self.blob_garbage_bytes());
         stats.disk_bytes += self.blob_disk_bytes();
         stats.block_cache_bytes = self.cache.get_usage() as u64;
-        stats.wal_bytes = wal::size_bytes(&self.directory);
         stats.free_bytes = self.space.free_bytes();
         stats.reserve_bytes = self.space.reserve_bytes();
         stats.poisoned = self.poison.get().cloned();

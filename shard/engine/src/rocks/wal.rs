@@ -15,7 +15,7 @@
 //! manifest. RocksDB detects this itself (see `Options::database`): it replays the older file and discards the newer
 //! ones.
 
-use crate::error::{Error, Result};
+use crate::error::{AtPath, Error, Result};
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -38,7 +38,7 @@ struct Hole<'a> {
 /// Repairs the WAL before RocksDB opens: truncates the newest file at its first gap, and fails on a gap in an older
 /// file. A database without any WAL file gets an empty one.
 pub(super) fn repair(database: &Path) -> Result<()> {
-    let logs = match logs(database) {
+    let logs = match logs(database).at(database) {
         Ok(logs) => logs,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(error.into()),
@@ -46,12 +46,13 @@ pub(super) fn repair(database: &Path) -> Result<()> {
     if logs.is_empty() && database.join("CURRENT").exists() {
         // RocksDB would treat the complete loss of a never-synced file as corruption. It ignores a WAL file that is
         // older than its tables, and still detects missing files that were synced.
-        File::create(database.join("000001.log"))?;
+        let empty = database.join("000001.log");
+        File::create(&empty).at(&empty)?;
         return Ok(());
     }
     let mut first: Option<Hole<'_>> = None;
     for (_, log) in &logs {
-        let bytes = fs::read(log)?;
+        let bytes = fs::read(log).at(log)?;
         let zeros = zeros(&bytes);
         // The last write may have ended within a header.
         let rest = zeros.map_or(link(&bytes), |at| at + HEADER_BYTES);
@@ -68,18 +69,18 @@ pub(super) fn repair(database: &Path) -> Result<()> {
         }));
     }
     match first {
-        Some(hole) if hole.has_later_data => cut(&hole),
+        Some(hole) if hole.has_later_data => Ok(cut(&hole).at(hole.log)?),
         _ => Ok(()),
     }
 }
 
-fn cut(hole: &Hole<'_>) -> Result<()> {
+fn cut(hole: &Hole<'_>) -> io::Result<()> {
     let file = OpenOptions::new().write(true).open(hole.log)?;
     let log = hole.log.display();
     let bytes = file.metadata()?.len() - hole.at as u64;
     tracing::warn!(%log, at = hole.at, bytes, "zero-filled gap in the WAL; discarding all later records");
     file.set_len(hole.at as u64)?;
-    Ok(file.sync_all()?)
+    file.sync_all()
 }
 
 /// Returns the total size of the WAL files, ignoring files that are deleted concurrently.

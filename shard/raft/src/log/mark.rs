@@ -12,6 +12,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use caucus_engine::AtPath;
 use caucus_sync::Mutex;
 use prost::Message;
 
@@ -110,7 +111,7 @@ impl Marks {
     pub(crate) fn open(path: Option<PathBuf>) -> io::Result<Marks> {
         let mut state = State::default();
         if let Some(path) = &path {
-            for mark in read(path)? {
+            for mark in read(path).at(path)? {
                 state.marks.insert((mark.group, mark.replica), mark);
             }
         }
@@ -171,9 +172,10 @@ impl Marks {
         };
         state.dirty = false;
         drop(state);
-        let stored = store(path, &file.encode_to_vec());
+        let stored = store(path, &file.encode_to_vec()).at(path);
         self.state.lock().expect("the mutex is not poisoned").dirty |= stored.is_err();
-        stored
+        // A replica that stops for this error must be able to recognize a full disk.
+        stored.map_err(|error| io::Error::other(caucus_engine::Error::from(error)))
     }
 }
 
@@ -300,5 +302,19 @@ mod tests {
         let retried = marks.write_with(|_, body| stored.write_all(body));
         retried.unwrap();
         assert_eq!(MarkFile::decode(&stored[..]).unwrap().marks, [mark(2)]);
+    }
+
+    #[test]
+    fn errors_name_the_file() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("SYNCED");
+        let marks = Marks::open(Some(path.clone())).unwrap();
+        marks.note(Mark::default());
+        let full = marks.write_with(|_, _| Err(io::ErrorKind::StorageFull.into()));
+        let full: caucus_engine::Error = full.unwrap_err().downcast().unwrap();
+        assert!(full.is_no_space() && full.to_string().contains("SYNCED: "));
+        fs::create_dir(&path).unwrap();
+        let unreadable = Marks::open(Some(path)).unwrap_err();
+        assert!(unreadable.to_string().contains("SYNCED: "), "{unreadable}");
     }
 }

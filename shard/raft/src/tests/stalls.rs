@@ -73,6 +73,22 @@ async fn a_leader_that_cannot_reach_the_oracle_is_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_idle_leader_whose_disk_probe_hangs_is_replaced() {
+    let (cluster, leader) = RaftTestCluster::three().await;
+    let node = &cluster.nodes[&leader];
+    let set_waiting = node.host.disk_probe_hook();
+    set_waiting(true);
+    until("the leader to step aside", || !node.group.leadership().here).await;
+    assert_ne!(cluster.leader().await, leader);
+    let stall = node.group.stall_within(Duration::MAX).expect("a stall");
+    assert_eq!(stall.cause, StallCause::Disk);
+    assert!(node.host.disk_probe_stall().is_some());
+    set_waiting(false);
+    assert_eq!(node.host.disk_probe_stall(), None);
+    cluster.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_whose_core_panics_is_reported_and_restarted() {
     let (mut cluster, leader) = RaftTestCluster::three().await;
     cluster.propose(leader, commands("a", 5, 10)).await;
@@ -108,6 +124,7 @@ async fn a_core_that_hangs_is_reported_and_fails_the_node() {
     // Each sample counts as one heartbeat interval.
     let waits = NodeWaits {
         disk: Default::default(),
+        disk_probe: Default::default(),
         oracle: Default::default(),
         peers: Peers::new(
             Arc::new(TcpNet::default()),
