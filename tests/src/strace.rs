@@ -27,6 +27,8 @@ pub enum Sync {
     Slow(Duration),
     /// The first call of each thread fails, and later calls succeed.
     FailsOnce,
+    /// Like `Slow`, and queries of the free space are delayed too.
+    SlowFileSystem(Duration),
 }
 
 impl Strace {
@@ -69,13 +71,17 @@ impl Strace {
     pub fn syncs(pid: u32, what: Sync, dir: &Path) -> Strace {
         let log = dir.join(format!("strace-{pid}-{what:?}").replace(['(', ')', '.'], "-"));
         let fault = match what {
-            Sync::Slow(by) => format!("delay_enter={}", by.as_micros()),
+            Sync::Slow(by) | Sync::SlowFileSystem(by) => format!("delay_enter={}", by.as_micros()),
             Sync::FailsOnce => "error=EIO:when=1".to_owned(),
+        };
+        let calls = match what {
+            Sync::SlowFileSystem(_) => format!("{SYNCS},statfs"),
+            Sync::Slow(_) | Sync::FailsOnce => SYNCS.to_owned(),
         };
         let mut command = Command::new("strace");
         command.args(["-f", "-p", &pid.to_string(), "-o"]).arg(&log);
-        command.args(["-e", &format!("trace={SYNCS}")]);
-        command.args(["-e", &format!("inject={SYNCS}:{fault}")]);
+        command.args(["-e", &format!("trace={calls}")]);
+        command.args(["-e", &format!("inject={calls}:{fault}")]);
         command.stdin(Stdio::null()).stdout(Stdio::null());
         let child = command.stderr(Stdio::null()).spawn();
         let mut strace = Strace {

@@ -35,10 +35,10 @@ fn a_later_kill_or_restart_does_not_hide_a_crash() {
 
     cluster.revive(1);
     cluster.allow_exit(1, exits::ANY_ERROR);
-    send(cluster.pid(1), Signal::ALARM);
+    send(cluster.pid(1), Signal::VTALARM);
     await_exit(cluster.pid(1));
     let output = cluster.log_output(1);
-    assert_eq!(assert_reported("signal 14", || cluster.kill(1)), output);
+    assert_eq!(assert_reported("signal 26", || cluster.kill(1)), output);
 
     cluster.revive(1);
     let log = assert_reported("[node 1] signal 9", || drop(cluster));

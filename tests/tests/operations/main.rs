@@ -3,6 +3,7 @@
 mod backup;
 mod bootstrap;
 mod colocation;
+mod daemon;
 mod deployment;
 mod discovery;
 mod health;

@@ -115,6 +115,8 @@ fn a_removed_node_exits_and_cannot_return(cluster: &mut DevCluster) {
         let reason = "node 5 ended: the cluster refuses this node: it was removed";
         cluster.dev().stderr().contains(reason)
     });
+    let log = cluster.log_output(5);
+    assert!(log.contains("leadership transfers finished"), "{log}");
     at(cluster, "node remove 5").succeeds();
     let again = cluster.try_revive(5);
     assert_eq!(again.wait(LIMIT), Some(2), "{}", again.stderr());

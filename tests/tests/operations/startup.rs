@@ -17,7 +17,7 @@ use serde_json::json;
 const STOP_LIMIT: Duration = Duration::from_secs(30);
 
 /// Writes the configuration of a single-node cluster.
-fn write_config(dir: &Path, port: u16, more: &str) -> String {
+pub(crate) fn write_config(dir: &Path, port: u16, more: &str) -> String {
     let text = format!(
         "[node]\nid = 1\ndata_dir = {:?}\n\
          [listen]\nclient = \"127.0.0.1:{port}\"\npeer = \"127.0.0.1:{}\"\n\

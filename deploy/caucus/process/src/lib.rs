@@ -7,6 +7,7 @@ pub mod clock;
 pub mod escape;
 pub mod fatal;
 pub mod key_file;
+pub mod log_queue;
 pub mod secrets;
 pub mod stderr;
 pub mod stdout;

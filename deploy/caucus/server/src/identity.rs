@@ -14,6 +14,7 @@ use std::io::{self, Write};
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 
+use caucus_engine::AtPath;
 use caucus_ring::FormatLevel;
 use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 use serde::{Deserialize, Serialize};
@@ -150,6 +151,11 @@ impl DataDir {
         self.path.join(STORE)
     }
 
+    /// Returns the file that this process keeps open and locked. Its content has no meaning.
+    pub(crate) fn lock_file(&self) -> PathBuf {
+        self.path.join(LOCK)
+    }
+
     /// Returns the storage ID: 16 random bytes, generated once per directory.
     pub(crate) fn storage_id(&self) -> Vec<u8> {
         from_hex(&self.identity.storage_id).expect("the storage ID was validated when it was read")
@@ -233,7 +239,7 @@ fn lock(dir: &Path) -> Result<File, Error> {
         .truncate(false)
         .write(true)
         .open(dir.join(LOCK));
-    let file = file.map_err(system(dir))?;
+    let file = file.at(&dir.join(LOCK)).map_err(system(dir))?;
     match file.try_lock() {
         Ok(()) => Ok(file),
         Err(TryLockError::WouldBlock) => Err(Error::InUse(dir.to_owned())),
@@ -249,7 +255,7 @@ fn read(dir: &Path) -> Result<Option<DataDirIdentity>, Error> {
     }
 
     let path = dir.join(IDENTITY);
-    let text = match fs::read_to_string(&path) {
+    let text = match fs::read_to_string(&path).at(&path) {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(cause) => return Err(system(dir)(cause)),
@@ -351,7 +357,7 @@ fn make(path: &Path) -> io::Result<()> {
 }
 
 fn sync(dir: &Path) -> io::Result<()> {
-    File::open(dir)?.sync_all()
+    File::open(dir).and_then(|file| file.sync_all()).at(dir)
 }
 
 fn write(dir: &Path, identity: &DataDirIdentity) -> Result<(), Error> {
@@ -362,10 +368,13 @@ fn write(dir: &Path, identity: &DataDirIdentity) -> Result<(), Error> {
 /// Replaces a file atomically and durably.
 fn write_lines(dir: &Path, name: &str, lines: &[String]) -> io::Result<()> {
     let temporary = dir.join(format!("{name}.new"));
-    let mut file = File::create(&temporary)?;
-    lines.iter().try_for_each(|line| writeln!(file, "{line}"))?;
-    file.sync_all()?;
-    fs::rename(&temporary, dir.join(name))?;
+    let replace = || {
+        let mut file = File::create(&temporary)?;
+        lines.iter().try_for_each(|line| writeln!(file, "{line}"))?;
+        file.sync_all()?;
+        fs::rename(&temporary, dir.join(name))
+    };
+    replace().at(&temporary)?;
     sync(dir)
 }
 

@@ -16,6 +16,7 @@ mod logging;
 mod node;
 pub mod rejoin;
 pub mod server;
+mod signals;
 
 use caucus_process::block_on_main_thread;
 use caucus_process::fatal::Fatal;
@@ -25,7 +26,8 @@ pub const FORMAT_LEVEL: u32 = caucus_ring::FormatLevel::LATEST.number();
 
 /// Runs `caucus dev`.
 pub fn run_dev(args: dev::Args) -> Result<(), Fatal> {
-    block_on_main_thread(dev::run(args))
+    logging::start_plain().map_err(Fatal::failed)?;
+    logging::finish(block_on_main_thread(dev::run(args)))
 }
 
 /// Allows or disables transparent huge pages. The allocator requests 2 MiB pages and uses little of most of them, which

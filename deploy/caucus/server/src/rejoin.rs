@@ -9,6 +9,7 @@ use caucus_engine::{Direction, Engine, Space, Stats, keys};
 use caucus_node::{AutoRejoin, Error as RunError};
 use caucus_process::fatal::Fatal;
 use caucus_process::listed;
+use caucus_process::log_queue::STDERR;
 use caucus_process::stdout::print_bytes;
 use caucus_raft::HostError;
 use caucus_sync::Mutex;
@@ -141,6 +142,7 @@ impl Rejoiner {
             return ended;
         };
         set_aside::request_rejoin(&self.dir, seeds)?;
+        STDERR.settle();
         // The process keeps its ID, so a supervisor is neither needed nor disturbed.
         let error = std::env::current_exe().map(|program| {
             let mut command = std::process::Command::new(program);
@@ -167,7 +169,7 @@ impl AutoRejoin for Rejoiner {
     }
 
     fn begin(&self, seeds: &[String]) {
-        if self.stop.leave.is_cancelled() || self.stop.now.is_cancelled() {
+        if self.stop.is_requested() {
             return;
         }
         tracing::warn!("restarting to set the corrupt store aside and rejoin under a new ID");

@@ -17,7 +17,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::config::{self, Config, Layers, ValidatedConfig};
 use crate::node::supervisor;
 use crate::rejoin::Rejoiner;
-use crate::{logging, node};
+use crate::{logging, node, signals};
 
 /// The sources of a node's configuration, in increasing precedence: file, environment, flags.
 #[derive(Debug, clap::Args)]
@@ -226,10 +226,14 @@ fn fit_file_limit(config: &mut ValidatedConfig) {
 }
 
 fn serve(layers: Layers, commit: &'static str) -> Result<(), Fatal> {
-    let (mut config, warnings) = layers.check_with_warnings()?;
+    let (config, warnings) = layers.check_with_warnings()?;
     crate::keytab::select(&config)?;
-    logging::start(&config.log, &warnings);
+    logging::start(&config.log, &warnings).map_err(Fatal::failed)?;
     crate::assertions::exit_on_failure();
+    logging::finish(run_node(config, commit))
+}
+
+fn run_node(mut config: ValidatedConfig, commit: &'static str) -> Result<(), Fatal> {
     crate::allow_huge_pages(config.node.huge_pages);
     fit_file_limit(&mut config);
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
@@ -253,6 +257,8 @@ fn serve(layers: Layers, commit: &'static str) -> Result<(), Fatal> {
 /// Installs the signal handlers. SIGTERM drains the node: it transfers leaderships, then drains clients. SIGINT shuts
 /// down cleanly without draining. A second signal exits immediately.
 fn stop_on_signal(stop: node::Stop, rejoiner: Arc<Rejoiner>) -> std::io::Result<()> {
+    signals::ignore_unused()?;
+    signals::reload_on_hangup()?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     tokio::spawn(async move {
@@ -266,7 +272,9 @@ fn stop_on_signal(stop: node::Stop, rejoiner: Arc<Rejoiner>) -> std::io::Result<
             _ = interrupt.recv() => {}
             _ = terminate.recv() => {}
         }
-        std::process::exit(1);
+        logging::exit_now(&Fatal::failed(
+            "a second signal has interrupted the shutdown",
+        ));
     });
     Ok(())
 }

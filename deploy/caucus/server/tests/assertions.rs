@@ -9,6 +9,7 @@ mod assertions;
 use std::os::unix::process::ExitStatusExt;
 use std::process::Command;
 
+use caucus_process::log_queue::STDERR;
 use rustix::process::{Resource, Rlimit, Signal, setrlimit};
 
 const NAME: &str = "only_a_safety_assertion_ends_the_process";
@@ -23,6 +24,7 @@ fn panic_in_a_task(message: String) {
         maximum: Some(0),
     };
     setrlimit(Resource::Core, no_core_file).unwrap();
+    STDERR.start(std::io::stderr(), drop).unwrap();
     assertions::exit_on_failure();
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let task = runtime.spawn(async move {
@@ -30,6 +32,7 @@ fn panic_in_a_task(message: String) {
         panic!("{message}")
     });
     assert!(runtime.block_on(task).is_err());
+    STDERR.finish(None);
 }
 
 #[test]

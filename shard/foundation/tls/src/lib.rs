@@ -29,5 +29,5 @@ pub use client_port::{ClientAcceptor, Stream};
 pub use explain::{explain, root_cause};
 pub use files::{Error, Identity};
 pub use log_budget::LogBudget;
-pub use reload::on_reload_failure;
+pub use reload::{on_reload_failure, request_reload};
 pub use server::{Acceptor, ServerFiles, Version};

@@ -2,6 +2,7 @@
 
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -13,6 +14,12 @@ use crate::Error;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 static FAILURE_HOOK: OnceLock<fn()> = OnceLock::new();
+static RELOAD_REQUESTS: AtomicU64 = AtomicU64::new(0);
+
+/// Makes the process read all certificate files again at their next use, even if they appear unchanged.
+pub fn request_reload() {
+    RELOAD_REQUESTS.fetch_add(1, Ordering::Relaxed);
+}
 
 /// Sets the function that the process calls after each failed reload of certificates. Only the first call has an effect.
 pub fn on_reload_failure(hook: fn()) {
@@ -35,6 +42,8 @@ struct State<T> {
     /// Whether the last reload failed. A repair, such as a change of permissions, need not change the stamps.
     has_failed: bool,
     checked_at: Instant,
+    /// The value of `RELOAD_REQUESTS` at the last check.
+    requests: u64,
 }
 
 impl<T> Reloading<T> {
@@ -47,6 +56,7 @@ impl<T> Reloading<T> {
         // Take the stamps before reading, so that a concurrent change triggers a reload.
         let of = stamps(&files);
         let state = State {
+            requests: RELOAD_REQUESTS.load(Ordering::Relaxed),
             made: Arc::new(make()?),
             of,
             has_failed: false,
@@ -62,10 +72,12 @@ impl<T> Reloading<T> {
     /// Returns the current value, which may lag the files by one check interval.
     pub(crate) fn get(&self) -> Arc<T> {
         let mut state = self.state.lock().expect("the mutex is not poisoned");
-        if state.checked_at.elapsed() >= CHECK_INTERVAL {
+        let requests = RELOAD_REQUESTS.load(Ordering::Relaxed);
+        let is_requested = std::mem::replace(&mut state.requests, requests) != requests;
+        if is_requested || state.checked_at.elapsed() >= CHECK_INTERVAL {
             state.checked_at = Instant::now();
             let now = stamps(&self.files);
-            let has_changed = now != state.of;
+            let has_changed = (is_requested && !self.files.is_empty()) || now != state.of;
             if has_changed || state.has_failed {
                 state.of = now;
                 let made = (self.make)();
@@ -107,7 +119,7 @@ fn stamps(files: &[PathBuf]) -> Vec<Stamp> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicBool, Ordering};
+    use std::sync::atomic::AtomicBool;
 
     use super::*;
 

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use caucus_process::fatal::Fatal;
-use caucus_process::stderr;
+use caucus_process::log_queue::STDERR;
 use tokio::time::{Instant, sleep};
 
 const FILE: &str = "add-node";
@@ -64,7 +64,7 @@ impl AddNodeRequests {
     pub(super) fn respond(&self, result: Result<String, Fatal>) {
         let response = serde_json::json!(result.map_err(|error| error.message));
         if let Err(error) = fs::write(&self.file, response.to_string()) {
-            stderr::write_line(&format!("{}: {error}", self.file.display()));
+            STDERR.line(&format!("{}: {error}", self.file.display()));
         }
     }
 }

@@ -8,11 +8,12 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitStatus, Stdio};
 
 use caucus_process::fatal::Fatal;
-use caucus_process::stderr;
+use caucus_process::log_queue::STDERR;
 use caucus_sync::watch;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, AsyncRead, BufReader};
 use tokio::process::{Child, Command};
+use tokio::signal::unix::{self, SignalKind};
 use tokio::sync::mpsc;
 
 use super::layout::DevNode;
@@ -59,6 +60,7 @@ pub(super) fn start(
     ended: mpsc::Sender<(u32, Fatal)>,
 ) -> Result<u32, Fatal> {
     let program = std::env::current_exe().map_err(Fatal::failed)?;
+    let hangup = unix::signal(SignalKind::hangup()).map_err(Fatal::failed)?;
     let mut command = Command::new(program);
     for name in foreign_variables() {
         command.env_remove(name);
@@ -80,7 +82,7 @@ pub(super) fn start(
     let errors = child.stderr.take().expect("standard error is piped");
     let node = place.id;
     tokio::spawn(async move {
-        let (error, status) = tokio::join!(relay(node, errors), wait(&mut child, stop));
+        let (error, status) = tokio::join!(relay(node, errors), wait(&mut child, stop, hangup));
         // The receiver is gone if this process is itself exiting.
         let _ = ended.send((node, exit_of(node, status, error))).await;
     });
@@ -100,24 +102,31 @@ fn foreign_variables() -> impl Iterator<Item = OsString> {
     })
 }
 
-/// Waits for the child to exit, and forwards stop commands as signals in the meantime.
-async fn wait(child: &mut Child, mut stop: watch::Receiver<StopOrder>) -> Option<ExitStatus> {
+/// Waits for the child to exit, and forwards stop commands and `SIGHUP` in the meantime.
+async fn wait(
+    child: &mut Child,
+    mut stop: watch::Receiver<StopOrder>,
+    mut hangup: unix::Signal,
+) -> Option<ExitStatus> {
     loop {
-        tokio::select! {
+        let signal = tokio::select! {
             status = child.wait() => return status.ok(),
+            Some(()) = hangup.recv() => Signal::HUP,
             Ok(()) = stop.changed() => {
                 let stop_requested = *stop.borrow_and_update();
-                let signal = match stop_requested {
+                match stop_requested {
                     StopOrder::No => continue,
                     StopOrder::Interrupt => Signal::INT,
                     StopOrder::Kill => Signal::KILL,
-                };
-                let pid = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
-                if let Some(pid) = pid {
-                    // The process may have just exited.
-                    let _ = kill_process(pid, signal);
                 }
             }
+        };
+        let pid = child
+            .id()
+            .and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
+        if let Some(pid) = pid {
+            // The process may have just exited.
+            let _ = kill_process(pid, signal);
         }
     }
 }
@@ -127,9 +136,12 @@ async fn relay(node: u32, errors: impl AsyncRead + Unpin) -> Option<String> {
     let mut lines = BufReader::new(errors).lines();
     let mut last = None;
     while let Ok(Some(line)) = lines.next_line().await {
+        // An event starts with its time or is JSON. Any other line describes a crash.
+        let is_event = line.starts_with(|first: char| first.is_ascii_digit() || first == '{');
         match line.strip_prefix("error: ") {
             Some(error) => last = Some(error.to_owned()),
-            None => stderr::write_line(&format!("[node {node}] {line}")),
+            None if is_event => STDERR.line(&format!("[node {node}] {line}")),
+            None => STDERR.urgent_line(&format!("[node {node}] {line}")),
         }
     }
     last

@@ -16,11 +16,12 @@ mod hints;
 mod layout;
 mod supervisor;
 
+use std::io::IsTerminal;
 use std::path::PathBuf;
 
 use caucus_process::fatal::Fatal;
 use caucus_process::stdout::print_bytes;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::cert;
 use crate::config::Engine;
@@ -91,6 +92,8 @@ pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
     }
     let mut interrupt = signal(SignalKind::interrupt()).map_err(Fatal::failed)?;
     let mut terminate = signal(SignalKind::terminate()).map_err(Fatal::failed)?;
+    let hangup = signal(SignalKind::hangup()).map_err(Fatal::failed)?;
+    crate::signals::ignore_unused().map_err(Fatal::failed)?;
     let places = layout::places(&args)?;
     if let Err(mut error) = places.iter().try_for_each(DevNode::check_ports) {
         if add_node::is_running(&args.data_dir) {
@@ -110,7 +113,19 @@ pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
         outcome = supervisor.run(places, &requests) => outcome,
         _ = interrupt.recv() => Ok(()),
         _ = terminate.recv() => Ok(()),
+        () = terminal_closed(hangup) => Ok(()),
     };
     supervisor.take_down().await;
     outcome
+}
+
+/// Completes when the terminal of this process has closed. Any other `SIGHUP` is only forwarded to the nodes.
+async fn terminal_closed(mut hangup: Signal) {
+    let has_terminal = || std::io::stdout().is_terminal() || std::io::stderr().is_terminal();
+    let had_terminal = has_terminal();
+    while hangup.recv().await.is_some() {
+        if had_terminal && !has_terminal() {
+            return;
+        }
+    }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use caucus_process::fatal::Fatal;
-use caucus_process::stderr;
+use caucus_process::log_queue::STDERR;
 use caucus_process::stdout::print_bytes;
 use caucus_sdk::{ClientFiles, Endpoints, Identity};
 use caucus_sync::watch;
@@ -59,14 +59,17 @@ impl DevSupervisor {
             if is_member || self.running.is_empty() {
                 return Err(error);
             }
-            stderr::write_line(&error.message);
+            STDERR.urgent_line(&error.message);
         }
         let url = self.running[0].url();
-        print_bytes(format!("ready {url}\n").as_bytes())?;
-        stderr::write(&hints::next_steps(&self.args, &url));
+        let next_steps = hints::next_steps(&self.args, &url);
+        let (sender, mut announced) = mpsc::channel(1);
+        // The receiver is gone if this process is exiting.
+        std::thread::spawn(move || _ = sender.try_send(announce(&url, &next_steps)));
         while !self.running.is_empty() {
             tokio::select! {
-                (_, end) = self.next_exit() => stderr::write_line(&end.message),
+                (_, end) = self.next_exit() => STDERR.urgent_line(&end.message),
+                Some(printed) = announced.recv() => printed?,
                 () = requests.receive() => requests.respond(self.add_node().await),
             }
         }
@@ -75,7 +78,7 @@ impl DevSupervisor {
 
     fn start(&mut self, place: DevNode) -> Result<(), Fatal> {
         let pid = child::start(&place, self.stop.subscribe(), self.ended.clone())?;
-        stderr::write_line(&format!("node {} pid {pid} {}", place.id, place.url()));
+        STDERR.line(&format!("node {} pid {pid} {}", place.id, place.url()));
         self.running.push(place);
         Ok(())
     }
@@ -101,7 +104,7 @@ impl DevSupervisor {
             if is_awaited(id) {
                 return Ok(Some((id, end)));
             }
-            stderr::write_line(&end.message);
+            STDERR.urgent_line(&end.message);
         }
     }
 
@@ -119,7 +122,7 @@ impl DevSupervisor {
             self.start(place)?;
             let started = timeout(READY_TIMEOUT, self.await_ready(Some(id))).await;
             if let Ok(Ok(Some((_, end)))) = &started {
-                stderr::write_line(&end.message);
+                STDERR.urgent_line(&end.message);
             }
             match started {
                 Ok(Ok(None)) => return Ok(format!("Node {id} is ready at {url}.")),
@@ -153,10 +156,18 @@ impl DevSupervisor {
         while !self.running.is_empty() {
             let (_, end) = self.next_exit().await;
             if child::is_crash(&end) {
-                stderr::write_line(&end.message);
+                STDERR.urgent_line(&end.message);
             }
         }
     }
+}
+
+/// Prints the ready line after the lines that precede it. Standard output may block like standard error.
+fn announce(url: &str, next_steps: &str) -> Result<(), Fatal> {
+    STDERR.settle();
+    print_bytes(format!("ready {url}\n").as_bytes())?;
+    STDERR.line(next_steps.trim_end());
+    Ok(())
 }
 
 fn is_id_refusal(exit: &Fatal) -> bool {

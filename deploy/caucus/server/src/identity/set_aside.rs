@@ -10,6 +10,8 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use caucus_engine::AtPath;
+
 use super::{
     Error, IDENTITY, MARKS, Rejoined, STORE, create, lock, read, sync, system, write_lines,
 };
@@ -60,7 +62,8 @@ pub(crate) fn find(dir: &Path) -> Option<PathBuf> {
 
 /// Carries out a request of [`request_rejoin`]. The caller holds the lock.
 pub(super) fn rejoin_if_requested(dir: &Path, config: &ValidatedConfig) -> Result<(), Error> {
-    let seeds: Vec<String> = match fs::read_to_string(dir.join(REJOIN)) {
+    let request = dir.join(REJOIN);
+    let seeds: Vec<String> = match fs::read_to_string(&request).at(&request) {
         Ok(text) => text.lines().map(str::to_owned).collect(),
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(cause) => return Err(system(dir)(cause)),
@@ -78,22 +81,24 @@ pub(super) fn rejoin_if_requested(dir: &Path, config: &ValidatedConfig) -> Resul
     }
     let overrides = config.node_id();
     create(dir, config, Some(Rejoined { overrides, seeds }))?;
-    let done = fs::remove_file(dir.join(REJOIN)).and_then(|()| sync(dir));
+    let done = fs::remove_file(&request)
+        .at(&request)
+        .and_then(|()| sync(dir));
     done.map_err(system(dir))
 }
 
 fn move_aside(dir: &Path) -> io::Result<PathBuf> {
     let part = dir.join(PART);
-    fs::create_dir_all(&part)?;
+    fs::create_dir_all(&part).at(&part)?;
     for name in [IDENTITY, MARKS, STORE] {
-        if_present(fs::rename(dir.join(name), part.join(name)))?;
+        if_present(fs::rename(dir.join(name), part.join(name))).at(&dir.join(name))?;
         sync(&part)?;
         sync(dir)?;
     }
     let mut names = (1..u32::MAX).map(|number| dir.join(format!("{PREFIX}{number}")));
     let free = names.find(|name| !name.exists());
     let aside = free.ok_or(io::ErrorKind::AlreadyExists)?;
-    fs::rename(part, &aside)?;
+    fs::rename(part, &aside).at(&aside)?;
     sync(dir)?;
     Ok(aside)
 }

@@ -30,6 +30,11 @@ pub(crate) struct Stop {
 }
 
 impl Stop {
+    /// Whether the node is stopping in either way.
+    pub(crate) fn is_requested(&self) -> bool {
+        self.leave.is_cancelled() || self.now.is_cancelled()
+    }
+
     /// Treats a drain request as an immediate stop until the returned task is aborted.
     pub(super) fn stop_when_left(self) -> JoinHandle<()> {
         tokio::spawn(async move {

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use caucus_engine::{Engine, SpaceState, Stats};
+use caucus_engine::{Engine, SpaceState, Stats, run_in_place};
 use caucus_frontend::etcd::{Database, NodeFacts};
 use caucus_ring::NodeId;
 use futures::future::BoxFuture;
@@ -56,7 +56,7 @@ impl NodeFacts for Facts {
     fn database(&self) -> Database {
         Database {
             is_full: self.engine.space() != SpaceState::Ok,
-            ..database(&self.engine.stats())
+            ..database(&run_in_place(|| self.engine.stats()))
         }
     }
 

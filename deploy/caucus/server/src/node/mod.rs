@@ -6,12 +6,15 @@
 mod activity;
 mod audit;
 mod backups;
+mod disk_probe;
 mod dns;
 mod drain;
 mod facts;
+mod failures;
 mod follow;
 mod holds;
 mod peer_tls;
+mod probe_runtime;
 mod probe_server;
 mod storage;
 pub(crate) mod supervisor;
@@ -57,7 +60,7 @@ use crate::identity::{self, DataDir};
 use crate::listen::{self, listen};
 use crate::rejoin::Rejoiner;
 
-/// The interval between checks for a storage failure.
+/// The interval between checks for a failure.
 const FAILURE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The retry delay after the format level could not be written to the data directory.
 const LEVEL_AGAIN_AFTER: Duration = Duration::from_secs(10);
@@ -82,7 +85,7 @@ pub(crate) enum NodeError {
     Storage(#[from] caucus_engine::Error),
     #[error(transparent)]
     RunningNode(#[from] caucus_node::Error),
-    /// The storage has failed. A restart may help.
+    /// The storage or a port has failed. A restart may help.
     #[error("the node has failed and must be restarted: {0}")]
     Failed(String),
     #[error("the node did not stop within the shutdown timeout of {} s", STOP_MAX.as_secs())]
@@ -154,7 +157,7 @@ pub(crate) async fn run(
     })
     .await?;
     probes.observe(node.observer());
-    let failure = watch_for_failure(&node, engine.clone(), shutdown.clone());
+    let failure = failures::watch(&config, &data_dir, &node, engine.clone(), stop.clone())?;
     let joined = shutdown.run_until_cancelled(node.join()).await;
     let mut serving = None;
     if let Some((number, cluster_id)) = joined.transpose()? {
@@ -281,36 +284,6 @@ async fn keep_level(data_dir: &mut DataDir, roles: &Serving, shutdown: &Cancella
         }
     };
     shutdown.run_until_cancelled(follow).await;
-}
-
-/// Stops the node if its storage fails. The process cannot recover from that, so its supervisor must restart it. The
-/// task returns the cause, or `None` if the node stopped for another reason. A fenced or removed node is stopped too.
-fn watch_for_failure(
-    node: &RunningNode,
-    engine: Arc<dyn Engine>,
-    shutdown: CancellationToken,
-) -> JoinHandle<Option<NodeError>> {
-    let (host, fenced) = (node.host().clone(), node.fenced());
-    tokio::spawn(async move {
-        let mut fenced = std::pin::pin!(fenced);
-        let mut tick = tokio::time::interval(FAILURE_CHECK_INTERVAL);
-        loop {
-            tokio::select! {
-                () = shutdown.cancelled() => return None,
-                refusal = &mut fenced => {
-                    shutdown.cancel();
-                    return Some(refusal.into());
-                }
-                _ = tick.tick() => {}
-            }
-            let poisoned = engine.stats().poisoned.map(|error| error.to_string());
-            if let Some(why) = poisoned.or_else(|| host.failure()) {
-                tracing::error!(why, "stopping the node after a failure");
-                shutdown.cancel();
-                return Some(NodeError::Failed(why));
-            }
-        }
-    })
 }
 
 /// Logs a warning if the port is reachable from other machines and authentication is disabled, as soon as that is

@@ -20,7 +20,7 @@ use caucus_metrics::BackgroundTask;
 use caucus_node::NodeObserver;
 use caucus_raft::Host;
 use caucus_ring::NodeId;
-use caucus_router::{Readiness, Router};
+use caucus_router::Router;
 use caucus_tls::{Acceptor, ClientAcceptor};
 use http::header::{CONTENT_TYPE, RETRY_AFTER};
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version};
@@ -35,6 +35,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::NodeError;
+use super::probe_runtime::{NodeWorkers, serve_apart};
 use super::telemetry::{self, MetricSources};
 use crate::config::ValidatedConfig;
 use crate::listen::{self, listen};
@@ -62,6 +63,7 @@ pub(super) struct ProbeServer {
     node: Arc<OnceLock<MetricSources>>,
     /// Set before the node joins its cluster, which a corrupt replica can prevent.
     observer: Arc<OnceLock<NodeObserver>>,
+    workers: NodeWorkers,
     pub(super) metrics_text: MetricsText,
     pub(super) acceptor: ClientAcceptor,
     /// The connections of all of the node's client ports.
@@ -84,6 +86,7 @@ impl ProbeServer {
                 .map_err(NodeError::System)?,
             node,
             observer,
+            workers: NodeWorkers::new(tokio::runtime::Handle::current()),
             acceptor,
             connections: ClientConnections::new(config.listen.connections_per_address_max),
         })
@@ -104,8 +107,8 @@ impl ProbeServer {
     ) {
         self.node.get_or_init(|| MetricSources {
             id,
+            data_sizes: telemetry::sample_data_sizes(host.clone(), engine),
             host,
-            engine,
             router,
             quotas: OnceLock::new(),
         });
@@ -128,7 +131,13 @@ impl ProbeServer {
             let port = listen("listen.probes", address).await?;
             let mut plain = self.clone();
             plain.acceptor = ClientAcceptor::default();
-            tokio::spawn(plain.serve_until(PROBES_ONLY, port, shutdown.clone()));
+            let serve = move |port, end| plain.serve_until(PROBES_ONLY, port, end);
+            let serving = serve_apart(port, shutdown.clone(), serve);
+            tokio::spawn(async move {
+                if let Err(error) = serving.await {
+                    BackgroundTask::Accept.failed(format_args!("probe port: {error}"));
+                }
+            });
         }
         Ok(())
     }
@@ -224,14 +233,22 @@ impl ProbeServer {
         }
         let is_read = head.method == Method::GET || head.method == Method::HEAD;
         match head.uri.path() {
-            "/healthz" | "/livez" if is_read => text("ok\n".to_owned()),
-            "/metrics" if is_read => text((self.metrics_text)()),
-            "/readyz" if is_read => match self.unready(Router::node_readiness).await {
+            "/healthz" | "/livez" if is_read => {
+                let stall = || self.node.get()?.host.disk_probe_stall();
+                self.workers.confirm_liveness(|| stall().is_some()).await;
+                text("ok\n".to_owned())
+            }
+            "/metrics" if is_read => {
+                // The tasks that a scrape starts belong to the node.
+                let _entered = self.workers.handle.enter();
+                text((self.metrics_text)())
+            }
+            "/readyz" if is_read => match self.unready(false).await {
                 None => probe(true, json!({"ready": true})),
                 Some(reason) => probe(false, json!({"ready": false, "reason": reason})),
             },
             // The response has etcd's format.
-            "/health" if is_read => match self.unready(Router::readiness).await {
+            "/health" if is_read => match self.unready(true).await {
                 None => probe(true, json!({"health": "true", "reason": ""})),
                 Some(reason) => probe(false, json!({"health": "false", "reason": reason})),
             },
@@ -240,15 +257,19 @@ impl ProbeServer {
     }
 
     /// Returns the reason that the node is not ready, or `None` if it is ready.
-    async fn unready<'a, F: Future<Output = Readiness>>(
-        &'a self,
-        check: impl FnOnce(&'a Router, Instant) -> F,
-    ) -> Option<&'static str> {
+    async fn unready(&self, needs_all_groups: bool) -> Option<&'static str> {
         let Some(node) = self.node.get() else {
             return Some("the node is starting");
         };
-        let deadline = Instant::now() + READY_TIMEOUT;
-        check(&node.router, deadline).await.missing()
+        let (router, deadline) = (node.router.clone(), Instant::now() + READY_TIMEOUT);
+        let check = self.workers.run(async move {
+            let readiness = match needs_all_groups {
+                true => router.readiness(deadline).await,
+                false => router.node_readiness(deadline).await,
+            };
+            readiness.missing()
+        });
+        check.await.unwrap_or(Some("the node is stopping"))
     }
 }
 

@@ -10,6 +10,7 @@
 //! A scrape first sets the recorder's gauges from the current state, so that no value outlives the component behind it.
 
 mod aliases;
+mod data_sizes;
 mod health;
 #[cfg(test)]
 mod page;
@@ -29,6 +30,7 @@ use caucus_tls::Acceptor;
 use metrics::{counter, gauge};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 
+pub(super) use self::data_sizes::sample_data_sizes;
 pub(super) use self::state::MetricSources;
 use self::state::MetricsPage;
 use crate::config::{Config, MemoryPlan};

@@ -3,18 +3,19 @@
 use std::fmt::{Display, Write as _};
 use std::sync::{Arc, OnceLock};
 
-use caucus_engine::keys::{kind_range, state_kind};
-use caucus_engine::{Engine, Space, Stats};
+use caucus_engine::Stats;
 use caucus_frontend::metrics::QuotaObserver;
 use caucus_metrics::Metric;
 use caucus_process::clock::unix_ms;
+use caucus_process::log_queue::STDERR;
 use caucus_raft::{Group, Host};
 use caucus_ring::{ClusterMap, GroupId, NodeId};
 use caucus_router::Router;
-use caucus_state::live_value_bytes;
+use caucus_sync::watch;
 use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
 
+use super::data_sizes::DataSizeSample;
 use crate::config::number_after;
 use crate::node::facts::database;
 
@@ -22,7 +23,7 @@ use crate::node::facts::database;
 pub(in crate::node) struct MetricSources {
     pub(in crate::node) id: NodeId,
     pub(in crate::node) host: Arc<Host>,
-    pub(in crate::node) engine: Arc<dyn Engine>,
+    pub(in crate::node) data_sizes: watch::Receiver<DataSizeSample>,
     pub(in crate::node) router: Router,
     /// Set once the node serves clients.
     pub(in crate::node) quotas: OnceLock<QuotaObserver>,
@@ -41,6 +42,8 @@ caucus_metrics::table! {
     CHANGING_DIRECTORIES = describe_gauge "caucus_placement_changing_directories" in Count;
     /// Wall clock of the machine, in seconds of Unix time
     CLOCK = describe_gauge "caucus_node_time_seconds" in Seconds;
+    /// Log lines that standard error did not accept
+    DROPPED_LINES = describe_counter "caucus_node_dropped_log_lines_total" in Count;
     /// Total CPU time on all cores
     CPU = describe_counter "process_cpu_seconds_total" in Seconds;
     /// Start time of the process, in seconds of Unix time
@@ -108,6 +111,7 @@ impl MetricsPage {
     /// Appends the standard Prometheus process metrics. Values that the system does not provide are omitted.
     pub(super) fn process(&mut self, started_at: f64) {
         self.add(CLOCK, unix_ms() as f64 / 1000.0);
+        self.add(DROPPED_LINES, STDERR.dropped());
         let cpu = clock_gettime(ClockId::ProcessCPUTime);
         self.add(CPU, cpu.tv_sec as f64 + cpu.tv_nsec as f64 / 1e9);
         self.add(STARTED, started_at);
@@ -132,7 +136,9 @@ impl MetricsPage {
         if !groups.is_empty() {
             self.leaders(&watched.host, &groups);
             self.proposals(&groups);
-            self.data_sizes(&*watched.engine, stats, &groups);
+            let sizes = *watched.data_sizes.borrow();
+            self.add(LIVE, sizes.live_bytes);
+            self.add(HISTORY, sizes.history_bytes);
             self.add(FAILED, failed_proposals(counted));
         }
         self.database(stats);
@@ -181,26 +187,6 @@ impl MetricsPage {
         self.add(COMMITTED, committed);
         self.add(APPLIED, applied);
         self.add(PENDING, pending);
-    }
-
-    /// The engine estimates the sizes from the indexes of its tables, and reads no data.
-    fn data_sizes(&mut self, engine: &dyn Engine, stats: &Stats, groups: &[Group]) {
-        let is_data = |group: &&Group| group.id() != GroupId::PLACEMENT.0;
-        let storages = || groups.iter().filter(is_data).map(|g| g.view().storage());
-        let bytes = |kind: u8| -> u64 {
-            let ranges = storages().map(|storage| kind_range(storage, kind));
-            engine
-                .sizes(Space::State, &ranges.collect::<Vec<_>>())
-                .iter()
-                .sum()
-        };
-        // Current and historical values share their files, so the state machines' own counts apportion them.
-        let values = bytes(state_kind::VALUE) + stats.blob_bytes;
-        let live = storages().filter_map(|storage| live_value_bytes(engine, storage).ok());
-        let live_values = live.sum::<u64>().min(values);
-        self.add(LIVE, bytes(state_kind::CURRENT) + live_values);
-        let records = bytes(state_kind::HISTORY) + bytes(state_kind::CHANGES);
-        self.add(HISTORY, records + values - live_values);
     }
 
     fn database(&mut self, stats: &Stats) {
