@@ -22,10 +22,10 @@ use std::time::Duration;
 use caucus_api::shard::{Reply, Request, Resolve, Span};
 use caucus_api::{Failure, ReplyBody, RequestBody};
 use caucus_ring::{GroupId, NodeId, Revision, VnodeRanges};
-use futures::future::{join_all, try_join_all};
+use futures::future::{join_all, select_ok, try_join_all};
 use tokio::time::{Instant, timeout_at};
 
-use crate::attempt::RequestError;
+use crate::attempt::{RequestError, Sent};
 use crate::retry::{AttemptError, Retry, RetryStep};
 use crate::route::RoutingTable;
 use crate::state::{BEHIND_MAX, RoundResult};
@@ -39,6 +39,8 @@ const ROUND_MAX: Duration = Duration::from_secs(1);
 const BEHIND_WAIT: Duration = Duration::from_millis(50);
 /// The timeout for a remote replica before the next one is tried.
 const ATTEMPT_MAX: Duration = Duration::from_millis(250);
+/// A slow read leaves this fraction of its time to the caller, which may fall back to an older revision.
+const FALLBACK_DIVISOR: u32 = 4;
 
 impl Router {
     /// Runs a new round and returns whether the oracle responded.
@@ -159,14 +161,17 @@ impl Router {
     }
 
     /// Tries the replicas of a group in order of proximity until one serves the request locally.
+    ///
+    /// The short attempts only skip failed replicas. A lock or a long scan delays all replicas alike, so the request then
+    /// waits at the leader. Without a leader, no replica can catch up, and the request fails early.
     pub(crate) async fn send_to_any_replica(
         &self,
-        table: &RoutingTable,
+        table: &Arc<RoutingTable>,
         group: GroupId,
         body: &RequestBody,
         deadline: Instant,
     ) -> Result<Reply, RequestError> {
-        let (mut failed, mut overloaded) = (AttemptError::NoGroup, None);
+        let (mut failed, mut overloaded, mut is_slow) = (AttemptError::NoGroup, None, false);
         for node in table.nearest(group) {
             let until = match table.is_local(node) {
                 true => deadline,
@@ -187,13 +192,53 @@ impl Router {
                 AttemptError::Failure(failure) if failure.is_too_many_listings() => {
                     overloaded.get_or_insert(node);
                 }
+                AttemptError::NoAnswer | AttemptError::Failure(Failure::Deadline { .. }) => {
+                    is_slow = true;
+                }
                 _ => {}
             }
         }
-        // No replica had capacity within a short attempt, so the listing queues at the nearest one until its deadline.
-        let node = overloaded.ok_or_else(|| request_error(failed))?;
-        let queued = self.send_to_replica(table, (group, node), body, deadline);
+        let left = deadline.saturating_duration_since(Instant::now());
+        let last = match overloaded {
+            // No replica had capacity within a short attempt, so the listing queues at the nearest one until its deadline.
+            Some(node) => Some((node, deadline)),
+            None if is_slow && !left.is_zero() => {
+                let until = deadline - left / FALLBACK_DIVISOR;
+                let leader = Box::pin(self.confirmed_leader(table, group, until)).await;
+                leader.map(|node| (node, until))
+            }
+            None => None,
+        };
+        let (node, until) = last.ok_or_else(|| request_error(failed))?;
+        let queued = self.send_to_replica(table, (group, node), body, until);
         queued.await.map_err(request_error)
+    }
+
+    /// Probes all replicas of a group, which must have some, and returns the one that confirms its leadership.
+    async fn confirmed_leader(
+        &self,
+        table: &Arc<RoutingTable>,
+        group: GroupId,
+        deadline: Instant,
+    ) -> Option<NodeId> {
+        let mut probes = Vec::new();
+        for node in table.nearest(group) {
+            let sent = Sent {
+                table: table.clone(),
+                group,
+                node,
+                kind: None,
+            };
+            let now = Instant::now();
+            let until = deadline.min(now + self.attempt_timeout(&sent, now) / 2);
+            probes.push(Box::pin(async move {
+                match timeout_at(until, self.still_leads(&sent, until)).await {
+                    Ok(true) => Ok(node),
+                    Ok(false) | Err(_) => Err(()),
+                }
+            }));
+        }
+        select_ok(probes).await.ok().map(|(node, _)| node)
     }
 
     async fn send_to_replica(

@@ -1,5 +1,6 @@
 //! Tests of the revisions that a router chooses for serializable reads.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -27,4 +28,26 @@ async fn a_read_without_a_quorum_is_no_older_than_an_earlier_quorum_read() {
     }
     chosen.dedup();
     assert_eq!(chosen, [(Revision(5), false), (Revision(5), true)]);
+}
+
+#[tokio::test]
+async fn a_slow_read_waits_only_for_a_group_with_a_leader() {
+    for has_leader in [true, false] {
+        let is_first = AtomicBool::new(true);
+        let respond = move |request: RequestBody| {
+            Some(match request {
+                RequestBody::Get(_) if is_first.swap(false, Ordering::Relaxed) => {
+                    ReplyBody::Error(Failure::Deadline { unknown: false }.into())
+                }
+                RequestBody::Get(_) => ReplyBody::Found(Default::default()),
+                RequestBody::List(_) if has_leader => ReplyBody::Listed(Default::default()),
+                _ => ReplyBody::Error(Failure::NotLeader { leader: None }.into()),
+            })
+        };
+        let open = Mutex::default();
+        let router = router(Arc::new(CallbackGroups { respond, open }), || ());
+        let deadline = Instant::now() + Duration::from_secs(10);
+        let read = router.get_near("key".into(), false, Revision(5), deadline);
+        assert_eq!(read.await.is_ok(), has_leader);
+    }
 }
