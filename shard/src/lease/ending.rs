@@ -194,7 +194,7 @@ impl Lessor {
         }
     }
 
-    /// Reads each group once. Returns the removals and, per group, the last move in which it lost vnodes.
+    /// Reads all groups concurrently. Returns the removals and, per group, the last move in which it lost vnodes.
     async fn removes_now(
         &self,
         id: u64,
@@ -202,39 +202,44 @@ impl Lessor {
         limit: usize,
         deadline: Instant,
     ) -> Result<(Vec<Operation>, Vec<u64>), Failure> {
-        let txns = &self.txns;
-        let own = txns.this_group();
-        let elsewhere = lease
-            .groups
-            .iter()
-            .filter(|group| **group != own && !planted::is(planted::LEASE_LEAVES_KEYS));
-        let (mut removes, mut left) = (Vec::new(), Vec::new());
-        for group in std::iter::once(&own).chain(elsewhere) {
-            if txns.is_gone(*group) {
-                // Higher than any move number: the group's last keys may have moved to a group that was already read.
-                left.push(u64::MAX);
-                continue;
+        let own = self.txns.this_group();
+        let mut reading = vec![self.removes_in(own, (id, lease.grant), limit, deadline)];
+        for &group in &lease.groups {
+            if group != own && !planted::is(planted::LEASE_LEAVES_KEYS) {
+                reading.push(self.removes_in(group, (id, lease.grant), limit, deadline));
             }
-            let attached_call = Call::Attached(AttachedTo {
-                id,
-                start: Bytes::new(),
-                limit: limit as u32,
-            });
-            let body = RequestBody::Lease(LeaseCall {
-                call: Some(attached_call),
-            });
-            let ReplyBody::Attached(attached) = txns.call_group(*group, body, deadline).await?
-            else {
-                return Err(over());
-            };
-            left.push(attached.left);
-            let keys = attached
-                .keys
-                .into_iter()
-                .filter(|key| key.lease_grant == lease.grant);
-            removes.extend(keys.map(|key| remove(key.key, id, lease.grant)));
         }
-        Ok((removes, left))
+        let (removes, left): (Vec<_>, Vec<_>) = try_join_all(reading).await?.into_iter().unzip();
+        Ok((removes.into_iter().flatten().collect(), left))
+    }
+
+    async fn removes_in(
+        &self,
+        group: u32,
+        (id, grant): LeaseToEnd,
+        limit: usize,
+        deadline: Instant,
+    ) -> Result<(Vec<Operation>, u64), Failure> {
+        if self.txns.is_gone(group) {
+            // Higher than any move number: the group's last keys may have moved to a group that was already read.
+            return Ok((Vec::new(), u64::MAX));
+        }
+        let attached_call = Call::Attached(AttachedTo {
+            id,
+            start: Bytes::new(),
+            limit: limit as u32,
+        });
+        let body = RequestBody::Lease(LeaseCall {
+            call: Some(attached_call),
+        });
+        let ReplyBody::Attached(attached) = self.txns.call_group(group, body, deadline).await?
+        else {
+            return Err(over());
+        };
+        let keys = attached.keys.into_iter();
+        let keys = keys.filter(|key| key.lease_grant == grant);
+        let removes = keys.map(|key| remove(key.key, id, grant));
+        Ok((removes.collect(), attached.left))
     }
 }
 

@@ -16,7 +16,7 @@ use caucus_metrics::BackgroundTask;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::ending::LeaseToEnd;
-use super::{Lessor, RETRY_DELAY, STEP_WAIT};
+use super::{Lessor, RETRY_DELAY, STEP_WAIT, all};
 
 /// The maximum number of leases per batch: large enough to amortize an entry, and small enough not to delay other
 /// writes for long.
@@ -100,16 +100,22 @@ impl Lessor {
             let Ok(permit) = self.single_permits.acquire().await else {
                 return;
             };
+            if let Some(outage) = self.outages.overdue(&self.groups_of(lease)) {
+                drop(permit);
+                outage.cancelled().await;
+                continue;
+            }
             let leases = [lease];
             let mut ending = pin!(self.end(term, &leases, Instant::now() + limit));
             let early = timeout(BATCH_TIMEOUT, &mut ending).await;
-            // A slow attempt keeps its locks and its places. It frees the permit, so that leases with keys in an
-            // unavailable group do not block others.
+            // A slow attempt keeps its locks and its places. It frees the permit, so that it does not block other
+            // leases. If an outage is the cause, the probes hold back further attempts.
             drop(permit);
             let ended = match early {
                 Ok(ended) => ended,
                 Err(_) => {
                     limit = limit_after_slow_attempt(limit);
+                    self.probe_groups_of(lease);
                     ending.await
                 }
             };
@@ -126,6 +132,23 @@ impl Lessor {
             again = (2 * again).min(BATCH_TIMEOUT);
         }
         self.settle();
+    }
+
+    /// Returns the groups that the end of a lease needs.
+    fn groups_of(&self, (id, grant): LeaseToEnd) -> Vec<u32> {
+        let registered = self.lease(id, grant).into_iter().flat_map(|it| it.groups);
+        registered.chain([self.txns.this_group()]).collect()
+    }
+
+    /// Sends an empty transaction to each of those groups. It needs a quorum and the oracle, but waits for no lock.
+    fn probe_groups_of(&self, lease: LeaseToEnd) {
+        for group in self.groups_of(lease) {
+            let (txns, deadline) = (self.txns.clone(), Instant::now() + SINGLE_TIMEOUT_MAX);
+            self.outages.start(group, async move {
+                // Only the duration matters. The attempts report the failures.
+                _ = txns.run_txn_in(group, all(Vec::new()), deadline).await;
+            });
+        }
     }
 }
 

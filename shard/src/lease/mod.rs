@@ -21,6 +21,7 @@ mod ending;
 mod expired;
 mod expiry;
 mod orphans;
+mod outages;
 
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
@@ -69,6 +70,7 @@ pub(crate) struct Lessor {
     expired: Mutex<expired::ExpiredLeases>,
     batch_permits: Semaphore,
     single_permits: Semaphore,
+    outages: Arc<outages::OutageProbes>,
     checkpoints: Semaphore,
     calls: Arc<Semaphore>,
 }
@@ -84,6 +86,7 @@ impl Lessor {
             expired: Mutex::default(),
             batch_permits: Semaphore::new(ENDINGS_MAX),
             single_permits: Semaphore::new(SINGLE_ENDINGS_MAX),
+            outages: Arc::default(),
             checkpoints: Semaphore::new(CHECKPOINTS_MAX),
             calls: Arc::new(Semaphore::new(CALLS_MAX)),
         })
