@@ -347,6 +347,7 @@ impl Shard {
             options: options.clone(),
             oracle_timeout: AdaptiveTimeout::new(options.oracle_timeout, BATCH_WAIT_MAX),
             batching: Default::default(),
+            oracle_latency: Duration::ZERO,
             last_revision: 0,
         }
     }

@@ -57,6 +57,20 @@ pub(super) fn arrange(jobs: &mut Vec<WriteJob>) -> (ClaimedKeys, Vec<WriteJob>) 
     (claimed, prepares)
 }
 
+/// Removes the steps of an arranged batch that need no revision, except Prepares that would lock out a remaining write.
+pub(super) fn take_unnumbered(jobs: &mut Vec<WriteJob>) -> Vec<WriteJob> {
+    if jobs.iter().all(WriteJob::needs_revision) {
+        return Vec::new();
+    }
+    let mut remaining = ClaimedKeys::default();
+    for job in jobs.iter().filter(|job| job.needs_revision()) {
+        remaining.add(job);
+    }
+    let may_precede =
+        |job: &mut WriteJob| job.is_cleanup() || !(job.needs_revision() || remaining.blocks(job));
+    jobs.extract_if(.., may_precede).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;

@@ -84,6 +84,7 @@ impl LockQueue {
         self.is_changed |= std::mem::take(&mut self.has_released);
         self.remove_finished_entries();
         self.apply_freeze_gate(jobs);
+        self.remove_ended_attempts(jobs);
         if !self.in_flight.is_empty() || !self.replica.published.prepared().is_empty() {
             for job in std::mem::take(jobs) {
                 // A write that has been released precedes the remaining waiters.
@@ -99,7 +100,6 @@ impl LockQueue {
         for job in later {
             self.enqueue(job, Some(LockObstacle::Entry));
         }
-        self.remove_ended_attempts(jobs);
         jobs.iter().for_each(|job| self.record_wait(job));
         let finished = (!claimed.is_empty()).then(CancellationToken::new)?;
         self.in_flight.push_back((claimed, finished.clone()));
@@ -223,17 +223,17 @@ impl LockQueue {
             .clear(|attempt| prepared.get(attempt).is_some());
     }
 
-    /// Rejects the waiting Prepares of the attempts that a batch ends. No coordinator would release their locks, which
-    /// would block the queue until recovery does.
-    fn remove_ended_attempts(&mut self, batch: &[WriteJob]) {
-        if self.waiting.is_empty() {
-            return;
-        }
+    /// Rejects the Prepares of the attempts that a batch ends, in the batch and in the queue. No coordinator would release
+    /// their locks, which would block the queue until recovery does.
+    fn remove_ended_attempts(&mut self, batch: &mut Vec<WriteJob>) {
         let ended = BTreeSet::from_iter(batch.iter().filter_map(WriteJob::ended_attempt));
         if ended.is_empty() {
             return;
         }
         let has_ended = |job: &WriteJob| job.joined_attempt().is_some_and(|it| ended.contains(&it));
+        for job in batch.extract_if(.., |job| has_ended(job)) {
+            job.caller.fail(Failure::Conflict);
+        }
         for job in self.waiting.remove_matching(has_ended) {
             self.is_changed = true;
             job.caller.fail(Failure::Conflict);

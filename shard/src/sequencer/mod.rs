@@ -11,7 +11,7 @@
 //! accumulates while a request or an entry is in flight; there is no other batching.
 //!
 //! A batch of transaction steps that need no revision skips the oracle (protocols.md §6), and so does a single write
-//! with a valid early grant (`early_grant`).
+//! with a valid early grant (`early_grant`). While the oracle is slow, such steps also leave a mixed batch and precede it.
 //!
 //! A write that was not proposed fails definitely. A write that was proposed without a result has an unknown outcome,
 //! and its sender retries with the same id. A write whose deadline passes fails immediately if it is in a batch, and
@@ -44,7 +44,7 @@ use caucus_state::{NO_REVISION, WriteKeys};
 use caucus_sync::Mutex;
 use prost::Message;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Duration, Instant, timeout};
 use tokio_util::sync::DropGuard;
 
 use self::adaptive_timeout::AdaptiveTimeout;
@@ -60,6 +60,8 @@ use crate::write::revisions::Revisions;
 /// The maximum bytes that an entry may replace while disk space is low. Replaced records are retained for a while, and
 /// are written to both the engine's WAL and a table file.
 const REPLACED_LOW_MAX: u64 = 4 << 20;
+/// From this latency of the oracle, an additional entry costs less than the locks that would wait for a grant.
+pub(crate) const SLOW_ORACLE: Duration = Duration::from_millis(50);
 
 /// The progress of each session, for all groups of a node.
 #[derive(Debug, Default)]
@@ -107,6 +109,8 @@ pub(crate) struct Sequencer {
     pub(crate) sessions: Arc<Sessions>,
     pub(crate) options: Options,
     pub(crate) oracle_timeout: AdaptiveTimeout,
+    /// The duration of the last oracle request.
+    pub(crate) oracle_latency: Duration,
     pub(crate) batching: Batching,
     /// The highest revision that this task has assigned.
     pub(crate) last_revision: u64,
@@ -217,7 +221,10 @@ impl Sequencer {
         }
         let granted = match self.use_early_grant(term, &mut jobs) {
             Some(granted) => Some(granted),
-            None => self.request_revisions(term, &mut jobs).await,
+            None => {
+                self.bypass_slow_oracle(term, &mut jobs).await;
+                self.request_revisions(term, &mut jobs).await
+            }
         };
         let Some(granted) = granted else {
             let leader = self.replica.group.leadership().leader;
@@ -237,6 +244,17 @@ impl Sequencer {
             jobs = Box::pin(self.let_commits_overtake(term, jobs)).await;
         }
         self.propose(term, jobs, granted, Some(slot)).await;
+    }
+
+    /// Proposes the steps that need no revision ahead of their batch, if the oracle is slow.
+    async fn bypass_slow_oracle(&mut self, term: u64, jobs: &mut Vec<WriteJob>) {
+        if self.oracle_latency < SLOW_ORACLE || !self.txns.supports(FormatLevel::UnnumberedSteps) {
+            return;
+        }
+        let steps = batch_order::take_unnumbered(jobs);
+        if !steps.is_empty() {
+            self.propose_unnumbered(term, steps, None).await;
+        }
     }
 
     /// Proposes an entry of steps that need no revision.
@@ -352,8 +370,9 @@ impl Sequencer {
             let count: u32 = jobs.iter().map(|job| job.revisions).sum();
             let pending = self.revisions.request_revisions(count);
             let granted = timeout(self.oracle_timeout.now(), pending).await;
+            self.oracle_latency = started.elapsed();
             match granted {
-                Ok(Some(_)) => self.oracle_timeout.answered(started.elapsed()),
+                Ok(Some(_)) => self.oracle_timeout.answered(self.oracle_latency),
                 Ok(None) => {}
                 Err(_) => self.oracle_timeout.passed(),
             }

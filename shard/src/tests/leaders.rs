@@ -15,7 +15,7 @@ async fn three() -> TestShardCluster {
 }
 
 /// Transfers the leadership of group 1 to a node.
-async fn elect(cluster: &TestShardCluster, node: u32) {
+pub(super) async fn elect(cluster: &TestShardCluster, node: u32) {
     let from = cluster.group(1, cluster.leader(1).await);
     let to = cluster.group(1, node);
     // A lagging replica cannot win the election.

@@ -24,6 +24,7 @@ mod results;
 mod rules;
 mod scan_costs;
 mod scans;
+mod slow_quorum;
 mod support;
 mod transactions;
 mod watches;

@@ -125,10 +125,40 @@ impl TxnCoordinator {
         }
     }
 
-    /// Returns an unused attempt ID. The oracle of a cluster that follows another store grants none.
-    async fn attempt_id(&self, deadline: Instant) -> Option<u64> {
+    /// Runs a step before the decision, and abandons it when the leadership of `term` ends. The attempt can then no longer
+    /// commit, and its locks would restart the request's next attempt.
+    async fn while_leading<T>(
+        &self,
+        term: u64,
+        work: impl Future<Output = T>,
+    ) -> Result<T, Failure> {
+        let mut leadership = self.parts.replica.group.watch_leadership();
+        let mut work = std::pin::pin!(work);
+        loop {
+            let led = *leadership.borrow_and_update();
+            if !led.here || led.term != term {
+                return Err(Failure::NotLeader { leader: led.leader });
+            }
+            tokio::select! {
+                biased;
+                result = &mut work => return Ok(result),
+                changed = leadership.changed() => if changed.is_err() {
+                    return Err(Failure::NotLeader { leader: None });
+                },
+            }
+        }
+    }
+
+    /// Claims an unused attempt ID. The oracle of a cluster that follows another store grants none.
+    async fn begin_attempt(&self, term: u64, deadline: Instant) -> Result<AttemptGuard, Failure> {
         let is_following = || self.parts.replica.published.view().is_following;
-        self.parts.names.name(deadline, is_following).await
+        let name = self.parts.names.name(deadline, is_following);
+        let name = self.while_leading(term, name).await?;
+        let live = name.and_then(|name| self.take(name));
+        live.ok_or_else(|| Failure::Unavailable {
+            reason: "failed to get a revision from the placement group".to_owned(),
+            unknown: false,
+        })
     }
 
     async fn settle_once(
@@ -138,18 +168,10 @@ impl TxnCoordinator {
         age: &mut TxnAge,
         deadline: Instant,
     ) -> Option<AttemptOutcome> {
-        let led = self.parts.replica.group.leadership();
-        if !led.here {
-            return Some(AttemptOutcome::Failed(Failure::NotLeader {
-                leader: led.leader,
-            }));
-        }
-        let name = self.attempt_id(deadline).await;
-        let Some(live) = name.and_then(|name| self.take(name)) else {
-            return Some(AttemptOutcome::Failed(Failure::Unavailable {
-                reason: "failed to get a revision from the placement group".to_owned(),
-                unknown: false,
-            }));
+        let term = self.parts.replica.group.leadership().term;
+        let live = match self.begin_attempt(term, deadline).await {
+            Ok(live) => live,
+            Err(failure) => return Some(AttemptOutcome::Failed(failure)),
         };
         prepare.attempt = live.attempt;
         prepare.priority = age.priority(prepare, self.supports(FormatLevel::Release0_5));
@@ -157,10 +179,18 @@ impl TxnCoordinator {
         let mut parts = Vec::with_capacity(prepare.participants.len());
         // With several voters, no single vote follows all Prepares.
         let mark = (prepare.participants.len() == 2)
-            .then(|| self.parts.replica.inflight.recent_reads().mark(led.term))
+            .then(|| self.parts.replica.inflight.recent_reads().mark(term))
             .flatten();
         let mut early_grant = None;
-        for vote in self.prepare_each(write, prepare, deadline).await {
+        let voting = self.prepare_each(write, prepare, deadline);
+        let votes = match self.while_leading(term, voting).await {
+            Ok(votes) => votes,
+            Err(failure) => {
+                self.abort_others(write, prepare, live.attempt);
+                return Some(AttemptOutcome::Failed(failure));
+            }
+        };
+        for vote in votes {
             match vote {
                 Ok(vote) => {
                     parts.push(vote.part);
@@ -170,7 +200,7 @@ impl TxnCoordinator {
                     self.abort_others(write, prepare, live.attempt);
                     return match no {
                         PrepareFailure::Problem(problem) => {
-                            Some(self.veto(write, prepare, problem, led.term, deadline).await)
+                            Some(self.veto(write, prepare, problem, term, deadline).await)
                         }
                         PrepareFailure::Failure(failure) => {
                             Some(AttemptOutcome::Failed(definite(failure)))
@@ -190,14 +220,8 @@ impl TxnCoordinator {
         );
         planted::at(planted::TXN_ALL_PREPARED);
         Some(
-            self.decide(
-                write,
-                prepare,
-                (parts, early_grant),
-                (live, led.term),
-                deadline,
-            )
-            .await,
+            self.decide(write, prepare, (parts, early_grant), (live, term), deadline)
+                .await,
         )
     }
 

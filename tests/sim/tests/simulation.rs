@@ -181,6 +181,9 @@ fn simulated_seeds_pass_with_short_leases_and_a_distant_oracle() {
         ["--seed", "5002", "--length", "40"],
         ["--seed", "5020", "--length", "40"],
         ["--seed", "5035", "--length", "40"],
+        ["--seed", "30046", "--length", "40"],
+        ["--seed", "30301", "--length", "40"],
+        ["--seed", "30327", "--length", "40"],
     ] {
         let (holds, output) = sim(&options);
         assert!(holds, "{output}");
