@@ -227,7 +227,7 @@ pub(crate) fn next_change(
     let mut decisions = scheduler::schedule(catalog, &adjusted, limits);
     let repairs = takeover::next(catalog, health)
         .into_iter()
-        .chain(planner::repairs(catalog, &adjusted, limits))
+        .chain(scheduler::repairs(catalog, &adjusted, limits))
         .chain(rebuild::next(catalog, health, limits))
         .chain(lost::next(catalog))
         .chain(catalog.due_removal())

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
-use caucus_api::health::View;
+use caucus_api::health::{SILENT_AFTER_MS, View};
 use caucus_api::placement::{
     BlockedWork, HealthSummary, Leads, NodeReport, NodeStatus, Report, Reported,
 };
@@ -194,6 +194,7 @@ impl Reports {
         let about = known.entry(node).or_default();
         // The last report is that of the node's previous process.
         (about.level, about.leaving, about.catching_up) = (level, false, true);
+        (about.is_out_of_space, about.stall_ms) = (false, 0);
         about.corrupt_replicas.clear();
         drop(known);
         self.revived.notify_one();
@@ -237,9 +238,8 @@ impl Reports {
             }
             let about = known.get(&id);
             let latest = about.filter(|_| liveness.has_reported(id));
-            if let Some(impairment) = latest.and_then(NodeImpairment::of) {
-                health.impaired.insert(id, impairment);
-            }
+            let found = impairment(latest, liveness.silent_for(id, now));
+            health.impaired.extend(found.map(|it| (id, it)));
             if about.is_some_and(|about| !about.contradicted_groups.is_empty()) {
                 health.contradicted.insert(id);
             }
@@ -252,7 +252,7 @@ impl Reports {
         }
         if let Some(stop) = catalog.pending().stop {
             let entry = health.impaired.entry(stop.node);
-            entry.or_insert(NodeImpairment::Stopping);
+            entry.or_insert(NodeImpairment::StopReserved);
         }
         // A node that is low on disk space declines leadership, and takes no keys.
         let has_room = |id: &NodeId| known.get(id).is_none_or(|about| !about.low_space);
@@ -284,7 +284,8 @@ impl Reports {
         let now = (self.clock)();
         let mut current = self.lock();
         let (_, work) = self.of(&mut current, term, now);
-        work.progress.record(catalog, health, decisions, now);
+        work.progress
+            .record(catalog, health, decisions, self.limits, now);
         work.record(catalog, decisions);
     }
 
@@ -330,6 +331,13 @@ impl Reports {
     fn lock(&self) -> MutexGuard<'_, Option<(u64, NodeLiveness, LoadTracker)>> {
         self.current.lock().expect("the mutex is not poisoned")
     }
+}
+
+fn impairment(about: Option<&NodeStatus>, silence: Duration) -> Option<NodeImpairment> {
+    let is_overdue = silence >= Duration::from_millis(SILENT_AFTER_MS);
+    about
+        .and_then(NodeImpairment::of)
+        .or(is_overdue.then_some(NodeImpairment::Overdue))
 }
 
 fn leads(catalog: &Catalog, liveness: &NodeLiveness) -> Vec<Leads> {

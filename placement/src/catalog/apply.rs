@@ -33,6 +33,7 @@ impl Catalog {
             Command::UndoReplicas(id) => self.on_cluster(|c| replicas::undo(c, id)),
             Command::EndReplicas(id) => self.on_cluster(|c| rebuilds::end_change(c, id)),
             Command::Rebuild(rebuild) => self.on_cluster(|c| rebuilds::begin(c, rebuild)),
+            Command::EndRebuild(id) => self.on_cluster(|c| rebuilds::end(c, id)),
             Command::BeginMove(begin) => self.on_cluster(|c| moves::begin(c, begin)),
             Command::Split(split) => self.on_cluster(|c| splits::apply(c, split)),
             Command::StepMove(number, step) => self.on_cluster(|c| moves::step(c, number, step)),

@@ -37,6 +37,8 @@ pub enum Command {
     EndReplicas(ChangeId),
     /// Starts replacing a replica with a new one on the same node.
     Rebuild(Rebuild),
+    /// Like `EndReplicas`, but a rebuild leaves the choice of the new replica's node to the repair.
+    EndRebuild(ChangeId),
     /// Starts moving vnodes from one group to another.
     BeginMove(PlannedMove),
     /// Replaces the planned moves.

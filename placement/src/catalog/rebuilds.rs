@@ -103,6 +103,12 @@ pub(super) fn end_change(cluster: &mut CatalogCluster, id: ChangeId) -> HandlerR
     Ok(ended)
 }
 
+/// Completes a membership change, and starts no join.
+pub(super) fn end(cluster: &mut CatalogCluster, id: ChangeId) -> HandlerResult {
+    level::needs(cluster, FormatLevel::Release0_5)?;
+    replicas::end(cluster, id)
+}
+
 /// Drops the records of removed groups and nodes.
 fn prune(cluster: &mut CatalogCluster) {
     let (groups, nodes) = (&cluster.groups, &cluster.nodes);
@@ -112,6 +118,13 @@ fn prune(cluster: &mut CatalogCluster) {
 }
 
 impl Catalog {
+    /// Returns the node whose rebuild a membership change belongs to.
+    pub(crate) fn rebuilding_node(&self, id: ChangeId) -> Option<NodeId> {
+        let mut records = self.cluster.as_ref()?.rebuilds.iter();
+        let found = records.find(|((group, _), it)| *group == id.group && it.change == id.number);
+        found.map(|((_, node), _)| *node)
+    }
+
     /// Returns the groups whose replica on a node is being rebuilt.
     pub fn running_rebuilds(&self, node: NodeId) -> Vec<GroupId> {
         self.rebuilds_where(node, |record, change| change == Some(record.change))

@@ -30,7 +30,7 @@ use crate::catalog::{
 };
 use crate::controller::{adjust, takeover};
 use crate::planner;
-use crate::responses::{Handled, invalid, unavailable, unexpected_output};
+use crate::responses::{Handled, invalid, unexpected_output};
 use crate::scheduler::{Constraints, Health, Hold, Policy, Proposal};
 use crate::service::Placement;
 
@@ -64,15 +64,6 @@ impl Placement {
         let operation = operate
             .operation
             .ok_or_else(|| invalid("unknown operation"))?;
-        if let Operation::MoveReplica(_)
-        | Operation::AddGroups(_)
-        | Operation::Plan(_)
-        | Operation::CheckPlan(_) = operation
-            && self.adjusted_health(term).1.awaits_reports
-        {
-            // The router retries. A wait here could outlast its attempt, and the command would then run twice.
-            return Err(unavailable(&Hold::AwaitsReports.why()));
-        }
         let result = match self.run(operation, term).await {
             Ok(result) => result,
             Err(Rejected(refusal, detail)) => OperationResult {
@@ -154,7 +145,7 @@ impl Placement {
                 let detail = "the directory is pinned: run `caucus pin PREFIX --undo` first";
                 ("bad_target", detail.to_owned())
             }
-            Some(hold @ (Hold::Reserved { .. } | Hold::AwaitsReports)) => {
+            Some(hold @ Hold::Reserved { .. }) => {
                 ("in_progress", hold.why() + ": try again in a few seconds")
             }
             Some(hold @ Hold::UnfitNode(_)) => {
@@ -378,7 +369,9 @@ impl Placement {
             number: report.number,
         };
         if report.is_done {
-            self.propose_for_group(&Command::EndReplicas(id)).await?;
+            let (catalog, health) = self.adjusted_health(self.leading_term()?);
+            self.propose_for_group(&completion(&catalog, &health, id))
+                .await?;
             return Ok(PlacementResponseBody::ChangeStatus(ChangeStatus::default()));
         }
         self.confirm().await?;
@@ -390,6 +383,17 @@ impl Placement {
     }
 }
 
+/// Returns the command that records a completed change. A rebuild continues only on a node that can take the new replica.
+pub(crate) fn completion(catalog: &Catalog, health: &Health, id: ChangeId) -> Command {
+    let barrier = catalog
+        .rebuilding_node(id)
+        .and_then(|it| health.barrier(it));
+    match barrier.is_some() && catalog.pending().supports(FormatLevel::Release0_5) {
+        true => Command::EndRebuild(id),
+        false => Command::EndReplicas(id),
+    }
+}
+
 /// Plans groups on the nodes that can take replicas. Repairs add the replicas for which no node is available yet.
 pub(crate) fn new_groups(
     catalog: &Catalog,
@@ -398,14 +402,14 @@ pub(crate) fn new_groups(
 ) -> Result<Command, String> {
     let targets = match planted::is(planted::GROUP_ON_DEAD_NODES) {
         true => health.usable.clone(),
-        false => health.targets(catalog),
+        false => health.nodes_for_new_groups(catalog),
     };
     let group = catalog.next_group();
     let has_role = |node: &&NodeId| catalog.can_hold(group, **node);
     let mut unfit = health.usable.difference(&targets).filter(has_role);
     // The new groups would otherwise acknowledge writes with fewer copies than the other groups.
     if 2 * targets.iter().filter(has_role).count() <= catalog.replicas_wanted(group)
-        && let Some(hold) = unfit.find_map(|node| health.obstacle(*node))
+        && let Some(hold) = unfit.find_map(|node| health.barrier(*node))
     {
         return Err(format!("too few nodes can take a replica: {}", hold.why()));
     }

@@ -161,7 +161,7 @@ fn prepare(
     }
     let created = steps.new_groups.iter().filter(|(id, _)| is_new(*id));
     let nodes = Vec::from_iter(created.flat_map(|(_, nodes)| nodes).copied());
-    if let Some(hold) = nodes.into_iter().find_map(|it| health.obstacle(it)) {
+    if let Some(hold) = nodes.into_iter().find_map(|it| health.barrier(it)) {
         return Err(Rejected("bad_target", hold.why()));
     }
     let command = Command::Plans(PlanCommand::Apply(epoch, steps.clone()));

@@ -52,13 +52,7 @@ impl Placement {
                 format!("the replica of group {id} on node {node} is new and is catching up");
             return Err(Rejected("in_progress", detail));
         }
-        let health = self.reports.health(term, &catalog);
-        if health.is_full(node) && !about.corrupt_replicas.contains(&current.id.0) {
-            return refuse(format!(
-                "node {node} has a full disk, and could not take the new replica"
-            ));
-        }
-        if health.silent.contains(&node) {
+        if self.reports.health(term, &catalog).silent.contains(&node) {
             return refuse(format!(
                 "node {node} is not sending heartbeats: check that it is running"
             ));

@@ -51,7 +51,7 @@ pub fn even(catalog: &Catalog, usable: &BTreeSet<NodeId>) -> Option<ChangeReplic
 }
 
 /// Returns the nodes of a group's replicas.
-pub(super) fn members<'c>(catalog: &'c Catalog, group: &Group) -> Vec<&'c Node> {
+pub(crate) fn members<'c>(catalog: &'c Catalog, group: &Group) -> Vec<&'c Node> {
     let records = group.replicas.iter().filter_map(|it| catalog.node(it.node));
     records.map(|record| &record.node).collect()
 }

@@ -2,7 +2,7 @@
 //!
 //! The planner is a set of pure, deterministic functions from the catalog and the usable nodes to the changes that are needed.
 //!
-//! Each kind of plan has its own file: [`initial`], `repair`, `shrink`, [`even()`] and [`balance`], which uses
+//! Each kind of plan has its own file: [`initial`], [`even()`] and [`balance`], which uses
 //! [`Weights`]. The scheduler decides when a plan may run. [`explain()`] reports the changes in progress. The initial plan
 //! builds on two algorithms: [`spread`](spread::by_weight) distributes weights among bins, and
 //! [`assign`](assign::assign) places replicas on nodes.
@@ -20,24 +20,21 @@ mod leader_zone;
 mod leads;
 mod readiness;
 mod rebalance;
-mod repair;
 mod scaling;
-mod shrink;
 mod split_points;
 pub mod spread;
 mod weights;
 
 pub(crate) use estimate::estimate;
 pub use even::even;
+pub(crate) use even::members;
 pub use explain::{Blocker, explain, group_name, heaviest};
 pub use initial::{GROUPS_PER_NODE_DEFAULT, PlanningError, initial, more_groups};
 pub use leader_zone::{preferred_nodes, zone_transfers};
 pub use leads::lead;
 pub use readiness::{receiving_groups, unready_groups};
 pub use rebalance::{balance, balance_automatically, empty_groups, is_uneven};
-pub(crate) use repair::{repair, repairs};
 pub use scaling::{GroupTarget, group_target, scale_groups};
-pub(crate) use shrink::shrink;
 pub use split_points::{CROSSING_MAX, DirectoryLoad, SplitVerdict, WeightedKey, choose_split};
 pub use weights::{GROUP_COST_MIN, VnodeLoad, WRITE_COST, Weights, group_weights};
 

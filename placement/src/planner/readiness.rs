@@ -15,11 +15,11 @@ pub fn receiving_groups(catalog: &Catalog) -> impl Iterator<Item = GroupId> + '_
     ids.filter(move |id| !emptying.contains(id))
 }
 
-/// Returns the groups that lack a majority of replicas on `able` nodes.
+/// Returns the groups that lack a majority of voters on `able` nodes.
 pub fn unready_groups(catalog: &Catalog, able: &BTreeSet<NodeId>) -> BTreeSet<GroupId> {
     let is_unready = |group: &&Group| {
-        let replicas = group.replicas.iter();
-        2 * replicas.filter(|it| able.contains(&it.node)).count() <= group.replicas.len()
+        let voters = group.replicas.iter().filter(|it| it.role.votes());
+        2 * voters.clone().filter(|it| able.contains(&it.node)).count() <= voters.count()
     };
     let groups = catalog.groups().filter(is_unready);
     groups.map(|group| group.id).collect()

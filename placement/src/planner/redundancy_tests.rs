@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use caucus_ring::{FormatLevel, Group, GroupId, NodeId, Roles};
 
 use super::tests::{all, catalog};
-use super::{PlannerLimits, even, initial, repair, shrink};
+use super::{PlannerLimits, even, initial};
 use crate::catalog::{Catalog, ChangeId, ChangeReplicas, Command};
-use crate::scheduler::Health;
+use crate::scheduler::{Health, repair, shrink};
 
 fn apply(catalog: &mut Catalog, command: Command) {
     catalog.apply(command).answer.unwrap();

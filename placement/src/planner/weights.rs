@@ -133,7 +133,7 @@ impl Weights {
     }
 
     /// Returns the size of everything that a group owns.
-    pub(super) fn group_bytes(&self, catalog: &Catalog, group: GroupId) -> u64 {
+    pub(crate) fn group_bytes(&self, catalog: &Catalog, group: GroupId) -> u64 {
         let owners = catalog.owners().iter().copied();
         let vnodes = owners.zip(self.bytes.iter().copied());
         let parts = vnodes.chain(self.range_bytes.iter().copied());

@@ -4,7 +4,7 @@ use caucus_ring::{FormatLevel, Group, NodeId, PendingChanges, VnodeMove};
 
 use crate::catalog::{Catalog, Command, NodeChange};
 use crate::planner::{Blocker, group_name, receiving_groups};
-use crate::scheduler::{Decision, Health, Hold, Policy};
+use crate::scheduler::{Decision, Health, Hold, NodeImpairment, Policy};
 
 /// The maximum number of nodes whose obstacles one text lists.
 const NODES_LISTED_MAX: usize = 7;
@@ -119,6 +119,18 @@ fn item(what: String, obstacle: Option<WorkObstacle>, otherwise: WorkState) -> W
     (otherwise, Blocker { what, why, remedy })
 }
 
+fn node_remedy(node: NodeId, hold: Hold) -> String {
+    if let Hold::Impaired(_, impairment) = hold {
+        impairment.remedy(node)
+    } else if let Hold::Overflowed(_) = hold {
+        NodeImpairment::Full.remedy(node) + " and wait for the next attempt"
+    } else if let Hold::Reserved { .. } = hold {
+        format!("keep node {node} running")
+    } else {
+        format!("start node {node}")
+    }
+}
+
 fn change_of(group: &Group) -> String {
     format!("the change of the replicas of {}", group_name(group.id))
 }
@@ -168,8 +180,8 @@ impl WorkInventory<'_> {
                     .needs_voter(group, node)
                     .then_some((why, remedy));
             }
-            let hold = self.health.obstacle(node).filter(|it| !it.is_temporary())?;
-            let obstacle = (hold.why(), format!("start or repair node {node}"));
+            let hold = self.health.barrier(node)?;
+            let obstacle = (hold.why(), node_remedy(node, hold));
             // A drain rolls the change back.
             let drain = Command::ChangeNode(node, NodeChange::Drain);
             Some(self.or_run(obstacle, drain, &format!("node drain {node}")))
@@ -201,26 +213,23 @@ impl WorkInventory<'_> {
     }
 
     fn no_target(&self, group: &Group, drained: Option<NodeId>) -> Option<WorkObstacle> {
-        let nodes = self.catalog.nodes().map(|record| record.node.id);
-        let free = nodes.filter(|node| {
-            self.catalog.can_hold(group.id, *node)
-                && group.replica_on(*node).is_none()
-                && !self.pending.draining.contains(node)
-        });
-        let holds = free.map(|node| self.health.obstacle(node).filter(|it| !it.is_temporary()));
-        let holds = holds.collect::<Option<Vec<Hold>>>()?;
+        let spare = self
+            .health
+            .spare_nodes(self.catalog, self.pending, group, drained);
         let mut causes = vec!["no node that is up can host another replica".to_owned()];
-        causes.extend(holds.iter().take(NODES_LISTED_MAX).map(|it| it.why()));
-        let remedy = match holds.is_empty() {
-            true => "add a node",
-            false => "start or repair one of those nodes, give it disk space, or add a node",
-        };
+        let mut remedies = Vec::new();
+        for (node, hold) in spare {
+            let hold = hold.filter(|it| !it.is_temporary())?;
+            if remedies.len() < NODES_LISTED_MAX {
+                causes.push(hold.why());
+                remedies.push(node_remedy(node, hold));
+            }
+        }
+        remedies.push("add a node".to_owned());
         // Only a lost or replaced node cannot be undrained, and such a node is not live.
-        let remedy = match drained.filter(|node| self.health.is_live(*node)) {
-            Some(node) => format!("{remedy}, or run `caucus node undrain {node}`"),
-            None => remedy.to_owned(),
-        };
-        Some((causes.join("; "), remedy))
+        let drained = drained.filter(|node| self.health.is_live(*node));
+        remedies.extend(drained.map(|node| format!("run `caucus node undrain {node}`")));
+        Some((causes.join("; "), remedies.join(", or ")))
     }
 
     fn removal(&self, group: &Group) -> Option<WorkItem> {

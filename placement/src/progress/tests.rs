@@ -5,15 +5,15 @@ use std::time::Duration;
 use caucus_api::placement::BlockedWork;
 use caucus_raft::Position;
 use caucus_ring::FormatLevel::{self, HoldsAndFollowing, Release0_5};
-use caucus_ring::{GroupId, NodeId};
+use caucus_ring::{GroupId, NodeId, Ring, Vnode};
 
 use super::WorkTracker;
 use crate::CatalogView;
-use crate::catalog::{Catalog, ChangeId, ChangeReplicas, Command, NodeChange};
+use crate::catalog::{Catalog, ChangeId, ChangeReplicas, Command, NodeChange, Rebuild};
 use crate::controller::next_change;
-use crate::operate::new_groups;
+use crate::operate::{completion, new_groups};
 use crate::planner::scaling_tests::{cluster_of, join};
-use crate::planner::{PlannerLimits, Weights};
+use crate::planner::{PlannerLimits, VnodeLoad, Weights};
 use crate::scheduler::tests::healthy;
 use crate::scheduler::{Constraints, Decision, Health, Hold, NodeImpairment, Policy, Proposal};
 
@@ -54,9 +54,21 @@ impl OperatedCatalog {
     }
 
     fn fill(&mut self, node: u32) {
-        self.health
-            .impaired
-            .insert(NodeId(node), NodeImpairment::Full);
+        self.impair(&[node], NodeImpairment::Full);
+    }
+
+    fn impair(&mut self, nodes: &[u32], impairment: NodeImpairment) {
+        let entries = nodes.iter().map(|node| (NodeId(*node), impairment));
+        self.health.impaired.extend(entries);
+    }
+
+    fn store(&mut self, bytes: u64) {
+        let load = VnodeLoad {
+            bytes,
+            ..VnodeLoad::default()
+        };
+        let loads = [(Vnode(0), load)].into();
+        self.health.weights = Weights::new(&Ring::new(64).unwrap(), &loads, &[], 1);
     }
 
     fn round(&self) -> (Option<Command>, Vec<Decision>) {
@@ -88,7 +100,13 @@ impl OperatedCatalog {
     fn tracked(&self, seconds: u64) -> WorkTracker {
         let mut tracker = WorkTracker::default();
         for now in [0, seconds].map(Duration::from_secs) {
-            tracker.record(&self.catalog, &self.health, &self.round().1, now);
+            tracker.record(
+                &self.catalog,
+                &self.health,
+                &self.round().1,
+                PlannerLimits::default(),
+                now,
+            );
         }
         tracker
     }
@@ -252,4 +270,126 @@ fn the_controller_sees_work_that_starts_without_a_new_epoch() {
         view.publish(&cluster.catalog, Position { term: 1, index });
     }
     assert!(view.catalog().due_removal().is_some());
+}
+
+#[test]
+fn commands_that_can_complete_are_accepted_on_impaired_nodes() {
+    use NodeImpairment::{Corrupt, Low, Overdue, Stalled, StopReserved, Stopping};
+    for impairment in [Low(1), Corrupt, Stalled, Stopping, Overdue, StopReserved] {
+        let mut cluster = OperatedCatalog::new(4, Release0_5);
+        cluster.health.awaits_reports = true;
+        cluster.impair(&[4], impairment);
+        cluster.apply(new_groups(&cluster.catalog, &cluster.health, 1).unwrap());
+        assert_eq!(cluster.nodes(GroupId(2)), [1, 2, 3]);
+        assert_eq!(cluster.hold(change(Some(3), Some(4))), None);
+        cluster.impair(&[2], impairment);
+        for command in [change(Some(3), None), change(Some(3), Some(4))] {
+            let stops_writes = impairment == Low(1);
+            assert_eq!(cluster.hold(command).is_some(), stops_writes);
+        }
+        cluster.impair(&[1, 3], impairment);
+        cluster.apply(new_groups(&cluster.catalog, &cluster.health, 1).unwrap());
+        assert_eq!(cluster.nodes(GroupId(3)).len(), 3);
+    }
+}
+
+#[test]
+fn a_drain_uses_a_low_disk_as_the_last_resort_if_the_replica_fits() {
+    for (last_low, bytes, expected) in [(4, 10, [1, 3, 5]), (5, 10, [1, 3, 4]), (5, 200, [1, 2, 3])]
+    {
+        let mut cluster = OperatedCatalog::new(5, Release0_5);
+        cluster.impair(&[1, 2, 3, 4, last_low], NodeImpairment::Low(100));
+        cluster.store(bytes);
+        cluster.drain(2);
+        cluster.settle();
+        assert_eq!(cluster.nodes(GROUP), expected);
+        assert_eq!(cluster.blocked().is_empty(), bytes == 10);
+    }
+}
+
+#[test]
+fn a_reserved_stop_delays_a_drain_but_blocks_no_running_copy() {
+    let mut cluster = OperatedCatalog::new(4, Release0_5);
+    cluster.impair(&[4], NodeImpairment::StopReserved);
+    cluster.apply(change(Some(2), Some(4)));
+    assert!(cluster.blocked().is_empty());
+    cluster.drain(2);
+    assert!(
+        cluster.blocked()[0]
+            .remedy
+            .starts_with("restart node 4, or wait")
+    );
+}
+
+#[test]
+fn the_time_limit_of_a_copy_grows_with_its_size() {
+    let mut cluster = OperatedCatalog::new(4, Release0_5);
+    cluster.store(10_000 << 20);
+    cluster.apply(change(Some(2), Some(4)));
+    let counts = [11_799, 11_800].map(|now| cluster.tracked(now).blocked().len());
+    assert_eq!(counts, [0, 1]);
+}
+
+#[test]
+fn a_rebuild_leaves_a_failed_node_from_level_13() {
+    let faults: [fn(&mut OperatedCatalog, u32); 2] = [OperatedCatalog::fill, OperatedCatalog::kill];
+    for fault in faults {
+        for (level, failed, rejoins) in [
+            (HoldsAndFollowing, 3, true),
+            (Release0_5, 3, false),
+            (Release0_5, 4, true),
+        ] {
+            let mut cluster = OperatedCatalog::new(4, level);
+            let record = cluster.catalog.group(GROUP).unwrap();
+            let (group, replica) = (GROUP, record.replica_on(NodeId(3)).unwrap().id);
+            cluster.apply(Command::Rebuild(Rebuild {
+                group,
+                replica,
+                is_automatic: false,
+            }));
+            fault(&mut cluster, failed);
+            let number = cluster.catalog.pending().replicas[&GROUP].number;
+            let command = completion(
+                &cluster.catalog,
+                &cluster.health,
+                ChangeId { group, number },
+            );
+            cluster.apply(Command::decode(&command.encode()).unwrap());
+            assert_eq!(cluster.nodes(GROUP).contains(&3), rejoins);
+            cluster.settle();
+            assert_eq!(cluster.nodes(GROUP).len(), 3);
+        }
+    }
+}
+
+#[test]
+fn the_eighth_replica_can_be_rolled_back() {
+    let mut cluster = draining_one_of_seven();
+    cluster.apply(Command::RaiseLevel(Release0_5.number()));
+    cluster.apply(change(Some(2), Some(8)));
+    cluster.fill(8);
+    cluster.settle();
+    assert_eq!(cluster.nodes(GROUP), [1, 2, 3, 4, 5, 6, 7]);
+}
+
+#[test]
+fn a_silent_learner_does_not_count_against_the_quorum() {
+    let mut cluster = OperatedCatalog::new(4, Release0_5);
+    cluster.apply(change(Some(3), Some(4)));
+    let live = [1, 2].map(NodeId).into();
+    assert!(crate::planner::unready_groups(&cluster.catalog, &live).is_empty());
+}
+
+#[test]
+fn a_new_leader_blames_no_node_for_a_waiting_plan() {
+    let mut cluster = OperatedCatalog::new(3, Release0_5);
+    cluster.apply(Command::Pause(false));
+    cluster.health.reporting.clear();
+    let constraints = Constraints::new(&cluster.catalog, &cluster.health, PlannerLimits::default());
+    let proposal = Proposal::new(
+        Policy::PlannedReplicas,
+        String::new(),
+        change(Some(3), None),
+    );
+    assert_eq!(constraints.hold(&proposal), Some(Hold::AwaitsReports));
 }

@@ -9,7 +9,7 @@ use caucus_ring::NodeId;
 
 use super::inventory::{WorkState, unfinished};
 use crate::catalog::Catalog;
-use crate::planner::Blocker;
+use crate::planner::{Blocker, PlannerLimits};
 use crate::scheduler::{Decision, Health};
 
 /// The maximum number of causes in the status.
@@ -17,15 +17,39 @@ const REPORTED_MAX: usize = 20;
 /// A rollback frees the space of its replica, so without a backoff the same node would be chosen again at once.
 const OVERFLOW_BACKOFF_MIN: Duration = Duration::from_secs(10);
 const OVERFLOW_BACKOFF_MAX: Duration = Duration::from_secs(600);
+/// The slowest copy that counts as proceeding, unless a rate limit explains it.
+const COPY_BYTES_PER_SECOND_MIN: u64 = 1 << 20;
+/// Sizes are those on disk, and rate limits apply to uncompressed data.
+const COMPRESSION_RATIO_MAX: u64 = 10;
 
 /// Returns the time in a state after which the status reports the work.
-fn time_limit(state: WorkState) -> Duration {
+fn time_limit(state: WorkState, copy_time: Duration) -> Duration {
     match state {
         WorkState::Blocked | WorkState::Paused => Duration::from_secs(2),
         WorkState::Due => Duration::from_secs(60),
-        WorkState::Copying => Duration::from_secs(1800),
+        WorkState::Copying => Duration::from_secs(1800).saturating_add(copy_time),
         WorkState::Queued => Duration::MAX,
     }
+}
+
+/// Returns the time that the running copies may need together, because they share nodes and rate limits.
+fn copy_time(catalog: &Catalog, health: &Health, limits: PlannerLimits) -> Duration {
+    let pending = catalog.pending();
+    let joins = pending.replicas.iter().filter(|it| it.1.joins.is_some());
+    let joins = joins.map(|(group, _)| (*group, limits.snapshot_bytes_per_second));
+    // A single vnode can hold most of its group's data.
+    let moves = pending
+        .moves
+        .values()
+        .map(|it| (it.from, limits.move_bytes_per_second));
+    let seconds = joins.chain(moves).map(|(group, limit)| {
+        let rate = match limit {
+            0 => COPY_BYTES_PER_SECOND_MIN,
+            _ => (limit / COMPRESSION_RATIO_MAX).clamp(1, COPY_BYTES_PER_SECOND_MIN),
+        };
+        health.weights.group_bytes(catalog, group) / rate
+    });
+    Duration::from_secs(seconds.fold(0, u64::saturating_add))
 }
 
 /// The last time that a node's disk was full while the node received a replica.
@@ -50,6 +74,7 @@ impl WorkTracker {
         catalog: &Catalog,
         health: &Health,
         decisions: &[Decision],
+        limits: PlannerLimits,
         now: Duration,
     ) {
         self.record_overflows(catalog, health, now);
@@ -60,6 +85,7 @@ impl WorkTracker {
         }
         let before = std::mem::take(&mut self.since);
         self.blocked.clear();
+        let copy_time = copy_time(catalog, health, limits);
         let mut all = unfinished(catalog, health, decisions);
         all.sort_by_key(|(state, _)| *state);
         for (state, Blocker { what, why, remedy }) in all {
@@ -72,7 +98,7 @@ impl WorkTracker {
                 .iter()
                 .all(|it| it.why != why || it.remedy != remedy);
             if is_new
-                && now.saturating_sub(since) >= time_limit(state)
+                && now.saturating_sub(since) >= time_limit(state, copy_time)
                 && self.blocked.len() < REPORTED_MAX
             {
                 let is_paused = state == WorkState::Paused;
@@ -91,10 +117,9 @@ impl WorkTracker {
         let (changes, placement) = (catalog.pending().replicas, catalog.placement());
         for group in placement.iter().chain(catalog.groups()) {
             if let Some(change) = changes.get(&group.id)
-                && let Some(joins) = change.joins.and_then(|id| group.replica(id))
-                && health.is_full(joins.node)
+                && let Some(node) = health.overflowing(catalog, group, change)
             {
-                let last = self.overflows.entry(joins.node).or_default();
+                let last = self.overflows.entry(node).or_default();
                 if change.number > last.change {
                     last.backoff =
                         (last.backoff * 2).clamp(OVERFLOW_BACKOFF_MIN, OVERFLOW_BACKOFF_MAX);

@@ -104,7 +104,7 @@ impl<'a> Constraints<'a> {
             .or_else(|| self.pin(proposal))
             .or_else(|| self.switch(proposal.policy))
             .or_else(|| self.fitness(action))
-            .or_else(|| self.planned_removal(proposal))
+            .or_else(|| self.planned_change(proposal))
             .or_else(|| conditions.find(|it| self.is_in(*it)).map(Hold::Waits))
             .or_else(|| self.concurrency(action))
             .or_else(|| self.operator_priority(proposal))
@@ -211,7 +211,7 @@ impl<'a> Constraints<'a> {
     fn absence(&self, node: NodeId) -> Option<Hold> {
         self.catalog.node(node)?;
         self.health
-            .obstacle(node)
+            .barrier(node)
             .filter(|_| !self.live.contains(&node))
     }
 
@@ -223,7 +223,13 @@ impl<'a> Constraints<'a> {
         match change.to {
             // A repeated command places no replica.
             Some(to) if group.replica_on(to).is_some() => self.absence(to),
-            Some(to) => self.catalog.node(to).and(self.health.obstacle(to)),
+            Some(to) => {
+                self.catalog.node(to)?;
+                let space = self
+                    .health
+                    .space_barrier(self.catalog, group, change.from, to);
+                self.health.barrier(to).or(space)
+            }
             None => {
                 let needed = change.from.filter(|it| self.health.needs_voter(group, *it));
                 needed.map(|node| Hold::NeededVoter(group.id, node))
@@ -231,17 +237,23 @@ impl<'a> Constraints<'a> {
         }
     }
 
-    /// A node may have failed since the plan chose the replicas that stay.
-    fn planned_removal(&self, proposal: &Proposal) -> Option<Hold> {
+    /// A node may have failed since the plan chose it, and a new leader does not know that yet.
+    fn planned_change(&self, proposal: &Proposal) -> Option<Hold> {
         let Action::Command(Command::ChangeReplicas(change)) = &proposal.action else {
             return None;
         };
-        if proposal.policy != Policy::PlannedReplicas || change.to.is_some() {
+        if proposal.policy != Policy::PlannedReplicas {
             return None;
+        }
+        if change.to.is_some() {
+            return self.health.awaits_reports.then_some(Hold::AwaitsReports);
         }
         let placement = self.catalog.placement();
         let mut groups = self.catalog.groups().chain(&placement);
         let group = groups.find(|it| it.id == change.group)?;
+        if self.health.reporting.is_empty() {
+            return Some(Hold::AwaitsReports);
+        }
         let mut nodes = group.replicas.iter().map(|it| it.node);
         let silent =
             nodes.find(|it| Some(*it) != change.from && !self.health.reporting.contains(it));

@@ -96,7 +96,7 @@ pub(crate) fn forecast(catalog: &Catalog, health: &Health, limits: PlannerLimits
 /// Runs the controller until it is idle, and records its new groups and membership changes.
 fn simulate(future: &mut Catalog, health: &Health, limits: PlannerLimits, steps: &mut PlanSteps) {
     let scales_groups = limits.is_auto && future.pending().supports(FormatLevel::Release0_5);
-    let repair = |it: &Catalog| planner::repair(it, health, limits);
+    let repair = |it: &Catalog| super::repair(it, health, limits);
     for _ in 0..PLAN_STEPS_MAX / 2 {
         let next = repair(future).or_else(|| {
             let constraints = Constraints::new(future, health, PlannerLimits::default());

@@ -14,7 +14,7 @@ pub(crate) type RangeMoveBytes = BTreeMap<(Vec<u8>, (GroupId, GroupId)), u64>;
 /// Node health, as seen by the leader of a term.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Health {
-    /// The nodes that are neither suspect nor dead. [`Health::targets`] has those that can take a replica.
+    /// The nodes that are neither suspect nor dead. `fitness` decides which of them can take a replica.
     pub(crate) usable: BTreeSet<NodeId>,
     /// The nodes whose replicas must be rebuilt elsewhere.
     pub(crate) dead: BTreeSet<NodeId>,

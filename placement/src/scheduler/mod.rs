@@ -1,4 +1,4 @@
-//! The scheduler, which decides on all changes that are not repairs.
+//! The scheduler, which decides on all changes that depend on the health of nodes. [`repairs`] bypass its admission.
 //!
 //! ```text
 //!   catalog, health ──▶ propose ──▶ proposals ──▶ admit ──▶ decisions ──▶ controller, `rebalance explain`
@@ -14,6 +14,8 @@ mod health;
 mod hold;
 mod policy;
 mod proposals;
+mod repair;
+mod shrink;
 mod timers;
 
 pub(crate) use admission::{Constraints, Decision, admit};
@@ -24,6 +26,8 @@ pub(crate) use forecast::forecast;
 pub(crate) use health::{Health, RangeMoveBytes};
 pub(crate) use hold::Hold;
 pub(crate) use policy::{Action, Policy, Proposal};
+pub(crate) use repair::{repair, repairs};
+pub(crate) use shrink::shrink;
 pub(crate) use timers::Timers;
 
 use crate::catalog::Catalog;

@@ -273,7 +273,7 @@ fn manual_replica_moves_stay_for_an_hour_but_yield_to_a_drain() {
         &mut drained,
         Command::ChangeNode(NodeId(4), NodeChange::Drain),
     );
-    assert!(planner::repair(&drained, &nodes, limits).is_some());
+    assert!(crate::scheduler::repair(&drained, &nodes, limits).is_some());
     let release = after_an_hour(&catalog).unwrap();
     apply(&mut catalog, release);
     assert!(!is_held(&catalog));

@@ -11,7 +11,7 @@ pub(super) fn propose(catalog: &Catalog, health: &Health) -> Vec<Proposal> {
     let planned = applied.and_then(|it| it.remaining.replicas.first().copied());
     let replicas = [
         (Policy::PlannedReplicas, planned),
-        (Policy::Shrink, planner::shrink(catalog, health)),
+        (Policy::Shrink, super::shrink(catalog, health)),
         (
             Policy::Replicas,
             planner::even(catalog, &health.targets(catalog)),
@@ -38,8 +38,11 @@ fn of_replicas(policy: Policy, change: ChangeReplicas) -> Proposal {
 }
 
 fn of_groups(catalog: &Catalog, health: &Health) -> Option<Proposal> {
-    let (fit, current) = (health.targets(catalog), catalog.remaining_groups());
-    let target @ planner::GroupTarget { nodes, groups } = planner::group_target(catalog, &fit)?;
+    // A brief stall must not change the number of nodes, because that restarts the delay.
+    let (mut live, current) = (health.live(), catalog.remaining_groups());
+    live.retain(|node| health.is_writable(*node));
+    let target @ planner::GroupTarget { nodes, groups } = planner::group_target(catalog, &live)?;
+    let fit = health.nodes_for_new_groups(catalog);
     let command = planner::scale_groups(catalog, &fit, health.oracle, target)?;
     let policy = match groups > current {
         true => Policy::AddGroups,

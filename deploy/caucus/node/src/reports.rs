@@ -139,6 +139,7 @@ impl Reporter {
             replicas: groups.iter().map(replica).collect(),
             level: FormatLevel::LATEST.number(),
             low_space: stats.low_space,
+            is_out_of_space: stats.low_space && self.is_out_of_space(),
             corruption: stats.corruption.clone().unwrap_or_default(),
             audit_failure: self.serving.router.audit_failure().unwrap_or_default(),
             backup_failure: (self.context.hooks.backup_failure)().unwrap_or_default(),
@@ -160,6 +161,12 @@ impl Reporter {
         };
         self.add_corrupt_replicas(&mut about);
         about
+    }
+
+    fn is_out_of_space(&self) -> bool {
+        let map = self.serving.router.map();
+        map.is_some_and(|map| map.pending().supports(FormatLevel::Release0_5))
+            && self.context.engine.space() == SpaceState::Full
     }
 
     fn reached_connection_limits(&self) -> Vec<String> {

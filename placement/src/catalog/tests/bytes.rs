@@ -125,6 +125,7 @@ fn level_2_commands() {
         (Command::ChangeReplicas(moved), "4a06080110041802"),
         (Command::UndoReplicas(id), "9a010408011007"),
         (Command::EndReplicas(id), "a2010408011007"),
+        (Command::EndRebuild(id), "9a020408011007"),
         (
             Command::ChangeNode(NodeId(4), NodeChange::Drain),
             "420408041001",

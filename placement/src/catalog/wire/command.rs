@@ -19,7 +19,7 @@ use super::{ClusterSettings, DecodeError, all, plans, storage};
 struct CommandEnvelope {
     #[prost(
         oneof = "Verb",
-        tags = "1, 2, 3, 4, 5, 6, 8, 9, 10, 11, 16, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 50, 60, 65"
+        tags = "1, 2, 3, 4, 5, 6, 8, 9, 10, 11, 16, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 50, 60, 65"
     )]
     verb: Option<Verb>,
     // Reserved: 7, 12 to 15, 17 compaction. Also reserved: 100 principal and 101 auth_version, for permission checks in
@@ -63,6 +63,8 @@ enum Verb {
     EndReplicas(ChangeIdArgs),
     #[prost(message, tag = "65")]
     Rebuild(RebuildArgs),
+    #[prost(message, tag = "35")]
+    EndRebuild(ChangeIdArgs),
     #[prost(message, tag = "21")]
     EmptyGroup(Empty),
     #[prost(bool, tag = "22")]
@@ -263,6 +265,7 @@ impl Command {
             Command::UndoReplicas(id) => Verb::UndoReplicas(id.into()),
             Command::EndReplicas(id) => Verb::EndReplicas(id.into()),
             Command::Rebuild(rebuild) => Verb::Rebuild(rebuild.into()),
+            Command::EndRebuild(id) => Verb::EndRebuild(id.into()),
             Command::BeginMove(begin) => Verb::BeginMove(begin.into()),
             Command::Plan(plan) => Verb::Plan(Moves {
                 epoch: plan.epoch.0,
@@ -333,6 +336,7 @@ impl Command {
             Verb::UndoReplicas(id) => Command::UndoReplicas(id.into()),
             Verb::EndReplicas(id) => Command::EndReplicas(id.into()),
             Verb::Rebuild(rebuild) => Command::Rebuild(rebuild.into()),
+            Verb::EndRebuild(id) => Command::EndRebuild(id.into()),
             Verb::BeginMove(begin) => Command::BeginMove(begin.try_into()?),
             Verb::Plan(Moves { epoch, moves }) => Command::Plan(Plan {
                 epoch: Epoch(epoch),

@@ -134,7 +134,7 @@ impl ModelledCluster {
         self.tracker
             .add_load(&mut health, (&self.catalog, &map), limits, self.now);
         self.decisions = schedule(&self.catalog, &health, limits);
-        let repair = planner::repair(&self.catalog, &health, limits);
+        let repair = crate::scheduler::repair(&self.catalog, &health, limits);
         let command = repair.or_else(|| self.decisions.iter().find_map(Decision::command).cloned());
         let applied = command.map(|command| self.catalog.apply(command).answer.unwrap());
         self.tracker.record(&self.catalog, &self.decisions);

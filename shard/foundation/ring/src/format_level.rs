@@ -40,7 +40,7 @@ pub enum FormatLevel {
     /// - Catalog: it records rebalancing plans, their outcomes and pending node removals. One entry applies a
     ///   conditional account change, or aborts rebalancing. Roles have cost and connection limits.
     /// - Membership: a group of seven has room for a replica's successor. The catalog rolls back the removal of a voter,
-    ///   and retires a group that has not started.
+    ///   retires a group that has not started, and ends a rebuild on a failed node. Nodes report an exhausted disk reserve.
     /// - Requests: routers record responses. The outcome of a transaction holds its branches and small results. The
     ///   duplicate check precedes a participant's refusal and the refusal for a moved lease. The byte limit ignores
     ///   unused values, and JSON comparisons ignore whitespace.

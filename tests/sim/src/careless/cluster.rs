@@ -195,6 +195,7 @@ impl OperatedCluster {
         self.record_change("start", host);
         if self.machines[host].is_full {
             self.world.hosts[host].engine.set_space(SpaceState::Low);
+            self.machines[host].is_out_of_space = false;
         }
         self.world.hosts[host].boot();
         self.machines[host].down_since = None;
@@ -209,6 +210,7 @@ impl OperatedCluster {
         self.record_change(name, host);
         self.world.hosts[host].engine.set_space(space);
         self.machines[host].is_full = space != SpaceState::Ok;
+        self.machines[host].is_out_of_space = space == SpaceState::Full;
     }
 
     /// Starts a new node, and returns its host.

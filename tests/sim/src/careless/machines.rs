@@ -101,7 +101,10 @@ pub(super) struct SimMachine {
     /// `None` until the node has registered.
     pub(super) node: Option<NodeId>,
     pub(super) down_since: Option<u64>,
+    /// Whether the free space is below the reserve.
     pub(super) is_full: bool,
+    /// Whether the reserve is used up too, so that no replica fits.
+    pub(super) is_out_of_space: bool,
     /// Whether the operator has given the machine up, and never starts it again.
     pub(super) is_lost: bool,
 }

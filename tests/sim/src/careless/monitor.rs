@@ -18,8 +18,6 @@ const CONFIRMATION_AGE_MAX: u64 = 500;
 pub(super) struct MembershipMonitor {
     /// The node of every replica that a map has listed, by group and replica.
     replicas: BTreeMap<(u32, u64), NodeId>,
-    /// The groups and nodes of the previous map. A rebuild in place chooses no node, and may outlast its node's health.
-    locations: BTreeSet<(GroupId, NodeId)>,
     /// The sets of voters whose majority each group has needed so far.
     voter_sets: BTreeMap<u32, BTreeSet<BTreeSet<u64>>>,
     /// The start of the time in which the current placement leader could see a machine's fault.
@@ -85,15 +83,13 @@ impl MembershipMonitor {
         map: &ClusterMap,
         now: u64,
     ) -> Result<(), String> {
-        let before = std::mem::take(&mut self.locations);
         for group in all_groups(map) {
             for replica in &group.replicas {
                 let (id, node) = (group.id, replica.node);
-                self.locations.insert((id, node));
                 if self.replicas.insert((id.0, replica.id.0), node).is_none()
-                    && !before.contains(&(id, node))
                     && let Some(host) = host_of(machines, node)
                     && self.is_detected(host, now)
+                    && (machines[host].down_since.is_some() || machines[host].is_out_of_space)
                 {
                     let fault = machines[host].down_since.map_or("full", |_| "down");
                     return Err(format!(

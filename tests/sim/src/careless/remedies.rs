@@ -102,13 +102,11 @@ pub(super) fn of_problem(
     Ok(found)
 }
 
-/// Returns the running host whose reservation to stop causes a problem.
+/// Returns the running host whose reservation to stop the advice ends with a restart.
 fn stopping_host(cluster: &OperatedCluster, problem: &HealthProblem) -> Option<HostId> {
     let node = cluster.map.pending().stop?.node;
     let host = host_of(&cluster.machines, node)?;
-    let is_cause = problem
-        .problem
-        .contains(&format!("node {node} is about to stop"));
+    let is_cause = problem.advice.contains(&format!("restart node {node},"));
     (is_cause && cluster.world.hosts[host].is_up()).then_some(host)
 }
 
@@ -180,9 +178,13 @@ impl SimRemedy {
             }
             SimRemedy::AddNode => add_node(cluster)?,
             SimRemedy::Abandon(host, operation) => {
-                cluster.machines[host].is_lost = true;
+                let requested = cluster.world.now;
                 add_node(cluster)?;
-                run(cluster, operation)?;
+                // A new placement leader suspects no node yet, and its status no longer gives this advice.
+                if cluster.monitor.is_detected(host, requested) {
+                    cluster.machines[host].is_lost = true;
+                    run(cluster, operation)?;
+                }
             }
             SimRemedy::Recover => {
                 let command = SimCommand::Recover(cluster.down_nodes());

@@ -153,7 +153,7 @@ fn episodes(cluster: &mut OperatedCluster) -> RuleResult {
 
 /// Injects the first faults. Returns the command that follows, either before the cluster can know of them or just after.
 fn open_episode(cluster: &mut OperatedCluster) -> RuleResult<Option<&'static str>> {
-    match cluster.random.u8(..8) {
+    match cluster.random.u8(..9) {
         0 => return Ok(None),
         1 => return Ok(Some("drain_node")),
         2 | 3 => {

@@ -26,7 +26,7 @@ use caucus_ring::{ClusterMap, GroupId};
 
 pub use self::redundancy::{HealthWarning, Tolerance, spread_gain};
 pub use self::repair::Repair;
-pub use self::view::{Liveness, View};
+pub use self::view::{Liveness, SILENT_AFTER_MS, View};
 use crate::placement::HealthSummary;
 
 /// The severity of a problem. The status of a cluster is that of its worst problem.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use caucus_ring::{Group, GroupId, Node, NodeId};
 
-use super::view::{Liveness, View, quorum, voters};
+use super::view::{Liveness, View, quorum};
 use super::{Access, HealthProblem, Kind, Status, listed};
 use crate::placement::{HealthSummary, NodeStatus};
 
@@ -63,13 +63,16 @@ impl View<'_> {
 
     /// One problem for the placement group, and one for the data groups of each set of nodes.
     fn no_quorum<'g>(&self, groups: impl IntoIterator<Item = &'g Group>) -> Vec<HealthProblem> {
-        let mut by_nodes: BTreeMap<(bool, BTreeSet<NodeId>), Vec<u32>> = BTreeMap::new();
+        let mut by_nodes: BTreeMap<(bool, bool, BTreeSet<NodeId>), Vec<u32>> = BTreeMap::new();
         for group in groups {
-            let nodes = voters(group).map(|voter| voter.node).collect();
-            let key = (group.id != GroupId::PLACEMENT, nodes);
+            // A learner of the map may already vote in the group's log, even while its change is rolled back.
+            let is_changing = self.map.pending().replicas.contains_key(&group.id);
+            let nodes = group.replicas.iter().map(|it| it.node).collect();
+            let key = (group.id != GroupId::PLACEMENT, is_changing, nodes);
             by_nodes.entry(key).or_default().push(group.id.0);
         }
-        let problems = by_nodes.into_iter().map(|((holds_data, nodes), groups)| {
+        let problems = by_nodes.into_iter().map(|(key, groups)| {
+            let (holds_data, is_changing, nodes) = key;
             let (subject, effect) = match (holds_data, groups.len()) {
                 (false, _) => ("the placement group has".to_owned(), "all writes"),
                 (true, 1) => (listed("group", groups) + " has", "requests for its keys"),
@@ -79,22 +82,27 @@ impl View<'_> {
                 status: Status::Unavailable,
                 kind: Kind::NoQuorum,
                 problem: format!("{subject} no leader with a quorum: {effect} fail"),
-                advice: self.quorum_advice(&nodes),
+                advice: self.quorum_advice(&nodes, is_changing),
             }
         });
         problems.collect()
     }
 
     /// The advice names no recovery command, because silent nodes may have a quorum on the other side of a partition.
-    fn quorum_advice(&self, nodes: &BTreeSet<NodeId>) -> String {
+    fn quorum_advice(&self, nodes: &BTreeSet<NodeId>, is_changing: bool) -> String {
         let is_up = |node: &&NodeId| self.has_reports && self.liveness(**node) != Liveness::Silent;
         let names = listed("node", nodes.iter().map(|node| node.0));
-        match nodes.iter().filter(is_up).count() >= quorum(nodes.len()) {
+        // A membership change needs a majority of both the old and the new voters.
+        let (needed, share) = match is_changing {
+            true => (nodes.len(), "all"),
+            false => (quorum(nodes.len()), "a majority"),
+        };
+        match nodes.iter().filter(is_up).count() >= needed {
             true => {
                 format!("check the logs and the disks of {names}, and the network between them")
             }
             false => format!(
-                "start a majority of {names} and check the network to them; only if their data is lost, follow the \
+                "start {share} of {names} and check the network to them; only if their data is lost, follow the \
                  disaster recovery runbook"
             ),
         }

@@ -9,7 +9,7 @@ use super::Access;
 use crate::placement::{BlockedWork, Contact, NodeReport, NodeStatus, ReplicaReport};
 
 /// Nodes report every second. A node is silent once it has missed a report by another second.
-const SILENT_AFTER_MS: u64 = 2000;
+pub const SILENT_AFTER_MS: u64 = 2000;
 /// A write that waits for a stall of this length exceeds the default request timeout.
 const HUNG_AFTER_MS: u64 = 5000;
 

@@ -1,6 +1,6 @@
 //! Tests of missing replicas, the spread over zones and the tolerated failures.
 
-use caucus_ring::{ClusterMap, NodeId, StopReservation};
+use caucus_ring::{ClusterMap, NodeId, ReplicaChange, ReplicaRole, StopReservation};
 
 use super::{Reports, content, map};
 use crate::health::{Kind, View};
@@ -122,4 +122,22 @@ fn only_the_removal_of_a_suspect_node_is_recommended() {
         let view = View::new(&map, Some(&reports.0)).with_findings(&reported);
         assert_eq!(view.problems()[0].advice.contains("--dead"), is_recommended);
     }
+}
+
+#[test]
+fn the_advice_for_a_lost_quorum_names_the_joining_voter() {
+    let mut content = content(2);
+    content.placement.replicas[1].role = ReplicaRole::Learner;
+    let change = ReplicaChange {
+        number: 1,
+        joins: Some(content.placement.replicas[1].id),
+        leaves: None,
+    };
+    content
+        .pending
+        .replicas
+        .insert(content.placement.id, change);
+    let map = ClusterMap::new(content).expect("a valid map");
+    let problems = View::new(&map, None).problems();
+    assert!(problems[0].advice.starts_with("start all of nodes 1, 2 "));
 }

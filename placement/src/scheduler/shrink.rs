@@ -2,9 +2,9 @@
 
 use caucus_ring::{Group, GroupState, Node};
 
-use super::even::members;
+use super::Health;
 use crate::catalog::{Catalog, ChangeReplicas};
-use crate::scheduler::Health;
+use crate::planner::members;
 
 /// Returns the next removal of a surplus replica. Only the nodes with a current report count as live.
 pub(crate) fn shrink(catalog: &Catalog, health: &Health) -> Option<ChangeReplicas> {
@@ -32,6 +32,7 @@ pub(crate) fn shrink(catalog: &Catalog, health: &Health) -> Option<ChangeReplica
             .filter(|it| it.replica_on(node.id).is_some());
         (
             !live.contains(&node.id),
+            !health.is_writable(node.id),
             health.impaired.contains_key(&node.id),
             pending.draining.contains(&node.id),
             members.iter().filter(is_neighbor).count(),

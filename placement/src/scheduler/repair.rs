@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use caucus_ring::{FormatLevel, Group, GroupId, GroupState, NodeId, PendingChanges};
 
-use super::PlannerLimits;
+use super::Health;
 use crate::catalog::{Catalog, ChangeId, ChangeReplicas, Command};
-use crate::scheduler::Health;
+use crate::planner::PlannerLimits;
 
 /// A group that needs another replica.
 struct RepairCandidate<'c> {
@@ -34,7 +34,8 @@ pub(crate) fn repairs(catalog: &Catalog, health: &Health, limits: PlannerLimits)
         return Vec::new();
     }
     let groups = || placement.iter().chain(catalog.groups());
-    let mut commands = Vec::from_iter(groups().filter_map(|it| rollback(it, &pending, health)));
+    let mut commands =
+        Vec::from_iter(groups().filter_map(|it| rollback(catalog, it, &pending, health)));
     let (mut busy, mut running) = (BTreeSet::<NodeId>::new(), 0);
     for (group, change) in groups().filter_map(|it| Some((it, pending.replicas.get(&it.id)?))) {
         let joins = change.joins.and_then(|id| Some(group.replica(id)?.node));
@@ -71,14 +72,19 @@ pub(crate) fn repairs(catalog: &Catalog, health: &Health, limits: PlannerLimits)
     };
     let mut lacking: Vec<RepairCandidate<'_>> = groups().filter_map(lacking).collect();
     lacking.sort_by_key(|lacking| (lacking.waits, lacking.live, lacking.group.id));
-    let free = &health.targets(catalog) - &busy;
-    let mut loads = BTreeMap::from_iter(free.into_iter().map(|node| (node, 0_usize)));
+    let mut loads = BTreeMap::<NodeId, usize>::new();
     for replica in catalog.groups().flat_map(|group| &group.replicas) {
-        loads.entry(replica.node).and_modify(|load| *load += 1);
+        *loads.entry(replica.node).or_default() += 1;
     }
     for RepairCandidate { group, from, .. } in lacking {
         let heir = from.and_then(|from| pending.heirs.get(&from).copied());
-        let (to, group) = (place(catalog, group, from, heir, &loads), group.id);
+        let spare = health
+            .spare_nodes(catalog, &pending, group, from)
+            .into_iter();
+        let free = spare.filter(|(node, hold)| hold.is_none() && !busy.contains(node));
+        let free =
+            BTreeMap::from_iter(free.map(|(it, _)| (it, loads.get(&it).copied().unwrap_or(0))));
+        let (to, group) = (place(catalog, group, from, heir, &free), group.id);
         if to.is_some() {
             commands.push(Command::ChangeReplicas(ChangeReplicas { group, to, from }));
         }
@@ -87,12 +93,19 @@ pub(crate) fn repairs(catalog: &Catalog, health: &Health, limits: PlannerLimits)
 }
 
 /// Returns the rollback of a change whose target has failed since it was chosen, or whose leaving voter is needed now.
-fn rollback(group: &Group, pending: &PendingChanges, health: &Health) -> Option<Command> {
+fn rollback(
+    catalog: &Catalog,
+    group: &Group,
+    pending: &PendingChanges,
+    health: &Health,
+) -> Option<Command> {
     let change = pending.replicas.get(&group.id)?;
     let node = group.replica(change.joins.or(change.leaves)?)?.node;
     let is_due = match change.joins {
         Some(_) => {
-            health.dead.contains(&node) || pending.draining.contains(&node) || health.is_full(node)
+            health.dead.contains(&node)
+                || pending.draining.contains(&node)
+                || health.overflowing(catalog, group, change).is_some()
         }
         None => pending.supports(FormatLevel::Release0_5) && health.needs_voter(group, node),
     };
@@ -118,10 +131,7 @@ fn place(
         .filter_map(|replica| Some(&*catalog.node(replica.node)?.node.zone))
         .collect();
     let nodes = catalog.nodes().map(|record| &record.node);
-    let free = nodes.filter(|node| {
-        let has_none = group.replica_on(node.id).is_none();
-        catalog.can_hold(group.id, node.id) && loads.contains_key(&node.id) && has_none
-    });
+    let free = nodes.filter(|node| loads.contains_key(&node.id));
     let best = free.min_by_key(|node| {
         let is_other = Some(node.id) != heir;
         (
