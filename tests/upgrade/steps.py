@@ -11,6 +11,7 @@ from upgrade.cluster import MixedCluster
 from upgrade.conditions import check_conditions
 from upgrade.latches import check_latches
 from upgrade.leases import check_lease_ends
+from upgrade.memberships import check_memberships
 from upgrade.plans import check_plans
 from upgrade.quotas import check_quotas
 from upgrade.removals import check_removal
@@ -91,6 +92,7 @@ def upgrade(cluster: MixedCluster, load: Transfers, old: pathlib.Path, new: path
         if node == 2:
             check_removal(cluster, node, old_level)
         print(f"node {node} runs the new release; rollback verified", flush=True)
+    check_memberships(cluster, old_level)
     with surviving_sessions(cluster.listeners.get("zookeeper", [])):
         status, text = cluster.ask(1, "POST", "/v1/cluster/upgrade", "")
     if status != 200:
@@ -106,6 +108,7 @@ def upgrade(cluster: MixedCluster, load: Transfers, old: pathlib.Path, new: path
     check_requests(cluster, 3, level)
     check_compaction(cluster, 3, before_pods)
     check_removal(cluster, 3, level)
+    check_memberships(cluster, level)
     cluster.kill(3, signal.SIGTERM)
     if level > old_level:
         check_rejection(cluster, old)

@@ -29,6 +29,7 @@ mod recovery;
 mod replicas;
 mod requests;
 mod revoke;
+mod rollbacks;
 mod routing_rules;
 mod settle;
 mod splits;
@@ -59,7 +60,7 @@ macro_rules! families {
     };
 }
 
-families!(oracle store lease entries attempts requests ranges history feed marks revoke moves moved_leases replicas routing_rules settle recovery splits follower_reads global_reads lock_waits unnumbered_steps early_grants lock_fairness lock_places latches holds followed_changes promotion read_waits);
+families!(oracle store lease entries attempts requests ranges history feed marks revoke moves moved_leases replicas rollbacks routing_rules settle recovery splits follower_reads global_reads lock_waits unnumbered_steps early_grants lock_fairness lock_places latches holds followed_changes promotion read_waits);
 
 fn main() {
     let filter = std::env::args().nth(1).unwrap_or_default();
