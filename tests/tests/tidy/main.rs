@@ -89,7 +89,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("caucus-console", "http"),
     (
         "caucus-frontend",
-        "access api cancellation client console engine etcd etcd-server http metrics node peer placement recipes ring router tls zookeeper zookeeper-server",
+        "access api cancellation client console dns engine etcd etcd-server follow http metrics node peer placement recipes ring router tls zookeeper zookeeper-server",
     ),
     ("caucus-backup", "api"),
     (

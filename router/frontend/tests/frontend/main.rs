@@ -11,6 +11,7 @@ mod deletions;
 mod described;
 mod disconnects;
 mod failures;
+mod guards;
 mod keys;
 mod latches;
 mod listings;

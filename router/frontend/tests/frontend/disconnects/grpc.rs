@@ -46,7 +46,7 @@ async fn connect(server: Arc<Server>) -> SendRequest<Full<Bytes>> {
     sender
 }
 
-fn call(method: &str, message: &impl Message) -> Request<Full<Bytes>> {
+pub(crate) fn call(method: &str, message: &impl Message) -> Request<Full<Bytes>> {
     let mut body = vec![0_u8];
     body.extend((message.encoded_len() as u32).to_be_bytes());
     body.extend(message.encode_to_vec());

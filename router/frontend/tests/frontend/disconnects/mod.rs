@@ -3,9 +3,9 @@
 // The tests drive the future of a connection, so they assemble the server without its listener.
 #[path = "../../../src/dispatch.rs"]
 mod dispatch;
-mod grpc;
+pub(crate) mod grpc;
 pub(crate) mod node;
 pub(crate) mod requests;
 mod retries;
 pub(crate) mod socket;
-mod zookeeper;
+pub(crate) mod zookeeper;

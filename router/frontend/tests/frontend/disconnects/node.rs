@@ -27,7 +27,7 @@ const START_LIMIT: Duration = Duration::from_secs(60);
 pub(crate) struct InProcessNode {
     pub(crate) frontend: Frontend,
     pub(super) checker: CancellationChecker,
-    _running: (RunningNode, Serving),
+    running: (RunningNode, Serving),
 }
 
 impl InProcessNode {
@@ -58,8 +58,12 @@ impl InProcessNode {
         InProcessNode {
             frontend: Frontend::new(router.clone(), serving.auth_cache.clone(), None),
             checker: CancellationChecker::new(router, nodes, gauges.clone()),
-            _running: (node, serving),
+            running: (node, serving),
         }
+    }
+
+    pub(crate) fn serving(&self) -> &Serving {
+        &self.running.1
     }
 }
 

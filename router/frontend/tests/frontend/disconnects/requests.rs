@@ -244,7 +244,7 @@ fn is_success(response: &str) -> bool {
     response.starts_with("HTTP/1.1 2")
 }
 
-fn expand(lines: &str, name: &str) -> String {
+pub(crate) fn expand(lines: &str, name: &str) -> String {
     let named = lines.replace("NAME", name);
     let parts = named.split(['<', '>']).enumerate();
     String::from_iter(parts.map(|(at, part)| match at % 2 {

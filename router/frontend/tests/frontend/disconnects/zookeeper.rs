@@ -127,13 +127,13 @@ async fn run_case(server: Server, at: usize, trial: Arc<CancellationTrial>) -> T
     }
 }
 
-fn handshake() -> Vec<u8> {
+pub(crate) fn handshake() -> Vec<u8> {
     let mut out = Vec::new();
     frame(&mut out, |out| ConnectRequest::default().write(out));
     out
 }
 
-fn encode(requests: &[Request]) -> Vec<u8> {
+pub(crate) fn encode(requests: &[Request]) -> Vec<u8> {
     let mut out = Vec::new();
     for (number, request) in (1_i32..).zip(requests) {
         frame(&mut out, |out| {
@@ -158,7 +158,7 @@ fn error_codes(mut received: Bytes) -> Vec<i32> {
     Vec::from_iter(headers.filter(|it| it.xid != xid::EVENT).map(|it| it.error))
 }
 
-fn options() -> Options {
+pub(crate) fn options() -> Options {
     let long = Duration::from_secs(600);
     Options {
         tree: "test".to_owned(),

@@ -1,0 +1,63 @@
+//! The guards that a single row cannot express.
+
+use caucus_access::{CombinedTxn, ForwardedAction};
+use caucus_api::txn::TxnBuilder;
+use serde_json::json;
+
+use super::node::{GuardedNode, deadline};
+
+#[tokio::test(start_paused = true)]
+async fn denials_stop_at_the_rate_limit_and_stay_in_the_audit_log() {
+    let mut node = GuardedNode::start().await;
+    let user = node.user("bare", &["requests"]).await;
+    let result = node.send(&user, "GET /v1/kv//a").await;
+    assert!(result.text.contains("limit_reached"), "{}", result.text);
+    assert_eq!(result.lines[0]["result"], "denied");
+}
+
+#[tokio::test(start_paused = true)]
+async fn forwarded_and_combined_transactions_log_the_executed_branch() {
+    let node = GuardedNode::start().await;
+    let root = node.handle("root").await;
+    let txn = TxnBuilder::new()
+        .if_there(&"/a".into())
+        .remove(&"/a".into());
+    let txn = txn.otherwise().remove(&"/b".into());
+    let action = ForwardedAction::Keys("txn", txn.clone().build());
+    let mut permit = root.admit_forwarded(action, deadline()).await.unwrap();
+    permit.set_path(vec![false]);
+    permit.finish(Ok(0));
+    let mut combined = CombinedTxn::default();
+    combined.supersede(&root, txn, deadline()).await.unwrap();
+    assert!(!combined.commit(deadline()).await.unwrap());
+    let lines = node.audit_lines("root").await;
+    assert_eq!(lines.len(), 2);
+    for line in lines {
+        assert_eq!(line["about"], json!([{ "key": "/b" }]));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_violation_quotes_only_a_readable_schema() {
+    let node = GuardedNode::start().await;
+    let parts = ["v/", "h/", "m/", "r/", "a/"];
+    let mut permissions = Vec::from(
+        parts.map(|it| json!({ "prefix": format!("/@config/app/{it}"), "access": "readwrite" })),
+    );
+    permissions.push(json!({ "key": "/@config/app/p", "access": "read" }));
+    node.add_user("ann", &json!({ "permissions": permissions }))
+        .await;
+    // Simulated time would pass while the validator's thread runs.
+    tokio::time::resume();
+    node.run(r#"PUT /v1/config/app/a?schema&timeout=50 {"required": ["SECRET"]}"#)
+        .await
+        .unwrap();
+    for (user, may_read) in [("root", true), ("ann", false)] {
+        let text = node
+            .send(user, "PUT /v1/config/app/a?timeout=50 {}")
+            .await
+            .text;
+        assert!(text.contains("schema_violation"), "{text}");
+        assert_eq!(text.contains("SECRET"), may_read, "{text}");
+    }
+}
