@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use caucus_api::limits::{KEY_BYTES_MAX, PAGE_KEYS_MAX};
 use caucus_api::shard::{Item, Record};
+use caucus_api::znode::clear_importer;
 use caucus_ring::Revision;
 use caucus_router::Listing;
 use futures::StreamExt as _;
@@ -111,7 +112,9 @@ impl Follower {
         };
         while listing.end.is_empty() || listing.start < listing.end {
             let found = self.router.list(&listing, Revision(0), deadline()).await?;
-            for Item { key, record } in found.items {
+            for Item { key, mut record } in found.items {
+                // A former primary has importers that its successor has not copied.
+                record.iter_mut().for_each(clear_importer);
                 let what = match expected.remove(&key) {
                     Some(wanted) => {
                         difference(&record.unwrap_or_default(), &wanted.unwrap_or_default())

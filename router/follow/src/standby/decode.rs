@@ -5,6 +5,7 @@ use caucus_api::backup::{self, Kind};
 use caucus_api::limits::PAGE_BYTES_MAX;
 use caucus_api::shard::{Item, SourceChange};
 use caucus_api::standby::ChangeFrame;
+use caucus_api::znode::clear_importer;
 
 use super::connection::malformed;
 use crate::{ChangeBatch, SourceError};
@@ -48,7 +49,10 @@ impl BatchDecoder {
             if self.bytes > REVISION_BYTES_MAX {
                 return Err(malformed("a revision exceeds 1 GiB"));
             }
-            self.partial.extend(frame.changes);
+            for mut change in frame.changes {
+                change.record.iter_mut().for_each(clear_importer);
+                self.partial.push(change);
+            }
             if frame.through > self.through {
                 let through = frame.through;
                 self.through = through;
@@ -82,7 +86,10 @@ impl PageDecoder {
             };
             self.bytes += before - self.arrived.len();
             match entry.kind {
-                Some(Kind::Key(item)) => self.page.push(item),
+                Some(Kind::Key(mut item)) => {
+                    item.record.iter_mut().for_each(clear_importer);
+                    self.page.push(item);
+                }
                 Some(Kind::End(_)) => self.is_complete = true,
                 Some(Kind::Failed(why)) => return Err(SourceError::Unavailable(why)),
                 Some(Kind::Deleted(_) | Kind::Lease(_) | Kind::Metadata(_)) | None => {

@@ -10,7 +10,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
 use super::connection::classify;
-use super::decode::BatchDecoder;
+use super::decode::{BatchDecoder, PageDecoder};
 use super::*;
 
 fn options(url: &str) -> SourceOptions {
@@ -75,6 +75,36 @@ fn batches_have_whole_revisions_and_make_progress_for_any_chunk_size() {
         }
         assert_eq!(batches, [(vec![5], 5), (vec![6, 6, 6], 7), (vec![], 9)]);
     }
+}
+
+#[test]
+fn a_standby_copies_no_importer() {
+    let record = |importer: u64| {
+        let mut record = Record::default();
+        record.znode.get_or_insert_default().importer = importer;
+        record.directory.get_or_insert_default().importer = importer;
+        record
+    };
+    let change = SourceChange {
+        revision: 5,
+        record: Some(record(7)),
+        ..SourceChange::default()
+    };
+    let mut batches = BatchDecoder::new(4);
+    ChangeFrame::append_changes(vec![change], 5, &mut batches.arrived);
+    let (batch, _) = batches.next_batch().unwrap().unwrap();
+    assert_eq!(batch.changes[0].record, Some(record(0)));
+
+    let item = Item {
+        key: "/@zk/t/a".into(),
+        record: Some(record(7)),
+    };
+    let mut pages = PageDecoder::default();
+    for kind in [Kind::Key(item), Kind::End(End::default())] {
+        Entry::from(kind).append(&mut pages.arrived);
+    }
+    let (page, _) = pages.next_page().unwrap().unwrap();
+    assert_eq!(page[0].record, Some(record(0)));
 }
 
 #[tokio::test]

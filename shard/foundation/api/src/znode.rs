@@ -190,6 +190,16 @@ pub fn is_part(record: &Record) -> bool {
     record.znode.is_some() || record.directory.is_some()
 }
 
+/// Clears the importer of a record. It identifies a user in only one cluster, and replicas below format level 13 may drop it.
+pub fn clear_importer(record: &mut Record) {
+    if let Some(znode) = &mut record.znode {
+        znode.importer = 0;
+    }
+    if let Some(directory) = &mut record.directory {
+        directory.importer = 0;
+    }
+}
+
 /// Returns whether an item is one of the records that a new tree starts with, and has no data from a client.
 pub fn is_built_in(item: &Item) -> bool {
     let (Some(root), Some(record)) = (root_of(&item.key), &item.record) else {
