@@ -134,3 +134,42 @@ fn an_import_passes_only_the_acls_that_its_importer_restored() {
     tree.run(vec![protected("a", 0)]).unwrap();
     assert!(tree.run(vec![protected("a", 1)]).is_err());
 }
+
+#[test]
+fn a_restored_directory_does_not_open_a_later_znode() {
+    let mut tree = ZnodeFixture::new();
+    let mut open = protected("bob/", 1);
+    let record = open.record.as_mut().unwrap();
+    (record.znode, record.directory) = (None, Some(Box::default()));
+    tree.run(vec![open]).unwrap();
+    let parent = ZnodeStep {
+        acl: world(znode::permission::READ),
+        ..create("/bob")
+    };
+    tree.run(vec![parent]).unwrap();
+    let created = tree.run(vec![create("/bob/a")]);
+    assert_eq!(created, Err((0, ZnodeRefusal::NoRight)));
+}
+
+#[test]
+fn a_restore_resumes_after_a_client_has_created_a_first_child() {
+    let mut tree = ZnodeFixture::new();
+    let mut parent = protected("a", 1);
+    let node = parent.record.as_mut().unwrap().znode.as_mut().unwrap();
+    node.acl = world(znode::permission::CREATE);
+    for next in [parent.clone(), create("/a/b"), parent] {
+        tree.run(vec![next]).unwrap();
+    }
+}
+
+#[test]
+fn an_incremental_restore_deletes_a_deep_subtree() {
+    let mut tree = ZnodeFixture::new();
+    let paths = (0..40).map(|depth| format!("{}d", "d/".repeat(depth)));
+    let mut steps = Vec::from_iter(paths.map(|path| protected(&path, 1)));
+    tree.run(steps.clone()).unwrap();
+    for removal in &mut steps {
+        removal.record = None;
+    }
+    tree.run(steps).unwrap();
+}

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use caucus_api::ZnodeKind;
-use caucus_api::shard::{Record, ZnodeAcl, ZnodeStep};
+use caucus_api::shard::{Directory, Record, ZnodeAcl, ZnodeStep};
 use caucus_api::znode::{self, permission};
 
 use super::view::{ExecError, View};
@@ -60,7 +60,23 @@ pub(super) fn allow(root: &[u8], step: &ZnodeStep, view: &View<'_>) -> Result<bo
             return Ok(grants(&acls, wanted));
         }
     }
-    Ok(false)
+    // An incremental backup deletes parents first, so a deep znode may have lost all of these ancestors.
+    Ok(step.record.is_none())
+}
+
+/// Gives a restored directory record the ACL of its znode, which another user may have created after the restore.
+pub(super) fn with_znode_acl(
+    root: &[u8],
+    path: &[u8],
+    mut directory: Directory,
+    view: &View<'_>,
+) -> Result<Directory, ExecError> {
+    if directory.importer != 0
+        && let Some(node) = head_of(&znode::key(root, path), view)?.and_then(|it| it.znode)
+    {
+        (directory.acl, directory.importer) = (node.acl, node.importer);
+    }
+    Ok(directory)
 }
 
 /// Whether a record neither removes its znode nor makes it expire.
@@ -72,14 +88,17 @@ fn keeps_znode(record: &Record, is_znode_key: bool) -> bool {
 fn acls_of(root: &[u8], path: &[u8], view: &View<'_>) -> Result<StoredAcls, ExecError> {
     let mut acls = Vec::new();
     for key in [znode::key(root, path), znode::directory(root, path)] {
-        let Some(vnode) = view.mine(&key) else {
-            continue;
-        };
-        let read = || view.get_needed(vnode, &key, Needs::Head);
-        if let Some(record) = view.charging(Needs::Head, read)? {
+        if let Some(record) = head_of(&key, view)? {
             acls.extend(record.znode.map(|it| (it.acl, it.importer)));
             acls.extend(record.directory.map(|it| (it.acl, it.importer)));
         }
     }
     Ok(acls)
+}
+
+fn head_of(key: &Bytes, view: &View<'_>) -> Result<Option<Record>, ExecError> {
+    match view.mine(key) {
+        Some(vnode) => view.charging(Needs::Head, || view.get_needed(vnode, key, Needs::Head)),
+        None => Ok(None),
+    }
 }

@@ -12,6 +12,7 @@ use caucus_api::shard::{
 use caucus_api::znode::{self, permission};
 use caucus_api::{ProblemKind, ZnodeKind, ZnodeRefusal, ZnodeStepKind};
 
+use super::import_acls::{self, with_znode_acl};
 use super::journal::{self, JournalWriter};
 use super::view::{ExecError, View};
 use crate::versions::Needs;
@@ -182,7 +183,7 @@ impl ZnodeExecutor<'_, '_> {
             ZnodeStepKind::Expire => self.expire(step),
             ZnodeStepKind::Found => self.found(),
             ZnodeStepKind::Import => {
-                if !super::import_acls::allow(&self.request.root, step, self.view)? {
+                if !import_acls::allow(&self.request.root, step, self.view)? {
                     return Err(ZnodeRefusal::NoRight.into());
                 }
                 let key = [&self.request.root[..], &step.path].concat().into();
@@ -209,15 +210,17 @@ impl ZnodeExecutor<'_, '_> {
         Ok((record, *znode))
     }
 
-    /// Returns a znode's child metadata. The znode itself is read only if it never had children.
+    /// Returns a znode's child metadata. The znode itself is read only if it never had children, or after a restore.
     fn parent(&self, path: &[u8]) -> Result<Directory, ZnodeStepError> {
         let directory = self.get(&znode::directory(&self.request.root, path))?;
         if let Some(directory) = directory.and_then(|record| record.directory) {
-            return Ok(*directory);
+            let root = &self.request.root;
+            return Ok(with_znode_acl(root, path, *directory, self.view)?);
         }
         let (_, znode) = self.node(path)?;
         Ok(Directory {
             acl: znode.acl,
+            importer: znode.importer,
             ..Directory::default()
         })
     }
