@@ -171,10 +171,8 @@ impl Reporter {
 
     fn reached_connection_limits(&self) -> Vec<String> {
         let map = self.serving.router.map();
-        match map.is_some_and(|map| map.pending().supports(FormatLevel::Release0_5)) {
-            true => (self.context.hooks.reached_connection_limits)(),
-            false => Vec::new(),
-        }
+        let level = map.map_or(0, |map| map.pending().level);
+        reportable_limits((self.context.hooks.reached_connection_limits)(), level)
     }
 
     /// Lists the corrupt replicas, including those that could not start. A contradicted replica is listed separately, so
@@ -273,4 +271,23 @@ fn storage_stall(groups: &[Group]) -> Duration {
         .filter_map(|it| it.stall_within(STALL_SHOWN_FOR));
     let own = stalls.filter(|it| it.cause.is_local());
     own.map(|it| it.lasted).max().unwrap_or_default()
+}
+
+/// Returns the connection limits that a report may contain at a format level.
+fn reportable_limits(reached: Vec<String>, level: u32) -> Vec<String> {
+    match level >= FormatLevel::Release0_5.number() {
+        true => reached,
+        false => Vec::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::reportable_limits;
+
+    #[test]
+    fn connection_limits_are_reported_only_from_level_13() {
+        let count = |level| reportable_limits(vec!["a setting".to_owned()], level).len();
+        assert_eq!([0, 12, 13].map(count), [0, 0, 1]);
+    }
 }
