@@ -5,7 +5,7 @@ import gc
 import threading
 from pathlib import Path
 
-from caucus import AsyncClient, Client
+from caucus import AsyncClient, Client, Stream, WatchEvent
 from cluster import HOST, TIMEOUT, Cluster, eventually
 
 
@@ -27,7 +27,7 @@ def test_a_dropped_client_releases_its_thread_and_files(node: Cluster) -> None:
 def test_keepalives_outlast_a_dropped_client(node: Cluster) -> None:
     leasing = Client(node.endpoints, timeout=TIMEOUT).lease(60)._thread
     registering = Client(node.endpoints, timeout=TIMEOUT).services.register("dropped", "a", HOST, 80)._thread
-    eventually(lambda: leasing.owner() is None and registering.owner() is None)
+    eventually(lambda: leasing._token() is None and registering._token() is None)
     for thread in (leasing, registering):
         thread.run(lambda: asyncio.sleep(0.01))
         (keepalive,) = thread.client._transport.keepalives
@@ -46,6 +46,22 @@ def test_a_finalizer_in_a_cycle_can_use_its_client(client: Client, node: Cluster
     Application()
     gc.collect()
     eventually(lambda: client.get("/finalized") is not None)
+
+
+def test_a_finalizer_in_a_cycle_finds_its_watch_open(client: Client, node: Cluster) -> None:
+    class Application:
+        def __init__(self) -> None:
+            self.watch, self.cycle = Client(node.endpoints, timeout=TIMEOUT).watch("/kept"), self
+
+        def __del__(self) -> None:
+            kept.append(self.watch)
+
+    kept: list[Stream[WatchEvent]] = []
+    thread = Application().watch._thread
+    eventually(lambda: gc.collect() >= 0 and kept)
+    revision = client.put("/kept", 1)
+    assert kept.pop().next(TIMEOUT).revision == revision
+    eventually(lambda: gc.collect() >= 0 and thread._loop.is_closed())
 
 
 def test_a_dropped_asyncio_client_releases_its_files(node: Cluster) -> None:

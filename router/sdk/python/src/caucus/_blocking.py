@@ -4,7 +4,7 @@ import functools
 from collections.abc import Awaitable, Callable
 from typing import Any, ClassVar, Concatenate, Generic, ParamSpec, Self, TypeVar
 
-from caucus._loop_thread import LoopThread, Owner
+from caucus._loop_thread import LoopThread
 from caucus.errors import ClosedError
 from caucus.resources import AsyncResource
 
@@ -20,7 +20,7 @@ class Facade(Generic[A_co]):
 
     def __init__(self, thread: LoopThread, inner: A_co) -> None:
         self._thread = thread
-        self._owner = thread.owner() or Owner()
+        self._owner = thread.owner()
         self._inner = inner
 
     def _bind(self) -> tuple[LoopThread, A_co]:

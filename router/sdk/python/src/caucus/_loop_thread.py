@@ -33,8 +33,19 @@ class _Call:
     task: asyncio.Task[Any] | None = None
 
 
+class _Token:
+    """Outlives the finalizers that can reach an owner.
+
+    The garbage collector clears the weak references to a cycle before it runs the finalizers. The thread holds the token until
+    then, so the token is not part of that garbage, and dies only when its owner is freed.
+    """
+
+
+@dataclass(eq=False)
 class Owner:
     """Every synchronous object of a client references its owner. Without one, the thread ends after its last keepalive."""
+
+    token: _Token = field(default_factory=_Token)
 
 
 class LoopThread:
@@ -57,7 +68,13 @@ class LoopThread:
         self._join = start_native("caucus", self._serve)
         self._starting.acquire()
         self._check_running()
-        self.owner = weakref.ref(owner, self._on_dropped)
+        held = [owner.token]
+        self._owner = weakref.ref(owner, lambda _: held.clear())
+        self._token = weakref.ref(owner.token, self._on_dropped)
+
+    def owner(self) -> Owner:
+        """Returns an object that keeps this thread running."""
+        return self._owner() or Owner(self._token() or _Token())
 
     def _on_dropped(self, _: object) -> None:
         """Runs in any thread, possibly inside the garbage collector, so it must not block."""
@@ -114,18 +131,14 @@ class LoopThread:
         self._end("the client is closed" if self.is_closed else FORKED)
 
     def current(self, owner: Owner) -> "LoopThread":
-        """Returns this thread, or its replacement, which has its own connections.
-
-        A forked child needs a replacement. So does a finalizer that the garbage collector runs after it has dropped the owner.
-        """
-        is_forked = os.getpid() != self._pid
-        if self.is_closed or (not is_forked and self.owner()):
+        """Returns this thread, or in a forked child its replacement, which has its own connections."""
+        if os.getpid() == self._pid or self.is_closed:
             return self
         # A fork in C code runs no hooks.
-        if is_forked and self._end_reason is None:
+        if self._end_reason is None:
             self._disown()
         with self._lock:
-            if self._end_reason != FORKED and self.owner():
+            if self._end_reason != FORKED:
                 return self
             self._successor = self._successor or LoopThread(self.client._unconnected_copy(), owner)
         return self._successor.current(owner)
