@@ -18,6 +18,8 @@ use crate::logging;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// One of this many rounds also writes and syncs a byte.
 const SYNC_ROUNDS: u32 = 3;
+/// The delay before the second check of a lost file.
+const CONFIRM_AFTER: Duration = Duration::from_millis(500);
 
 /// The lock files of the directory and of its store. Both stay open, so no other file can get their inode numbers.
 pub(super) struct DataDirProbe {
@@ -48,7 +50,7 @@ impl DataDirProbe {
         for round in (1..=SYNC_ROUNDS).cycle() {
             std::thread::sleep(INTERVAL);
             set_waiting(true);
-            let lost = self.lost_file();
+            let lost = self.confirmed_loss(|| std::thread::sleep(CONFIRM_AFTER));
             if end.is_cancelled() {
                 return set_waiting(false);
             }
@@ -65,6 +67,13 @@ impl DataDirProbe {
             }
             set_waiting(false);
         }
+    }
+
+    /// No supervisor restarts the node after a loss, so a brief gap, as during the replacement of a link, must not count.
+    fn confirmed_loss(&self, pause: impl FnOnce()) -> Option<&PathBuf> {
+        self.lost_file()?;
+        pause();
+        self.lost_file()
     }
 
     fn lost_file(&self) -> Option<&PathBuf> {
@@ -84,8 +93,8 @@ impl DataDirProbe {
         let (file, path) = (&self.written, &self.locks[0].0);
         let synced = file.write_all_at(b"\n", 0).and_then(|()| file.sync_data());
         // The engine reports a full disk.
-        if let Err(error) = synced.at(path)
-            && error.kind() != ErrorKind::StorageFull
+        if let Err(error) = synced.at(path).map_err(caucus_engine::Error::from)
+            && !error.is_no_space()
         {
             BackgroundTask::Storage.failed(error);
         }
@@ -116,5 +125,17 @@ mod tests {
             assert_eq!(probe.lost_file(), Some(file));
             fs::rename(&aside, file).unwrap();
         }
+    }
+
+    #[test]
+    fn a_briefly_missing_lock_file_is_not_lost() {
+        let dir = tempfile::tempdir().unwrap();
+        let [lock, aside] = ["lock", "aside"].map(|name| dir.path().join(name));
+        fs::write(&lock, "").unwrap();
+        let probe = DataDirProbe::of(lock.clone(), lock.clone()).unwrap();
+        fs::rename(&lock, &aside).unwrap();
+        assert_eq!(probe.confirmed_loss(|| {}), Some(&lock));
+        let restore = || fs::rename(&aside, &lock).unwrap();
+        assert_eq!(probe.confirmed_loss(restore), None);
     }
 }
