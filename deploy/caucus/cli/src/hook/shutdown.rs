@@ -3,7 +3,11 @@
 //! While a node is down, each waiting hook is a member of one group. A membership expires after its hook has ended. A
 //! cluster that refuses writes, such as a standby, has no members, so its hooks wait for the whole `--quorum-wait`.
 
+use std::time::Duration;
+
 use serde_json::{Value, json};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
 
 use super::client::send;
 use crate::endpoints::{Endpoints, Error};
@@ -11,6 +15,7 @@ use crate::request::{get, post};
 
 const GROUP: &str = "/v1/members/caucus-pre-stop";
 const MEMBER_TTL_SECONDS: u32 = 30;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Announces that this node waits to stop. Returns whether a node is down, and all others wait too.
 pub(super) async fn announce(endpoints: &Endpoints, node: u32) -> Result<bool, Error> {
@@ -29,7 +34,20 @@ pub(super) async fn announce(endpoints: &Endpoints, node: u32) -> Result<bool, E
         None => post(GROUP, json!({ "id": id, "ttl": MEMBER_TTL_SECONDS })),
     };
     send(endpoints, request).await?;
-    Ok(are_all_waiting(nodes, &members))
+    Ok(are_all_waiting(nodes, &members) && !is_any_returning(nodes).await)
+}
+
+/// A node opens its ports before its storage, and stays silent during a recovery that can take minutes.
+async fn is_any_returning(nodes: &[Value]) -> bool {
+    for node in nodes {
+        if is_down(node)
+            && let Some(address) = node["peer_address"].as_str()
+            && let Ok(Ok(_)) = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await
+        {
+            return true;
+        }
+    }
+    false
 }
 
 fn is_down(node: &Value) -> bool {
@@ -48,6 +66,18 @@ fn are_all_waiting(nodes: &[Value], members: &[Value]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_silent_node_with_an_open_port_is_returning() {
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let address = socket.local_addr().unwrap().to_string();
+        let nodes = |state: &str| [json!({"state": state, "peer_address": address})];
+        assert!(!is_any_returning(&nodes("silent")).await);
+        let _listener = socket.listen(8).unwrap();
+        assert!(is_any_returning(&nodes("silent")).await);
+        assert!(!is_any_returning(&nodes("up")).await);
+    }
 
     #[test]
     fn a_node_without_a_waiting_hook_rules_out_a_shutdown() {
