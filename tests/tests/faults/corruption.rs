@@ -257,7 +257,9 @@ fn a_corrupt_table_is_reported_until_its_node_is_replaced() {
     wait_until("the corruption record", LIMIT, || record.exists());
     cluster.kill(VICTIM);
     assert!(serves(&mut cluster, VICTIM));
-    assert!(cluster.log_output(VICTIM).contains(&cause));
+    wait_until("the restarted node to log the corruption", LIMIT, || {
+        cluster.log_output(VICTIM).contains(&cause)
+    });
 
     // The replica that reads the block stops with that cause, and another replica serves the read.
     wait_until("the replica to stop", LIMIT, || {
