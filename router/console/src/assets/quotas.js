@@ -73,7 +73,8 @@ export function show(page) {
 
 /** @param {number | undefined} used @param {number | undefined} limit @param {(value: number) => string} format */
 function usage(used, limit, format) {
-  if (used === undefined) return h('span', { class: 'quiet' }, `not counted yet, ${limit ? `limit ${format(limit)}` : 'no limit'}`);
+  if (used === undefined)
+    return h('span', { class: 'quiet' }, `not counted yet, ${limit ? `limit ${format(limit)}` : 'no limit'}`);
   if (!limit) return [format(used), h('span', { class: 'quiet' }, ', no limit')];
   const meter = h('meter', { max: limit, high: NEARLY_FULL * limit, value: used, 'aria-label': 'Usage' });
   return [meter, ` ${format(used)} of ${format(limit)} `, used >= limit && badge('full', 'bad')];

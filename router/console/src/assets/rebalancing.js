@@ -213,7 +213,13 @@ class View {
       (plan) => plan.plan,
       'No plans are recorded.',
     );
-    return h('section', null, h('h2', null, 'History'), plans, cliHint('caucus rebalance history', curl('/v1/rebalance/history')));
+    return h(
+      'section',
+      null,
+      h('h2', null, 'History'),
+      plans,
+      cliHint('caucus rebalance history', curl('/v1/rebalance/history')),
+    );
   }
 
   explained() {
