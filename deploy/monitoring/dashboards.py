@@ -28,6 +28,11 @@ def skew(query: str) -> str:
     return f"max({query}) / avg({query})"
 
 
+def by_user(*counters: str) -> dict[str, str]:
+    return {name.replace("_", " ") + " {{user}}": rate(f"caucus_limits_user_{name}_total", "user") for name in counters}
+
+
+UNNAMED = "Each node names its `http.metrics_users_max` busiest users, and none by default. The unnamed series covers the rest."
 SHARE = CLUSTER.in_map("caucus_group_ring_ratio", "group")
 SIZE, READS, WRITES = (highest(f"caucus_group_{name}", "group") for name in ("size_bytes", "read_rate", "write_rate"))
 MOVING, QUEUED = (CLUSTER.in_map(f"caucus_placement_{name}_vnodes") for name in ("moving", "queued"))
@@ -95,6 +100,8 @@ OVERVIEW = [
           {"{{phase}}": highest("caucus_follow_phases", "phase") + " == 1"}),
     graph("Follower lag", "The time since a follower last had all of its source's changes.", "s",
           {"lag": highest("caucus_follow_lag_seconds")}),
+    graph("Requests by user", UNNAMED, "reqps", by_user("requests", "waits", "refusals")),
+    graph("Bytes by user", UNNAMED, "Bps", by_user("bytes", "scanned_bytes")),
     graph("Background task failures", "Failed attempts by task. A few are normal during an election.", "ops",
           {"{{task}}": rate("caucus_node_task_failures_total", "task")}) | {"gridPos": {"w": 24, "h": 8}},
 ]

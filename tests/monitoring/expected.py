@@ -119,4 +119,7 @@ def internals() -> Iterator[Expected]:
     yield Expected("Log write throughput", (3 * 20 * WRITES, 3 * 2000 * WRITES))
     yield Expected("Pending compaction", (0, 1e8))
     yield Expected("Background task failures", 0)
+    # The clients do not authenticate.
+    yield Expected("Requests by user", 0)
+    yield Expected("Bytes by user", 0)
     yield Expected("Watch catch-up reads", (0, WAITERS))

@@ -19,6 +19,7 @@ from upgrade.results import check_compaction, check_refused_retry, check_results
 from upgrade.schemas import check_pattern
 from upgrade.topics import check_gap
 from upgrade.transfers import Transfers
+from upgrade.usage import check_usage
 from upgrade.znodes import surviving_sessions
 
 REFUSED_WITHIN_S = 30
@@ -69,6 +70,7 @@ def check_requests(cluster: MixedCluster, node: int, level: int) -> None:
     check_gap(cluster, node, level)
     check_quotas(cluster, node, level)
     check_pattern(cluster, node, level)
+    check_usage(cluster, node, level)
 
 
 def upgrade(cluster: MixedCluster, load: Transfers, old: pathlib.Path, new: pathlib.Path, pods: int) -> None:

@@ -34,7 +34,12 @@ pub struct RequestTiming<'a> {
 impl Frontend {
     /// Connects all handles of this frontend to the node's activity. Only the first call has an effect.
     pub fn set_activity(&self, activity: Arc<Activity>) {
-        self.shared.activity.get_or_init(|| activity);
+        let shared = Arc::downgrade(&self.shared);
+        let activity = self.shared.activity.get_or_init(|| activity);
+        activity.set_user_source(move || {
+            let counters = shared.upgrade().map(|shared| shared.account.counters());
+            counters.unwrap_or_default()
+        });
     }
 
     /// Returns the cluster's activity, which requires the `status` privilege. The caller must filter keys and user names
@@ -55,6 +60,12 @@ impl Frontend {
     pub fn may_see_user(&self, user: &str) -> bool {
         let admin = AuthAction::ClusterPrivilege(ClusterPrivilege::Admin);
         self.user_name() == Some(user) || self.may(admin)
+    }
+
+    /// Returns the only user whose usage the principal may see, or `None` for an administrator. No user has an empty name.
+    pub fn only_visible_user(&self) -> Option<&str> {
+        let admin = AuthAction::ClusterPrivilege(ClusterPrivilege::Admin);
+        (!self.may(admin)).then(|| self.user_name().unwrap_or_default())
     }
 
     /// Whether a latency reaches the threshold of slow requests.

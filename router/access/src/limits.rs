@@ -15,6 +15,7 @@ mod usage;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
+pub use caucus_activity::users::UserCounters;
 use caucus_router::{Error, Outcome, Reason, Transacted, with_deletion_share};
 use caucus_sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use tokio::time::{Instant, sleep};
@@ -25,7 +26,6 @@ pub use self::demand::Upkeep;
 pub(crate) use self::demand::{MeteredResult, StepDemand};
 pub(crate) use self::held::{CountedUserConnection, LatchShare};
 pub use self::held::{LeaseSlot, WatchPermit};
-pub use self::usage::UserCounters;
 use self::usage::{RESERVE_UNIT_BYTES, UsageState, UserLimit};
 pub(crate) use self::usage::{UsageTracker, UserUsage};
 use crate::metrics::LIMITS_REFUSALS_TOTAL;

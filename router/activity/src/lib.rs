@@ -1,4 +1,4 @@
-//! The recent activity of a cluster: traffic, hot keys, slow requests and events.
+//! The recent activity of a cluster: traffic, usage by user, hot keys, slow requests and events.
 //!
 //! ```text
 //!   protocol servers ─▶ traffic ┐
@@ -14,6 +14,7 @@ mod node;
 mod queries;
 pub mod slow;
 pub mod traffic;
+pub mod users;
 mod wire;
 
 pub use node::{Activity, ActivitySettings, ActivitySources, MissingReason};

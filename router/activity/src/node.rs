@@ -1,7 +1,7 @@
 //! The activity that one node records, and its responses to other nodes.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use crate::events::{ClusterEvent, EventLog};
 use crate::slow::{SLOW_REQUESTS, SlowLog, SlowRequest};
 use crate::traffic::{CounterSample, ProcessUsage, REQUEST_COUNTERS, TrafficHistory};
+use crate::users::{NamedCounters, UserSampler};
 use crate::wire::{ActivityRequest, ActivityResponse, EventCursor};
 use crate::{ClientProtocol, lock};
 
@@ -25,7 +26,7 @@ pub enum MissingReason {
     Unreachable,
     /// The node did not respond in time.
     Timeout,
-    /// The node runs an older release.
+    /// The node runs an older release, or the format level is too low.
     Unsupported,
     /// The node is starting, stopping or overloaded.
     Busy,
@@ -73,6 +74,8 @@ pub struct ActivitySettings {
     pub name: String,
     /// The latency from which a request is slow. Zero disables the recording.
     pub slow_threshold: Duration,
+    /// The maximum number of users that the metrics name.
+    pub metrics_users_max: usize,
     /// The wall clock.
     pub unix_ms: fn() -> u64,
 }
@@ -85,6 +88,8 @@ pub struct Activity {
     started_ms: u64,
     traffic: Mutex<TrafficHistory>,
     slow: Mutex<SlowLog>,
+    users: Mutex<UserSampler>,
+    user_source: OnceLock<Box<dyn Fn() -> NamedCounters + Send + Sync>>,
     pub(crate) events: Mutex<EventLog>,
     pub(crate) peers: Mutex<BTreeMap<NodeId, KnownPeer>>,
 }
@@ -115,6 +120,8 @@ impl Activity {
             traffic: Mutex::new(TrafficHistory::new(sources.process_usage())),
             sources,
             slow: Mutex::default(),
+            users: Mutex::default(),
+            user_source: OnceLock::new(),
             events: Mutex::new(events),
             peers: Mutex::default(),
         }
@@ -138,9 +145,23 @@ impl Activity {
         }
     }
 
-    /// Adds a sample to the traffic history.
+    /// Adds a sample to the traffic history and to the usage by user.
     pub fn sample_traffic(&self) {
         lock(&self.traffic).push(self.sample());
+        if let Some(source) = self.user_source.get() {
+            let (sample, named_max) = (source(), self.settings.metrics_users_max);
+            lock(&self.users).push(self.started.elapsed(), sample, named_max);
+        }
+    }
+
+    /// Sets the source of the users' counters, which only a router has. Only the first call has an effect.
+    pub fn set_user_source(&self, source: impl Fn() -> NamedCounters + Send + Sync + 'static) {
+        self.user_source.get_or_init(|| Box::new(source));
+    }
+
+    /// Returns the metric series of the named users, and the sum of all other users under an empty name.
+    pub fn user_series(&self) -> NamedCounters {
+        lock(&self.users).series()
     }
 
     /// Whether a request with this latency is slow.
@@ -204,6 +225,7 @@ impl Activity {
             hot_keys.sort_by(|one, other| other.requests.total_cmp(&one.requests));
             hot_keys.truncate(request.hot_keys as usize);
         }
+        let users = request.users.as_ref().map(|it| lock(&self.users).loads(it));
         ActivityResponse {
             node: self.settings.node.0,
             cluster: self.settings.cluster.clone(),
@@ -213,6 +235,7 @@ impl Activity {
             slow_requests: lock(&self.slow).newest(request.slow_requests as usize),
             events: events.unwrap_or_default(),
             cursor,
+            users: users.unwrap_or_default(),
         }
     }
 

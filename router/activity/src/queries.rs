@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use caucus_api::placement::KeyLoad;
-use caucus_ring::NodeId;
+use caucus_ring::{FormatLevel, NodeId};
 use futures::future::join_all;
 use prost::Message;
 
 use crate::events::ClusterEventKind;
 use crate::slow::SlowRequest;
 use crate::traffic::{HistorySteps, NodeTraffic};
+use crate::users::{UserLoad, UserSelection, busiest};
 use crate::wire::{ActivityRequest, ActivityResponse};
 use crate::{Activity, MissingReason, lock};
 
@@ -56,6 +57,37 @@ impl Activity {
         };
         self.collect(nodes, request, |response| response.slow_requests)
             .await
+    }
+
+    /// Returns up to `limit` of the busiest users of nodes, or `only` one user, and the nodes whose usage is missing.
+    pub async fn users(
+        &self,
+        nodes: &[NodeId],
+        only: Option<&str>,
+        limit: usize,
+    ) -> (Vec<UserLoad>, Vec<(NodeId, MissingReason)>) {
+        let is_supported = self
+            .sources
+            .map()
+            .is_some_and(|map| map.supports(FormatLevel::Release0_5));
+        let (queried, skipped): (Vec<NodeId>, Vec<NodeId>) = nodes
+            .iter()
+            .copied()
+            .partition(|node| is_supported || *node == self.settings.node);
+        let request = |_| ActivityRequest {
+            users: Some(UserSelection {
+                only: only.map(str::to_owned),
+            }),
+            ..ActivityRequest::default()
+        };
+        let mut collected = self
+            .collect(&queried, request, |response| response.users)
+            .await;
+        for node in skipped {
+            collected.missing.push((node, MissingReason::Unsupported));
+        }
+        let loads = collected.nodes.into_iter().flat_map(|(_, loads)| loads);
+        (busiest(loads, limit), collected.missing)
     }
 
     /// Copies the new events of nodes to this node.

@@ -6,6 +6,7 @@ use prost::Message;
 use crate::events::ClusterEvent;
 use crate::slow::SlowRequest;
 use crate::traffic::{HistorySteps, NodeTraffic};
+use crate::users::{UserLoad, UserSelection};
 
 /// Selects the parts of an [`ActivityResponse`].
 #[derive(Clone, PartialEq, Message)]
@@ -20,6 +21,9 @@ pub(crate) struct ActivityRequest {
     pub(crate) slow_requests: u32,
     #[prost(message, optional, tag = "4")]
     pub(crate) events_after: Option<EventCursor>,
+    /// Requires format level 13.
+    #[prost(message, optional, tag = "5")]
+    pub(crate) users: Option<UserSelection>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -41,6 +45,8 @@ pub(crate) struct ActivityResponse {
     pub(crate) events: Vec<ClusterEvent>,
     #[prost(message, optional, tag = "8")]
     pub(crate) cursor: Option<EventCursor>,
+    #[prost(message, repeated, tag = "9")]
+    pub(crate) users: Vec<UserLoad>,
 }
 
 /// A position in the event log of one process.

@@ -72,6 +72,7 @@ assets! {
     "traffic.js" "traffic.js" SCRIPT,
     "ui.js" "ui.js" SCRIPT,
     "units.js" "units.js" SCRIPT,
+    "usage.js" "usage.js" SCRIPT,
     "users.js" "users.js" SCRIPT,
     "value.js" "value.js" SCRIPT,
     "version.js" "version.js" SCRIPT,

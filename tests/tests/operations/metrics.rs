@@ -362,6 +362,7 @@ fn clients_cannot_increase_label_cardinality() {
         "route",
         "status",
         "task",
+        "user",
         "version",
     ];
     let unknown: Vec<_> = labels

@@ -5,6 +5,7 @@ use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use caucus_accounts::UserLimits;
+use caucus_activity::users::UserCounters;
 use caucus_client::AuthCache;
 use caucus_router::Error;
 use caucus_sync::{Mutex, RwLock};
@@ -23,29 +24,6 @@ pub(super) const RESERVE_UNIT_BYTES: u64 = 4096;
 const USER_DELETIONS_MAX: usize = 16;
 /// The longest delay that a bucket reports, in seconds.
 const DELAY_S_MAX: f64 = 86_400.0;
-
-/// A user's counters on one node.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct UserCounters {
-    /// The total of requests, including those that a limit refused.
-    pub requests: u64,
-    /// The total of bytes written and returned.
-    pub bytes: u64,
-    /// The total of bytes scanned.
-    pub scanned_bytes: u64,
-    /// The total of waits at a limit.
-    pub waits: u64,
-    /// The total of refusals at a limit.
-    pub refusals: u64,
-    /// The total of granted leases, of the kinds that the lease limit counts.
-    pub lease_grants: u64,
-    /// The number of established connections.
-    pub connections: u64,
-    /// The number of open watches.
-    pub watches: u64,
-    /// The number of leases that count against the lease limit, or 0 without that limit.
-    pub leases: u64,
-}
 
 /// A leaky bucket that holds one second of its rate. It admits any amount while it is not overfull.
 #[derive(Debug, Default)]
@@ -256,7 +234,7 @@ impl UsageTracker {
             .clone()
     }
 
-    pub(super) fn counters(&self) -> Vec<(Arc<str>, UserCounters)> {
+    pub(crate) fn counters(&self) -> Vec<(Arc<str>, UserCounters)> {
         let users = self.0.read().expect("the lock is not poisoned");
         let counters = users.values().map(|usage| {
             let state = usage.state();

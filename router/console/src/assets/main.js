@@ -37,6 +37,7 @@ const PAGES = {
   users: ['Access', 'Users', isAdmin],
   roles: ['Access', 'Roles', isAdmin],
   quotas: ['Access', 'Quotas', hasStatus],
+  usage: ['Access', 'Usage', hasStatus],
 };
 
 /** @param {string} id */

@@ -6,6 +6,7 @@ mod names;
 mod query;
 mod slow_requests;
 mod traffic;
+mod usage;
 
 pub(crate) use self::query::ActivityQuery;
 use crate::openapi::Operation;
@@ -13,6 +14,7 @@ use crate::openapi::Operation;
 pub(crate) fn operations() -> Vec<Operation> {
     vec![
         traffic::operation(),
+        usage::operation(),
         hot_keys::operation(),
         slow_requests::operation(),
         events::operation(),

@@ -55,6 +55,7 @@ pub enum FormatLevel {
     /// - ZooKeeper: batches carry the `mtime` for puts of znodes, and `setData` clears the content type. A session's
     ///   secret depends on its tree. A sequential create with the path `/` waits for locks on the new child.
     /// - Connections: nodes report the limits that they have reached.
+    /// - Activity: nodes exchange the usage of their users.
     Release0_5 = 13,
 }
 

@@ -2,6 +2,7 @@
 
 mod events;
 mod requests;
+mod usage;
 
 use caucus_tests::DevCluster;
 use serde_json::Value;

@@ -201,6 +201,7 @@ pub(crate) struct Http {
     pub(crate) body_timeout_ms: u64,
     pub(crate) shutdown_timeout_ms: u64,
     pub(crate) origins: Vec<String>,
+    pub(crate) metrics_users_max: u32,
 }
 
 /// History retention.

@@ -322,7 +322,7 @@ async fn serve_clients(
     let (audit, log) = audit.map(|file| file.start(router.clone())).unzip();
     let sampler = tokio::spawn(router.clone().sample_revisions());
     let frontend = Frontend::new(router, roles.auth_cache.clone(), audit);
-    probes.observe_quotas(&frontend);
+    probes.observe_usage(&frontend, activity);
     frontend.set_activity(activity.clone());
     _ = frontend.extension::<FollowerSlot>().0.set(follower.clone());
     let checks = tokio::spawn(services::check::run(

@@ -9,6 +9,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use caucus_activity::Activity;
 use caucus_engine::Engine;
 use caucus_frontend::Frontend;
 use caucus_frontend::access::{
@@ -111,13 +112,15 @@ impl ProbeServer {
             host,
             router,
             quotas: OnceLock::new(),
+            activity: OnceLock::new(),
         });
     }
 
-    /// Adds the usage under quotas to the metrics of a started node.
-    pub(super) fn observe_quotas(&self, frontend: &Frontend) {
+    /// Adds the usage by quota and by user to the metrics of a started node.
+    pub(super) fn observe_usage(&self, frontend: &Frontend, activity: &Arc<Activity>) {
         if let Some(node) = self.node.get() {
             node.quotas.get_or_init(|| QuotaObserver::new(frontend));
+            node.activity.get_or_init(|| Arc::downgrade(activity));
         }
     }
 

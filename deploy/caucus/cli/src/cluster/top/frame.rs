@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use crate::clock::unix_ms;
 use crate::endpoints::Error;
-use crate::terminal::CellFormat::{Bytes, ErrorRate, Latency, Name, Rate, Seconds, Status};
+use crate::terminal::CellFormat::{Bytes, Count, ErrorRate, Latency, Name, Rate, Seconds, Status};
 use crate::terminal::{Column, Screen, Tone, items, units};
 
 /// The lines of a frame that are not rows of nodes or hot spots.
@@ -32,6 +32,17 @@ const LOAD: &[Column] = &[
     ("Size", "bytes", Bytes),
     ("Directory", "directory", Name),
     ("Key", "key", Name),
+];
+
+const USERS: &[Column] = &[
+    ("User", "user", Name),
+    ("Req/s", "requests_per_s", Rate),
+    ("Bytes/s", "bytes_per_s", Bytes),
+    ("Scanned/s", "scanned_bytes_per_s", Bytes),
+    ("Waits/s", "waits_per_s", Rate),
+    ("Refused/s", "refusals_per_s", ErrorRate),
+    ("Conns", "connections", Count),
+    ("Watches", "watches", Count),
 ];
 
 /// The responses for one frame. Either may fail without the other.
@@ -69,13 +80,37 @@ impl TopSample {
             Err(error) => screen.paragraph(Tone::Bad, &format!("Traffic is unavailable: {error}")),
         }
         screen.gap();
-        match self.load.as_ref().map(items) {
-            Ok([]) => screen.line(Tone::Normal, "The latest sample contains no hot spots."),
-            Ok(rows) => screen.table(rows, LOAD),
+        match &self.load {
+            Ok(usage) if usage["users"].is_array() => draw_users(screen, usage),
+            Ok(rows) if items(rows).is_empty() => {
+                screen.line(Tone::Normal, "The latest sample contains no hot spots.")
+            }
+            Ok(rows) => screen.table(items(rows), LOAD),
             Err(error) => {
                 screen.paragraph(Tone::Bad, &format!("Hot spots are unavailable: {error}"))
             }
         }
+    }
+}
+
+fn draw_users(screen: &mut Screen, usage: &Value) {
+    let missing = items(&usage["missing"]).len() as u64;
+    if missing > 0 {
+        let nodes = units::counted(missing, "node");
+        screen.line(Tone::Bad, &format!("The usage of {nodes} is missing."));
+    }
+    if usage["others_hidden"] == true {
+        screen.line(
+            Tone::Faint,
+            "The usage of other users requires the admin privilege.",
+        );
+    }
+    match items(&usage["users"]) {
+        [] => screen.line(
+            Tone::Normal,
+            "The latest sample contains no authenticated users.",
+        ),
+        rows => screen.table(rows, USERS),
     }
 }
 
@@ -180,6 +215,16 @@ mod tests {
             outage.contains("2.5 s") && outage.contains("Hot spots are unavailable"),
             "{outage}"
         );
+    }
+
+    #[test]
+    fn a_frame_of_users_reports_what_it_omits() {
+        let users = json!([{"user": "ann", "scanned_bytes_per_s": 2048}]);
+        let usage = json!({"users": users, "others_hidden": true, "missing": [{"node": 2}]});
+        let shown = frame(Ok(json!({})), Ok(usage));
+        for expected in ["ann ", "2.0 KiB", "1 node is missing", "admin privilege"] {
+            assert!(shown.contains(expected), "{expected}: {shown}");
+        }
     }
 
     #[test]

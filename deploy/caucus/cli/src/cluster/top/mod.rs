@@ -23,6 +23,7 @@ On a terminal, the view refreshes until Ctrl-C. Other output contains only the h
 
 Examples:
   caucus top --by key
+  caucus top --by user
   caucus top --once")]
 pub struct Top {
     /// The unit to rank by load.
@@ -52,12 +53,18 @@ pub enum TopUnit {
     Directory,
     /// The busiest keys, estimated by sampling.
     Key,
+    /// Users, ranked by requests and bytes. The usage of other users requires the `admin` privilege.
+    User,
 }
 
 pub(crate) async fn run(args: Top) -> Result<(), Fatal> {
     let by = args.by.to_possible_value();
     let by = by.as_ref().map_or("group", |by| by.get_name());
-    let path = format!("/v1/top?by={by}&limit={}", args.limit);
+    let path = if args.by == TopUnit::User {
+        format!("/v1/usage?limit={}", args.limit)
+    } else {
+        format!("/v1/top?by={by}&limit={}", args.limit)
+    };
     if args.target.output.is_terminal_view() {
         return show_on_terminal(&args, path).await;
     }

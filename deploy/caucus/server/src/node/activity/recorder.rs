@@ -43,6 +43,7 @@ impl ActivityRecorder {
             node,
             name: config.node.name.clone(),
             slow_threshold: Duration::from_millis(config.log.slow_request_ms),
+            metrics_users_max: config.http.metrics_users_max as usize,
             unix_ms,
         };
         let sources = ProcessSources {

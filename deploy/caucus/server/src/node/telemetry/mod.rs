@@ -17,6 +17,7 @@ mod page;
 mod quotas;
 mod ring;
 mod state;
+mod users;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -154,7 +155,7 @@ pub(super) fn install(
 }
 
 /// Registers the unit and description of every metric, and returns all metrics.
-fn describe_all() -> [&'static [Metric]; 19] {
+fn describe_all() -> [&'static [Metric]; 20] {
     [
         caucus_frontend::metrics::describe(),
         caucus_frontend::zookeeper::describe_metrics(),
@@ -172,6 +173,7 @@ fn describe_all() -> [&'static [Metric]; 19] {
         super::backups::describe(),
         super::holds::describe(),
         quotas::describe(),
+        users::describe(),
         ring::describe(),
         state::describe(),
         caucus_metrics::tasks::describe(),

@@ -45,7 +45,7 @@ const PARTS: [(&str, &[&str]); 17] = [
 ];
 
 /// The description of each label. Label values are bounded, so clients cannot increase the cardinality.
-const LABELS: [(&str, &str); 26] = [
+const LABELS: [(&str, &str); 27] = [
     ("call", "the method of etcd's API, such as `Range`"),
     (
         "cause",
@@ -87,6 +87,10 @@ const LABELS: [(&str, &str); 26] = [
     ("status", "`healthy`, `degraded`, `unavailable`"),
     ("task", "the background task"),
     ("To", "the same as `node`, in hexadecimal"),
+    (
+        "user",
+        "one of the `http.metrics_users_max` busiest users; empty for all others",
+    ),
     ("version", "the release version"),
 ];
 

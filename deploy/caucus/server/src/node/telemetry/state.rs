@@ -1,8 +1,9 @@
 //! Metrics that are collected on each scrape: those of the process, the data sizes, the splits, and etcd's names.
 
 use std::fmt::{Display, Write as _};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
+use caucus_activity::Activity;
 use caucus_engine::Stats;
 use caucus_frontend::metrics::QuotaObserver;
 use caucus_metrics::Metric;
@@ -27,6 +28,7 @@ pub(in crate::node) struct MetricSources {
     pub(in crate::node) router: Router,
     /// Set once the node serves clients.
     pub(in crate::node) quotas: OnceLock<QuotaObserver>,
+    pub(in crate::node) activity: OnceLock<Weak<Activity>>,
 }
 
 caucus_metrics::table! {
@@ -144,6 +146,9 @@ impl MetricsPage {
         self.database(stats);
         if let Some(usage) = watched.quotas.get().and_then(QuotaObserver::observe) {
             super::quotas::add(self, &usage);
+        }
+        if let Some(activity) = watched.activity.get().and_then(Weak::upgrade) {
+            super::users::add(self, &activity.user_series());
         }
         if let Some(map) = watched.router.map() {
             self.splits(&map);
