@@ -186,7 +186,7 @@ fn change_machine(cluster: &mut OperatedCluster) -> RuleResult {
             cluster.set_space(host, SpaceState::Ok)
         }
         (0..3, Some((host, _))) => cluster.start(host),
-        (2..5, _) if cluster.machines.len() < NODES_MAX => {
+        (0..5, _) if cluster.machines.len() < NODES_MAX => {
             cluster.join()?;
         }
         (5, _) => inject(cluster, Some(SpaceState::Full)),
