@@ -17,6 +17,7 @@ use std::time::Duration;
 
 pub use caucus_activity::users::UserCounters;
 use caucus_router::{Error, Outcome, Reason, Transacted, with_deletion_share};
+use caucus_sync::Mutex;
 use caucus_sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use tokio::time::{Instant, sleep};
 
@@ -45,9 +46,17 @@ pub(crate) struct RequestScope {
     /// Whether `upkeep` has admitted the request.
     is_reserved: AtomicBool,
     latches: AtomicUsize,
+    /// A deadline that applies only to the waits at cost limits.
+    wait_deadline: Mutex<Option<Instant>>,
 }
 
 impl RequestScope {
+    fn wait_deadline(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.wait_deadline
+            .lock()
+            .expect("the mutex is not poisoned")
+    }
+
     /// Charges a step to a reserve or to the rate limit, and returns its cost for the queues.
     fn pay(
         &self,
@@ -142,6 +151,13 @@ impl Frontend {
         })
     }
 
+    /// Makes all waits of a [`prepaid`](Self::prepaid) handle at cost limits end within `total` from now.
+    pub fn bound_waits(&self, total: Duration) {
+        if let Some(request) = &self.request {
+            *request.wait_deadline() = Some(Instant::now() + total);
+        }
+    }
+
     /// Counts one request of a batch, a pipeline or a stream against the rate limit.
     #[inline]
     pub fn charge_request(&self, upkeep: Option<Upkeep>, is_write: bool) -> Result<(), Error> {
@@ -189,6 +205,16 @@ impl Frontend {
         state.bytes.delay()
     }
 
+    /// Charges the history that a watch has replayed. Returns the time until the scan limit admits more of it.
+    pub(crate) fn charge_replay(&self, scanned_bytes: u64) -> Duration {
+        let Some((_, mut state)) = self.user_state() else {
+            return Duration::ZERO;
+        };
+        state.counters.scanned_bytes = state.counters.scanned_bytes.saturating_add(scanned_bytes);
+        state.replayed.add(scanned_bytes);
+        state.replayed.delay()
+    }
+
     fn begin_step(&self, usage: &Arc<UserUsage>, cost: StepCost) -> Result<StepCharge, Error> {
         let mut state = usage.current(&self.shared.auth_cache);
         let cost = match &self.request {
@@ -218,7 +244,10 @@ impl Frontend {
             return Ok(StepCharge::default());
         };
         let waiting = match self.begin_step(usage, demand.cost(is_write))? {
-            charge if charge.must_wait() => Box::pin(charge.wait(deadline)),
+            charge if charge.must_wait() => {
+                let bound = self.request.as_ref().and_then(|it| *it.wait_deadline());
+                Box::pin(charge.wait(bound.map_or(deadline, |it| it.min(deadline))))
+            }
             charge => return Ok(charge),
         };
         waiting.await

@@ -1,13 +1,15 @@
 //! A principal's watches, which end when their read permission is revoked.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_accounts::Access;
+use caucus_api::scan_cost;
 use caucus_metrics::GaugeGuard;
 use caucus_ring::Revision;
-use caucus_router::watch::{End, WatchMessage, WatchSpec, WatchUpdate};
+use caucus_router::watch::{End, Event, WatchMessage, WatchSpec, WatchUpdate};
 use caucus_router::{Error, Reason};
 use metrics::{Gauge, gauge};
 use tokio::time::{Instant, sleep_until};
@@ -28,7 +30,7 @@ pub struct Watches {
     seen: HashMap<u64, AuthorizedRange>,
     gauge: Gauge,
     delays_at_rate_limit: bool,
-    /// The time at which the byte limit has paid for the delivered events.
+    /// The time at which the cost limits have paid for the delivered events.
     paused_until: Option<Instant>,
 }
 
@@ -36,6 +38,8 @@ struct AuthorizedRange {
     start: Bytes,
     end: Option<Bytes>,
     version: u64,
+    /// The events up to this revision are history that the client has requested.
+    opened_at: Revision,
     _ticket: Option<WatchPermit>,
     _counted: GaugeGuard,
 }
@@ -105,6 +109,7 @@ impl Watches {
                 start: spec.start.clone(),
                 end: spec.end.clone(),
                 version: self.router.accounts_version(),
+                opened_at: self.router.highest(),
                 _ticket: self.router.acquire_watch_permit(false)?,
                 _counted: GaugeGuard::new(&self.gauge),
             };
@@ -163,7 +168,11 @@ impl Watches {
     pub async fn next(&mut self) -> WatchMessage {
         while let Some(until) = self.paused_until {
             let now = Instant::now();
-            match now < until && !self.router.charge_bytes(|| 0).is_zero() {
+            let debt = self
+                .router
+                .charge_bytes(|| 0)
+                .max(self.router.charge_replay(0));
+            match now < until && !debt.is_zero() {
                 true => sleep_until(until.min(now + PAUSE_STEP)).await,
                 false => self.paused_until = None,
             }
@@ -172,12 +181,7 @@ impl Watches {
         if let WatchUpdate::Events { events, .. } = &message.update
             && !events.is_empty()
         {
-            let sizes = events.iter().map(|event| {
-                let records = event.record.iter().chain(&event.previous);
-                event.key.len() + records.map(|it| it.value.len()).sum::<usize>()
-            });
-            let delay = self.router.charge_bytes(|| sizes.sum());
-            self.paused_until = (!delay.is_zero()).then(|| Instant::now() + delay);
+            self.charge(message.watch, events);
         }
         if let WatchUpdate::Ended(_) = &message.update {
             self.seen.remove(&message.watch);
@@ -196,6 +200,29 @@ impl Watches {
             }
         }
         message
+    }
+
+    /// Charges events to the user, and pauses the stream at a cost limit.
+    fn charge(&mut self, watch: u64, events: &[Arc<Event>]) {
+        if self.router.caller.usage.is_none() {
+            return;
+        }
+        let opened_at = self.seen.get(&watch).map_or(0, |it| it.opened_at.0);
+        let (mut bytes, mut replayed) = (0, 0);
+        for event in events {
+            let records = event.record.iter().chain(&event.previous);
+            let size = event.key.len() + records.map(|it| it.value.len()).sum::<usize>();
+            bytes += size;
+            replayed += u64::from(event.revision <= opened_at) * scan_cost::of_record(size);
+        }
+        let mut delay = self.router.charge_bytes(|| bytes);
+        if replayed > 0 {
+            delay = delay.max(self.router.charge_replay(replayed));
+        }
+        if !delay.is_zero() {
+            self.paused_until = Some(Instant::now() + delay);
+            self.watches.note_pause();
+        }
     }
 
     /// Like [`next`](Self::next), but returns `None` instead of waiting.

@@ -50,6 +50,8 @@ pub struct Watches {
     stalled: Option<watch::Receiver<BTreeSet<GroupId>>>,
     /// The minimum interval between the polls of a watch across groups.
     interval_min: Duration,
+    /// The number of the consumer's deliberate pauses.
+    pauses: u64,
 }
 
 /// An open watch.
@@ -59,6 +61,8 @@ struct OpenWatch {
     open: WatchSources,
     /// The highest revision of any progress request.
     reach: Option<Revision>,
+    /// The consumer's `pauses` when the watch began or last lagged.
+    pauses: u64,
 }
 
 /// The sources of a watch.
@@ -97,6 +101,7 @@ impl Router {
             serial: 0,
             stalled: None,
             interval_min: Duration::ZERO,
+            pauses: 0,
         }
     }
 }
@@ -110,6 +115,17 @@ impl Watches {
     /// Limits how often the later watches across groups poll them, for a consumer that collects large batches.
     pub fn pace(&mut self, interval_min: Duration) {
         self.interval_min = interval_min;
+    }
+
+    /// Announces a deliberate pause. Each open watch then resumes once instead of ending with [`End::Lagging`].
+    pub fn note_pause(&mut self) {
+        self.pauses += 1;
+    }
+
+    /// Whether the consumer has paused since the last such check of a watch.
+    fn take_pause(&mut self, watch: u64) -> bool {
+        let (pauses, open) = (self.pauses, self.open.get_mut(&watch));
+        open.is_some_and(|open| std::mem::replace(&mut open.pauses, pauses) != pauses)
     }
 
     /// Returns the number of open watches.
@@ -144,6 +160,7 @@ impl Watches {
             open: self.begin(name, spans, spec, after)?,
             spec: spec.clone(),
             reach: None,
+            pauses: self.pauses,
         };
         self.open.insert(watch, opened);
         if let Some(stalled) = self.stalled.as_mut().filter(|it| !it.borrow().is_empty()) {
@@ -381,7 +398,7 @@ impl Watches {
                 continue;
             }
             if let super::WatchUpdate::Ended(End::Lagging { resume }) = message.update
-                && message.has_moved
+                && (message.has_moved || self.take_pause(message.watch))
             {
                 match self.resume_from(message.watch, message.from, resume) {
                     Ok(()) => continue,

@@ -147,6 +147,8 @@ impl Client {
             return Box::pin(async move { (run, Ok(self.refuse_unauthenticated(refused).await)) });
         }
         let deadline = self.deadline();
+        // A full queue hides the client's pings, so only timely responses keep the session alive.
+        self.frontend.bound_waits(self.session.session_timeout / 3);
         match run {
             ZkBatch::Reads(_) => Box::pin(async move {
                 let ran = self.read_all(run.requests(), seen, deadline).await;

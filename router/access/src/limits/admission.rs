@@ -13,8 +13,8 @@ use super::usage::{RESERVE_UNIT_BYTES, UsageState, UserLimit, UserUsage};
 pub(super) const WAITING_MAX: usize = 1024;
 /// The maximum size of a user's waiting steps. A single step may exceed it.
 pub(super) const WAITING_BYTES_MAX: u64 = 32 << 20;
-/// A waiter gives up at most this long before its deadline, so that the client receives a definite refusal.
-const DEADLINE_MARGIN: Duration = Duration::from_millis(100);
+/// A waiter gives up with this fraction of its time left. Otherwise an overloaded queue would admit every step too late.
+const MARGIN_DIVISOR: u32 = 8;
 /// The assumed speed of a scan that reports no result.
 const SCANNED_BYTES_PER_US: u64 = 256;
 
@@ -143,7 +143,7 @@ impl StepCharge {
     /// Waits in the remaining queues.
     pub(super) async fn wait(mut self, deadline: Instant) -> Result<StepCharge, Error> {
         let left = deadline.saturating_duration_since(Instant::now());
-        let until = deadline - DEADLINE_MARGIN.min(left / 8);
+        let until = deadline - left / MARGIN_DIVISOR;
         while let Some((queue, usage)) = self.queue.zip(self.usage.clone()) {
             let _entry = self.enqueue(&usage, queue)?;
             let passed = timeout_at(until, self.pass_in_turn(&usage, queue)).await;
@@ -171,16 +171,23 @@ impl StepCharge {
 
     async fn pass_in_turn(&mut self, usage: &UserUsage, queue: CostQueue) {
         let _head = usage.heads[queue as usize].lock().await;
+        // Watch events bypass the byte queue, and can keep the bucket overfull. The head waits only for earlier bytes.
+        let paid_at =
+            (queue == CostQueue::Bytes).then(|| Instant::now() + usage.state().bytes.delay());
         loop {
             let changed = usage.changed.notified();
             let delay = {
                 let mut state = usage.state();
-                let Some((_, delay)) = queue.obstacle(&mut state) else {
+                let left = paid_at.map_or(Duration::MAX, |at| {
+                    at.saturating_duration_since(Instant::now())
+                });
+                let Some((_, delay)) = queue.obstacle(&mut state).filter(|_| !left.is_zero())
+                else {
                     self.pass(queue, &mut state);
                     self.pass_open_queues(&mut state);
                     return;
                 };
-                delay
+                delay.min(left)
             };
             // The head looks again after either event.
             _ = timeout(delay, changed).await;
@@ -207,10 +214,10 @@ impl StepCharge {
             return 0;
         };
         let by_time = match self.may_continue {
-            true => allowance,
+            true => u64::MAX,
             false => started.elapsed().as_micros() as u64 * SCANNED_BYTES_PER_US,
         };
-        by_time.min(allowance).max(self.prepaid.1)
+        by_time.clamp(allowance.min(self.prepaid.1), allowance.max(self.prepaid.1))
     }
 
     fn charge(&self, usage: &UserUsage) {

@@ -29,7 +29,7 @@ async fn steps_wait_in_order_until_their_deadline() {
         let refusal = admit(usage, StepDemand::Batch(1, bytes)).await.err();
         (start.elapsed().as_secs(), refusal.map(|it| it.outcome))
     });
-    let last = (9, Some(Outcome::NotApplied));
+    let last = (8, Some(Outcome::NotApplied));
     assert_eq!(
         join_all(steps).await,
         [(0, None), (2, None), (6, None), (6, None), last]
@@ -108,4 +108,27 @@ async fn a_holder_check_does_not_pay_for_later_steps() {
             .is_ok()
     });
     assert_eq!(paid, [true, false]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn later_watch_events_do_not_starve_a_step() {
+    let usage = user(|it| it.bytes_per_s = 1000);
+    usage.state().bytes.add(2000);
+    let events = async {
+        for _ in 0..20 {
+            usage.state().bytes.add(1000);
+            sleep(Duration::from_secs(1)).await;
+        }
+    };
+    let (admitted, ()) = tokio::join!(admit(&usage, StepDemand::Get(b"key")), events);
+    assert!(admitted.is_ok());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_prompt_failure_does_not_repeat_the_debt_of_a_large_scan() {
+    let usage = user(|it| it.scanned_bytes_per_s = 1000);
+    usage.state().mean_scanned = 300_000;
+    for _ in 0..3 {
+        assert!(admit(&usage, StepDemand::Scan).await.is_ok());
+    }
 }

@@ -84,6 +84,8 @@ pub(super) struct UsageState {
     pub(super) requests: LeakyBucket,
     pub(super) bytes: LeakyBucket,
     pub(super) scanned: LeakyBucket,
+    /// The history that watches replay. It has its own bucket, so the debt of a scan delays no watch.
+    pub(super) replayed: LeakyBucket,
     /// The reserve of each [`Upkeep`].
     pub(super) reserves: [LeakyBucket; 4],
     /// The moving averages of the bytes that cheap and expensive steps return.
@@ -105,6 +107,7 @@ impl UsageState {
         self.requests.set_rate(limits.requests.into());
         self.bytes.set_rate(limits.bytes_per_s);
         self.scanned.set_rate(limits.scanned_bytes_per_s);
+        self.replayed.set_rate(limits.scanned_bytes_per_s);
         for (upkeep, held) in [
             (Upkeep::Keepalive, limits.leases),
             (Upkeep::Release, limits.leases),

@@ -4,12 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use caucus_access::Watches;
 use caucus_api::limits::TXN_BYTES_MAX;
 use caucus_api::shard::Put;
 use caucus_api::txn::TxnBuilder;
 use caucus_frontend::Frontend;
 use caucus_ring::Revision;
-use caucus_router::watch::WatchSpec;
+use caucus_router::watch::{WatchSpec, WatchUpdate};
 use caucus_router::{Listing, Reason, with_deletion_share};
 use futures::future::join_all;
 use tokio::sync::Semaphore;
@@ -142,4 +143,49 @@ async fn a_large_deletion_needs_a_permit_of_its_share() {
             Err(error) => assert!(permits == 0 && matches!(error.reason, Reason::Busy(_))),
         }
     }
+}
+
+async fn watch_history(user: &Frontend) -> Watches {
+    let spec = WatchSpec {
+        start: "/a".into(),
+        from: Some(Revision(1)),
+        ..WatchSpec::default()
+    };
+    let mut watches = user.watches();
+    watches.open(0, &spec, deadline()).await.unwrap();
+    watches
+}
+
+async fn receive(watches: &mut Watches, mut count: usize) {
+    while count > 0 {
+        match watches.next().await.update {
+            WatchUpdate::Events { events, .. } => count -= events.len(),
+            WatchUpdate::Ended(end) => panic!("{end:?}"),
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_replayed_events_count_as_scanned() {
+    let (node, user) = start(r#""scanned_bytes_per_s": 1000"#).await;
+    put(&node, "/a", 4000).await;
+    let (mut watches, started) = (watch_history(&user).await, Instant::now());
+    receive(&mut watches, 1).await;
+    put(&node, "/a", 4000).await;
+    receive(&mut watches, 1).await;
+    assert_eq!(started.elapsed().as_secs(), 3);
+    assert_eq!(user.user_counters()[0].1.scanned_bytes / 1000, 4);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_outlasts_a_long_pause_at_the_byte_limit() {
+    let (node, user) = start(r#""bytes_per_s": 1000"#).await;
+    put(&node, "/a", 40_000).await;
+    let mut watches = watch_history(&user).await;
+    receive(&mut watches, 1).await;
+    for _ in 0..25 {
+        put(&node, "/a", 1).await;
+        sleep(10 * STEP).await;
+    }
+    receive(&mut watches, 25).await;
 }

@@ -7,8 +7,8 @@ use bytes::{Buf as _, Bytes};
 use caucus_cancellation::{CancellationTrial, ResourceGauges, SETTLE, TrialError, TrialResult};
 use caucus_zookeeper::jute::{Input, Jute as _, frame};
 use caucus_zookeeper::{
-    Acl, ConnectRequest, Create, Path, Read, ReplyHeader, Request, SetData, SetWatches, Versioned,
-    WatchOf, xid,
+    Acl, Code, ConnectRequest, Create, Path, Read, ReplyHeader, Request, SetData, SetWatches,
+    Versioned, WatchOf, xid,
 };
 use caucus_zookeeper_server::{Options, Server};
 use futures::FutureExt as _;
@@ -18,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::node::InProcessNode;
+use super::requests::user_with_role;
 use super::socket::BlockingSocket;
 
 const EPHEMERAL: i32 = 1;
@@ -36,6 +37,24 @@ async fn abandoned_zookeeper_requests_leave_nothing() {
         let case = |trial: Arc<CancellationTrial>| run_case(server.clone(), at, trial).boxed();
         node.checker.check(&operation, &case).await.unwrap();
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_wait_at_a_cost_limit_ends_long_before_the_session() {
+    let node = InProcessNode::start(&Default::default()).await;
+    let role = r#"{"limits": {"bytes_per_s": 1}, "permissions": [{"prefix": "/", "access": "readwrite"}]}"#;
+    user_with_role(&node, role).await.charge_bytes(|| 1 << 20);
+    let (mut options, session) = (options(), Duration::from_secs(6));
+    (options.session_timeout_min, options.session_timeout_max) = (session, session);
+    let server = Server::new(node.frontend.clone(), options);
+    let (mut socket, stream, mut peer) = BlockingSocket::connect().unwrap();
+    peer.certificate = Some("ann".into());
+    let writes = encode(&[create("/a", 0), create("/b", 0)]);
+    socket.send(&[handshake(), writes].concat()).await.unwrap();
+    let serving = server.serve_connection(stream, peer, CancellationToken::new());
+    assert!(timeout(session / 2, serving.boxed()).await.is_err());
+    let errors = error_codes(socket.received().unwrap().into());
+    assert_eq!(errors, [Code::QuotaExceeded.number(); 2]);
 }
 
 /// Returns the requests of each case, whose session owns a znode. The case without requests abandons the handshake.
