@@ -87,6 +87,14 @@ impl IdempotencyKey {
         }
     }
 
+    /// Returns the same id with a fingerprint that its request does not have.
+    pub(crate) fn mismatched(&self) -> IdempotencyKey {
+        IdempotencyKey {
+            fingerprint: (!self.fingerprint).max(1),
+            ..*self
+        }
+    }
+
     /// Returns the key as 32 hexadecimal digits.
     pub fn hex(&self) -> String {
         format!("{:032x}", self.id)

@@ -10,9 +10,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use caucus_api::shard::{
-    NoOpMode, Participant, Position, Prepare, Reply, RequestId, Span, Txn, TxnDone, Write,
+    NoOpMode, Participant, Position, Prepare, RangeRead, Reply, RequestId, Span, Txn, TxnDone,
+    Write,
 };
-use caucus_api::txn::{always_changes, reads_only};
+use caucus_api::txn::{TxnBuilder, always_changes, only, reads_only};
 use caucus_api::{ReplyBody, RequestBody, TxnOp, WriteAction};
 use caucus_ring::{ClusterMap, GroupId, Revision, Vnode, VnodeRanges, VnodeSet, lease_key};
 use futures::FutureExt;
@@ -23,7 +24,7 @@ use crate::attempt::{RequestError, RouteTarget};
 use crate::lease_attach::{OPENINGS_MAX, is_lease_missing, is_not_open};
 use crate::retry::Retry;
 use crate::router::{IDS_MAX, unexpected_reply};
-use crate::{Error, IdempotencyKey, Outcome, Router};
+use crate::{Error, IdempotencyKey, Outcome, Reason, Router};
 
 /// The result of a transaction.
 #[derive(Debug, Clone, PartialEq)]
@@ -81,6 +82,26 @@ impl Router {
     ) -> Result<Transacted, Error> {
         let transacted = self.txn_as(txn, None, no_op_mode, next).await?;
         transacted.require_results()
+    }
+
+    /// Whether the group of `home` confirms that it stores an idempotency key. The probe reads a future revision, so
+    /// the group always rejects it and stores nothing. The check of the idempotency key precedes that read.
+    pub async fn has_executed(
+        &self,
+        home: &Bytes,
+        name: IdempotencyKey,
+        deadline: Instant,
+    ) -> bool {
+        let read = RangeRead {
+            span: Some(only(home)),
+            revision: i64::MAX,
+            ..RangeRead::default()
+        };
+        let (mut probe, name) = (TxnBuilder::new().range(read).build(), name.mismatched());
+        let rejected = self
+            .txn_once(&mut probe, Some(name), NoOpMode::Execute, deadline)
+            .await;
+        rejected.is_err_and(|error| error.reason == Reason::NameTaken)
     }
 
     async fn txn_as(

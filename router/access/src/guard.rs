@@ -40,7 +40,13 @@ impl Frontend {
         let charge = self
             .enter_step(of_write(&write), StepDemand::Write(&write), deadline)
             .await?;
-        self.check_write(&mut write, deadline).await?;
+        let checked = self.check_write(&mut write, deadline).await;
+        if let Err(refusal) = checked {
+            let exempt = self
+                .exempt_retry(refusal, write.key.clone(), name, deadline)
+                .await?;
+            exempt.check_write(&mut write, deadline).await?;
+        }
         let line = self
             .admit_change(self.draft_of_write(&write), deadline)
             .await?;
@@ -226,7 +232,15 @@ impl Frontend {
         name: Option<IdempotencyKey>,
         deadline: Instant,
     ) -> Result<Transacted, Error> {
-        let line = self.admit_txn(&mut txn, deadline).await?;
+        let admitted = self.admit_txn(&mut txn, deadline).await;
+        let line = match admitted {
+            Ok(line) => line,
+            Err(refusal) => {
+                let home = caucus_router::smallest_key(&mut txn);
+                let exempt = self.exempt_retry(refusal, home, name, deadline).await?;
+                exempt.admit_txn(&mut txn, deadline).await?
+            }
+        };
         let work = pin!(self.shared.router.txn(txn, name, deadline));
         audited_txn(line, self.metered_txn(charge, work).await)
     }

@@ -100,6 +100,7 @@ impl MetadataPlan {
         metadata: ClusterMetadata,
         accounts: &Accounts,
         rules: &Rules,
+        has_legacy_capacity: bool,
     ) -> Result<MetadataPlan, AccountChangeError> {
         let mut plan = MetadataPlan::default();
         plan.add_rules(metadata.rules, rules)?;
@@ -135,6 +136,9 @@ impl MetadataPlan {
         for change in plan.definitions.iter().chain(&plan.users).chain(&enable) {
             let refused =
                 |why: AccountRefusal| invalid(format!("cannot restore {change:?}: {why}"));
+            if has_legacy_capacity {
+                copy.check_legacy_capacity(change).map_err(refused)?;
+            }
             copy.apply(change.clone()).map_err(refused)?;
         }
         Ok(plan)
@@ -264,7 +268,8 @@ impl Frontend {
         let (known, map) = (self.newest_accounts(deadline).await?, self.known_map()?);
         let sequence_offset = sequence_offset.max(metadata.sequence_offset);
         let saved_splits = metadata.splits.take();
-        let mut plan = MetadataPlan::new(metadata, known.accounts(), map.rules())?;
+        let is_legacy = !self.supports(FormatLevel::Release0_5);
+        let mut plan = MetadataPlan::new(metadata, known.accounts(), map.rules(), is_legacy)?;
         // The CLI would take `mixed_versions` to mean that no metadata can be restored, and continue without it.
         self.check_format_level(plan.users.iter().chain(&plan.definitions))
             .map_err(invalid)?;
@@ -392,7 +397,7 @@ impl Frontend {
 
 #[cfg(test)]
 mod tests {
-    use caucus_accounts::UserSpec;
+    use caucus_accounts::{Quota, UserSpec};
 
     use super::*;
 
@@ -415,7 +420,26 @@ mod tests {
             users,
             ..ClusterMetadata::default()
         };
-        MetadataPlan::new(metadata, &accounts, &Rules::default())
+        MetadataPlan::new(metadata, &accounts, &Rules::default(), false)
+    }
+
+    #[test]
+    fn too_many_quotas_for_the_format_level_are_rejected_in_advance() {
+        for (count, is_legacy, fits) in [(100, true, true), (101, true, false), (101, false, true)]
+        {
+            let quotas = (0..count).map(|number| Quota {
+                prefix: format!("/{number}/").into(),
+                keys: 1,
+                bytes: 0,
+            });
+            let metadata = ClusterMetadata {
+                quotas: quotas.collect(),
+                ..ClusterMetadata::default()
+            };
+            let plan =
+                MetadataPlan::new(metadata, &Accounts::default(), &Rules::default(), is_legacy);
+            assert_eq!(plan.is_ok(), fits);
+        }
     }
 
     #[test]

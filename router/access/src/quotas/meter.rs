@@ -283,6 +283,12 @@ impl QuotaMeter {
                 let parts = state.counted_at.map_or(state.shares(), |_| 1);
                 (exceeded, pending, state.is_within(quota, growth, parts))
             };
+            // The write may fit by now, so it waits until the quota's rate allows the next count.
+            let delay = lock(&self.state).debt.left().saturating_sub(QUOTA_BURST);
+            if pending.is_none() && exceeded.is_some() && Instant::now() + 2 * delay < deadline {
+                sleep(delay).await;
+                continue;
+            }
             let until = match &pending {
                 Some((since, _)) if probably_fits => deadline.min(*since + SLOW_COUNT),
                 Some(_) | None => deadline,

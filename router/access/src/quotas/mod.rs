@@ -16,8 +16,9 @@ use caucus_api::limits::TXN_OPERATIONS_MAX;
 use caucus_api::range::prefix_end;
 use caucus_api::shard::{Txn, Write};
 use caucus_ring::Revision;
-use caucus_router::{Error, Listing, Op, OpAnswer};
+use caucus_router::{Error, IdempotencyKey, Listing, Op, OpAnswer, Reason};
 use caucus_sync::Mutex;
+use futures::FutureExt as _;
 use tokio::time::Instant;
 
 use self::growth::{KeyEffect, RecordSize, RecordSizes, total, total_after};
@@ -85,6 +86,29 @@ impl Frontend {
         let mut exempt = self.clone();
         Arc::make_mut(&mut exempt.caller).is_quota_exempt = true;
         exempt
+    }
+
+    /// Returns an exempt handle if a quota has refused the retry of an executed request, which adds nothing. Otherwise
+    /// the refusal stands.
+    pub(super) async fn exempt_retry(
+        &self,
+        refusal: Error,
+        home: Bytes,
+        name: Option<IdempotencyKey>,
+        deadline: Instant,
+    ) -> Result<Frontend, Error> {
+        if let Some(name) = name
+            && matches!(refusal.reason, Reason::Limited(_))
+            && self
+                .shared
+                .router
+                .has_executed(&home, name, deadline)
+                .boxed()
+                .await
+        {
+            return Ok(self.exempt_from_quotas());
+        }
+        Err(refusal)
     }
 
     /// Whether any quota is set. Most clusters have none.

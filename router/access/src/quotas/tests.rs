@@ -95,7 +95,8 @@ async fn refusals_share_a_current_count() {
 
 #[tokio::test(start_paused = true)]
 async fn deletions_cause_a_bounded_number_of_counts() {
-    for (keys, scans) in [(10, 21), (1_000_000, 1)] {
+    for (keys, scans) in [(10, 100), (1_000_000, 1)] {
+        let started = Instant::now();
         let (store, meter) = (ScannedStore::with(keys), new_meter());
         for attempt in 0..100 {
             meter.note_removal();
@@ -103,6 +104,26 @@ async fn deletions_cause_a_bounded_number_of_counts() {
             assert_eq!(matches!(refusal, QuotaRefusal::Full(_)), attempt < scans);
         }
         assert_eq!(*lock(&store.scans), scans);
+        assert!(scans <= 21 + started.elapsed().as_millis() as u64 / 100);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_always_gets_the_room_of_a_deletion() {
+    let (store, meter) = (ScannedStore::with(10), new_meter());
+    for _ in 0..50 {
+        meter.note_removal();
+        let two = ONE_KEY.plus(ONE_KEY);
+        let deadline = Instant::now() + 5 * SECOND;
+        assert!(
+            meter
+                .admit(&quota(0, 10), two, &store, deadline)
+                .await
+                .is_err()
+        );
+        *lock(&store.keys) -= 1;
+        meter.note_removal();
+        assert_eq!(store.create(&meter, 10).await, Ok(()));
     }
 }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use caucus_api::shard::Put;
 use caucus_api::txn::TxnBuilder;
 use caucus_frontend::Frontend;
-use caucus_router::Reason;
+use caucus_router::{IdempotencyKey, Reason};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
@@ -147,4 +147,25 @@ async fn recipes_free_and_keep_holdings_at_a_full_quota() {
     let recorded = "DELETE /v1/topics/t HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\nidempotency-key: once\r\n\r\n";
     let response = exchange(&fixture.server, recorded, None).await.unwrap();
     assert!(response.starts_with("HTTP/1.1 2"), "{response}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_full_quota_answers_the_retry_of_an_executed_request() {
+    let fixture = NamesFixture::start().await;
+    let frontend = &fixture.node.frontend;
+    let create = |name: &'static str| async move {
+        let name = IdempotencyKey::new(&[], name.as_bytes(), &[]);
+        let done = frontend.execute(txn_of("+a"), Some(name), deadline()).await;
+        done.map(|it| it.revision).map_err(|error| error.reason)
+    };
+    let first = create("first").await.unwrap();
+    assert_eq!(refusal(frontend, txn_of("-a +b")).await, None);
+    fixture
+        .call("PUT /v1/quotas?prefix=/q/", json!({"keys": 1}))
+        .await;
+    assert_eq!(create("first").await, Ok(first));
+    assert!(matches!(create("second").await, Err(Reason::Limited(_))));
+    // The refusal has not consumed its idempotency key.
+    assert_eq!(refusal(frontend, txn_of("-b")).await, None);
+    assert!(create("second").await.unwrap() > first);
 }
