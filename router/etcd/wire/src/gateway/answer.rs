@@ -5,8 +5,12 @@ use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, StatusCode};
+use prost::Message;
 use serde::Serialize;
 use tonic::{Code, Status};
+
+/// A larger response is encoded on a blocking thread, because it would occupy an async worker for milliseconds.
+const INLINE_BYTES_MAX: usize = 512 << 10;
 
 #[derive(Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -56,7 +60,15 @@ impl From<&Status> for StreamError {
     }
 }
 
-pub(super) fn success(answer: &impl Serialize) -> Response {
+pub(super) async fn success(answer: impl Message + Serialize + 'static) -> Response {
+    if answer.encoded_len() <= INLINE_BYTES_MAX {
+        return encode(&answer);
+    }
+    let encoded = tokio::task::spawn_blocking(move || encode(&answer)).await;
+    encoded.unwrap_or_else(|error| failure(&Status::internal(error.to_string())))
+}
+
+fn encode(answer: &impl Serialize) -> Response {
     match serde_json::to_vec(answer) {
         Ok(text) => json_response(StatusCode::OK, text.into()),
         Err(error) => failure(&Status::internal(error.to_string())),
@@ -98,5 +110,23 @@ pub(super) fn http_status(code: Code) -> StatusCode {
         Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
         Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
         Code::Unknown | Code::Internal | Code::DataLoss => StatusCode::INTERNAL_SERVER_ERROR,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+
+    use super::*;
+
+    #[test]
+    fn only_a_large_response_needs_a_blocking_thread() {
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        let runtime = builder.max_blocking_threads(1).build().unwrap();
+        let _entered = runtime.enter();
+        let (_release, released) = std::sync::mpsc::channel::<()>();
+        let _occupied = runtime.spawn_blocking(move || released.recv());
+        let is_inline = |bytes: usize| success("x".repeat(bytes)).now_or_never().is_some();
+        assert_eq!([1, INLINE_BYTES_MAX].map(is_inline), [true, false]);
     }
 }

@@ -33,12 +33,12 @@ pub(super) async fn unary<I, O, F>(
 ) -> Response
 where
     I: DeserializeOwned + Default,
-    O: Serialize,
+    O: Message + Serialize + 'static,
     F: Future<Output = Result<tonic::Response<O>, Status>>,
 {
     let called = async { call(message(request).await?).await };
     match called.await {
-        Ok(answer) => success(answer.get_ref()),
+        Ok(answer) => success(answer.into_inner()).await,
         Err(status) => failure(&status),
     }
 }
