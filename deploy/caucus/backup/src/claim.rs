@@ -1,4 +1,6 @@
 //! The claim on a destination. It allows one backup at a time and lets the next writer resume an interrupted backup.
+//!
+//! The claim only avoids wasted work: a writer can stall after any check of it. See `attempt` for the safety of backups.
 
 use std::time::Duration;
 
@@ -136,13 +138,8 @@ impl<'a> Claim<'a> {
         begun: &PartialBackup,
         now_ms: u64,
     ) -> Result<(), Error> {
-        if now_ms < self.state.alive_ms + HEARTBEAT_INTERVAL_MS {
+        if now_ms.abs_diff(self.state.alive_ms) < HEARTBEAT_INTERVAL_MS {
             return Ok(());
-        }
-        // Another writer may have taken over the claim, for example while this machine was suspended.
-        let there = read(self.place).await?;
-        if there.is_none_or(|there| there.writer != self.state.writer) {
-            return Err(Error::InProgress { ago_s: 0 });
         }
         self.state.set(Some(begun), self.key)?;
         self.state.alive_ms = now_ms;
@@ -156,13 +153,30 @@ impl<'a> Claim<'a> {
         self.write().await
     }
 
+    async fn is_held(&self) -> Result<bool, Error> {
+        let there = read(self.place).await?;
+        Ok(there.is_some_and(|there| there.writer == self.state.writer))
+    }
+
+    /// Fails if another writer has taken over the claim, for example while this machine was suspended.
+    pub(crate) async fn check(&self) -> Result<(), Error> {
+        match self.is_held().await? {
+            true => Ok(()),
+            false => Err(Error::InProgress { ago_s: 0 }),
+        }
+    }
+
     async fn write(&self) -> Result<(), Error> {
+        self.check().await?;
         self.place.put(FILE, to_file(&self.state)?).await
     }
 
     /// Releases the claim after a completed backup.
     pub(crate) async fn end(self) -> Result<(), Error> {
-        self.place.delete(FILE).await
+        match self.is_held().await? {
+            true => self.place.delete(FILE).await,
+            false => Ok(()),
+        }
     }
 }
 

@@ -3,7 +3,6 @@
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-use aws_lc_rs::rand;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
@@ -11,8 +10,9 @@ use caucus_api::placement::TimeMark;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 
+use crate::attempt::BackupAttempt;
 use crate::claim::{Claim, Interrupted, PartialBackup};
-use crate::manifest::{self, FORMAT, Manifest, sha256};
+use crate::manifest::{self, FORMAT, Manifest};
 use crate::splitter::PartSplitter;
 use crate::{
     BackupName, BackupTimes, Chain, Destination, Error, Inventory, Key, Kind, RestorePoint,
@@ -101,9 +101,7 @@ pub async fn create(
     source: &dyn BackupSource,
     backup_options: &BackupOptions,
 ) -> Result<Created, Error> {
-    let mut writer = [0; 16];
-    rand::fill(&mut writer)
-        .map_err(|_| Error::Cluster("the system's random number generator failed".to_owned()))?;
+    let attempt = BackupAttempt::new(place)?;
     // The first read precedes the claim, so that a refusal leaves the state of an interrupted backup alone.
     let nothing = SourceRequest {
         after: Some(LAST_REVISION),
@@ -115,9 +113,10 @@ pub async fn create(
         ..
     } = source.read(nothing).await.map_err(refused)?;
     let destination = (place, backup_options.key.as_deref());
-    let mut claim = Claim::take(destination, sha256(&writer), (backup_options.now_ms)()).await?;
+    let mut claim = Claim::take(destination, attempt.id.clone(), (backup_options.now_ms)()).await?;
     let mut backup_writer = BackupWriter {
         place,
+        attempt,
         source,
         backup_options,
         cluster,
@@ -140,6 +139,7 @@ pub async fn create(
 
 struct BackupWriter<'a> {
     place: &'a Destination,
+    attempt: BackupAttempt<'a>,
     source: &'a dyn BackupSource,
     backup_options: &'a BackupOptions,
     /// The ID of the source.
@@ -160,17 +160,16 @@ impl BackupWriter<'_> {
         if let Some(interrupted) = claim.interrupted().filter(is_unfinished)
             && let Some(resumed) = self.resume(claim, interrupted).await?
         {
-            made.backups.push(resumed);
-            self.inventory = self.place.list().await?;
+            self.report(resumed, &mut made).await?;
         }
         let unreadable = self.inventory.unreadable().iter();
-        made.warnings = unreadable.map(|one| one.error.to_string()).collect();
+        made.warnings
+            .extend(unreadable.map(|one| one.error.to_string()));
         let (mut revision, mut is_full) = (None, false);
         if let Some(base) = self.base(&mut made.warnings) {
             match self.changes(claim, &base).await? {
                 IncrementalOutcome::Made(changes) => {
-                    revision = Some(changes.revision);
-                    made.backups.push(*changes);
+                    revision = self.report(*changes, &mut made).await?;
                 }
                 IncrementalOutcome::Nothing => {
                     (revision, is_full) = (Some(base.revision), base.kind == Kind::Full);
@@ -190,6 +189,28 @@ impl BackupWriter<'_> {
             made.backups.push(full);
         }
         Ok(made)
+    }
+
+    /// Adds a new backup to the result and returns its revision, unless a backup of its chain was deleted meanwhile.
+    async fn report(&mut self, backup: Manifest, made: &mut Created) -> Result<Option<u64>, Error> {
+        self.inventory = self.place.list().await?;
+        // The listings of some stores lag behind their writes.
+        if self.inventory.contains(&backup.id)
+            && let Err(error) = self.inventory.chain_to(&backup.id)
+        {
+            made.warnings
+                .push(format!("{} cannot be restored: {error}", backup.id));
+            return Ok(None);
+        }
+        let revision = backup.revision;
+        made.backups.push(backup);
+        Ok(Some(revision))
+    }
+
+    /// Deletes the parts of a backup that cannot be resumed. A superseded run leaves them to its successor.
+    async fn discard(&self, claim: &Claim<'_>, backup: &str) -> Result<(), Error> {
+        claim.check().await?;
+        self.attempt.discard(backup).await
     }
 
     /// Reads from the cluster and the generation at which this run started.
@@ -279,6 +300,7 @@ impl BackupWriter<'_> {
             && manifest.format <= FORMAT
             && manifest.cluster == self.cluster
             && manifest.is_of(self.generation)
+            && self.attempt.can_complete(manifest).await?
             && let Ok(contents) = self.read(request).await
         {
             return self
@@ -286,7 +308,7 @@ impl BackupWriter<'_> {
                 .await
                 .map(Some);
         }
-        self.place.sweep(&manifest.id).await?;
+        self.discard(claim, &manifest.id).await?;
         Ok(None)
     }
 
@@ -333,12 +355,10 @@ impl BackupWriter<'_> {
         contents: Contents,
     ) -> Result<Manifest, Error> {
         let mut name = BackupName::new(kind, contents.revision, &contents.cluster);
-        // An existing backup is never overwritten, and the new one sorts after it.
+        // A stalled writer may still use an existing folder. The new backup sorts after it.
         name.number = self.inventory.next_number(&name);
         let mut begun = begin(kind, after, &contents, self.backup_options);
         begun.manifest.id = name.to_string();
-        // Any parts in the folder belong to an interrupted backup that cannot be resumed.
-        self.place.sweep(&begun.manifest.id).await?;
         self.continue_backup(claim, begun, contents).await
     }
 
@@ -348,14 +368,19 @@ impl BackupWriter<'_> {
         begun: PartialBackup,
         contents: Contents,
     ) -> Result<Manifest, Error> {
-        let mut parts = PartSplitter::new(contents, self.backup_options.key.clone(), begun);
+        let parts = PartSplitter::new(contents, self.backup_options.key.clone(), begun);
+        let mut parts = parts.with_offset(self.attempt.part_offset);
         let before = parts.begun.manifest.parts.len();
         let written = self.write_parts(claim, &mut parts).await;
         self.begun = (parts.begun.manifest.parts.len() > before).then(|| parts.begun.clone());
+        if written.is_err() && self.begun.is_none() {
+            // No run resumes a backup that made no progress. If this cleanup fails, pruning repeats it.
+            _ = self.discard(claim, &parts.begun.manifest.id).await;
+        }
         written?;
         let mut manifest = parts.begun.manifest;
         let file = finish(&mut manifest, self.source, self.backup_options).await?;
-        self.place.put(&manifest.path(manifest::FILE), file).await?;
+        self.attempt.publish(claim, &manifest, file).await?;
         self.begun = None;
         Ok(manifest)
     }

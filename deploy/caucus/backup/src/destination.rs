@@ -12,6 +12,7 @@ use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt as _, PutMode, PutPayload};
 
 use crate::address::Address;
+use crate::attempt::{BackupAttempt, is_marker};
 use crate::bucket::Bucket;
 use crate::inventory::{Inventory, Unreadable};
 use crate::manifest::{self, Manifest};
@@ -191,6 +192,34 @@ impl Destination {
         }
     }
 
+    /// Creates a file atomically; `false` if it exists with other content. Without conditional puts or hard links, the
+    /// check and the write are separate steps, so the caller must exclude other writers.
+    pub(crate) async fn put_once(&self, file: &str, bytes: Vec<u8>) -> Result<bool, Error> {
+        let path = join(&self.root, file);
+        let Err(error) = self.put_as(&path, bytes.clone(), PutMode::Create).await else {
+            return Ok(true);
+        };
+        // File systems without hard links return various errors.
+        let is_unsupported = self.is_folder()
+            || matches!(
+                error,
+                object_store::Error::NotImplemented { .. }
+                    | object_store::Error::NotSupported { .. }
+            );
+        match self.get(file).await? {
+            Some(found) if found != bytes => Ok(false),
+            // This also repeats a write whose sync has failed.
+            _ if is_unsupported => self.put(file, bytes).await.map(|()| true),
+            // The S3 client repeats a request after a server error, and then conflicts with its own object.
+            Some(_) => Ok(true),
+            None => Err(self.failed(file, &error)),
+        }
+    }
+
+    pub(crate) fn is_folder(&self) -> bool {
+        self.folder.is_some()
+    }
+
     async fn delete_below(&self, root: &Path, file: &str) -> object_store::Result<()> {
         match self.store.delete(&join(root, file)).await {
             Err(object_store::Error::NotFound { .. }) => Ok(()),
@@ -229,7 +258,7 @@ impl Destination {
     }
 
     /// Returns the names directly in a backup's folder, or in the destination if `below` is empty.
-    async fn names(&self, below: &str) -> Result<BTreeSet<String>, Error> {
+    pub(crate) async fn names(&self, below: &str) -> Result<BTreeSet<String>, Error> {
         if let Some(folder) = &self.folder {
             let names = self.locally((folder, below), folder::names).await?;
             return Ok(names.into_iter().collect());
@@ -256,14 +285,15 @@ impl Destination {
     ///
     /// The destination cannot be listed. An unreadable manifest is not an error: the inventory reports it.
     pub async fn list(&self) -> Result<Inventory, Error> {
-        let mut reads = Vec::new();
+        let (mut reads, mut folders) = (Vec::new(), Vec::new());
         for name in self.names("").await? {
-            if BackupName::parse(&name).is_some() {
+            if let Some(folder) = BackupName::parse(&name) {
+                folders.push(folder);
                 reads.push(self.manifest(name));
             }
         }
         let found: Vec<_> = futures::stream::iter(reads).buffered(READS).collect().await;
-        Ok(Inventory::new(found.into_iter().flatten()))
+        Ok(Inventory::new(folders.into_iter().zip(found)))
     }
 
     /// Deletes a backup, even a corrupt one. The manifest is deleted first, so that an interruption leaves no partial
@@ -273,25 +303,49 @@ impl Destination {
     ///
     /// No backup has this name, or a file cannot be deleted.
     pub async fn remove(&self, backup: &str) -> Result<(), Error> {
-        if BackupName::parse(backup).is_none()
-            || !self.names(backup).await?.contains(manifest::FILE)
-        {
+        if BackupName::parse(backup).is_none() {
+            return Err(Error::no_such_backup(backup));
+        }
+        // The listing comes first, so it contains no file of a later backup with this name.
+        let mut files = self.names(backup).await?;
+        if !files.contains(manifest::FILE) {
             return Err(Error::no_such_backup(backup));
         }
         self.delete(&format!("{backup}/{}", manifest::FILE)).await?;
-        self.sweep(backup).await
+        files.retain(|file| part::is_file_name(file) || is_marker(file));
+        self.delete_in(backup, files).await
     }
 
-    /// Deletes the parts in a backup's folder that has no manifest.
-    pub(crate) async fn sweep(&self, backup: &str) -> Result<(), Error> {
+    /// Deletes a backup of the inventory if it still exists, and the unfinished backups that directly precede it.
+    ///
+    /// # Errors
+    ///
+    /// A file of the backup cannot be deleted.
+    pub async fn prune(&self, inventory: &Inventory, backup: &Manifest) -> Result<(), Error> {
+        match self.remove(&backup.id).await {
+            Ok(()) | Err(Error::NoBackup(_)) => {}
+            Err(error) => return Err(error),
+        }
+        let attempt = BackupAttempt::new(self)?;
+        for name in inventory.unfinished_before(backup) {
+            // Pruning must work without the permission or the space to write a marker. The next run tries again.
+            _ = attempt.discard(&name).await;
+        }
+        Ok(())
+    }
+
+    /// Deletes files in a backup's folder, and the folder if it is empty then.
+    pub(crate) async fn delete_in(
+        &self,
+        backup: &str,
+        files: BTreeSet<String>,
+    ) -> Result<(), Error> {
         if let Some(folder) = &self.folder {
-            let remove = |path: &FilePath| folder::remove(path, part::is_file_name);
+            let remove = move |path: &FilePath| folder::remove(path, &files);
             return self.locally((folder, backup), remove).await;
         }
-        for file in self.names(backup).await? {
-            if part::is_file_name(&file) {
-                self.delete(&format!("{backup}/{file}")).await?;
-            }
+        for file in files {
+            self.delete(&format!("{backup}/{file}")).await?;
         }
         Ok(())
     }

@@ -1,5 +1,6 @@
 //! Operations on a local folder for which `object_store` requires more than every file system offers. All of them block.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write as _};
 use std::path::Path;
@@ -33,9 +34,9 @@ pub(crate) fn create_new(path: &Path, bytes: &[u8]) -> io::Result<bool> {
     written.map(|()| true)
 }
 
-/// Deletes the selected files of a folder, and the folder if it is empty then.
-pub(crate) fn remove(folder: &Path, is_selected: fn(&str) -> bool) -> io::Result<()> {
-    for name in names(folder)?.iter().filter(|name| is_selected(name)) {
+/// Deletes files of a folder, and the folder if it is empty then.
+pub(crate) fn remove(folder: &Path, files: &BTreeSet<String>) -> io::Result<()> {
+    for name in files {
         match fs::remove_file(folder.join(name)) {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
             _ => {}

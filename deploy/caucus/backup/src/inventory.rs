@@ -1,9 +1,11 @@
-//! The backups in a destination, grouped by cluster: selection for a restore, and expiry. Pure.
+//! The backups in a destination, grouped by cluster, and their selection for a restore. Pure.
 //!
 //! Clocks never determine the order of two backups. The backups of one cluster are ordered by revision, and the backups
 //! of different clusters are not ordered at all.
 
-use crate::{BackupName, Chain, Error, Kind, Manifest, RestorePoint};
+use std::collections::BTreeSet;
+
+use crate::{BackupName, Chain, Error, Manifest, RestorePoint};
 
 /// A folder with a backup's name whose manifest cannot be used.
 #[derive(Debug)]
@@ -20,16 +22,21 @@ pub struct Inventory {
     /// Grouped by cluster, and ordered by revision within a cluster.
     backups: Vec<Manifest>,
     unreadable: Vec<Unreadable>,
+    /// The folders without a manifest.
+    unfinished: Vec<BackupName>,
 }
 
 impl Inventory {
-    pub(crate) fn new(found: impl Iterator<Item = Result<Manifest, Unreadable>>) -> Inventory {
+    pub(crate) fn new(
+        found: impl Iterator<Item = (BackupName, Option<Result<Manifest, Unreadable>>)>,
+    ) -> Inventory {
         let mut inventory = Inventory::default();
         let mut all = Vec::new();
-        for one in found {
+        for (name, one) in found {
             match one {
-                Ok(backup) => all.push(backup),
-                Err(unreadable) => inventory.unreadable.push(unreadable),
+                Some(Ok(backup)) => all.push(backup),
+                Some(Err(unreadable)) => inventory.unreadable.push(unreadable),
+                None => inventory.unfinished.push(name),
             }
         }
         all.sort_by_cached_key(|backup| (backup.cluster.clone(), BackupName::parse(&backup.id)));
@@ -100,9 +107,24 @@ impl Inventory {
         self.names().any(|other| other == name)
     }
 
+    /// The cluster's folders without a manifest between a backup and its predecessor.
+    pub(crate) fn unfinished_before(&self, backup: &Manifest) -> Vec<String> {
+        let own = self.of(&backup.cluster).iter();
+        let previous = own.take_while(|one| one.id != backup.id).last();
+        let start = previous.and_then(|one| BackupName::parse(&one.id));
+        let end = BackupName::parse(&backup.id);
+        let is_between = |name: &&BackupName| {
+            backup.cluster.starts_with(&name.cluster)
+                && (start.as_ref()..end.as_ref()).contains(&Some(*name))
+        };
+        let names = self.unfinished.iter().filter(is_between);
+        names.map(BackupName::to_string).collect()
+    }
+
     /// The number for a new backup with the revision, kind and cluster of `first`.
     pub(crate) fn next_number(&self, first: &BackupName) -> u32 {
         let names = self.names().filter_map(BackupName::parse);
+        let names = names.chain(self.unfinished.iter().cloned());
         let taken = names.filter_map(|name| {
             let number = name.number;
             (BackupName { number: 1, ..name } == *first).then_some(number)
@@ -121,7 +143,7 @@ impl Inventory {
         Chain::to(up_to.next().unwrap_or_default(), RestorePoint::Latest)
     }
 
-    /// The chain to a state. `cluster` is the start of a cluster ID; without it, only one cluster may have that state.
+    /// The chain to a state. `cluster` is the start of a cluster ID; without it, the destination must not be shared.
     ///
     /// # Errors
     ///
@@ -133,7 +155,7 @@ impl Inventory {
         }
         let backups = match cluster {
             Some(prefix) => self.matching(prefix)?,
-            None => self.only_cluster(when)?,
+            None => self.only_cluster()?,
         };
         let chain = Chain::to(backups, when)?;
         // Falling back to an older backup loses data, so it requires that backup's name.
@@ -158,23 +180,27 @@ impl Inventory {
         }
     }
 
-    fn only_cluster(&self, when: RestorePoint) -> Result<&[Manifest], Error> {
-        let mut clusters: Vec<&[Manifest]> = self.clusters().collect();
-        if clusters.len() > 1 {
-            clusters.retain(|backups| match when {
-                RestorePoint::Latest => true,
-                RestorePoint::Time(time_ms) => {
-                    backups.iter().any(|backup| backup.time_ms <= time_ms)
-                }
-                RestorePoint::Revision(revision) => {
-                    (backups[0].revision..=backups[backups.len() - 1].revision).contains(&revision)
-                }
-            });
-        }
-        match clusters[..] {
-            [backups] => Ok(backups),
+    fn only_cluster(&self) -> Result<&[Manifest], Error> {
+        match self.clusters().count() + self.unreadable_clusters().len() {
+            1 => Ok(&self.backups),
             _ => Err(self.ambiguous()),
         }
+    }
+
+    /// The starts of the IDs of the clusters that have only unreadable backups.
+    fn unreadable_clusters(&self) -> BTreeSet<String> {
+        let names = self
+            .unreadable
+            .iter()
+            .filter_map(|one| BackupName::parse(&one.name));
+        let mut clusters: BTreeSet<String> = names.map(|name| name.cluster).collect();
+        clusters.retain(|id| {
+            !self
+                .backups
+                .iter()
+                .any(|one| one.cluster.starts_with(id.as_str()))
+        });
+        clusters
     }
 
     fn ambiguous(&self) -> Error {
@@ -185,24 +211,14 @@ impl Inventory {
             let (cluster, revision, time) = (&last.cluster, last.revision, last.time());
             format!("{cluster} ({entries} entries up to revision {revision}, {time})")
         };
-        Error::SeveralClusters(self.clusters().map(describe).collect::<Vec<_>>().join(", "))
+        let mut clusters: Vec<String> = self.clusters().map(describe).collect();
+        for cluster in self.unreadable_clusters() {
+            clusters.push(format!("{cluster} (unreadable)"));
+        }
+        Error::SeveralClusters(clusters.join(", "))
     }
 }
 
 fn same_cluster(one: &Manifest, other: &Manifest) -> bool {
     one.cluster == other.cluster
-}
-
-/// The backups that no restore to `time_ms` or later needs. `backups` are in the order of an [`Inventory`]; each cluster keeps
-/// its last full backup before that time, and all that follow it.
-pub fn expired(backups: &[Manifest], time_ms: u64) -> Vec<&Manifest> {
-    let mut expired = Vec::new();
-    for backups in backups.chunk_by(same_cluster) {
-        let is_base = |backup: &Manifest| backup.kind == Kind::Full && backup.time_ms <= time_ms;
-        let base = backups.iter().rposition(is_base).unwrap_or(0);
-        expired.extend(&backups[..base]);
-    }
-    // After a clock has been set back, a recent backup can precede one that looks old.
-    expired.retain(|backup| backup.time_ms <= time_ms);
-    expired
 }

@@ -32,12 +32,14 @@
 //! restore.
 
 mod address;
+mod attempt;
 mod bucket;
 mod chain;
 mod claim;
 mod create;
 mod destination;
 mod dry_run;
+mod expiry;
 mod folder;
 mod gaps;
 mod inventory;
@@ -62,8 +64,9 @@ pub use create::{
 };
 pub use destination::Destination;
 pub use dry_run::DryRun;
+pub use expiry::{ExpiryOptions, ScheduledExpiry, expired};
 pub use gaps::{BackupAge, revision_floor};
-pub use inventory::{Inventory, Unreadable, expired};
+pub use inventory::{Inventory, Unreadable};
 pub use manifest::{Kind, Manifest, MetadataSummary};
 pub use name::BackupName;
 pub use point_in_time::{PointInTime, Shortfall};

@@ -31,7 +31,8 @@ pub(crate) fn pack(
     key: Option<&Key>,
 ) -> Result<(BackupPart, Vec<u8>), Error> {
     let mut bytes = zstd::bulk::compress(entries, LEVEL).map_err(Error::internal)?;
-    let mut file = format!("{number:06}.zst");
+    // The name starts with a zero, as the narrow listing of a bucket requires.
+    let mut file = format!("0{number:05}.zst");
     if let Some(key) = key {
         file.push_str(".sealed");
         bytes = key.seal(&format!("{backup}/{file}"), [MAC_REQUIRED, &bytes].concat())?;

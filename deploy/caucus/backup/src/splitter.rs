@@ -29,7 +29,7 @@ pub(crate) struct PartSplitter {
     /// The last complete metadata that was received.
     metadata: Option<MetadataSummary>,
     packing: Option<JoinHandle<Result<File, Error>>>,
-    /// The number of parts that are packed or being packed.
+    /// The number in the name of the last part that is packed or being packed.
     parts: usize,
     has_ended: bool,
 }
@@ -67,6 +67,12 @@ impl PartSplitter {
             packing: None,
             has_ended: false,
         }
+    }
+
+    /// Adds an offset to the numbers of the new parts.
+    pub(crate) fn with_offset(mut self, offset: usize) -> PartSplitter {
+        self.parts += offset;
+        self
     }
 
     /// Records that a part has been written to the destination.

@@ -5,7 +5,10 @@ mod destinations;
 mod generations;
 mod keys;
 mod metadata;
+mod pruning;
+mod releases;
 mod selection;
+mod stalls;
 mod throughput;
 mod times;
 

@@ -207,6 +207,14 @@ fn backup_is_full_after_history_is_compacted() {
     assert_eq!(save()[0]["kind"], "full");
     run_at(&endpoints, "kv put /a 6").succeeds();
     assert_eq!(save()[0]["kind"], "changes");
+
+    // Without its base, the newest backup fails the verification until a full backup follows it.
+    let all = run(&format!("backup list {folder} -o json")).json();
+    let base = all[1]["backup"].as_str().expect("a name");
+    run(&format!("backup delete {folder} {base}")).succeeds();
+    run(&format!("backup verify {folder}")).fails(1, &["newest backup", "cannot be restored"]);
+    assert_eq!(save()[0]["kind"], "full");
+    run(&format!("backup verify {folder}")).succeeds();
 }
 
 #[test]

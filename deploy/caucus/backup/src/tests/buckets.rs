@@ -18,6 +18,8 @@ struct MockBucket {
     has_object_lock: bool,
     /// Whether a conditional put is stored, but answered with an error.
     loses_responses: bool,
+    /// Whether a conditional put is an error, so that the client must disable it.
+    rejects_conditions: bool,
 }
 
 /// Decodes the characters that the keys of these tests have.
@@ -57,6 +59,9 @@ impl MockBucket {
             }
             (false, true) => return (400, "<Message>unknown header</Message>".into()),
             (true, true) | (false, false) => {}
+        }
+        if is_conditional && self.rejects_conditions {
+            return (400, Vec::new());
         }
         if is_conditional && self.objects.contains_key(&key) {
             return (412, Vec::new());
@@ -120,6 +125,11 @@ async fn serve(connection: TcpStream, bucket: Arc<Mutex<MockBucket>>) {
 async fn use_as_destination(bucket: MockBucket) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoint = format!("http://{}", listener.local_addr().unwrap());
+    let conditions = if bucket.rejects_conditions {
+        "disabled"
+    } else {
+        "etag"
+    };
     let bucket = Arc::new(Mutex::new(bucket));
     let served = bucket.clone();
     tokio::spawn(async move {
@@ -132,6 +142,7 @@ async fn use_as_destination(bucket: MockBucket) {
         ("AWS_SECRET_ACCESS_KEY", "secret"),
         ("AWS_ENDPOINT", &*endpoint),
         ("AWS_ALLOW_HTTP", "true"),
+        ("AWS_CONDITIONAL_PUT", conditions),
         ("AWS_DISABLE_BULK_DELETE", "true"),
     ];
     let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned()));
@@ -155,6 +166,15 @@ async fn use_as_destination(bucket: MockBucket) {
 async fn a_bucket_with_object_lock_receives_checksums() {
     let bucket = MockBucket {
         has_object_lock: true,
+        ..MockBucket::default()
+    };
+    use_as_destination(bucket).await;
+}
+
+#[tokio::test]
+async fn a_bucket_without_conditional_puts_is_a_valid_destination() {
+    let bucket = MockBucket {
+        rejects_conditions: true,
         ..MockBucket::default()
     };
     use_as_destination(bucket).await;

@@ -34,14 +34,15 @@ async fn clusters_never_hide_or_expire_each_other() {
     }
     let chosen = |cluster, when| inventory.chain(cluster, when).unwrap().last().clone();
     assert_eq!(chosen(Some("c1"), RestorePoint::Latest), last);
-    // Only one cluster has these states.
-    assert_eq!(chosen(None, RestorePoint::Revision(2)), old);
-    assert_eq!(chosen(None, RestorePoint::Time(last.time_ms)), last);
-    assert!(
-        inventory
-            .chain(None, RestorePoint::Time(other.time_ms))
-            .is_err()
-    );
+    // A state that only one cluster has does not select that cluster.
+    for (when, backup) in [
+        (RestorePoint::Revision(2), &old),
+        (RestorePoint::Time(last.time_ms), &last),
+    ] {
+        assert_eq!(chosen(Some("c1"), when), *backup);
+        let refused = inventory.chain(None, when);
+        assert!(matches!(refused, Err(Error::SeveralClusters(_))));
+    }
     assert_eq!(inventory.chain_to(&old.id).unwrap().until(), 2);
 
     let expired = expired(inventory.backups(), u64::MAX);
@@ -51,6 +52,16 @@ async fn clusters_never_hide_or_expire_each_other() {
     lost.compacted = lost.revision();
     let next = advance(&place, &mut lost, &backup_options(false, None)).await;
     assert_eq!(next.after, Some(last.revision));
+}
+
+#[tokio::test]
+async fn a_cluster_with_only_corrupt_manifests_still_shares_the_destination() {
+    let ((_folder, place), options) = (temporary(), backup_options(true, None));
+    let own = advance(&place, &mut store("1"), &options).await;
+    advance(&place, &mut store("2"), &options).await;
+    place.put(&own.path(manifest::FILE), vec![0]).await.unwrap();
+    let refused = restored(&place, RestorePoint::Latest, None).await;
+    assert!(refused.unwrap_err().to_string().contains("c1 (unreadable)"));
 }
 
 #[tokio::test]

@@ -192,6 +192,14 @@ async fn verify(place: &str, mut names: Vec<String>, keys: &KeyringArgs) -> Resu
     let backups: Vec<Manifest> = backups.collect::<Result<_, _>>()?;
     let keys = keys.read()?;
     progress::during("verifying", caucus_backup::verify(&place, &backups, &keys)).await?;
+    for newest in inventory.clusters().filter_map(<[Manifest]>::last) {
+        if names.contains(&newest.id) && inventory.chain_to(&newest.id).is_err() {
+            return Err(Fatal::failed(format!(
+                "the newest backup {} cannot be restored: a backup that it builds on is missing; run `caucus backup create`",
+                newest.id
+            )));
+        }
+    }
     let is_orphan = |name: &&String| inventory.chain_to(name).is_err();
     if let Some(name) = names.iter().rfind(is_orphan) {
         notice!("warning: {name} cannot be restored: a backup that it builds on is missing");
@@ -212,32 +220,40 @@ async fn delete(args: DeleteArgs) -> Result<(), Fatal> {
             args.place
         )));
     }
-    let mut names = args.backups;
-    if names.is_empty() {
-        let inventory = place.list().await?;
-        warn_of_unreadable(&inventory);
-        let backups = match &args.cluster {
-            Some(prefix) => inventory.matching(prefix)?,
-            None => inventory.backups(),
-        };
-        let selected = match args.older_than {
-            Some(seconds) => {
-                let before = unix_ms().saturating_sub(seconds.saturating_mul(1000));
-                caucus_backup::expired(backups, before)
-            }
-            None => backups.iter().collect(),
-        };
-        names.extend(selected.into_iter().map(|backup| backup.id.clone()));
+    if !args.backups.is_empty() {
+        for name in &args.backups {
+            place.remove(name).await?;
+            report_deletion(name)?;
+        }
+        return Ok(());
     }
-    if names.is_empty() {
+    let inventory = place.list().await?;
+    warn_of_unreadable(&inventory);
+    let backups = match &args.cluster {
+        Some(prefix) => inventory.matching(prefix)?,
+        None => inventory.backups(),
+    };
+    let selected = match args.older_than {
+        Some(seconds) => {
+            let before = unix_ms().saturating_sub(seconds.saturating_mul(1000));
+            caucus_backup::expired(backups, before)
+        }
+        None => backups.iter().rev().collect(),
+    };
+    if selected.is_empty() {
         return terminal::say("No backups match, so nothing was deleted.");
     }
-    for name in &names {
-        place.remove(name).await?;
-        match terminal::is_active() {
-            true => terminal::say(&format!("Backup {name} was deleted."))?,
-            false => notice!("deleted {name}"),
-        }
+    for backup in selected {
+        place.prune(&inventory, backup).await?;
+        report_deletion(&backup.id)?;
+    }
+    Ok(())
+}
+
+fn report_deletion(name: &str) -> Result<(), Fatal> {
+    match terminal::is_active() {
+        true => terminal::say(&format!("Backup {name} was deleted."))?,
+        false => notice!("deleted {name}"),
     }
     Ok(())
 }

@@ -15,8 +15,8 @@ use caucus_activity::events::{ClusterEvent, ClusterEventKind};
 use caucus_api::placement::{TimeMark, TimesQuery};
 use caucus_backup::listing::shown;
 use caucus_backup::{
-    BackupOptions, BackupSource, Contents, Created, Destination, Error, Inventory, Key, Kind,
-    SourceError, SourceRequest,
+    BackupOptions, BackupSource, Contents, Created, Destination, Error, ExpiryOptions, Inventory,
+    Key, Kind, ScheduledExpiry, SourceError, SourceRequest,
 };
 use caucus_frontend::Frontend;
 use caucus_frontend::access::{AuthCache, ContentsError};
@@ -79,6 +79,7 @@ struct Term {
     has_started: bool,
     /// Whether the due backup waits for a restore, an import or the copy of a followed store.
     is_postponed: bool,
+    expiry: ScheduledExpiry,
 }
 
 impl BackupSchedule {
@@ -298,6 +299,32 @@ impl BackupSchedule {
         }
     }
 
+    /// Deletes the expired backups of this cluster.
+    async fn prune(
+        &self,
+        place: &Destination,
+        inventory: &Inventory,
+        term: &mut Term,
+    ) -> Result<(), Error> {
+        let own = inventory.of(self.cluster.get().map_or("", String::as_str));
+        let options = ExpiryOptions {
+            interval_ms: self.config.every_minutes * 60_000,
+            keep_ms: self.config.keep_days * 86_400_000,
+        };
+        let (mut removed, mut is_needed) = (Ok(()), false);
+        for old in term
+            .expiry
+            .expired(own, options, (Instant::now(), unix_ms()))
+        {
+            // A failed deletion keeps the rest of its chain, but not the other chains.
+            if !is_needed && let Err(error) = place.prune(inventory, old).await {
+                (removed, is_needed) = (Err(error), true);
+            }
+            is_needed &= old.kind != Kind::Full;
+        }
+        removed
+    }
+
     /// Returns the time until the next backup is due; `None` while a due backup has to wait.
     async fn back_up(
         &self,
@@ -358,13 +385,7 @@ impl BackupSchedule {
         hold.advance(previous, newest).await;
         gauge!(SUCCESS).set(now_ms as f64 / 1000.0);
         if self.config.keep_days > 0 {
-            let before = now_ms.saturating_sub(self.config.keep_days * 86_400_000);
-            let mut removed = Ok(());
-            for old in caucus_backup::expired(own, before) {
-                // A failed deletion must not prevent the later ones.
-                let result = place.remove(&old.id).await;
-                removed = removed.and(result);
-            }
+            let removed = self.prune(&place, &inventory, term).await;
             removed.map_err(|error| format!("cannot delete an expired backup: {error}"))?;
         }
         Ok(Some(self.interval().saturating_sub(started.elapsed())))

@@ -1,0 +1,58 @@
+//! Expiry with incorrect clocks.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::*;
+
+const DAY_MS: u64 = 86_400_000;
+
+/// Returns a full backup for each day. The revisions count from 0.
+async fn taken_on(days: impl IntoIterator<Item = u64>) -> Vec<Manifest> {
+    let (store, options) = (FakeStore::default(), backup_options(true, None));
+    let template = write_tar(std::io::sink(), &store, &options).await.unwrap();
+    let backup = |(day, revision): (u64, u64)| Manifest {
+        id: revision.to_string(),
+        revision,
+        time_ms: day * DAY_MS,
+        ..template.clone()
+    };
+    days.into_iter().zip(0..).map(backup).collect()
+}
+
+fn revisions(backups: &[&Manifest]) -> Vec<u64> {
+    backups.iter().map(|backup| backup.revision).collect()
+}
+
+#[tokio::test]
+async fn a_clock_jump_counts_as_one_interval_of_the_schedule() {
+    let options = ExpiryOptions {
+        interval_ms: DAY_MS,
+        keep_ms: 7 * DAY_MS,
+    };
+    let (mut expiry, start) = (ScheduledExpiry::default(), Instant::now());
+    let mut prune = |backups: &[Manifest], elapsed_days: u64, day: u64| {
+        let now = start + Duration::from_millis(elapsed_days * DAY_MS);
+        revisions(&expiry.expired(backups, options, (now, day * DAY_MS)))
+    };
+    let backups = taken_on((0..8).chain([38])).await;
+    assert_eq!(prune(&backups[..8], 0, 8), [0]);
+    assert_eq!(prune(&backups[..8], 0, 38), [0]);
+    assert_eq!(prune(&backups, 1, 39), [1, 0]);
+    // An idle cluster takes no backups, so only the monotonic clock confirms their age.
+    assert_eq!(prune(&backups, 8, 46).len(), 8);
+}
+
+#[tokio::test]
+async fn a_slow_clock_does_not_expire_recent_backups() {
+    let backups = taken_on([80, 90, 99, 69, 70, 100]).await;
+    assert_eq!(revisions(&expired(&backups, 93 * DAY_MS)), [0]);
+}
+
+#[tokio::test]
+async fn a_backup_from_the_future_keeps_only_its_own_chain() {
+    let mut backups = taken_on([1, 2, 900, 4, 5, 6]).await;
+    backups[2].kind = Kind::Changes;
+    assert_eq!(revisions(&expired(&backups, 5 * DAY_MS)), [3, 0]);
+}
