@@ -7,9 +7,11 @@
 //!
 //! The next page is read while the current one is sent, so at most two pages are in memory.
 
+mod leases;
+
 use bytes::{Bytes, BytesMut};
 use caucus_accounts::{Access, ClusterPrivilege, Restores};
-use caucus_api::backup::{ClusterMetadata, Deleted, End, Entry, Kind, Lease};
+use caucus_api::backup::{ClusterMetadata, Deleted, End, Entry, Kind};
 use caucus_api::limits::PAGE_KEYS_MAX;
 use caucus_api::shard::Item;
 use caucus_ring::Revision;
@@ -20,6 +22,7 @@ use futures::stream::{BoxStream, unfold};
 use tokio::time::{Duration, Instant, sleep, timeout, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
+use self::leases::UnsentLeases;
 use crate::{AuthAction, Frontend, Watches, unavailable};
 
 /// The maximum wait for the next update while the watch is catching up.
@@ -103,10 +106,9 @@ impl Frontend {
         deadline: Instant,
     ) -> Result<(Revision, BoxStream<'static, Bytes>), ContentsError> {
         let lost_nodes = self.shared.router.lost_node_count();
-        // List leases before choosing the revision, so that any key at that revision has one of these leases or a newer
-        // one.
-        let leases = self.leases(deadline).await?;
+        let mut leases = UnsentLeases::new(self.leases(deadline).await?);
         let (revision, restores) = self.backup_revision(wanted.revision, deadline).await?;
+        let later = UnsentLeases::new(self.leases(deadline).await?);
         let generation = self.generation_with(&restores);
         if wanted.generation.is_some_and(|wanted| wanted != generation) {
             return Err(ContentsError::HistoryReplaced);
@@ -115,14 +117,7 @@ impl Frontend {
         if wanted.format >= 2 {
             self.metadata(deadline).await?.append(&mut first);
         }
-        for lease in leases {
-            let lease = Lease {
-                id: lease.id,
-                ttl_s: lease.ttl.as_secs(),
-                owner: lease.owner.unwrap_or_default(),
-            };
-            Entry::from(Kind::Lease(lease)).append(&mut first);
-        }
+        leases.append_live(later, revision, &mut first);
         let rest = match wanted.after {
             Some(after) => BackupRemainder::Changes(self.changes(after, revision, deadline).await?),
             None => self.first_page(revision, wanted.from, deadline).await?,
@@ -131,7 +126,7 @@ impl Frontend {
         // A client reads beyond the current revision only to learn the cluster ID.
         let is_backup = wanted.after.is_none_or(|after| after <= revision);
         let recorded = is_backup.then_some((revision, wanted.after.is_none()));
-        let rest = self.encode_remainder(rest, lost_nodes, recorded);
+        let rest = self.encode_remainder(rest, leases, lost_nodes, recorded);
         Ok((revision, first.chain(rest).boxed()))
     }
 
@@ -145,7 +140,7 @@ impl Frontend {
         let lost_nodes = self.shared.router.lost_node_count();
         self.check_granted(revision, deadline).await?;
         let rest = self.first_page(revision, start, deadline).await?;
-        Ok(self.encode_remainder(rest, lost_nodes, None))
+        Ok(self.encode_remainder(rest, UnsentLeases::default(), lost_nodes, None))
     }
 
     async fn first_page(
@@ -174,11 +169,13 @@ impl Frontend {
     fn encode_remainder(
         &self,
         rest: BackupRemainder,
+        leases: UnsentLeases,
         lost_nodes: usize,
         recorded: Option<(Revision, bool)>,
     ) -> BoxStream<'static, Bytes> {
-        let entries = unfold((rest, self.clone()), move |(rest, frontend)| async move {
-            let (mut entries, mut rest) = next(rest).await?;
+        let state = (rest, leases, self.clone());
+        let entries = unfold(state, move |(rest, mut leases, frontend)| async move {
+            let (mut entries, mut rest) = next(rest, &mut leases).await?;
             // A recovered group serves the same revision without its lost writes.
             if frontend.shared.router.lost_node_count() != lost_nodes {
                 (entries, rest) = failed(HISTORY_REPLACED.to_owned());
@@ -189,7 +186,7 @@ impl Frontend {
             {
                 frontend.record_manual_backup(revision, is_full, is_complete);
             }
-            Some((entries, (rest, frontend)))
+            Some((entries, (rest, leases, frontend)))
         });
         entries.boxed()
     }
@@ -340,10 +337,13 @@ struct ChangeReader {
     until: u64,
 }
 
-async fn next(rest: BackupRemainder) -> Option<(Bytes, BackupRemainder)> {
+async fn next(
+    rest: BackupRemainder,
+    leases: &mut UnsentLeases,
+) -> Option<(Bytes, BackupRemainder)> {
     let (page, mut keys) = match rest {
         BackupRemainder::Complete | BackupRemainder::Failed => return None,
-        BackupRemainder::Changes(changes) => return Some(next_changes(changes).await),
+        BackupRemainder::Changes(changes) => return Some(next_changes(changes, leases).await),
         BackupRemainder::Page(page, keys) => (page, keys),
         BackupRemainder::Coming(page) => match page.await {
             Ok((Ok(page), keys)) => (page, keys),
@@ -359,7 +359,7 @@ async fn next(rest: BackupRemainder) -> Option<(Bytes, BackupRemainder)> {
     let bytes: usize = page.items.iter().map(size).sum();
     let mut out = BytesMut::with_capacity(bytes + 64);
     for item in page.items {
-        Entry::from(Kind::Key(item)).append(&mut out);
+        leases.append_key(item, &mut out);
     }
     let rest = match rest {
         Some(next) => BackupRemainder::Coming(next),
@@ -376,7 +376,10 @@ fn size(item: &Item) -> usize {
     item.key.len() + value + 64
 }
 
-async fn next_changes(mut changes: ChangeReader) -> (Bytes, BackupRemainder) {
+async fn next_changes(
+    mut changes: ChangeReader,
+    leases: &mut UnsentLeases,
+) -> (Bytes, BackupRemainder) {
     let mut out = BytesMut::new();
     if changes.through < changes.until {
         let update = match changes.first.take() {
@@ -395,18 +398,11 @@ async fn next_changes(mut changes: ChangeReader) -> (Bytes, BackupRemainder) {
             .iter()
             .filter(|event| event.revision <= changes.until)
         {
-            let key = event.key.clone();
-            let kind = match &event.record {
-                Some(record) => Kind::Key(Item {
-                    key,
-                    record: Some(record.clone()),
-                }),
-                None => Kind::Deleted(Deleted {
-                    key,
-                    revision: event.revision,
-                }),
-            };
-            Entry::from(kind).append(&mut out);
+            let (key, revision) = (event.key.clone(), event.revision);
+            match event.record.clone() {
+                None => Entry::from(Kind::Deleted(Deleted { key, revision })).append(&mut out),
+                record => leases.append_key(Item { key, record }, &mut out),
+            }
         }
         changes.through = through;
     }

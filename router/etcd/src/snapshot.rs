@@ -7,6 +7,7 @@
 //! etcd stores its keys in revision order, and Caucus does not. Values are therefore spooled to a file until they are
 //! written, and only 24 bytes per key stay in memory.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::os::unix::fs::FileExt as _;
@@ -99,7 +100,7 @@ impl EtcdServices {
         let values = tempfile::tempfile_in(self.node.scratch()).map_err(failed)?;
         let mut spool = Spool {
             places: Vec::new(),
-            leases: Vec::new(),
+            leases: BTreeMap::new(),
             reader: MetadataReader::default(),
             metadata: ClusterMetadata::default(),
             values: BufWriter::new(values),
@@ -125,7 +126,8 @@ impl EtcdServices {
 /// The keys and leases received so far.
 struct Spool {
     places: Vec<SpooledValue>,
-    leases: BucketEntries,
+    /// The TTLs by lease ID; `None` if only a key has named the lease.
+    leases: BTreeMap<u64, Option<u64>>,
     reader: MetadataReader,
     metadata: ClusterMetadata,
     values: BufWriter<File>,
@@ -139,6 +141,9 @@ impl Spool {
             match entry.kind {
                 Some(Kind::Key(item)) => {
                     let value = key_value(item.key, item.record.unwrap_or_default());
+                    if value.lease != 0 {
+                        self.leases.entry(value.lease as u64).or_default();
+                    }
                     let bytes = value.encode_to_vec();
                     self.places.push(SpooledValue {
                         revision: value.mod_revision as u64,
@@ -149,14 +154,7 @@ impl Spool {
                     self.at += bytes.len() as u64;
                     self.values.write_all(&bytes).map_err(|error| bad(&error))?;
                 }
-                Some(Kind::Lease(lease)) => {
-                    let record = LeaseRecord {
-                        id: lease.id as i64,
-                        ttl: lease.ttl_s as i64,
-                    };
-                    let key = lease.id.to_be_bytes().to_vec();
-                    self.leases.push((key, record.encode_to_vec()));
-                }
+                Some(Kind::Lease(lease)) => _ = self.leases.insert(lease.id, Some(lease.ttl_s)),
                 Some(Kind::Metadata(chunk)) => {
                     if let Some(metadata) = self.reader.push(&chunk).map_err(|error| bad(&error))? {
                         self.metadata = metadata;
@@ -178,14 +176,13 @@ impl Spool {
             .values
             .into_inner()
             .map_err(io::IntoInnerError::into_error)?;
-        let (mut places, mut leases) = (self.places, self.leases);
+        let (mut places, leases) = (self.places, lease_bucket(self.leases));
         places.sort_unstable_by_key(|place| (place.revision, place.at));
         for number in 1..places.len() {
             if places[number].revision == places[number - 1].revision {
                 places[number].turn = places[number - 1].turn + 1;
             }
         }
-        leases.sort_unstable();
         let keys = SpooledKeys { places, values };
         // The snapshot has no history. Marking it as compacted makes etcd report that, and continue from this revision.
         let compacted = revision(current, 0);
@@ -219,6 +216,26 @@ impl Spool {
         let sum = std::mem::replace(&mut blobs.sum, Context::new(&SHA256)).finish();
         blobs.answer(sum.as_ref().to_vec().into())
     }
+}
+
+/// Encodes the leases. An unknown TTL gets a default, because etcd never deletes a key whose lease is missing.
+fn lease_bucket(leases: BTreeMap<u64, Option<u64>>) -> BucketEntries {
+    let unknown = leases.values().filter(|ttl_s| ttl_s.is_none()).count();
+    if unknown > 0 {
+        tracing::warn!(
+            leases = unknown,
+            ttl_s = backup::UNKNOWN_TTL_S,
+            "etcd snapshot has leases with an unknown TTL; using the default"
+        );
+    }
+    let entry = |(id, ttl_s): (u64, Option<u64>)| {
+        let record = LeaseRecord {
+            id: id as i64,
+            ttl: ttl_s.unwrap_or(backup::UNKNOWN_TTL_S) as i64,
+        };
+        (id.to_be_bytes().to_vec(), record.encode_to_vec())
+    };
+    leases.into_iter().map(entry).collect()
 }
 
 /// A writer that splits its output into messages and computes the checksum.
@@ -261,5 +278,19 @@ impl Write for Blobs<'_> {
         self.sum.update(&blob);
         self.left -= blob.len() as u64;
         self.answer(blob.into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lease_with_an_unknown_ttl_is_in_the_snapshot() {
+        let bucket = lease_bucket([(1, None), (2, Some(5))].into());
+        let ttls = bucket
+            .iter()
+            .map(|(_, value)| LeaseRecord::decode(&value[..]).unwrap().ttl);
+        assert_eq!(Vec::from_iter(ttls), [60, 5]);
     }
 }

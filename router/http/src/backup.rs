@@ -1,6 +1,7 @@
 //! Exports the store's contents for backups, and restores them. The backup file format belongs to `caucus backup`.
 
 mod contents;
+mod guard;
 mod metadata;
 mod state;
 mod trees;
@@ -10,17 +11,18 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use caucus_access::{AuthAction, Frontend};
 use caucus_accounts::{Access, ClusterPrivilege};
-use caucus_api::backup::{self, Kind, MEDIA_TYPE};
+use caucus_api::backup::{self, GUARD_HEADER, Kind, MEDIA_TYPE};
 use caucus_api::range::prefix_end;
 use caucus_api::shard::{Item, Put, Write};
 use caucus_api::{WriteAction, limits, znode};
 use caucus_ring::{FormatLevel, Revision};
-use caucus_router::{Completion, Error, Op};
+use caucus_router::{Completion, Error};
 use futures::future::BoxFuture;
 use http::StatusCode;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
+use self::guard::EntryGuard;
 use super::call::{HttpCall, TIMEOUT, require};
 use super::openapi::{self, Operation, fields, text};
 use super::operator::no_map;
@@ -82,6 +84,7 @@ pub(super) fn operations() -> Vec<Operation> {
 
 pub(super) fn restore_operations() -> Vec<Operation> {
     let begin = "Prepares an empty store for a restore";
+    let applied = fields().numbers("index revision").booleans("existed");
     let restore = "Applies the puts and deletes of a backup";
     vec![
         openapi::post("begin_restore", "/v1/restore/begin", begin).repeated().handler(prepare)
@@ -103,9 +106,14 @@ pub(super) fn restore_operations() -> Vec<Operation> {
                 openapi::number(),
                 "for a ZooKeeper import: advances the revision to at least this value, and preserves the zxids of znodes",
             )
+            .header(
+                "Caucus-Restore-Guard",
+                "replaces a key only at the revision of its entry; entries that `applied` omits must be sent again",
+            )
             .takes_value()
-            .gives(200, fields().numbers("entries revision"))
+            .gives(200, fields().numbers("entries revision").list("applied?", applied))
             .fails(&[
+                Code::Exists,
                 Code::InvalidRequest,
                 Code::LeaseNotFound,
                 Code::LeaseExists,
@@ -132,15 +140,24 @@ async fn restore(call: HttpCall<'_>) -> Result<Answer, Problem> {
         Some(up_to) => Some(trees::grant_zxids(frontend, Revision(up_to as u64), deadline).await?),
         None => None,
     };
+    let is_guarded = call.parts.headers.contains_key(GUARD_HEADER);
     if !params.flag("full")? {
         let trees = trees::Restored::new(zxids_up_to);
-        return put_all(frontend, None, trees, call.payload, deadline).await;
+        return put_all(frontend, None, is_guarded, trees, call.payload, deadline).await;
     }
     let frontend = frontend.for_full_restore(deadline).await?;
     metadata::check_level(&frontend)?;
     let granted = frontend.granted(deadline).await?;
     let trees = trees::Restored::new(frontend.supports(FormatLevel::Zxids).then_some(granted));
-    put_all(&frontend, Some(granted), trees, call.payload, deadline).await
+    put_all(
+        &frontend,
+        Some(granted),
+        is_guarded,
+        trees,
+        call.payload,
+        deadline,
+    )
+    .await
 }
 
 async fn prepare(call: HttpCall<'_>) -> Result<Answer, Problem> {
@@ -201,18 +218,21 @@ async fn prepare(call: HttpCall<'_>) -> Result<Answer, Problem> {
 async fn put_all(
     frontend: &Frontend,
     granted: Option<Revision>,
+    is_guarded: bool,
     mut trees: trees::Restored,
     payload: &mut Payload,
     deadline: Instant,
 ) -> Result<Answer, Problem> {
     let mut arrived = BytesMut::from(payload.read().await?);
-    let (mut ops, mut leased) = (Vec::new(), Vec::new());
+    let (mut writes, mut applied, mut index) = (Vec::new(), Vec::new(), 0);
     let bad = |error: backup::BadEntry| invalid(error.to_string());
     while let Some(entry) = backup::take(&mut arrived).map_err(bad)? {
-        let Some(kind) = trees.take(entry.kind) else {
+        let guard = EntryGuard::new(index, entry.kind.as_ref().filter(|_| is_guarded));
+        index += 1;
+        let Some(kind) = trees.take(entry.kind, guard, &mut applied) else {
             continue;
         };
-        let write = match kind {
+        let mut write = match kind {
             Kind::Key(item) => put_of(item, granted)?,
             Kind::Lease(lease) if granted.is_some() && lease.id != 0 => {
                 frontend.restore_lease(&lease, deadline).await?;
@@ -223,30 +243,29 @@ async fn put_all(
                 return Err(invalid("this route restores only keys"));
             }
         };
-        match &write.action {
-            // The key's group must learn of the lease first, so this write cannot be batched.
-            Some(WriteAction::Put(put)) if put.lease != 0 => leased.push(write),
-            _ => ops.push(Op::Write(write)),
-        }
+        write.condition = guard.condition();
+        writes.push((guard, write));
     }
     if !arrived.is_empty() {
         return Err(invalid("the last entry is truncated"));
     }
-    let count = ops.len() + leased.len() + trees.len();
-    trees.write(frontend, deadline).await?;
-    // Write sequentially, because the order determines the positions in lock queues.
-    let of_leases = async {
-        for write in leased {
-            frontend.write(write, None, deadline).await?;
-        }
-        Ok::<(), Error>(())
-    };
-    let (done, of_leases) = tokio::join!(frontend.batch(ops, deadline), of_leases);
-    of_leases?;
-    let done = done.into_iter().map(|done| done.map(drop));
-    done.collect::<Result<(), Error>>()?;
+    let mut done = trees.write(frontend, &mut applied, deadline).await;
+    if done.is_ok() {
+        done = guard::write_keys(frontend, writes, &mut applied, deadline).await;
+    }
+    // A client with guards must learn what was applied. It receives the error when it sends the rest again.
+    if !is_guarded || applied.is_empty() {
+        done?;
+    }
     Ok(reply::object(StatusCode::OK, |object| {
-        object.number("entries", count as u64);
+        object.number("entries", applied.len() as u64);
+        if is_guarded {
+            object.objects("applied", applied, |object, entry| {
+                object.number("index", entry.index as u64);
+                object.number("revision", entry.revision);
+                object.boolean("existed", entry.existed);
+            });
+        }
         object.number("revision", frontend.highest().0);
     }))
 }

@@ -149,7 +149,7 @@ impl RestoreTarget for Restoring {
         async move { Ok(id) }.boxed()
     }
 
-    fn keep_alive(&self, _: Vec<u64>) -> BoxFuture<'_, Result<(), String>> {
-        async { Ok(()) }.boxed()
+    fn keep_alive(&self, _: Vec<u64>) -> BoxFuture<'_, Result<Vec<u64>, String>> {
+        async { Ok(Vec::new()) }.boxed()
     }
 }

@@ -82,3 +82,37 @@ fn backups_pause_until_a_restore_is_repeated_or_abandoned() {
         assert!(events.contains(kind), "{events}");
     }
 }
+
+#[test]
+fn failed_restore_keeps_the_writes_of_other_clients() {
+    let site = Site::start(1, "cluster.replication = 1");
+    let folder = site.path("backups");
+    for number in 0..5 {
+        let put = format!("kv put /large/{number} {}", "x".repeat(100_000));
+        site.run(&put).succeeds();
+    }
+    site.run(&format!("backup create {folder}")).succeeds();
+    // The second request, with the last two keys, starts five seconds after the first.
+    let restore = format!("restore {folder} --prefix /large/ --to-prefix /copy/");
+    let mut slow = process::command(&format!("{restore} --bytes-per-second 60000"));
+    site.connect_as_root(&mut slow);
+    let mut slow = ChildProcess::start(slow, site.dir(), "restore");
+    wait_until("the first restored key", LIMIT, || {
+        site.run("kv get /copy/0").code == Some(0)
+    });
+    process::freeze(slow.pid());
+    let others = ["/copy/0", "/copy/4", "/copy/new"];
+    for key in others {
+        site.run(&format!("kv put {key} other")).succeeds();
+    }
+    slow.signal(Signal::CONT);
+    assert_eq!(slow.wait(LIMIT), Some(1));
+    assert!(slow.stderr().contains("`/copy/4`"), "{}", slow.stderr());
+    for key in others {
+        assert_eq!(site.run(&format!("kv get {key}")).succeeds(), "other");
+    }
+    for number in 1..4 {
+        assert_ne!(site.run(&format!("kv get /copy/{number}")).code, Some(0));
+    }
+    assert!(!is_unfinished(&site));
+}

@@ -52,7 +52,7 @@ impl RestoreTarget for DryRun {
         ready(Ok(id)).boxed()
     }
 
-    fn keep_alive(&self, _: Vec<u64>) -> BoxFuture<'_, Result<(), String>> {
-        ready(Ok(())).boxed()
+    fn keep_alive(&self, _: Vec<u64>) -> BoxFuture<'_, Result<Vec<u64>, String>> {
+        ready(Ok(Vec::new())).boxed()
     }
 }

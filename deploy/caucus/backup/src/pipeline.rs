@@ -85,12 +85,13 @@ impl<'a> Pipeline<'a> {
         }
     }
 
-    /// Waits for all requests.
+    /// Waits for all requests, and returns the first error.
     pub(crate) async fn drain(&mut self) -> Result<(), Error> {
+        let mut done = Ok(());
         while !self.requests.is_empty() {
-            self.finish_one().await?;
+            done = done.and(self.finish_one().await);
         }
-        Ok(())
+        done
     }
 
     async fn finish_one(&mut self) -> Result<(), Error> {

@@ -1,17 +1,20 @@
 //! Restoring a backup into a cluster.
 
+mod leased_keys;
+mod saved_leases;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::pin::pin;
-use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_api::backup::{ClusterMetadata, Deleted, Entry, Kind, Lease, MetadataReader};
+use caucus_api::backup::{ClusterMetadata, Deleted, End, Entry, Kind, Lease, MetadataReader};
 use caucus_api::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX, ZNODE_BYTES_MAX};
 use caucus_api::shard::Item;
 use caucus_api::znode;
 use futures::future::BoxFuture;
-use futures::{Stream, StreamExt as _, TryStreamExt as _};
+use futures::{Stream, TryStreamExt as _};
 
+use self::saved_leases::SavedLeases;
 use crate::gaps::advance_znode_counter;
 use crate::pipeline::{Batch, Pipeline};
 use crate::{Chain, Destination, Error, Keyring, verify};
@@ -20,14 +23,6 @@ use crate::{Chain, Destination, Error, Keyring, verify};
 const ROUND_BYTES: usize = 8 << 20;
 /// The maximum number of keys in a request. All requests in flight must fit into the write queue of one group.
 const BATCH_KEYS_MAX: usize = 512;
-/// The maximum number of leased keys in a request. A node writes them sequentially, within one deadline.
-const LEASED_BATCH_KEYS_MAX: usize = 128;
-/// Half of the shortest TTL.
-const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(500);
-/// The TTL for a lease that ended before the backup's revision, and whose original TTL is therefore unknown.
-const UNKNOWN_TTL_S: u64 = 60;
-/// The maximum number of leases that are granted concurrently.
-const LEASES: usize = 64;
 
 /// The cluster that a backup is restored into.
 pub trait RestoreTarget: Send + Sync {
@@ -35,8 +30,8 @@ pub trait RestoreTarget: Send + Sync {
     fn write(&self, entries: Bytes) -> BoxFuture<'_, Result<(), String>>;
     /// Grants a lease with this ID, or with another ID if this one is taken. Returns the granted ID.
     fn grant(&self, lease: Lease) -> BoxFuture<'_, Result<u64, String>>;
-    /// Sends keepalives for leases whose clients cannot do so yet.
-    fn keep_alive(&self, leases: Vec<u64>) -> BoxFuture<'_, Result<(), String>>;
+    /// Sends keepalives for leases whose clients cannot do so yet. Returns the leases that have expired.
+    fn keep_alive(&self, leases: Vec<u64>) -> BoxFuture<'_, Result<Vec<u64>, String>>;
 }
 
 /// The keys to restore and their target prefix.
@@ -83,6 +78,8 @@ pub struct Restored {
     pub entries: u64,
     /// The number of leases that were granted again.
     pub leases: u64,
+    /// The leases whose TTL the source does not determine, with the TTL that they received.
+    pub uncertain_leases: Vec<Lease>,
     /// The newest cluster metadata among the entries, which the caller restores; `None` if the source has none.
     pub metadata: Option<ClusterMetadata>,
     /// Whether the users and roles come from an earlier backup of the chain, and may have changed since.
@@ -102,6 +99,17 @@ pub async fn restore(
     target: &dyn RestoreTarget,
 ) -> Result<Restored, Error> {
     let entries = verify::entries(place, chain.links(), keys)?;
+    let mut links = chain.links().iter();
+    // An empty list marks the end of a backup.
+    let entries = entries.map_ok(move |mut some| {
+        if some.is_empty()
+            && let Some(link) = links.next()
+        {
+            let revision = link.revision;
+            some.push(Entry::from(Kind::End(End { revision })));
+        }
+        some
+    });
     let mut restored = write((entries, chain.until), wanted, target).await?;
     // During an upgrade, an earlier release can extend a chain that has metadata.
     restored.has_outdated_users |= restored.metadata.is_some() && chain.last().metadata.is_none();
@@ -124,35 +132,26 @@ pub async fn write(
         pipeline: Pipeline::new(target),
         wanted,
         until,
-        saved_leases: HashMap::new(),
+        saved_leases: SavedLeases::default(),
         reader: MetadataReader::default(),
         metadata: None,
         users_version: 0,
-        leases: HashMap::new(),
         leased: HashMap::new(),
         oversized: BTreeMap::new(),
         round: BTreeMap::new(),
         bytes: 0,
         entries: 0,
     };
-    let mut entries = pin!(entries);
-    while let Some(some) = writing.pipeline.during(entries.try_next()).await? {
-        for entry in some {
-            writing.take(entry)?;
-            if writing.bytes >= ROUND_BYTES {
-                writing.round().await?;
-            }
-        }
-    }
-    if let Some((key, why)) = writing.oversized.pop_first() {
-        return Err(Error::too_large(&key, why));
-    }
-    writing.round().await?;
-    writing.pipeline.drain().await?;
-    writing.last().await?;
+    let submitted = writing.submit(entries).await;
+    // The caller can undo a failed restore only when no request is in flight.
+    submitted.and(writing.pipeline.drain().await)?;
+    let mut leases = writing.last().await?;
+    let count = leases.len() as u64;
+    leases.retain(|lease| !writing.saved_leases.is_certain(lease.id));
     Ok(Restored {
         entries: writing.entries,
-        leases: writing.leases.len() as u64,
+        leases: count,
+        uncertain_leases: leases,
         has_outdated_users: writing.metadata.as_ref().is_some_and(|metadata| {
             !metadata.users_omitted && metadata.accounts_version != writing.users_version
         }),
@@ -169,10 +168,7 @@ struct Writing<'a> {
     metadata: Option<ClusterMetadata>,
     /// The accounts version of the users and roles in `metadata`.
     users_version: u64,
-    /// The leases of the source, by original ID.
-    saved_leases: HashMap<u64, Lease>,
-    /// The granted ID of each lease, by original ID.
-    leases: HashMap<u64, u64>,
+    saved_leases: SavedLeases,
     /// The keys with a lease. Creation order determines the position in a lock queue, so these keys are written last
     /// and sequentially.
     leased: HashMap<Bytes, Item>,
@@ -185,9 +181,29 @@ struct Writing<'a> {
 }
 
 impl Writing<'_> {
+    /// Submits all changes, except for the keys with a lease.
+    async fn submit(
+        &mut self,
+        entries: impl Stream<Item = Result<Vec<Entry>, Error>>,
+    ) -> Result<(), Error> {
+        let mut entries = pin!(entries);
+        while let Some(some) = self.pipeline.during(entries.try_next()).await? {
+            for entry in some {
+                self.take(entry)?;
+                if self.bytes >= ROUND_BYTES {
+                    self.round().await?;
+                }
+            }
+        }
+        match self.oversized.pop_first() {
+            Some((key, why)) => Err(Error::too_large(&key, why)),
+            None => self.round().await,
+        }
+    }
+
     fn take(&mut self, entry: Entry) -> Result<(), Error> {
         match entry.kind {
-            Some(Kind::Lease(lease)) => _ = self.saved_leases.insert(lease.id, lease),
+            Some(Kind::Lease(lease)) => self.saved_leases.add(lease),
             Some(Kind::Metadata(chunk)) => {
                 let complete = self.reader.push(&chunk);
                 let corrupt = |error| Error::Cluster(format!("the backup is corrupt: {error}"));
@@ -211,7 +227,8 @@ impl Writing<'_> {
                         .insert(deleted.key.clone(), Kind::Deleted(deleted));
                 }
             }
-            Some(Kind::End(_) | Kind::Failed(_)) | None => {}
+            Some(Kind::End(end)) => self.saved_leases.end_backup(end.revision > self.until),
+            Some(Kind::Failed(_)) | None => {}
         }
         Ok(())
     }
@@ -230,6 +247,7 @@ impl Writing<'_> {
 
     /// Returns the key to write if a change is to be restored, and discards the pending change of that key.
     fn select(&mut self, key: &Bytes, revision: u64) -> Option<Bytes> {
+        self.saved_leases.has_keys = true;
         let key = self.wanted.place(key).filter(|_| revision <= self.until)?;
         self.leased.remove(&key);
         self.oversized.remove(&key);
@@ -266,57 +284,19 @@ impl Writing<'_> {
         Ok(())
     }
 
-    /// Writes the keys that have leases.
-    async fn last(&mut self) -> Result<(), Error> {
-        let mut leased: Vec<Item> = std::mem::take(&mut self.leased).into_values().collect();
-        leased.sort_unstable_by_key(|item| item.record.as_ref().map(|r| r.create_revision));
-        self.grant(&leased).await?;
-        for item in &mut leased {
-            if let Some(record) = &mut item.record
-                && let Some(lease) = self.leases.get(&record.lease)
-            {
-                record.lease = *lease;
-            }
+    /// Writes the leases and their keys, and returns the leases.
+    async fn last(&mut self) -> Result<Vec<Lease>, Error> {
+        self.saved_leases.end_source();
+        let keys: Vec<Item> = std::mem::take(&mut self.leased).into_values().collect();
+        self.entries += keys.len() as u64;
+        let mut ids = BTreeSet::from_iter(keys.iter().map(leased_keys::lease_of));
+        // A lease without keys belongs to no prefix.
+        if self.wanted.prefix.is_empty() && self.wanted.to.is_none() {
+            ids.append(&mut self.saved_leases.live);
         }
-        self.entries += leased.len() as u64;
-        let (target, ids) = (self.target, self.leases.values().copied().collect());
-        let write_all = async {
-            let mut entries = leased
-                .into_iter()
-                .map(|item| (item.key.clone(), Kind::Key(item)));
-            while let Some(batch) = Batch::take(&mut entries, LEASED_BATCH_KEYS_MAX) {
-                target.write(batch.body.freeze()).await?;
-            }
-            Ok(())
-        };
-        let done = tokio::select! {
-            biased;
-            done = write_all => done,
-            error = keep_alive(target, ids) => Err(error),
-        };
-        done.map_err(Error::Cluster)
-    }
-
-    /// Grants the leases that these keys are attached to.
-    async fn grant(&mut self, leased: &[Item]) -> Result<(), Error> {
-        let leases = leased
-            .iter()
-            .filter_map(|item| Some(item.record.as_ref()?.lease));
-        let missing: BTreeSet<u64> = leases.collect();
-        let (target, saved) = (self.target, &self.saved_leases);
-        let grants = missing.into_iter().map(|id| async move {
-            let lease = saved.get(&id).cloned().unwrap_or(Lease {
-                id,
-                ttl_s: UNKNOWN_TTL_S,
-                owner: String::new(),
-            });
-            let got = target.grant(lease).await.map_err(Error::Cluster)?;
-            Ok::<(u64, u64), Error>((id, got))
-        });
-        let grants = futures::stream::iter(grants).buffer_unordered(LEASES);
-        let granted: Vec<(u64, u64)> = grants.try_collect().await?;
-        self.leases.extend(granted);
-        Ok(())
+        let leases = Vec::from_iter(ids.into_iter().map(|id| self.saved_leases.get(id)));
+        let written = leased_keys::write(self.target, leases.clone(), keys).await;
+        written.map(|()| leases).map_err(Error::Cluster)
     }
 }
 
@@ -334,16 +314,6 @@ pub fn exceeded_limit(key: &[u8], value_bytes: usize) -> Option<String> {
     };
     (value_bytes > limit)
         .then(|| format!("the value has {value_bytes} bytes, and the limit is {limit}"))
-}
-
-/// Sends keepalives until one fails, and returns that error.
-async fn keep_alive(target: &dyn RestoreTarget, leases: Vec<u64>) -> String {
-    loop {
-        if let Err(error) = target.keep_alive(leases.clone()).await {
-            return error;
-        }
-        tokio::time::sleep(KEEP_ALIVE_INTERVAL).await;
-    }
 }
 
 /// Copies an item. A key or value that is kept until the end would otherwise keep its whole part in memory.

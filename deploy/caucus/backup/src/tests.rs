@@ -4,6 +4,7 @@ mod buckets;
 mod destinations;
 mod generations;
 mod keys;
+mod leases;
 mod metadata;
 mod pruning;
 mod releases;
@@ -163,8 +164,8 @@ impl RestoreTarget for Restoring {
         async move { Ok(id * 10) }.boxed()
     }
 
-    fn keep_alive(&self, _: Vec<u64>) -> BoxFuture<'_, Result<(), String>> {
-        async { Ok(()) }.boxed()
+    fn keep_alive(&self, _: Vec<u64>) -> BoxFuture<'_, Result<Vec<u64>, String>> {
+        async { Ok(Vec::new()) }.boxed()
     }
 }
 

@@ -6,26 +6,30 @@
 use bytes::Bytes;
 use caucus_access::Frontend;
 use caucus_accounts::ClusterPrivilege;
-use caucus_api::backup::Kind;
-use caucus_api::shard::{Record, ZnodeStep, Znodes};
+use caucus_api::backup::{ANY_REVISION, Kind};
+use caucus_api::limits::TXN_OPERATIONS_MAX;
+use caucus_api::shard::{Item, Record, ZnodeStep, Znodes};
 use caucus_api::txn::TxnBuilder;
 use caucus_api::znode::TOO_OLD;
 use caucus_api::{TxnOp, ZnodeStepKind, znode};
 use caucus_ring::{FormatLevel, Revision};
+use caucus_router::{Op, OpAnswer};
 use tokio::time::Instant;
 
+use super::guard::{EntryGuard, conflict, raced};
 use crate::call::require;
 use crate::operator::no_map;
 use crate::problem::{Code, Problem};
 
 /// The maximum bytes per import transaction, not counting its first record.
 const IMPORT_BYTES_MAX: usize = 512 << 10;
+/// The maximum number of znodes that are read concurrently.
+const READS_MAX: usize = 32;
 
 /// The znode records to restore.
 pub(super) struct Restored {
-    /// The import steps, each with the root of its tree.
-    steps: Vec<(Bytes, ZnodeStep)>,
-    count: usize,
+    /// The steps, each with the root of its tree. Only imports have a guard.
+    steps: Vec<(Bytes, ZnodeStep, Option<EntryGuard>)>,
     /// The granted revision up to which records keep their zxids; `None` gives all records new zxids.
     zxids_up_to: Option<Revision>,
 }
@@ -59,13 +63,17 @@ impl Restored {
     pub(super) fn new(zxids_up_to: Option<Revision>) -> Restored {
         Restored {
             steps: Vec::new(),
-            count: 0,
             zxids_up_to,
         }
     }
 
     /// Takes an entry that belongs to a znode tree, and returns any other entry.
-    pub(super) fn take(&mut self, kind: Option<Kind>) -> Option<Kind> {
+    pub(super) fn take(
+        &mut self,
+        kind: Option<Kind>,
+        mut guard: EntryGuard,
+        applied: &mut Vec<EntryGuard>,
+    ) -> Option<Kind> {
         let (key, record) = match &kind {
             Some(Kind::Key(item)) => (&item.key, item.record.as_ref()),
             Some(Kind::Deleted(deleted)) => (&deleted.key, None),
@@ -75,10 +83,14 @@ impl Restored {
         let Some(root) = root.map(Bytes::copy_from_slice) else {
             return kind;
         };
-        self.count += 1;
         // The journal serves only the watches of the source cluster.
         if znode::is_journal(key) {
+            applied.push(guard.at(0));
             return None;
+        }
+        // The deletion of an ephemeral znode changes the child metadata of its parent.
+        if key.ends_with(b"/") {
+            guard.revision = ANY_REVISION;
         }
         let import = ZnodeStep {
             kind: ZnodeStepKind::Import as i32,
@@ -88,7 +100,7 @@ impl Restored {
                 .is_some_and(|(record, up_to)| highest_zxid(record) <= up_to),
             ..ZnodeStep::default()
         };
-        self.steps.push((root.clone(), import));
+        self.steps.push((root.clone(), import, Some(guard)));
         let of_session = record.is_some_and(|record| record.lease != 0);
         if let Some(path) = znode::path(&root, key).filter(|_| of_session) {
             // Delete the ephemeral znode. Its parent's record, which counts it, was imported earlier.
@@ -98,17 +110,52 @@ impl Restored {
                 version: -1,
                 ..ZnodeStep::default()
             };
-            self.steps.push((root, delete));
+            self.steps.push((root, delete, None));
         }
         None
     }
 
-    pub(super) fn len(&self) -> usize {
-        self.count
+    /// Fails if another client has written a guarded znode. Otherwise moves each guard to the current revision.
+    async fn check(&mut self, frontend: &Frontend, deadline: Instant) -> Result<(), Problem> {
+        let mut guarded = Vec::new();
+        for (root, step, guard) in &mut self.steps {
+            if let Some(guard) = guard.as_mut().filter(|it| it.revision != ANY_REVISION) {
+                guarded.push((znode::key_of_step(root, step), step.record.as_ref(), guard));
+            }
+        }
+        for some in guarded.chunks_mut(READS_MAX) {
+            let reads = Vec::from_iter(some.iter().map(|(key, ..)| Op::Get { key: key.clone() }));
+            let answers = frontend.batch(reads, deadline).await;
+            for ((key, wanted, guard), answer) in some.iter_mut().zip(answers) {
+                let OpAnswer::Read(read) = answer? else {
+                    return Err(raced());
+                };
+                let revision = read.record.as_ref().map_or(0, |found| found.mod_revision);
+                let pair = read.record.as_ref().zip(*wanted);
+                let is_equal =
+                    pair.is_some_and(|(a, b)| a.value == b.value && a.version == b.version);
+                let found = Item {
+                    key: key.clone(),
+                    record: read.record,
+                };
+                guard.existed =
+                    revision != 0 && revision != guard.revision && !znode::is_built_in(&found);
+                if guard.existed && !is_equal {
+                    return Err(conflict(key));
+                }
+                guard.revision = revision;
+            }
+        }
+        Ok(())
     }
 
-    /// Writes all collected records.
-    pub(super) async fn write(self, frontend: &Frontend, deadline: Instant) -> Result<(), Problem> {
+    /// Writes all collected records, and adds the applied entries to `applied`.
+    pub(super) async fn write(
+        mut self,
+        frontend: &Frontend,
+        applied: &mut Vec<EntryGuard>,
+        deadline: Instant,
+    ) -> Result<(), Problem> {
         if self.steps.is_empty() {
             return Ok(());
         }
@@ -116,32 +163,44 @@ impl Restored {
         if !map.pending().supports(FormatLevel::ZooKeeper) {
             return Err(Problem::new(Code::MixedVersions, TOO_OLD));
         }
-        let mut units: Vec<Znodes> = Vec::new();
+        self.check(frontend, deadline).await?;
+        let mut units: Vec<(Znodes, Vec<Option<EntryGuard>>)> = Vec::new();
         let mut bytes = 0;
         let importer = frontend.znode_importer();
-        for (root, mut step) in self.steps {
+        for (root, mut step, guard) in self.steps {
             step.importer = importer;
             let more = step.record.as_ref().map_or(0, |record| record.value.len());
             check_size(&step, more, &map)?;
-            bytes += more + step.path.len() + 64;
+            // A guard repeats the key. The deletion of an ephemeral znode stays with its import.
+            bytes += more + root.len() + 2 * step.path.len() + 64;
+            let count = units.last().map_or(0, |(_, guards)| guards.len());
+            let fits = (bytes < IMPORT_BYTES_MAX && count < TXN_OPERATIONS_MAX) || guard.is_none();
             match units.last_mut() {
-                Some(unit) if unit.root == root && bytes < IMPORT_BYTES_MAX => {
-                    unit.steps.push(step)
+                Some((unit, guards)) if unit.root == root && fits => {
+                    unit.steps.push(step);
+                    guards.push(guard);
                 }
                 _ => {
                     bytes = more;
-                    units.push(Znodes {
+                    let unit = Znodes {
                         root,
                         is_super: true,
                         now_ms: (frontend.options().unix_ms)(),
                         steps: vec![step],
                         ..Znodes::default()
-                    });
+                    };
+                    units.push((unit, vec![guard]));
                 }
             }
         }
-        for unit in units {
-            let txn = TxnBuilder::new().operation(TxnOp::Znodes(unit));
+        for (unit, guards) in units {
+            let mut txn = TxnBuilder::new();
+            for (step, guard) in unit.steps.iter().zip(&guards) {
+                if let Some(guard) = guard.filter(|it| it.revision != ANY_REVISION) {
+                    txn = txn.if_changed(&znode::key_of_step(&unit.root, step), guard.revision);
+                }
+            }
+            let txn = txn.operation(TxnOp::Znodes(unit));
             let done = frontend.execute(txn, None, deadline).await?.possible()?;
             if let Some(refused) = done.refused_znodes() {
                 if refused.refusal() == caucus_api::ZnodeRefusal::NoRight {
@@ -151,6 +210,10 @@ impl Restored {
                 let why = "cannot restore part of a ZooKeeper tree without its parent znodes";
                 return Err(Problem::new(Code::Impossible, why));
             }
+            if !done.held {
+                return Err(raced());
+            }
+            applied.extend(guards.iter().flatten().map(|it| it.at(done.revision.0)));
         }
         Ok(())
     }

@@ -33,6 +33,13 @@ pub const FORMAT_HEADER: &str = "caucus-backup-format";
 /// The header with the generation of a cluster's history (protocols.md §17). A response states the current generation,
 /// and a request states the one that it requires.
 pub const GENERATION_HEADER: &str = "caucus-generation";
+/// The request header that makes the writes of a restore conditional. The revision of each entry is then the one at which
+/// the restore last wrote that key, or 0.
+pub const GUARD_HEADER: &str = "caucus-restore-guard";
+/// The revision that exempts an entry from [`GUARD_HEADER`].
+pub const ANY_REVISION: u64 = u64::MAX;
+/// The TTL of a lease that ended before any backup could list it.
+pub const UNKNOWN_TTL_S: u64 = 60;
 
 /// The media type of a stream of entries.
 pub const MEDIA_TYPE: &str = "application/vnd.caucus.backup";
@@ -66,7 +73,7 @@ pub enum Kind {
     /// A deleted key.
     #[prost(message, tag = "2")]
     Deleted(Deleted),
-    /// A lease that existed when the backup began. Keys may refer to other leases, which have since ended.
+    /// A lease. Those before the first key existed at the backup's revision; later ones only describe the leases of keys.
     #[prost(message, tag = "3")]
     Lease(Lease),
     /// The end of a complete stream.

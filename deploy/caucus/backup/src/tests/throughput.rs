@@ -55,9 +55,9 @@ impl RestoreTarget for Slow {
         async move { Ok(id) }.boxed()
     }
 
-    fn keep_alive(&self, _: Vec<u64>) -> BoxFuture<'_, Result<(), String>> {
+    fn keep_alive(&self, _: Vec<u64>) -> BoxFuture<'_, Result<Vec<u64>, String>> {
         self.0.lock().unwrap().keep_alives += 1;
-        async { Ok(()) }.boxed()
+        async { Ok(Vec::new()) }.boxed()
     }
 }
 
@@ -100,5 +100,6 @@ async fn a_slow_request_delays_only_its_own_keys() {
 async fn keepalives_follow_an_interval_instead_of_each_request() {
     let seen = restore_slowly(100, 9).await;
     assert_eq!((seen.writes, seen.in_flight_max), (100, 1));
-    assert_eq!(seen.keep_alives, 5);
+    // The last keepalive checks that the lease has survived.
+    assert_eq!(seen.keep_alives, 5 + 1);
 }

@@ -9,6 +9,7 @@ use caucus_api::backup::Lease;
 use caucus_backup::RestoreTarget;
 use futures::future::BoxFuture;
 use indicatif::ProgressBar;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use crate::terminal::progress;
@@ -23,6 +24,8 @@ pub(super) struct Metered<'a> {
     total: Option<u64>,
     bytes_per_second: Option<NonZeroU64>,
     state: Mutex<State>,
+    /// The last error of a write, which also fails the requests that are waiting for their turn.
+    failure: watch::Sender<String>,
     /// Replaces the progress lines on a terminal.
     bar: ProgressBar,
 }
@@ -52,6 +55,7 @@ impl<'a> Metered<'a> {
             total,
             bytes_per_second,
             state: Mutex::new(state),
+            failure: watch::Sender::new(String::new()),
             bar: progress::transfer(total.map_or("checking", |_| "restoring"), total),
         }
     }
@@ -95,12 +99,19 @@ impl<'a> Metered<'a> {
 
 impl RestoreTarget for Metered<'_> {
     fn write(&self, entries: Bytes) -> BoxFuture<'_, Result<(), String>> {
+        let mut failure = self.failure.subscribe();
         Box::pin(async move {
             let bytes = entries.len() as u64;
             if let Some(start) = self.reserve(bytes, Instant::now()) {
-                sleep_until(start).await;
+                tokio::select! {
+                    () = sleep_until(start) => {}
+                    _ = failure.changed() => return Err(self.failure.borrow().clone()),
+                }
             }
-            self.target.write(entries).await?;
+            if let Err(error) = self.target.write(entries).await {
+                self.failure.send_replace(error.clone());
+                return Err(error);
+            }
             self.bar.inc(bytes);
             if let Some(line) = self.count(bytes, Instant::now())
                 && self.bar.is_hidden()
@@ -115,7 +126,7 @@ impl RestoreTarget for Metered<'_> {
         self.target.grant(lease)
     }
 
-    fn keep_alive(&self, leases: Vec<u64>) -> BoxFuture<'_, Result<(), String>> {
+    fn keep_alive(&self, leases: Vec<u64>) -> BoxFuture<'_, Result<Vec<u64>, String>> {
         self.target.keep_alive(leases)
     }
 }

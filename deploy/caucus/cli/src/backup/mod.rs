@@ -8,6 +8,7 @@ mod record;
 mod remote;
 mod restoration;
 mod restore;
+mod written;
 
 use std::path::PathBuf;
 

@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::{Bytes, BytesMut};
 use caucus_api::backup::{
-    Entry, FORMAT, FORMAT_HEADER, GENERATION_HEADER, Kind, Lease, MEDIA_TYPE,
+    self, Entry, FORMAT, FORMAT_HEADER, GENERATION_HEADER, GUARD_HEADER, Kind, Lease, MEDIA_TYPE,
 };
 use caucus_api::placement::TimeMark;
 use caucus_backup::{BackupSource, Contents, RestoreTarget, SourceError, SourceRequest};
@@ -19,6 +19,7 @@ use indicatif::ProgressBar;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
+use super::written::WrittenKeys;
 use crate::endpoints::{Ask, Endpoints, Error};
 use crate::kv::encoded;
 use crate::request::{get, post};
@@ -33,8 +34,8 @@ const ROUNDS: u32 = 14;
 /// A remote cluster that acts as the source of a backup or the target of a restore.
 pub struct Remote {
     endpoints: Endpoints,
-    /// The prefix of the idempotency keys, which prevent duplicate lease grants.
-    name: String,
+    /// The writes so far, if they must not replace those of other clients.
+    pub(super) written: Option<WrittenKeys>,
     /// Whether the writes are a full restore, which preserves create revisions and lease owners.
     pub(super) is_full: bool,
     /// The highest zxid that imported znodes keep; `None` gives them new zxids, except in a full restore.
@@ -46,14 +47,18 @@ pub struct Remote {
 impl Remote {
     /// Wraps the endpoints of a cluster.
     pub fn new(endpoints: Endpoints) -> Remote {
-        let name = format!("restore-{:x}", fastrand::u64(..));
         Remote {
             endpoints,
-            name,
+            written: None,
             is_full: false,
             zxids_up_to: None,
             bar: ProgressBar::hidden(),
         }
+    }
+
+    /// Makes all further writes fail instead of replacing a key that they have not written.
+    pub fn guard_writes(&mut self) {
+        self.written = Some(WrittenKeys::default());
     }
 
     /// Returns the endpoints of the cluster.
@@ -120,8 +125,38 @@ impl Remote {
         })
     }
 
+    /// Writes puts and deletes. A node may apply only a part of a guarded request.
+    async fn write_entries(&self, body: Bytes) -> Result<(), String> {
+        let Some(written) = &self.written else {
+            return self
+                .restore(body)
+                .await
+                .map(drop)
+                .map_err(|error| error.to_string());
+        };
+        let (mut body, mut entries) = (BytesMut::from(body), Vec::new());
+        while let Some(entry) = backup::take(&mut body).map_err(|error| error.to_string())? {
+            entries.push(entry);
+        }
+        while let count @ 1.. = entries.len() {
+            match self.restore(written.request(&mut entries)).await {
+                Ok(response) => written.record(&mut entries, &response),
+                Err(error) => {
+                    if error.code() == Some("exists") {
+                        written.reject(&mut entries);
+                    }
+                    return Err(error.to_string());
+                }
+            }
+            if entries.len() == count {
+                return Err(self.malformed("lists no applied entry").to_string());
+            }
+        }
+        Ok(())
+    }
+
     /// Sends backup entries to the cluster.
-    async fn restore(&self, entries: Bytes) -> Result<(), Error> {
+    async fn restore(&self, entries: Bytes) -> Result<Value, Error> {
         let query = match (self.is_full, self.zxids_up_to) {
             (true, _) => "?full=true".to_owned(),
             (false, Some(up_to)) => format!("?zxids_up_to={up_to}"),
@@ -129,9 +164,13 @@ impl Remote {
         };
         let request = Ask::new(Method::POST, format!("/v1/restore{query}"));
         let request = request.header(CONTENT_TYPE, MEDIA_TYPE);
-        let request = request.expect("the media type is a valid header value");
+        let mut request = request.expect("the media type is a valid header value");
+        if self.written.is_some() {
+            let guarded = request.header(HeaderName::from_static(GUARD_HEADER), "true");
+            request = guarded.expect("the word is a valid header value");
+        }
         let request = request.body(entries).repeatable();
-        send_with_retry(&self.endpoints, &request).await.map(drop)
+        send_with_retry(&self.endpoints, &request).await
     }
 
     async fn lease(&self, lease: Lease) -> Result<u64, Error> {
@@ -141,10 +180,11 @@ impl Remote {
             Entry::from(Kind::Lease(lease)).append(&mut entry);
             match self.restore(entry.freeze()).await {
                 Err(error) if error.code() == Some("lease_exists") => {}
-                granted => return granted.map(|()| id),
+                granted => return granted.map(|_| id),
             }
         }
-        let name = format!("{}-{id:x}", self.name);
+        // Each grant has its own idempotency key, because an expired lease is granted again.
+        let name = format!("restore-{:x}-{id:x}", fastrand::u64(..));
         let own = post(
             "/v1/leases",
             json!({ "ttl": ttl_s, "lease": format!("{id:x}") }),
@@ -219,23 +259,28 @@ impl BackupSource for Remote {
 
 impl RestoreTarget for Remote {
     fn write(&self, entries: Bytes) -> BoxFuture<'_, Result<(), String>> {
-        let written = self.restore(entries);
-        written.map_err(|error| error.to_string()).boxed()
+        self.write_entries(entries).boxed()
     }
 
     fn grant(&self, lease: Lease) -> BoxFuture<'_, Result<u64, String>> {
         self.lease(lease).map_err(|error| error.to_string()).boxed()
     }
 
-    fn keep_alive(&self, leases: Vec<u64>) -> BoxFuture<'_, Result<(), String>> {
+    fn keep_alive(&self, leases: Vec<u64>) -> BoxFuture<'_, Result<Vec<u64>, String>> {
         async move {
+            let mut expired = Vec::new();
             for some in leases.chunks(LEASES) {
                 let some: Vec<String> = some.iter().map(|lease| format!("{lease:x}")).collect();
                 let request = post("/v1/leases/keepalive", json!({ "leases": some }));
                 let done = send_with_retry(&self.endpoints, &request.repeatable()).await;
-                done.map_err(|error| error.to_string())?;
+                let done = done.map_err(|error| error.to_string())?;
+                let results = done["leases"].as_array().into_iter().flatten();
+                let ended = results.filter(|result| result["ttl"] == 0);
+                expired.extend(
+                    ended.filter_map(|it| u64::from_str_radix(it["lease"].as_str()?, 16).ok()),
+                );
             }
-            Ok(())
+            Ok(expired)
         }
         .boxed()
     }

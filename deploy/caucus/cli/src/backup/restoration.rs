@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use super::Remote;
 use super::metadata::{MetadataRestore, RETRY_AS_ROOT};
 use super::metered::Metered;
-use super::record::{RecordedRestore, RestoreProgress, with_token};
+use super::record::{RecordedRestore, RestoreProgress, abandon, with_token};
 use crate::clock::unix_ms;
 use crate::endpoints::{self, Cluster, Endpoints};
 use crate::fatal::Fatal;
@@ -50,8 +50,8 @@ pub struct Restoration<'a> {
 }
 
 impl Restoration<'_> {
-    /// Calls `write` for a dry run and then for the cluster, and returns a summary. A failed restore leaves no keys if
-    /// the cluster is still reachable.
+    /// Calls `write` for a dry run and then for the cluster, and returns a summary. A failed restore deletes the keys
+    /// that it is known to have written.
     pub async fn run(
         &self,
         cluster: &Cluster,
@@ -82,6 +82,7 @@ impl Restoration<'_> {
         let floor = self.known.map_or(0, revision_floor);
         let checked = check_target(&endpoints, floor, &prefix).await;
         checked.map_err(|error| self.refused(error))?;
+        self.warn_of_leases(&planned);
         let metadata = self
             .check_metadata(&endpoints, planned, &mut summary)
             .await?;
@@ -92,6 +93,7 @@ impl Restoration<'_> {
         let (floor, age) = self.gaps(is_full);
         let begun = send_begin(&endpoints, &json!({ "above": floor, "prefix": prefix })).await;
         summary["revisions_from"] = begun.map_err(|error| self.refused(error))?;
+        let shares_record = is_unfinished(cluster, &prefix).await;
         let recorded = RecordedRestore {
             cluster,
             prefix: &prefix,
@@ -103,15 +105,27 @@ impl Restoration<'_> {
             let (endpoints, wanted) = self.prepare(endpoints, metadata, gaps, progress).await?;
             let mut remote = Remote::new(endpoints);
             remote.is_full = is_full;
+            remote.guard_writes();
             let writing = Metered::new(&remote, Some(bytes), self.bytes_per_second);
             let Err(error) = write(&wanted, &writing).await else {
                 return Ok(());
             };
-            progress.is_clean = clear(&remote, &prefix).await;
-            Err(self.failure(&error, progress.is_clean, summary["auth_enabled"] == true))
+            let is_clean = clear(&remote, &prefix).await;
+            progress.is_clean = is_clean && !shares_record;
+            Err(self.failure(&error, is_clean, summary["auth_enabled"] == true))
         });
         written.await?;
         Ok(summary)
+    }
+
+    fn warn_of_leases(&self, planned: &Restored) {
+        let (source, leases) = (self.source, &planned.uncertain_leases);
+        if let Some(first) = leases.first() {
+            let (count, id, ttl_s) = (leases.len(), first.id, first.ttl_s);
+            notice!(
+                "warning: {source} does not determine the TTL and the owner of {count} of the leases; for example, lease {id:016x} receives a TTL of {ttl_s} s"
+            );
+        }
     }
 
     /// Checks the metadata of a full restore against the target, and adds it to the summary.
@@ -174,7 +188,7 @@ impl Restoration<'_> {
         let step = match &*self.prefix() {
             "" => "run the command again on an empty cluster".to_owned(),
             prefix => format!(
-                "delete the partial copy with `caucus kv del --prefix '{prefix}'`, and run the command again"
+                "unless other clients have written under the prefix, delete the partial copy with `caucus kv del --prefix '{prefix}'`, and run the command again"
             ),
         };
         match auth_enabled {
@@ -254,7 +268,17 @@ async fn send_begin(endpoints: &Endpoints, body: &Value) -> Result<Value, endpoi
 
 /// Deletes the keys that a failed restore has written, and returns whether that succeeded.
 async fn clear(remote: &Remote, prefix: &str) -> bool {
-    let delete = json!({ "then": [{ "delete": { "prefix": prefix } }] });
-    let delete = post("/v1/txn", delete).repeatable();
-    remote.endpoints().send(&delete).await.is_ok()
+    match &remote.written {
+        Some(written) => written.remove(remote.endpoints(), prefix).await == Some(true),
+        None => false,
+    }
+}
+
+/// Whether another run with this prefix may be unfinished. A failed run must then leave the record in place.
+async fn is_unfinished(cluster: &Cluster, prefix: &str) -> bool {
+    let Ok(listed) = abandon(cluster, prefix, true).await else {
+        return true;
+    };
+    let prefixes = listed["prefixes"].as_array();
+    prefixes.is_none_or(|prefixes| prefixes.contains(&json!(prefix)))
 }

@@ -137,7 +137,7 @@ async fn recorded(
     let next_step = match args.resume {
         Some(_) => "run the command again with the same --resume file".to_owned(),
         None => format!(
-            "delete the partial copy with `caucus kv del --prefix '{prefix}'`, and run the command again"
+            "unless other clients have written to the tree, delete the partial copy with `caucus kv del --prefix '{prefix}'`, and run the command again"
         ),
     };
     let recorded = RecordedRestore {

@@ -112,6 +112,9 @@ impl TargetTree {
                 *children.entry(parent).or_default() += 1;
             }
         }
+        if self.is_new() {
+            self.remote.guard_writes();
+        }
         let mut changed = 0;
         for node in &tree.znodes {
             let (stat, children) = (&node.stat, children[node.path.as_str()]);

@@ -1,0 +1,229 @@
+//! The keys that a restore has written, and their removal after a failure (`deploy/caucus/PROTOCOLS.md`).
+
+use std::collections::{BTreeMap, HashMap};
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::{Mutex, MutexGuard};
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use bytes::{Bytes, BytesMut};
+use caucus_api::backup::{ANY_REVISION, Entry, Kind};
+use caucus_api::znode;
+use serde_json::{Value, json};
+
+use crate::endpoints::Endpoints;
+use crate::kv::encoded;
+use crate::request::{Query, get, post};
+
+/// The keys per page of a removal. A page of the longest keys fits into one request.
+const PAGE_KEYS: usize = 250;
+/// The znodes that a client creates merely by connecting.
+const BUILT_IN: [&str; 4] = ["/", "/zookeeper", "/zookeeper/config", "/zookeeper/quota"];
+
+#[derive(Clone, Copy, Default)]
+struct KeyOwnership {
+    /// The revision of the restore's last write; 0 if it has no version of the key.
+    revision: u64,
+    /// Whether another client may have written the same contents.
+    is_shared: bool,
+    /// Whether a write has an unknown outcome.
+    is_pending: bool,
+}
+
+/// The part of a ZooKeeper tree that a removal has listed.
+#[derive(Default)]
+struct TreeOwnership {
+    has_own: bool,
+    has_others: bool,
+    revision: u64,
+}
+
+/// The writes of one restore, by the hash of the key: the keys of a cluster need not fit into one machine's memory.
+#[derive(Default)]
+pub(super) struct WrittenKeys {
+    keys: Mutex<HashMap<u64, KeyOwnership>>,
+    hasher: RandomState,
+}
+
+/// Returns the key of a put or a delete, and the revision that guards it.
+fn guard_of(entry: &mut Entry) -> Option<(&[u8], &mut u64)> {
+    match entry.kind.as_mut()? {
+        Kind::Key(item) => Some((&item.key[..], &mut item.record.as_mut()?.mod_revision)),
+        Kind::Deleted(deleted) => Some((&deleted.key[..], &mut deleted.revision)),
+        Kind::Lease(_) | Kind::End(_) | Kind::Failed(_) | Kind::Metadata(_) => None,
+    }
+}
+
+impl WrittenKeys {
+    fn keys(&self) -> MutexGuard<'_, HashMap<u64, KeyOwnership>> {
+        self.keys.lock().expect("the mutex is not poisoned")
+    }
+
+    fn update(&self, entry: &mut Entry, change: impl FnOnce(&mut KeyOwnership, &mut u64)) {
+        if let Some((key, guard)) = guard_of(entry) {
+            let hash = self.hasher.hash_one(key);
+            change(self.keys().entry(hash).or_default(), guard);
+        }
+    }
+
+    /// Returns the body of a guarded request.
+    pub(super) fn request(&self, entries: &mut [Entry]) -> Bytes {
+        let mut body = BytesMut::new();
+        for entry in entries {
+            self.update(entry, |own, guard| {
+                *guard = own.revision;
+                own.is_pending = true;
+            });
+            entry.append(&mut body);
+        }
+        body.freeze()
+    }
+
+    /// Records that a conflict has rejected a request.
+    pub(super) fn reject(&self, entries: &mut [Entry]) {
+        for entry in entries {
+            self.update(entry, |own, _| own.is_pending = false);
+        }
+    }
+
+    /// Records a response, and keeps the entries that must be sent again.
+    pub(super) fn record(&self, entries: &mut Vec<Entry>, response: &Value) {
+        let Some(applied) = response["applied"].as_array() else {
+            // A node of an earlier release has ignored the guards, and reports no revisions.
+            for mut entry in entries.drain(..) {
+                self.update(&mut entry, |own, _| own.revision = ANY_REVISION);
+            }
+            return;
+        };
+        for result in applied {
+            let index = result["index"].as_u64();
+            if let Some(entry) = index.and_then(|index| entries.get_mut(index as usize)) {
+                self.update(entry, |own, _| {
+                    own.revision = result["revision"].as_u64().unwrap_or(0);
+                    own.is_shared |= result["existed"] == true;
+                    own.is_pending = false;
+                });
+                entry.kind = None;
+            }
+        }
+        entries.retain(|entry| entry.kind.is_some());
+    }
+
+    /// Whether the restore wrote this version of a key; `None` if that is unknown.
+    fn owns(&self, key: &[u8], revision: u64) -> Option<bool> {
+        let own = self.keys().get(&self.hasher.hash_one(key)).copied();
+        let own = own.unwrap_or_default();
+        match own.revision == revision {
+            true => (!own.is_shared).then_some(true),
+            false => (!own.is_pending).then_some(false),
+        }
+    }
+
+    /// Deletes the versions that the restore has written. Returns whether none can remain, or `None` if a request fails.
+    pub(super) async fn remove(&self, endpoints: &Endpoints, prefix: &str) -> Option<bool> {
+        let prefix = encoded(prefix);
+        let path =
+            format!("/v1/kv?prefix={prefix}&keys_only=true&consistency=global&limit={PAGE_KEYS}");
+        let mut trees = BTreeMap::<Vec<u8>, TreeOwnership>::new();
+        let (mut cursor, mut is_clean) = (None::<String>, true);
+        loop {
+            let request = get(Query(path.clone()).with("cursor", cursor.as_ref()).0);
+            let page = endpoints.send_for_json(&request).await.ok()?;
+            let mut deletes = Vec::new();
+            for item in page["items"].as_array()? {
+                let key = match item["key"].as_str() {
+                    Some(key) => key.as_bytes().to_vec(),
+                    None => BASE64_STANDARD.decode(item["key64"].as_str()?).ok()?,
+                };
+                let revision = item["revision"].as_u64()?;
+                let owns = self.owns(&key, revision);
+                if let Some(root) = znode::root_of(&key) {
+                    let tree = trees.entry(root.to_vec()).or_default();
+                    tree.revision = tree.revision.max(revision);
+                    tree.has_own |= owns != Some(false);
+                    tree.has_others |= owns != Some(true) && !is_implicit(root, &key, item);
+                } else if owns == Some(true) {
+                    let key = BASE64_STANDARD.encode(key);
+                    deletes.push(json!({ "delete": { "key64": key, "if_revision": revision } }));
+                } else {
+                    is_clean &= owns.is_some();
+                }
+            }
+            is_clean &= deletes.is_empty() || delete_keys(endpoints, deletes).await?;
+            match page["cursor"].as_str() {
+                Some(next) => cursor = Some(next.to_owned()),
+                None => break,
+            }
+        }
+        for (root, tree) in trees {
+            if tree.has_own {
+                is_clean &=
+                    !tree.has_others && delete_tree(endpoints, &root, tree.revision).await?;
+            }
+        }
+        Some(is_clean)
+    }
+}
+
+/// Whether a record of a tree holds no data of a client.
+fn is_implicit(root: &[u8], key: &[u8], item: &Value) -> bool {
+    let is_built_in = |path: &&str| znode::key(root, path.as_bytes()) == key;
+    key.ends_with(b"/")
+        || znode::is_journal(key)
+        || (item["version"] == 1 && BUILT_IN.iter().any(is_built_in))
+}
+
+async fn delete_keys(endpoints: &Endpoints, deletes: Vec<Value>) -> Option<bool> {
+    let request = post("/v1/batch", json!({ "operations": deletes })).repeatable();
+    let done = endpoints.send_for_json(&request).await.ok()?;
+    let mut codes = done["results"]
+        .as_array()?
+        .iter()
+        .filter_map(|result| result["error"]["code"].as_str());
+    Some(codes.all(|code| matches!(code, "condition_failed" | "key_not_found")))
+}
+
+/// Deletes a tree that has not changed since a revision. The deletion of a part would corrupt the rest.
+async fn delete_tree(endpoints: &Endpoints, root: &[u8], revision: u64) -> Option<bool> {
+    let root = std::str::from_utf8(root).ok()?;
+    let txn = json!({
+        "if": [{ "prefix": root, "is": "<", "revision": revision + 1 }],
+        "then": [{ "delete": { "prefix": root } }],
+    });
+    let request = post("/v1/txn", txn).repeatable();
+    endpoints.send_for_json(&request).await.ok()?["succeeded"].as_bool()
+}
+
+#[cfg(test)]
+mod tests {
+    use caucus_api::shard::{Item, Record};
+
+    use super::*;
+
+    #[test]
+    fn only_acknowledged_versions_belong_to_the_restore() {
+        let put = |key: &'static str| {
+            let (key, record) = (key.into(), Some(Record::default()));
+            Entry::from(Kind::Key(Item { key, record }))
+        };
+        let (written, mut entries) = (WrittenKeys::default(), vec![put("a"), put("b"), put("c")]);
+        written.request(&mut entries);
+        let applied = json!({ "applied": [
+            { "index": 0, "revision": 5, "existed": false },
+            { "index": 2, "revision": 5, "existed": true },
+        ] });
+        written.record(&mut entries, &applied);
+        assert_eq!(entries, [put("b")]);
+        let owners = [b"a", b"b", b"c", b"d"].map(|key| written.owns(key, 5));
+        assert_eq!(owners, [Some(true), None, None, Some(false)]);
+        assert_eq!(written.owns(b"a", 6), Some(false));
+
+        // A node of an earlier release answers.
+        written.record(&mut entries, &json!({ "entries": 1 }));
+        assert!(entries.is_empty() && written.owns(b"b", 7).is_none());
+        let mut again = [put("a"), put("b"), put("d")];
+        written.request(&mut again);
+        let guards = again.map(|mut entry| *guard_of(&mut entry).unwrap().1);
+        assert_eq!(guards, [5, ANY_REVISION, 0]);
+    }
+}

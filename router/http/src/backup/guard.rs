@@ -1,0 +1,124 @@
+//! The conditional writes of a restore, and their results (`deploy/caucus/PROTOCOLS.md`).
+
+use caucus_access::Frontend;
+use caucus_api::backup::{ANY_REVISION, Kind};
+use caucus_api::range::RESPONSES;
+use caucus_api::shard::{Condition, Outcome, Write};
+use caucus_api::{OutcomeKind, WriteAction};
+use caucus_ring::Revision;
+use caucus_router::{Op, OpAnswer};
+use tokio::time::Instant;
+
+use crate::condition::unchanged;
+use crate::problem::{Code, Problem};
+
+/// An entry of a request, and the revision of its key: the expected one before the write, and the new one after it.
+#[derive(Clone, Copy)]
+pub(super) struct EntryGuard {
+    pub(super) index: usize,
+    pub(super) revision: u64,
+    /// Whether the key already had the entry's contents, from a lost attempt or from another client.
+    pub(super) existed: bool,
+}
+
+impl EntryGuard {
+    pub(super) fn new(index: usize, kind: Option<&Kind>) -> EntryGuard {
+        let revision = match kind {
+            Some(Kind::Key(item)) => item.record.as_ref().map_or(0, |record| record.mod_revision),
+            Some(Kind::Deleted(deleted)) => deleted.revision,
+            _ => ANY_REVISION,
+        };
+        EntryGuard {
+            index,
+            revision,
+            existed: false,
+        }
+    }
+
+    pub(super) fn condition(self) -> Option<Condition> {
+        let revision = (self.revision != 0).then_some(self.revision);
+        (self.revision != ANY_REVISION).then(|| unchanged(revision))
+    }
+
+    pub(super) fn at(self, revision: u64) -> EntryGuard {
+        EntryGuard { revision, ..self }
+    }
+}
+
+pub(super) fn conflict(key: &[u8]) -> Problem {
+    let key = String::from_utf8_lossy(key);
+    let why = format!("another client has written `{key}` during the restore");
+    Problem::new(Code::Exists, why)
+}
+
+pub(super) fn raced() -> Problem {
+    Problem::new(Code::Unavailable, "a restored key has just changed")
+}
+
+/// Writes the keys, and adds the applied entries to `applied`.
+pub(super) async fn write_keys(
+    frontend: &Frontend,
+    writes: Vec<(EntryGuard, Write)>,
+    applied: &mut Vec<EntryGuard>,
+    deadline: Instant,
+) -> Result<(), Problem> {
+    // The key's group must learn of a lease first, so such a write cannot be batched.
+    let (leased, plain): (Vec<_>, Vec<_>) = writes.into_iter().partition(
+        |(_, write)| matches!(&write.action, Some(WriteAction::Put(put)) if put.lease != 0),
+    );
+    let ops = Vec::from_iter(plain.iter().map(|(_, write)| Op::Write(write.clone())));
+    let answers = frontend.batch(ops, deadline).await;
+    let mut failure: Option<Problem> = None;
+    for (entry, answer) in plain.into_iter().zip(answers) {
+        let result = match answer {
+            Ok(OpAnswer::Written(done)) => resolve(frontend, entry, done.outcome, deadline).await,
+            Ok(OpAnswer::Read(_)) => Err(raced()),
+            Err(error) => Err(error.into()),
+        };
+        match result {
+            Ok(guard) => applied.push(guard),
+            // A conflict must not hide a write with an unknown outcome.
+            Err(next) => failure = failure.filter(|it| it.code != Code::Exists).or(Some(next)),
+        }
+    }
+    if let Some(problem) = failure {
+        return Err(problem);
+    }
+    // Write sequentially, because the order determines the positions in lock queues.
+    for entry in leased {
+        let done = frontend.write(entry.1.clone(), None, deadline).await?;
+        applied.push(resolve(frontend, entry, done.outcome, deadline).await?);
+    }
+    Ok(())
+}
+
+/// Decides whether a failed condition is a conflict.
+async fn resolve(
+    frontend: &Frontend,
+    (mut guard, mut write): (EntryGuard, Write),
+    mut outcome: Outcome,
+    deadline: Instant,
+) -> Result<EntryGuard, Problem> {
+    // After a delete, the restore's own version is gone, whatever the condition has found.
+    let Some(WriteAction::Put(put)) = &write.action else {
+        return Ok(guard.at(0));
+    };
+    if outcome.kind() == OutcomeKind::ConditionFailed && outcome.found_revision == 0 {
+        write.condition = Some(unchanged(None));
+        outcome = frontend.write(write.clone(), None, deadline).await?.outcome;
+    }
+    if outcome.kind() != OutcomeKind::ConditionFailed {
+        return Ok(guard.at(outcome.revision));
+    }
+    let read = frontend.get(write.key.clone(), false, Revision(0), deadline);
+    let found = read.await?.record.ok_or_else(raced)?;
+    guard.existed = true;
+    let is_equal = (&found.value, &found.content_type) == (&put.value, &put.content_type)
+        && found.lease == put.lease
+        && (found.version == put.version || put.version == 0);
+    // An empty target may have recorded responses, and keeps them.
+    match is_equal || write.key.starts_with(RESPONSES) {
+        true => Ok(guard.at(found.mod_revision)),
+        false => Err(conflict(&write.key)),
+    }
+}
