@@ -16,7 +16,7 @@ use std::sync::MutexGuard;
 use std::time::Duration;
 
 use caucus_api::health::View;
-use caucus_api::holds::{HistoryHolds, HoldCommand, HoldReport};
+use caucus_api::holds::{HistoryHolds, HoldCommand, HoldReport, RECOVERY_PAUSE_S};
 use caucus_metrics::BackgroundTask;
 use caucus_planted as planted;
 use caucus_ring::Revision;
@@ -33,8 +33,8 @@ use crate::{Error, Reason, Router};
 const LIMIT: Duration = Duration::from_secs(30);
 /// The time within which every group must respond before a compaction.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The time for which an operator can still undo the partly applied transactions of a group recovery.
-const PAUSE_AFTER_RECOVERY: Duration = Duration::from_secs(4 * 3600);
+/// A node's own pause covers the time before the catalog records the recovery, and the format levels below 13.
+const PAUSE_AFTER_RECOVERY: Duration = Duration::from_secs(RECOVERY_PAUSE_S as u64);
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const COLLECT_INTERVAL: Duration = Duration::from_secs(1);
@@ -171,14 +171,14 @@ impl Router {
         };
         let mut target = state.limit(wanted).max(state.removable);
         // The pause after a recovery keeps the history below the floor as a hold does.
-        let is_postponed = is_paused && state.removable < state.floor;
+        let is_postponed = (is_paused || state.pause.is_some()) && state.removable < state.floor;
         let is_kept = state.is_enabled && (target < hidden || is_postponed);
         let is_forced =
             (is_kept || state.is_overridden) && self.check_disks(term, deadline).await?;
         if is_forced || planted::is(planted::HOLD_IGNORED) {
             target = hidden;
         }
-        if target <= term.done || !is_forced && !self.may_compact().await {
+        if target <= term.done || !is_forced && !self.may_compact(state).await {
             return Ok(());
         }
         if state.is_enabled || self.supports_holds() {
@@ -229,9 +229,9 @@ impl Router {
         Ok(is_full)
     }
 
-    pub(crate) async fn may_compact(&self) -> bool {
+    pub(crate) async fn may_compact(&self, state: &HistoryHolds) -> bool {
         let is_paused = || self.auto_compaction().is_paused(Instant::now());
-        if is_paused() {
+        if state.pause.is_some() || is_paused() {
             return false;
         }
         if let Err(group) = self

@@ -44,16 +44,41 @@ impl Router {
     /// [`Reason::FutureRevision`] if the revision was never granted.
     pub async fn compact(&self, revision: Revision, deadline: Instant) -> Result<(), Error> {
         self.check_granted(revision, deadline).await?;
-        let removed = self.remove_history(revision, deadline).await;
-        if removed.is_ok() && self.supports_holds() {
-            let soon = deadline.min(Instant::now() + OPTIONAL_TIMEOUT);
-            let force = HoldCommand::Force(revision.0);
-            // A holder also learns of the loss when it reads or renews.
-            if let Err(error) = self.change_holds(force, soon).await {
-                tracing::warn!(%error, "failed to mark the holds that a compaction has broken");
-            }
+        if !self.supports_holds() {
+            return self.remove_history(revision, deadline).await;
         }
-        removed
+        let before = self.call_holds(None, deadline).await?.0;
+        if !before.is_enabled || revision.0 <= before.removable {
+            return self.remove_unheld(revision, deadline).await;
+        }
+        // The catalog marks the broken holds before any group loses their history.
+        self.change_holds(HoldCommand::Force(revision.0), deadline)
+            .await?;
+        let Err(error) = self.remove_history(revision, deadline).await else {
+            return Ok(());
+        };
+        // The collector now works towards the same revision, so it can overtake this request or complete it.
+        match error.reason {
+            Reason::Compacted { revision: reached } if reached == revision.0 => Ok(()),
+            Reason::Compacted { .. } => Err(error),
+            _ => Err(Error {
+                outcome: Outcome::Unknown,
+                ..error
+            }),
+        }
+    }
+
+    /// Discards history that no hold can keep, and then informs the catalog.
+    async fn remove_unheld(&self, revision: Revision, deadline: Instant) -> Result<(), Error> {
+        self.remove_history(revision, deadline).await?;
+        let soon = deadline.min(Instant::now() + OPTIONAL_TIMEOUT);
+        if let Err(error) = self
+            .change_holds(HoldCommand::Force(revision.0), soon)
+            .await
+        {
+            tracing::warn!(%error, "failed to record a compaction in the catalog");
+        }
+        Ok(())
     }
 
     /// Makes the history below a revision unreadable for clients, and fails like [`compact`](Self::compact) if it already

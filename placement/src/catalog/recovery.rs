@@ -48,6 +48,9 @@ impl Catalog {
         for survivor in &recovery.survivors {
             reduce(cluster, survivor, ReplicaId(recovery.next_replica));
         }
+        if cluster.pending.supports(FormatLevel::Release0_5) {
+            cluster.holds.start_pause();
+        }
         plan::prune(cluster);
         super::plan_history::settle(cluster);
         let accounts = AccountsDelta::decode(recovery.accounts.clone()).map_err(invalid)?;

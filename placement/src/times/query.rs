@@ -1,6 +1,7 @@
 //! Selects time marks from the table and from the leader's pending marks.
 
 use caucus_api::placement::{TimeMark, TimesQuery};
+use caucus_api::times::backward_step;
 
 use super::table::{TimeTable, follow};
 
@@ -36,6 +37,8 @@ pub(crate) fn select(
                 .find_map(|(older, _)| older.last()),
         );
         marks.extend(newer(&has_ended).next());
+        let all = slices.iter().copied().flatten().copied();
+        marks.extend(backward_step(all, second).into_iter().flatten());
     }
     marks.sort_unstable_by_key(|mark| mark.revision);
     marks.dedup();

@@ -6,14 +6,13 @@
 use std::collections::VecDeque;
 
 use caucus_api::placement::TimeMark;
+use caucus_api::times::CLOCK_SET_S;
 
 /// The resolution in seconds and the capacity of each tier, newest first. Under continuous writes, the tiers span 2
 /// days, 30 days and 2 years.
 const TIERS: [(u64, usize); 3] = [(1, 172_800), (60, 43_200), (3600, 17_520)];
 /// If the leader's clock is this far behind the newest mark, the marks ahead of the clock count as wrong.
 const REWIND_AFTER_S: u64 = 86_400;
-/// The start of 2020. An earlier time comes from a clock that has not been set, and never overrides a mark.
-const CLOCK_SET_S: u64 = 1_577_836_800;
 
 /// A change to the stored records of the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

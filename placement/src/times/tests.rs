@@ -148,6 +148,31 @@ fn queries_include_pending_marks() {
 }
 
 #[test]
+fn a_query_reveals_the_marks_that_contradict_its_second() {
+    let check = |back_to: u64, second: u64| {
+        let ahead = [(1, 0), (2, 5), (3, 900), (4, 901), (5, 902)];
+        let mut table = table(&ahead.map(|(revision, at)| (revision, START + at)));
+        table.append(exact(8, back_to));
+        let query = TimesQuery {
+            second: Some(START + second),
+            ..TimesQuery::default()
+        };
+        caucus_api::times::check_second(&select(&table, Vec::new(), &query), START + second)
+    };
+    let corrected = START + 20;
+    assert_eq!(check(corrected, 4), Ok(true));
+    assert_eq!(check(corrected, 19), Ok(false));
+    let error = check(corrected, 20).unwrap_err().to_string();
+    assert!(
+        error.contains("revision 2, or a revision from 5 to 8"),
+        "{error}"
+    );
+    assert!(check(corrected, 902).is_err());
+    assert_eq!(check(corrected, 903), Ok(true));
+    assert_eq!(check(7, 20), Ok(true), "an unset clock contradicts nothing");
+}
+
+#[test]
 fn pending_marks_are_bounded() {
     let pending = PendingMarks::new(|| 0);
     (1..=5000).for_each(|second| pending.granted_at(second, START + second));

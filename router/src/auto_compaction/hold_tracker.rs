@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use caucus_api::holds::{HistoryHold, HistoryHolds, HoldCheckpoint, HoldEvent};
+use caucus_api::holds::{HistoryHolds, HoldCheckpoint, HoldEvent};
 use tokio::time::Instant;
 
 /// The part of a TTL that a change of leader can add.
@@ -15,7 +15,7 @@ const CHECKPOINT_EVERY_S: u32 = 60;
 #[derive(Default)]
 pub(crate) struct HoldTracker {
     seen: Option<HistoryHolds>,
-    /// The end of each hold, by its serial number.
+    /// The end of each hold and of the pause, by its serial number.
     ends: BTreeMap<u64, Instant>,
 }
 
@@ -31,20 +31,20 @@ impl HoldTracker {
             intact
         });
         let events = self.changes(&before, state, now);
-        let end = |hold: &HistoryHold| {
+        let end = |hold: HoldCheckpoint| {
             let end = self.ends.get(&hold.serial).copied();
             (
                 hold.serial,
                 end.unwrap_or(now + Duration::from_secs(hold.remaining_s.into())),
             )
         };
-        self.ends = state.holds.iter().map(end).collect();
+        self.ends = state.timers().map(end).collect();
         events
     }
 
     /// Returns the checkpoints that are due.
     pub(crate) fn checkpoints(&self, now: Instant) -> Vec<HoldCheckpoint> {
-        let holds = self.seen.iter().flat_map(|state| &state.holds);
+        let holds = self.seen.iter().flat_map(|state| state.timers());
         let due = holds.filter_map(|hold| {
             let rest = self.ends.get(&hold.serial)?.saturating_duration_since(now);
             let (serial, remaining_s) = (hold.serial, rest.as_secs_f64().ceil() as u32);
@@ -151,5 +151,20 @@ mod tests {
     fn a_hold_expires_after_its_ttl_despite_leader_changes() {
         assert_eq!(expiry(10_000), (1000, 17));
         assert_eq!(expiry(100), (1640, 17));
+    }
+
+    #[test]
+    fn a_new_leader_continues_the_pause_after_a_recovery() {
+        let (mut state, start) = (HistoryHolds::default(), Instant::now());
+        state.start_pause();
+        for _ in 0..4 {
+            assert_eq!(state.apply(&HoldCommand::Remove(9)), Ok(false));
+            let mut tracker = HoldTracker::default();
+            assert_eq!(tracker.observe(&state, start), []);
+            for checkpoint in tracker.checkpoints(start + Duration::from_secs(3600)) {
+                state.apply(&HoldCommand::Checkpoint(checkpoint)).unwrap();
+            }
+        }
+        assert_eq!(state.apply(&HoldCommand::Remove(9)), Ok(true));
     }
 }

@@ -57,7 +57,7 @@ impl Router {
         let lacks_removal = removed.iter().any(|it| *it < due.removed);
         let lowest_floor = floors.into_iter().fold(holds.floor, u64::min);
         let lacks_floor = due.floor > due.removed.max(lowest_floor);
-        if !(lacks_removal || lacks_floor) || !self.may_compact().await {
+        if !(lacks_removal || lacks_floor) || !self.may_compact(holds).await {
             return Ok(());
         }
         if lacks_removal {

@@ -145,3 +145,17 @@ fn lost_voters_are_removed_only_if_no_node_can_replace_them() {
     assert_eq!(catalog.node(NodeId(1)), None);
     assert_eq!(catalog.placement().unwrap().replicas.len(), 2);
 }
+
+#[test]
+fn a_recovery_stores_the_pause_of_compaction_from_level_13() {
+    for (level, removable) in [(12, 9), (13, 0)] {
+        let mut catalog = grouped();
+        apply(&mut catalog, Command::RaiseLevel(level));
+        let command = Command::Recover(recovery(&catalog, 1, 6));
+        assert!(apply(&mut catalog, command).answer.is_ok());
+        let mut catalog = Catalog::decode(&catalog.encode(), Revision(0)).unwrap();
+        let remove = caucus_api::holds::HoldCommand::Remove(9);
+        apply(&mut catalog, Command::Holds(remove));
+        assert_eq!(catalog.holds().unwrap().removable, removable);
+    }
+}

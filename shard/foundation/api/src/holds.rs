@@ -15,6 +15,8 @@ pub const HOLD_NAME_BYTES_MAX: usize = 255;
 pub const HOLD_TTL_S_MAX: u32 = 30 * 86_400;
 /// The name of the hold of scheduled backups.
 pub const BACKUP_HOLD: &str = "scheduled-backups";
+/// The time for which an operator can still undo the partly applied transactions of a group recovery.
+pub const RECOVERY_PAUSE_S: u32 = 4 * 3600;
 
 /// The holds of a cluster, and the revisions that bound its history.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -36,6 +38,9 @@ pub struct HistoryHolds {
     pub holds: Vec<HistoryHold>,
     #[prost(uint64, tag = "6")]
     last_serial: u64,
+    /// The rest of the pause of automatic compaction after a group recovery, from format level 13. It ages like a hold.
+    #[prost(message, optional, tag = "7")]
+    pub pause: Option<HoldCheckpoint>,
 }
 
 /// Keeps the state at a revision, and all later changes.
@@ -112,7 +117,7 @@ pub enum HoldCommand {
     /// Records that all groups enforce this floor.
     #[prost(uint64, tag = "5")]
     RaiseFloor(u64),
-    /// Authorizes the removal of history up to this revision, as far as the holds allow.
+    /// Authorizes the removal of history up to this revision, as far as the holds and the pause allow.
     #[prost(uint64, tag = "6")]
     Remove(u64),
     /// Like `Remove`, but breaks the holds that are in the way.
@@ -173,6 +178,24 @@ impl HistoryHolds {
         intact.map(|hold| hold.revision).fold(wanted, u64::min)
     }
 
+    /// Starts or restarts the pause after a group recovery.
+    pub fn start_pause(&mut self) {
+        self.last_serial += 1;
+        self.pause = Some(HoldCheckpoint {
+            serial: self.last_serial,
+            remaining_s: RECOVERY_PAUSE_S,
+        });
+    }
+
+    /// Returns the last checkpoints of the holds and of the pause.
+    pub fn timers(&self) -> impl Iterator<Item = HoldCheckpoint> {
+        let holds = self.holds.iter().map(|hold| HoldCheckpoint {
+            serial: hold.serial,
+            remaining_s: hold.remaining_s,
+        });
+        holds.chain(self.pause)
+    }
+
     /// Applies a command, and returns whether the state has changed.
     ///
     /// # Errors
@@ -188,13 +211,9 @@ impl HistoryHolds {
             }
             HoldCommand::Take(new) => self.take(new)?,
             HoldCommand::Release(name) => self.holds.retain(|hold| hold.name != *name),
-            HoldCommand::Checkpoint(checkpoint) => self.holds.retain_mut(|hold| {
-                if hold.serial == checkpoint.serial {
-                    hold.remaining_s = hold.remaining_s.min(checkpoint.remaining_s);
-                }
-                hold.remaining_s > 0
-            }),
+            HoldCommand::Checkpoint(checkpoint) => self.age(*checkpoint),
             HoldCommand::RaiseFloor(floor) => self.floor = self.floor.max(*floor),
+            HoldCommand::Remove(_) if self.pause.is_some() => {}
             HoldCommand::Remove(wanted) => self.removable = self.removable.max(self.limit(*wanted)),
             HoldCommand::Force(revision) => {
                 self.removable = self.removable.max(*revision);
@@ -211,6 +230,19 @@ impl HistoryHolds {
             "a removal must not pass an intact hold (protocols.md §20)"
         );
         Ok(*self != before)
+    }
+
+    fn age(&mut self, checkpoint: HoldCheckpoint) {
+        let remains = |serial: u64, remaining_s: &mut u32| {
+            if serial == checkpoint.serial {
+                *remaining_s = checkpoint.remaining_s.min(*remaining_s);
+            }
+            *remaining_s > 0
+        };
+        self.holds
+            .retain_mut(|it| remains(it.serial, &mut it.remaining_s));
+        self.pause
+            .take_if(|it| !remains(it.serial, &mut it.remaining_s));
     }
 
     fn take(&mut self, new: &NewHold) -> Result<(), HoldRefusal> {

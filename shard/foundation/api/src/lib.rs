@@ -47,6 +47,7 @@ pub mod range;
 pub mod recovery;
 pub mod scan_cost;
 pub mod standby;
+pub mod times;
 pub mod txn;
 pub mod znode;
 

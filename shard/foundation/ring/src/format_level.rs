@@ -56,6 +56,7 @@ pub enum FormatLevel {
     ///   secret depends on its tree. A sequential create with the path `/` waits for locks on the new child.
     /// - Connections: nodes report the limits that they have reached.
     /// - Activity: nodes exchange the usage of their users.
+    /// - History: the catalog stores the pause of compaction after a group recovery.
     Release0_5 = 13,
 }
 
