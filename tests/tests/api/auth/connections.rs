@@ -3,6 +3,8 @@
 use std::io::{self, Read as _};
 use std::net::TcpStream;
 
+use caucus_etcd::etcdserverpb::RangeRequest;
+use caucus_etcd::etcdserverpb::kv_client::KvClient;
 use caucus_tests::http::{Client, HttpResponse};
 use caucus_tests::metrics::Scrape;
 use caucus_tests::ports::zookeeper_address;
@@ -13,6 +15,8 @@ use caucus_zookeeper::client::Client as ZkClient;
 use caucus_zookeeper::{Auth, Request};
 use serde_json::Value;
 use tokio::runtime::{Builder, Runtime};
+use tonic::Code;
+use tonic::transport::Endpoint;
 
 use super::{enable_auth, request_as};
 
@@ -86,11 +90,8 @@ fn a_full_port_serves_its_users_and_admits_probes_and_administrators() {
         );
         status.text().contains("`http.connections_max` (4)")
     });
-    assert!(
-        cluster
-            .log_output(1)
-            .contains("has reached its connection limit")
-    );
+    let warning = "has reached its connection limit";
+    wait_until(warning, LIMIT, || cluster.log_output(1).contains(warning));
 }
 
 #[test]
@@ -122,4 +123,21 @@ fn without_authentication_idle_connections_evict_no_client() {
     let resuming = ZkClient::resume(&zookeeper, 40_000, Some((session.session(), 0)));
     let mut resumed = runtime.block_on(resuming).unwrap();
     runtime.block_on(resumed.call(Request::WhoAmI)).unwrap();
+    grpc_is_unavailable_until_clients_leave(&runtime, &address, clients);
+}
+
+fn grpc_is_unavailable_until_clients_leave(runtime: &Runtime, address: &str, clients: [Client; 2]) {
+    let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
+    let mut kv = KvClient::new(runtime.block_on(endpoint.connect()).unwrap());
+    let get = RangeRequest {
+        key: "/app/a".into(),
+        ..RangeRequest::default()
+    };
+    let refusal = runtime.block_on(kv.range(get.clone())).unwrap_err();
+    assert_eq!(refusal.code(), Code::Unavailable);
+    assert!(refusal.message().contains("2 connections"), "{refusal}");
+    drop(clients);
+    wait_until("the refused client to be served", LIMIT, || {
+        runtime.block_on(kv.range(get.clone())).is_ok()
+    });
 }
