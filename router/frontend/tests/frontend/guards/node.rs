@@ -238,7 +238,7 @@ impl GuardedNode {
         }
     }
 
-    /// Returns a user's new lines. Simulated time stands still until the log has written them.
+    /// Returns a user's new lines. Simulated time is paused until the log has written them.
     pub(super) async fn audit_lines(&self, user: &str) -> Vec<Value> {
         sleep(TICK).await;
         let text: Vec<u8> = self.audit.try_iter().flatten().collect();
