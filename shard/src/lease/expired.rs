@@ -97,14 +97,13 @@ impl Lessor {
     async fn end_alone(&self, term: u64, lease: LeaseToEnd) {
         let (mut again, mut limit) = (RETRY_DELAY, STEP_WAIT);
         while self.with(term, |_| ()).is_some() {
-            let Ok(permit) = self.single_permits.acquire().await else {
-                return;
+            let groups = self.groups_of(lease);
+            let permit = match self.outages.admit(&self.single_permits, groups).await {
+                Ok(Some(permit)) => permit,
+                Ok(None) => continue,
+                // The semaphore is closed.
+                Err(_) => return,
             };
-            if let Some(outage) = self.outages.overdue(&self.groups_of(lease)) {
-                drop(permit);
-                outage.cancelled().await;
-                continue;
-            }
             let leases = [lease];
             let mut ending = pin!(self.end(term, &leases, Instant::now() + limit));
             let early = timeout(BATCH_TIMEOUT, &mut ending).await;
@@ -145,8 +144,9 @@ impl Lessor {
         for group in self.groups_of(lease) {
             let (txns, deadline) = (self.txns.clone(), Instant::now() + SINGLE_TIMEOUT_MAX);
             self.outages.start(group, async move {
-                // Only the duration matters. The attempts report the failures.
-                _ = txns.run_txn_in(group, all(Vec::new()), deadline).await;
+                // The attempts report the failures.
+                let done = txns.run_txn_in(group, all(Vec::new()), deadline).await;
+                done.is_ok()
             });
         }
     }
