@@ -29,6 +29,8 @@ pub(crate) struct Settle {
     kept: bool,
     /// Whether a leader that has lost an entry in flight stops reporting aborts for the queries of that term.
     withholds: bool,
+    /// Whether a deposed driver sends Abort only if it has not proposed its entry.
+    aborts_only_unproposed: bool,
 }
 
 const CORRECT: Settle = Settle {
@@ -40,6 +42,7 @@ const CORRECT: Settle = Settle {
     confirmed: true,
     kept: true,
     withholds: true,
+    aborts_only_unproposed: true,
 };
 
 /// The state of the leader's driver for an attempt.
@@ -84,6 +87,8 @@ pub(crate) enum Action {
     Begin { attempt: usize },
     Propose { attempt: usize },
     GiveUp { attempt: usize },
+    DriverAborts { attempt: usize },
+    DeposedDriverAborts { committed: u8 },
     Apply { attempt: usize },
     LeaderChange { committed: u8 },
     DeposedLeaderReportsAborted { committed: u8 },
@@ -153,6 +158,16 @@ impl Settle {
         }
     }
 
+    /// A driver that has not proposed may send Abort in any term, even while the next leader lags.
+    fn aborting(&self, s: &State, out: &mut Vec<(Action, State)>) {
+        for attempt in (0..ATTEMPTS).filter(|it| s.drivers[*it] == SettleDriverState::Preparing) {
+            let mut n = *s;
+            n.drivers[attempt] = SettleDriverState::Finished;
+            n.aborted |= 1 << self.name(attempt);
+            out.push((Action::DriverAborts { attempt }, n));
+        }
+    }
+
     fn log(&self, s: &State, out: &mut Vec<(Action, State)>) {
         for attempt in (0..ATTEMPTS).filter(|attempt| s.queue[*attempt]) {
             let mut n = *s;
@@ -172,12 +187,17 @@ impl Settle {
             n.queue = [false; ATTEMPTS];
             n.unread = committed;
             for driver in &mut n.drivers {
-                // A driver that has not proposed yet does not notice the change, and continues.
+                // A driver that has not proposed yet continues until it notices the change.
                 if *driver == SettleDriverState::Proposed {
                     *driver = SettleDriverState::Finished;
                 }
             }
             out.push((Action::LeaderChange { committed }, n));
+            for attempt in (0..ATTEMPTS).filter(|it| s.queue[*it] && !self.aborts_only_unproposed) {
+                let mut aborted = n;
+                aborted.aborted |= 1 << self.name(attempt);
+                out.push((Action::DeposedDriverAborts { committed }, aborted));
+            }
             // The old leader serves a query that it confirmed before the change, when its driver has already finished.
             // Without a lost entry, that response equals one from before the change.
             let is_lost = (0..ATTEMPTS).any(|it| s.queue[it] && self.name(it) == s.locked);
@@ -258,6 +278,7 @@ impl TransitionSystem for Settle {
             self.driving(s, out);
             self.log(s, out);
         }
+        self.aborting(s, out);
         self.participant(s, out);
         if s.recorded != 0 && (s.done == s.recorded || !self.kept) {
             let mut n = *s;
@@ -286,6 +307,7 @@ pub(crate) fn cases() -> Vec<ModelCase> {
         "R wrong: a driver proposes in a later term": Fails("without a prepared participant"), CORRECT, of_term = false;
         "R wrong: a lagging leader reports no record": Fails("aborts a committed transaction"), CORRECT, confirmed = false;
         "R wrong: a leader reports no record after it has lost the entry": Fails("aborts a committed transaction"), CORRECT, withholds = false;
+        "R wrong: a deposed driver aborts after its proposal": Fails("aborts a committed transaction"), CORRECT, aborts_only_unproposed = false;
         "R wrong: record removed before the acknowledgement": Fails("aborts a committed transaction"), CORRECT, kept = false;
     }
 }
