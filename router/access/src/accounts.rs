@@ -219,8 +219,9 @@ impl Frontend {
             .await
     }
 
-    /// Hashes a password for storage.
-    pub async fn hash(&self, password: String) -> Result<String, Error> {
+    /// Hashes a password for storage. Requires the `admin` privilege, because logins share the queue of hashes.
+    pub async fn hash(&self, password: String, deadline: Instant) -> Result<String, Error> {
+        self.require(ClusterPrivilege::Admin, deadline).await?;
         if password.len() > PASSWORD_BYTES_MAX {
             let why = format!("the password is longer than {PASSWORD_BYTES_MAX} bytes");
             return Err(not_applied(Reason::Invalid(why)));

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use crate::alarms::StoreEffect;
 use crate::audit::{self, PendingAuditLine, audited};
-use crate::{AuthAction, Frontend, StepCharge, Upkeep, not_applied};
+use crate::{AuthAction, Frontend, StepCharge, StepDemand, Upkeep, not_applied};
 
 /// The effect of a forwarded request, in the terms of this cluster.
 #[derive(Debug)]
@@ -27,8 +27,10 @@ pub enum ForwardedAction {
     Renew(u64),
     /// Revokes a lease.
     Revoke(u64),
-    /// Reads the state of leases.
-    ShowLeases,
+    /// Reads the state of one lease.
+    ShowLease,
+    /// Lists all leases.
+    ListLeases,
 }
 
 /// An admitted request. Without a call of [`finish`](Self::finish), the audit log records an unknown result.
@@ -122,7 +124,12 @@ impl Frontend {
                 permit.leases.insert(*id);
                 self.draft("revoke_lease", || id.to_string().into())
             }
-            ForwardedAction::ShowLeases => {
+            ForwardedAction::ListLeases => {
+                let entered = self.enter_step(AuthAction::SignedIn, StepDemand::Scan, deadline);
+                permit.charge = entered.await?;
+                None
+            }
+            ForwardedAction::ShowLease => {
                 self.enter(AuthAction::SignedIn, deadline).await?;
                 None
             }

@@ -44,14 +44,19 @@ impl EtcdServices {
     }
 
     /// Hashes the password of a request. `supplied_hash` is its `hashedPassword`, which etcd uses if `password` is empty.
-    async fn hashed(&self, password: &str, supplied_hash: &str) -> Result<String, Status> {
+    async fn hashed(
+        &self,
+        password: &str,
+        supplied_hash: &str,
+        deadline: Instant,
+    ) -> Result<String, Status> {
         if password.is_empty() && !supplied_hash.is_empty() {
             return Err(Status::invalid_argument(
                 "caucus: hashedPassword is not supported; send the password itself",
             ));
         }
         self.frontend
-            .hash(password.to_owned())
+            .hash(password.to_owned(), deadline)
             .await
             .map_err(refused)
     }
@@ -129,7 +134,7 @@ answers! {
         let has_none = req.options.is_some_and(|options| options.no_password);
         let password = match has_none {
             true => String::new(),
-            false => etcd.hashed(&req.password, &req.hashed_password).await?,
+            false => etcd.hashed(&req.password, &req.hashed_password, deadline).await?,
         };
         let header = etcd.change(Change::AddUser(NewUser { name, password }), deadline).await?;
         Ok(pb::AuthUserAddResponse { header })
@@ -150,7 +155,7 @@ answers! {
     });
     user_change_password(AuthUserChangePasswordRequest) -> AuthUserChangePasswordResponse:
         |etcd, req, deadline| Box::pin(async move {
-            let password = etcd.hashed(&req.password, &req.hashed_password).await?;
+            let password = etcd.hashed(&req.password, &req.hashed_password, deadline).await?;
             let change = Change::SetPassword(NewUser { name: req.name, password });
             let header = etcd.change(change, deadline).await?;
             Ok(pb::AuthUserChangePasswordResponse { header })

@@ -237,7 +237,7 @@ async fn set_user(call: HttpCall<'_>, name: &str) -> Result<Answer, Problem> {
         return Err(Problem::new(Code::RoleNotFound, why));
     }
     let password = match wanted.password {
-        Some(password) => Some(frontend.hash(password).await?),
+        Some(password) => Some(frontend.hash(password, deadline).await?),
         None => None,
     };
     let changed = Change::SetUser(UserSpec {

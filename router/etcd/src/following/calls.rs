@@ -120,8 +120,8 @@ forwarded_calls! {
     pb::LeaseGrantRequest: |_| CallClass::Write, ForwardedAction::Grant;
     pb::LeaseRevokeRequest: |it| CallClass::Write, ForwardedAction::Revoke(it.id as u64);
     pb::LeaseKeepAliveRequest: |it| CallClass::Idempotent, ForwardedAction::Renew(it.id as u64);
-    pb::LeaseTimeToLiveRequest: |_| CallClass::Idempotent, ForwardedAction::ShowLeases;
-    pb::LeaseLeasesRequest: |_| CallClass::Idempotent, ForwardedAction::ShowLeases;
+    pb::LeaseTimeToLiveRequest: |_| CallClass::Idempotent, ForwardedAction::ShowLease;
+    pb::LeaseLeasesRequest: |_| CallClass::Idempotent, ForwardedAction::ListLeases;
     lock::LockRequest: |it| CallClass::Idempotent, enqueue(&it.name, it.lease);
     lock::UnlockRequest: |it| CallClass::Write, keys("delete", TxnBuilder::new().remove(&it.key));
     election::CampaignRequest: |it| CallClass::Idempotent, enqueue(&it.name, it.lease);

@@ -2,6 +2,8 @@
 
 use caucus_access::{CombinedTxn, ForwardedAction};
 use caucus_api::txn::TxnBuilder;
+use caucus_router::Reason;
+use futures::FutureExt as _;
 use serde_json::json;
 
 use super::node::{GuardedNode, deadline};
@@ -13,6 +15,26 @@ async fn denials_stop_at_the_rate_limit_and_stay_in_the_audit_log() {
     let result = node.send(&user, "GET /v1/kv//a").await;
     assert!(result.text.contains("limit_reached"), "{}", result.text);
     assert_eq!(result.lines[0]["result"], "denied");
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_an_administrator_can_hash_a_password() {
+    let mut node = GuardedNode::start().await;
+    let name = node.user("bare", &[]).await;
+    let user = node.handle(&name).await;
+    let error = user.hash("two".to_owned(), deadline()).await.unwrap_err();
+    assert!(matches!(error.reason, Reason::Denied(_)), "{error:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_forwarded_listing_of_leases_is_a_scan() {
+    let mut node = GuardedNode::start().await;
+    let name = node.user("bare", &["expensive"]).await;
+    let user = node.handle(&name).await;
+    let one = user.admit_forwarded(ForwardedAction::ShowLease, deadline());
+    assert!(one.await.is_ok());
+    let all = user.admit_forwarded(ForwardedAction::ListLeases, deadline());
+    assert!(all.now_or_never().is_none());
 }
 
 #[tokio::test(start_paused = true)]
