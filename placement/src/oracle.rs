@@ -116,7 +116,7 @@ impl OracleShared {
         let granted = match wanted {
             OracleRequest::Block(count) => {
                 let block = grants.grant(count)?;
-                self.marks.granted(block.first + u64::from(count) - 1);
+                self.marks.granted(block.first - 1 + u64::from(count));
                 self.meters.granted.increment(count.into());
                 self.meters.grants.increment(1);
                 Granted::Block(block)

@@ -118,9 +118,10 @@ fn adopt(cluster: &mut CatalogCluster, map: &ClusterMap, recovery: &CatalogRecov
     let changes = pending.replicas.values().map(|change| change.number);
     let change = changes.chain(pending.moves.keys().copied()).max();
     cluster.next_change = cluster.next_change.max(change.unwrap_or(0)) + NUMBERS_SKIPPED;
-    cluster.next_replica.0 = cluster.next_replica.max(pending.next_replica).0 + NUMBERS_SKIPPED;
+    let next_replica = cluster.next_replica.max(pending.next_replica);
+    cluster.next_replica.0 = next_replica.0.saturating_add(NUMBERS_SKIPPED);
     cluster.next_group = cluster.next_group.max(pending.next_group);
-    cluster.next_node.0 += NODE_IDS_SKIPPED;
+    cluster.next_node.0 = cluster.next_node.0.saturating_add(NODE_IDS_SKIPPED);
 }
 
 fn mark_lost(cluster: &mut CatalogCluster, node: NodeId) {

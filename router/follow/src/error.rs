@@ -1,5 +1,7 @@
 //! The errors of follower mode.
 
+use caucus_api::source::BadSourceData;
+
 use crate::SourceError;
 
 /// The reason why a request or a step of the driver has failed.
@@ -31,6 +33,12 @@ pub enum FollowError {
 impl From<caucus_router::Error> for FollowError {
     fn from(error: caucus_router::Error) -> FollowError {
         FollowError::Unavailable(error.to_string())
+    }
+}
+
+impl From<BadSourceData> for FollowError {
+    fn from(error: BadSourceData) -> FollowError {
+        SourceError::Unavailable(error.to_string()).into()
     }
 }
 

@@ -229,7 +229,9 @@ impl Follower {
         Ticket {
             follower: self.id(),
             attempt: state.attempt,
-            promotions: state.promotions + u64::from(!state.phase().accepts_writes()),
+            promotions: state
+                .promotions
+                .saturating_add(u64::from(!state.phase().accepts_writes())),
             diverged_at: state.diverged_at,
             source_id: state.source_id.clone(),
             addresses: routers.map(|node| node.client_address.clone()).collect(),

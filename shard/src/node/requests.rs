@@ -101,7 +101,7 @@ fn invalid(why: &str) -> Failure {
 }
 
 fn check_key(key: &[u8]) -> Result<(), Failure> {
-    match key.is_empty() || key.len() > limits::KEY_BYTES_MAX {
+    match !limits::is_valid_key(key) {
         true => Err(Failure::Invalid(format!(
             "a key must be 1 to {} bytes long",
             limits::KEY_BYTES_MAX
@@ -111,7 +111,7 @@ fn check_key(key: &[u8]) -> Result<(), Failure> {
 }
 
 fn check_put(put: &Put) -> Result<(), Failure> {
-    match put.value.len() > limits::VALUE_BYTES_MAX {
+    match !limits::is_valid_put(put) {
         true => Err(Failure::Invalid(format!(
             "a value must be at most {} bytes long",
             limits::VALUE_BYTES_MAX
@@ -129,11 +129,7 @@ fn check_space(space: SpaceState, rejected_from: SpaceState) -> Result<(), Failu
 }
 
 fn check_txn(tree: &Txn, space: SpaceState) -> Result<WriteKeys, Failure> {
-    let checked = txn::check(
-        tree,
-        |key| check_key(key).is_ok(),
-        |put| check_put(put).is_ok(),
-    );
+    let checked = txn::check(tree, limits::is_valid_key, limits::is_valid_put);
     let has_puts = checked.map_err(Failure::Invalid)?;
     match has_puts {
         true => check_space(space, SpaceState::Low)?,

@@ -108,7 +108,7 @@ impl Directories {
 fn is_small(known: &Directory) -> bool {
     let bytes = known
         .iter()
-        .map(|(key, record)| key.len() + record.value.len());
+        .map(|(key, record)| key.len() + record.value.len() + record::attribute_bytes(record));
     known.len() <= KEYS_MAX && bytes.sum::<usize>() <= BYTES_MAX
 }
 

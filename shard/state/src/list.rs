@@ -7,6 +7,7 @@ use bytes::Bytes;
 use caucus_api::arrange::record_passes;
 use caucus_api::limits::{PAGE_BYTES_MAX, PAGE_KEYS_MAX};
 use caucus_api::shard::{Item, List, Listed};
+use caucus_api::znode;
 
 use super::budget::{Budget, Interrupted};
 use crate::range_scan::{FirstKeys, KeyRange, RangeScan};
@@ -97,7 +98,7 @@ fn select(
             if stored.is_separate() {
                 budget.spend(value_bytes)?;
             }
-            bytes += key.len() + value_bytes;
+            bytes += (key.len() + value_bytes).max(znode::metadata_charge(&stored.record));
             page.push((key, Some(stored)));
         }
     }

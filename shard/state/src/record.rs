@@ -248,6 +248,11 @@ pub fn decode(bytes: Bytes) -> Result<Record, caucus_engine::Error> {
     Record::decode(bytes).map_err(|_| corrupt("a record"))
 }
 
+/// Returns the memory of a record's variable-size fields other than its value.
+pub(super) fn attribute_bytes(record: &Record) -> usize {
+    record.content_type.len() + znode::metadata_bytes(record)
+}
+
 /// Returns the contribution of one live record to its vnode's hash.
 pub fn hash(key: &[u8], record: &[u8]) -> u128 {
     // Copying a small record costs less than setting up a streaming hasher.

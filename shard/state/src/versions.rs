@@ -15,6 +15,7 @@ use std::ops::Range;
 
 use caucus_api::limits::PAGE_BYTES_MAX;
 use caucus_api::shard::{KeyChange, Record};
+use caucus_api::znode::metadata_charge;
 use caucus_engine::{Direction, Error, Reader, Space, keys};
 use caucus_ring::Vnode;
 
@@ -131,7 +132,9 @@ pub fn changes(
     // Returns whether the page is full.
     let mut add = |stored: Option<StoredRecord>, revision: u64| {
         if revision < below {
-            bytes += stored.as_ref().map_or(0, StoredRecord::value_bytes);
+            bytes += stored
+                .as_ref()
+                .map_or(0, |it| it.value_bytes().max(metadata_charge(&it.record)));
             more = changes.len() >= limit || (bytes > PAGE_BYTES_MAX && !changes.is_empty());
             if !more {
                 let record = stored.map(|stored| stored.load(reader, storage, key));

@@ -286,6 +286,8 @@ bugs! {
 
     /// `getChildren` repeats a child that has children, if a sibling such as `a-b` sorts between the keys `a` and `a/`.
     CHILD_LISTED_TWICE = "child-listed-twice", breaks [7], seen by ["replay"];
+    /// `setData` overflows the version of a restored record, which stops every replica.
+    ZNODE_VERSION_OVERFLOWS = "znode-version-overflows", breaks [11], seen by ["replay"];
     /// Each step of a `multiRead` reads the latest state instead of one common revision.
     MULTI_READ_NOT_ATOMIC = "multi-read-not-atomic", breaks [4], seen by ["replay"];
     /// `setWatches` drops the watch of a znode that the client may not read at that moment.

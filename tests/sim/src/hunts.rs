@@ -85,6 +85,7 @@ const ELSEWHERE: &[(Bug, &str)] = &[
         "tests/tests/faults/corruption.rs",
     ),
     (planted::CONTENT_NOT_FENCED, "model N"),
+    (planted::ZNODE_VERSION_OVERFLOWS, "tests/apply"),
     (
         planted::CHILD_LISTED_TWICE,
         "tests/tests/compat/zookeeper/differential.rs",

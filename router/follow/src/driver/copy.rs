@@ -1,6 +1,7 @@
 //! The phase Copying: replaces all keys with a snapshot of the source.
 
 use bytes::Bytes;
+use caucus_api::source::check_copied;
 use futures::StreamExt as _;
 use futures::future::join;
 use metrics::counter;
@@ -43,6 +44,9 @@ impl Work<'_> {
         let mut next = pages.next().await;
         while let Some(mut page) = next.transpose()? {
             page.retain(|item| skipped.admit(&item.key, item.record.as_ref()));
+            for record in page.iter().flat_map(|item| &item.record) {
+                check_copied(record, head.revision)?;
+            }
             counter!(CHANGES).increment(page.len() as u64);
             let loaded;
             (loaded, next) = join(groups.ingester.load(page), pages.next()).await;

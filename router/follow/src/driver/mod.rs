@@ -311,6 +311,7 @@ impl Work<'_> {
     async fn head(self) -> FollowResult<SourceHead> {
         let frontier = self.frontier().await;
         let head = self.source()?.head(self.follower.id()).await?;
+        caucus_api::source::check_revision(head.revision)?;
         let state = self.follower.state();
         if !state.has_source_id(&head.id) {
             let expected = match state.source_id.is_empty() {

@@ -138,7 +138,9 @@ impl Work<'_> {
         self.update(|state| {
             if state.skips_to == 0 {
                 state.diverged_at = frontier;
-                let above = revision_at_time(now_ms).max(frontier) + REVISIONS_SKIPPED;
+                let above = revision_at_time(now_ms)
+                    .max(frontier)
+                    .saturating_add(REVISIONS_SKIPPED);
                 state.skips_to =
                     planted::unless(planted::PROMOTION_REPEATS_REVISIONS, above, frontier);
             }
@@ -221,7 +223,7 @@ fn take_over(state: &mut FollowState) {
         "an aborted promotion must not take over (protocols.md §21)"
     );
     state.enter(Phase::Opening);
-    state.promotions += 1;
+    state.promotions = state.promotions.saturating_add(1);
     state.successor = None;
 }
 

@@ -4,6 +4,7 @@ use std::convert::Infallible;
 
 use caucus_api::limits::KEY_BYTES_MAX;
 use caucus_api::shard::{Record, SourceChange};
+use caucus_api::source::admit_changes;
 use caucus_ring::Revision;
 use caucus_router::Reason;
 use futures::{FutureExt as _, StreamExt as _};
@@ -147,12 +148,7 @@ impl Work<'_> {
             "a driver must fence its predecessors before it stages a batch (protocols.md §21)"
         );
         let frontier = groups.ingester.frontier();
-        let is_new = |revision: u64| frontier < revision && revision <= batch.through;
-        let mut revisions = batch.changes.iter().map(|change| change.revision);
-        if !revisions.clone().is_sorted() || !revisions.all(is_new) {
-            let why = "its changes are out of order".to_owned();
-            return Err(SourceError::Unavailable(why).into());
-        }
+        admit_changes(&mut batch.changes, frontier, batch.through)?;
         if batch.through > frontier {
             counter!(CHANGES).increment(batch.changes.len() as u64);
             groups.ingester.apply(batch).await?;

@@ -46,6 +46,7 @@ pub mod quota;
 pub mod range;
 pub mod recovery;
 pub mod scan_cost;
+pub mod source;
 pub mod standby;
 pub mod times;
 pub mod txn;

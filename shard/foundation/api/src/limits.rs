@@ -44,3 +44,13 @@ pub const STOP_RESERVATION_SECONDS: std::ops::RangeInclusive<u32> = 5..=3600;
 /// The maximum time that a change to users or roles waits for the acknowledgements of all nodes. A slower node is
 /// partitioned or stalled.
 pub const ACCOUNTS_ACK_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// Whether a key may enter a log.
+pub fn is_valid_key(key: &[u8]) -> bool {
+    (1..=KEY_BYTES_MAX).contains(&key.len())
+}
+
+/// Whether a put may enter a log.
+pub fn is_valid_put(put: &crate::shard::Put) -> bool {
+    put.value.len() <= VALUE_BYTES_MAX
+}

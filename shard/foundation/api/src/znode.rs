@@ -190,6 +190,53 @@ pub fn is_part(record: &Record) -> bool {
     record.znode.is_some() || record.directory.is_some()
 }
 
+/// Returns the memory of a record's ACLs and journal. Replicas depend on the result, so the formula must never change.
+#[inline]
+pub fn metadata_bytes(record: &Record) -> usize {
+    const ENTRY_BYTES: usize = 64;
+    let of_entry = |entry: &ZnodeAcl| ENTRY_BYTES + entry.scheme.len() + entry.id.len();
+    let of_acl = |acl: &[ZnodeAcl]| acl.iter().map(of_entry).sum::<usize>();
+    let mut bytes = record.znode.as_ref().map_or(0, |znode| of_acl(&znode.acl));
+    if let Some(directory) = &record.directory {
+        bytes += of_acl(&directory.acl);
+        if let Some(journal) = &directory.journal {
+            let changes = journal.changes.iter().map(|change| change.path.len());
+            let acls = journal.acls.iter().map(|acl| of_acl(&acl.entries));
+            bytes += changes
+                .chain(acls)
+                .map(|it| ENTRY_BYTES + it)
+                .sum::<usize>();
+        }
+    }
+    bytes
+}
+
+/// Returns the least that a record counts toward a byte limit. An ordinary ACL stays below the record's other bytes.
+#[inline]
+pub fn metadata_charge(record: &Record) -> usize {
+    metadata_bytes(record) / 4
+}
+
+/// Returns the fixed-size fields of a record, which suffice for a `Stat`.
+pub fn stat_fields(record: &Record) -> Record {
+    let znode = |it: &Znode| Znode {
+        acl: Vec::new(),
+        ..*it
+    };
+    let directory = |it: &Directory| Directory {
+        acl: Vec::new(),
+        journal: None,
+        ..*it
+    };
+    Record {
+        content_type: String::new(),
+        value: Bytes::new(),
+        znode: record.znode.as_deref().map(znode).map(Box::new),
+        directory: record.directory.as_deref().map(directory).map(Box::new),
+        ..*record
+    }
+}
+
 /// Clears the importer of a record. It identifies a user in only one cluster, and replicas below format level 13 may drop it.
 pub fn clear_importer(record: &mut Record) {
     if let Some(znode) = &mut record.znode {

@@ -13,20 +13,20 @@ use std::sync::Arc;
 use bytes::Bytes;
 use caucus_api::IngestStep;
 use caucus_api::shard::{CopiedKeys, Ingest, LeaseUpdates, StagedChanges};
-use caucus_engine::{Error, keys};
+use caucus_engine::{Direction, Error, Reader, Space, keys};
 use caucus_planted as planted;
 use caucus_raft::{StateView, Txn};
 use caucus_ring::Vnode;
 use prost::Message;
 
-use super::moves::{MoveStep, some};
+use super::moves::MoveStep;
 use super::{GroupState, REPLACED_MAX};
 use crate::changes;
 use crate::leases::LeaseChanges;
 use crate::record::{META_INGEST, META_STAGED, corrupt};
 use crate::scope::Routing;
 use crate::txn::{COPY_LOCK, ReadBlocker, ReadWriteSet};
-use crate::values::{self, StoredRecord};
+use crate::values;
 
 /// The progress of the drivers in one group.
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -318,10 +318,19 @@ fn drop_replaced_twin(
 ) -> Result<(), Error> {
     let start = keys::history(txn.storage(), vnode.0, key, mod_revision.saturating_add(1));
     let end = keys::history_range(txn.storage(), vnode.0, key).end;
-    for (at, stored) in some(txn, &(start..end), 1)? {
-        if StoredRecord::decode(vnode, stored)?.record.mod_revision == mod_revision {
-            txn.delete(at);
+    // After an earlier copy, the versions in the history need not be in order.
+    let (mut scan, mut twins) = (
+        txn.scan(Space::State, &start, &end, Direction::Forward)?,
+        Vec::new(),
+    );
+    while let Some((at, stored)) = scan.next()? {
+        if values::summary(&stored)?.mod_revision == mod_revision {
+            twins.push(at);
         }
+    }
+    drop(scan);
+    for at in twins {
+        txn.delete(at);
     }
     Ok(())
 }

@@ -189,7 +189,7 @@ impl GroupState {
         match written.layers {
             None => effects.install_all(routing, written.keys, event_orders, revision)?,
             Some(layers) => {
-                for (keys, revision) in layers.into_iter().zip(revision..) {
+                for (keys, revision) in layers.into_iter().zip(revision..=u64::MAX) {
                     effects.install_all(routing, keys, event_orders, revision)?;
                 }
             }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, btree_map};
 use bytes::Bytes;
 use caucus_api::limits::{SERIES_BYTES_MAX, TXN_BYTES_MAX, TXN_KEYS_MAX};
 use caucus_api::shard::{LeaseStep, LeaseStepped, Problem, Put, Record, Span};
-use caucus_api::{ProblemKind, ZnodeRefusal, scan_cost};
+use caucus_api::{ProblemKind, ZnodeRefusal, scan_cost, znode};
 use caucus_engine::{Error, Reader, keys};
 use caucus_ring::{Vnode, VnodeRanges, VnodeSet};
 
@@ -157,6 +157,8 @@ pub struct View<'a> {
     pub(crate) event_orders: BTreeMap<Bytes, u32>,
     /// The writes of each operation, if the transaction is a series of several.
     pub(crate) layers: Option<Vec<BTreeMap<Bytes, Option<Record>>>>,
+    /// The stored records that only the response needs. They are not charged, so each is read once.
+    stats: BTreeMap<Bytes, Option<Record>>,
     /// The transaction's lease changes.
     pub leases: LeaseChanges,
     /// The remaining read budget, in bytes of keys and values.
@@ -179,6 +181,7 @@ impl<'a> View<'a> {
             written: BTreeMap::new(),
             event_orders: BTreeMap::new(),
             layers: None,
+            stats: BTreeMap::new(),
             leases: LeaseChanges::default(),
             room: Cell::new(TXN_BYTES_MAX),
             scanned_bytes: Cell::new(0),
@@ -221,6 +224,7 @@ impl<'a> View<'a> {
             // A fork's writes are never installed.
             event_orders: BTreeMap::new(),
             layers: self.layers.clone(),
+            stats: BTreeMap::new(),
             leases: self.leases.clone(),
             room: Cell::new(room),
             scanned_bytes: Cell::new(0),
@@ -288,7 +292,11 @@ impl<'a> View<'a> {
         self.add_cost(scan_cost::of_record(key.len() + stored.record.value.len()));
         let content_type = &stored.record.content_type;
         let value_bytes = usize::from(!self.skips_values.get()) * stored.value_bytes();
-        let bytes = RECORD_BYTES + key.len() + value_bytes + content_type.len();
+        let mut bytes = RECORD_BYTES + key.len() + value_bytes + content_type.len();
+        // Log entries below format level 13 ignore the metadata.
+        if !self.store.charges_unused_values || self.store.cache.is_none() {
+            bytes = bytes.max(znode::metadata_charge(&stored.record));
+        }
         let rest = self.room.get().checked_sub(bytes);
         self.room.set(rest.unwrap_or(0));
         match rest {
@@ -337,19 +345,19 @@ impl<'a> View<'a> {
         Ok(found)
     }
 
-    /// Returns a record for the response only. No decision may depend on it, not even on its size.
-    pub(super) fn get_for_response(&self, key: &[u8]) -> Result<Option<Record>, Error> {
+    /// Returns the fixed-size fields of a record, for the response only. No decision may depend on them.
+    pub(super) fn stat_for_response(&mut self, key: &Bytes) -> Result<Option<Record>, Error> {
         self.is_response_local.set(true);
-        let vnode = self.mine(key).filter(|_| self.store.needs_response);
-        match (vnode, self.written.get(key)) {
-            (None, _) => Ok(None),
-            (_, Some(written)) => Ok(written.clone()),
-            (Some(vnode), None) => {
-                let found = self.store.find(vnode, key, self.when)?;
-                let found = found.map(|found| self.load(key, found, Needs::Value));
-                found.transpose()
-            }
+        let Some(vnode) = self.mine(key).filter(|_| self.store.needs_response) else {
+            return Ok(None);
+        };
+        if let Some(known) = self.written.get(key).or(self.stats.get(key)) {
+            return Ok(known.as_ref().map(znode::stat_fields));
         }
+        let found = self.store.find(vnode, key, self.when)?;
+        let stat = found.map(|found| znode::stat_fields(&found.record));
+        self.stats.insert(key.clone(), stat.clone());
+        Ok(stat)
     }
 
     /// Resolves the optional revision of a read to a point in time.

@@ -4,6 +4,8 @@
 //! concurrently without retries. A znode and its child metadata are two keys: the data is not rewritten for each child,
 //! and a child watch is a watch of a single key.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use caucus_api::range::prefix_end;
 use caucus_api::shard::{
@@ -11,6 +13,7 @@ use caucus_api::shard::{
 };
 use caucus_api::znode::{self, permission};
 use caucus_api::{ProblemKind, ZnodeKind, ZnodeRefusal, ZnodeStepKind};
+use caucus_planted as planted;
 
 use super::import_acls::{self, with_znode_acl};
 use super::journal::{self, JournalWriter};
@@ -47,8 +50,8 @@ impl From<ZnodeRefusal> for ZnodeStepError {
 struct ZnodeExecutor<'v, 'a> {
     request: &'v Znodes,
     view: &'v mut View<'a>,
-    /// The undo log: the view's previous writes, newest last.
-    before: Vec<(Bytes, Option<Option<Record>>)>,
+    /// The undo log: the view's write of each key before the first step.
+    before: BTreeMap<Bytes, Option<Option<Record>>>,
     /// The grant revision of the session's lease.
     grant: u64,
     journal: Option<JournalWriter>,
@@ -65,14 +68,14 @@ pub(super) fn execute(
     let mut executor = ZnodeExecutor {
         request,
         view,
-        before: Vec::new(),
+        before: BTreeMap::new(),
         grant: 0,
         journal: journal::is_needed(request).then(JournalWriter::default),
     };
     let done = executor.run()?;
     let ZnodeExecutor { view, before, .. } = executor;
     if let Some(layers) = &mut view.layers {
-        let keys = before.into_iter().map(|(key, _)| key);
+        let keys = before.into_keys();
         let writes = keys.filter_map(|key| Some((key.clone(), view.written.get(&key)?.clone())));
         layers.push(writes.collect());
     }
@@ -135,11 +138,11 @@ impl ZnodeExecutor<'_, '_> {
 
     fn set(&mut self, key: Bytes, record: Option<Record>) {
         let before = self.view.written.insert(key.clone(), record);
-        self.before.push((key, before));
+        self.before.entry(key).or_insert(before);
     }
 
     fn undo(&mut self) {
-        while let Some((key, before)) = self.before.pop() {
+        while let Some((key, before)) = self.before.pop_last() {
             match before {
                 Some(before) => _ = self.view.written.insert(key, before),
                 None => _ = self.view.written.remove(&key),
@@ -276,13 +279,11 @@ impl ZnodeExecutor<'_, '_> {
             };
             self.set(znode::due(root, &path), Some(due));
         }
-        self.set(key, Some(record.clone()));
+        let done = step_result(&record, None);
+        self.set(key, Some(record));
         self.note(ZnodeStepKind::Create, &path, [&step.acl, &parent.acl]);
         self.count(above, parent, true)?;
-        Ok(ZnodeDone {
-            path,
-            ..step_result(record, None)
-        })
+        Ok(ZnodeDone { path, ..done })
     }
 
     /// Records that a child was created or deleted.
@@ -331,18 +332,22 @@ impl ZnodeExecutor<'_, '_> {
     ) -> Result<ZnodeDone, ZnodeStepError> {
         let record = Record {
             mod_revision: self.view.revision,
-            version: old.version.saturating_add(1),
+            version: match planted::is(planted::ZNODE_VERSION_OVERFLOWS) {
+                true => old.version + 1,
+                false => old.version.saturating_add(1),
+            },
             znode: Some(znode.into()),
             ..old
         };
         let below = znode::directory(&self.request.root, &step.path);
         let directory = self
             .view
-            .get_for_response(&below)
+            .stat_for_response(&below)
             .map_err(ExecError::from)?;
         let key = znode::key(&self.request.root, &step.path);
-        self.set(key, Some(record.clone()));
-        Ok(step_result(record, directory))
+        let done = step_result(&record, directory);
+        self.set(key, Some(record));
+        Ok(done)
     }
 
     fn set_acl(&mut self, step: &ZnodeStep) -> Result<ZnodeDone, ZnodeStepError> {
@@ -470,15 +475,11 @@ fn imported(record: Record, step: &ZnodeStep, revision: u64) -> Record {
     record
 }
 
-fn step_result(record: Record, directory: Option<Record>) -> ZnodeDone {
+fn step_result(record: &Record, directory: Option<Record>) -> ZnodeDone {
     let value_bytes = u32::try_from(record.value.len()).unwrap_or(u32::MAX);
-    let record = Record {
-        value: Bytes::new(),
-        ..record
-    };
     ZnodeDone {
         path: Bytes::new(),
-        record: Some(record),
+        record: Some(znode::stat_fields(record)),
         directory,
         value_bytes,
     }
