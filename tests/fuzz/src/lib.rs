@@ -7,9 +7,11 @@
 //! The limits cover the test's own thread, and the memory limit covers only Rust's allocations.
 #![allow(clippy::disallowed_methods, reason = "the harness measures real time")]
 
+mod coverage;
 mod cpu;
 mod memory;
 mod mutate;
+mod sequences;
 
 use std::io::Write as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -17,6 +19,7 @@ use std::time::{Duration, Instant};
 
 use cpu::CpuMeter;
 pub use memory::{LiveHeap, allocated_bytes};
+pub use sequences::{SequenceFuzzer, StepBytes};
 
 /// The maximum number of input bytes that a failure shows.
 const SHOWN_BYTES_MAX: usize = 2000;

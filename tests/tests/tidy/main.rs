@@ -121,6 +121,10 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
         "caucus-fuzz",
         "api backup engine etcd placement raft recipes ring state zookeeper",
     ),
+    (
+        "caucus-apply-tests",
+        "accounts api engine placement raft ring state",
+    ),
     ("caucus", "bench cli doctor import planted recover server"),
     (
         "caucus-tests",
