@@ -138,6 +138,7 @@ pub fn command_of(binary: &Path, before: &[String], args: &[&str]) -> Command {
     }
     // The developer's current context must not direct a test to a real cluster.
     command.env("CAUCUS_CONTEXTS_FILE", "/dev/null/contexts.toml");
+    command.env("XDG_STATE_HOME", "/dev/null");
     command
 }
 

@@ -502,8 +502,6 @@ unrestricted! {
     fn local_node() -> Option<NodeId>;
     /// The last known leader and term of the placement group.
     fn placement_facts() -> PlacementFacts;
-    /// The number of revisions that automatic compaction keeps, if new writes alone can make it discard history.
-    fn revisions_kept() -> Option<u64>;
     /// Whether the node is about to shut down.
     fn is_leaving() -> bool;
 }

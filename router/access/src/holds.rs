@@ -1,9 +1,9 @@
 //! History holds, and the permission to read below the floor.
 
 use caucus_accounts::ClusterPrivilege;
-use caucus_api::holds::{HistoryHolds, HoldCommand};
+use caucus_api::holds::{BACKUP_HOLD, HistoryHolds, HoldCommand, NewHold};
 use caucus_ring::Revision;
-use caucus_router::{Completion, Error};
+use caucus_router::{Completion, Error, Router};
 use tokio::time::Instant;
 
 use super::audit::audited;
@@ -45,8 +45,60 @@ impl Frontend {
         Completion::new(steps).await
     }
 
+    /// Hides the history before a full restore from clients, and discards it as far as the holds allow.
+    pub async fn end_history(&self, revision: Revision, deadline: Instant) -> Result<(), Error> {
+        let line = self.admit_compaction(revision, deadline).await?;
+        audited(
+            line,
+            discard_unheld(&self.shared.router, revision, deadline).await,
+        )
+    }
+
+    /// The number of revisions that automatic compaction keeps, if new writes alone can make it discard history.
+    pub async fn revisions_kept(&self, deadline: Instant) -> Result<Option<u64>, Error> {
+        let Some(kept) = self.shared.router.revisions_kept() else {
+            return Ok(None);
+        };
+        let holds = self.shared.router.holds(deadline).await?;
+        Ok(holds.pause.is_none().then_some(kept))
+    }
+
     /// Whether the principal's undo may read below the history floor.
     pub fn may_undo_below_floor(&self) -> bool {
         self.may(AuthAction::ClusterPrivilege(ClusterPrivilege::Admin))
     }
+}
+
+async fn discard_unheld(
+    router: &Router,
+    revision: Revision,
+    deadline: Instant,
+) -> Result<(), Error> {
+    let hidden = router.raise_floor(revision, false, deadline).await;
+    // An earlier, unfinished restore may already have reached this revision.
+    hidden.or_else(Error::unless_compacted)?;
+    let holds = router.holds(deadline).await?;
+    if !holds.is_enabled {
+        return Ok(());
+    }
+    // The next scheduled backup is a full one, which needs no earlier history.
+    if let Some(hold) = holds
+        .get(BACKUP_HOLD)
+        .filter(|hold| hold.revision < revision.0)
+    {
+        let moved = HoldCommand::Take(NewHold {
+            name: hold.name.clone(),
+            revision: revision.0,
+            ttl_s: hold.ttl_s,
+        });
+        let taken = router.change_holds(moved, deadline).await;
+        taken.map(drop).or_else(Error::unless_compacted)?;
+    }
+    let remove = HoldCommand::Remove(revision.0);
+    let removable = router.change_holds(remove, deadline).await?.removable;
+    if removable == 0 {
+        return Ok(());
+    }
+    let removed = router.compact(Revision(removable), deadline).await;
+    removed.or_else(Error::unless_compacted)
 }

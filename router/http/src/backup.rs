@@ -43,7 +43,8 @@ const REVISION_MAX: u64 = 1 << 53;
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "RestoreBegin")]
 struct Begin {
-    /// Advances the revision above this value and compacts all earlier history. 0 leaves the revision unchanged.
+    /// Advances the revision above this value and, without a prefix, compacts the earlier history that no hold keeps.
+    /// 0 leaves the revision unchanged.
     above: u64,
     /// Only this prefix must be empty, rather than the whole store.
     #[serde(default)]
@@ -201,9 +202,10 @@ async fn prepare(call: HttpCall<'_>) -> Result<Answer, Problem> {
         let frontend = frontend.clone();
         let steps = async move {
             let revision = frontend.skip_to(Revision(above), deadline).await?;
-            let compacted = frontend.compact(revision, deadline).await;
-            // An earlier, unfinished restore may already have compacted this revision.
-            compacted.or_else(Error::unless_compacted)?;
+            // The history of the keys outside a prefix is not the restore's to discard.
+            if prefix.is_empty() {
+                frontend.end_history(revision, deadline).await?;
+            }
             Ok::<_, Error>(revision)
         };
         revision = Completion::new(steps).await?;

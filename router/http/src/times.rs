@@ -5,6 +5,7 @@ use std::time::Duration;
 use caucus_access::Frontend;
 use caucus_api::limits::TIME_MARKS_MAX;
 use caucus_api::placement::{TimeMark, TimeMarks, TimesQuery};
+use caucus_api::times::check_second;
 use http::StatusCode;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -142,9 +143,13 @@ fn moment_in(times: &TimeMarks, second: u64) -> Result<Moment, Problem> {
             "the cluster has recorded times only since {first}; use a revision"
         )));
     };
-    let known_until = later
-        .first()
-        .map_or(second, |next| next.since_s.saturating_sub(1));
+    let is_reliable = check_second(&times.marks, second).map_err(|why| invalid(why.to_string()))?;
+    let known_until = match later.first() {
+        None => second,
+        Some(next) if is_reliable && next.since_s <= times.now_s => next.since_s.saturating_sub(1),
+        // The clock has gone backwards, so the next revision can be older than its mark.
+        Some(_) => last.until_s,
+    };
     Ok(Moment {
         revision: last.revision,
         second: known_until.clamp(last.until_s, second),
@@ -206,5 +211,21 @@ mod tests {
             let error = moment_in(&times, requested).unwrap_err().to_string();
             assert!(error.contains(cause), "{error}");
         }
+    }
+
+    #[test]
+    fn a_time_after_a_clock_excursion_is_imprecise_or_refused() {
+        const START: u64 = 1_800_000_000;
+        let mark = |revision, since_s: u64, until_s: u64| TimeMark {
+            revision,
+            since_s: START + since_s,
+            until_s: START + until_s,
+        };
+        let (marks, now_s) = (vec![mark(3, 0, 0), mark(4, 900, 900)], START + 60);
+        let mut times = TimeMarks { marks, now_s };
+        assert_eq!(moment_in(&times, START + 30).unwrap().second, START);
+        times.marks.push(mark(9, 20, 901));
+        let error = moment_in(&times, START + 30).unwrap_err().to_string();
+        assert!(error.contains("3, or a revision from 4 to 9"), "{error}");
     }
 }

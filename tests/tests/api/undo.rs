@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use caucus_tests::http::Client;
-use caucus_tests::process::{Finished, run_at};
+use caucus_tests::process::{Finished, command, finish, run_at};
+use caucus_tests::wait::{LIMIT, wait_until};
 use caucus_tests::{DevCluster, Options, kv};
 use serde_json::{Value, json};
 
@@ -260,4 +261,26 @@ fn undo_is_refused_if_its_writes_would_compact_its_history() {
     ))
     .succeeds();
     assert_eq!(run("kv get /app/29").succeeds(), "value");
+}
+
+#[test]
+fn a_relative_time_keeps_the_meaning_of_its_preview() {
+    let cluster = DevCluster::start(Options::nodes(1));
+    let (endpoints, client) = (cluster.endpoints(), &mut cluster.client(1));
+    let undo = |state: &str, options: &str| {
+        let args = format!(
+            "kv undo --prefix /app/ --to-time 1sago -o json --endpoints {endpoints} {options}"
+        );
+        finish(command(&args[..]).env("XDG_STATE_HOME", cluster.dir().join(state)))
+    };
+    now(client);
+    wait_until("a second with a known state", LIMIT, || {
+        undo("other", "--dry-run").code == Some(0)
+    });
+    let preview = undo("own", "--dry-run").json();
+    wait_until("the next second", LIMIT, || {
+        undo("other", "--dry-run").json()["to_time"] != preview["to_time"]
+    });
+    let options = format!("--yes --preview-revision {}", preview["preview_revision"]);
+    assert_eq!(undo("own", &options).json()["to_time"], preview["to_time"]);
 }

@@ -114,6 +114,8 @@ pub(crate) fn since_ms(text: &str) -> Result<u64, String> {
 pub(crate) struct TimeArgument {
     time: OffsetDateTime,
     text: String,
+    /// The seconds before now, if the time is relative.
+    pub(crate) ago_s: Option<u64>,
 }
 
 impl TimeArgument {
@@ -133,11 +135,12 @@ impl TimeArgument {
                 text.starts_with(char::is_numeric) && text.contains(['.', ',']),
             ),
         };
+        let ago_s = text.strip_suffix("ago").and_then(|span| age(span).ok());
         let mut text = time.format(&Rfc3339).ok()?;
         if has_fraction && !text.contains('.') {
             text.insert_str("2026-12-21T09:30:00".len(), ".0");
         }
-        Some(TimeArgument { time, text })
+        Some(TimeArgument { time, text, ago_s })
     }
 
     fn first_ms(&self) -> u64 {

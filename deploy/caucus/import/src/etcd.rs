@@ -10,7 +10,7 @@
 //! A repeated put sets the same value, so an interrupted import resumes at the unfinished page.
 
 use std::io::IsTerminal;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use caucus_backup::{Error, exceeded_limit};
@@ -128,11 +128,11 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
     let first = count(&source, &args.prefix, 0).await?;
     let header = first.header.ok_or_else(no_header)?;
     let new = State::new(header.cluster_id, args.prefix.as_bytes(), header.revision);
+    let mut target = EtcdStore::target(&args.cluster)?;
     let state = match &args.resume {
-        Some(path) => State::resume(path, new)?,
+        Some(path) => resume(&args, path, new, (&source, &target)).await?,
         None => new,
     };
-    let mut target = EtcdStore::target(&args.cluster)?;
     if first.count == 0 && !args.prefix.is_empty() {
         let prefix = &args.prefix;
         notice!("warning: the source has no keys with the prefix `{prefix}`");
@@ -178,6 +178,82 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
         copy.end().await
     });
     copied.await
+}
+
+/// Loads the state file. Unless it describes exactly this import, its keys are compared with the target.
+async fn resume(
+    args: &Args,
+    path: &Path,
+    mut new: State,
+    (source, target): (&EtcdStore, &EtcdStore),
+) -> Result<State, Fatal> {
+    let there = count(target, &args.prefix, 0).await?;
+    new.target = Some(there.header.ok_or_else(no_header)?.cluster_id);
+    (new.from, new.skips_leased) = (args.from.clone(), args.skip_leased);
+    let saved = State::resume(path, new.clone())?;
+    let state = State {
+        target: new.target,
+        from: new.from.clone(),
+        skips_leased: new.skips_leased,
+        ..saved.clone()
+    };
+    if state == saved && u64::try_from(there.count).unwrap_or(0) >= state.copied {
+        return Ok(state);
+    }
+    match first_difference(args, &state, (source, target)).await? {
+        None => Ok(state),
+        // Such a copy mixes revisions, so a difference proves nothing, and the copy starts again.
+        Some(_) if args.follow_compaction => Ok(new),
+        Some(pair) => Err(Fatal::setup(format!(
+            "{} lists `{}` as copied, but the target lacks that value; use a different file to start a new import",
+            path.display(),
+            pair.key.escape_ascii()
+        ))),
+    }
+}
+
+/// Returns the first key that counts as copied, but is missing or different in the target.
+async fn first_difference(
+    args: &Args,
+    state: &State,
+    (source, target): (&EtcdStore, &EtcdStore),
+) -> Result<Option<KeyValue>, Fatal> {
+    let mut request = RangeRequest {
+        limit: PAGE_KEYS,
+        revision: state.revision,
+        range_end: state.next_key(args.prefix.as_bytes()).into(),
+        ..range(&args.prefix, args.prefix.as_bytes().to_vec())
+    };
+    while request.key < request.range_end {
+        let page = match source.range(&request).await {
+            Err(status) if status.code() == Code::OutOfRange && request.revision > 0 => {
+                request.revision = 0;
+                continue;
+            }
+            page => page.map_err(|status| source.failure(&status))?,
+        };
+        let Some(last) = page.kvs.last() else { break };
+        request.key = [&last.key[..], &[0]].concat().into();
+        let copied = page.kvs.into_iter().filter(|pair| {
+            pair.mod_revision <= state.revision && (!args.skip_leased || pair.lease == 0)
+        });
+        let reads = futures::stream::iter(copied).map(|pair| async move {
+            let get = RangeRequest {
+                key: pair.key.clone(),
+                ..RangeRequest::default()
+            };
+            let found = target.range(&get).await;
+            (pair, found)
+        });
+        let reads: Vec<_> = reads.buffered(usize::from(args.parallel)).collect().await;
+        for (pair, found) in reads {
+            let found = found.map_err(|status| target.failure(&status))?;
+            if found.kvs.first().is_none_or(|it| it.value != pair.value) {
+                return Ok(Some(pair));
+            }
+        }
+    }
+    Ok(None)
 }
 
 async fn sign_in(args: &Args, source: &mut EtcdStore) -> Result<(), Fatal> {
@@ -373,7 +449,8 @@ impl EtcdImport<'_> {
             }
         }
         self.state.advance(&last, copied, leased);
-        if let Some(path) = &self.args.resume {
+        // The file stays before the first failed key, so a resumed run retries that key.
+        if let Some(path) = self.args.resume.as_ref().filter(|_| self.failed == 0) {
             self.state.save(path)?;
         }
         self.progress.set(self.state.copied);

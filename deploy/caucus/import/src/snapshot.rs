@@ -33,10 +33,7 @@ const ARCHIVES: [(usize, &[u8], &str); 6] = [
 pub(super) async fn run(file: &Path, args: &Args) -> Result<(), Fatal> {
     let named = |why: &dyn std::fmt::Display| Fatal::setup(format!("{}: {why}", file.display()));
     let database = open(file).map_err(|why| named(&why))?;
-    let mut revision = 0;
-    for entry in of(&database).map_err(|error| named(&error))? {
-        revision = entry.map_err(|error| named(&error))?.0.max(revision);
-    }
+    let revision = revision_of(&database).map_err(|error| named(&error))?;
     let metadata = accounts::of_database(&database).map_err(|error| named(&error))?;
     let restoration = Restoration {
         source: &file.display().to_string(),
@@ -120,6 +117,24 @@ fn is_intact(file: &mut File) -> io::Result<bool> {
     Ok(sum.finish().as_ref() == stored)
 }
 
+/// Returns the revision at which etcd would continue. A compaction or a placeholder can be newer than every key.
+fn revision_of(database: &Database) -> Result<u64, BoltError> {
+    let main = |bytes: &[u8]| bytes.first_chunk().map_or(0, |it| u64::from_be_bytes(*it));
+    let mut revision = 0;
+    for pair in database.bucket("key")?.into_iter().flatten() {
+        revision = main(&pair?.0).max(revision);
+    }
+    for pair in database.bucket("meta")?.into_iter().flatten() {
+        let (name, value) = pair?;
+        if matches!(&name[..], b"finishedCompactRev" | b"scheduledCompactRev") {
+            revision = main(&value).max(revision);
+        }
+    }
+    // A malformed entry must fail before the import starts.
+    of(database)?.try_for_each(|entry| entry.map(drop))?;
+    Ok(revision)
+}
+
 /// Returns the leases, followed by the changes in revision order.
 fn of(
     database: &Database,
@@ -165,4 +180,25 @@ fn change((at, value): (Vec<u8>, Vec<u8>)) -> Result<Option<(u64, Entry)>, BoltE
         }),
     };
     Ok(Some((revision, Entry::from(kind))))
+}
+
+#[cfg(test)]
+mod tests {
+    use caucus_etcd::bolt::BoltLayout;
+
+    use super::*;
+
+    #[test]
+    fn compactions_and_placeholders_count_towards_the_revision() {
+        let at = |revision: u64| [&revision.to_be_bytes()[..], b"_", &[0; 8]].concat();
+        for (placeholder, compacted) in [(7, 90), (90, 7)] {
+            let keys = vec![(at(placeholder), Vec::<u8>::new())];
+            let meta = vec![(b"finishedCompactRev".to_vec(), at(compacted))];
+            let mut file = tempfile::tempfile().unwrap();
+            let layout = BoltLayout::new(vec![("key", &keys), ("meta", &meta)]);
+            layout.write(&mut file).unwrap();
+            file.rewind().unwrap();
+            assert_eq!(revision_of(&open_file(file).unwrap()).unwrap(), 90);
+        }
+    }
 }

@@ -23,6 +23,14 @@ pub(super) struct State {
     pub(super) copied: u64,
     /// The number of keys that had a lease.
     pub(super) leased: u64,
+    /// The ID of the target cluster; `None` in the file of an earlier release.
+    pub(super) target: Option<u64>,
+    /// The source's URLs. All etcd clusters with the default settings have the same ID.
+    #[serde(default)]
+    pub(super) from: Vec<String>,
+    /// Whether keys with a lease were skipped.
+    #[serde(default)]
+    pub(super) skips_leased: bool,
 }
 
 impl State {
@@ -35,6 +43,9 @@ impl State {
             after: None,
             copied: 0,
             leased: 0,
+            target: None,
+            from: Vec::new(),
+            skips_leased: false,
         }
     }
 
@@ -62,7 +73,7 @@ impl State {
         self.leased += leased;
     }
 
-    /// Loads the state file if it exists. The file must belong to the same source and prefix.
+    /// Loads the state file if it exists. The file must belong to the same source, prefix and target.
     pub(super) fn resume(path: &Path, new: State) -> Result<State, Fatal> {
         let name = path.display();
         let text = match std::fs::read(path) {
@@ -78,18 +89,27 @@ impl State {
                 "{name} belongs to another source or another prefix; use a different file to start a new import"
             )));
         }
+        if state.target.is_some() && state.target != new.target {
+            return Err(Fatal::setup(format!(
+                "{name} belongs to another target cluster; use a different file to start a new import"
+            )));
+        }
         Ok(state)
     }
 
     /// Writes the state file atomically.
     pub(super) fn save(&self, path: &Path) -> Result<(), Fatal> {
-        let cannot = |error: std::io::Error| Fatal::failed(format!("{}: {error}", path.display()));
-        let text = serde_json::to_vec(self).map_err(Fatal::failed)?;
-        let mut beside = path.as_os_str().to_owned();
-        beside.push(".new");
-        std::fs::write(&beside, text).map_err(cannot)?;
-        std::fs::rename(&beside, path).map_err(cannot)
+        replace_file(path, &serde_json::to_vec(self).map_err(Fatal::failed)?)
     }
+}
+
+/// Writes a file atomically.
+pub(super) fn replace_file(path: &Path, text: &[u8]) -> Result<(), Fatal> {
+    let cannot = |error: std::io::Error| Fatal::failed(format!("{}: {error}", path.display()));
+    let mut beside = path.as_os_str().to_owned();
+    beside.push(".new");
+    std::fs::write(&beside, text).map_err(cannot)?;
+    std::fs::rename(&beside, path).map_err(cannot)
 }
 
 #[cfg(test)]

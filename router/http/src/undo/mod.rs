@@ -116,6 +116,7 @@ async fn undo(call: HttpCall<'_>) -> Result<Answer, Problem> {
         },
         limit: request.limit.unwrap_or(PAGE_KEYS),
     };
+    let kept = frontend.revisions_kept(deadline).await?;
     let (differences, next) = comparison.page(frontend, cursor, deadline).await?;
     let leases = apply::live_leases(frontend, &differences, deadline).await?;
     let mut steps = plan::steps(differences, &leases, request.detach_ended_leases);
@@ -133,7 +134,7 @@ async fn undo(call: HttpCall<'_>) -> Result<Answer, Problem> {
             object.text("to_time", &times::format(moment.second));
         }
         object.number("revision", comparison.base.0);
-        if let Some(kept) = frontend.revisions_kept() {
+        if let Some(kept) = kept {
             object.number("keep_revisions", kept);
         }
         object.objects("changes", &steps, write_step);

@@ -168,10 +168,7 @@ fn holds_expire_and_yield_to_physical_compactions() {
         };
         assert_eq!(compacted.status, 200);
         assert!(!is_retained(&mut client, held));
-        // The compaction waits only briefly for the catalog.
-        wait_until("the hold to break", LIMIT, || {
-            holds(&mut client)["holds"][0]["broken"] == true
-        });
+        assert_eq!(holds(&mut client)["holds"][0]["broken"], true);
     }
     await_event(&mut client, "hold_lost", "The hold a is broken");
 
@@ -314,4 +311,27 @@ fn the_backup_hold_survives_a_leader_change_and_stays_one_backup_behind() {
     );
     await_removal(&mut client, first);
     assert!(is_retained(&mut client, second));
+}
+
+#[test]
+fn a_restore_keeps_held_history_and_that_of_other_prefixes() {
+    let cluster = DevCluster::start(Options::nodes(1));
+    let mut client = cluster.client(1);
+    let (first, held) = (put(&mut client, 1), put(&mut client, 2));
+    client
+        .put("/v1/holds/a", &json!({ "revision": held }))
+        .done();
+    let tree = json!({ "above": 1_000_000, "prefix": "/@zk/main/" });
+    client.post("/v1/restore/begin", &tree).done();
+    client
+        .get(&format!("{}?revision={first}", kv::path(KEY)))
+        .done();
+
+    run_at(&cluster.endpoints(), "kv del /app/key").succeeds();
+    client
+        .post("/v1/restore/begin", &json!({ "above": 2_000_000 }))
+        .done();
+    assert_hidden(&mut client, held);
+    assert!(is_retained(&mut client, held) && !is_retained(&mut client, first));
+    assert_eq!(holds(&mut client)["holds"][0]["broken"], false);
 }

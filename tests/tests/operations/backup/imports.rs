@@ -82,3 +82,30 @@ fn an_import_ends_the_backup_chain_and_pauses_backups_until_it_is_complete() {
     run_at(&endpoints, &import).succeeds();
     assert_eq!(run_at(&endpoints, &create).json()[0]["kind"], "full");
 }
+
+#[test]
+fn a_resume_file_hides_neither_another_target_nor_a_failed_key() {
+    let clusters = [(); 2].map(|()| DevCluster::start(Options::nodes(1)));
+    let (source, other) = (clusters[0].endpoints(), clusters[1].endpoints());
+    let file = clusters[0].dir().join("copy.state");
+    let import = format!("import etcd --from {source} --resume {}", file.display());
+    run_at(&source, "kv put /small 1").succeeds();
+    run_at(&other, "kv put /unrelated 1").succeeds();
+    run_at(&source, &import).succeeds();
+    run_at(&other, &import).assert_stderr(2, &["another target"]);
+
+    // The file of an earlier release ends before the target.
+    let text = std::fs::read_to_string(&file).expect("a state file");
+    let (earlier, _) = text.split_once(",\"target\"").expect("a target");
+    std::fs::write(&file, earlier.to_owned() + "}").expect("failed to write");
+    run_at(&other, &import).assert_stderr(2, &["`/small`"]);
+    run_at(&source, &import).succeeds();
+
+    std::fs::remove_file(&file).expect("failed to delete");
+    let value = vec![b'x'; caucus_api::limits::VALUE_BYTES_MAX];
+    let put = format!("kv put /too/large - --endpoints {source}");
+    feed(&mut command(&put), &value).succeeds();
+    for _ in 0..2 {
+        run_at(&other, &import).assert_stderr(1, &["could not be copied"]);
+    }
+}

@@ -13,6 +13,7 @@
 mod acl_warnings;
 mod data_dir;
 mod ensemble;
+mod resume;
 mod source;
 mod target;
 
@@ -182,7 +183,8 @@ async fn copy_data_dir(args: &Args, dir: &Path) -> Result<(), Fatal> {
         tree.zxid
     ));
     let mut target = TargetTree::open(args).await?;
-    // `begin` compacts the cluster's history, so a tree that cannot be imported must fail first.
+    // `begin` advances the cluster's revision, so a tree that cannot be imported must fail first.
+    target.check_resumed(&tree)?;
     target.check_limits(&tree)?;
     target.begin(tree.zxid).await?;
     let copied = recorded(args, async |_| {
@@ -199,35 +201,51 @@ async fn copy_data_dir(args: &Args, dir: &Path) -> Result<(), Fatal> {
 async fn copy_ensemble(args: &Args) -> Result<(), Fatal> {
     let target = TargetTree::open(args).await?;
     let mut source = ensemble::connect(args).await?;
+    // A refused state file must leave no record of an unfinished import.
+    let mut first = None;
+    if !target.is_new() {
+        let tree = read_source(args, &mut source).await?;
+        target.check_resumed(&tree)?;
+        first = Some(tree);
+    }
     let zxid = ensemble::latest_zxid(&mut source).await;
     target.begin(zxid.map_err(Fatal::failed)?).await?;
     recorded(args, async |progress| {
-        run_passes(args, source, target, progress).await
+        run_passes(args, source, first, target, progress).await
     })
     .await
 }
 
-/// Runs passes until one finds no changes.
+async fn read_source(args: &Args, source: &mut Client) -> Result<SourceTree, Fatal> {
+    let begun = Instant::now();
+    loop {
+        match ensemble::read_tree(source).await {
+            Ok(tree) => return Ok(tree),
+            Err(EnsembleError::Retryable(error)) if begun.elapsed().as_secs() < args.patience => {
+                args.report_progress(&format!("{error}; trying another server"));
+                *source = ensemble::connect(args).await?;
+            }
+            Err(EnsembleError::Retryable(error) | EnsembleError::Permanent(error)) => {
+                return Err(Fatal::failed(error));
+            }
+        }
+    }
+}
+
+/// Runs passes until one finds no changes. `first` is a tree that has already been read.
 async fn run_passes(
     args: &Args,
     mut source: Client,
+    mut first: Option<SourceTree>,
     mut target: TargetTree,
     progress: &mut RestoreProgress,
 ) -> Result<(), Fatal> {
     progress.is_clean = target.is_new();
     let mut totals = PassTotals::default();
-    let mut last = Instant::now();
     loop {
-        let tree = match ensemble::read_tree(&mut source).await {
-            Ok(tree) => tree,
-            Err(EnsembleError::Retryable(error)) if last.elapsed().as_secs() < args.patience => {
-                args.report_progress(&format!("{error}; trying another server"));
-                source = ensemble::connect(args).await?;
-                continue;
-            }
-            Err(EnsembleError::Retryable(error) | EnsembleError::Permanent(error)) => {
-                return Err(Fatal::failed(error));
-            }
+        let tree = match first.take() {
+            Some(tree) => tree,
+            None => read_source(args, &mut source).await?,
         };
         target.check_limits(&tree)?;
         progress.is_clean = false;
@@ -242,7 +260,6 @@ async fn run_passes(
         if totals.is_complete || totals.passes >= PASSES_MAX {
             return report(args, &tree, &totals);
         }
-        last = Instant::now();
         tokio::time::sleep(PAUSE).await;
     }
 }

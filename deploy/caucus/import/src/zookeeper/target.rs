@@ -1,8 +1,6 @@
 //! Writes the changes of a source tree into the cluster, and records them in the state file.
 
-use std::collections::{BTreeMap, HashMap};
-use std::io::Write as _;
-use std::path::{Path, PathBuf};
+use std::collections::HashMap;
 
 use bytes::{Bytes, BytesMut};
 use caucus_api::backup::{Deleted, Entry, Kind};
@@ -14,9 +12,9 @@ use caucus_cli::backup::{Remote, begin};
 use caucus_cli::fatal::Fatal;
 use caucus_cli::notice;
 use caucus_zookeeper::Acl;
-use serde_json::json;
 
 use super::Args;
+use super::resume::{CopiedZnodes, ResumeFile, ZnodeVersions, data_hash};
 use super::source::{CONFIG_PATH, SourceTree, SourceZnode, parent, shown};
 
 /// The maximum size of a write batch, unless it contains a single znode.
@@ -24,30 +22,24 @@ const BODY_BYTES_MAX: usize = 1 << 20;
 /// The length of the suffix of a sequential znode, for which every path must leave room.
 const SEQUENCE_BYTES: usize = 10;
 
-/// The versions of a copied znode: its `mzxid`, its ACL version, its child version and the number of copied children.
-/// The `pzxid` follows if the copy has kept its zxids, so a run after an upgrade to format level 10 rewrites all znodes.
-type ZnodeVersions = Vec<i64>;
-
 /// The tree in the cluster.
 pub(super) struct TargetTree {
     remote: Remote,
     root: Bytes,
     /// Whether the cluster is at format level 10, which keeps zxids and accepts larger znodes.
     keeps_zxids: bool,
-    state_file: Option<PathBuf>,
-    copied: BTreeMap<String, ZnodeVersions>,
+    state_file: Option<ResumeFile>,
+    copied: CopiedZnodes,
     body: BytesMut,
     /// The paths whose entries are in `body`.
     pending: Vec<(String, Option<ZnodeVersions>)>,
+    /// The new znodes in `body`, which the state file announces before the write.
+    announced: Vec<(String, Option<ZnodeVersions>)>,
 }
 
 impl TargetTree {
     /// Loads the state file and connects to the cluster. Changes nothing.
     pub(super) async fn open(args: &Args) -> Result<TargetTree, Fatal> {
-        let copied = match args.resume.as_ref().filter(|file| file.exists()) {
-            Some(file) => read_state(file)?,
-            None => BTreeMap::new(),
-        };
         let mut remote = Remote::new(args.cluster.connect()?);
         let keeps_zxids = remote.keep_zxids(0).await?;
         if !keeps_zxids {
@@ -55,14 +47,22 @@ impl TargetTree {
                 "warning: the cluster is below format level 10, so the znodes receive new zxids and the order of their zxids is lost; see `caucus cluster upgrade`"
             );
         }
+        let mut copied = CopiedZnodes::new();
+        let state_file = match &args.resume {
+            Some(path) => {
+                Some(ResumeFile::open(path, args, remote.endpoints(), &mut copied).await?)
+            }
+            None => None,
+        };
         Ok(TargetTree {
             remote,
             root: znode::root(&args.into),
             keeps_zxids,
-            state_file: args.resume.clone(),
+            state_file,
             copied,
             body: BytesMut::new(),
             pending: Vec::new(),
+            announced: Vec::new(),
         })
     }
 
@@ -78,6 +78,14 @@ impl TargetTree {
             begin(self.remote.endpoints(), Some(unsigned(zxid)), &root).await?;
         }
         Ok(())
+    }
+
+    /// Fails if the state file does not describe a copy of this tree. The check must precede the first write.
+    pub(super) fn check_resumed(&self, tree: &SourceTree) -> Result<(), Fatal> {
+        match &self.state_file {
+            Some(file) if !self.is_new() => file.check(&self.copied, tree),
+            Some(_) | None => Ok(()),
+        }
     }
 
     /// Fails if the cluster would reject a znode.
@@ -115,6 +123,9 @@ impl TargetTree {
         if self.is_new() {
             self.remote.guard_writes();
         }
+        if let Some(file) = &mut self.state_file {
+            file.rewrite(&self.copied, tree)?;
+        }
         let mut changed = 0;
         for node in &tree.znodes {
             let (stat, children) = (&node.stat, children[node.path.as_str()]);
@@ -146,6 +157,10 @@ impl TargetTree {
         records: [Option<Record>; 2],
     ) -> Result<(), Fatal> {
         let keys = [znode::key, znode::directory].map(|key| key(&self.root, path.as_bytes()));
+        let new = records[0]
+            .as_ref()
+            .filter(|_| !self.copied.contains_key(path));
+        let new = new.map(|record| (path.to_owned(), Some(vec![data_hash(&record.value)])));
         let mut entries = BytesMut::new();
         for (key, record) in keys.into_iter().zip(records) {
             let kind = match record {
@@ -158,6 +173,7 @@ impl TargetTree {
             self.flush().await?;
         }
         self.body.extend_from_slice(&entries);
+        self.announced.extend(new);
         self.pending.push((path.to_owned(), versions));
         Ok(())
     }
@@ -168,24 +184,17 @@ impl TargetTree {
         let Some((first, _)) = done.first() else {
             return Ok(());
         };
+        let announced = std::mem::take(&mut self.announced);
+        if let Some(file) = &self.state_file {
+            file.append(&announced)?;
+        }
         let written = self.remote.write(self.body.split().freeze()).await;
         written.map_err(|why| {
             let first = shown(first);
             Fatal::failed(format!("{why}; the batch starts with the znode {first}"))
         })?;
         if let Some(file) = &self.state_file {
-            let mut lines = String::new();
-            for entry in &done {
-                lines += &json!(entry).to_string();
-                lines.push('\n');
-            }
-            let opened = std::fs::File::options()
-                .create(true)
-                .append(true)
-                .open(file);
-            opened
-                .and_then(|mut file| file.write_all(lines.as_bytes()))
-                .map_err(|error| Fatal::failed(format!("{}: {error}", file.display())))?;
+            file.append(&done)?;
         }
         for (path, versions) in done {
             match versions {
@@ -199,25 +208,6 @@ impl TargetTree {
 
 fn unsigned(number: i64) -> u64 {
     u64::try_from(number).unwrap_or(0)
-}
-
-/// Loads the znodes that an earlier run has copied.
-fn read_state(file: &Path) -> Result<BTreeMap<String, ZnodeVersions>, Fatal> {
-    let bad = |why: &str| Fatal::setup(format!("{}: {why}", file.display()));
-    let text = std::fs::read_to_string(file).map_err(|error| bad(&error.to_string()))?;
-    let mut copied = BTreeMap::new();
-    // The last line may be truncated.
-    for line in text
-        .split_inclusive('\n')
-        .filter(|line| line.ends_with('\n'))
-    {
-        let entry = serde_json::from_str::<(String, Option<ZnodeVersions>)>(line.trim_end());
-        match entry.map_err(|_| bad("not an import state file"))? {
-            (path, Some(versions)) => _ = copied.insert(path, versions),
-            (path, None) => _ = copied.remove(&path),
-        }
-    }
-    Ok(copied)
 }
 
 /// Describes the limit that a znode exceeds, if any.
@@ -324,15 +314,5 @@ mod tests {
         }
         let why = exceeded(&"/a".repeat(2500), 0, true).unwrap();
         assert!(why.contains("path has 5000 bytes") && why.len() < 400);
-    }
-
-    #[test]
-    fn state_files_with_and_without_zxids_are_read() {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        let lines =
-            "[\"/a\",[7,0,0,0]]\n[\"/b\",[8,0,0,0,8]]\n[\"/c\",[9,0,0,0]]\n[\"/c\",null]\n[\"/d";
-        std::fs::write(&file, lines).unwrap();
-        let copied = read_state(file.path()).ok().unwrap();
-        assert_eq!(copied.keys().collect::<Vec<_>>(), ["/a", "/b"]);
     }
 }

@@ -1,12 +1,14 @@
 //! `caucus kv undo`: previews an undo, asks for confirmation, and applies it.
 
 mod pages;
+mod relative;
 mod summary;
 
 use self::pages::UndoRequest;
 use self::summary::UndoSummary;
 use crate::client_args::ClientArgs;
 use crate::fatal::Fatal;
+use crate::notice;
 use crate::output::{OutputFormat, print_preview};
 use crate::terminal::prompt;
 use crate::times::TimeArgument;
@@ -65,7 +67,7 @@ pub struct UndoArgs {
 
 pub(super) async fn run(args: UndoArgs) -> Result<(), Fatal> {
     let endpoints = args.target.cluster.connect()?;
-    let to_time = args.to_time.as_ref().map(TimeArgument::to_string);
+    let to_time = relative::target_time(&args, &endpoints).await?;
     let mut request = UndoRequest {
         prefix: args.prefix.clone().unwrap_or_default(),
         to_revision: args.to_revision,
@@ -78,6 +80,9 @@ pub(super) async fn run(args: UndoArgs) -> Result<(), Fatal> {
     let mut preview = UndoSummary::new(args.show);
     request.send_all(&endpoints, &mut preview, None).await?;
     preview.warn(to_time.as_deref());
+    if let (Some(time), Some(revision)) = (&to_time, request.revision) {
+        relative::remember(&args, &endpoints, revision, time);
+    }
     let writes = preview.writes();
     if args.dry_run || writes == 0 {
         return args.target.output.print(&preview);
@@ -88,6 +93,10 @@ pub(super) async fn run(args: UndoArgs) -> Result<(), Fatal> {
         print_preview(&preview, &(OutputFormat::Table.text(&text) + "\n"))?;
         confirm(writes)?;
     }
+    let target = request.to_revision.unwrap_or_default();
+    if relative::ago_s(&args).is_some() {
+        notice!("note: if the undo is interrupted, continue it with --to-revision {target}");
+    }
     request.dry_run = false;
     let mut result = preview.restarted();
     let sent = request
@@ -96,7 +105,7 @@ pub(super) async fn run(args: UndoArgs) -> Result<(), Fatal> {
     sent.map_err(|error| {
         let (cause, done) = (error.message, result.writes());
         Fatal::failed(format!(
-            "{cause}; the undo stopped after {done} of {writes} keys, and continues if you run the command again"
+            "{cause}; the undo stopped after {done} of {writes} keys, and continues if you run the command again with --to-revision {target}"
         ))
     })?;
     args.target.output.print(&result)?;

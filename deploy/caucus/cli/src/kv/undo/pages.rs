@@ -69,7 +69,7 @@ impl UndoRequest {
     }
 
     /// Sends one page. Each retry halves the page, so that it eventually fits a rate limit or the request timeout.
-    async fn send(&mut self, endpoints: &Endpoints) -> Result<UndoPage, Fatal> {
+    pub(super) async fn send(&mut self, endpoints: &Endpoints) -> Result<UndoPage, Fatal> {
         let mut is_retry = false;
         let build = || {
             if std::mem::replace(&mut is_retry, true) {

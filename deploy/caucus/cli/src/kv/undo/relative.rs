@@ -1,0 +1,119 @@
+//! Gives a relative `--to-time` the meaning that it had in the preview.
+//!
+//! A preview writes nothing to the cluster, so its revision only bounds its time. The command therefore keeps the
+//! times of its last previews in a local file, and falls back to those bounds.
+
+use std::io;
+use std::path::PathBuf;
+
+use super::UndoArgs;
+use super::pages::UndoRequest;
+use crate::clock::unix_ms;
+use crate::endpoints::Endpoints;
+use crate::fatal::Fatal;
+use crate::request::get;
+use crate::times::TimeArgument;
+
+const PREVIEWS_MAX: usize = 100;
+
+pub(super) fn ago_s(args: &UndoArgs) -> Option<u64> {
+    args.to_time.as_ref()?.ago_s
+}
+
+/// Returns `--to-time` in RFC 3339.
+pub(super) async fn target_time(
+    args: &UndoArgs,
+    endpoints: &Endpoints,
+) -> Result<Option<String>, Fatal> {
+    let (Some(ago_s), Some(revision)) = (ago_s(args), args.preview_revision) else {
+        return Ok(args.to_time.as_ref().map(TimeArgument::to_string));
+    };
+    let name = preview_name(args, endpoints, ago_s, revision);
+    if let Some((_, time)) = load().into_iter().rfind(|(it, _)| *it == name) {
+        return Ok(Some(time));
+    }
+    let (earliest_s, latest_s) = preview_span(endpoints, revision).await?;
+    let (_, first) = resolve(args, endpoints, earliest_s.saturating_sub(ago_s)).await?;
+    let (time, last) = resolve(args, endpoints, latest_s.saturating_sub(ago_s)).await?;
+    match first == last {
+        true => Ok(Some(time)),
+        false => Err(Fatal::setup(format!(
+            "this machine has no record of the preview, whose relative time can mean any revision from {first} to \
+             {last}; pass the preview's `to_revision` as --to-revision"
+        ))),
+    }
+}
+
+/// Records the time that a new preview has used.
+pub(super) fn remember(args: &UndoArgs, endpoints: &Endpoints, revision: u64, time: &str) {
+    if let (Some(ago_s), None) = (ago_s(args), args.preview_revision) {
+        let mut previews = load();
+        previews.push((
+            preview_name(args, endpoints, ago_s, revision),
+            time.to_owned(),
+        ));
+        // Without the record, the next command uses the bounds or refuses.
+        _ = store(&previews[previews.len().saturating_sub(PREVIEWS_MAX)..]);
+    }
+}
+
+/// Returns the first and the last second in which a revision can have been the newest one.
+async fn preview_span(endpoints: &Endpoints, revision: u64) -> Result<(u64, u64), Fatal> {
+    let mut bounds = [unix_ms() / 1000; 2];
+    let fields = [(revision - 1, "since_s"), (revision, "until_s")];
+    for (bound, (after, field)) in bounds.iter_mut().zip(fields) {
+        let request = get(format!("/v1/times?after={after}&limit=1"));
+        let page = endpoints.send_for_json(&request).await?;
+        *bound = page["marks"][0][field].as_u64().unwrap_or(*bound);
+    }
+    Ok((bounds[0], bounds[1]))
+}
+
+/// Returns a Unix second in RFC 3339, and its revision.
+async fn resolve(
+    args: &UndoArgs,
+    endpoints: &Endpoints,
+    second: u64,
+) -> Result<(String, u64), Fatal> {
+    let time = TimeArgument::parse(&format!("@{second}")).map_err(Fatal::setup)?;
+    let mut request = UndoRequest {
+        prefix: args.prefix.clone().unwrap_or_default(),
+        to_time: Some(time.to_string()),
+        limit: 1,
+        dry_run: true,
+        ..UndoRequest::default()
+    };
+    let page = request.send(endpoints).await?;
+    Ok((time.to_string(), page.to_revision))
+}
+
+fn preview_name(args: &UndoArgs, endpoints: &Endpoints, ago_s: u64, revision: u64) -> String {
+    let bases = (0..endpoints.len()).map(|index| endpoints.base(index));
+    let cluster = bases.min().unwrap_or_default();
+    let prefix = args.prefix.as_deref().unwrap_or_default();
+    format!("{cluster} {revision} {ago_s} {prefix}")
+}
+
+fn location() -> Option<PathBuf> {
+    let path = |name: &str| {
+        std::env::var_os(name)
+            .map(PathBuf::from)
+            .filter(|it| it.is_absolute())
+    };
+    let base = path("XDG_STATE_HOME").or_else(|| Some(path("HOME")?.join(".local/state")))?;
+    Some(base.join("caucus/undo-previews.json"))
+}
+
+/// Returns the names and times of the previews, oldest first. An unreadable file has none.
+fn load() -> Vec<(String, String)> {
+    let text = location().and_then(|file| std::fs::read(file).ok());
+    serde_json::from_slice(&text.unwrap_or_default()).unwrap_or_default()
+}
+
+fn store(previews: &[(String, String)]) -> io::Result<()> {
+    let file = location().ok_or(io::ErrorKind::NotFound)?;
+    std::fs::create_dir_all(file.with_file_name(""))?;
+    let beside = file.with_extension(std::process::id().to_string());
+    std::fs::write(&beside, serde_json::to_vec(previews)?)?;
+    std::fs::rename(beside, file)
+}
