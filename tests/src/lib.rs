@@ -10,6 +10,7 @@
 //! | `corruption` | corrupts a block of an SST file |
 //! | `disk` | small file systems that fill up quickly |
 //! | `http` | a byte-level HTTP/1.1 client that exposes connection behaviour |
+//! | `intercept` | runs a test's code between the requests of a command |
 //! | `json` | JSON assertions and accessors |
 //! | `kv` | key-value requests over `http` |
 //! | `layout` | moves, splits, routing rules and leadership transfers under load |
@@ -39,6 +40,7 @@ pub mod disk;
 pub mod exits;
 pub mod guarded;
 pub mod http;
+pub mod intercept;
 pub mod json;
 pub mod kv;
 pub mod layout;

@@ -15,6 +15,7 @@ from upgrade.memberships import check_memberships
 from upgrade.plans import check_plans
 from upgrade.quotas import check_quotas
 from upgrade.removals import check_removal
+from upgrade.restores import check_restores
 from upgrade.results import check_compaction, check_refused_retry, check_results, create
 from upgrade.schemas import check_pattern
 from upgrade.topics import check_gap
@@ -71,6 +72,7 @@ def check_requests(cluster: MixedCluster, node: int, level: int) -> None:
     check_quotas(cluster, node, level)
     check_pattern(cluster, node, level)
     check_usage(cluster, node, level)
+    check_restores(cluster, node, level)
 
 
 def upgrade(cluster: MixedCluster, load: Transfers, old: pathlib.Path, new: pathlib.Path, pods: int) -> None:

@@ -109,7 +109,7 @@ impl Catalog {
         if matches!(change, caucus_accounts::Change::ActivateAlarm(_)) {
             level::needs(cluster, FormatLevel::Zxids)?;
         }
-        if matches!(change, caucus_accounts::Change::Atomic(_)) {
+        if change.needs_release_0_5() {
             level::needs(cluster, FormatLevel::Release0_5)?;
         }
         if !cluster.pending.supports(FormatLevel::Release0_5) {

@@ -25,8 +25,9 @@ const LOOKS_MAX: usize = 32;
 pub(super) async fn remove_all(tree: &ZnodeTree) {
     loop {
         sleep(tree.options.expiry_interval).await;
-        // A follower copies the deletions of its source.
+        // A follower copies the deletions of its source. A restore may not have written the children of a znode yet.
         if tree.frontend.check_primary().is_ok()
+            && !tree.frontend.is_restoring(&tree.root)
             && let Err(failure) = look(tree).await
         {
             BackgroundTask::ZnodeExpiry.retries(failure);

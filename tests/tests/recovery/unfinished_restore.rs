@@ -1,9 +1,13 @@
 //! A cluster takes no backups while a restore or an import is unfinished.
 
+use std::sync::Once;
+
+use caucus_tests::intercept::run_intercepted;
 use caucus_tests::process::{self, ChildProcess};
 use caucus_tests::runbook::Runbook;
 use caucus_tests::site::Site;
 use caucus_tests::wait::{LIMIT, wait_until};
+use caucus_tests::{DevCluster, Options};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -85,34 +89,37 @@ fn backups_pause_until_a_restore_is_repeated_or_abandoned() {
 
 #[test]
 fn failed_restore_keeps_the_writes_of_other_clients() {
-    let site = Site::start(1, "cluster.replication = 1");
-    let folder = site.path("backups");
+    let cluster = DevCluster::start(Options::nodes(1));
+    let (endpoints, address) = (cluster.endpoints(), cluster.address(1));
+    let run = |args: &str| process::run_at(&endpoints, args);
+    let folder = cluster.dir().join("backups").display().to_string();
     for number in 0..5 {
-        let put = format!("kv put /large/{number} {}", "x".repeat(100_000));
-        site.run(&put).succeeds();
+        run(&format!("kv put /large/{number} {}", "x".repeat(100_000))).succeeds();
     }
-    site.run(&format!("backup create {folder}")).succeeds();
-    // The second request, with the last two keys, starts five seconds after the first.
+    run(&format!("backup create {folder}")).succeeds();
+    let (others, once) = (["/copy/0", "/copy/4", "/copy/new"], Once::new());
+    let interfere = || {
+        wait_until("the first restored key", LIMIT, || {
+            run("kv get /copy/0").code == Some(0)
+        });
+        for key in others {
+            run(&format!("kv put {key} other")).succeeds();
+        }
+    };
     let restore = format!("restore {folder} --prefix /large/ --to-prefix /copy/");
-    let mut slow = process::command(&format!("{restore} --bytes-per-second 60000"));
-    site.connect_as_root(&mut slow);
-    let mut slow = ChildProcess::start(slow, site.dir(), "restore");
-    wait_until("the first restored key", LIMIT, || {
-        site.run("kv get /copy/0").code == Some(0)
+    let failed = run_intercepted(&address, &restore, |_, body| {
+        // The second request has the last two keys.
+        if body.contains("/copy/4") {
+            once.call_once(interfere);
+        }
+        false
     });
-    process::freeze(slow.pid());
-    let others = ["/copy/0", "/copy/4", "/copy/new"];
+    failed.assert_stderr(1, &["`/copy/4`"]);
     for key in others {
-        site.run(&format!("kv put {key} other")).succeeds();
-    }
-    slow.signal(Signal::CONT);
-    assert_eq!(slow.wait(LIMIT), Some(1));
-    assert!(slow.stderr().contains("`/copy/4`"), "{}", slow.stderr());
-    for key in others {
-        assert_eq!(site.run(&format!("kv get {key}")).succeeds(), "other");
+        assert_eq!(run(&format!("kv get {key}")).succeeds(), "other");
     }
     for number in 1..4 {
-        assert_ne!(site.run(&format!("kv get /copy/{number}")).code, Some(0));
+        assert_ne!(run(&format!("kv get /copy/{number}")).code, Some(0));
     }
-    assert!(!is_unfinished(&site));
+    run(&format!("backup create {folder}")).succeeds();
 }

@@ -195,10 +195,31 @@ impl Writing<'_> {
                 }
             }
         }
-        match self.oversized.pop_first() {
-            Some((key, why)) => Err(Error::too_large(&key, why)),
-            None => self.round().await,
+        if let Some((key, why)) = self.oversized.pop_first() {
+            return Err(Error::too_large(&key, why));
         }
+        self.last_rounds().await
+    }
+
+    /// Submits the remaining changes, and writes each ephemeral znode twice: without its lease, and then with it. The
+    /// second write deletes the znode, and the first lets a node recognize a retry of that deletion.
+    async fn last_rounds(&mut self) -> Result<(), Error> {
+        let mut ephemeral = BTreeMap::new();
+        for (key, mut item) in std::mem::take(&mut self.leased) {
+            if znode::root_of(&key).is_none() || !item.record.as_ref().is_some_and(znode::is_part) {
+                self.leased.insert(key, item);
+                continue;
+            }
+            ephemeral.insert(key.clone(), Kind::Key(item.clone()));
+            item.record.get_or_insert_default().lease = 0;
+            self.round.insert(key, Kind::Key(item));
+        }
+        self.round().await?;
+        // The deletions change the records of the parents.
+        self.pipeline.drain().await?;
+        self.entries -= ephemeral.len() as u64;
+        self.round = ephemeral;
+        self.round().await
     }
 
     fn take(&mut self, entry: Entry) -> Result<(), Error> {

@@ -44,6 +44,22 @@ fn level_12_adds_the_record_of_restores_to_stored_accounts() {
 }
 
 #[test]
+fn level_13_stores_the_runs_of_a_restore() {
+    let start = AccountsChange::RestoreRun(caucus_accounts::RestoreRunStep {
+        id: 7,
+        ..Default::default()
+    });
+    let (mut catalog, entry) = (registered(), Command::ChangeAccounts(start).encode());
+    for level in [12, 13] {
+        assert!(catalog.apply(Command::RaiseLevel(level)).answer.is_ok());
+        let answer = catalog.apply(Command::decode(&entry).unwrap()).answer;
+        assert_eq!(answer.is_ok(), level == 13);
+    }
+    let stored = Accounts::read(catalog.accounts().records(0).into_iter()).unwrap();
+    assert_eq!(stored.restores(), catalog.accounts().restores());
+}
+
+#[test]
 fn level_13_ends_several_restores_in_one_entry() {
     let needed = FormatLevel::Release0_5.number();
     let (mut catalog, level) = (registered(), needed - 1);

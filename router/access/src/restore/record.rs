@@ -1,6 +1,6 @@
 //! The cluster's record of restores and imports, and the generation of its history (protocols.md §17).
 
-use caucus_accounts::{Access, Change, ChangeOptions, ClusterPrivilege, RestoreStart, Restores};
+use caucus_accounts::{Access, Change, ChangeOptions, ClusterPrivilege, RestoreRunStep, Restores};
 use caucus_activity::events::{ClusterEvent, ClusterEventKind};
 use caucus_ring::FormatLevel;
 use caucus_router::Completion;
@@ -16,30 +16,36 @@ impl Frontend {
         restores.map_or(0, |restores| restores.unfinished.len())
     }
 
-    /// Records the start of a restore or an import. The cluster takes no backups until its end.
-    pub async fn start_restore(
-        &self,
-        start: RestoreStart,
-        deadline: Instant,
-    ) -> Result<(), AccountChangeError> {
-        self.allow_restore_record(deadline).await?;
-        self.change_accounts(Change::StartRestore(start), deadline)
-            .await?;
-        self.record_restore(ClusterEventKind::RestoreStarted, "started");
-        Ok(())
+    /// Whether an unfinished restore or import may write this key. Background tasks must then leave the key unchanged.
+    pub fn is_restoring(&self, key: &[u8]) -> bool {
+        let known = self.shared.auth_cache.now();
+        known.as_ref().is_some_and(|known| {
+            let prefixes = &known.accounts().restores().unfinished;
+            prefixes.iter().any(|it| key.starts_with(it.as_bytes()))
+        })
     }
 
-    /// Records the end of the restore or import with exactly this prefix.
-    pub async fn finish_restore(
+    /// Records the start or the end of a restore or an import. The cluster takes no backups in between. Returns whether
+    /// the cluster distinguishes this run from others with its prefix.
+    pub async fn record_restore_step(
         &self,
-        prefix: String,
+        step: RestoreRunStep,
         deadline: Instant,
-    ) -> Result<(), AccountChangeError> {
+    ) -> Result<bool, AccountChangeError> {
         self.allow_restore_record(deadline).await?;
-        self.change_accounts(Change::EndRestore(prefix), deadline)
-            .await?;
-        self.record_restore(ClusterEventKind::RestoreFinished, "finished");
-        Ok(())
+        let is_distinct = step.id != 0 && self.supports(FormatLevel::Release0_5);
+        let is_start = step.is_complete.is_none();
+        let change = match (is_distinct, is_start) {
+            (true, _) => Change::RestoreRun(step),
+            (false, true) => Change::StartRestore(step.start),
+            (false, false) => Change::EndRestore(step.start.prefix),
+        };
+        self.change_accounts(change, deadline).await?;
+        match is_start {
+            true => self.record_restore(ClusterEventKind::RestoreStarted, "started"),
+            false => self.record_restore(ClusterEventKind::RestoreFinished, "finished"),
+        }
+        Ok(is_distinct)
     }
 
     /// Clears the records of the unfinished restores and imports under a prefix, and returns their prefixes.

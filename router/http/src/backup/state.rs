@@ -1,6 +1,6 @@
 //! `POST /v1/restore/state`: records the start or the end of a restore or an import.
 
-use caucus_accounts::RestoreStart;
+use caucus_accounts::{RestoreRunStep, RestoreStart};
 use caucus_api::limits::KEY_BYTES_MAX;
 use serde_json::{Value, json};
 
@@ -15,13 +15,14 @@ use crate::problem::{Code, Problem, invalid};
 enum RestoreState {
     Started,
     Finished,
+    Reverted,
     Abandoned,
 }
 
 #[derive(serde::Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct RestoreStateChange {
-    /// The cluster takes no backups from `started` until `finished` or `abandoned`.
+    /// The cluster takes no backups from `started` until `finished`, `reverted` or `abandoned`.
     state: RestoreState,
     /// The prefix of the written keys. `abandoned` also applies to all longer prefixes.
     #[serde(default)]
@@ -32,6 +33,9 @@ struct RestoreStateChange {
     /// With `abandoned`: lists the prefixes and changes nothing.
     #[serde(default)]
     dry_run: bool,
+    /// The ID of this run, from format level 13. `reverted` then ends only this run, and `finished` also earlier ones.
+    #[serde(default)]
+    run: u64,
 }
 
 pub(super) fn operation() -> Operation {
@@ -41,7 +45,7 @@ pub(super) fn operation() -> Operation {
         .query(TIMEOUT)
         .takes::<RestoreStateChange>()
         .example(json!({ "state": "abandoned", "dry_run": true }))
-        .gives(200, fields().list("prefixes", text()))
+        .gives(200, fields().list("prefixes", text()).booleans("has_run?"))
         .fails(&[Code::InvalidRequest, Code::MixedVersions])
 }
 
@@ -53,29 +57,38 @@ async fn record(call: HttpCall<'_>) -> Result<Value, Problem> {
         prefix,
         replaces_history,
         dry_run,
+        run: id,
     } = body::parse(&call.payload.read().await?)?;
     if prefix.len() > KEY_BYTES_MAX {
         return Err(invalid(format!(
             "the prefix must have at most {KEY_BYTES_MAX} bytes"
         )));
     }
-    let own = vec![prefix.clone()];
-    let prefixes = match state {
-        RestoreState::Abandoned => frontend.abandon_restores(&prefix, dry_run, deadline).await,
-        RestoreState::Started | RestoreState::Finished if dry_run => {
-            return Err(invalid("`dry_run` requires the state `abandoned`"));
+    let is_complete = match state {
+        RestoreState::Abandoned => {
+            let prefixes = frontend.abandon_restores(&prefix, dry_run, deadline).await;
+            return Ok(json!({ "prefixes": prefixes.map_err(refused)? }));
         }
-        RestoreState::Started => {
-            let start = RestoreStart {
-                prefix,
-                replaces_history,
-            };
-            frontend.start_restore(start, deadline).await.map(|()| own)
-        }
-        RestoreState::Finished => frontend
-            .finish_restore(prefix, deadline)
-            .await
-            .map(|()| own),
+        RestoreState::Started => None,
+        RestoreState::Finished => Some(true),
+        RestoreState::Reverted => Some(false),
     };
-    Ok(json!({ "prefixes": prefixes.map_err(refused)? }))
+    if dry_run {
+        return Err(invalid("`dry_run` requires the state `abandoned`"));
+    }
+    let mut response = json!({ "prefixes": [prefix] });
+    let start = RestoreStart {
+        prefix,
+        replaces_history,
+    };
+    let step = RestoreRunStep {
+        start,
+        id,
+        is_complete,
+    };
+    let recorded = frontend.record_restore_step(step, deadline).await;
+    if recorded.map_err(refused)? {
+        response["has_run"] = true.into();
+    }
+    Ok(response)
 }

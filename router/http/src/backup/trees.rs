@@ -115,12 +115,110 @@ impl Restored {
         None
     }
 
+    /// Writes all collected records, and adds the applied entries to `applied`.
+    pub(super) async fn write(
+        self,
+        frontend: &Frontend,
+        applied: &mut Vec<EntryGuard>,
+        deadline: Instant,
+    ) -> Result<(), Problem> {
+        if self.steps.is_empty() {
+            return Ok(());
+        }
+        let map = frontend.map().ok_or_else(no_map)?;
+        if !map.pending().supports(FormatLevel::ZooKeeper) {
+            return Err(Problem::new(Code::MixedVersions, TOO_OLD));
+        }
+        let mut units: Vec<ImportUnit> = Vec::new();
+        let mut bytes = 0;
+        let importer = frontend.znode_importer();
+        for (root, mut step, guard) in self.steps {
+            step.importer = importer;
+            let more = step.record.as_ref().map_or(0, |record| record.value.len());
+            check_size(&step, more, &map)?;
+            // A guard repeats the key. The deletion of an ephemeral znode stays with its import.
+            bytes += more + root.len() + 2 * step.path.len() + 64;
+            let count = units.last().map_or(0, |unit| unit.steps.len());
+            let fits = (bytes < IMPORT_BYTES_MAX && count < TXN_OPERATIONS_MAX) || guard.is_none();
+            match units.last_mut() {
+                Some(unit) if unit.root == root && fits => unit.steps.push((step, guard)),
+                _ => {
+                    bytes = more;
+                    let steps = vec![(step, guard)];
+                    units.push(ImportUnit { root, steps });
+                }
+            }
+        }
+        for mut unit in units {
+            if !unit.write(frontend, applied, deadline).await? {
+                unit.check(frontend, applied, deadline).await?;
+                if !unit.steps.is_empty() && !unit.write(frontend, applied, deadline).await? {
+                    return Err(raced());
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The steps of one transaction.
+struct ImportUnit {
+    root: Bytes,
+    steps: Vec<(ZnodeStep, Option<EntryGuard>)>,
+}
+
+impl ImportUnit {
+    /// Returns whether the guards held.
+    async fn write(
+        &self,
+        frontend: &Frontend,
+        applied: &mut Vec<EntryGuard>,
+        deadline: Instant,
+    ) -> Result<bool, Problem> {
+        let mut txn = TxnBuilder::new();
+        for (step, guard) in &self.steps {
+            if let Some(guard) = guard.filter(|it| it.revision != ANY_REVISION) {
+                txn = txn.if_changed(&znode::key_of_step(&self.root, step), guard.revision);
+            }
+        }
+        let txn = txn.operation(TxnOp::Znodes(Znodes {
+            root: self.root.clone(),
+            is_super: true,
+            now_ms: (frontend.options().unix_ms)(),
+            steps: self.steps.iter().map(|(step, _)| step.clone()).collect(),
+            ..Znodes::default()
+        }));
+        let done = frontend.execute(txn, None, deadline).await?.possible()?;
+        if let Some(refused) = done.refused_znodes() {
+            if refused.refusal() == caucus_api::ZnodeRefusal::NoRight {
+                let why = "a znode's ACL forbids the restore: use an empty tree, or the `admin` privilege";
+                return Err(Problem::new(Code::PermissionDenied, why));
+            }
+            let why = "cannot restore part of a ZooKeeper tree without its parent znodes";
+            return Err(Problem::new(Code::Impossible, why));
+        }
+        if done.held {
+            let guards = self.steps.iter().filter_map(|(_, guard)| *guard);
+            applied.extend(guards.map(|it| it.at(done.revision.0)));
+        }
+        Ok(done.held)
+    }
+
     /// Fails if another client has written a guarded znode. Otherwise moves each guard to the current revision.
-    async fn check(&mut self, frontend: &Frontend, deadline: Instant) -> Result<(), Problem> {
-        let mut guarded = Vec::new();
-        for (root, step, guard) in &mut self.steps {
+    async fn check(
+        &mut self,
+        frontend: &Frontend,
+        applied: &mut Vec<EntryGuard>,
+        deadline: Instant,
+    ) -> Result<(), Problem> {
+        let (mut guarded, mut ended) = (Vec::new(), Vec::new());
+        for (step, guard) in &mut self.steps {
             if let Some(guard) = guard.as_mut().filter(|it| it.revision != ANY_REVISION) {
-                guarded.push((znode::key_of_step(root, step), step.record.as_ref(), guard));
+                guarded.push((
+                    znode::key_of_step(&self.root, step),
+                    step.record.as_ref(),
+                    guard,
+                ));
             }
         }
         for some in guarded.chunks_mut(READS_MAX) {
@@ -131,6 +229,11 @@ impl Restored {
                     return Err(raced());
                 };
                 let revision = read.record.as_ref().map_or(0, |found| found.mod_revision);
+                // A second deletion of an ephemeral znode would lower the child count of its parent again.
+                if revision == 0 && guard.revision != 0 && wanted.is_some_and(|it| it.lease != 0) {
+                    ended.push(guard.index);
+                    applied.push(guard.at(0));
+                }
                 let pair = read.record.as_ref().zip(*wanted);
                 let is_equal =
                     pair.is_some_and(|(a, b)| a.value == b.value && a.version == b.version);
@@ -146,75 +249,11 @@ impl Restored {
                 guard.revision = revision;
             }
         }
-        Ok(())
-    }
-
-    /// Writes all collected records, and adds the applied entries to `applied`.
-    pub(super) async fn write(
-        mut self,
-        frontend: &Frontend,
-        applied: &mut Vec<EntryGuard>,
-        deadline: Instant,
-    ) -> Result<(), Problem> {
-        if self.steps.is_empty() {
-            return Ok(());
-        }
-        let map = frontend.map().ok_or_else(no_map)?;
-        if !map.pending().supports(FormatLevel::ZooKeeper) {
-            return Err(Problem::new(Code::MixedVersions, TOO_OLD));
-        }
-        self.check(frontend, deadline).await?;
-        let mut units: Vec<(Znodes, Vec<Option<EntryGuard>>)> = Vec::new();
-        let mut bytes = 0;
-        let importer = frontend.znode_importer();
-        for (root, mut step, guard) in self.steps {
-            step.importer = importer;
-            let more = step.record.as_ref().map_or(0, |record| record.value.len());
-            check_size(&step, more, &map)?;
-            // A guard repeats the key. The deletion of an ephemeral znode stays with its import.
-            bytes += more + root.len() + 2 * step.path.len() + 64;
-            let count = units.last().map_or(0, |(_, guards)| guards.len());
-            let fits = (bytes < IMPORT_BYTES_MAX && count < TXN_OPERATIONS_MAX) || guard.is_none();
-            match units.last_mut() {
-                Some((unit, guards)) if unit.root == root && fits => {
-                    unit.steps.push(step);
-                    guards.push(guard);
-                }
-                _ => {
-                    bytes = more;
-                    let unit = Znodes {
-                        root,
-                        is_super: true,
-                        now_ms: (frontend.options().unix_ms)(),
-                        steps: vec![step],
-                        ..Znodes::default()
-                    };
-                    units.push((unit, vec![guard]));
-                }
-            }
-        }
-        for (unit, guards) in units {
-            let mut txn = TxnBuilder::new();
-            for (step, guard) in unit.steps.iter().zip(&guards) {
-                if let Some(guard) = guard.filter(|it| it.revision != ANY_REVISION) {
-                    txn = txn.if_changed(&znode::key_of_step(&unit.root, step), guard.revision);
-                }
-            }
-            let txn = txn.operation(TxnOp::Znodes(unit));
-            let done = frontend.execute(txn, None, deadline).await?.possible()?;
-            if let Some(refused) = done.refused_znodes() {
-                if refused.refusal() == caucus_api::ZnodeRefusal::NoRight {
-                    let why = "a znode's ACL forbids the restore: use an empty tree, or the `admin` privilege";
-                    return Err(Problem::new(Code::PermissionDenied, why));
-                }
-                let why = "cannot restore part of a ZooKeeper tree without its parent znodes";
-                return Err(Problem::new(Code::Impossible, why));
-            }
-            if !done.held {
-                return Err(raced());
-            }
-            applied.extend(guards.iter().flatten().map(|it| it.at(done.revision.0)));
-        }
+        let mut keeps = true;
+        self.steps.retain(|(_, guard)| {
+            keeps = guard.map_or(keeps, |it| !ended.contains(&it.index));
+            keeps
+        });
         Ok(())
     }
 }

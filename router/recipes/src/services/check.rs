@@ -120,6 +120,11 @@ async fn check_periodically(frontend: Frontend, allowed: Arc<[Network]>, name: (
     loop {
         let deadline = Instant::now() + frontend.options().timeout;
         let key = instance_key(service, id);
+        // A restore would take the recorded health for the write of another client, and fail.
+        if frontend.is_restoring(&key) {
+            sleep(RETRY_DELAY).await;
+            continue;
+        }
         let found = frontend.get(key, false, caucus_ring::Revision(0), deadline);
         let found = found
             .await

@@ -116,9 +116,8 @@ impl Accounts {
             Change::RaiseSequenceOffset(offset) => self.raise_sequence_offset(offset),
             Change::ActivateAlarm(alarm) => alarms::activate(&mut self.head.alarms, alarm)?,
             Change::DeactivateAlarm(alarm) => alarms::deactivate(&mut self.head.alarms, alarm),
-            Change::StartRestore(start) => {
-                self.head.restores.get_or_insert_default().start(start)?
-            }
+            Change::StartRestore(start) => self.restores_mut().start(start)?,
+            Change::RestoreRun(step) => self.restores_mut().step(step)?,
             Change::EndRestore(prefix) => self
                 .head
                 .restores
@@ -129,6 +128,10 @@ impl Accounts {
             self.head.version = version;
         }
         Ok(has_changed)
+    }
+
+    fn restores_mut(&mut self) -> &mut crate::Restores {
+        self.head.restores.get_or_insert_default()
     }
 
     fn add_user(

@@ -5,7 +5,7 @@ use std::fmt;
 use bytes::Bytes;
 use prost::{Message, Oneof};
 
-use crate::{Alarm, Following, Permission, Quota, RestoreStart, Role, UserLimits};
+use crate::{Alarm, Following, Permission, Quota, RestoreRunStep, RestoreStart, Role, UserLimits};
 
 /// The protobuf envelope of a change.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -13,7 +13,7 @@ pub struct ChangeEnvelope {
     /// `None` if the change comes from a later release and is unknown to this one.
     #[prost(
         oneof = "Change",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 40, 70, 71, 80, 81, 90"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 40, 70, 71, 80, 81, 82, 90"
     )]
     pub change: Option<Change>,
 }
@@ -79,6 +79,9 @@ pub enum Change {
     /// Records the end of the restore or import with this prefix. Requires format level 12.
     #[prost(string, tag = "81")]
     EndRestore(String),
+    /// Records the start or the end of one run of a restore or an import. Requires format level 13.
+    #[prost(message, tag = "82")]
+    RestoreRun(RestoreRunStep),
     /// Applies several changes, or a conditional one. Requires format level 13.
     #[prost(message, tag = "90")]
     Atomic(AtomicChanges),
@@ -201,7 +204,15 @@ impl Change {
 
     /// Whether the change affects the record of restores and imports.
     pub fn records_restore(&self) -> bool {
-        matches!(self, Change::StartRestore(_) | Change::EndRestore(_))
+        matches!(
+            self,
+            Change::StartRestore(_) | Change::EndRestore(_) | Change::RestoreRun(_)
+        )
+    }
+
+    /// Whether the change requires format level 13.
+    pub fn needs_release_0_5(&self) -> bool {
+        matches!(self, Change::Atomic(_) | Change::RestoreRun(_))
     }
 
     /// Returns the operation name and its target, without secrets.
@@ -225,6 +236,10 @@ impl Change {
             Change::DeactivateAlarm(alarm) => ("alarm_deactivate", alarm.kind().name()),
             Change::StartRestore(start) => ("restore_start", &start.prefix),
             Change::EndRestore(prefix) => ("restore_end", prefix),
+            Change::RestoreRun(step) => match step.is_complete {
+                None => ("restore_start", &step.start.prefix),
+                Some(_) => ("restore_end", &step.start.prefix),
+            },
             Change::Atomic(_) => ("atomic_changes", ""),
             Change::SetQuota(quota) => {
                 let prefix = str::from_utf8(&quota.prefix);

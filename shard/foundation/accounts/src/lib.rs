@@ -50,7 +50,7 @@ pub use following::Following;
 pub use permissions::EffectivePermissions;
 pub use quotas::{LEGACY_QUOTAS_MAX, QUOTAS_MAX};
 pub use refusal::AccountRefusal;
-pub use restores::{RestoreStart, Restores};
+pub use restores::{RestoreRunStep, RestoreStart, Restores};
 pub use state::{
     Access, Accounts, AccountsDelta, ClusterPrivilege, Permission, Quota, Role, User, UserLimits,
 };

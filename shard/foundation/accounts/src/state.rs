@@ -325,6 +325,7 @@ impl Accounts {
             unfinished: Vec::new(),
             started: 0,
             replacements: 0,
+            runs: Vec::new(),
         };
         self.head.restores.as_ref().unwrap_or(&NONE)
     }

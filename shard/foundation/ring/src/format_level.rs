@@ -58,6 +58,7 @@ pub enum FormatLevel {
     /// - Connections: nodes report the limits that they have reached.
     /// - Activity: nodes exchange the usage of their users.
     /// - History: the catalog stores the pause of compaction after a group recovery.
+    /// - Restores: the catalog records each run. The import of a znode updates the child count of a protected parent.
     Release0_5 = 13,
 }
 

@@ -173,3 +173,29 @@ fn an_incremental_restore_deletes_a_deep_subtree() {
     }
     tree.run(steps).unwrap();
 }
+
+#[test]
+fn an_import_cannot_falsify_the_child_count_of_a_protected_parent() {
+    let mut tree = ZnodeFixture::new();
+    let parent = ZnodeStep {
+        acl: world(znode::permission::CREATE | znode::permission::DELETE),
+        ..create("/bob")
+    };
+    tree.run(vec![parent, create("/bob/a")]).unwrap();
+    let removal = ZnodeStep {
+        record: None,
+        ..protected("bob/a", 1)
+    };
+    for (next, children) in [
+        (protected("bob/b", 1), 2),
+        (protected("bob/b", 1), 2),
+        (delete("/bob/b"), 1),
+        (removal, 0),
+    ] {
+        tree.run(vec![next]).unwrap();
+        let below = tree
+            .records()
+            .remove(&znode::directory(&tree.root, b"/bob"));
+        assert_eq!(below.unwrap().directory.unwrap().children, children);
+    }
+}

@@ -31,14 +31,10 @@ pub(super) fn allow(root: &[u8], step: &ZnodeStep, view: &View<'_>) -> Result<bo
     else {
         return Ok(true);
     };
-    let grants = |acls: &StoredAcls, wanted: u32| {
-        acls.iter()
-            .all(|(acl, importer)| *importer == step.importer || znode::allows(acl, &[], wanted))
-    };
     let own = acls_of(root, &path, view)?;
     let is_built_in =
         path == "/zookeeper/config" && own.iter().all(|(acl, _)| *acl == [read_only()]);
-    if !is_built_in && !grants(&own, permission::ADMIN) {
+    if !is_built_in && !grants(&own, step, permission::ADMIN) {
         return Ok(false);
     }
     let wanted = match (own.is_empty(), &step.record) {
@@ -57,11 +53,37 @@ pub(super) fn allow(root: &[u8], step: &ZnodeStep, view: &View<'_>) -> Result<bo
         above = znode::parent(above);
         let acls = acls_of(root, above, view)?;
         if !acls.is_empty() {
-            return Ok(grants(&acls, wanted));
+            return Ok(grants(&acls, step, wanted));
         }
     }
     // An incremental backup deletes parents first, so a deep znode may have lost all of these ancestors.
     Ok(step.record.is_none())
+}
+
+/// Returns the parent that gains or loses a child by an import, if the importer may not restore that parent's child count.
+pub(super) fn protected_parent(
+    root: &[u8],
+    step: &ZnodeStep,
+    view: &View<'_>,
+) -> Result<Option<Bytes>, ExecError> {
+    if step.importer == 0 {
+        return Ok(None);
+    }
+    let key = znode::key_of_step(root, step);
+    let Some(path) = znode::path(root, &key).filter(|path| key == znode::key(root, path)) else {
+        return Ok(None);
+    };
+    if path == "/" || head_of(&key, view)?.is_some() == step.record.is_some() {
+        return Ok(None);
+    }
+    let above = znode::parent(&path);
+    let is_protected = !grants(&acls_of(root, above, view)?, step, permission::ADMIN);
+    Ok(is_protected.then(|| Bytes::copy_from_slice(above)))
+}
+
+fn grants(acls: &StoredAcls, step: &ZnodeStep, wanted: u32) -> bool {
+    acls.iter()
+        .all(|(acl, importer)| *importer == step.importer || znode::allows(acl, &[], wanted))
 }
 
 /// Gives a restored directory record the ACL of its znode, which another user may have created after the restore.

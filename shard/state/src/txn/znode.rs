@@ -189,6 +189,12 @@ impl ZnodeExecutor<'_, '_> {
                 if !import_acls::allow(&self.request.root, step, self.view)? {
                     return Err(ZnodeRefusal::NoRight.into());
                 }
+                if let Some(above) =
+                    import_acls::protected_parent(&self.request.root, step, self.view)?
+                {
+                    let parent = self.parent(&above)?;
+                    self.count(&above, parent, step.record.is_some())?;
+                }
                 let key = [&self.request.root[..], &step.path].concat().into();
                 let record = step.record.clone();
                 let record = record.map(|record| imported(record, step, self.view.revision));

@@ -18,6 +18,7 @@ mod other_protocols;
 mod permissions;
 mod reads;
 mod real;
+mod restore_conflicts;
 mod restored_versions;
 mod sizes;
 mod snapshots;

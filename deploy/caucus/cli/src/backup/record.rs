@@ -33,6 +33,8 @@ pub struct RestoreProgress {
     pub token: Option<String>,
     /// Whether the target is known to hold no keys of the source. A failure then leaves no record.
     pub is_clean: bool,
+    /// Whether the cluster distinguishes this run from others with its prefix.
+    pub(super) has_run: bool,
     is_unrecorded: bool,
 }
 
@@ -77,7 +79,15 @@ impl RecordedRestore<'_> {
         let (prefix, replaces_history) = (self.prefix, self.replaces_history);
         let start =
             json!({ "state": "started", "prefix": prefix, "replaces_history": replaces_history });
-        if let Err(error) = send(&endpoints, &start).await {
+        let (run, mut named) = (fastrand::u32(1..), start.clone());
+        named["run"] = run.into();
+        let started = match send(&endpoints, &named).await {
+            // A node of an earlier release rejects the `run` field.
+            Err(error) if error.code() == Some("malformed_json") => send(&endpoints, &start).await,
+            started => started,
+        };
+        progress.has_run = started.as_ref().is_ok_and(|it| it["has_run"] == true);
+        if let Err(error) = started {
             progress.is_unrecorded =
                 !error.is_retryable() || matches!(error, Error::NoAnswer { unsent: true, .. });
             let lacking = match error.code() {
@@ -97,11 +107,12 @@ impl RecordedRestore<'_> {
         if let Some(token) = &progress.token {
             endpoints = with_token(endpoints, token)?;
         }
-        let ended = send(
-            &endpoints,
-            &json!({ "state": "finished", "prefix": prefix }),
-        )
-        .await;
+        let end = match (progress.has_run, done.is_ok()) {
+            (true, true) => json!({ "state": "finished", "prefix": prefix, "run": run }),
+            (true, false) => json!({ "state": "reverted", "prefix": prefix, "run": run }),
+            (false, _) => json!({ "state": "finished", "prefix": prefix }),
+        };
+        let ended = send(&endpoints, &end).await;
         progress.is_unrecorded = ended.is_ok();
         let done = done?;
         ended.map_err(|error| {

@@ -111,7 +111,7 @@ impl Restoration<'_> {
                 return Ok(());
             };
             let is_clean = clear(&remote, &prefix).await;
-            progress.is_clean = is_clean && !shares_record;
+            progress.is_clean = is_clean && (progress.has_run || !shares_record);
             Err(self.failure(&error, is_clean, summary["auth_enabled"] == true))
         });
         written.await?;
@@ -274,7 +274,7 @@ async fn clear(remote: &Remote, prefix: &str) -> bool {
     }
 }
 
-/// Whether another run with this prefix may be unfinished. A failed run must then leave the record in place.
+/// Whether another run with this prefix may be unfinished. Below format level 13, both runs then share one record.
 async fn is_unfinished(cluster: &Cluster, prefix: &str) -> bool {
     let Ok(listed) = abandon(cluster, prefix, true).await else {
         return true;
