@@ -119,6 +119,9 @@ pub enum Error {
         "the destination contains backups of several clusters: {0}; choose one with --cluster ID, or name a backup"
     )]
     SeveralClusters(String),
+    /// The backups' time marks contradict each other about the requested time.
+    #[error(transparent)]
+    AmbiguousTime(#[from] caucus_api::times::AmbiguousTime),
     /// The newest backup of the cluster cannot be read.
     #[error("{cause}; to restore the last readable backup instead, name it: {intact}")]
     NewestUnreadable {

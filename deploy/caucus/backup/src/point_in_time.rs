@@ -1,8 +1,12 @@
 //! Converts a time into the revision to restore. The result never includes a write that is known to be later.
 
 use caucus_api::placement::TimeMark;
+use caucus_api::times::check_second;
 
 use crate::{Error, Kind, Manifest};
+
+/// A mark that is further ahead of its backup's own time comes from a wrong clock.
+const CLOCK_SKEW_S_MAX: u64 = 60;
 
 /// The state that a restore to a time reaches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,7 +62,9 @@ impl PointInTime {
                 )
             })));
         };
+        let is_reliable = check_second(&joined_marks(all), second)?;
         let (unchanged_s, shortfall) = successor(all, revision);
+        let unchanged_s = if is_reliable { unchanged_s } else { 0 };
         let known_s = known_s.max(unchanged_s).min(second);
         Ok(PointInTime {
             revision,
@@ -70,6 +76,23 @@ impl PointInTime {
 
 fn marks(backup: &Manifest) -> impl Iterator<Item = TimeMark> {
     backup.times.iter().flat_map(|times| times.marks())
+}
+
+/// Returns the marks of all backups in revision order.
+fn joined_marks(all: &[Manifest]) -> Vec<TimeMark> {
+    let mut joined: Vec<TimeMark> = all.iter().flat_map(marks).collect();
+    joined.sort_by_key(|mark| (mark.revision, mark.until_s));
+    joined.dedup_by_key(|mark| mark.revision);
+    let mut previous_s = 0_u64;
+    for mark in &mut joined {
+        // Marks also overlap if the cluster has merged them between two backups. After a backward step of the clock, a
+        // mark ends at most one second after its predecessor.
+        if mark.until_s > previous_s.saturating_add(1) {
+            mark.since_s = mark.since_s.max(previous_s);
+        }
+        previous_s = mark.until_s;
+    }
+    joined
 }
 
 /// Returns the last second before the revision that follows `revision`, or 0 if it is unknown, and the reason why no
@@ -89,6 +112,9 @@ fn successor(all: &[Manifest], revision: u64) -> (u64, Shortfall) {
         return (0, Shortfall::Gap);
     };
     match marks(next).find(|mark| mark.revision > revision) {
+        Some(mark) if mark.since_s > next.time_ms / 1000 + CLOCK_SKEW_S_MAX => {
+            (0, Shortfall::Imprecise)
+        }
         Some(mark) => (mark.since_s.saturating_sub(1), Shortfall::Imprecise),
         None => (0, Shortfall::NoTimes),
     }

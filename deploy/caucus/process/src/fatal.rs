@@ -59,6 +59,7 @@ impl From<caucus_backup::Error> for Fatal {
             | Error::Open { .. }
             | Error::NoBackup(_)
             | Error::SeveralClusters(_)
+            | Error::AmbiguousTime(_)
             | Error::PartOfTree(_)
             | Error::NeedsKey(_)
             | Error::WrongKey(_)

@@ -103,3 +103,26 @@ async fn the_clock_of_the_cluster_overrides_that_of_the_creator() {
     };
     assert_eq!([until(1_999), until(45_999)], [2, 4]);
 }
+
+#[tokio::test]
+async fn contradictory_marks_name_the_candidates() {
+    let (_folder, place) = temporary();
+    let mut store = FakeStore::default();
+    save(&place, &mut store, 2, || 1_800_000_001_000, true).await;
+    save(&place, &mut store, 6, || 1_800_000_100_000, true).await;
+    let inventory = place.list().await.unwrap();
+    let chain = inventory.chain(None, RestorePoint::Latest).unwrap();
+    let select = |later: &str| {
+        let mut all = chain.links().to_vec();
+        for (backup, text) in all.iter_mut().zip(["2,1800000001", later]) {
+            backup.times = Some(text.to_owned().try_into().unwrap());
+        }
+        PointInTime::select(&all, 1_800_000_030_999)
+    };
+    let error = select("3,1800000900 3,1,881").unwrap_err().to_string();
+    assert!(error.contains("2, or a revision from 3 to 6"), "{error}");
+    // The first mark is a merged minute, and the second one is ahead of its backup.
+    for later in ["6,1800000059,59", "6,1800000900"] {
+        assert_eq!(select(later).unwrap().shortfall, Some(Shortfall::Imprecise));
+    }
+}
