@@ -13,6 +13,8 @@ use crate::{Destination, Error, Manifest, part};
 
 const PUBLISHING: &str = ".publishing";
 const DISCARDING: &str = ".discarding";
+/// The marker of the deletion of a complete backup. Its name is fixed, so that denied deletions do not accumulate markers.
+pub(crate) const DELETION_MARKER: &str = "0.discarding";
 
 /// Whether a file is a marker.
 pub(crate) fn is_marker(name: &str) -> bool {

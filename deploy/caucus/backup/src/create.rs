@@ -158,7 +158,7 @@ impl BackupWriter<'_> {
         // The writer may have stopped between writing the manifest and releasing the claim.
         let is_unfinished = |one: &Interrupted| !self.inventory.contains(&one.begun.manifest.id);
         if let Some(interrupted) = claim.interrupted().filter(is_unfinished)
-            && let Some(resumed) = self.resume(claim, interrupted).await?
+            && let Some(resumed) = self.resume(claim, interrupted, &mut made.warnings).await?
         {
             self.report(resumed, &mut made).await?;
         }
@@ -277,6 +277,7 @@ impl BackupWriter<'_> {
         &mut self,
         claim: &mut Claim<'_>,
         interrupted: Interrupted,
+        warnings: &mut Vec<String>,
     ) -> Result<Option<Manifest>, Error> {
         let PartialBackup { manifest, last } = &interrupted.begun;
         let mut request = SourceRequest {
@@ -308,7 +309,12 @@ impl BackupWriter<'_> {
                 .await
                 .map(Some);
         }
-        self.discard(claim, &manifest.id).await?;
+        match self.discard(claim, &manifest.id).await {
+            Ok(()) => {}
+            Err(error @ Error::InProgress { .. }) => return Err(error),
+            // A bucket policy may allow the writer to delete only the claim. The new backup uses another folder.
+            Err(error) => warnings.push(format!("cannot delete an unfinished backup: {error}")),
+        }
         Ok(None)
     }
 

@@ -12,7 +12,7 @@ use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt as _, PutMode, PutPayload};
 
 use crate::address::Address;
-use crate::attempt::{BackupAttempt, is_marker};
+use crate::attempt::{BackupAttempt, DELETION_MARKER, is_marker};
 use crate::bucket::Bucket;
 use crate::inventory::{Inventory, Unreadable};
 use crate::manifest::{self, Manifest};
@@ -307,13 +307,22 @@ impl Destination {
             return Err(Error::no_such_backup(backup));
         }
         // The listing comes first, so it contains no file of a later backup with this name.
-        let mut files = self.names(backup).await?;
+        let files = self.names(backup).await?;
         if !files.contains(manifest::FILE) {
             return Err(Error::no_such_backup(backup));
         }
+        let (parts, mut markers): (BTreeSet<String>, BTreeSet<String>) =
+            files.into_iter().partition(|file| part::is_file_name(file));
+        markers.retain(|file| is_marker(file));
+        // A stale claim may name this backup, which looks resumable once its manifest is gone.
+        let marker = format!("{backup}/{DELETION_MARKER}");
+        // A deletion must work without the permission or the space to write a marker.
+        if self.put(&marker, Vec::new()).await.is_ok() {
+            markers.insert(DELETION_MARKER.to_owned());
+        }
         self.delete(&format!("{backup}/{}", manifest::FILE)).await?;
-        files.retain(|file| part::is_file_name(file) || is_marker(file));
-        self.delete_in(backup, files).await
+        self.delete_in(backup, parts).await?;
+        self.delete_in(backup, markers).await
     }
 
     /// Deletes a backup of the inventory if it still exists, and the unfinished backups that directly precede it.

@@ -6,6 +6,10 @@ use tokio::time::Instant;
 
 use crate::{Kind, Manifest};
 
+const DAY_MS: u64 = 86_400_000;
+/// The number of long gaps between scheduled backups that add up to the retention period.
+const GAPS_PER_RETENTION: u64 = 7;
+
 /// The backups that no restore to `time_ms` or later needs. `backups` are in the order of an [`Inventory`](crate::Inventory);
 /// each cluster keeps its last full backup before that time, and all that follow it.
 ///
@@ -25,6 +29,40 @@ pub fn expired(backups: &[Manifest], time_ms: u64) -> Vec<&Manifest> {
         expired.extend(unneeded(&dated));
     }
     expired
+}
+
+/// Like [`expired`] for the last `keep_ms`, but an unusually long gap after a backup may be a clock jump, and counts as a usual one.
+pub fn expired_by_age(backups: &[Manifest], keep_ms: u64, now_ms: u64) -> Vec<&Manifest> {
+    let mut selected = Vec::new();
+    for backups in backups.chunk_by(|one, other| one.cluster == other.cluster) {
+        let usual_ms = usual_gap_ms(backups);
+        let (mut time_ms, mut rest_ms) = (now_ms.saturating_sub(keep_ms), keep_ms);
+        let mut next_ms = now_ms;
+        for backup in backups.iter().rev() {
+            let gap_ms = next_ms.saturating_sub(backup.time_ms);
+            rest_ms = rest_ms.saturating_sub(gap_ms.min(usual_ms));
+            if rest_ms == 0 {
+                break;
+            }
+            time_ms = time_ms.saturating_sub(gap_ms.saturating_sub(usual_ms));
+            next_ms = backup.time_ms;
+        }
+        selected.extend(expired(backups, time_ms));
+    }
+    selected
+}
+
+/// The median gap between the backups of one cluster, plus a quarter for jitter; at least one day.
+fn usual_gap_ms(backups: &[Manifest]) -> u64 {
+    // One run can create an incremental and a full backup of the same revision.
+    let mut gaps: Vec<u64> = backups
+        .windows(2)
+        .filter(|pair| pair[0].revision != pair[1].revision)
+        .map(|pair| pair[1].time_ms.saturating_sub(pair[0].time_ms))
+        .collect();
+    gaps.sort_unstable();
+    let median = gaps.get(gaps.len().saturating_sub(1) / 2);
+    median.map_or(DAY_MS, |&gap| gap.saturating_add(gap / 4).max(DAY_MS))
 }
 
 /// Selects from the backups of one cluster, each of which is marked as old or not.
@@ -53,7 +91,7 @@ pub struct ExpiryOptions {
     pub keep_ms: u64,
 }
 
-/// The expiry of scheduled backups, which a jump of the wall clock advances by at most one interval.
+/// The expiry of scheduled backups. A clock jump advances it by at most one interval or a seventh of the retention period.
 #[derive(Debug, Default)]
 pub struct ScheduledExpiry {
     /// When each existing backup was first seen, on the monotonic clock.
@@ -68,15 +106,15 @@ impl ScheduledExpiry {
         options: ExpiryOptions,
         (now, now_ms): (Instant, u64),
     ) -> Vec<&'a Manifest> {
+        // A restart resets `seen`, so the gaps alone must expire the backups of a cluster that rarely changes.
+        let gap_max_ms = (options.keep_ms / GAPS_PER_RETENTION).max(options.interval_ms);
         let seen = std::mem::take(&mut self.seen);
         let (mut age_ms, mut next_ms, mut dated) = (0_u64, now_ms, Vec::new());
         for backup in backups.iter().rev() {
             let since = seen.get(&backup.id).copied().unwrap_or(now);
             self.seen.insert(backup.id.clone(), since);
             // A longer gap is an idle period, an outage or a clock jump, and the times cannot distinguish them.
-            age_ms += next_ms
-                .saturating_sub(backup.time_ms)
-                .min(options.interval_ms);
+            age_ms += next_ms.saturating_sub(backup.time_ms).min(gap_max_ms);
             age_ms = age_ms.max(now.duration_since(since).as_millis() as u64);
             next_ms = backup.time_ms;
             let confirmed_ms = age_ms.min(now_ms.saturating_sub(backup.time_ms));

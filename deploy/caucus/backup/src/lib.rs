@@ -64,7 +64,7 @@ pub use create::{
 };
 pub use destination::Destination;
 pub use dry_run::DryRun;
-pub use expiry::{ExpiryOptions, ScheduledExpiry, expired};
+pub use expiry::{ExpiryOptions, ScheduledExpiry, expired, expired_by_age};
 pub use gaps::{BackupAge, revision_floor};
 pub use inventory::{Inventory, Unreadable};
 pub use manifest::{Kind, Manifest, MetadataSummary};

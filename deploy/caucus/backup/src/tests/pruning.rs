@@ -56,3 +56,29 @@ async fn a_backup_from_the_future_keeps_only_its_own_chain() {
     backups[2].kind = Kind::Changes;
     assert_eq!(revisions(&expired(&backups, 5 * DAY_MS)), [3, 0]);
 }
+
+#[tokio::test]
+async fn a_new_leader_prunes_a_cluster_that_rarely_changes() {
+    let options = ExpiryOptions {
+        interval_ms: 900_000,
+        keep_ms: 7 * DAY_MS,
+    };
+    let backups = taken_on(0..10).await;
+    let now = (Instant::now(), 9 * DAY_MS);
+    let selected = ScheduledExpiry::default().expired(&backups, options, now);
+    assert_eq!(revisions(&selected), [1, 0]);
+}
+
+#[tokio::test]
+async fn a_deletion_by_age_counts_a_clock_jump_as_a_usual_gap() {
+    let prune = |backups: &[Manifest], keep_days: u64, day: u64| {
+        revisions(&expired_by_age(backups, keep_days * DAY_MS, day * DAY_MS))
+    };
+    let daily = taken_on((0..8).chain([38])).await;
+    assert_eq!(prune(&daily[..8], 7, 8), [0]);
+    assert_eq!(prune(&daily[..8], 7, 38), [0]);
+    assert_eq!(prune(&daily, 7, 38), [0]);
+    assert_eq!(prune(&daily, 0, 38).len(), 8);
+    let weekly = taken_on([0, 7, 14, 21]).await;
+    assert_eq!(prune(&weekly, 7, 21), [1, 0]);
+}

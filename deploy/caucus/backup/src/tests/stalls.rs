@@ -50,9 +50,15 @@ fn cluster(cluster: &'static str) -> FakeStore {
 
 /// Leaves an interrupted backup of cluster 1, whose only key is written.
 async fn interrupt(place: &Destination) -> Manifest {
+    let made = leave_claim(place).await;
+    place.delete(&made.path(manifest::FILE)).await.unwrap();
+    made
+}
+
+/// Leaves a complete backup of cluster 1, whose writer has not released the claim.
+async fn leave_claim(place: &Destination) -> Manifest {
     let made = create(place, &cluster("1"), &backup_options(false, None)).await;
     let made = made.unwrap().remove(0);
-    place.delete(&made.path(manifest::FILE)).await.unwrap();
     let begun = serde_json::json!({ "manifest": made, "last": "/w==" });
     let state = serde_json::json!({ "writer": "lost", "alive_ms": 0, "begun": begun });
     place
@@ -179,4 +185,31 @@ async fn a_manifest_is_never_replaced() {
             assert_eq!(place.put_once("a/b", vec![byte]).await.unwrap(), is_stored);
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backup_is_not_resumed_during_its_deletion() {
+    let (store, options) = (cluster("1"), backup_options(false, None));
+    for requests in 0.. {
+        let place = slow_destination();
+        let old = leave_claim(&place).await;
+        let second = create(&place, &store, &options);
+        let Some((removed, made)) = overlap(requests, place.remove(&old.id), second).await else {
+            break;
+        };
+        removed.unwrap();
+        assert_intact(&place, &made.unwrap(), requests).await;
+    }
+}
+
+#[tokio::test]
+async fn a_failed_cleanup_does_not_fail_the_next_backup() {
+    let (folder, place) = temporary();
+    let begun = interrupt(&place).await;
+    // A directory cannot be deleted as a part.
+    std::fs::create_dir(folder.path().join(begun.path("000001.zst"))).unwrap();
+    let made = crate::create(&place, &cluster("2"), &backup_options(false, None)).await;
+    let made = made.unwrap();
+    assert_eq!(made.backups.len(), 1);
+    assert!(made.warnings[0].contains("cannot delete"), "{made:?}");
 }
