@@ -232,6 +232,7 @@ fn lease_bucket(leases: BTreeMap<u64, Option<u64>>) -> BucketEntries {
         let record = LeaseRecord {
             id: id as i64,
             ttl: ttl_s.unwrap_or(backup::UNKNOWN_TTL_S) as i64,
+            is_ttl_unknown: ttl_s.is_none(),
         };
         (id.to_be_bytes().to_vec(), record.encode_to_vec())
     };
@@ -290,7 +291,8 @@ mod tests {
         let bucket = lease_bucket([(1, None), (2, Some(5))].into());
         let ttls = bucket
             .iter()
-            .map(|(_, value)| LeaseRecord::decode(&value[..]).unwrap().ttl);
-        assert_eq!(Vec::from_iter(ttls), [60, 5]);
+            .map(|(_, value)| LeaseRecord::decode(&value[..]).unwrap())
+            .map(|lease| (lease.ttl, lease.is_ttl_unknown));
+        assert_eq!(Vec::from_iter(ttls), [(60, true), (5, false)]);
     }
 }

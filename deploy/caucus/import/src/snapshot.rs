@@ -142,16 +142,24 @@ fn of(
     let missing = || BoltError::NoDatabase;
     let keys = database.bucket("key")?.ok_or_else(missing)?;
     let leases = database.bucket("lease")?;
-    let leases = leases.into_iter().flatten().map(|pair| {
-        let (_, value) = pair?;
-        let lease = LeaseRecord::decode(&value[..]).map_err(|_| BoltError::NoDatabase)?;
-        let lease = Lease {
-            id: lease.id as u64,
-            ttl_s: lease.ttl.max(1) as u64,
-            owner: String::new(),
-        };
-        Ok((0, Entry::from(Kind::Lease(lease))))
-    });
+    let leases = leases
+        .into_iter()
+        .flatten()
+        .map(|pair| -> Result<_, BoltError> {
+            let (_, value) = pair?;
+            let lease = LeaseRecord::decode(&value[..]).map_err(|_| BoltError::NoDatabase)?;
+            // The restore warns of a lease that only its keys name.
+            if lease.is_ttl_unknown {
+                return Ok(None);
+            }
+            let lease = Lease {
+                id: lease.id as u64,
+                ttl_s: lease.ttl.max(1) as u64,
+                owner: String::new(),
+            };
+            Ok(Some((0, Entry::from(Kind::Lease(lease)))))
+        });
+    let leases = leases.filter_map(Result::transpose);
     Ok(leases.chain(keys.filter_map(|pair| pair.and_then(change).transpose())))
 }
 
@@ -187,6 +195,24 @@ mod tests {
     use caucus_etcd::bolt::BoltLayout;
 
     use super::*;
+
+    #[test]
+    fn lease_with_a_default_ttl_counts_as_unlisted() {
+        let lease = |id: i64| {
+            let record = LeaseRecord {
+                id,
+                ttl: 60,
+                is_ttl_unknown: id == 1,
+            };
+            (id.to_be_bytes().to_vec(), record.encode_to_vec())
+        };
+        let (keys, leases) = (Vec::<(Vec<u8>, Vec<u8>)>::new(), vec![lease(1), lease(2)]);
+        let mut file = tempfile::tempfile().unwrap();
+        let layout = BoltLayout::new(vec![("key", &keys), ("lease", &leases)]);
+        layout.write(&mut file).unwrap();
+        file.rewind().unwrap();
+        assert_eq!(of(&open_file(file).unwrap()).unwrap().count(), 1);
+    }
 
     #[test]
     fn compactions_and_placeholders_count_towards_the_revision() {

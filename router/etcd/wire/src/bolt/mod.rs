@@ -39,6 +39,9 @@ pub struct LeaseRecord {
     /// The TTL, in seconds.
     #[prost(int64, tag = "2")]
     pub ttl: i64,
+    /// Whether the TTL is a default. Only Caucus writes this field, and etcd ignores it.
+    #[prost(bool, tag = "1000")]
+    pub is_ttl_unknown: bool,
 }
 
 /// FNV-1a.
