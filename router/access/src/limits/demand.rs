@@ -13,6 +13,8 @@ use super::usage::RESERVE_UNIT_BYTES;
 const CHEAP_STEPS_MAX: usize = 16;
 /// The directories of the keys that SDKs read to check what they hold.
 const HELD_PREFIXES: [&[u8]; 3] = [b"/@lock/", b"/@election/", b"/@member/"];
+/// The end of the key that kube-apiserver's liveness check reads. The kubelet restarts an API server whose checks wait.
+const HEALTH_SUFFIX: &[u8] = b"/health";
 
 /// A kind of request that maintains what a user holds. Each has its own reserve, so none can displace another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -21,7 +23,7 @@ pub enum Upkeep {
     Keepalive,
     /// A release, a revocation or the deletion of single keys, with which etcd and ZooKeeper clients unlock.
     Release,
-    /// A check that a lock, a leadership or a membership still exists.
+    /// A check that a lock, a leadership or a membership still exists, or an API server's health check.
     HolderCheck,
     /// A watch that resumes at a revision.
     WatchRestoration,
@@ -56,7 +58,8 @@ impl StepDemand<'_> {
             StepDemand::Control(upkeep) => (0, false, upkeep),
             StepDemand::Get(key) => {
                 let is_held = HELD_PREFIXES.iter().any(|it| key.starts_with(it));
-                (key.len(), false, is_held.then_some(Upkeep::HolderCheck))
+                let is_check = is_held || key.ends_with(HEALTH_SUFFIX);
+                (key.len(), false, is_check.then_some(Upkeep::HolderCheck))
             }
             StepDemand::Write(write) => match &write.action {
                 Some(WriteAction::Txn(txn)) => return StepDemand::Txn(txn).cost(is_write),

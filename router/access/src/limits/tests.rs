@@ -98,6 +98,15 @@ async fn each_reserve_is_separate_and_bounded() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_health_check_passes_the_byte_queue_within_its_reserve() {
+    let usage = user(|it| it.bytes_per_s = 1000);
+    usage.state().bytes.add(5000);
+    let check = || admit(&usage, StepDemand::Get(b"/blue/health")).now_or_never();
+    check().expect("the check waits").unwrap().finish(1 << 20);
+    assert!(check().is_none());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_holder_check_does_not_pay_for_later_steps() {
     let (usage, request) = (user(|it| it.requests = 1), RequestScope::default());
     usage.state().requests.add(2);
