@@ -40,9 +40,9 @@ class MixedCluster(Cluster):
         """The file is complete, and an old release may not know the harness's default settings."""
         return []
 
-    def ask(self, node: int, method: str, path: str, body: str | None = None,
+    def ask(self, node: int, method: str, path: str, body: str | bytes | None = None,
             headers: dict[str, str] | None = None) -> tuple[int, str]:
-        data = None if body is None else body.encode()
+        data = body.encode() if isinstance(body, str) else body
         request = urllib.request.Request(
             f"http://{self.endpoints[node - 1]}{path}", data, {"content-type": "application/json", **(headers or {})},
             method=method)

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 
 from harness.system import Failed
 
-CREATE, GET_DATA, SET_DATA, GET_CHILDREN = 1, 4, 5, 8
+CREATE, GET_DATA, SET_DATA, GET_CHILDREN, AUTH = 1, 4, 5, 8, 100
 SEQUENTIAL = 2
 TIMEOUT_S = 30
 
@@ -45,6 +45,10 @@ class Session:
         if code := int.from_bytes(frame[12:16], signed=True):
             raise Failed(f"the ZooKeeper operation {operation} on {path!r} failed with {code}")
         return frame[16:]
+
+    def authenticate(self, credentials: bytes) -> None:
+        """The request begins with a zero, which has the encoding of an empty path."""
+        self.call(AUTH, b"", sized(b"digest") + sized(credentials))
 
     def create(self, path: bytes, flags: int = 0) -> None:
         self.call(CREATE, path, sized(b"") + number(1) + number(31) + sized(b"world") + sized(b"anyone") + number(flags))
