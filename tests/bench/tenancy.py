@@ -1,10 +1,13 @@
 """Users and limits for the benchmarks of a shared cluster."""
 
-from harness.cluster import Cluster
-from harness.machine import MEBIBYTE
+import re
 
-# The options of `caucus role set` for one Kubernetes control plane of about 100 nodes, as the guide recommends them.
-ALLOWANCE = {"bytes-per-s": 4 * MEBIBYTE, "scanned-bytes-per-s": 4 * MEBIBYTE, "expensive-requests": 1, "connections": 500}
+from harness import manual
+from harness.cluster import Cluster
+
+GUIDE = "docs/operate/sharing.md"
+# The limits of the guide's role for tenants, by their option of `caucus role set`.
+ALLOWANCE = {name: int(value) for name, value in re.findall(r"--(\S+) (\d+)", manual.block(GUIDE, "Preparing the cluster"))}
 PASSWORD = "benchmark-password"
 
 

@@ -3,6 +3,7 @@
 cli       options, subcommands and exit codes
 cluster   the one way to start Caucus
 machine   the hardware, and the resource usage of processes
+manual    the examples of the manual
 programs  external programs and their cache
 report    tables for the terminal and the documentation
 system    server processes on loopback

@@ -26,6 +26,7 @@ pub struct Site {
     pub base_port: u16,
     /// Settings with dotted keys, such as `history.keep_seconds = 60`. A change takes effect in [`Site::configure`].
     pub settings: String,
+    has_client_ca: bool,
     running: BTreeMap<u32, ChildProcess>,
     // Dropped after the processes.
     dir: TempDir,
@@ -35,26 +36,46 @@ pub struct Site {
 impl Site {
     /// Starts a cluster, creates the root user and enables authentication.
     pub fn start(nodes: u32, settings: &str) -> Site {
-        let site = Site::start_without_users(nodes, settings);
+        Site::start_without_users(nodes, settings).with_authentication()
+    }
+
+    /// Like [`Site::start`], but clients need a certificate from `ca.crt` in the temporary directory. All commands present
+    /// `client.crt`, which names the root user.
+    pub fn start_with_client_ca(nodes: u32, settings: &str) -> Site {
+        let mut site = Site::new(nodes, settings);
+        process::run(&["cert", "--dir", &site.path(""), "--client", "root"]).succeeds();
+        site.settings = format!("tls.client_ca = {:?}\n{settings}", site.path("ca.crt"));
+        site.has_client_ca = true;
+        site.start_all();
+        site.with_authentication()
+    }
+
+    fn with_authentication(self) -> Site {
         let create = format!("user set root --roles root --new-password {ROOT_PASSWORD}");
-        site.run_anonymously(&create).succeeds();
-        site.run_anonymously("auth enable").succeeds();
-        site
+        self.run_anonymously(&create).succeeds();
+        self.run_anonymously("auth enable").succeeds();
+        self
     }
 
     /// Starts a cluster with TLS and no authentication.
     pub fn start_without_users(nodes: u32, settings: &str) -> Site {
-        let mut site = Site {
+        let mut site = Site::new(nodes, settings);
+        site.start_all();
+        site
+    }
+
+    fn new(nodes: u32, settings: &str) -> Site {
+        let site = Site {
             _permit: ClusterPermit::take(),
             nodes,
             base_port: ports::free_base(NODES_MAX),
             settings: settings.to_owned(),
+            has_client_ca: false,
             running: BTreeMap::new(),
             dir: tempfile::tempdir().expect("failed to create a temporary directory"),
         };
         let certificates = site.path("certs");
         process::run(&["cert", "--dir", &certificates]).succeeds();
-        site.start_all();
         site
     }
 
@@ -195,6 +216,10 @@ impl Site {
         let urls: Vec<String> = self.running.keys().map(|node| self.url(*node)).collect();
         if !urls.is_empty() {
             command.env("CAUCUS_ENDPOINTS", urls.join(","));
+        }
+        if self.has_client_ca {
+            command.env("CAUCUS_CERT", self.path("client.crt"));
+            command.env("CAUCUS_KEY", self.path("client.key"));
         }
         command.env("CAUCUS_CACERT", self.ca()).env("no_proxy", "*")
     }

@@ -11,6 +11,7 @@ mod lost_disk;
 mod lost_writes;
 mod majority;
 mod survivor;
+mod tenants;
 mod total_loss;
 mod undo;
 mod unfinished_restore;

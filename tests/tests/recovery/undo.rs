@@ -12,7 +12,7 @@ fn last_change(site: &Site, key: &str) -> Value {
 }
 
 /// Waits until the cluster's clock has left the current second, and returns that second.
-fn end_second(site: &Site) -> String {
+pub(crate) fn end_second(site: &Site) -> String {
     let tick = || {
         site.run("kv put /clock tick").succeeds();
         last_change(site, "/clock")["time"]
