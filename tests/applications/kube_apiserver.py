@@ -60,6 +60,8 @@ class ApiServer(System):
     The servers of one store need different names. They share a token and a certificate, which the first to start creates.
     """
 
+    ETCD_SCHEME = "http"
+
     def __init__(self, release: Release, store: Cluster, memory_gib: int, compaction_interval_s: int = 0,
                  name: str = "server") -> None:
         super().__init__("kube-apiserver", store.directory)
@@ -85,7 +87,7 @@ class ApiServer(System):
         self.endpoints = [f"{HOST}:{port}"]
         self.spawn(self.log.stem, [
             str(self.release.binary), f"--bind-address={HOST}", f"--advertise-address={HOST}", f"--secure-port={port}",
-            "--etcd-servers=" + ",".join(f"http://{endpoint}" for endpoint in self.etcd_servers.endpoints),
+            "--etcd-servers=" + ",".join(f"{self.ETCD_SCHEME}://{endpoint}" for endpoint in self.etcd_servers.endpoints),
             f"--etcd-compaction-interval={self.compaction_interval_s}s",
             "--cert-dir=certs", "--token-auth-file=tokens.csv", "--authorization-mode=RBAC",
             "--service-account-key-file=accounts.key", "--service-account-signing-key-file=accounts.key",
