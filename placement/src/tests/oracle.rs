@@ -313,3 +313,16 @@ async fn a_follower_grants_nothing_and_continues_above_its_frontier() {
     assert_eq!(block(&after, 1).await, ceiling + 10);
     members.remove(&1).unwrap().stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_highest_revision_is_granted_once() {
+    let members = start(&[MemoryEngine::new()], 1).await;
+    assert_eq!(last_granted(&client(&members)).await, 1);
+    let node = &members[&1];
+    assert!(!is_refused(node, OracleRequest::SkipTo(u64::MAX - 1)).await);
+    assert!(!is_refused(node, OracleRequest::Block(1)).await);
+    assert!(is_refused(node, OracleRequest::Block(1)).await);
+    for member in members.into_values() {
+        member.stop().await;
+    }
+}

@@ -138,9 +138,7 @@ impl Work<'_> {
         self.update(|state| {
             if state.skips_to == 0 {
                 state.diverged_at = frontier;
-                let above = revision_at_time(now_ms)
-                    .max(frontier)
-                    .saturating_add(REVISIONS_SKIPPED);
+                let above = forced_revision(frontier, now_ms);
                 state.skips_to =
                     planted::unless(planted::PROMOTION_REPEATS_REVISIONS, above, frontier);
             }
@@ -217,6 +215,12 @@ impl Work<'_> {
     }
 }
 
+/// Returns the revision above which a forced promotion continues.
+fn forced_revision(frontier: u64, now_ms: u64) -> u64 {
+    let known = revision_at_time(now_ms).max(frontier);
+    known.saturating_add(REVISIONS_SKIPPED)
+}
+
 fn take_over(state: &mut FollowState) {
     caucus_sync::invariant!(
         matches!(state.phase(), Phase::Promoting | Phase::Forcing),
@@ -231,5 +235,23 @@ fn check(blockers: &[String]) -> FollowResult {
     match blockers.is_empty() {
         true => Ok(()),
         false => refused(blockers.join("; ")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn extreme_numbers_of_a_source_do_not_wrap() {
+        assert_eq!(forced_revision(7, 0), 7 + REVISIONS_SKIPPED);
+        assert_eq!(forced_revision(u64::MAX - 1, 0), u64::MAX);
+        let mut state = FollowState {
+            phase: Phase::Forcing as i32,
+            promotions: u64::MAX,
+            ..FollowState::default()
+        };
+        take_over(&mut state);
+        assert_eq!(state.promotions, u64::MAX);
     }
 }

@@ -149,3 +149,12 @@ fn a_tree_of_an_earlier_format_level_accepts_series() {
     assert_eq!(created(&tree, "/a/d"), first + 2);
     tree.check();
 }
+
+#[test]
+fn a_series_can_end_at_the_highest_revision() {
+    let mut tree = ZnodeFixture::new();
+    let txn = series(&tree, vec![vec![create("/a")], vec![create("/b")]]);
+    let applied = apply(&mut tree, u64::MAX - 1, vec![(1, txn)]);
+    assert_eq!(applied.highest, u64::MAX);
+    assert_eq!(created(&tree, "/b"), u64::MAX);
+}
