@@ -60,6 +60,8 @@ pub trait LocalPlacement: Send + Sync + 'static {
 struct KnownReplicas {
     /// The placement replicas in the cluster map followed by the seeds, without duplicates.
     addrs: Arc<Vec<String>>,
+    /// The number of `addrs` that come from the cluster map.
+    mapped: usize,
     leader: Option<String>,
     /// The index, modulo the length of `addrs`, of the replica to try first when no leader is known.
     first: usize,
@@ -233,15 +235,31 @@ impl PlacementClient {
         self.known().addrs.clone()
     }
 
+    /// Returns the address to which the node at `own` redirects a request while it has no replica. The choice rotates with
+    /// `turn`, because a replica may be down. Seeds are the last resort, because they may only redirect the request again.
+    pub fn redirect_target(&self, own: &str, turn: u64) -> Option<String> {
+        let known = self.known();
+        let choose = |addrs: &[String]| {
+            let others = Vec::from_iter(addrs.iter().filter(|addr| addr.as_str() != own));
+            let index = turn.checked_rem(others.len() as u64)?;
+            Some(others[index as usize].clone())
+        };
+        let (replicas, seeds) = known.addrs.split_at(known.mapped);
+        choose(replicas).or_else(|| choose(seeds))
+    }
+
     /// Updates the replica addresses from a cluster map.
     pub fn learn<'a>(&self, replicas: impl Iterator<Item = &'a str>) {
         let mut addrs: Vec<String> = replicas.map(str::to_owned).collect();
+        let mapped = addrs.len();
         for seed in &self.shared.seeds {
             if !addrs.contains(seed) {
                 addrs.push(seed.clone());
             }
         }
-        self.known().addrs = Arc::new(addrs);
+        let mut known = self.known();
+        known.addrs = Arc::new(addrs);
+        known.mapped = mapped;
     }
 
     async fn send_to_leader(

@@ -79,6 +79,15 @@ async fn client_follows_redirects_and_caches_the_leader() {
 }
 
 #[tokio::test]
+async fn redirects_prefer_replicas_and_never_name_the_node_itself() {
+    let client = PlacementClient::new(peers(), vec!["own".to_owned(), "seed".to_owned()]);
+    let targets = || [0, 1, 2].map(|turn| client.redirect_target("own", turn).unwrap());
+    assert_eq!(targets(), ["seed"; 3]);
+    client.learn(["a", "own", "b"].into_iter());
+    assert_eq!(targets(), ["a", "b", "a"]);
+}
+
+#[tokio::test]
 async fn any_response_can_report_a_new_leader() {
     let mut server = Server::start().await;
     let client = client(&[&server]);

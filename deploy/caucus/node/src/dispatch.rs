@@ -153,10 +153,8 @@ fn to_placement(context: &NodeContext, link: &Arc<Link>, frame: Frame) {
     if let Some(placement) = &*context.own.now() {
         return placement.frame(link, frame);
     }
-    let known = context.client.addrs();
-    // Rotate through the addresses, because one of the nodes may be down.
-    let count = known.len().max(1) as u64;
-    let named = known.get((frame.id % count) as usize).cloned();
+    let own = &context.settings.peer_addr;
+    let named = context.client.redirect_target(own, frame.id);
     let message = "this node has no replica of the placement group".to_owned();
     fail(
         link,
