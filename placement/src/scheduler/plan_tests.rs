@@ -243,6 +243,24 @@ fn neither_a_resume_nor_a_new_group_reverses_a_manual_move() {
 }
 
 #[test]
+fn the_plan_for_a_new_group_keeps_the_share_of_an_earlier_one() {
+    let (mut catalog, limits) = (cluster(), PlannerLimits::default());
+    let manual = step(&catalog, 1, 2, 4);
+    start_move(&mut catalog, manual);
+    run(&mut catalog, true);
+    let fill = |it: &Catalog| next_of(&[Policy::FillGroups], it, &health(it), limits);
+    for _ in 0..2 {
+        let groups = planner::more_groups(&catalog, &health(&catalog).usable, None, 1).unwrap();
+        apply(&mut catalog, Command::CreateGroups(groups));
+        catalog = settled(&catalog);
+        let plan = fill(&catalog).unwrap();
+        apply(&mut catalog, plan);
+        assert_eq!(fill(&catalog), None);
+    }
+    assert!(catalog.manual_vnodes().is_some());
+}
+
+#[test]
 fn manual_replica_moves_stay_for_an_hour_but_yield_to_a_drain() {
     let (mut catalog, limits) = (cluster(), PlannerLimits::default());
     join(&mut catalog, 4, 4);

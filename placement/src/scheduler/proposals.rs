@@ -97,14 +97,16 @@ fn of_vnodes(catalog: &Catalog, health: &Health) -> Vec<Proposal> {
         )
     }));
     let (epoch, manual) = (catalog.epoch(), catalog.manual_vnodes());
+    let is_queued = |group: GroupId| pending.planned.iter().any(|it| it.to == group);
     let is_new = |group: GroupId| {
-        let targets = pending.moves.values().map(|it| it.to);
-        let mut targets = targets.chain(pending.planned.iter().map(|it| it.to));
         !catalog.owners().contains(&group)
-            && !targets.any(|to| to == group)
+            && !is_queued(group)
+            && !pending.moves.values().any(|it| it.to == group)
             && manual.is_none_or(|it| !it.sources.contains(&group))
     };
-    let mut moves = planner::balance_automatically(catalog, weights, is_new);
+    // A group that lost its queued moves would be new again, and two plans would replace each other forever.
+    let needs_share = |group: GroupId| is_new(group) || is_queued(group);
+    let mut moves = planner::balance_automatically(catalog, weights, needs_share);
     let fills = moves.iter().any(|planned| is_new(planned.to));
     if !fills && manual.is_some() {
         // Admission holds this proposal back, and explains the reason.
