@@ -88,6 +88,8 @@ pub(crate) struct Host {
     settings: NodeSettings,
     pub(crate) program: Program,
     runtime: Option<Runtime>,
+    /// Whether the host has ever run a process. A spare host has not.
+    pub(crate) has_booted: bool,
     pub(crate) engine: MemoryEngine,
     identity: Arc<Mutex<PersistedNodeIdentity>>,
     storage_id: Bytes,
@@ -131,6 +133,7 @@ impl Host {
             wire,
             program,
             runtime: None,
+            has_booted: false,
             engine,
             identity: Arc::new(Mutex::new(PersistedNodeIdentity {
                 node: settings.node,
@@ -255,6 +258,7 @@ impl Host {
     /// Starts the process.
     pub(crate) fn boot(&mut self) {
         assert!(self.runtime.is_none(), "the host already runs a process");
+        self.has_booted = true;
         self.wire.boot(self.id);
         let runtime = Builder::new_current_thread()
             .enable_time()

@@ -23,7 +23,7 @@ type LeaderView = (u64, Option<Vec<u64>>);
 
 impl Voters {
     /// Samples all groups and returns a violation, if any. The check is skipped while a node is down, because its logs
-    /// cannot be inspected.
+    /// cannot be inspected. A spare host has no logs.
     pub(crate) fn look(&mut self, world: &SimWorld) -> Option<String> {
         if world.now < self.next {
             return None;
@@ -32,7 +32,7 @@ impl Voters {
         let mut last = BTreeMap::new();
         let mut leaders: BTreeMap<u32, LeaderView> = BTreeMap::new();
         let mut maps = Vec::new();
-        for host in world.nodes() {
+        for host in world.nodes().filter(|it| world.hosts[*it].has_booted) {
             let is_corrupt = world.hosts[host].damage().is_some();
             let alive = world.hosts[host].alive().filter(|_| !is_corrupt)?;
             maps.extend(alive.router.map());

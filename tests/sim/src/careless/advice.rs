@@ -24,6 +24,8 @@ const SLOW_REACTION_TIME: u64 = 30_000;
 const STUCK_BOUND: u64 = 90_000;
 /// The time after which a cluster that keeps changing counts as livelocked, in ms.
 const SETTLE_BOUND: u64 = 600_000;
+/// The time by which the simulator's sample of the map can lag behind the placement leader, in ms.
+const MAP_LAG_MAX: u64 = 100;
 /// A remedy does not help if the operator needs it more often than this for the same work.
 const REPETITIONS_MAX: u32 = 3;
 
@@ -85,7 +87,8 @@ impl ClusterStatus {
     }
 
     /// Checks that the status names every fault that the placement leader could know at the time of the request.
-    fn check_faults(&self, cluster: &OperatedCluster, requested: u64) -> RuleResult {
+    fn check_faults(&self, cluster: &mut OperatedCluster, requested: u64) -> RuleResult {
+        let mut unnamed = Vec::new();
         for (host, node) in cluster.members(SimMachine::has_fault) {
             let kind = cluster.machines[host]
                 .down_since
@@ -97,6 +100,15 @@ impl ClusterStatus {
                 && cluster.monitor.is_detected(host, requested)
                 && !self.problems.iter().any(is_named)
             {
+                unnamed.push((node, kind));
+            }
+        }
+        if !unnamed.is_empty() {
+            // The status may already reflect the removal of a node.
+            cluster.wait(MAP_LAG_MAX)?;
+        }
+        for (node, kind) in unnamed {
+            if cluster.map.node(node).is_some() {
                 return Err(format!(
                     "health: the status lacks `{}` for node {node}",
                     kind.name()
