@@ -96,7 +96,9 @@ impl StateMachine for CatalogMachine {
         };
         let outcome = self.catalog.apply(command);
         if outcome.answer.is_ok() && !marks.is_empty() {
-            times::store(txn, META_TIMES, &mut self.view.times(), marks);
+            let pending = self.catalog.pending();
+            let is_level_13 = pending.supports(caucus_ring::FormatLevel::Release0_5);
+            times::store(txn, META_TIMES, &mut self.view.times(), marks, is_level_13);
         }
         self.changed |= outcome.changed;
         Ok(match wanted {

@@ -100,14 +100,22 @@ impl Router {
         }
         loop {
             sleep(keeps.turn()).await;
-            let newest = self.granted(Instant::now() + LIMIT).await;
-            if let Ok(newest) =
-                newest.inspect_err(|error| BackgroundTask::Compaction.retries(error))
-            {
-                let due = keeps.due(&self.shared.granted.timeline, Instant::now(), newest);
-                self.auto_compaction().due = due.unwrap_or_default();
+            if let Err(error) = self.update_due(keeps, Instant::now() + LIMIT).await {
+                BackgroundTask::Compaction.retries(error);
             }
         }
+    }
+
+    async fn update_due(&self, mut keeps: Retention, deadline: Instant) -> Result<(), Error> {
+        let newest = self.granted(deadline).await?;
+        if keeps.revisions > 0 {
+            // The holds are read second, so they include every skip up to `newest`.
+            let holds = self.holds(deadline).await?;
+            keeps.revisions = holds.distance_of(keeps.revisions, newest.0);
+        }
+        let due = keeps.due(&self.shared.granted.timeline, Instant::now(), newest);
+        self.auto_compaction().due = due.unwrap_or_default();
+        Ok(())
     }
 
     async fn collect(&self, as_leader: impl Fn() -> Option<HistoryHolds>) {

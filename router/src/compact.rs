@@ -47,13 +47,19 @@ impl Router {
         if !self.supports_holds() {
             return self.remove_history(revision, deadline).await;
         }
-        let before = self.call_holds(None, deadline).await?.0;
-        if !before.is_enabled || revision.0 <= before.removable {
-            return self.remove_unheld(revision, deadline).await;
+        let now = Instant::now();
+        let halfway = now + deadline.saturating_duration_since(now) / 2;
+        match self.break_holds(revision, halfway).await {
+            Ok(true) => {}
+            Ok(false) => return self.remove_unheld(revision, deadline).await,
+            // A full disk can be the cause, so the compaction proceeds. The leader's survey marks the holds later.
+            Err(error) => {
+                tracing::warn!(%error, "failed to mark the holds that a compaction breaks");
+                if error.outcome != Outcome::Unknown {
+                    return self.remove_history(revision, deadline).await;
+                }
+            }
         }
-        // The catalog marks the broken holds before any group loses their history.
-        self.change_holds(HoldCommand::Force(revision.0), deadline)
-            .await?;
         let Err(error) = self.remove_history(revision, deadline).await else {
             return Ok(());
         };
@@ -66,6 +72,16 @@ impl Router {
                 ..error
             }),
         }
+    }
+
+    /// Marks the broken holds before any group loses their history. Returns `false` if no hold can be in the way.
+    async fn break_holds(&self, revision: Revision, deadline: Instant) -> Result<bool, Error> {
+        let before = self.call_holds(None, deadline).await?.0;
+        if !before.is_enabled || revision.0 <= before.removable {
+            return Ok(false);
+        }
+        let force = HoldCommand::Force(revision.0);
+        self.change_holds(force, deadline).await.map(|_| true)
     }
 
     /// Discards history that no hold can keep, and then informs the catalog.

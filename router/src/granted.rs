@@ -70,6 +70,7 @@ impl Router {
     /// Skips all revisions up to `revision`, so that later writes get higher ones, and returns the last granted
     /// revision. This lets the cluster replace another store whose revisions clients have already seen.
     pub async fn skip_to(&self, revision: Revision, deadline: Instant) -> Result<Revision, Error> {
+        self.announce_skip(revision.0, deadline).await?;
         let skip = PlacementRequestBody::LastGranted(LastGranted {
             skip_to: revision.0,
             ..LastGranted::default()

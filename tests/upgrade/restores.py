@@ -31,6 +31,17 @@ def check_restores(cluster: MixedCluster, upgraded: int, level: int) -> None:
             raise Failed(f"node {node} answers guarded restores with {first}, {retry} and {other}")
     if level >= RELEASE_0_5_LEVEL - 1:
         check_runs(cluster, upgraded, level)
+        check_skip(cluster, upgraded)
+
+
+def check_skip(cluster: MixedCluster, node: int) -> None:
+    """The skip of an import keeps the history of other keys, and every node can still read the holds."""
+    begin = {"above": 0, "prefix": f"/skipped/{uuid.uuid4().hex}/"}
+    before = cluster.call(node, "POST", "/v1/restore/begin", begin)["revision"]
+    cluster.call(node, "POST", "/v1/restore/begin", begin | {"above": before + 1000})
+    for other in cluster.nodes:
+        cluster.call(other, "GET", "/v1/holds")
+        cluster.call(other, "POST", "/v1/undo", {"prefix": "/restored/", "to_revision": before, "dry_run": True})
 
 
 def check_runs(cluster: MixedCluster, node: int, level: int) -> None:

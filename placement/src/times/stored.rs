@@ -28,10 +28,20 @@ pub(crate) fn load(state: &StateView, meta: u8) -> Result<Option<TimeTable>, Err
 }
 
 /// Appends the marks of a log entry to the table and to its records.
-pub(crate) fn store(txn: &mut Txn, meta: u8, table: &mut TimeTable, marks: Vec<TimeMark>) {
+pub(crate) fn store(
+    txn: &mut Txn,
+    meta: u8,
+    table: &mut TimeTable,
+    marks: Vec<TimeMark>,
+    is_level_13: bool,
+) {
     let prefix = keys::meta(txn.storage(), meta);
     let key = |revision: u64| Bytes::from([&prefix[..], &revision.to_be_bytes()].concat());
-    for write in marks.into_iter().flat_map(|mark| table.append(mark)) {
+    let append = |mark| match is_level_13 {
+        true => table.append_cautiously(mark),
+        false => table.append(mark),
+    };
+    for write in marks.into_iter().flat_map(append) {
         match write {
             MarkWrite::Put(mark, tier) => txn.put(key(mark.revision), encode(mark, tier)),
             MarkWrite::Delete(revision) => txn.delete(key(revision)),

@@ -13,6 +13,8 @@ use caucus_api::times::CLOCK_SET_S;
 const TIERS: [(u64, usize); 3] = [(1, 172_800), (60, 43_200), (3600, 17_520)];
 /// If the leader's clock is this far behind the newest mark, the marks ahead of the clock count as wrong.
 const REWIND_AFTER_S: u64 = 86_400;
+/// A longer gap between two marks suggests that the clock has jumped forward.
+const JUMP_S_MIN: u64 = 30 * 86_400;
 
 /// A change to the stored records of the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,13 +70,34 @@ impl TimeTable {
     }
 
     /// Appends a mark that a leader has proposed, and returns the changes to store. A repeated mark has no effect.
-    pub(crate) fn append(&mut self, mut mark: TimeMark) -> Vec<MarkWrite> {
+    pub(crate) fn append(&mut self, mark: TimeMark) -> Vec<MarkWrite> {
+        self.insert(mark, true)
+    }
+
+    /// Like `append`, but a clock that is far behind replaces marks only if it has stayed behind for a day, or if those
+    /// marks follow a forward jump. Format level 13 uses this rule.
+    pub(crate) fn append_cautiously(&mut self, mark: TimeMark) -> Vec<MarkWrite> {
+        let now_s = mark.until_s;
+        let has_ended = |it: &TimeMark| it.until_s <= now_s;
+        let first = self.slices().flatten().next();
+        let next = self
+            .slices()
+            .find_map(|marks| marks.get(marks.partition_point(has_ended)));
+        let has_jumped = first.is_some_and(has_ended)
+            && next.is_some_and(|next| next.until_s.saturating_sub(now_s) > JUMP_S_MIN);
+        let has_stayed = self
+            .last()
+            .is_some_and(|last| now_s.saturating_sub(last.since_s) > REWIND_AFTER_S);
+        self.insert(mark, has_jumped || has_stayed)
+    }
+
+    fn insert(&mut self, mut mark: TimeMark, may_rewind: bool) -> Vec<MarkWrite> {
         let mut writes = Vec::new();
         let last = self.last();
         if last.is_some_and(|last| mark.revision <= last.revision) {
             return writes;
         }
-        if last.is_some_and(|last| rewinds(last, mark)) {
+        if may_rewind && last.is_some_and(|last| rewinds(last, mark)) {
             while self.last().is_some_and(|last| last.until_s >= mark.until_s) {
                 self.pop(&mut writes);
             }

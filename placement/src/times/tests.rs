@@ -87,6 +87,25 @@ fn marks_of_a_clock_that_was_years_ahead_are_replaced() {
 }
 
 #[test]
+fn a_clock_that_is_days_behind_keeps_the_true_marks_from_level_13() {
+    let behind = START - 5 * 86_400;
+    let mut new = table(&[(1, START), (2, START + 5), (3, START + 9)]);
+    let mut old = new.clone();
+    old.append(exact(4, behind));
+    assert_eq!(marks(&old), [span(4, 0, behind)]);
+    new.append_cautiously(exact(4, behind));
+    new.append_cautiously(exact(5, behind + 60));
+    let error = caucus_api::times::check_second(&marks(&new), START + 6).unwrap_err();
+    assert!(error.to_string().contains("either revision 2,"), "{error}");
+    new.append_cautiously(exact(6, behind + 86_401));
+    assert_eq!(marks(&new), [span(6, 0, behind + 86_401)]);
+
+    let mut ahead = table(&[(1, START), (2, 2 * START)]);
+    ahead.append_cautiously(exact(3, START + 9));
+    assert_eq!(marks(&ahead)[1..], [span(3, START, START + 9)]);
+}
+
+#[test]
 fn old_marks_are_merged_into_minutes_and_hours() {
     let mut table = TimeTable::with_capacities([100, 100, 5]);
     for second in 0..36_000 {

@@ -2,7 +2,7 @@
 
 use caucus_accounts::ClusterPrivilege;
 use caucus_api::holds::{BACKUP_HOLD, HistoryHolds, HoldCommand, NewHold};
-use caucus_ring::Revision;
+use caucus_ring::{FormatLevel, Revision};
 use caucus_router::{Completion, Error, Router};
 use tokio::time::Instant;
 
@@ -48,10 +48,20 @@ impl Frontend {
     /// Hides the history before a full restore from clients, and discards it as far as the holds allow.
     pub async fn end_history(&self, revision: Revision, deadline: Instant) -> Result<(), Error> {
         let line = self.admit_compaction(revision, deadline).await?;
-        audited(
-            line,
-            discard_unheld(&self.shared.router, revision, deadline).await,
-        )
+        let router = &self.shared.router;
+        let steps = async {
+            if self.supports(FormatLevel::Release0_5) {
+                let restore = HoldCommand::Restore(revision.0);
+                router.change_holds(restore, deadline).await?;
+            }
+            discard_unheld(router, revision, deadline).await
+        };
+        audited(line, steps.await)
+    }
+
+    /// Returns the revision at which the last full restore began, or 0 if the catalog has recorded none.
+    pub async fn restored_at(&self, deadline: Instant) -> Result<u64, Error> {
+        Ok(self.shared.router.holds(deadline).await?.restored_at)
     }
 
     /// The number of revisions that automatic compaction keeps, if new writes alone can make it discard history.

@@ -1,6 +1,6 @@
 //! Requests about history holds, which the catalog stores (protocols.md §20).
 
-use caucus_api::holds::{HistoryHolds, HoldCommand, HoldRequest};
+use caucus_api::holds::{HistoryHolds, HoldCommand, HoldRequest, SkippedRevisions};
 use caucus_api::placement::operate::Operation;
 use caucus_ring::{Epoch, FormatLevel, Revision};
 use prost::Message;
@@ -39,6 +39,17 @@ impl Router {
             self.check_retained(revision, deadline).await?;
         }
         Ok(self.call_holds(Some(command), deadline).await?.0)
+    }
+
+    /// Announces a skip before it happens, so that the collector never counts its revisions.
+    pub(crate) async fn announce_skip(&self, through: u64, deadline: Instant) -> Result<(), Error> {
+        let map = self.map();
+        if map.is_some_and(|map| map.pending().supports(FormatLevel::Release0_5)) {
+            let after = self.granted(deadline).await?.0;
+            let skip = HoldCommand::Skip(SkippedRevisions { after, through });
+            self.call_holds(Some(skip), deadline).await?;
+        }
+        Ok(())
     }
 
     /// Sends a command or a query. Also returns the catalog's epoch.

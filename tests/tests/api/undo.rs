@@ -283,4 +283,12 @@ fn a_relative_time_keeps_the_meaning_of_its_preview() {
     });
     let options = format!("--yes --preview-revision {}", preview["preview_revision"]);
     assert_eq!(undo("own", &options).json()["to_time"], preview["to_time"]);
+
+    // Without the record, the preview can date from before or after a write has become a second old.
+    let written = now(client);
+    wait_until("the write to be a second old", LIMIT, || {
+        undo("other", "--dry-run").json()["to_revision"].as_u64() >= Some(written)
+    });
+    undo("none", &format!("--yes --preview-revision {written}"))
+        .assert_stderr(2, &["no record of the preview", "--to-revision"]);
 }

@@ -159,3 +159,21 @@ fn a_recovery_stores_the_pause_of_compaction_from_level_13() {
         assert_eq!(catalog.holds().unwrap().removable, removable);
     }
 }
+
+#[test]
+fn skips_and_restores_are_stored_from_level_13() {
+    use caucus_api::holds::{HoldCommand, SkippedRevisions};
+    for (level, expected) in [(12, (1, 0)), (13, (5, 9))] {
+        let mut catalog = grouped();
+        apply(&mut catalog, Command::RaiseLevel(level));
+        let (after, through) = (5, 9);
+        let skip = HoldCommand::Skip(SkippedRevisions { after, through });
+        for command in [skip, HoldCommand::Restore(9)] {
+            let outcome = catalog.apply(Command::Holds(command));
+            assert_eq!(outcome.answer.is_ok(), level == 13);
+        }
+        let catalog = Catalog::decode(&catalog.encode(), Revision(0)).unwrap();
+        let holds = catalog.holds().unwrap();
+        assert_eq!((holds.distance_of(1, 9), holds.restored_at), expected);
+    }
+}

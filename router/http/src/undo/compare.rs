@@ -79,6 +79,11 @@ impl Comparison {
                 "the revision to return to is above the revision of the preview",
             ));
         }
+        let restored = frontend.restored_at(deadline).await?;
+        if self.target.0 < restored {
+            let why = format!("a full restore has compacted the history below revision {restored}");
+            return Err(Problem::new(Code::Compacted, why));
+        }
         let UndoCursor {
             start,
             is_base_denser,

@@ -17,6 +17,8 @@ pub const HOLD_TTL_S_MAX: u32 = 30 * 86_400;
 pub const BACKUP_HOLD: &str = "scheduled-backups";
 /// The time for which an operator can still undo the partly applied transactions of a group recovery.
 pub const RECOVERY_PAUSE_S: u32 = 4 * 3600;
+/// The maximum number of skipped ranges. Older ranges are merged, which keeps more history.
+const SKIPS_MAX: usize = 64;
 
 /// The holds of a cluster, and the revisions that bound its history.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -41,6 +43,23 @@ pub struct HistoryHolds {
     /// The rest of the pause of automatic compaction after a group recovery, from format level 13. It ages like a hold.
     #[prost(message, optional, tag = "7")]
     pub pause: Option<HoldCheckpoint>,
+    /// Sorted by their ends. Ranges can overlap.
+    #[prost(message, repeated, tag = "8")]
+    skips: Vec<SkippedRevisions>,
+    /// The revision at which the last full restore began, from format level 13. No undo returns to an earlier one.
+    #[prost(uint64, tag = "9")]
+    pub restored_at: u64,
+}
+
+/// The revisions that an import or a restore skips.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct SkippedRevisions {
+    /// The last revision before the range.
+    #[prost(uint64, tag = "1")]
+    pub after: u64,
+    /// The last revision of the range.
+    #[prost(uint64, tag = "2")]
+    pub through: u64,
 }
 
 /// Keeps the state at a revision, and all later changes.
@@ -95,7 +114,7 @@ pub struct HoldCheckpoint {
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct HoldRequest {
     /// `None` if the command comes from a later release. An empty request is a query.
-    #[prost(oneof = "HoldCommand", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
+    #[prost(oneof = "HoldCommand", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
     pub command: Option<HoldCommand>,
 }
 
@@ -126,6 +145,19 @@ pub enum HoldCommand {
     /// Records whether a nearly full disk overrides the holds.
     #[prost(bool, tag = "8")]
     Override(bool),
+    /// Announces revisions that the retention policy must not count.
+    #[prost(message, tag = "9")]
+    Skip(SkippedRevisions),
+    /// Records the revision at which a full restore begins.
+    #[prost(uint64, tag = "10")]
+    Restore(u64),
+}
+
+impl HoldCommand {
+    /// Whether the command requires format level 13.
+    pub fn needs_level_13(&self) -> bool {
+        matches!(self, HoldCommand::Skip(_) | HoldCommand::Restore(_))
+    }
 }
 
 /// A change of the holds.
@@ -222,6 +254,8 @@ impl HistoryHolds {
                 }
             }
             HoldCommand::Override(is_on) => self.is_overridden = *is_on && self.is_enabled,
+            HoldCommand::Skip(range) => self.skip(*range),
+            HoldCommand::Restore(revision) => self.restored_at = self.restored_at.max(*revision),
         }
         // A removal raises the floor of every group too.
         self.floor = self.floor.max(self.removable);
@@ -230,6 +264,32 @@ impl HistoryHolds {
             "a removal must not pass an intact hold (protocols.md §20)"
         );
         Ok(*self != before)
+    }
+
+    /// Returns the distance below `newest` that contains `count` revisions besides the skipped ones.
+    pub fn distance_of(&self, count: u64, newest: u64) -> u64 {
+        let (mut at, mut rest) = (newest, count);
+        // A range that ends above `newest` has only been announced.
+        for range in self.skips.iter().rev().filter(|it| it.through <= newest) {
+            let used = at.saturating_sub(range.through);
+            if used >= rest {
+                break;
+            }
+            (at, rest) = (at.min(range.after), rest - used);
+        }
+        (newest - at).saturating_add(rest)
+    }
+
+    fn skip(&mut self, range: SkippedRevisions) {
+        if range.after >= range.through || self.skips.contains(&range) {
+            return;
+        }
+        self.skips.push(range);
+        self.skips.sort_by_key(|it| it.through);
+        if self.skips.len() > SKIPS_MAX {
+            let oldest = self.skips.remove(0);
+            self.skips[0].after = self.skips[0].after.min(oldest.after);
+        }
     }
 
     fn age(&mut self, checkpoint: HoldCheckpoint) {
@@ -297,6 +357,19 @@ mod tests {
             state.apply(&command).unwrap();
         }
         state
+    }
+
+    #[test]
+    fn skipped_revisions_are_not_counted() {
+        let mut state = HistoryHolds::default();
+        for (after, through) in [(100, 1000), (102, 1000), (1010, 2000), (5, 9000)] {
+            let skip = HoldCommand::Skip(SkippedRevisions { after, through });
+            assert_eq!(state.apply(&skip), Ok(true));
+        }
+        let oldest = [0, 5, 12, 50].map(|count| 2005 - state.distance_of(count, 2005));
+        assert_eq!(oldest, [2005, 2000, 1003, 65]);
+        (1..200).for_each(|through| state.skip(SkippedRevisions { after: 0, through }));
+        assert_eq!(state.skips.len(), SKIPS_MAX);
     }
 
     #[test]

@@ -57,7 +57,8 @@ pub enum FormatLevel {
     ///   Large ACLs count toward the byte limit of a transaction.
     /// - Connections: nodes report the limits that they have reached.
     /// - Activity: nodes exchange the usage of their users.
-    /// - History: the catalog stores the pause of compaction after a group recovery.
+    /// - History: the catalog stores the pause of compaction after a group recovery, skipped revisions and the last full
+    ///   restore. A clock that falls far behind does not replace time marks at once.
     /// - Restores: the catalog records each run. The import of a znode updates the child count of a protected parent.
     Release0_5 = 13,
 }

@@ -332,6 +332,39 @@ fn a_restore_keeps_held_history_and_that_of_other_prefixes() {
         .post("/v1/restore/begin", &json!({ "above": 2_000_000 }))
         .done();
     assert_hidden(&mut client, held);
-    assert!(is_retained(&mut client, held) && !is_retained(&mut client, first));
+    let undo = client.post("/v1/undo", &undo_preview(held));
+    undo.assert_problem(410, "compacted");
+    let mut take = |revision: u64| client.put("/v1/holds/b", &json!({ "revision": revision }));
+    take(held).done();
+    take(first).assert_problem(410, "compacted");
     assert_eq!(holds(&mut client)["holds"][0]["broken"], false);
+}
+
+#[test]
+fn retention_by_count_ignores_the_revisions_that_an_import_skips() {
+    let cluster = DevCluster::start(Options::nodes(1).set("history.keep_revisions=20"));
+    let mut client = cluster.client(1);
+    let before = Vec::from_iter((0..15).map(|value| put(&mut client, value)));
+    let tree = json!({ "above": 1_000_000_000, "prefix": "/@zk/main/" });
+    client.post("/v1/restore/begin", &tree).done();
+    for value in 0..10 {
+        put(&mut client, value);
+    }
+    await_removal(&mut client, before[0]);
+    assert!(is_retained(&mut client, before[14]));
+}
+
+#[test]
+fn a_compaction_that_fails_in_one_group_marks_the_hold_as_broken() {
+    let mut cluster = DevCluster::start(Options::nodes(3).set("cluster.replication=1"));
+    let mut client = cluster.client(1);
+    put(&mut client, 1);
+    client.put("/v1/holds/a", &json!({})).done();
+    let body = json!({ "revision": put(&mut client, 2) });
+    cluster.kill(3);
+    wait_until("a placement leader", LIMIT, || {
+        client.get("/v1/holds").status == 200
+    });
+    assert!(client.post("/v1/compact?timeout=2", &body).status >= 500);
+    assert_eq!(holds(&mut client)["holds"][0]["broken"], true);
 }
