@@ -253,6 +253,14 @@ impl Frontend {
         waiting.await
     }
 
+    /// Whether the user has a limit at which requests wait.
+    pub fn has_cost_limit(&self) -> bool {
+        let limits = self.user_state().map(|(_, state)| state.limits);
+        limits.is_some_and(|it| {
+            it.bytes_per_s > 0 || it.scanned_bytes_per_s > 0 || it.expensive_requests > 0
+        })
+    }
+
     /// Authorizes and charges a scan that the node shares between requests. Returns `None` if the user has a cost limit:
     /// the request must then read with its own handle, whose pages are measured and can wait without delaying others.
     pub async fn admit_shared_scan(
@@ -261,10 +269,7 @@ impl Frontend {
         deadline: Instant,
     ) -> Result<Option<StepCharge>, Error> {
         self.allow(action, deadline).await?;
-        let limits = self.user_state().map(|(_, state)| state.limits);
-        if limits.is_some_and(|it| {
-            it.bytes_per_s > 0 || it.scanned_bytes_per_s > 0 || it.expensive_requests > 0
-        }) {
+        if self.has_cost_limit() {
             return Ok(None);
         }
         self.admit_step(StepDemand::Scan, false, deadline)

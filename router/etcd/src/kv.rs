@@ -30,7 +30,7 @@ use crate::metrics::EtcdCall;
 impl Kv for EtcdServices {
     /// Serves the JSON gateway. gRPC requests are served by `ranges`.
     async fn range(&self, request: Request<RangeRequest>) -> RpcResult<RangeResponse> {
-        let call_deadlines = self.call_deadlines(request.metadata());
+        let call_deadlines = self.call_deadlines(request.metadata(), &request.get_ref().range_end);
         let key = request.get_ref().key.clone();
         let work = Box::pin(self.read_range(request.into_inner(), call_deadlines));
         self.measured_key(EtcdCall::Range, key, work).await
@@ -53,7 +53,7 @@ impl Kv for EtcdServices {
         &self,
         request: Request<DeleteRangeRequest>,
     ) -> RpcResult<DeleteRangeResponse> {
-        let call_deadlines = self.call_deadlines(request.metadata());
+        let call_deadlines = self.call_deadlines(request.metadata(), &request.get_ref().range_end);
         let key = request.get_ref().key.clone();
         let work = pin!(self.delete(request.into_inner(), call_deadlines));
         self.measured_key(EtcdCall::DeleteRange, key, work).await

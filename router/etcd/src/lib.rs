@@ -189,13 +189,23 @@ impl EtcdServices {
 
     /// Like [`deadline`](Self::deadline), for range requests, which may be long. If the client sets no deadline, each
     /// step gets its own. etcd has no time limit for ranges.
-    fn call_deadlines(&self, metadata: &MetadataMap) -> CallDeadlines {
+    fn call_deadlines(&self, metadata: &MetadataMap, range_end: &[u8]) -> CallDeadlines {
         let options = self.frontend.options();
-        CallDeadlines::new(
-            client_timeout(metadata),
-            options.timeout,
-            options.timeout_max,
-        )
+        let usual = match range_end.is_empty() {
+            true => options.timeout,
+            false => self.page_timeout(),
+        };
+        CallDeadlines::new(client_timeout(metadata), usual, options.timeout_max)
+    }
+
+    /// Returns the default timeout of a page. At a cost limit, a page waits for those of the user's other ranges, and its
+    /// refusal would discard the pages that the user has paid for.
+    fn page_timeout(&self) -> Duration {
+        let options = self.frontend.options();
+        match self.frontend.has_cost_limit() {
+            true => options.timeout_max.max(options.timeout),
+            false => options.timeout,
+        }
     }
 
     fn deadline(&self, metadata: &MetadataMap) -> Instant {

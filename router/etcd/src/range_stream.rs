@@ -78,9 +78,9 @@ impl EtcdServices {
         Ok(Box::pin(iter([Ok(piece(first))]).chain(rest)))
     }
 
-    /// Returns a page's deadline: the default request timeout, capped by the client's deadline.
+    /// Returns a page's deadline: its default timeout, capped by the client's deadline.
     fn page_deadline(&self, until: Option<Instant>) -> Instant {
-        let page = Instant::now() + self.frontend.options().timeout;
+        let page = Instant::now() + self.page_timeout();
         until.map_or(page, |until| until.min(page))
     }
 }

@@ -37,7 +37,7 @@ impl EtcdServices {
         self: Arc<Self>,
         request: Request<RangeRequest>,
     ) -> Result<Bytes, Status> {
-        let call_deadlines = self.call_deadlines(request.metadata());
+        let call_deadlines = self.call_deadlines(request.metadata(), &request.get_ref().range_end);
         let key = request.get_ref().key.clone();
         let request = request.into_inner();
         if request.range_end.is_empty() {

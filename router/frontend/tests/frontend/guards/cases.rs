@@ -18,6 +18,21 @@ async fn denials_stop_at_the_rate_limit_and_stay_in_the_audit_log() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_etcd_range_without_a_deadline_waits_beyond_the_request_timeout() {
+    let node = GuardedNode::start().await;
+    let permissions = json!([{ "prefix": "/a", "access": "readwrite" }]);
+    let role = json!({ "permissions": permissions, "limits": { "bytes_per_s": 1000 } });
+    node.add_user("ann", &role).await;
+    let user = node.handle("ann").await;
+    for method in ["Range", "RangeStream", "DeleteRange"] {
+        assert!(user.charge_bytes(|| 7000) > user.options().timeout);
+        let request = format!(r#"grpc KV/{method} {{"key": "L2E=", "range_end": "L2I="}}"#);
+        let (is_ok, text) = node.complete("ann", &request).await.unwrap();
+        assert!(is_ok, "{method}: {text}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn only_an_administrator_can_hash_a_password() {
     let mut node = GuardedNode::start().await;
     let name = node.user("bare", &[]).await;

@@ -238,6 +238,16 @@ impl GuardedNode {
         }
     }
 
+    /// Sends a request, and lets it wait at limits.
+    pub(super) async fn complete(&self, user: &str, request: &str) -> ClientVerdict {
+        let mut response = self.exchange(user, request).boxed_local();
+        loop {
+            if let Ok(done) = tokio::time::timeout(TICK, &mut response).await {
+                return done;
+            }
+        }
+    }
+
     /// Returns a user's new lines. Simulated time is paused until the log has written them.
     pub(super) async fn audit_lines(&self, user: &str) -> Vec<Value> {
         sleep(TICK).await;
