@@ -69,7 +69,7 @@ impl Activity {
         let is_supported = self
             .sources
             .map()
-            .is_some_and(|map| map.supports(FormatLevel::Release0_5));
+            .is_some_and(|map| map.pending().supports(FormatLevel::Release0_5));
         let (queried, skipped): (Vec<NodeId>, Vec<NodeId>) = nodes
             .iter()
             .copied()
