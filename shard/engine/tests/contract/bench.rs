@@ -11,7 +11,7 @@ use tempfile::TempDir;
 /// One of the engines.
 pub(crate) enum Bench {
     Memory(MemoryEngine),
-    Rocks(RocksEngine, TempDir),
+    Rocks(Box<RocksEngine>, TempDir),
 }
 
 impl Bench {
@@ -22,13 +22,13 @@ impl Bench {
     pub(crate) fn rocks() -> Self {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let engine = RocksEngine::open(directory.path(), Options::default()).expect("open");
-        Bench::Rocks(engine, directory)
+        Bench::Rocks(Box::new(engine), directory)
     }
 
     pub(crate) fn engine(&self) -> &dyn Engine {
         match self {
             Bench::Memory(engine) => engine,
-            Bench::Rocks(engine, _) => engine,
+            Bench::Rocks(engine, _) => engine.as_ref(),
         }
     }
 
@@ -41,7 +41,7 @@ impl Bench {
                 let copy = tempfile::tempdir().expect("a temporary directory");
                 copy_directory(directory.path(), copy.path());
                 let engine = RocksEngine::open(copy.path(), Options::default()).expect("reopen");
-                Bench::Rocks(engine, copy)
+                Bench::Rocks(Box::new(engine), copy)
             }
         }
     }

@@ -263,7 +263,7 @@ pub(crate) fn a_callback_may_use_the_engine(bench: Bench) {
     let (sender, receiver) = mpsc::channel();
     let (engine, _directory): (Arc<dyn Engine>, _) = match bench {
         Bench::Memory(engine) => (Arc::new(engine), None),
-        Bench::Rocks(engine, directory) => (Arc::new(engine), Some(directory)),
+        Bench::Rocks(engine, directory) => (Arc::new(*engine), Some(directory)),
     };
     let owned = Arc::clone(&engine);
     engine.sync(Box::new(move |_| {

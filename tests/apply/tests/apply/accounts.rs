@@ -31,6 +31,11 @@ variants! { Change, d:
     1 DeactivateAlarm(Alarm { member: d.id(2), kind: d.code(3) }),
     1 StartRestore(RestoreStart { prefix: d.text(), replaces_history: d.flag() }),
     1 EndRestore(d.text()),
+    2 RestoreRun(RestoreRunStep {
+        start: RestoreStart { prefix: d.text(), replaces_history: d.flag() },
+        id: d.id(3),
+        is_complete: d.flag().then(|| d.flag()),
+    }),
     2 Atomic(AtomicChanges { options: d.mostly(options), changes: changes(d) })
 }
 
