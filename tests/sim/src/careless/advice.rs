@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use caucus_api::health::{HealthProblem, HealthWarning, Kind, View};
 use caucus_api::placement::operate::Operation;
 use caucus_api::placement::{Blocker, Explain, ListPlans, PlanStatus};
+use caucus_ring::NodeId;
 use caucus_router::Router;
 use tokio::time::{Duration, Instant};
 
@@ -24,8 +25,8 @@ const SLOW_REACTION_TIME: u64 = 30_000;
 const STUCK_BOUND: u64 = 90_000;
 /// The time after which a cluster that keeps changing counts as livelocked, in ms.
 const SETTLE_BOUND: u64 = 600_000;
-/// The time by which the simulator's sample of the map can lag behind the placement leader, in ms.
-const MAP_LAG_MAX: u64 = 100;
+/// The time by which the nodes' maps can lag behind the placement leader, in ms. Each lagging replica costs a poll of 2 s.
+const MAP_LAG_MAX: u64 = 10_000;
 /// A remedy does not help if the operator needs it more often than this for the same work.
 const REPETITIONS_MAX: u32 = 3;
 
@@ -35,6 +36,8 @@ pub(super) struct ClusterStatus {
     warnings: Vec<HealthWarning>,
     explanation: Vec<Blocker>,
     plans: Vec<PlanStatus>,
+    /// The nodes that both the placement leader and the router's map list.
+    nodes: Vec<NodeId>,
     /// Whether a placement leader has responded to all three.
     is_complete: bool,
 }
@@ -53,7 +56,10 @@ impl ClusterStatus {
             Some(reported) => view.with_findings(reported),
             None => view,
         };
+        let reports = reported.iter().flat_map(|it| &it.nodes);
+        let nodes = reports.map(|it| NodeId(it.node));
         ClusterStatus {
+            nodes: nodes.filter(|it| map.node(*it).is_some()).collect(),
             is_complete: reported.is_some() && explained.is_ok() && listed.is_ok(),
             problems: view.problems(),
             warnings: view.warnings(),
@@ -103,12 +109,15 @@ impl ClusterStatus {
                 unnamed.push((node, kind));
             }
         }
-        if !unnamed.is_empty() {
-            // The status may already reflect the removal of a node.
-            cluster.wait(MAP_LAG_MAX)?;
-        }
         for (node, kind) in unnamed {
-            if cluster.map.node(node).is_some() {
+            // The status may already reflect the removal of a node, which the map must then confirm.
+            while !self.nodes.contains(&node)
+                && cluster.map.node(node).is_some()
+                && cluster.world.now < requested + MAP_LAG_MAX
+            {
+                cluster.wait(POLL_INTERVAL)?;
+            }
+            if self.nodes.contains(&node) || cluster.map.node(node).is_some() {
                 return Err(format!(
                     "health: the status lacks `{}` for node {node}",
                     kind.name()

@@ -32,7 +32,7 @@ pub(super) struct OperatedCluster {
     pub(super) random: fastrand::Rng,
     /// The operator's router. Its node has no replicas and no faults.
     pub(super) router: Router,
-    /// The newest map of any running node.
+    /// The newest map that any node has had.
     pub(super) map: Arc<ClusterMap>,
     pub(super) machines: Vec<SimMachine>,
     pub(super) monitor: MembershipMonitor,
@@ -69,7 +69,7 @@ impl OperatedCluster {
             .iter()
             .filter_map(|it| it.alive()?.router.map());
         if let Some(map) = maps.max_by_key(|it| it.epoch())
-            && map.epoch() != self.map.epoch()
+            && map.epoch() > self.map.epoch()
         {
             self.note(describe_map(&map));
             self.map = map;
