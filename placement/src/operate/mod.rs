@@ -400,10 +400,10 @@ pub(crate) fn new_groups(
     health: &Health,
     count: u32,
 ) -> Result<Command, String> {
-    let targets = match planted::is(planted::GROUP_ON_DEAD_NODES) {
-        true => health.usable.clone(),
-        false => health.nodes_for_new_groups(catalog),
-    };
+    let mut targets = health.nodes_for_new_groups(catalog);
+    if planted::is(planted::GROUP_ON_DEAD_NODES) {
+        targets.extend(health.usable.iter().filter(|it| !health.is_live(**it)));
+    }
     let group = catalog.next_group();
     let has_role = |node: &&NodeId| catalog.can_hold(group, **node);
     let mut unfit = health.usable.difference(&targets).filter(has_role);

@@ -52,6 +52,18 @@ fn copy_time(catalog: &Catalog, health: &Health, limits: PlannerLimits) -> Durat
     Duration::from_secs(seconds.fold(0, u64::saturating_add))
 }
 
+/// A planted bug hides work only in its own situation, so that unrelated work cannot expose it.
+fn is_hidden_by_planted_bug(catalog: &Catalog) -> bool {
+    if planted::is(planted::REPAIR_EXCEEDS_REPLICA_LIMIT) {
+        let (draining, placement) = (catalog.pending().draining, catalog.placement());
+        let groups = placement.iter().chain(catalog.groups());
+        let largest = groups.filter(|it| it.replicas.len() == 7);
+        let mut replicas = largest.flat_map(|it| &it.replicas);
+        return replicas.any(|it| draining.contains(&it.node));
+    }
+    planted::is(planted::GROUP_ON_DEAD_NODES) && catalog.groups().any(|it| !it.state.can_serve())
+}
+
 /// The last time that a node's disk was full while the node received a replica.
 #[derive(Debug, Default)]
 struct DiskOverflow {
@@ -78,13 +90,11 @@ impl WorkTracker {
         now: Duration,
     ) {
         self.record_overflows(catalog, health, now);
-        if planted::is(planted::REPAIR_EXCEEDS_REPLICA_LIMIT)
-            || planted::is(planted::GROUP_ON_DEAD_NODES)
-        {
-            return;
-        }
         let before = std::mem::take(&mut self.since);
         self.blocked.clear();
+        if is_hidden_by_planted_bug(catalog) {
+            return;
+        }
         let copy_time = copy_time(catalog, health, limits);
         let mut all = unfinished(catalog, health, decisions);
         all.sort_by_key(|(state, _)| *state);

@@ -97,14 +97,14 @@ fn simulated_seeds_pass_with_a_careless_operator() {
 
 #[test]
 fn simulated_seeds_find_the_bugs_of_operator_commands() {
-    for bug in [
-        "repair-exceeds-replica-limit",
-        "full-disk-takes-replicas",
-        "group-on-dead-nodes",
-        "unconfirmed-voters",
+    for (bug, reason) in [
+        ("repair-exceeds-replica-limit", "drain of group"),
+        ("full-disk-takes-replicas", "known to be full"),
+        ("group-on-dead-nodes", "known to be down"),
+        ("unconfirmed-voters", "has changed its voters"),
     ] {
         let (is_found, output) = sim(&["--planted", bug, "--from", FIRST, "--seeds", "60"]);
-        assert!(is_found, "{output}");
+        assert!(is_found && output.contains(reason), "{output}");
     }
 }
 
