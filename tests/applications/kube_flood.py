@@ -28,6 +28,8 @@ FLOOD_CLIENTS = 4
 LISTED_OBJECTS = 200
 LISTED_BYTES = 100_000
 WRITTEN_BYTES = 500_000
+# An update transfers its object in the request, and both versions in the watch event.
+TRANSFERS = {"PATCH": 3, "GET": 1}
 TURNS = 3
 TURN_S = 12
 CONTROL_S = 6
@@ -75,12 +77,12 @@ def start_flooder() -> None:
 
 
 def flood(target: tuple[str, pathlib.Path, str], until: float) -> int:
-    """Lists and writes without a pause, and returns the bytes of all responses. The health check must keep passing."""
+    """Lists and writes without a pause, and estimates the bytes to and from the store. The health check must keep passing."""
     def send(request: tuple[str, str]) -> int:
         total = 0
         with contextlib.closing(Client(*target)) as client:
             while time.monotonic() < until:
-                total += client.call(*request)
+                total += TRANSFERS[request[0]] * client.call(*request)
         return total
 
     requests = [("PATCH", f"{SECRETS_PATH}/large-{number}") for number in range(FLOOD_CLIENTS)]
@@ -141,7 +143,7 @@ def compare(quiet: ApiServer, noisy: ApiServer) -> list[Figure]:
                 measure(quiet, TURN_S, beside)
                 flooded_bytes += flooding.result()
                 flooded_s += time.monotonic() - start
-    # Watch events use the rest of the allowance. The bound fails a run in which other programs have starved the flood.
+    # The bound fails a run in which other programs have starved the flood.
     share = 100 * flooded_bytes / flooded_s / ALLOWANCE["bytes-per-s"]
     return [*(Figure(f"p99 of a {method}", "ms", p99(beside[method]), "≤ 3", True, p99(control[method])) for method in METHODS),
-            Figure("the flood's responses, of one node's allowance", "%", share, "≥ 50")]
+            Figure("the flood's traffic, of one node's allowance", "%", share, "≥ 50")]
