@@ -3,23 +3,18 @@
 //! A response serves only the callers that arrived before its request was sent; later callers wait for the next
 //! request. A router therefore has at most one such request in flight, however many reads it serves.
 
-use caucus_api::placement::{GrantRequest, LastGranted, LastGrantedRevision};
+use caucus_api::placement::{LastGranted, LastGrantedRevision};
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_client::Leading;
 use caucus_ring::Revision;
 use caucus_sync::atomic::Ordering;
-use futures::future::try_join_all;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use crate::state::{OracleRevision, OracleWaiters};
 use crate::{Error, Outcome, Reason, Router};
 
-/// The maximum number of revisions in one grant.
-const BLOCK_MAX: u64 = 1 << 20;
-/// The maximum number of concurrent block requests.
-const BLOCKS: usize = 64;
-const UNEXPECTED: &str = "unexpected response from the oracle";
+pub(crate) const UNEXPECTED: &str = "unexpected response from the oracle";
 
 /// The last known state of the placement group. All fields are 0 until this node has contacted the group.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -64,44 +59,6 @@ impl Router {
             Ok(Ok(answer)) => answer,
             Ok(Err(_)) => Err(unavailable("the oracle request was dropped")),
             Err(_) => Err(unavailable("the oracle request timed out")),
-        }
-    }
-
-    /// Skips all revisions up to `revision`, so that later writes get higher ones, and returns the last granted
-    /// revision. This lets the cluster replace another store whose revisions clients have already seen.
-    pub async fn skip_to(&self, revision: Revision, deadline: Instant) -> Result<Revision, Error> {
-        self.announce_skip(revision.0, deadline).await?;
-        let skip = PlacementRequestBody::LastGranted(LastGranted {
-            skip_to: revision.0,
-            ..LastGranted::default()
-        });
-        self.call_placement(skip, deadline).await?;
-        let mut last = self.granted(deadline).await?.0;
-        // The oracle of an earlier release ignores that request, and skips only in blocks.
-        while last < revision.0 {
-            // One leadership confirmation covers all concurrent requests.
-            let missing = (last..revision.0).step_by(BLOCK_MAX as usize);
-            let blocks = missing
-                .take(BLOCKS)
-                .map(|from| (revision.0 - from).min(BLOCK_MAX));
-            let granted = try_join_all(blocks.map(|count| self.skip(count as u32, deadline)));
-            last = granted.await?.into_iter().fold(last, u64::max);
-        }
-        self.observe_revision(last);
-        Ok(Revision(last))
-    }
-
-    /// Skips `count` revisions and returns the last of them.
-    async fn skip(&self, count: u32, deadline: Instant) -> Result<u64, Error> {
-        let question = PlacementRequestBody::GrantRequest(GrantRequest {
-            count,
-            ..GrantRequest::default()
-        });
-        match self.call_placement(question, deadline).await? {
-            PlacementResponseBody::Granted(block) => {
-                Ok(block.first + u64::from(block.count).saturating_sub(1))
-            }
-            _ => Err(unavailable(UNEXPECTED)),
         }
     }
 

@@ -69,6 +69,7 @@ mod retry;
 mod route;
 mod router;
 mod session;
+mod skip;
 mod state;
 mod timeline;
 mod times;
