@@ -20,7 +20,8 @@ def check_restores(cluster: MixedCluster, upgraded: int, level: int) -> None:
         return
     for node in cluster.nodes:
         key = f"/restored/{uuid.uuid4().hex}".encode()
-        entries = [sized(b"\x0a" + sized(b"\x0a" + sized(key) + b"\x12" + sized(b"\x32" + sized(it)))) for it in (b"1", b"1", b"2")]
+        entries = [sized(b"\x0a" + sized(b"\x0a" + sized(key) + b"\x12" + sized(b"\x32" + sized(it))))
+                   for it in (b"1", b"1", b"2")]
         first, retry, other = (
             json.loads(cluster.ask(node, "POST", "/v1/restore", it, {"caucus-restore-guard": "true"})[1]) for it in entries)
         if node == upgraded or "applied" in first:

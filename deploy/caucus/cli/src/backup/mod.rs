@@ -1,5 +1,6 @@
 //! `caucus backup` and `caucus restore`.
 
+mod child_counts;
 mod existing;
 mod keys;
 mod metadata;

@@ -143,7 +143,7 @@ impl Remote {
                 Ok(response) => written.record(&mut entries, &response),
                 Err(error) => {
                     if error.code() == Some("exists") {
-                        written.reject(&mut entries);
+                        written.reject(&mut entries, &error.to_string());
                     }
                     return Err(error.to_string());
                 }

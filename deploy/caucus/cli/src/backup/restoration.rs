@@ -107,8 +107,12 @@ impl Restoration<'_> {
             remote.is_full = is_full;
             remote.guard_writes();
             let writing = Metered::new(&remote, Some(bytes), self.bytes_per_second);
-            let Err(error) = write(&wanted, &writing).await else {
-                return Ok(());
+            let error = match write(&wanted, &writing).await {
+                Ok(_) => match remote.check_child_counts(&prefix, |_| false).await {
+                    Ok(()) => return Ok(()),
+                    Err(why) => Error::Cluster(why),
+                },
+                Err(error) => error,
             };
             let is_clean = clear(&remote, &prefix).await;
             progress.is_clean = is_clean && (progress.has_run || !shares_record);

@@ -18,7 +18,7 @@ use crate::request::{Query, get, post};
 /// The keys per page of a removal. A page of the longest keys fits into one request.
 const PAGE_KEYS: usize = 250;
 /// The znodes that a client creates merely by connecting.
-const BUILT_IN: [&str; 4] = ["/", "/zookeeper", "/zookeeper/config", "/zookeeper/quota"];
+pub(super) const BUILT_IN: [&str; 4] = ["/", "/zookeeper", "/zookeeper/config", "/zookeeper/quota"];
 
 #[derive(Clone, Copy, Default)]
 struct KeyOwnership {
@@ -79,11 +79,26 @@ impl WrittenKeys {
         body.freeze()
     }
 
-    /// Records that a conflict has rejected a request.
-    pub(super) fn reject(&self, entries: &mut [Entry]) {
+    /// Records that a conflict has rejected a request. A node stops at the first conflict of a znode or a leased key, so
+    /// the other keys of such a request may come from an attempt whose response was lost.
+    pub(super) fn reject(&self, entries: &mut [Entry], error: &str) {
+        let are_all_compared = entries.iter().all(|entry| {
+            matches!(&entry.kind, Some(Kind::Key(item)) if znode::root_of(&item.key).is_none()
+                && item.record.as_ref().is_none_or(|record| record.lease == 0))
+        });
+        let is_named = |key: &[u8]| error.contains(&format!("`{}`", String::from_utf8_lossy(key)));
         for entry in entries {
-            self.update(entry, |own, _| own.is_pending = false);
+            if are_all_compared || guard_of(entry).is_some_and(|(key, _)| is_named(key)) {
+                self.update(entry, |own, _| own.is_pending = false);
+            }
         }
+    }
+
+    /// Returns the revision of the restore's last write of a key: 0 without a write, and `None` if it is unknown.
+    pub(super) fn last_write(&self, key: &[u8]) -> Option<u64> {
+        let own = self.keys().get(&self.hasher.hash_one(key)).copied();
+        let revision = own.unwrap_or_default().revision;
+        (revision != ANY_REVISION).then_some(revision)
     }
 
     /// Records a response, and keeps the entries that must be sent again.
@@ -199,6 +214,30 @@ mod tests {
     use caucus_api::shard::{Item, Record};
 
     use super::*;
+
+    #[test]
+    fn a_conflict_disowns_only_the_keys_that_the_node_has_compared() {
+        for (prefix, lease, second) in [("/", 0, Some(false)), ("/", 7, None), ("/@zk/t/", 0, None)]
+        {
+            let keys = ["a", "b"].map(|name| format!("{prefix}{name}"));
+            let mut entries = keys.clone().map(|key| {
+                let record = Some(Record {
+                    lease,
+                    ..Record::default()
+                });
+                let key = key.into();
+                Entry::from(Kind::Key(Item { key, record }))
+            });
+            let written = WrittenKeys::default();
+            written.request(&mut entries);
+            written.reject(
+                &mut entries,
+                &format!("another client has written `{prefix}a`"),
+            );
+            let owners = keys.map(|key| written.owns(key.as_bytes(), 5));
+            assert_eq!(owners, [Some(false), second]);
+        }
+    }
 
     #[test]
     fn only_acknowledged_versions_belong_to_the_restore() {

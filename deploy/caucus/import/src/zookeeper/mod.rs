@@ -193,6 +193,7 @@ async fn copy_data_dir(args: &Args, dir: &Path) -> Result<(), Fatal> {
             copied: target.write(&tree).await?,
             is_complete: true,
         };
+        target.check_child_counts().await?;
         report(args, &tree, &totals)
     });
     copied.await
@@ -258,6 +259,7 @@ async fn run_passes(
             "{znodes} znodes, {changed} of them new or changed"
         ));
         if totals.is_complete || totals.passes >= PASSES_MAX {
+            target.check_child_counts().await?;
             return report(args, &tree, &totals);
         }
         tokio::time::sleep(PAUSE).await;

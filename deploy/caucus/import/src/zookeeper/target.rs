@@ -149,6 +149,14 @@ impl TargetTree {
         Ok(changed)
     }
 
+    /// Fails if a copied child count omits the znode of another client.
+    pub(super) async fn check_child_counts(&self) -> Result<(), Fatal> {
+        let root = String::from_utf8_lossy(&self.root);
+        let is_copied = |path: &str| self.copied.contains_key(path);
+        let checked = self.remote.check_child_counts(&root, is_copied).await;
+        checked.map_err(Fatal::failed)
+    }
+
     /// Buffers the record of a znode and its directory record. `None` deletes a record.
     async fn add(
         &mut self,
