@@ -45,6 +45,8 @@ class Undo:
         self.arguments = {"revision": ["--to-revision", str(self.revision)], "time": ["--to-time", timestamp(self.second)],
                           "age": ["--to-time", f"{world.clock.now - self.second}s ago"]}[self.selector]
         self.preview: int | None = None
+        self.meanings = world.undo_seconds.setdefault((self.prefix, self.arguments[1]), set())
+        self.meanings.add(self.second)
 
     def run(self, mode: str) -> Operation:
         world, store, changes = self.world, self.store, list[Change]()
@@ -68,6 +70,7 @@ class Undo:
             "changed after the preview": others,
             "in the future": by_time and self.second > min(command.seconds),
             AMBIGUOUS: is_unclear,
+            "several previews": self.selector == "age" and len(self.meanings) > 1,
             "recorded times only since": is_unclear,
         })
         if command.output:

@@ -50,6 +50,8 @@ class World:
         self.main, self.neighbour = self.add_store("main", random.randint(1, 3)), self.add_store("neighbour", 1)
         self.is_shared = random.random() < 0.4
         self.has_short_leases = random.random() < 0.7
+        # The seconds that the undos with one prefix and one time argument have meant.
+        self.undo_seconds: dict[tuple[str, str], set[int]] = {}
         # A restore retries at a full quota for about 20 s, so only a quarter of the seeds have quotas, and the first 8 do not.
         self.has_quotas = verdict.seed % 12 > 8
         self.ballast = BALLAST if verdict.seed % 10 == 3 else {}

@@ -291,4 +291,16 @@ fn a_relative_time_keeps_the_meaning_of_its_preview() {
     });
     undo("none", &format!("--yes --preview-revision {written}"))
         .assert_stderr(2, &["no record of the preview", "--to-revision"]);
+
+    // Two previews share a revision, and only the later one includes that write.
+    let mut written = 0;
+    wait_until("a preview within a second of a write", LIMIT, || {
+        written = now(client);
+        undo("own", "--dry-run").json()["to_revision"].as_u64() < Some(written)
+    });
+    wait_until("a preview that includes the write", LIMIT, || {
+        undo("own", "--dry-run").json()["to_revision"].as_u64() >= Some(written)
+    });
+    undo("own", &format!("--yes --preview-revision {written}"))
+        .assert_stderr(2, &["several previews", "--to-revision"]);
 }

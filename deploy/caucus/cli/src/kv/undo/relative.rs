@@ -29,17 +29,26 @@ pub(super) async fn target_time(
         return Ok(args.to_time.as_ref().map(TimeArgument::to_string));
     };
     let name = preview_name(args, endpoints, ago_s, revision);
-    if let Some((_, time)) = load().into_iter().rfind(|(it, _)| *it == name) {
-        return Ok(Some(time));
-    }
-    let (earliest_s, latest_s) = preview_span(endpoints, revision).await?;
-    let (_, first) = resolve(args, endpoints, earliest_s.saturating_sub(ago_s)).await?;
-    let (time, last) = resolve(args, endpoints, latest_s.saturating_sub(ago_s)).await?;
+    let (earliest, latest, cause) = match load().into_iter().find(|(it, ..)| *it == name) {
+        Some((_, earliest, latest)) if earliest == latest => return Ok(Some(latest)),
+        Some((_, earliest, latest)) => (earliest, latest, "several previews have this revision"),
+        None => {
+            let (earliest_s, latest_s) = preview_span(endpoints, revision).await?;
+            let time = |second: u64| {
+                let parsed = TimeArgument::parse(&format!("@{}", second.saturating_sub(ago_s)));
+                parsed.map(|time| time.to_string()).map_err(Fatal::setup)
+            };
+            let cause = "this machine has no record of the preview";
+            (time(earliest_s)?, time(latest_s)?, cause)
+        }
+    };
+    let first = resolve(args, endpoints, &earliest).await?;
+    let last = resolve(args, endpoints, &latest).await?;
     match first == last {
-        true => Ok(Some(time)),
+        true => Ok(Some(latest)),
         false => Err(Fatal::setup(format!(
-            "this machine has no record of the preview, whose relative time can mean any revision from {first} to \
-             {last}; pass the preview's `to_revision` as --to-revision"
+            "{cause}, so the relative time can mean any revision from {first} to {last}; pass the preview's \
+             `to_revision` as --to-revision"
         ))),
     }
 }
@@ -48,10 +57,14 @@ pub(super) async fn target_time(
 pub(super) fn remember(args: &UndoArgs, endpoints: &Endpoints, revision: u64, time: &str) {
     if let (Some(ago_s), None) = (ago_s(args), args.preview_revision) {
         let mut previews = load();
-        previews.push((
-            preview_name(args, endpoints, ago_s, revision),
-            time.to_owned(),
-        ));
+        let name = preview_name(args, endpoints, ago_s, revision);
+        let (mut earliest, mut latest) = (time.to_owned(), time.to_owned());
+        if let Some(index) = previews.iter().position(|(it, ..)| *it == name) {
+            let (_, first, last) = previews.remove(index);
+            // These times are in UTC, so they sort as text.
+            (earliest, latest) = (earliest.min(first), latest.max(last));
+        }
+        previews.push((name, earliest, latest));
         // Without the record, the next command uses the bounds or refuses.
         _ = store(&previews[previews.len().saturating_sub(PREVIEWS_MAX)..]);
     }
@@ -69,22 +82,17 @@ async fn preview_span(endpoints: &Endpoints, revision: u64) -> Result<(u64, u64)
     Ok((bounds[0], bounds[1]))
 }
 
-/// Returns a Unix second in RFC 3339, and its revision.
-async fn resolve(
-    args: &UndoArgs,
-    endpoints: &Endpoints,
-    second: u64,
-) -> Result<(String, u64), Fatal> {
-    let time = TimeArgument::parse(&format!("@{second}")).map_err(Fatal::setup)?;
+/// Returns the revision of a time.
+async fn resolve(args: &UndoArgs, endpoints: &Endpoints, time: &str) -> Result<u64, Fatal> {
     let mut request = UndoRequest {
         prefix: args.prefix.clone().unwrap_or_default(),
-        to_time: Some(time.to_string()),
+        to_time: Some(time.to_owned()),
         limit: 1,
         dry_run: true,
         ..UndoRequest::default()
     };
     let page = request.send(endpoints).await?;
-    Ok((time.to_string(), page.to_revision))
+    Ok(page.to_revision)
 }
 
 fn preview_name(args: &UndoArgs, endpoints: &Endpoints, ago_s: u64, revision: u64) -> String {
@@ -104,13 +112,13 @@ fn location() -> Option<PathBuf> {
     Some(base.join("caucus/undo-previews.json"))
 }
 
-/// Returns the names and times of the previews, oldest first. An unreadable file has none.
-fn load() -> Vec<(String, String)> {
+/// Returns the names of the previews, oldest first, each with its earliest and latest time. An unreadable file has none.
+fn load() -> Vec<(String, String, String)> {
     let text = location().and_then(|file| std::fs::read(file).ok());
     serde_json::from_slice(&text.unwrap_or_default()).unwrap_or_default()
 }
 
-fn store(previews: &[(String, String)]) -> io::Result<()> {
+fn store(previews: &[(String, String, String)]) -> io::Result<()> {
     let file = location().ok_or(io::ErrorKind::NotFound)?;
     std::fs::create_dir_all(file.with_file_name(""))?;
     let beside = file.with_extension(std::process::id().to_string());
