@@ -87,7 +87,7 @@ pub enum Role {
         /// The role name.
         name: String,
     },
-    /// Create a role, or replace its permissions, duty and limits.
+    /// Create a role, or replace it. Omitted cost and connection limits remain.
     #[command(after_help = "Examples:
   caucus role set app --readwrite /app/ --read /shared/ --readwrite /@lock/app-
   caucus role set operator --duty rebalance --compact
