@@ -8,6 +8,8 @@ const OTHER_FILES: u64 = 2048;
 /// The default of `http.connections_max`. Its upper half uses only spare descriptors: their lack neither causes a warning nor
 /// lowers the limits of other ports.
 const HTTP_DEFAULT: usize = 20_000;
+/// No limit is lowered below this number: its port would lose much of its capacity to save a few descriptors.
+const LOWERED_LIMIT_MIN: usize = 16;
 
 impl Config {
     fn connection_limits(&mut self) -> impl Iterator<Item = &mut usize> {
@@ -55,7 +57,8 @@ impl Config {
         let room = files - OTHER_FILES.min(files / 4 * 3);
         let wanted = self.connections_max();
         for limit in self.connection_limits().filter(|_| wanted > room) {
-            *limit = (*limit as u64 * room / wanted).max(1) as usize;
+            let share = (*limit as u64 * room / wanted) as usize;
+            *limit = share.max(LOWERED_LIMIT_MIN.min(*limit));
         }
     }
 }
@@ -78,6 +81,19 @@ mod tests {
             config.fit_connections(files);
             assert_eq!(config.http.connections_max, expected);
             assert_eq!(config.zookeeper.connections_max, 10_000);
+        }
+    }
+
+    #[test]
+    fn a_small_limit_is_not_lowered() {
+        for files in [1024, 20_000] {
+            let mut config: Config = toml::from_str(REFERENCE).unwrap();
+            config.listen.zookeeper = "127.0.0.1:2181".to_owned();
+            config.listen.dns = "127.0.0.1:8600".to_owned();
+            config.dns.connections_max = 2;
+            config.fit_connections(files);
+            assert!(config.zookeeper.connections_max < 10_000);
+            assert_eq!(config.dns.connections_max, 2);
         }
     }
 
