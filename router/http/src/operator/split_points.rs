@@ -20,7 +20,14 @@ pub(super) async fn choose(
     prefix: &Bytes,
     deadline: Instant,
 ) -> Result<Vec<Bytes>, Problem> {
-    let map = frontend.map().ok_or_else(no_map)?;
+    let mut map = frontend.map().ok_or_else(no_map)?;
+    // A new cluster is ready before all of its groups have started. The scan keeps half of the time.
+    let wait_end = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
+    while has_starting_owner(&map)
+        && let Some(newer) = frontend.map_after(map.epoch(), wait_end).await
+    {
+        map = newer;
+    }
     let ranges = range_count(&map, prefix)?;
     let system = frontend.as_system();
     let points = match scan(&system, map.rules(), prefix, ranges, deadline).await {
@@ -49,6 +56,12 @@ pub(super) async fn choose(
         ))),
         false => Ok(points),
     }
+}
+
+/// Whether a group owns keys but does not serve them yet.
+fn has_starting_owner(map: &ClusterMap) -> bool {
+    let mut groups = map.groups().iter();
+    groups.any(|group| !group.state.can_serve() && map.is_in_use(group.id))
 }
 
 /// Checks that the directory can be split, and returns the number of ranges that it should get.
