@@ -349,10 +349,14 @@ fn publisher_needs_no_permission_on_schemas() {
 
     let as_ann = |command: &str| run(&format!("config {command} --user ann:pw"));
     as_ann(r#"set old/pool {"size":10}"#).succeeds();
-    as_ann(r#"set old/pool {"size":11}"#).fails(1, &["maximum of 10"]);
+    let violate = r#"set old/pool {"size":11}"#;
+    as_ann(violate).fails(1, &["schema_violation", "require read permission"]);
     for command in ["schema get old/pool", "set other/pool 1"] {
         as_ann(command).fails(1, &["permission_denied"]);
     }
+    run("role set schemas --read /@config/old/p/ --user root:pw").succeeds();
+    run("user set ann --roles publisher,schemas --user root:pw").succeeds();
+    as_ann(violate).fails(1, &["maximum of 10"]);
 }
 
 fn restore_and_permissions(source: &DevCluster) {
