@@ -117,6 +117,12 @@ impl Accounts {
             Change::ActivateAlarm(alarm) => alarms::activate(&mut self.head.alarms, alarm)?,
             Change::DeactivateAlarm(alarm) => alarms::deactivate(&mut self.head.alarms, alarm),
             Change::StartRestore(start) => self.restores_mut().start(start)?,
+            // A change without an effect is not stored, so it must not create the record.
+            Change::RestoreRun(end)
+                if end.is_complete.is_some() && self.head.restores.is_none() =>
+            {
+                false
+            }
             Change::RestoreRun(step) => self.restores_mut().step(step)?,
             Change::EndRestore(prefix) => self
                 .head
