@@ -95,6 +95,7 @@ async fn a_violation_quotes_only_a_readable_schema() {
             .await
             .text;
         assert!(text.contains("schema_violation"), "{text}");
+        assert!(text.contains(r#""keyword":"required""#), "{text}");
         assert_eq!(text.contains("SECRET"), may_read, "{text}");
     }
 }

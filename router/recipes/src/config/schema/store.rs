@@ -12,7 +12,7 @@ use caucus_router::LatchMode;
 use caucus_schema::{Admission, Document, Job};
 use tokio::time::Instant;
 
-use super::{FieldViolation, ValidationError, Violations, worker};
+use super::{ValidationError, Violations, worker};
 use crate::config::{Error, Expect, Path, read};
 
 /// The number of current values that are read and validated together.
@@ -103,12 +103,12 @@ fn without_schema(mut error: Error) -> Error {
     }
     if let Error::Validation(ValidationError::SchemaViolation(Violations(all))) = &mut error {
         for violation in all.iter_mut() {
-            *violation = FieldViolation {
-                path: std::mem::take(&mut violation.path),
-                field: String::new(),
-                keyword: String::new(),
-                message: format!("the value violates its schema; {HINT}"),
-            };
+            // Any other field is part of the publisher's own value.
+            if violation.keyword == "required" {
+                let parent = violation.field.rfind('/').unwrap_or(0);
+                violation.field.truncate(parent);
+            }
+            violation.message = format!("the value violates its schema; {HINT}");
         }
         all.dedup();
     }
