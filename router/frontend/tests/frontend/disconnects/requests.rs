@@ -245,7 +245,9 @@ fn is_success(response: &str) -> bool {
 }
 
 pub(crate) fn expand(lines: &str, name: &str) -> String {
-    let named = lines.replace("NAME", name);
+    // The DNS record type contains the placeholder.
+    let named = lines.split("CNAME").map(|it| it.replace("NAME", name));
+    let named = Vec::from_iter(named).join("CNAME");
     let parts = named.split(['<', '>']).enumerate();
     String::from_iter(parts.map(|(at, part)| match at % 2 {
         0 => part.to_owned(),
