@@ -84,7 +84,6 @@ impl LockQueue {
         self.is_changed |= std::mem::take(&mut self.has_released);
         self.remove_finished_entries();
         self.apply_freeze_gate(jobs);
-        self.remove_ended_attempts(jobs);
         if !self.in_flight.is_empty() || !self.replica.published.prepared().is_empty() {
             for job in std::mem::take(jobs) {
                 // A write that has been released precedes the remaining waiters.
@@ -96,6 +95,8 @@ impl LockQueue {
                 }
             }
         }
+        // A blocked Prepare has a place by now, which its retry keeps. An ended one must not claim keys below.
+        self.remove_ended_attempts(jobs);
         let (claimed, later) = arrange(jobs);
         for job in later {
             self.enqueue(job, Some(LockObstacle::Entry));
