@@ -1,11 +1,11 @@
 //! The restore of a tree beside other writers, failures and lost responses.
 
 use std::sync::Once;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use caucus_tests::intercept::run_intercepted;
 use caucus_tests::process::run_at;
-use caucus_tests::wait::{LIMIT, wait_until};
+use caucus_tests::wait::{LIMIT, Stopwatch, wait_until};
 use caucus_tests::{DevCluster, Options};
 use caucus_zookeeper::client::Client;
 use caucus_zookeeper::{Request, ZkResponse};
@@ -118,7 +118,7 @@ fn znode_expiry_and_health_checks_pause_during_a_restore() {
     for request in [create("/a", 4), create("/a/b", 0), delete("/a/b")] {
         send(&zookeeper, request);
     }
-    let emptied = Instant::now();
+    let emptied = Stopwatch::start();
     let port = caucus_tests::ports::zookeeper_address(&cluster.address(1)).port();
     let check = json!({ "tcp": port, "interval": 1 });
     let body =
