@@ -110,14 +110,15 @@ pub(crate) fn discard_unregistered(dir: &Path) -> Result<(), Error> {
     if read(dir)?.is_none_or(|identity| identity.cluster_id.is_some()) {
         return Ok(());
     }
+    let [unused, store, marks, identity] = [UNUSED, STORE, MARKS, IDENTITY].map(|it| dir.join(it));
     let attempt = || {
         // The rename is atomic, so a crash leaves neither part of a store nor a store without an identity.
-        if_present(fs::remove_dir_all(dir.join(UNUSED)))?;
-        if_present(fs::rename(dir.join(STORE), dir.join(UNUSED)))?;
-        if_present(fs::remove_file(dir.join(MARKS)))?;
+        if_present(fs::remove_dir_all(&unused)).at(&unused)?;
+        if_present(fs::rename(&store, &unused)).at(&store)?;
+        if_present(fs::remove_file(&marks)).at(&marks)?;
         sync(dir)?;
-        fs::remove_file(dir.join(IDENTITY))?;
-        if_present(fs::remove_dir_all(dir.join(UNUSED)))?;
+        fs::remove_file(&identity).at(&identity)?;
+        if_present(fs::remove_dir_all(&unused)).at(&unused)?;
         sync(dir)
     };
     attempt().map_err(system(dir))
