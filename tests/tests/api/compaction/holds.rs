@@ -365,6 +365,6 @@ fn a_compaction_that_fails_in_one_group_marks_the_hold_as_broken() {
     wait_until("a placement leader", LIMIT, || {
         client.get("/v1/holds").status == 200
     });
-    assert!(client.post("/v1/compact?timeout=2", &body).status >= 500);
+    assert!(client.post("/v1/compact?timeout=8", &body).status >= 500);
     assert_eq!(holds(&mut client)["holds"][0]["broken"], true);
 }
