@@ -11,3 +11,4 @@ mod partial;
 mod planted;
 mod power_loss;
 mod slow_disk;
+mod unstarted_group;

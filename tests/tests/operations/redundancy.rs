@@ -80,7 +80,9 @@ fn all_groups_spread_to_a_new_zone() {
 
 #[test]
 fn only_one_node_can_reserve_its_stop() {
-    let mut servers = Servers::start(3, "");
+    let dir = tempfile::tempdir().expect("failed to create a temporary directory");
+    let audit = dir.path().join("audit.jsonl").display().to_string();
+    let mut servers = Servers::start(3, &format!("[audit]\nfile = {audit:?}"));
     let endpoints = servers.endpoints();
     let check = |options: &str| run_at(&endpoints, &format!("node safe-to-stop {options}"));
     (1..=3).for_each(|node| _ = check(&format!("{node} --wait")).succeeds());
@@ -98,6 +100,13 @@ fn only_one_node_can_reserve_its_stop() {
     let refused = check("3");
     let reason = format!("node {holder} has reserved its stop");
     assert!(refused.stdout.contains(&reason), "{refused:?}");
+    let about = format!("ReserveStop(ReserveStop {{ node: {holder}, seconds: 3600 }})");
+    wait_until("the reservation's audit line", LIMIT, || {
+        let text = std::fs::read_to_string(&audit).unwrap_or_default();
+        text.lines()
+            .filter_map(|line| serde_json::from_str::<Value>(line).ok())
+            .any(|it| it["did"] == "operate" && it["about"] == about && it["result"] == "done")
+    });
 
     // The reservation ends with the restart of its node, or else with its time.
     servers.stop(holder);

@@ -1,16 +1,17 @@
-//! The guide's setup, planned failover, forced failover and failback of a standby.
+//! The guide's setup, planned failover, forced failover and failback of a standby, its audit lines, and a group recovery.
 
-use caucus_tests::DevCluster;
 use caucus_tests::json::count;
 use caucus_tests::runbook::Runbook;
 use caucus_tests::site::{ROOT_PASSWORD, Site};
-use caucus_tests::wait::{LIMIT, wait_until};
-use serde_json::json;
+use caucus_tests::wait::{LIMIT, wait_for, wait_until};
+use caucus_tests::{DevCluster, Options};
+use serde_json::{Value, json};
 
 use super::store::EtcdApi;
 use super::writers::Repeater;
 use super::{
-    await_phase, await_same_keys, await_status_of, bank, is_promotable, key, new_cluster, run,
+    await_phase, await_promotable, await_same_keys, await_status_of, bank, is_promotable, key,
+    new_cluster, run,
 };
 
 const GUIDE: &str = "docs/operate/standby.md";
@@ -197,4 +198,80 @@ fn fail_back(first: &DevCluster, second: &DevCluster) {
     EtcdApi::at(&first.address(1)).put(&key(0, "back"), "1");
     assert_eq!(await_phase(second, "following")["promotions"], 2);
     EtcdApi::at(&second.address(1)).assert_rejects_writes("standby");
+}
+
+#[test]
+fn a_group_recovery_stops_the_standby_until_it_discards_its_copy() {
+    let mut primary = DevCluster::start(Options::nodes(2).set("cluster.groups=1"));
+    let standby = new_cluster(1);
+    run(&primary, "cluster status --wait --wait-timeout 60").succeeds();
+    run(&primary, "kv put /app/0/before one").succeeds();
+    let follow = format!("follow caucus --wait --from http://{}", primary.address(1));
+    run(&standby, &follow).succeeds();
+
+    primary.kill(2);
+    run(&primary, "group recover --all --yes").succeeds();
+    let problem = await_phase(&standby, "stopped")["problem"].to_string();
+    let expected = "the source is another cluster or has been restored";
+    assert!(problem.contains(expected), "{problem}");
+    let kept = run(&standby, "kv get /app/0/before").succeeds();
+    assert_eq!(kept.trim(), "one");
+
+    run(&standby, &follow).assert_stderr(1, &["--discard"]);
+    run(&standby, &format!("{follow} --discard")).succeeds();
+    run(&primary, "kv put /app/0/after two").succeeds();
+    let [source, copy] = [&primary, &standby].map(|it| EtcdApi::at(&it.address(1)));
+    await_same_keys(&source, &copy);
+    await_promotable(&standby);
+}
+
+/// Sends the request with which a standby with ID 0 aborts its attempt 7. A real abort would race with the promotion.
+fn reinstate(primary: &DevCluster) {
+    let field = |tag: u8, bytes: &[u8]| {
+        let mut encoded = vec![tag, u8::try_from(bytes.len()).expect("a short field")];
+        encoded.extend_from_slice(bytes);
+        encoded
+    };
+    let mut client = primary.client(1);
+    let cluster = client.get("/v1/cluster").done();
+    let source_id = format!("{}-0", cluster["cluster_id"].as_str().expect("an ID"));
+    // The protobuf tags stand for `Ticket::attempt`, `Ticket::source_id` and `PromotionStep::ticket`.
+    let ticket = [vec![0x10, 7], field(0x2a, source_id.as_bytes())].concat();
+    let step = field(0x0a, &ticket);
+    let headers = [("content-type", "application/x-protobuf")];
+    let response = client.request("POST", "/v1/standby/reinstate", &headers, &step);
+    let response = response.expect("a response");
+    assert_eq!(response.status, 200, "{}", response.text());
+}
+
+#[test]
+fn the_primary_audits_each_step_of_a_promotion() {
+    let primary = DevCluster::prepare(Options::nodes(1));
+    let audit = primary.dir().join("audit.jsonl");
+    let mut primary = primary.with(&format!("audit.file={}", audit.display()));
+    primary.up();
+    let standby = new_cluster(1);
+    run(&primary, "kv put /app/0/key one").succeeds();
+    let follow = format!("follow caucus --wait --from {}", primary.endpoints());
+    run(&standby, &follow).succeeds();
+    reinstate(&primary);
+    await_promotable(&standby);
+    run(&standby, "follow promote --yes").succeeds();
+
+    let about = |did: &str| {
+        let line = wait_for(&format!("the audit line of {did}"), LIMIT, || {
+            let text = std::fs::read_to_string(&audit).ok()?;
+            text.lines()
+                .filter_map(|line| serde_json::from_str::<Value>(line).ok())
+                .find(|line| line["did"] == did && line["result"] == "done")
+        });
+        line["about"].clone()
+    };
+    let aborted = json!({"standby": "0000000000000000", "attempt": 7, "forced": false});
+    assert_eq!(about("reinstate"), aborted);
+    let cluster = standby.client(1).get("/v1/cluster").done();
+    let id = &cluster["cluster_id"].as_str().expect("an ID")[..16];
+    let planned = json!({"standby": id, "attempt": 1, "forced": false});
+    assert_eq!(about("demote"), planned);
+    assert_eq!(about("hand_over"), planned);
 }
