@@ -117,13 +117,7 @@ impl Accounts {
             Change::ActivateAlarm(alarm) => alarms::activate(&mut self.head.alarms, alarm)?,
             Change::DeactivateAlarm(alarm) => alarms::deactivate(&mut self.head.alarms, alarm),
             Change::StartRestore(start) => self.restores_mut().start(start)?,
-            // A change without an effect is not stored, so it must not create the record.
-            Change::RestoreRun(end)
-                if end.is_complete.is_some() && self.head.restores.is_none() =>
-            {
-                false
-            }
-            Change::RestoreRun(step) => self.restores_mut().step(step)?,
+            Change::RestoreRun(step) => self.step_restore(step)?,
             Change::EndRestore(prefix) => self
                 .head
                 .restores
@@ -134,6 +128,14 @@ impl Accounts {
             self.head.version = version;
         }
         Ok(has_changed)
+    }
+
+    fn step_restore(&mut self, step: crate::RestoreRunStep) -> Result<bool, AccountRefusal> {
+        // A change without an effect is not stored, so it must not create the record.
+        if step.is_complete.is_some() && self.head.restores.is_none() {
+            return Ok(false);
+        }
+        self.restores_mut().step(step)
     }
 
     fn restores_mut(&mut self) -> &mut crate::Restores {
