@@ -49,6 +49,7 @@ pub(crate) struct ProcessHandles {
     pub(crate) router: Router,
     pub(crate) auth_cache: AuthCache,
     pub(crate) replicas: Arc<caucus_raft::Host>,
+    pub(crate) observer: Arc<caucus_node::NodeObserver>,
     lost_nodes: caucus_sync::watch::Receiver<std::collections::BTreeSet<u32>>,
 }
 
@@ -387,6 +388,7 @@ async fn live(
         router: serving.router.clone(),
         auth_cache: serving.auth_cache.clone(),
         replicas: node.host().clone(),
+        observer: Arc::new(node.observer()),
         lost_nodes: node.lost_nodes(),
     };
     program(&handles);

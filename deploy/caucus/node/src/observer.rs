@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use caucus_api::holds::HistoryHolds;
 use caucus_api::placement::{HealthSummary, Load};
 use caucus_engine::Stats;
-use caucus_ring::GroupId;
+use caucus_ring::{ClusterMap, GroupId};
 
 use crate::context::NodeContext;
 
@@ -50,6 +50,12 @@ impl NodeObserver {
         }
         let reported = context.reported.borrow().clone();
         Some((context.engine.recent_stats(), reported))
+    }
+
+    /// Returns the map of the node's own placement replica, which can be newer than that of any router.
+    pub fn catalog_map(&self) -> Option<Arc<ClusterMap>> {
+        let placement = self.0.upgrade()?.own.now().clone()?;
+        placement.view().map()
     }
 
     /// Returns the history holds if the node leads the placement group with a quorum.

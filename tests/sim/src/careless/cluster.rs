@@ -94,7 +94,13 @@ impl OperatedCluster {
         if !self.world.wrong.is_empty() {
             return Err(std::mem::take(&mut self.world.wrong).join("; "));
         }
-        self.monitor.check(&self.world, &self.machines, &self.map)
+        // The monitor dates each decision, and a router's poll of a dead node delays its map by seconds.
+        let hosts = self.world.hosts.iter();
+        let decided = hosts.filter_map(|it| it.alive()?.observer.catalog_map());
+        let decided = decided.filter(|it| it.epoch() > self.map.epoch());
+        let newest = decided.max_by_key(|it| it.epoch());
+        let map = newest.as_ref().unwrap_or(&self.map);
+        self.monitor.check(&self.world, &self.machines, map)
     }
 
     /// Starts a task on the operator's node, and returns the receiver of its result.
