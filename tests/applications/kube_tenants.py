@@ -9,6 +9,7 @@ flooding tenant is recovered, and restarts on 20 MB of objects. A run takes less
 import argparse
 import base64
 import collections
+import functools
 import http
 import json
 import os
@@ -106,6 +107,16 @@ class Tenant(ApiServer):
         accept = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1"
         return [item["metadata"]["name"] for item in json.loads(self.read(path, accept=accept))["items"] or []]
 
+    def has_loaded(self, path: str) -> bool:
+        """Whether a watch cache is initialized. An API server is ready before that, and refuses the lists meanwhile."""
+        try:
+            self.names(path)
+        except urllib.error.HTTPError as error:
+            if b"storage is (re)initializing" not in error.read():
+                raise
+            return False
+        return True
+
     def check_health(self) -> None:
         self.read("/livez")
         self.read("/readyz")
@@ -152,6 +163,8 @@ def check_recovery(store: SharedCluster, tenant: Tenant, other: Tenant) -> None:
     store.run_as_root(re.sub(r"(?<=--to-time )\S+", second, undo))
     begin = time.monotonic()
     tenant.start()
+    for path in (CONFIG_MAPS_PATH, "/api/v1/pods"):
+        await_condition(f"watch cache of {path}", functools.partial(tenant.has_loaded, path), 30)
     if tenant.names(CONFIG_MAPS_PATH) != names or other.user in other.names(CONFIG_MAPS_PATH):
         raise Failed(f"the undo did not restore exactly the ConfigMaps of {tenant.user}")
     note(f"{tenant.user} is recovered, and has restarted in {time.monotonic() - begin:.0f} s")
