@@ -28,6 +28,7 @@ const CRATE_LINES_MAX: usize = 20_000;
 const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("caucus-ring", ""),
     ("caucus-accounts", ""),
+    ("caucus-lineage", ""),
     ("caucus-planted", ""),
     ("caucus-sync", ""),
     // The engine's own tests simulate power loss.
