@@ -176,6 +176,19 @@ impl Frontend {
         charge.settle(history.await)
     }
 
+    /// Like [`time_marks`](Self::time_marks), for a client's listing, which counts as a scan.
+    pub async fn list_time_marks(
+        &self,
+        query: TimesQuery,
+        deadline: Instant,
+    ) -> Result<Option<TimeMarks>, Error> {
+        let entered = self.enter_step(AuthAction::SignedIn, StepDemand::Scan, deadline);
+        let charge = entered.await?;
+        let times = self.time_marks(query, deadline).await?;
+        charge.finish(times.as_ref().map_or(0, |it| size_of_val(&it.marks[..])));
+        Ok(times)
+    }
+
     /// Reads one page of a range. The read requires read permission on the range, and on `listing.beside` unless that
     /// key is the znode whose children are listed.
     pub async fn list(

@@ -50,7 +50,7 @@ async fn list(call: HttpCall<'_>) -> Result<Answer, Problem> {
             .unwrap_or(TIME_MARKS_MAX) as u32,
         ..TimesQuery::default()
     };
-    let times = call.frontend.time_marks(query, call.deadline).await?;
+    let times = call.frontend.list_time_marks(query, call.deadline).await?;
     let times = times.ok_or_else(not_recorded)?;
     Ok(reply::object(StatusCode::OK, |object| {
         object.objects("marks", times.marks, |object, mark| {
