@@ -45,7 +45,7 @@ impl SkippedKeys {
     /// Records a key's new record or its deletion, and returns whether this cluster can store the result.
     pub(crate) fn admit(&mut self, key: &[u8], record: Option<&Record>) -> bool {
         let is_key_too_long = key.len() > KEY_BYTES_MAX;
-        // A znode has a higher limit, which its cluster has enforced.
+        // A znode has a higher limit, which `caucus_api::source` checks.
         let is_large =
             |record: &Record| record.value.len() > VALUE_BYTES_MAX && record.znode.is_none();
         let is_skipped = record.is_some_and(|record| is_key_too_long || is_large(record));

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::limits::ZNODE_BYTES_MAX;
 use crate::shard::{Record, SourceChange};
 
 /// The highest revision of a source. Lock holders and priorities use bit 63, and a promoted cluster needs room to grow.
@@ -22,6 +23,9 @@ pub enum BadSourceData {
     /// A record's revision contradicts the revision of its change or copy.
     #[error("it has sent a record of revision {0} for revision {1}")]
     Record(u64, u64),
+    /// A value is too large for a replica to unpack.
+    #[error("its value of {0} bytes exceeds the maximum of {ZNODE_BYTES_MAX}")]
+    Value(usize),
 }
 
 /// Checks the revision of a copy or of a frontier.
@@ -34,6 +38,9 @@ pub fn check_revision(revision: u64) -> Result<(), BadSourceData> {
 
 /// Checks a record of the copy at `revision`.
 pub fn check_copied(record: &Record, revision: u64) -> Result<(), BadSourceData> {
+    if record.value.len() > ZNODE_BYTES_MAX {
+        return Err(BadSourceData::Value(record.value.len()));
+    }
     match (1..=revision).contains(&record.mod_revision) {
         true => Ok(()),
         false => Err(BadSourceData::Record(record.mod_revision, revision)),
@@ -53,10 +60,11 @@ pub fn admit_changes(
     }
     let (mut later, mut kept) = (BTreeSet::new(), Vec::new());
     for change in changes.iter().rev() {
-        if let Some(record) = &change.record
-            && record.mod_revision != change.revision
-        {
-            return Err(BadSourceData::Record(record.mod_revision, change.revision));
+        if let Some(record) = &change.record {
+            check_copied(record, change.revision)?;
+            if record.mod_revision != change.revision {
+                return Err(BadSourceData::Record(record.mod_revision, change.revision));
+            }
         }
         kept.push(later.insert((change.revision, &change.key[..])) || change.record.is_none());
     }
@@ -93,6 +101,18 @@ mod tests {
             Err(BadSourceData::Record(6, 5))
         );
         assert!(check_copied(&change(6, Some(6)).record.unwrap(), 5).is_err());
+    }
+
+    #[test]
+    fn oversized_values_are_refused() {
+        let refusal = Err(BadSourceData::Value(ZNODE_BYTES_MAX + 1));
+        for (excess, expected) in [(0, Ok(())), (1, refusal)] {
+            let mut change = change(5, Some(5));
+            let record = change.record.as_mut().unwrap();
+            record.value = vec![0; ZNODE_BYTES_MAX + excess].into();
+            assert_eq!(check_copied(record, 5), expected);
+            assert_eq!(admit_changes(&mut vec![change], 4, 5), expected);
+        }
     }
 
     #[test]
