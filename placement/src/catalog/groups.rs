@@ -3,7 +3,7 @@
 use caucus_ring::{Group, GroupId, GroupState, ReplicaId, VnodeSet};
 
 use super::change::{Change, HandlerResult, bounds};
-use super::init::{GROUPS_MAX, members};
+use super::init::{GROUPS_MAX, initial_members};
 use super::state::CatalogCluster;
 use super::{CommandOutput, GroupFault, GroupRecord, Refusal};
 
@@ -82,7 +82,7 @@ fn check_one(
         return Err(taken);
     }
     let following = GroupId(record.id.0.checked_add(1).ok_or(taken)?);
-    members(&record.replicas, false)?;
+    initial_members(&record.replicas)?;
     let mut ids: Vec<ReplicaId> = record.replicas.iter().map(|replica| replica.id).collect();
     ids.sort_unstable();
     for id in ids {

@@ -97,7 +97,7 @@ fn check_settings(settings: &ClusterSettings) -> Result<(), Refusal> {
 fn check_placement(replicas: &[Replica]) -> Result<(), Refusal> {
     let group = GroupId::PLACEMENT;
     let refusal = |fault| Refusal::Group { group, fault };
-    members(replicas, false).map_err(refusal)?;
+    initial_members(replicas).map_err(refusal)?;
     let mut ids = BTreeSet::new();
     for replica in replicas {
         bounds("a node id", replica.node.0.into(), 1, NODE_ID_MAX.into())?;
@@ -111,6 +111,17 @@ fn check_placement(replicas: &[Replica]) -> Result<(), Refusal> {
         }
     }
     Ok(())
+}
+
+/// Validates the member list of a new group. Only a membership change adds a learner, because only its end promotes one.
+///
+/// The refusal needs no format level, because no release proposes a new group with a learner.
+pub(super) fn initial_members(replicas: &[Replica]) -> Result<(), GroupFault> {
+    members(replicas, false)?;
+    match replicas.iter().all(|replica| replica.role.votes()) {
+        true => Ok(()),
+        false => Err(GroupFault::InitialLearner),
+    }
 }
 
 /// Validates the member list of any group. A group that `may_replace` a replica has room for its successor.

@@ -373,6 +373,9 @@ pub enum GroupFault {
     /// The group would have no voter.
     #[error("no replica is a voter")]
     NoVoter,
+    /// A new group has a learner.
+    #[error("all replicas of a new group must be voters")]
+    InitialLearner,
     /// Too few or too many replicas.
     #[error("invalid number of replicas: {0}")]
     ReplicaCount(usize),

@@ -114,6 +114,7 @@ pub(crate) fn execute(steps: &[StepBytes], executed: &mut KindSet) -> u64 {
         let result: ApplyResult = replica.apply(command.encode().into(), true).take().unwrap();
         replica.end_round();
         trace(&result);
+        assert_learners_are_changing(&replica.published.catalog());
         if result.is_ok() {
             executed.extend(&d.kinds);
             accepted += 1;
@@ -127,6 +128,19 @@ pub(crate) fn execute(steps: &[StepBytes], executed: &mut KindSet) -> u64 {
     assert_eq!(replica.published.catalog().epoch(), before.epoch());
     assert_eq!(replica.published.accounts(), accounts);
     accepted
+}
+
+/// Nothing would promote or remove a learner outside a membership change.
+fn assert_learners_are_changing(catalog: &Catalog) {
+    for group in catalog.groups().chain(&catalog.placement()) {
+        for learner in group.replicas.iter().filter(|it| !it.role.votes()) {
+            let change = catalog.pending().replicas.get(&group.id).copied();
+            assert_eq!(
+                change.and_then(|it| it.joins.or(it.leaves)),
+                Some(learner.id)
+            );
+        }
+    }
 }
 
 /// Creates five nodes and three groups, or stops on the way.
@@ -313,5 +327,27 @@ fn recoveries_apply_after_the_highest_ids() {
             .apply(Command::Recover(recovery.clone()))
             .answer
             .unwrap();
+    }
+}
+
+#[test]
+fn new_groups_have_no_learners() {
+    let mut catalog = Catalog::new();
+    for command in setup(&mut StepChoices::new(&[0, 0, 0, 127], 0)) {
+        let mut invalid = command.clone();
+        let first = match &mut invalid {
+            Command::InitCluster(it) => Some((GroupId::PLACEMENT, &mut it.placement[0])),
+            Command::CreateGroups(it) => Some((GroupId(1), &mut it[0].replicas[0])),
+            _ => None,
+        };
+        if let Some((group, replica)) = first {
+            replica.role = ReplicaRole::Learner;
+            let fault = GroupFault::InitialLearner;
+            assert_eq!(
+                catalog.apply(invalid).answer,
+                Err(Refusal::Group { group, fault })
+            );
+        }
+        catalog.apply(command).answer.unwrap();
     }
 }
