@@ -9,8 +9,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use caucus_api::range::prefix_end;
 use caucus_api::shard::{Record, Span};
+use caucus_ring::{VnodeRanges, route_range};
 use foldhash::HashMap;
 
+use super::scope::Routing;
 use super::{record, values};
 
 /// The number of directories in each of two generations. When the young generation is full, the old one is evicted.
@@ -35,6 +37,17 @@ pub(super) struct Directories {
 pub(super) fn directory(span: &Span) -> Option<&Bytes> {
     let is_one = span.range && span.start.ends_with(b"/");
     (is_one && prefix_end(&span.start).is_some_and(|end| end == span.end)).then_some(&span.start)
+}
+
+/// Whether `named` is in one vnode and has every possible key of the span. The cache ignores vnodes, so it would
+/// disagree with the engine about any other read.
+pub(super) fn is_whole(span: &Span, named: &VnodeRanges, routing: &Routing) -> bool {
+    let (vnodes, start, end) = (named.vnodes(), &span.start, &span.end);
+    let has_range =
+        |vnode| !named.is_partial(vnode) || VnodeRanges::range(vnode, start, end).is_subset(named);
+    vnodes.len() == 1
+        && route_range(&routing.rules, &routing.ring, start, end) == *vnodes
+        && vnodes.iter().all(has_range)
 }
 
 impl Directories {

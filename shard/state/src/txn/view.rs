@@ -513,10 +513,10 @@ impl<'a> View<'a> {
         named: &VnodeRanges,
     ) -> Option<(&'a WriteCache, &'s Bytes)> {
         let is_now = at.is_none() && matches!(self.when, ReadAt::Now);
-        // The span is in one local vnode, so all its keys are here.
-        let is_here = named.vnodes().len() == 1 && named.is_subset(self.store.vnodes);
-        let cache = self.store.cache.filter(|_| is_now && is_here)?;
-        Some((cache, directories::directory(span)?))
+        let cache = self.store.cache.filter(|_| is_now)?;
+        let name = directories::directory(span)?;
+        let is_whole = directories::is_whole(span, named, self.store.routing);
+        (is_whole && named.is_subset(self.store.vnodes)).then_some((cache, name))
     }
 
     /// Checks that a put may attach its key, and returns the grant revision of its lease.

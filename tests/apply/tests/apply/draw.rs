@@ -15,6 +15,8 @@ pub(crate) struct StepChoices<'a> {
     pub(crate) now: u64,
     /// The lease with the ID 1, or the default.
     pub(crate) lease: Lease,
+    /// Whether routing rules keep `/a/` in one vnode, and spread a part of the znode tree.
+    pub(crate) has_custom_rules: bool,
     /// The variants that the step has generated.
     pub(crate) kinds: Vec<&'static str>,
 }
@@ -59,6 +61,7 @@ impl StepChoices<'_> {
             bytes: bytes.iter(),
             now,
             lease: Lease::default(),
+            has_custom_rules: false,
             kinds: Vec::new(),
         }
     }

@@ -7,9 +7,10 @@ use caucus_api::limits::{is_valid_key, is_valid_put};
 use caucus_api::shard::change::By;
 use caucus_api::shard::compare::Target;
 use caucus_api::shard::{
-    Batch, Command, Convert, LeaseStep, Txn, TxnDone, Unit, Write, ZnodeStep, Znodes,
+    Batch, Command, Convert, LeaseStep, Place, Put, Remove, Span, Txn, TxnDone, Unit, Write,
+    ZnodeStep, Znodes,
 };
-use caucus_api::txn::TxnBuilder;
+use caucus_api::txn::{TxnBuilder, below};
 use caucus_api::{
     CommandBody, ConditionKind, IngestStep, LeaseStepKind, TxnOp, TxnOpAnswer, WriteAction,
     ZnodeStepKind,
@@ -54,18 +55,14 @@ pub(crate) struct FuzzedGroup<'a> {
 /// Runs one case, whose first step selects the initial state.
 pub(crate) fn execute(steps: &[StepBytes], executed: &mut KindSet) -> u64 {
     let d = &mut StepChoices::new(&steps[0], 0);
+    d.has_custom_rules = matches!(steps[0], [.., 192..=255]);
     let mut group = FuzzedGroup::new(d, executed);
     for step in &steps[1..] {
-        group.step(&mut StepChoices::new(step, group.granted));
+        let next = &mut StepChoices::new(step, group.granted);
+        next.has_custom_rules = d.has_custom_rules;
+        group.step(next);
     }
-    group.follower.restart();
-    let [leader, follower] = [&group.leader, &group.follower].map(|it| it.published.view());
-    assert_eq!(
-        (leader.applied, leader.highest),
-        (follower.applied, follower.highest),
-        "the replicas must agree"
-    );
-    reads::everything(&*group.leader.engine, &leader);
+    group.compare_replicas();
     group.accepted
 }
 
@@ -79,6 +76,19 @@ fn is_valid(write: &Write) -> bool {
         WriteAction::Settle(settle) => settle.prepare.iter().flat_map(|it| &it.txn).all(is_txn),
         _ => true,
     }
+}
+
+fn create_tree() -> TxnOp {
+    let found = ZnodeStep {
+        kind: ZnodeStepKind::Found as i32,
+        ..ZnodeStep::default()
+    };
+    let tree = Znodes {
+        root: messages::ROOT,
+        steps: vec![found],
+        ..Znodes::default()
+    };
+    TxnOp::Znodes(tree)
 }
 
 impl<'a> FuzzedGroup<'a> {
@@ -107,7 +117,7 @@ impl<'a> FuzzedGroup<'a> {
 
     fn start(&mut self, d: &mut StepChoices<'_>) {
         self.leader.published.set_watched(d.flag());
-        self.apply(CommandBody::Bootstrap(messages::bootstrap()));
+        self.apply(CommandBody::Bootstrap(messages::bootstrap(d)));
         if !d.one_in(4) {
             self.apply(CommandBody::Convert(Convert {
                 until: vec![0xff].into(),
@@ -121,22 +131,27 @@ impl<'a> FuzzedGroup<'a> {
                 secret: "a".into(),
                 ..LeaseStep::default()
             };
-            let found = ZnodeStep {
-                kind: ZnodeStepKind::Found as i32,
-                ..ZnodeStep::default()
-            };
-            let tree = Znodes {
-                root: messages::ROOT,
-                steps: vec![found],
-                ..Znodes::default()
-            };
             self.propose_own(WriteAction::Own(
                 TxnBuilder::new()
                     .operation(TxnOp::Lease(session))
-                    .operation(TxnOp::Znodes(tree))
+                    .operation(create_tree())
                     .build(),
             ));
         }
+    }
+
+    fn compare_replicas(&mut self) {
+        self.follower.restart();
+        let [leader, follower] = [&self.leader, &self.follower].map(|it| {
+            let view = it.published.view();
+            (
+                view.applied,
+                view.highest,
+                reads::replicated(&*it.engine, &view),
+            )
+        });
+        assert_eq!(leader, follower, "the replicas must agree");
+        reads::everything(&*self.leader.engine, &self.leader.published.view());
     }
 
     fn step(&mut self, d: &mut StepChoices<'_>) {
@@ -313,4 +328,43 @@ impl<'a> FuzzedGroup<'a> {
         self.follower.apply(entry, false);
         reply
     }
+}
+
+/// The creation of a tree reads only its own vnode, and the restarted replica has no directory cache.
+#[test]
+fn cached_directory_has_no_keys_of_other_vnodes() {
+    let (d, executed) = (
+        &mut StepChoices::new(&[0, 0, 0, 0, 7], 0),
+        &mut KindSet::new(),
+    );
+    d.has_custom_rules = true;
+    let mut group = FuzzedGroup::new(d, executed);
+    let routing = group.leader.published.view().scope.routing.clone().unwrap();
+    let mut keys = (0..100).map(|number| Bytes::from(format!("/@zk/t/a/{number}")));
+    let key = keys.find(|key| routing.vnode(key) != routing.vnode(&messages::ROOT));
+    let put = Place {
+        key: key.unwrap(),
+        put: Some(Put::default()),
+        ..Place::default()
+    };
+    let span = Span {
+        vnodes: messages::all_vnodes(),
+        ..below(&messages::ROOT)
+    };
+    let delete = Remove {
+        span: Some(span),
+        ..Remove::default()
+    };
+    for operation in [
+        create_tree(),
+        TxnOp::Remove(delete),
+        TxnOp::Place(put),
+        create_tree(),
+    ] {
+        group.propose_own(WriteAction::Own(
+            TxnBuilder::new().operation(operation).build(),
+        ));
+        group.compare_replicas();
+    }
+    assert_eq!(group.accepted, 4);
 }

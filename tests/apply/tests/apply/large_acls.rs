@@ -9,6 +9,7 @@ use caucus_fuzz::Fuzzer;
 use caucus_state::{AppliedBatch, GroupState, WriteRejection, WriteVerdict};
 use prost::Message;
 
+use crate::draw::StepChoices;
 use crate::messages::{ROOT, bootstrap};
 use crate::replica::FuzzedReplica;
 
@@ -63,7 +64,7 @@ fn set_repeatedly(level: u32, count: usize) -> WriteVerdict {
             true,
         )
     };
-    apply(CommandBody::Bootstrap(bootstrap()));
+    apply(CommandBody::Bootstrap(bootstrap(&StepChoices::new(&[], 0))));
     let mut applied: AppliedBatch = apply(CommandBody::Batch(batch)).take().unwrap();
     applied.verdicts.remove(1)
 }

@@ -7,7 +7,7 @@ use caucus_api::shard::change::By;
 use caucus_api::shard::compare::Target;
 use caucus_api::shard::*;
 use caucus_api::{CommandBody, ConditionKind, LeaseStepKind, TxnOp, WriteAction, ZnodeStepKind};
-use caucus_ring::{Rules, VnodeSet, wire};
+use caucus_ring::{Rule, RuleEntry, Rules, VnodeSet, wire};
 use prost::Message;
 
 use crate::draw::{StepChoices, variants};
@@ -21,11 +21,11 @@ variants! { CommandBody, d:
     12 Ingest(crate::source::ingest(d)),
     5 Compact(Compact { revision: d.u64().min(d.now), keeps_history: d.one_in(4) }),
     2 Convert(Convert { until: vec![d.below(256) as u8].into() }),
-    1 Bootstrap(bootstrap()),
+    1 Bootstrap(bootstrap(d)),
     1 Freeze(Freeze { r#move: d.id(1), vnodes: VnodeSet::full(1).to_packed().into() }),
     2 Thaw(d.id(1)),
     1 Close(Close { version: d.id(2), vnodes: VnodeSet::full(1).to_packed().into() }),
-    1 Rules(rules(d.id(2)));
+    1 Rules(rules(d.id(2), d));
     except Adopt, Content, LetGo
 }
 
@@ -74,7 +74,7 @@ variants! { LeaseStepKind, d:
 }
 variants! { ZnodeStepKind, d: 4 Create, 1 Delete, 3 Set, 1 SetAcl, 1 Check, 2 Expire, 1 Found, 4 Import; except None }
 
-fn all_vnodes() -> Bytes {
+pub(crate) fn all_vnodes() -> Bytes {
     VnodeSet::full(VNODES).to_packed().into()
 }
 
@@ -84,20 +84,27 @@ fn vnodes(d: &mut StepChoices<'_>) -> Bytes {
         .into()
 }
 
-fn rules(version: u64) -> Bytes {
-    wire::Rules::from(&Rules::new(version, Vec::new()).unwrap())
+/// All versions have the same entries, because the catalog refuses to change the rule of existing keys.
+fn rules(version: u64, d: &StepChoices<'_>) -> Bytes {
+    let custom = [("/a/", Rule::Segments(1)), ("/@zk/t/a/", Rule::WholeKey)];
+    let entries = custom.into_iter().filter(|_| d.has_custom_rules);
+    let entries = entries.map(|(prefix, rule)| RuleEntry {
+        prefix: prefix.into(),
+        rule,
+    });
+    wire::Rules::from(&Rules::new(version, entries.collect()).unwrap())
         .encode_to_vec()
         .into()
 }
 
-pub(crate) fn bootstrap() -> Bootstrap {
+pub(crate) fn bootstrap(d: &StepChoices<'_>) -> Bootstrap {
     Bootstrap {
         cluster_id: Bytes::new(),
         group: 1,
         vnodes: VNODES,
         owned: all_vnodes(),
         rules_version: 0,
-        rules: rules(0),
+        rules: rules(0, d),
     }
 }
 

@@ -1,9 +1,11 @@
 //! Reads the state that the commands have left. A storage error would stop the replica.
 
+use bytes::Bytes;
 use caucus_api::shard::List;
-use caucus_engine::Reader;
+use caucus_engine::{Direction, Engine, Reader, Space, keys};
 use caucus_state::budget::{Budget, Interrupted};
 use caucus_state::changes::HistoryQuery;
+use caucus_state::digest::StateDigest;
 use caucus_state::range_scan::{FirstKeys, KeyRange};
 use caucus_state::versions::{self, ReadAt};
 use caucus_state::{PublishedState, ReplicaView, leases, list};
@@ -71,6 +73,18 @@ pub(crate) fn everything(reader: &dyn Reader, view: &ReplicaView) {
         looked_max: 1000,
     };
     history.read().unwrap();
+}
+
+/// Returns the digest of the consistency check, and the stored outcomes of requests.
+pub(crate) fn replicated(engine: &dyn Engine, view: &ReplicaView) -> (u128, Vec<(Bytes, Bytes)>) {
+    let mut digest = StateDigest::new(engine.snapshot(), 1, view.scope.owned.clone());
+    digest.step(u64::MAX).unwrap();
+    let range = keys::kind_range(1, keys::state_kind::DEDUP);
+    let mut scan = engine
+        .scan(Space::State, &range.start, &range.end, Direction::Forward)
+        .unwrap();
+    let outcomes = std::iter::from_fn(|| scan.next().unwrap()).collect();
+    (digest.result().unwrap(), outcomes)
 }
 
 fn page(reader: &dyn Reader, view: &ReplicaView, request: &List, when: ReadAt) {
