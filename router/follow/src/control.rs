@@ -8,12 +8,16 @@ use caucus_router::Listing;
 
 use crate::error::{FollowResult, refused};
 use crate::follower::deadline;
+use crate::state::OTHER_SOURCE;
 use crate::{FollowError, FollowState, Follower, Phase, Source, SourceHead, SourceOptions, Ticket};
 
 /// The time for which a request waits for the driver to confirm that the cluster is empty.
 const START_WAIT: Duration = Duration::from_secs(15);
 /// The time for which a request waits for the outcome of a promotion.
 const PROMOTION_WAIT: Duration = Duration::from_secs(50);
+/// The commands that resolve a divergence.
+const RESOLUTION: &str = "add `--discard` to replace this cluster's copy, or run `caucus follow promote --force` to keep it \
+     and fence the source";
 
 /// The options of a promotion.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -55,6 +59,9 @@ impl Follower {
             }
             let phase = phase_for(state, &head, discards)?;
             state.enter(phase);
+            if phase != Phase::Aborting {
+                state.divergence_reason.clear();
+            }
             state.may_have_keys |= was_primary;
             (state.source, state.source_id) = (Some(options.clone()), head.id.clone());
             state.successor = None;
@@ -201,6 +208,12 @@ pub(crate) fn phase_for(
     discards: bool,
 ) -> FollowResult<Phase> {
     let is_same = state.has_source_id(&head.id);
+    // A changed ID is evident at each contact, whereas a restored source soon passes the frontier again.
+    let divergence = state.divergence();
+    let divergence = divergence.filter(|why| is_same && !why.starts_with(OTHER_SOURCE));
+    if let (Some(why), Phase::Stopped, false) = (divergence, state.phase(), discards) {
+        return refused(format!("{why}: {RESOLUTION}"));
+    }
     match state.phase() {
         Phase::Primary => Ok(Phase::Copying),
         Phase::Copying | Phase::Following | Phase::Stopped | Phase::Deposed if discards => {

@@ -9,7 +9,7 @@ use caucus_api::backup::ClusterMetadata;
 use caucus_api::placement::OperationResult;
 use caucus_api::placement::operate::Operation;
 use caucus_client::{AuthCache, AuthSnapshot};
-use caucus_ring::{ClusterMap, Epoch};
+use caucus_ring::{ClusterMap, Epoch, FormatLevel};
 use caucus_router::Router;
 use caucus_sync::Mutex;
 use prost::Message;
@@ -217,6 +217,17 @@ impl Follower {
         self.router.map().map_or(0, |map| map.cluster_id().short())
     }
 
+    /// Whether the cluster has format level 13. The state may show that before this node's map does.
+    pub(crate) fn has_level_13(&self, state: &FollowState) -> bool {
+        let map = self.router.map();
+        if map.is_some_and(|map| map.pending().supports(FormatLevel::Release0_5)) {
+            return true;
+        }
+        let mut older = state.clone();
+        older.drop_level_13_fields();
+        older != *state
+    }
+
     pub(crate) fn now_ms(&self) -> u64 {
         (self.router.options().unix_ms)()
     }
@@ -235,6 +246,7 @@ impl Follower {
             diverged_at: state.diverged_at,
             source_id: state.source_id.clone(),
             addresses: routers.map(|node| node.client_address.clone()).collect(),
+            lineage: None,
         }
     }
 
@@ -258,6 +270,9 @@ impl Follower {
             let before = self.decode(known);
             let (mut state, mut driver) = (FollowState::clone(&before), known.driver);
             change(&mut state, &mut driver)?;
+            if !self.has_level_13(&before) {
+                state.drop_level_13_fields();
+            }
             if state == *before && driver == known.driver {
                 return Ok((state, driver));
             }

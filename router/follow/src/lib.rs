@@ -17,6 +17,7 @@ mod follower;
 mod ingester;
 mod layout;
 mod leases;
+mod lineage;
 mod metrics;
 mod primary;
 mod skipped;
@@ -32,6 +33,7 @@ pub use control::PromotionOptions;
 pub use error::FollowError;
 pub use follower::{Follower, FollowerSlot};
 pub use layout::PrimaryLayout;
+pub use lineage::DataLineage;
 pub use metrics::describe as describe_metrics;
 pub use skipped::{SkippedKey, SkippedKeys};
 pub use source::{

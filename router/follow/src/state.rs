@@ -12,7 +12,12 @@ use bytes::Bytes;
 use caucus_accounts::Following;
 use prost::{Enumeration, Message};
 
-use crate::{PrimaryLayout, SkippedKeys};
+use crate::{DataLineage, PrimaryLayout, SkippedKeys};
+
+/// The start of the reason for a divergence that the source's ID shows. Release 0.4.0 has stored this text.
+pub(crate) const OTHER_SOURCE: &str = "the source is another cluster or has been restored";
+/// The start of the reason for a divergence of a source that has kept its ID. Release 0.4.0 has stored this text.
+pub(crate) const RESTORED_SOURCE: &str = "the source has been restored";
 
 /// The role of a cluster, or its step between two roles.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
@@ -160,6 +165,9 @@ pub struct Ticket {
     /// The follower's client addresses, as `host:port`, through which a former primary follows it.
     #[prost(string, repeated, tag = "6")]
     pub addresses: Vec<String>,
+    /// The follower's lineage, which includes this promotion once it has taken over. Requires format level 13.
+    #[prost(message, optional, tag = "7")]
+    pub lineage: Option<DataLineage>,
 }
 
 impl Ticket {
@@ -232,6 +240,18 @@ pub struct FollowState {
     /// The last known layout of a standby's primary, until this cluster has adopted it after a promotion.
     #[prost(message, optional, tag = "20")]
     pub layout: Option<PrimaryLayout>,
+    /// The lineage as of the last promotion or contact with the source. Requires format level 13, like all later fields.
+    #[prost(message, optional, tag = "21")]
+    pub lineage: Option<DataLineage>,
+    /// This cluster's generation (protocols.md §17) when it stored that lineage. Another generation is a further fork.
+    #[prost(uint64, tag = "22")]
+    pub lineage_generation: u64,
+    /// The stored result of [`divergence`](Self::divergence).
+    #[prost(string, tag = "23")]
+    pub divergence_reason: String,
+    /// The highest known revision of another branch of the lineage, which a forced promotion must exceed.
+    #[prost(uint64, tag = "24")]
+    pub rival_revision: u64,
 }
 
 impl FollowState {
@@ -247,6 +267,44 @@ impl FollowState {
             true => id.starts_with(&format!("{:016x}", self.replaced_by)),
             false => self.source_id == id,
         }
+    }
+
+    /// Returns the reason why the source's history does not continue this copy. It stays until an operator discards the
+    /// copy, makes the cluster a primary, or names a source that does continue it.
+    pub fn divergence(&self) -> Option<&str> {
+        if !self.divergence_reason.is_empty() {
+            return Some(&self.divergence_reason);
+        }
+        // Below format level 13, only the problem of a stopped follower records a divergence.
+        let is_reason =
+            self.problem.starts_with(OTHER_SOURCE) || self.problem.starts_with(RESTORED_SOURCE);
+        (self.phase() == Phase::Stopped && is_reason).then_some(self.problem.as_str())
+    }
+
+    /// Stops following because of a divergence. A promotion lifts its fence first.
+    pub(crate) fn diverge(&mut self, reason: &str, now_ms: u64) {
+        reason.clone_into(&mut self.divergence_reason);
+        if matches!(self.phase(), Phase::Promoting | Phase::Aborting) {
+            self.enter(Phase::Aborting);
+            reason.clone_into(&mut self.abort_reason);
+        } else {
+            self.enter(Phase::Stopped);
+            self.set_problem(reason.to_owned(), now_ms);
+        }
+    }
+
+    /// Leaves the phase Aborting after the fence is lifted.
+    pub(crate) fn end_abort(&mut self, now_ms: u64) {
+        self.enter(Phase::Following);
+        if let Some(reason) = self.divergence().map(str::to_owned) {
+            self.diverge(&reason, now_ms);
+        }
+    }
+
+    /// Removes the fields that require format level 13.
+    pub(crate) fn drop_level_13_fields(&mut self) {
+        (self.lineage, self.lineage_generation) = (None, 0);
+        (self.divergence_reason, self.rival_revision) = (String::new(), 0);
     }
 
     /// Whether the driver has anything to do.
@@ -265,6 +323,9 @@ impl FollowState {
         self.set_phase(phase);
         self.set_problem(String::new(), 0);
         self.is_complete &= phase != Phase::Copying;
+        if phase.accepts_writes() {
+            self.divergence_reason.clear();
+        }
     }
 
     /// Makes a cluster a primary again, before it has deleted or copied anything.

@@ -159,6 +159,7 @@ fn the_state_keeps_its_bytes() {
             diverged_at: 4,
             source_id: text("s"),
             addresses: vec![text("h")],
+            lineage: None,
         }),
         withdrawn: vec![Ticket::default()],
         driver_node: 17,
@@ -168,6 +169,7 @@ fn the_state_keeps_its_bytes() {
             rules: vec![Default::default()],
             splits: Some(Default::default()),
         }),
+        ..FollowState::default()
     };
     let bytes = b"\x08\x0a\
         \x12\x14\x08\x01\x12\x01e\x1a\x01a\x22\x01c\x2a\x01k\x32\x01u\x3a\x01p\

@@ -65,7 +65,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ),
     (
         "caucus-follow",
-        "accounts api client etcd metrics planted ring router sdk tls",
+        "accounts api client etcd lineage metrics planted ring router sdk tls",
     ),
     ("caucus-schema", ""),
     (

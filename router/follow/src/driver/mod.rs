@@ -180,13 +180,10 @@ impl Follower {
                 {
                     state.cancel_start(why);
                 }
+                (FollowError::Diverged(why), _) => state.diverge(why, now_ms),
                 (_, Phase::Promoting) => {
                     state.enter(Phase::Aborting);
                     state.abort_reason = error.to_string();
-                }
-                (FollowError::Diverged(why), _) => {
-                    state.enter(Phase::Stopped);
-                    state.set_problem(why.clone(), now_ms);
                 }
                 // A new copy would first delete the only one outside the primary.
                 (FollowError::Source(SourceError::Compacted), Phase::Following)

@@ -107,7 +107,8 @@ impl Work<'_> {
         self.source()?
             .unfence(&self.follower.ticket(self.task))
             .await?;
-        self.update(|state| state.enter(Phase::Following)).await
+        let now_ms = self.follower.now_ms();
+        self.update(|state| state.end_abort(now_ms)).await
     }
 
     /// Lifts the fences that delayed requests of aborted attempts raise in the first minute after a stop, and then idles.

@@ -16,6 +16,8 @@ pub enum ForkKind {
     ForcedPromotion = 2,
     /// The cluster continued from a backup.
     Restore = 3,
+    /// The first known history of a cluster's data, which distinguishes it from the data of unrelated clusters.
+    Origin = 4,
 }
 
 /// The start of a new generation.
@@ -91,6 +93,18 @@ impl Lineage {
     pub fn fork(&self, generation: u64) -> Option<&Fork> {
         let index = generation.checked_sub(u64::from(self.forgotten) + 1)?;
         self.forks.get(usize::try_from(index).ok()?)
+    }
+
+    /// Returns the forks of this lineage and of `other` after the last one that both retain, or `None` without such a fork.
+    pub fn branches<'a>(&'a self, other: &'a Lineage) -> Option<[&'a [Fork]; 2]> {
+        let shared = match self.compare(other) {
+            Kinship::Same => self.generation(),
+            Kinship::Ancestor(at) | Kinship::Descendant(at) | Kinship::Diverged(at) => {
+                at.generation
+            }
+        };
+        self.fork(shared).and(other.fork(shared))?;
+        Some([self, other].map(|it| &it.forks[(shared - u64::from(it.forgotten)) as usize..]))
     }
 
     /// Returns what this lineage is to `other`.
