@@ -29,7 +29,8 @@ def backup(world: World, random: Random, steps: int = 14) -> Operation:
         "another backup is in progress": is_claimed or "backup" in command.overlaps,
         # A successor or a prune discards the files of a run that has lost its claim.
         "No such file": "backup" in command.overlaps and "paused" in command.faults,
-        "unfinished": store is world.main and command.overlaps & RECORDED,
+        # A restore or an import starts a generation, and one run never spans two.
+        "unfinished|replaced": store is world.main and command.overlaps & RECORDED,
         "compacted": store.compacted > first,
     }):
         return

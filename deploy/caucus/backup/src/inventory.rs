@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::{BackupName, Chain, Error, Manifest, RestorePoint};
+use crate::{BackupName, Chain, Error, Kind, Manifest, RestorePoint};
 
 /// A folder with a backup's name whose manifest cannot be used.
 #[derive(Debug)]
@@ -55,6 +55,25 @@ impl Inventory {
     /// The backups whose manifests cannot be used.
     pub fn unreadable(&self) -> &[Unreadable] {
         &self.unreadable
+    }
+
+    /// Whether a backup whose manifest had an I/O error may build on `backup`. Such a backup can be intact, and its age is
+    /// unknown, so pruning keeps its chain. A corrupt manifest keeps nothing.
+    pub fn is_base_of_unreadable(&self, backup: &Manifest) -> bool {
+        let Some(base) = BackupName::parse(&backup.id) else {
+            return false;
+        };
+        let is_in_chain = |name: &BackupName| {
+            let own = self.of(&backup.cluster).iter();
+            !own.filter_map(|one| BackupName::parse(&one.id))
+                .any(|one| one.kind == Kind::Full && base < one && one < *name)
+        };
+        self.unreadable
+            .iter()
+            .filter(|one| matches!(one.error, Error::File { .. }))
+            .filter_map(|one| BackupName::parse(&one.name))
+            .filter(|name| name.kind == Kind::Changes && name.cluster == base.cluster)
+            .any(|name| base < name && is_in_chain(&name))
     }
 
     /// The backups of each cluster. No slice is empty.

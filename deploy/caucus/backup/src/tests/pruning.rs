@@ -1,4 +1,4 @@
-//! Expiry with incorrect clocks.
+//! Expiry with incorrect clocks and read errors.
 
 use std::time::Duration;
 
@@ -81,4 +81,31 @@ async fn a_deletion_by_age_counts_a_clock_jump_as_a_usual_gap() {
     assert_eq!(prune(&daily, 0, 38).len(), 8);
     let weekly = taken_on([0, 7, 14, 21]).await;
     assert_eq!(prune(&weekly, 7, 21), [1, 0]);
+}
+
+#[tokio::test]
+async fn a_read_error_keeps_only_the_chain_of_its_backup() {
+    let ((_folder, place), mut store) = (temporary(), FakeStore::default());
+    let template = advance(&place, &mut store, &backup_options(true, None)).await;
+    let (full, changes) = (Kind::Full, Kind::Changes);
+    let kinds = [full, full, changes, changes, changes, full];
+    let found = kinds.into_iter().zip(0..).map(|(kind, revision)| {
+        let name = BackupName::new(kind, revision, &template.cluster);
+        let id = name.to_string();
+        let (file, why) = (id.clone(), "connection reset".to_owned());
+        let error = Error::File { file, why };
+        let read = match revision {
+            3 => Err(Unreadable { name: id, error }),
+            _ => Ok(Manifest {
+                id,
+                revision,
+                ..template.clone()
+            }),
+        };
+        (name, Some(read))
+    });
+    let inventory = Inventory::new(found);
+    let mut kept = Vec::from_iter(inventory.backups());
+    kept.retain(|backup| inventory.is_base_of_unreadable(backup));
+    assert_eq!(revisions(&kept), [1, 2]);
 }

@@ -238,13 +238,14 @@ async fn delete(args: DeleteArgs) -> Result<(), Fatal> {
     let selected = match args.older_than {
         Some(seconds) => {
             let (keep_ms, now_ms) = (seconds.saturating_mul(1000), unix_ms());
-            let confirmed = caucus_backup::expired_by_age(backups, keep_ms, now_ms);
+            let mut confirmed = caucus_backup::expired_by_age(backups, keep_ms, now_ms);
             let by_clock = caucus_backup::expired(backups, now_ms.saturating_sub(keep_ms));
             if confirmed.len() < by_clock.len() {
                 notice!(
                     "warning: some older backups are kept because a long gap after them may be a clock jump; if the clock is correct, delete them by name or with a shorter duration"
                 );
             }
+            confirmed.retain(|old| !inventory.is_base_of_unreadable(old));
             confirmed
         }
         None => backups.iter().rev().collect(),

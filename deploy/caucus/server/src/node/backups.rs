@@ -316,6 +316,7 @@ impl BackupSchedule {
             .expiry
             .expired(own, options, (Instant::now(), unix_ms()))
         {
+            is_needed |= inventory.is_base_of_unreadable(old);
             // A failed deletion keeps the rest of its chain, but not the other chains.
             if !is_needed && let Err(error) = place.prune(inventory, old).await {
                 (removed, is_needed) = (Err(error), true);
