@@ -91,6 +91,8 @@ pub(crate) struct Host {
     runtime: Option<Runtime>,
     /// Whether the host has ever run a process. A spare host has not.
     pub(crate) has_booted: bool,
+    /// Whether a known node serves from its stored map if it cannot register, as the server does.
+    pub(crate) starts_without_quorum: bool,
     pub(crate) engine: MemoryEngine,
     identity: Arc<Mutex<PersistedNodeIdentity>>,
     storage_id: Bytes,
@@ -135,6 +137,7 @@ impl Host {
             program,
             runtime: None,
             has_booted: false,
+            starts_without_quorum: false,
             engine,
             identity: Arc::new(Mutex::new(PersistedNodeIdentity {
                 node: settings.node,
@@ -161,6 +164,28 @@ impl Host {
 
     pub(crate) fn is_up(&self) -> bool {
         self.runtime.is_some()
+    }
+
+    /// Returns the ID that the node has stored.
+    pub(crate) fn node(&self) -> Option<NodeId> {
+        let identity = self.identity.lock().expect("the mutex is not poisoned");
+        identity.node.map(|it| NodeId(it.get()))
+    }
+
+    pub(crate) fn address(&self) -> String {
+        self.settings.peer_addr.clone()
+    }
+
+    /// Gives a stopped node another peer address. The settings of other nodes keep the old one.
+    pub(crate) fn relocate(&mut self) {
+        let new = self.wire.relocate(self.id);
+        let old = std::mem::replace(&mut self.settings.peer_addr, new.clone());
+        let voters = self.settings.voters.iter_mut().map(|it| &mut it.peer_addr);
+        for address in voters.chain(&mut self.settings.seeds) {
+            if *address == old {
+                address.clone_from(&new);
+            }
+        }
     }
 
     /// Returns the handles of the process while it is serving.
@@ -287,8 +312,10 @@ impl Host {
         drop(identity);
         let (alive, ended) = (self.alive.clone(), self.ended.clone());
         let (identity, program) = (self.identity.clone(), self.program.clone());
+        let starts_without_quorum = self.starts_without_quorum;
         runtime.spawn(async move {
-            if let Err(error) = live(parts, &identity, &alive, &program).await {
+            let process = live(parts, starts_without_quorum, &identity, &alive, &program);
+            if let Err(error) = process.await {
                 *ended.lock().expect("the mutex is not poisoned") = Some(error);
             }
         });
@@ -371,18 +398,22 @@ fn is_entry(key: &[u8]) -> bool {
 /// The main function of a simulated process.
 async fn live(
     parts: NodeParts,
+    starts_without_quorum: bool,
     identity: &Mutex<PersistedNodeIdentity>,
     alive: &Mutex<Option<ProcessHandles>>,
     program: &Program,
 ) -> Result<(), Error> {
     let shutdown = parts.shutdown.clone();
     let node = RunningNode::start(parts).await?;
-    let (number, cluster_id) = node.register().await?;
+    let (number, cluster_id) = match starts_without_quorum {
+        true => node.join().await?,
+        false => node.register().await?,
+    };
     *identity.lock().expect("the mutex is not poisoned") = PersistedNodeIdentity {
         node: NonZeroU32::new(number.0),
         cluster_id: Some(cluster_id),
     };
-    let serving = node.serve(number)?;
+    let serving = node.start_serving(number).await?;
     let handles = ProcessHandles {
         node: number,
         router: serving.router.clone(),
@@ -393,8 +424,14 @@ async fn live(
     };
     program(&handles);
     *alive.lock().expect("the mutex is not poisoned") = Some(handles);
-    // The process runs until it crashes or is fenced.
-    let refusal = node.fenced().await;
+    // The process runs until it crashes, is fenced, or has its late registration refused.
+    let refusal = match shutdown.run_until_cancelled(node.fenced()).await {
+        Some(refusal) => refusal,
+        None => match node.take_refusal() {
+            Err(refusal) => refusal,
+            Ok(()) => node.fenced().await,
+        },
+    };
     *alive.lock().expect("the mutex is not poisoned") = None;
     shutdown.cancel();
     node.stop(Some(serving)).await;

@@ -144,7 +144,7 @@ async fn close(scene: Arc<Scene>, router: Router) {
 /// Describes the first difference between the replicas of a group, or returns `None` if all are identical.
 fn differences(world: &SimWorld) -> Option<String> {
     let mut states: BTreeMap<u32, (usize, u64, Content)> = BTreeMap::new();
-    for host in world.nodes() {
+    for host in world.nodes().filter(|it| world.hosts[*it].has_booted) {
         // A host with a corrupt disk may have lost its node or some replicas, but the remaining replicas must match the others.
         let is_corrupt = world.hosts[host].damage().is_some();
         let Some(alive) = world.hosts[host].alive() else {

@@ -28,8 +28,8 @@ pub(crate) struct LedgerState {
     writes: Vec<LedgerWrite>,
     /// The highest acknowledged revision.
     highest: u64,
-    /// The report, with the map at that time and the number of writes that had started.
-    declared: Option<(RecoveryReport, Arc<ClusterMap>, usize)>,
+    /// Each report, with the map at that time and the number of writes that had started.
+    declared: Vec<(RecoveryReport, Arc<ClusterMap>, usize)>,
     /// The final keys with their revisions.
     pub(crate) stored: Option<BTreeMap<String, u64>>,
 }
@@ -105,14 +105,21 @@ pub(crate) async fn read_back(scene: Arc<Scene>, router: Router) {
 
 impl LedgerState {
     pub(crate) fn declare(&mut self, report: RecoveryReport, map: Arc<ClusterMap>) {
-        self.declared = Some((report, map, self.writes.len()));
+        self.declared.push((report, map, self.writes.len()));
     }
 
-    /// Whether the report permits the loss of a key that a write has created at `revision`.
+    /// Forgets the plans of a recovery that has not taken place.
+    pub(crate) fn withdraw_reports(&mut self) {
+        self.declared.clear();
+    }
+
+    /// Whether a report permits the loss of a key that a write has created at `revision`.
     fn may_lose(&self, index: usize, key: &str, revision: u64) -> bool {
-        let Some((report, map, _)) = self.declared.as_ref().filter(|it| index < it.2) else {
-            return false;
-        };
+        let mut later = self.declared.iter().filter(|it| index < it.2);
+        later.any(|(report, map, _)| Self::permits_loss(report, map, key, revision))
+    }
+
+    fn permits_loss(report: &RecoveryReport, map: &ClusterMap, key: &str, revision: u64) -> bool {
         let (vnode, owner) = map.locate(key.as_bytes());
         let moves = map.pending().moves.values();
         let moves = moves.filter(|known| known.vnodes.contains(vnode, key.as_bytes()));
@@ -126,13 +133,24 @@ impl LedgerState {
         })
     }
 
-    /// Whether the report says that the transaction at `revision` may be partly applied.
+    /// Whether a report says that the transaction at `revision` may be partly applied.
     fn may_be_partial(&self, revision: u64) -> bool {
-        let consistent = self
+        let mut bounds = self
             .declared
-            .as_ref()
-            .and_then(|it| it.0.consistent_revision);
-        consistent.is_some_and(|consistent| revision > consistent)
+            .iter()
+            .filter_map(|it| it.0.consistent_revision);
+        bounds.any(|consistent| revision > consistent)
+    }
+
+    /// Returns the keys of the acknowledged writes, with their revisions.
+    pub(crate) fn acknowledged(&self) -> Vec<(String, u64)> {
+        let mut keys = Vec::new();
+        for write in &self.writes {
+            if let Some(revision) = write.acknowledged {
+                keys.extend(write.keys.iter().map(|key| (key.clone(), revision)));
+            }
+        }
+        keys
     }
 
     /// Returns the violations, and the number of acknowledged writes that are lost.

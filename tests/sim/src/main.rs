@@ -116,6 +116,9 @@ struct Args {
     /// Simulate a careless operator, who sends random commands and then follows the advice of the status
     #[arg(long, conflicts_with_all = ["census", "follow", "fairness", "cancellations", "with"])]
     operator: bool,
+    /// Simulate a careless operator who changes the cluster while a node is down, and then recovers from a lost quorum
+    #[arg(long, conflicts_with_all = ["census", "follow", "fairness", "cancellations", "with", "operator"])]
+    recovery: bool,
     /// Directory in which the histories of failed runs are saved
     #[arg(long, value_name = "DIR", default_value = "target/sim")]
     keep: PathBuf,
@@ -189,6 +192,7 @@ fn main() -> ExitCode {
         load: args.fairness.flatten(),
         only_cancellations: args.cancellations,
         has_careless_operator: args.operator,
+        has_recovery: args.recovery,
         traces: args.trace,
         keep: args.keep,
     });

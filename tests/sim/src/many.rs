@@ -34,6 +34,8 @@ const RARE_PATHS: [&str; 7] = [
 ];
 /// The number of seeds from which a run is long.
 const LONG_RUN_SEEDS: u64 = 200;
+/// The number of seeds from which the share of an outcome is significant.
+const OUTCOME_SEEDS_MIN: u64 = 50;
 
 #[derive(Default)]
 struct SeedSummary {
@@ -72,12 +74,17 @@ fn plain(args: &Args, first: u64) -> ExitCode {
         args.with.is_empty() && !args.basic && args.fairness.is_none() && !args.cancellations;
     let unreached = match (is_unrestricted, args.follow) {
         (true, false) if args.operator => sum.unreached(&careless::rare_paths()),
+        (true, false) if args.recovery => sum.unreached(careless::RECOVERY_PATHS),
         (true, false) => sum.unreached(&RARE_PATHS),
         (true, true) => sum.unreached(&follow::RARE_PATHS),
         (false, _) => Vec::new(),
     };
     for path in &unreached {
         println!("no seed reached the rare path `{path}`");
+    }
+    let lacks_recoveries = args.recovery && sum.lacks_recoveries();
+    if lacks_recoveries {
+        println!("fewer than half of the seeds completed their recovery");
     }
     let hours = Duration::from_millis(sum.simulated_ms).as_secs_f64() / 3600.0;
     if let Some(file) = &args.report {
@@ -101,7 +108,9 @@ fn plain(args: &Args, first: u64) -> ExitCode {
         sum.failed.len(),
         sum.faults
     );
-    ExitCode::from(u8::from(!sum.failed.is_empty() || !unreached.is_empty()))
+    ExitCode::from(u8::from(
+        !sum.failed.is_empty() || !unreached.is_empty() || lacks_recoveries,
+    ))
 }
 
 /// Searches for a planted bug, and returns whether it was found. A seed that also fails without the bug does not count.
@@ -199,6 +208,9 @@ fn arguments(args: &Args, bug: Option<&str>, seed: u64) -> Vec<String> {
     if args.operator || bug.is_some_and(hunts::needs_operator) {
         words.push_str(" --operator");
     }
+    if args.recovery {
+        words.push_str(" --recovery");
+    }
     if args.cancellations {
         words.push_str(" --cancellations");
     }
@@ -282,6 +294,12 @@ impl SeedSummary {
         paths.iter().copied().filter(is_missed).collect()
     }
 
+    /// Whether too many recoveries were refused. A product that refuses all of them would violate no rule.
+    fn lacks_recoveries(&self) -> bool {
+        let completed = self.faults.get(careless::RECOVERY_COMPLETED);
+        self.seeds >= OUTCOME_SEEDS_MIN && 2 * completed.copied().unwrap_or(0) < self.seeds
+    }
+
     fn add(&mut self, seed: u64, report: &Result<Value, String>) {
         self.seeds += 1;
         self.last = self.last.max(seed);
@@ -321,12 +339,31 @@ mod tests {
     }
 
     #[test]
+    fn a_run_fails_if_most_recoveries_are_refused() {
+        let mut sum = SeedSummary::default();
+        for (outcome, fails) in [
+            ("recovery-refused", true),
+            (careless::RECOVERY_COMPLETED, false),
+        ] {
+            for seed in 0..OUTCOME_SEEDS_MIN {
+                sum.add(seed, &Ok(json!({ "faults": { outcome: 1 } })));
+            }
+            assert_eq!(sum.lacks_recoveries(), fails);
+        }
+    }
+
+    #[test]
     fn the_printed_command_has_every_option_of_the_plan() {
         let args =
             Args::parse_from("sim --seeds 9 --length 60 --basic --with rot,split".split(' '));
         let expected = "--seed 7 --length 60 --basic --with rot --with split";
         assert_eq!(arguments(&args, None, 7).join(" "), expected);
-        for option in ["--fairness", "--fairness short-leases", "--operator"] {
+        for option in [
+            "--fairness",
+            "--fairness short-leases",
+            "--operator",
+            "--recovery",
+        ] {
             let args = Args::parse_from(format!("sim {option}").split(' '));
             let expected = format!("--seed 7 --length 300 {option}");
             assert_eq!(arguments(&args, None, 7).join(" "), expected);

@@ -20,12 +20,12 @@ use crate::world::SimWorld;
 const INTERVAL_MAX: u64 = 4000;
 
 /// A recovered state.
-struct RecoveredState {
+pub(crate) struct RecoveredState {
     /// The time of the oldest disk, in ms.
     time: u64,
-    report: RecoveryReport,
+    pub(crate) report: RecoveryReport,
     /// The modification revision of each key.
-    keys: BTreeMap<String, u64>,
+    pub(crate) keys: BTreeMap<String, u64>,
 }
 
 /// The recoveries of one run.
@@ -180,6 +180,13 @@ fn copy(engine: &MemoryEngine) -> Result<MemoryEngine, caucus_engine::Error> {
     let copy = MemoryEngine::new();
     copy.write(batch)?;
     Ok(copy)
+}
+
+/// Recovers a state from the disks of all nodes.
+pub(crate) fn recover_all(world: &SimWorld) -> Result<RecoveredState, RecoverError> {
+    let hosts = world.nodes().filter(|it| world.hosts[*it].has_booted);
+    let disks = Vec::from_iter(hosts.map(|it| survivor(it, &world.hosts[it].engine)));
+    recover(&disks, world.now)
 }
 
 fn recover(survivors: &[Survivor], time: u64) -> Result<RecoveredState, RecoverError> {

@@ -49,6 +49,8 @@ pub(crate) struct RunOptions {
     pub(crate) only_cancellations: bool,
     /// Whether the run is the scenario of the careless operator.
     pub(crate) has_careless_operator: bool,
+    /// Whether the run is that operator's recovery scenario.
+    pub(crate) has_recovery: bool,
     /// The bug to plant.
     pub(crate) planted: Option<caucus_planted::Bug>,
     /// Whether to print the trace.
@@ -90,8 +92,9 @@ pub(crate) fn run(order: RunOptions) -> SeedReport {
 }
 
 fn simulate_phases(order: &RunOptions) -> SeedReport {
-    if order.has_careless_operator {
-        let (world, checked) = careless::simulate(order.seed, Trace::new(order.traces));
+    if order.has_careless_operator || order.has_recovery {
+        let trace = Trace::new(order.traces);
+        let (world, checked) = careless::simulate(order.seed, order.has_recovery, trace);
         return report(&world, json!({ "checked": checked }));
     }
     if order.only_fairness {

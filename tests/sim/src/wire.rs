@@ -120,6 +120,8 @@ pub(crate) struct Inner {
     cuts: BTreeSet<(HostId, HostId)>,
     /// The hosts that drop all packets for their peer port. Their own connections work.
     closed_ports: BTreeSet<HostId>,
+    /// The hosts that have changed their peer port.
+    relocated: BTreeSet<HostId>,
     /// The host whose links lose [`HEAVY_LOSS`] of their packets.
     pub(crate) lossy_host: Option<HostId>,
     /// The extra delay of individual links, in ms.
@@ -154,6 +156,7 @@ impl SimNetwork {
             machines: (0..hosts).map(|_| NetworkEndpoint::default()).collect(),
             cuts: BTreeSet::new(),
             closed_ports: BTreeSet::new(),
+            relocated: BTreeSet::new(),
             lossy_host: None,
             extra_delays: BTreeMap::new(),
             link_conditions,
@@ -577,7 +580,7 @@ impl Pipe {
     }
 }
 
-/// Returns the peer address of a host.
+/// Returns the initial peer address of a host.
 pub(crate) fn address(host: HostId) -> String {
     format!("host-{host}:1")
 }

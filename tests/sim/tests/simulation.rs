@@ -108,6 +108,19 @@ fn simulated_seeds_find_the_bugs_of_operator_commands() {
     }
 }
 
+#[test]
+fn a_recovery_keeps_the_best_copy_and_leaves_one_cluster() {
+    let (holds, output) = sim(&["--recovery", "--from", FIRST, "--seeds", "5"]);
+    assert!(holds && output.contains("recovery-completed"), "{output}");
+}
+
+/// A run of this length also fails if it misses a rare path, or if most recoveries are refused.
+#[test]
+fn simulated_seeds_pass_with_a_recovery_from_stale_survivors() {
+    let (holds, output) = sim(&["--recovery", "--from", FIRST, "--seeds", SEEDS]);
+    assert!(holds, "{output}");
+}
+
 /// A run of this length also fails if it misses a rare path.
 #[test]
 fn simulated_seeds_pass() {

@@ -21,7 +21,7 @@ use crate::world::SimWorld;
 /// The interval at which the monitor runs, in ms.
 const CHECK_INTERVAL: u64 = 50;
 /// The time within which any request must return, in ms. A recovery takes the longest.
-const RESPONSE_BOUND: u64 = 180_000;
+pub(super) const RESPONSE_BOUND: u64 = 180_000;
 
 /// The error is the violation of a rule, which ends the run.
 pub(super) type RuleResult<T = ()> = Result<T, String>;
@@ -30,12 +30,16 @@ pub(super) struct OperatedCluster {
     pub(super) world: SimWorld,
     pub(super) shape: ClusterShape,
     pub(super) random: fastrand::Rng,
-    /// The operator's router. Its node has no replicas and no faults.
+    /// The host that receives the operator's requests. Except during a recovery, it has no replicas and no faults.
+    pub(super) endpoint: HostId,
+    /// The router of that host.
     pub(super) router: Router,
     /// The newest map that any node has had.
     pub(super) map: Arc<ClusterMap>,
     pub(super) machines: Vec<SimMachine>,
     pub(super) monitor: MembershipMonitor,
+    /// Whether the nodes may follow different histories, which suspends the monitor.
+    pub(super) is_divided: bool,
     /// The nodes whose removal was accepted and not cancelled. The map does not list them.
     pub(super) removals: BTreeSet<NodeId>,
     pub(super) responses: u64,
@@ -60,6 +64,22 @@ impl OperatedCluster {
             }
         }
         Ok(())
+    }
+
+    /// Lets time pass until the condition holds, for at most `limit` ms. Returns whether it holds.
+    pub(super) fn wait_until(
+        &mut self,
+        limit: u64,
+        mut holds: impl FnMut(&OperatedCluster) -> bool,
+    ) -> RuleResult<bool> {
+        let end = self.world.now + limit;
+        while !holds(self) {
+            if self.world.now >= end {
+                return Ok(false);
+            }
+            self.wait(1)?;
+        }
+        Ok(true)
     }
 
     pub(super) fn observe(&mut self) -> RuleResult {
@@ -94,6 +114,9 @@ impl OperatedCluster {
         if !self.world.wrong.is_empty() {
             return Err(std::mem::take(&mut self.world.wrong).join("; "));
         }
+        if self.is_divided {
+            return Ok(());
+        }
         // The monitor dates each decision, and a router's poll of a dead node delays its map by seconds.
         let hosts = self.world.hosts.iter();
         let decided = hosts.filter_map(|it| it.alive()?.observer.catalog_map());
@@ -108,9 +131,17 @@ impl OperatedCluster {
         &self,
         task: impl Future<Output = T> + Send + 'static,
     ) -> mpsc::Receiver<T> {
+        self.spawn_on(self.endpoint, task)
+    }
+
+    pub(super) fn spawn_on<T: Send + 'static>(
+        &self,
+        host: HostId,
+        task: impl Future<Output = T> + Send + 'static,
+    ) -> mpsc::Receiver<T> {
         let (sender, receiver) = mpsc::channel();
         let task = Box::pin(task);
-        self.world.hosts[self.world.fronts().start].spawn(async move {
+        self.world.hosts[host].spawn(async move {
             let result = task.await;
             // The receiver is gone if a violation has ended the run.
             _ = sender.send(result);
@@ -181,7 +212,7 @@ impl OperatedCluster {
     }
 
     fn record_change(&mut self, name: &'static str, host: HostId) {
-        let node = self.machines[host].node.map_or(0, |it| it.0);
+        let node = self.world.hosts[host].node().map_or(0, |it| it.0);
         self.note(format!("{name}: node {node} on host {host}"));
         self.count(name);
         self.monitor.forget(host);
@@ -194,17 +225,20 @@ impl OperatedCluster {
         };
         self.record_change(name, host);
         self.world.hosts[host].crash(with_machine, keep);
-        self.machines[host].down_since = Some(self.world.now);
+        if let Some(machine) = self.machines.get_mut(host) {
+            machine.down_since = Some(self.world.now);
+        }
     }
 
     pub(super) fn start(&mut self, host: HostId) {
         self.record_change("start", host);
-        if self.machines[host].is_full {
-            self.world.hosts[host].engine.set_space(SpaceState::Low);
-            self.machines[host].is_out_of_space = false;
+        if let Some(machine) = self.machines.get_mut(host) {
+            if machine.is_full {
+                self.world.hosts[host].engine.set_space(SpaceState::Low);
+            }
+            (machine.is_out_of_space, machine.down_since) = (false, None);
         }
         self.world.hosts[host].boot();
-        self.machines[host].down_since = None;
     }
 
     pub(super) fn set_space(&mut self, host: HostId, space: SpaceState) {

@@ -8,7 +8,7 @@ use caucus_ring::{ClusterMap, Group, NodeId};
 
 use crate::host::{Host, Program};
 use crate::plan::SimPlan;
-use crate::wire::{HostId, LinkConditions, address};
+use crate::wire::{HostId, LinkConditions};
 use crate::world::{SimWorld, settings};
 
 /// The length of a step, in ms.
@@ -28,6 +28,7 @@ pub(super) struct ClusterShape {
     replica_changes: usize,
     /// Whether a silent node is declared dead within an episode.
     has_short_timeouts: bool,
+    has_recovery: bool,
 }
 
 pub(super) fn pick<T: Clone>(random: &mut fastrand::Rng, items: &[T]) -> T {
@@ -48,6 +49,21 @@ impl ClusterShape {
             is_auto: random.bool(),
             replica_changes: pick(random, &[1, 2, 2, 4]),
             has_short_timeouts: random.u8(..3) == 0,
+            has_recovery: false,
+        }
+    }
+
+    /// Draws a small cluster that keeps its quorums while one node is down.
+    pub(super) fn draw_for_recovery(random: &mut fastrand::Rng) -> ClusterShape {
+        let nodes: usize = pick(random, &[3, 3, 3, 3, 4, 4, 5]);
+        ClusterShape {
+            nodes,
+            voters: pick(random, &[3, (nodes - 1) | 1]),
+            factor: pick(random, &[3, 3, nodes]),
+            groups: pick(random, &[1, 2, 2, 2, 3]),
+            is_auto: random.u8(..4) == 0,
+            has_recovery: true,
+            ..ClusterShape::draw(random)
         }
     }
 
@@ -56,7 +72,7 @@ impl ClusterShape {
             nodes: self.nodes + SPARE_MACHINES,
             voters: self.voters,
             groups: self.groups,
-            fronts: 1,
+            fronts: 1 + usize::from(self.has_recovery),
             step: STEP,
             link_conditions: LinkConditions {
                 delay_min: STEP,
@@ -72,6 +88,10 @@ impl ClusterShape {
 
     /// Starts a host for the first time. The earlier hosts are its seeds, because the first voters may have left.
     pub(super) fn install(&self, world: &mut SimWorld, id: HostId) {
+        self.install_with_seeds(world, id, &Vec::from_iter(0..id));
+    }
+
+    pub(super) fn install_with_seeds(&self, world: &mut SimWorld, id: HostId, seeds: &[HostId]) {
         let mut settings = settings(&world.plan, id);
         settings.roles.router = true;
         settings.bootstrap.replication = self.factor as u32;
@@ -86,11 +106,12 @@ impl ClusterShape {
             settings.liveness.dead_after = Duration::from_secs(10);
         }
         if world.now > 0 {
-            settings.seeds = (0..id).map(address).collect();
+            settings.seeds = seeds.iter().map(|it| world.hosts[*it].address()).collect();
         }
         let program: Program = Arc::new(|_| ());
         let numbers = (STEP, 1000, world.plan.seed ^ id as u64);
         world.hosts[id] = Host::new(id, world.wire.clone(), settings, program, numbers);
+        world.hosts[id].starts_without_quorum = self.has_recovery;
         world.hosts[id].boot();
     }
 }

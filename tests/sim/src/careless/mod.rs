@@ -12,8 +12,10 @@ mod cluster;
 mod commands;
 mod machines;
 mod monitor;
+mod recovery;
 mod remedies;
 mod run;
 mod work;
 
+pub(crate) use self::recovery::{RECOVERY_COMPLETED, RECOVERY_PATHS};
 pub(crate) use self::run::{rare_paths, simulate};

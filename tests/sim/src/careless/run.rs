@@ -16,6 +16,7 @@ use super::cluster::{OperatedCluster, RuleResult, describe_map};
 use super::commands::{COMMANDS, CommandDraw, CommandRow, DIRECTORIES, debug_text};
 use super::machines::{ClusterShape, SimMachine, pick};
 use super::monitor::{DETECTION_BOUND, MembershipMonitor};
+use super::recovery;
 use crate::host::Host;
 use crate::run::look;
 use crate::scene::{deadline, put};
@@ -38,7 +39,7 @@ const PLACING: [&str; 5] = [
     "set_replication",
 ];
 
-fn name_of(row: &CommandRow) -> &'static str {
+pub(super) fn name_of(row: &CommandRow) -> &'static str {
     row.0.split(' ').next().unwrap_or_default()
 }
 
@@ -49,9 +50,12 @@ pub(crate) fn rare_paths() -> Vec<&'static str> {
 }
 
 /// Runs the scenario. Returns its world and the number of responses.
-pub(crate) fn simulate(seed: u64, trace: Trace) -> (SimWorld, u64) {
+pub(crate) fn simulate(seed: u64, has_recovery: bool, trace: Trace) -> (SimWorld, u64) {
     let mut random = fastrand::Rng::with_seed(seed ^ SALT);
-    let shape = ClusterShape::draw(&mut random);
+    let shape = match has_recovery {
+        true => ClusterShape::draw_for_recovery(&mut random),
+        false => ClusterShape::draw(&mut random),
+    };
     println!("{:>8} {shape:?}", 0);
     let mut world = SimWorld::new(shape.plan(seed), trace);
     let front = world.fronts().start;
@@ -70,13 +74,20 @@ pub(crate) fn simulate(seed: u64, trace: Trace) -> (SimWorld, u64) {
         world,
         shape,
         random,
+        endpoint: front,
         router,
         map,
+        is_divided: false,
         monitor: MembershipMonitor::default(),
         removals: BTreeSet::new(),
         responses: 0,
     };
-    if let Err(violation) = episodes(&mut cluster) {
+    cluster.note(describe_map(&cluster.map));
+    let result = match has_recovery {
+        true => recovery::run(&mut cluster),
+        false => episodes(&mut cluster),
+    };
+    if let Err(violation) = result {
         cluster.note(format!("violation: {violation}"));
         cluster.world.fail(violation);
         print_final_state(&mut cluster);
@@ -93,7 +104,7 @@ fn serving(host: &Host) -> Option<(Router, Arc<ClusterMap>)> {
     is_ready.then_some((router, map))
 }
 
-fn numbered_put(number: u32) -> Write {
+pub(super) fn numbered_put(number: u32) -> Write {
     Write {
         key: format!("/d/{}/{}", number % DIRECTORIES, number % 9).into(),
         action: Some(WriteAction::Put(put(number))),
@@ -110,7 +121,7 @@ async fn write_steadily(router: Router) {
 }
 
 /// Writes to every directory, and sends a request to every group.
-async fn probe(router: Router) -> Result<(), String> {
+pub(super) async fn probe(router: Router) -> Result<(), String> {
     let deadline = Instant::now() + Duration::from_secs(10);
     for number in 0..DIRECTORIES {
         router
@@ -122,7 +133,6 @@ async fn probe(router: Router) -> Result<(), String> {
 }
 
 fn episodes(cluster: &mut OperatedCluster) -> RuleResult {
-    cluster.note(describe_map(&cluster.map));
     cluster.observe()?;
     // Some seeds start before the placement leader has all reports.
     let warm_up = pick(&mut cluster.random, &[0, 4000, 4000, 4000]);
@@ -196,7 +206,11 @@ fn change_machine(cluster: &mut OperatedCluster) -> RuleResult {
 }
 
 /// Sends the named command, or any command.
-fn command(cluster: &mut OperatedCluster, name: Option<&str>, saved_plan: &mut Plan) -> RuleResult {
+pub(super) fn command(
+    cluster: &mut OperatedCluster,
+    name: Option<&str>,
+    saved_plan: &mut Plan,
+) -> RuleResult {
     let rows = COMMANDS
         .iter()
         .copied()

@@ -55,7 +55,7 @@ pub(super) fn unfinished(cluster: &OperatedCluster, plans: &[PlanStatus]) -> Vec
         .machines
         .iter()
         .enumerate()
-        .filter(|it| it.1.node.is_none());
+        .filter(|it| it.1.node.is_none() && !it.1.is_lost);
     work.extend(joining.map(|it| format!("registration of host {}", it.0)));
     work
 }

@@ -1,12 +1,13 @@
 //! A host's interface to the simulated network: outgoing connections and the peer port.
 
+use std::collections::BTreeSet;
 use std::io;
 
 use caucus_peer::{Listener, Net, Socket};
 use futures::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot};
 
-use super::{HostId, NetworkEvent, SimNetwork};
+use super::{HostId, NetworkEvent, SimNetwork, address};
 use crate::socket::SimSocket;
 
 /// A host's network interface.
@@ -17,11 +18,25 @@ pub(crate) struct HostNet {
 }
 
 fn host(address: &str) -> Option<HostId> {
-    address
-        .strip_prefix("host-")?
-        .strip_suffix(":1")?
-        .parse()
-        .ok()
+    let (host, _) = address.strip_prefix("host-")?.split_once(':')?;
+    host.parse().ok()
+}
+
+impl SimNetwork {
+    /// Moves a host to another peer port, and returns its new address. The old port refuses connections.
+    pub(crate) fn relocate(&self, host: HostId) -> String {
+        self.lock().relocated.insert(host);
+        format!("host-{host}:3")
+    }
+
+    /// Returns the hosts that have an open connection from or to this host.
+    pub(crate) fn connected(&self, host: HostId) -> BTreeSet<HostId> {
+        let inner = self.lock();
+        let own = inner.pipes.values().filter(|it| it.from == host);
+        own.filter(|it| !(it.is_ended || it.is_reset || it.is_reader_closed || it.is_writer_dead))
+            .map(|it| it.to)
+            .collect()
+    }
 }
 
 impl Net for HostNet {
@@ -31,7 +46,12 @@ impl Net for HostNet {
         let to = host(&addr).filter(|host| *host < inner.machines.len());
         if let Some(to) = to {
             let due = inner.local_now() + inner.delay();
-            inner.plan(due, NetworkEvent::Syn(self.host, to, connected));
+            let refused = Err(io::ErrorKind::ConnectionRefused.into());
+            let event = match inner.relocated.contains(&to) && addr == address(to) {
+                true => NetworkEvent::Accepted(connected, refused),
+                false => NetworkEvent::Syn(self.host, to, connected),
+            };
+            inner.plan(due, event);
         }
         Box::pin(async move {
             let answer = answer.await.map_err(|_| io::ErrorKind::NotFound)?;

@@ -1,0 +1,295 @@
+//! Runs `caucus group recover` through any survivor, interrupts it, and repeats it as the runbook says.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, TryRecvError};
+
+use caucus_ring::{ClusterMap, GroupId, NodeId};
+use caucus_router::{RecoveryError, RecoveryReport};
+use tokio_util::sync::CancellationToken;
+
+use super::copies::{self, ReplicaLogs};
+use crate::careless::cluster::{OperatedCluster, RESPONSE_BOUND, RuleResult};
+use crate::careless::machines::pick;
+use crate::wire::HostId;
+
+const ATTEMPTS_MAX: usize = 10;
+/// The time for which the operator waits for the survivors to start, and then for their connections, in ms.
+const SURVIVOR_WAIT: u64 = 15_000;
+
+type RecoveryResult = Result<RecoveryReport, RecoveryError>;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SimRecoveryEnd {
+    Completed,
+    /// The command has found a quorum in every group.
+    Unnecessary,
+    Refused,
+    /// The refusal has followed the fence.
+    Stopped,
+}
+
+pub(super) struct RecoveryAttempts {
+    /// The members that every endpoint so far could reach. The recovery must consider and keep them.
+    pub(super) reachable: Vec<HostId>,
+    /// The nodes that the operator has confirmed as lost.
+    pub(super) lost_nodes: BTreeSet<u32>,
+    /// Whether a data group has started a new history, which supersedes the disks of the lost nodes.
+    pub(super) has_resumed_data: bool,
+    has_fenced: bool,
+    interruptions_left: u8,
+}
+
+impl RecoveryAttempts {
+    pub(super) fn new(cluster: &mut OperatedCluster) -> RecoveryAttempts {
+        RecoveryAttempts {
+            reachable: cluster.running(),
+            lost_nodes: BTreeSet::new(),
+            has_resumed_data: false,
+            has_fenced: false,
+            interruptions_left: pick(&mut cluster.random, &[0, 0, 0, 1, 1, 2]),
+        }
+    }
+
+    pub(super) fn run(
+        &mut self,
+        cluster: &mut OperatedCluster,
+        absent: HostId,
+    ) -> RuleResult<SimRecoveryEnd> {
+        let mut preferred = cluster.random.bool().then_some(absent);
+        let mut is_placement_only = cluster.random.u8(..8) == 0;
+        let mut last = String::new();
+        for _ in 0..ATTEMPTS_MAX {
+            if !self.choose_endpoint(cluster, preferred)? {
+                return self.without_survivors(cluster);
+            }
+            // A node that the others have removed may be unknown to them, so it remains the endpoint.
+            preferred = Some(cluster.endpoint).filter(|it| !self.reachable.contains(it));
+            let is_whole = !std::mem::take(&mut is_placement_only);
+            let named = BTreeSet::from_iter((!is_whole).then_some(GroupId::PLACEMENT.0));
+            let result = self.attempt(cluster, named)?;
+            self.has_fenced |= cluster.has_fence();
+            last = format!("{result:?}");
+            match result {
+                Ok(_) if is_whole => return Ok(SimRecoveryEnd::Completed),
+                Err(RecoveryError::Refused(why)) => {
+                    match (why.contains("needs no recovery"), self.has_fenced) {
+                        (true, _) if !is_whole || !why.starts_with("every group") => {}
+                        (true, true) => return Ok(SimRecoveryEnd::Completed),
+                        (true, false) => return Ok(SimRecoveryEnd::Unnecessary),
+                        (false, true) => return Ok(SimRecoveryEnd::Stopped),
+                        (false, false) => return Ok(SimRecoveryEnd::Refused),
+                    }
+                }
+                Err(RecoveryError::Unsettled(why)) => {
+                    is_placement_only = why.contains("group 0 first")
+                }
+                Ok(_) | Err(_) => {}
+            }
+        }
+        Err(format!(
+            "completion: {ATTEMPTS_MAX} runs do not finish the recovery: {last}"
+        ))
+    }
+
+    /// Only the removal of the absent node explains that no survivor serves.
+    fn without_survivors(&self, cluster: &OperatedCluster) -> RuleResult<SimRecoveryEnd> {
+        match self.has_fenced || !cluster.running().is_empty() {
+            true => Err("completion: no survivor serves".to_owned()),
+            false => Ok(SimRecoveryEnd::Refused),
+        }
+    }
+
+    /// Waits for the survivors, and connects to one of them. Returns `false` if none serves.
+    fn choose_endpoint(
+        &mut self,
+        cluster: &mut OperatedCluster,
+        preferred: Option<HostId>,
+    ) -> RuleResult<bool> {
+        cluster.wait(500)?;
+        cluster.wait_until(SURVIVOR_WAIT, |it| {
+            it.running().iter().all(|host| it.map_of(*host).is_some())
+        })?;
+        let serves = |host: &HostId| cluster.map_of(*host).is_some();
+        self.reachable.retain(serves);
+        let preferred = preferred.filter(serves);
+        let any = cluster.random.choice(self.reachable.clone());
+        let Some(endpoint) = preferred.or(any) else {
+            return Ok(false);
+        };
+        cluster.connect_to(endpoint);
+        self.reachable.retain(|host| cluster.is_listed(*host));
+        cluster.wait_until(SURVIVOR_WAIT, |it| {
+            self.reachable
+                .iter()
+                .all(|host| it.reaches(endpoint, *host))
+        })?;
+        // A new connection needs its handshake.
+        cluster.wait(300)?;
+        if cluster.map_of(endpoint).is_some() {
+            self.reachable
+                .retain(|host| cluster.reaches(endpoint, *host));
+        }
+        cluster.note(format!("reachable hosts: {:?}", self.reachable));
+        if let Some(map) = cluster.map_of(endpoint) {
+            let mut nodes = self.reachable.iter().map(|it| NodeId(cluster.node_of(*it)));
+            if nodes.any(|it| map.node(it).is_none()) {
+                cluster.count("unknown-survivor");
+            }
+        }
+        Ok(true)
+    }
+
+    /// Requests the plan, checks it, and confirms it.
+    fn attempt(
+        &mut self,
+        cluster: &mut OperatedCluster,
+        named: BTreeSet<u32>,
+    ) -> RuleResult<RecoveryResult> {
+        cluster.note(format!("command: recover {named:?}"));
+        let (before, router) = (
+            ReplicaLogs::of(cluster, &self.reachable),
+            cluster.router.clone(),
+        );
+        let planning = cluster.spawn(async move { router.plan_recovery(&named).await });
+        let planned = await_result(cluster, &planning)?;
+        let surveyed = ReplicaLogs::of_all(cluster);
+        surveyed.print(cluster);
+        cluster.note(format!("plan: {planned:?}"));
+        let Ok(plan) = planned else {
+            return Ok(planned);
+        };
+        before.check_choice(&plan, &surveyed)?;
+        for host in &self.reachable {
+            let node = cluster.node_of(*host);
+            if plan.lost_nodes.contains(&node) && cluster.map_of(*host).is_some() {
+                return Err(format!(
+                    "newest: the plan declares the reachable node {node} lost"
+                ));
+            }
+        }
+        let mut maps = Vec::from_iter(self.newest_map(cluster));
+        let result = self.execute(cluster, &plan, &surveyed)?;
+        cluster.note(format!("report: {result:?}"));
+        self.has_resumed_data |= ReplicaLogs::of_all(cluster).has_resumed_data(&surveyed);
+        let statement = match &result {
+            Ok(report) => report,
+            // The plan is the only statement about the groups that an interrupted run has resumed.
+            Err(RecoveryError::Interrupted(_)) => &plan,
+            Err(_) => return Ok(result),
+        };
+        before.check_choice(statement, &surveyed)?;
+        self.lost_nodes.extend(&statement.lost_nodes);
+        maps.extend(self.newest_map(cluster));
+        for map in maps {
+            cluster
+                .world
+                .scene
+                .ledger
+                .lock()
+                .declare(statement.clone(), map);
+        }
+        Ok(result)
+    }
+
+    /// Returns the map by which a report assigns keys to groups.
+    fn newest_map(&self, cluster: &OperatedCluster) -> Option<Arc<ClusterMap>> {
+        let hosts = self.reachable.iter().chain([&cluster.endpoint]);
+        let serving = hosts.filter_map(|it| cluster.world.hosts[*it].alive());
+        let maps = serving.flat_map(|it| [it.router.map(), it.observer.catalog_map()]);
+        maps.flatten().max_by_key(|it| it.epoch())
+    }
+
+    fn execute(
+        &mut self,
+        cluster: &mut OperatedCluster,
+        plan: &RecoveryReport,
+        surveyed: &ReplicaLogs,
+    ) -> RuleResult<RecoveryResult> {
+        let groups = BTreeSet::from_iter(plan.groups.iter().map(|it| it.group));
+        let (router, lost) = (cluster.router.clone(), plan.lost_nodes.clone());
+        let disconnection = CancellationToken::new();
+        let token = disconnection.clone();
+        let running = cluster.spawn(async move {
+            let result = token
+                .run_until_cancelled(router.recover_groups(&groups, &lost))
+                .await;
+            result.unwrap_or_else(|| interrupted("the request was cancelled"))
+        });
+        if self.interruptions_left == 0 {
+            return await_result(cluster, &running);
+        }
+        // The survey takes seconds, and each later step only a few round trips.
+        let (had_fence, mut result) = (cluster.has_fence(), None);
+        cluster.wait_until(RESPONSE_BOUND, |it| {
+            result = poll(&running);
+            result.is_some()
+                || (!had_fence && it.has_fence())
+                || ReplicaLogs::of_all(it).has_forced_since(surveyed)
+        })?;
+        if result.is_none() {
+            let delay_max: u64 = pick(&mut cluster.random, &[50, 300, 1500]);
+            let delay = cluster.random.u64(..delay_max);
+            cluster.wait_until(delay, |_| {
+                result = poll(&running);
+                result.is_some()
+            })?;
+        }
+        if let Some(result) = result {
+            return Ok(result);
+        }
+        self.has_resumed_data |= ReplicaLogs::of_all(cluster).has_resumed_data(surveyed);
+        self.interrupt(cluster, &disconnection)?;
+        await_result(cluster, &running)
+    }
+
+    /// Cancels the request, or restarts the endpoint or another survivor.
+    fn interrupt(
+        &mut self,
+        cluster: &mut OperatedCluster,
+        disconnection: &CancellationToken,
+    ) -> RuleResult {
+        self.interruptions_left -= 1;
+        cluster.note("the recovery is interrupted");
+        cluster.count("recovery-interrupted");
+        ReplicaLogs::of_all(cluster).print(cluster);
+        if !self.has_resumed_data {
+            copies::check_disks(cluster)?;
+        }
+        let any = cluster.random.choice(self.reachable.clone());
+        let victim = pick(&mut cluster.random, &[None, Some(cluster.endpoint), any]);
+        match victim.filter(|host| cluster.map_of(*host).is_some()) {
+            Some(host) => {
+                cluster.kill(host);
+                cluster.start(host);
+            }
+            None => disconnection.cancel(),
+        }
+        Ok(())
+    }
+}
+
+fn interrupted(why: &str) -> RecoveryResult {
+    Err(RecoveryError::Interrupted(why.to_owned()))
+}
+
+fn poll(request: &Receiver<RecoveryResult>) -> Option<RecoveryResult> {
+    match request.try_recv() {
+        Ok(result) => Some(result),
+        Err(TryRecvError::Disconnected) => Some(interrupted("the endpoint has stopped")),
+        Err(TryRecvError::Empty) => None,
+    }
+}
+
+fn await_result(
+    cluster: &mut OperatedCluster,
+    request: &Receiver<RecoveryResult>,
+) -> RuleResult<RecoveryResult> {
+    let mut result = None;
+    cluster.wait_until(RESPONSE_BOUND, |_| {
+        result = poll(request);
+        result.is_some()
+    })?;
+    cluster.responses += 1;
+    result.ok_or_else(|| "completion: the recovery has not returned".to_owned())
+}
