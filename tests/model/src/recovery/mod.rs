@@ -1,10 +1,12 @@
 //! Model S: the recovery of a group that has lost its quorum for good.
 //!
 //! `fencing` covers the choice of the survivor, the return of the lost quorum and the revisions. `transaction` covers a
-//! cross-group transaction in the lost part of a log, and `flip` a vnode move.
+//! cross-group transaction in the lost part of a log, and `flip` a vnode move. `generations` covers unknown lost nodes, and
+//! recoveries that are interrupted, repeated or concurrent.
 
 mod fencing;
 mod flip;
+mod generations;
 mod transaction;
 
 use crate::case::Expected::{Fails, Holds};
@@ -15,6 +17,11 @@ pub(crate) fn cases() -> Vec<ModelCase> {
     let (group, txn, flip) = (fencing::CORRECT, transaction::CORRECT, flip::CORRECT);
     let (two, repeats) = (fencing::TWO_GROUPS, fencing::REPEATS);
     let (hidden, owner) = (transaction::UNREPORTED, flip::OWNER);
+    let (forks, sides, own) = (
+        generations::CORRECT,
+        generations::TWO_SIDES,
+        generations::STOPS_OWN,
+    );
     cases! {
         "S1 correct: the lost quorum returns": Holds, group;
         "S1 wrong: no fencing": Fails(two), group, fences = false;
@@ -33,5 +40,12 @@ pub(crate) fn cases() -> Vec<ModelCase> {
         "S3 wrong: the catalog ignores a flip that no map shows": Fails(owner), flip, flips_frozen = false;
         "S3 wrong: the catalog ignores the newest map": Fails(owner), flip, adopts_map = false;
         "S3 wrong: a source that missed the move continues": Fails(owner), flip, checks_owners = false;
+        "S4 correct: two recoveries, unknown nodes and a join": Holds, forks;
+        "S4 wrong: only known IDs are fenced": Fails(sides), forks, compares = false;
+        "S4 wrong: a generation starts before all survivors have it": Fails(own), forks, prepares_all = false;
+        "S4 wrong: a recovery ignores prepared generations": Fails(generations::STOPS_LATER), forks, follows_prepared = false;
+        "S4 wrong: diverged generations ignore each other": Fails(sides), forks, breaks_ties = false;
+        "S4 wrong: a registration outlives its generation": Fails(sides), forks, rechecks_join = false;
+        "S4 wrong: a new node stores its ID before its generation": Fails(own), forks, syncs_join = false;
     }
 }
