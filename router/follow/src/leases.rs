@@ -6,6 +6,7 @@ use caucus_api::shard::lease_call::Call;
 use caucus_api::shard::{AttachedTo, Lease, LeaseCall, LeaseUpdates, MovedLease};
 use caucus_api::{IngestStep, ReplyBody, RequestBody};
 use caucus_ring::GroupId;
+use futures::future::try_join_all;
 
 use crate::error::FollowResult;
 use crate::follower::deadline;
@@ -16,6 +17,8 @@ use crate::{FollowError, Follower, SourceLease};
 const UNKNOWN_TTL_S: u64 = 60;
 /// The maximum number of leases in one log entry.
 const ENTRY_LEASES_MAX: usize = 5000;
+/// The maximum number of concurrent lookups of attached keys.
+const LOOKUPS_MAX: usize = 256;
 
 type LeasesById = BTreeMap<u64, Lease>;
 
@@ -52,18 +55,29 @@ impl LeaseCopy {
     ) -> FollowResult {
         self.stored = None;
         let (stored, attached) = list(ingester).await?;
+        let is_exact = listed.is_some();
         let mut wanted = listed.map_or_else(|| stored.clone(), by_id);
+        // The last poll may be older or newer than the keys, and so have seen another lease with the same ID.
+        let is_uncertain = |(id, _): &(u64, GroupId)| !is_exact || !wanted.contains_key(id);
+        let uncertain = Vec::from_iter(attached.iter().copied().filter(is_uncertain));
+        for part in uncertain.chunks(LOOKUPS_MAX) {
+            let lookups = Vec::from_iter(
+                part.iter()
+                    .map(|&(id, group)| grant_of_keys(follower, id, group)),
+            );
+            let grants = try_join_all(lookups).await?;
+            for (&(id, _), grant) in part.iter().zip(grants) {
+                match_keys(&mut wanted, id, grant);
+            }
+        }
         for lease in wanted.values_mut() {
             (lease.rest_ms, lease.groups) = (0, Vec::new());
         }
         for (id, group) in attached {
-            let lease = match wanted.remove(&id) {
-                Some(lease) => lease,
-                None => unknown(follower, id, group).await?,
-            };
-            let groups = &mut wanted.entry(id).or_insert(lease).groups;
-            if group != home(ingester, id) {
-                groups.push(group.0);
+            if group != home(ingester, id)
+                && let Some(lease) = wanted.get_mut(&id)
+            {
+                lease.groups.push(group.0);
             }
         }
         write(ingester, &stored, &wanted).await
@@ -99,8 +113,22 @@ async fn list(ingester: &mut Ingester) -> FollowResult<(LeasesById, BTreeSet<(u6
     Ok((stored, attached))
 }
 
-/// Returns a lease that matches the keys that a group has attached to it.
-async fn unknown(follower: &Follower, id: u64, group: GroupId) -> FollowResult<Lease> {
+/// Ensures that a lease has the grant number of its keys, because its end deletes no others.
+fn match_keys(leases: &mut LeasesById, id: u64, grant: Option<u64>) {
+    if let Some(grant) = grant
+        && leases.get(&id).is_none_or(|lease| lease.grant != grant)
+    {
+        let unknown = Lease {
+            grant,
+            ttl_s: UNKNOWN_TTL_S,
+            ..Lease::default()
+        };
+        leases.insert(id, unknown);
+    }
+}
+
+/// Returns the grant number of the keys that a group has attached to a lease ID.
+async fn grant_of_keys(follower: &Follower, id: u64, group: GroupId) -> FollowResult<Option<u64>> {
     let first = AttachedTo {
         id,
         limit: 1,
@@ -116,11 +144,7 @@ async fn unknown(follower: &Follower, id: u64, group: GroupId) -> FollowResult<L
             "group {group}: unexpected response"
         )));
     };
-    Ok(Lease {
-        grant: attached.keys.first().map_or(0, |key| key.lease_grant),
-        ttl_s: UNKNOWN_TTL_S,
-        ..Lease::default()
-    })
+    Ok(attached.keys.first().map(|key| key.lease_grant))
 }
 
 /// Sends the differences to the home groups.
@@ -149,4 +173,31 @@ async fn write(ingester: &mut Ingester, stored: &LeasesById, wanted: &LeasesById
         .run(steps.collect::<GroupSteps>(), false)
         .await
         .map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reused_lease_id_takes_the_grant_of_its_keys() {
+        let polled = SourceLease {
+            id: 7,
+            grant: 20,
+            ttl_s: 5,
+            owner: "ann".to_owned(),
+        };
+        for (id, grant, expected) in [
+            (7, 20, (5, "ann")),
+            (7, 10, (UNKNOWN_TTL_S, "")),
+            (7, 30, (UNKNOWN_TTL_S, "")),
+            (8, 20, (UNKNOWN_TTL_S, "")),
+        ] {
+            let mut leases = by_id(vec![polled.clone()]);
+            match_keys(&mut leases, id, Some(grant));
+            let lease = &leases[&id];
+            assert_eq!(lease.grant, grant);
+            assert_eq!((lease.ttl_s, lease.owner.as_str()), expected);
+        }
+    }
 }
