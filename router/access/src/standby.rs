@@ -85,6 +85,8 @@ impl Frontend {
         let (revision, floor) = tokio::join!(self.granted(deadline), self.recent_floor());
         // A restore is recorded before its first write, so the ID is read last.
         let (revision, id) = (revision?.0, self.standby_history(deadline).await?);
+        let known = self.shared.auth_cache.now().clone();
+        let floor = known.map_or(0, |it| it.accounts().following().shared_floor(floor));
         let blocker = |alarm: &Alarm| {
             let kind = alarm.kind().name();
             format!("the primary has a {kind} alarm: resolve its cause, and disarm it")

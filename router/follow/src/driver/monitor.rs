@@ -103,7 +103,10 @@ impl Work<'_> {
         if retains {
             source.retain(self.follower.id(), Some(frontier)).await?;
         }
-        let wanted = head.floor.min(frontier);
+        // A successor that runs release 0.4.0 reports the start of its copy as its floor.
+        let known = self.follower.current_accounts().await?;
+        let shared = known.accounts().following().shared_floor(head.floor);
+        let wanted = shared.min(frontier);
         if wanted > *floor {
             let router = &self.follower.router;
             let raised = router.raise_floor(Revision(wanted), false, deadline());

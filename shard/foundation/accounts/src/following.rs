@@ -33,8 +33,31 @@ pub struct Following {
     pub state: Bytes,
 }
 
+impl Following {
+    /// Returns a source's floor if it applies to both clusters, and otherwise 0. A floor from before the last change of role
+    /// may be the start of one cluster's copy, and the other cluster keeps its older history.
+    pub fn shared_floor(&self, floor: u64) -> u64 {
+        if floor > self.switched_at { floor } else { 0 }
+    }
+}
+
 impl fmt::Debug for Following {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "serial {}, active: {}", self.serial, self.is_active)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_floor_above_the_change_of_role_is_shared() {
+        let record = Following {
+            switched_at: 9,
+            ..Following::default()
+        };
+        assert_eq!([4, 9, 10].map(|it| record.shared_floor(it)), [0, 0, 10]);
+        assert_eq!(Following::default().shared_floor(4), 4);
     }
 }
