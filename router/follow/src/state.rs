@@ -252,6 +252,9 @@ pub struct FollowState {
     /// The highest known revision of another branch of the lineage, which a forced promotion must exceed.
     #[prost(uint64, tag = "24")]
     pub rival_revision: u64,
+    /// During a copy that replaces an earlier one: the `source_id` whose accounts are in force.
+    #[prost(string, tag = "41")]
+    pub previous_source_id: String,
 }
 
 impl FollowState {
@@ -303,8 +306,15 @@ impl FollowState {
 
     /// Removes the fields that require format level 13.
     pub(crate) fn drop_level_13_fields(&mut self) {
+        self.previous_source_id.clear();
         (self.lineage, self.lineage_generation) = (None, 0);
         (self.divergence_reason, self.rival_revision) = (String::new(), 0);
+    }
+
+    /// Whether the cluster copies the source that it has followed until then. It can therefore authorize requests to it.
+    pub fn copies_again(&self) -> bool {
+        let is_same = !self.source_id.is_empty() && self.source_id == self.previous_source_id;
+        self.phase() == Phase::Copying && is_same
     }
 
     /// Whether the driver has anything to do.
@@ -320,6 +330,11 @@ impl FollowState {
 
     /// Changes the phase, which ends the problem of the previous one.
     pub(crate) fn enter(&mut self, phase: Phase) {
+        let keeps_accounts = self.phase() == Phase::Following || self.copies_again();
+        self.previous_source_id = match phase == Phase::Copying && keeps_accounts {
+            true => self.source_id.clone(),
+            false => String::new(),
+        };
         self.set_phase(phase);
         self.set_problem(String::new(), 0);
         self.is_complete &= phase != Phase::Copying;

@@ -184,3 +184,18 @@ fn the_state_keeps_its_bytes() {
     let numbers = Phase::ALL.map(|phase| phase as i32);
     assert_eq!(numbers, [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10]);
 }
+
+#[test]
+fn only_a_new_copy_of_the_followed_source_keeps_its_accounts() {
+    for phase in Phase::ALL {
+        let mut known = state(phase, true);
+        for _ in 0..2 {
+            known.enter(Phase::Copying);
+            assert_eq!(known.copies_again(), phase == Phase::Following);
+        }
+        let mut at_level_12 = known.clone();
+        at_level_12.drop_level_13_fields();
+        known.source_id = "b".to_owned();
+        assert!(!known.copies_again() && !at_level_12.copies_again());
+    }
+}

@@ -93,6 +93,7 @@ impl EtcdServices {
             };
             let all = AuthAction::Range(Access::Read, &[], &[]);
             if self.frontend.judge(&all) != Some(Ok(())) {
+                self.frontend.check_readable().map_err(refused)?;
                 let visible = self.frontend.leases(deadline).await.map_err(not_leased)?;
                 let visible: HashSet<u64> = visible.iter().map(|lease| lease.id).collect();
                 listed

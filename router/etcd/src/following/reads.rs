@@ -10,6 +10,7 @@ use tonic::Status;
 
 use super::upstream::{FollowedEtcd, follower, unavailable};
 use crate::EtcdServices;
+use crate::reply::refused;
 
 /// The maximum wait of a call that may also report an older revision.
 const OPTIONAL_WAIT: Duration = Duration::from_millis(500);
@@ -28,6 +29,9 @@ impl EtcdServices {
             let Some(etcd) = FollowedEtcd::find(&self.frontend, deadline).await? else {
                 return Ok(false);
             };
+            if etcd.state.copies_again() {
+                self.frontend.check_readable().map_err(refused)?;
+            }
             let reaching = timeout_at(deadline, reach_source(&etcd, deadline));
             match etcd.until_promoted(reaching).await {
                 None => Ok(false),

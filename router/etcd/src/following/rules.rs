@@ -13,7 +13,7 @@ pub(super) enum CallTarget {
     Etcd,
     /// This cluster, once its forced promotion is complete.
     Pending,
-    /// Neither store, because the copy is incomplete or abandoned.
+    /// Neither store, because the first copy is incomplete, or the copy is abandoned.
     Closed,
 }
 
@@ -22,7 +22,7 @@ impl CallTarget {
         match state.phase() {
             _ if state.source_kind() != Some(SourceKind::Etcd) => CallTarget::Local,
             phase if phase.accepts_writes() => CallTarget::Local,
-            phase if phase.replicates() => CallTarget::Etcd,
+            phase if phase.replicates() || state.copies_again() => CallTarget::Etcd,
             Phase::Forcing => CallTarget::Pending,
             _ => CallTarget::Closed,
         }
@@ -37,7 +37,8 @@ pub(super) fn is_switching(state: &FollowState) -> bool {
 /// Whether etcd's `CORRUPT` alarm is not this cluster's fence: no attempt has run between a state that was known before the
 /// request and one that was current after its response.
 pub(super) fn is_foreign_alarm(before: &FollowState, after: &FollowState) -> bool {
-    [before.phase(), after.phase()] == [Phase::Following; 2] && before.attempt == after.attempt
+    let is_idle = |it: &FollowState| matches!(it.phase(), Phase::Following | Phase::Copying);
+    is_idle(before) && is_idle(after) && before.attempt == after.attempt
 }
 
 /// Returns whether a failed call may have taken effect.
@@ -89,6 +90,17 @@ mod tests {
             assert_eq!(target(SourceKind::Caucus), Local, "{phase:?}");
         }
         assert_eq!(CallTarget::of(&FollowState::default()), Local);
+    }
+
+    #[test]
+    fn a_new_copy_keeps_forwarding() {
+        let copying = FollowState {
+            source_id: "a".to_owned(),
+            previous_source_id: "a".to_owned(),
+            ..state(SourceKind::Etcd, Phase::Copying, 0)
+        };
+        assert_eq!(CallTarget::of(&copying), CallTarget::Etcd);
+        assert!(is_foreign_alarm(&copying, &copying));
     }
 
     #[test]

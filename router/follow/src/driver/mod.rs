@@ -155,7 +155,7 @@ impl Follower {
             current_at,
         };
         match task.phase() {
-            Phase::Copying => work.copy().await,
+            Phase::Copying => work.copy_with_current_accounts().await,
             Phase::Following => work.follow().await,
             Phase::Promoting => work.promote().await,
             Phase::Aborting => work.abort().await,

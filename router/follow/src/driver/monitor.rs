@@ -14,6 +14,8 @@ use crate::{FollowError, SourceError};
 
 /// The minimum pause between two polls.
 const POLL_EVERY: Duration = Duration::from_secs(1);
+/// The pause between two polls of the accounts during a copy.
+const POLL_DURING_COPY_EVERY: Duration = Duration::from_secs(10);
 /// The pause after a poll is at least this multiple of its duration, which limits the load on a source with many leases.
 const PAUSE_FACTOR: u32 = 10;
 /// The pause between two samples of the lag.
@@ -58,6 +60,25 @@ impl Work<'_> {
             if self.frontier().await == before {
                 let why = format!("its stream has stalled at revision {before}");
                 return Err(SourceError::Unavailable(why).into());
+            }
+        }
+    }
+
+    /// Runs a copy, and polls the accounts meanwhile if they authorize forwarded requests.
+    pub(super) async fn copy_with_current_accounts(self) -> FollowResult {
+        let is_etcd = self.task.source_kind() == Some(crate::SourceKind::Etcd);
+        tokio::select! {
+            biased;
+            copied = self.copy() => copied,
+            never = self.poll_accounts(), if is_etcd && self.task.copies_again() => match never {},
+        }
+    }
+
+    async fn poll_accounts(self) -> Infallible {
+        loop {
+            sleep(POLL_DURING_COPY_EVERY).await;
+            if let Err(error) = self.copy_accounts().await {
+                caucus_metrics::BackgroundTask::Follower.retries(error);
             }
         }
     }
