@@ -25,6 +25,7 @@ mod connections;
 mod contents;
 mod disconnects;
 mod entry;
+mod event_gaps;
 mod execute;
 mod extensions;
 mod following;

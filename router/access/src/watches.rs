@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::AuthAction;
 use super::limits::WatchPermit;
+use crate::event_gaps::{GapTracker, WatchedHistory};
 use crate::metrics::WATCHES;
 use crate::{Frontend, StepDemand, Upkeep};
 
@@ -30,6 +31,8 @@ pub struct Watches {
     seen: HashMap<u64, AuthorizedRange>,
     gauge: Gauge,
     delays_at_rate_limit: bool,
+    ends_at_gaps: bool,
+    gaps: GapTracker,
     /// The time at which the cost limits have paid for the delivered events.
     paused_until: Option<Instant>,
 }
@@ -75,6 +78,8 @@ impl Frontend {
             seen: HashMap::new(),
             gauge: gauge!(WATCHES),
             delays_at_rate_limit: false,
+            ends_at_gaps: false,
+            gaps: GapTracker::default(),
             paused_until: None,
         }
     }
@@ -133,6 +138,16 @@ impl Watches {
         }
         let from = self.watches.open(watch, spec, deadline).await?;
         self.seen.extend(authorized);
+        if self.ends_at_gaps
+            && let Some(known) = self.router.shared.auth_cache.now().as_ref()
+        {
+            let history = WatchedHistory {
+                start: spec.start.clone(),
+                end: spec.end.clone(),
+                from: from.0,
+            };
+            self.gaps.add(watch, history, known.accounts().following());
+        }
         Ok(from)
     }
 
@@ -140,6 +155,12 @@ impl Watches {
     /// If the delay would be too long, the watch fails with a transient error.
     pub fn delay_at_rate_limit(&mut self) {
         self.delays_at_rate_limit = true;
+    }
+
+    /// Makes a watch end as compacted if it covers a change that a follower could not copy. Otherwise the watch reports the
+    /// copy's own changes, in which an oversized key is deleted.
+    pub fn end_at_gaps(&mut self) {
+        self.ends_at_gaps = true;
     }
 
     /// Makes a watch end if one of its groups makes no progress.
@@ -150,6 +171,7 @@ impl Watches {
     /// Closes a watch, and returns whether it was open.
     pub fn close(&mut self, watch: u64) -> bool {
         self.seen.remove(&watch);
+        self.gaps.remove(watch);
         self.watches.close(watch)
     }
 
@@ -177,7 +199,10 @@ impl Watches {
                 false => self.paused_until = None,
             }
         }
-        let mut message = self.watches.next().await;
+        let mut message = match self.gaps.is_empty() {
+            true => self.watches.next().await,
+            false => Box::pin(self.next_or_gap()).await,
+        };
         if let WatchUpdate::Events { events, .. } = &message.update
             && !events.is_empty()
         {
@@ -185,6 +210,7 @@ impl Watches {
         }
         if let WatchUpdate::Ended(_) = &message.update {
             self.seen.remove(&message.watch);
+            self.gaps.remove(message.watch);
         }
         if let WatchUpdate::Events { .. } = &message.update
             && let Some(seen) = self.seen.get_mut(&message.watch)
@@ -200,6 +226,34 @@ impl Watches {
             }
         }
         message
+    }
+
+    /// Returns the next message, or the end of a watch that has a gap. Nodes learn of a gap before its revision commits.
+    async fn next_or_gap(&mut self) -> WatchMessage {
+        let mut changes = self.router.shared.auth_cache.subscribe();
+        let (watch, revision) = loop {
+            self.find_gaps();
+            if let Some(broken) = self.gaps.broken.pop_first() {
+                break broken;
+            }
+            let message = tokio::select! {
+                biased;
+                message = self.watches.next() => message,
+                Ok(()) = changes.changed() => continue,
+            };
+            self.find_gaps();
+            if !self.gaps.broken.contains_key(&message.watch) {
+                return message;
+            }
+        };
+        self.close(watch);
+        WatchMessage::ended(watch, End::Compacted { revision })
+    }
+
+    fn find_gaps(&mut self) {
+        if let Some(known) = self.router.shared.auth_cache.now().as_ref() {
+            self.gaps.update(known.accounts().following());
+        }
     }
 
     /// Charges events to the user, and pauses the stream at a cost limit.

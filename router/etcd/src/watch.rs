@@ -54,6 +54,7 @@ impl Watch for EtcdServices {
         let wants_leader = request.metadata().get(REQUIRE_LEADER);
         let (mut watches, mut leader_gone) = (self.frontend.watches(), OracleLoss::never());
         watches.delay_at_rate_limit();
+        watches.end_at_gaps();
         if wants_leader.is_some_and(|wants| wants == "true") {
             watches.require_progress();
             leader_gone = OracleLoss::clone(&self.oracle_loss);

@@ -1,8 +1,10 @@
 //! The keys of a source that exceed this cluster's limits. They block a promotion until they are deleted.
 
 use bytes::Bytes;
+use caucus_accounts::EventGap;
 use caucus_api::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
-use caucus_api::shard::Record;
+use caucus_api::range::prefix_end;
+use caucus_api::shard::{Record, SourceChange};
 use prost::Message;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -10,6 +12,38 @@ use xxhash_rust::xxh3::xxh3_64;
 const LISTED_MAX: usize = 64;
 /// The number of leading bytes that name a skipped key.
 const NAME_BYTES: usize = 64;
+/// The maximum number of gaps. The oldest ones merge into a gap of all keys.
+const GAPS_MAX: usize = 32;
+/// The length above which a gap covers all keys with the same start.
+const GAP_KEY_BYTES: usize = 256;
+
+/// Adds the newest gap, which replaces an earlier one of the same keys.
+pub(crate) fn add_gap(gaps: &mut Vec<EventGap>, mut gap: EventGap) {
+    let is_same = |it: &EventGap| it.start == gap.start && it.end == gap.end;
+    if let Some(at) = gaps.iter().position(is_same) {
+        gap.revision = gap.revision.max(gaps.remove(at).revision);
+    }
+    gaps.push(gap);
+    if gaps.len() > GAPS_MAX {
+        let revision = gaps.remove(0).revision.max(gaps[0].revision);
+        gaps[0] = EventGap {
+            revision,
+            ..EventGap::default()
+        };
+    }
+}
+
+fn gap_of(change: &SourceChange) -> EventGap {
+    let start = &change.key[..change.key.len().min(GAP_KEY_BYTES)];
+    EventGap {
+        start: Bytes::copy_from_slice(start),
+        end: match start.len() < change.key.len() {
+            true => prefix_end(start).unwrap_or_default(),
+            false => [start, &[0][..]].concat().into(),
+        },
+        revision: change.revision,
+    }
+}
 
 /// A key that the copy lacks.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -66,6 +100,23 @@ impl SkippedKeys {
         !is_skipped && !is_key_too_long
     }
 
+    /// Reduces changes to what this cluster can store, and returns the gaps that this leaves in its events.
+    pub(crate) fn reduce(&mut self, changes: &mut Vec<SourceChange>) -> Vec<EventGap> {
+        let mut gaps = Vec::new();
+        changes.retain_mut(|change| {
+            let listed = self.listed.len();
+            let is_stored = self.admit(&change.key, change.record.as_ref());
+            // The deletion of a skipped key has no event either.
+            if !is_stored || change.record.is_none() && self.listed.len() < listed {
+                // The key's previous value must not remain in place of an oversized one.
+                change.record = None;
+                add_gap(&mut gaps, gap_of(change));
+            }
+            change.key.len() <= KEY_BYTES_MAX
+        });
+        gaps
+    }
+
     /// Returns the reasons why these keys block a promotion.
     pub(crate) fn blockers(&self) -> Vec<String> {
         let listed = self.listed.iter().map(|key| {
@@ -107,6 +158,35 @@ mod tests {
         assert!(!skipped.admit(&long, None));
         assert!(skipped.admit(b"large", Some(&record(1))));
         assert!(skipped.is_empty());
+    }
+
+    #[test]
+    fn each_change_without_its_true_event_leaves_a_gap() {
+        let (mut skipped, large) = (SkippedKeys::default(), Some(VALUE_BYTES_MAX + 1));
+        let sizes = [Some(1), large, large, None, large, Some(1), None];
+        let counts = sizes.map(|size| {
+            let change = SourceChange {
+                key: "k".into(),
+                record: size.map(record),
+                ..SourceChange::default()
+            };
+            skipped.reduce(&mut vec![change]).len()
+        });
+        assert_eq!(counts, [0, 1, 1, 1, 1, 0, 0]);
+    }
+
+    #[test]
+    fn the_oldest_gaps_merge() {
+        let change = |byte: u8| SourceChange {
+            revision: byte.into(),
+            key: vec![byte; KEY_BYTES_MAX + 1].into(),
+            ..SourceChange::default()
+        };
+        let mut changes = Vec::from_iter((1..=40).map(change));
+        let gaps = SkippedKeys::default().reduce(&mut changes);
+        assert!(changes.is_empty() && gaps[0].start.is_empty() && gaps[0].end.is_empty());
+        assert_eq!((gaps.len(), gaps[0].revision), (GAPS_MAX, 9));
+        assert!(gaps[1].start < change(10).key && change(10).key < gaps[1].end);
     }
 
     #[test]

@@ -9,7 +9,7 @@
 use std::fmt;
 
 use bytes::Bytes;
-use caucus_accounts::Following;
+use caucus_accounts::{EventGap, Following};
 use prost::{Enumeration, Message};
 
 use crate::{DataLineage, PrimaryLayout, SkippedKeys};
@@ -252,6 +252,9 @@ pub struct FollowState {
     /// The highest known revision of another branch of the lineage, which a forced promotion must exceed.
     #[prost(uint64, tag = "24")]
     pub rival_revision: u64,
+    /// The changes of skipped keys, oldest first. The access layer decodes this field and the phase by their tags.
+    #[prost(message, repeated, tag = "40")]
+    pub gaps: Vec<EventGap>,
     /// During a copy that replaces an earlier one: the `source_id` whose accounts are in force.
     #[prost(string, tag = "41")]
     pub previous_source_id: String,
@@ -306,6 +309,7 @@ impl FollowState {
 
     /// Removes the fields that require format level 13.
     pub(crate) fn drop_level_13_fields(&mut self) {
+        self.gaps.clear();
         self.previous_source_id.clear();
         (self.lineage, self.lineage_generation) = (None, 0);
         (self.divergence_reason, self.rival_revision) = (String::new(), 0);

@@ -199,3 +199,18 @@ fn only_a_new_copy_of_the_followed_source_keeps_its_accounts() {
         assert!(!known.copies_again() && !at_level_12.copies_again());
     }
 }
+
+#[test]
+fn the_access_layer_decodes_the_phase_and_the_gaps() {
+    for phase in Phase::ALL {
+        let mut known = state(phase, true);
+        known.gaps.push(Default::default());
+        let facts = known.record(&Following::default()).facts();
+        let is_abandoned = matches!(phase, Phase::Stopped | Phase::Deposed);
+        assert_eq!(facts.is_abandoned(), is_abandoned);
+        assert_eq!(facts.is_outdated(), is_abandoned || phase == Phase::Demoted);
+        assert_eq!(facts.gaps, known.gaps);
+        known.drop_level_13_fields();
+        assert!(known.gaps.is_empty());
+    }
+}

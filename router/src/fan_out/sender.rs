@@ -33,6 +33,21 @@ pub struct WatchMessage {
     pub(crate) credit: Option<Credit>,
 }
 
+impl WatchMessage {
+    /// Returns the last message of a watch that its consumer ends.
+    pub fn ended(watch: u64, end: End) -> WatchMessage {
+        WatchMessage {
+            watch,
+            group: 0,
+            update: WatchUpdate::Ended(end),
+            serial: 0,
+            from: 0,
+            has_moved: false,
+            credit: None,
+        }
+    }
+}
+
 /// Returns credits to the group watch when dropped, with the message or later.
 #[derive(Debug)]
 pub(crate) struct Credit {

@@ -15,6 +15,7 @@ use super::{RECOVERED, Work};
 use crate::error::{FollowResult, refused};
 use crate::follower::deadline;
 use crate::metrics::CHANGES;
+use crate::skipped::add_gap;
 use crate::{ChangeBatch, FollowError, Phase, SkippedKeys, SourceError, SourceStream};
 
 /// The size at which a batch takes no further revisions.
@@ -131,16 +132,16 @@ impl Work<'_> {
 
     async fn apply(self, mut batch: ChangeBatch, skipped: &mut SkippedKeys) -> FollowResult {
         let before = skipped.clone();
-        batch.changes.retain_mut(|change| {
-            if !skipped.admit(&change.key, change.record.as_ref()) {
-                // The key's previous value must not remain in place of an oversized one.
-                change.record = None;
-            }
-            change.key.len() <= KEY_BYTES_MAX
-        });
+        let gaps = skipped.reduce(&mut batch.changes);
         // A key is recorded before the frontier passes it.
-        if *skipped != before {
-            self.update(|state| state.skipped = skipped.clone()).await?;
+        if *skipped != before || !gaps.is_empty() {
+            self.update(|state| {
+                state.skipped = skipped.clone();
+                for gap in &gaps {
+                    add_gap(&mut state.gaps, gap.clone());
+                }
+            })
+            .await?;
         }
         let mut groups = self.driver.groups.lock().await;
         caucus_sync::invariant!(

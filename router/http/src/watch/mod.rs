@@ -117,6 +117,7 @@ struct HttpWatch {
 impl HttpWatch {
     fn new(frontend: &Frontend, requested: HttpWatchRequest) -> HttpWatch {
         let (now, mut watches) = (Instant::now(), frontend.watches());
+        watches.end_at_gaps();
         if requested.requires_leader {
             watches.require_progress();
         }

@@ -28,12 +28,58 @@ pub struct Following {
     /// The ceiling at the last change of `is_active`. The catalog sets this field.
     #[prost(uint64, tag = "6")]
     pub switched_at: u64,
-    /// The rest of the state, which only the follower decodes.
+    /// The rest of the state, which the follower defines. See also [`facts`](Self::facts).
     #[prost(bytes = "bytes", tag = "7")]
     pub state: Bytes,
 }
 
+/// The fields of a follower's state that affect reads, under the same tags. Records of release 0.4.0 have the phase too.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct FollowerFacts {
+    #[prost(int32, tag = "1")]
+    phase: i32,
+    /// The changes of the source that the history lacks.
+    #[prost(message, repeated, tag = "40")]
+    pub gaps: Vec<EventGap>,
+}
+
+impl FollowerFacts {
+    const STOPPED: i32 = 7;
+    const DEMOTED: i32 = 9;
+    const DEPOSED: i32 = 10;
+
+    /// Whether the cluster gets no more changes until an operator intervenes.
+    pub fn is_abandoned(&self) -> bool {
+        matches!(self.phase, Self::STOPPED | Self::DEPOSED)
+    }
+
+    /// Whether another cluster may accept writes that do not reach this one.
+    pub fn is_outdated(&self) -> bool {
+        self.is_abandoned() || self.phase == Self::DEMOTED
+    }
+}
+
+/// A range of keys whose events up to a revision differ from those of the source.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct EventGap {
+    /// The first key.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub start: Bytes,
+    /// The exclusive end; empty for none.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub end: Bytes,
+    /// The last affected revision.
+    #[prost(uint64, tag = "3")]
+    pub revision: u64,
+}
+
 impl Following {
+    /// Decodes the fields of the state that affect reads.
+    pub fn facts(&self) -> FollowerFacts {
+        // Only the follower writes the state, and protobuf ignores its other fields.
+        FollowerFacts::decode(self.state.clone()).unwrap_or_default()
+    }
+
     /// Returns a source's floor if it applies to both clusters, and otherwise 0. A floor from before the last change of role
     /// may be the start of one cluster's copy, and the other cluster keeps its older history.
     pub fn shared_floor(&self, floor: u64) -> u64 {
