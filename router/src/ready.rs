@@ -21,6 +21,8 @@ use crate::route::RoutingTable;
 
 /// A group that has responded within this time is not probed.
 const ANSWER_AGE_MAX: Duration = Duration::from_secs(2);
+/// The time for which a node of a deposed cluster is ready after its start, because supervisors and rollouts wait for that.
+const STARTED_FOR_MS: u64 = 5000;
 
 /// Whether requests can be served.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,6 +43,8 @@ pub enum Readiness {
     Leaving,
     /// This node cannot write its audit log, so it refuses changes.
     AuditFailing,
+    /// A standby has replaced this cluster by force.
+    Deposed,
 }
 
 impl Readiness {
@@ -55,6 +59,7 @@ impl Readiness {
             Readiness::NoPlacement => Some("the node does not reach the placement group"),
             Readiness::Leaving => Some("the node is shutting down"),
             Readiness::AuditFailing => Some("the audit log cannot be written"),
+            Readiness::Deposed => Some("another cluster has replaced this primary"),
         }
     }
 }
@@ -81,6 +86,11 @@ impl Router {
         (self.shared.is_placement_lost).store(is_lost, Ordering::Relaxed);
     }
 
+    /// Sets whether a standby has replaced this cluster by force. The router is then not ready.
+    pub fn set_deposed(&self, is_deposed: bool) {
+        self.shared.is_deposed.store(is_deposed, Ordering::Relaxed);
+    }
+
     /// Sets or clears the reason why the node cannot write its audit log. The router is not ready while one is set.
     pub fn set_audit_failure(&self, cause: Option<String>) {
         self.shared.audit_failure.store(cause.map(Arc::new));
@@ -93,12 +103,24 @@ impl Router {
 
     /// Whether the node has caught up and every data group responds.
     pub async fn readiness(&self, deadline: Instant) -> Readiness {
+        if self.shared.is_deposed.load(Ordering::Relaxed) {
+            return Readiness::Deposed;
+        }
         self.check(Required::AllGroups, deadline).await
     }
 
     /// Whether the node has caught up and at least one data group responds.
     pub async fn node_readiness(&self, deadline: Instant) -> Readiness {
-        self.check(Required::AnyGroup, deadline).await
+        let readiness = self.check(Required::AnyGroup, deadline).await;
+        if readiness == Readiness::Ready {
+            let (shared, now_ms) = (&self.shared, self.age_ms(Instant::now()));
+            let first_ms = shared.first_ready_ms.load(Ordering::Relaxed).min(now_ms);
+            shared.first_ready_ms.store(first_ms, Ordering::Relaxed);
+            if shared.is_deposed.load(Ordering::Relaxed) && now_ms - first_ms > STARTED_FOR_MS {
+                return Readiness::Deposed;
+            }
+        }
+        readiness
     }
 
     async fn check(&self, required: Required, deadline: Instant) -> Readiness {

@@ -98,6 +98,10 @@ pub(crate) struct RouterShared {
     pub(crate) audit_failure: ArcSwapOption<String>,
     /// The message for rejected writes, while the cluster follows another store.
     pub(crate) following: ArcSwapOption<String>,
+    /// Whether a standby has replaced this cluster by force.
+    pub(crate) is_deposed: AtomicBool,
+    /// The router's age in milliseconds at its first successful readiness check.
+    pub(crate) first_ready_ms: AtomicU64,
     created_at: Instant,
 }
 
@@ -154,6 +158,8 @@ impl Router {
                 is_placement_lost: AtomicBool::new(false),
                 audit_failure: ArcSwapOption::empty(),
                 following: ArcSwapOption::empty(),
+                is_deposed: AtomicBool::new(false),
+                first_ready_ms: AtomicU64::new(u64::MAX),
                 auto_compaction: Mutex::default(),
                 created_at: Instant::now(),
             }),

@@ -5,7 +5,9 @@
 
 use std::time::Duration;
 
-use caucus_accounts::Following;
+use caucus_accounts::{FollowerFacts, Following};
+use caucus_api::TxnOp;
+use caucus_api::shard::Txn;
 use caucus_client::AuthSnapshot;
 use caucus_router::{Error, Outcome, Reason};
 use futures::future::BoxFuture;
@@ -49,14 +51,61 @@ impl Frontend {
         self.check_following(StoreEffect::Reads)
     }
 
+    /// Fails unless the cluster may confirm a lock, a leader, a member or a lease. Its leases do not expire while it gets no
+    /// changes, and another cluster may have ended them.
+    pub fn check_current(&self) -> Result<(), Error> {
+        self.refuse_if(FollowerFacts::is_outdated)
+    }
+
+    /// Like [`check_current`](Self::check_current), if a transaction has comparisons, with which holders test their locks.
+    #[inline]
+    pub fn check_comparable(&self, txn: &Txn) -> Result<(), Error> {
+        self.refuse_if(|facts| facts.is_outdated() && has_comparisons(txn))
+            .map_err(|error| Error {
+                outcome: Outcome::NotApplied,
+                ..error
+            })
+    }
+
+    /// Like [`check_current`](Self::check_current), for a stream or a session, which outlasts the pause of a promotion.
+    #[inline]
+    pub fn check_not_abandoned(&self) -> Result<(), Error> {
+        self.refuse_if(FollowerFacts::is_abandoned)
+    }
+
+    #[inline]
+    fn refuse_if(&self, is_refused: impl FnOnce(&FollowerFacts) -> bool) -> Result<(), Error> {
+        let known = self.shared.auth_cache.now();
+        let record = known.as_ref().map(|known| known.accounts().following());
+        match record.filter(|it| it.is_active && (it.hides_data || is_refused(&it.facts()))) {
+            Some(record) => Err(Error {
+                reason: Reason::Following(record.refusal.clone()),
+                outcome: Outcome::Read,
+            }),
+            None => Ok(()),
+        }
+    }
+
+    /// Waits until [`check_not_abandoned`](Self::check_not_abandoned) fails, and returns its error.
+    pub fn until_abandoned(&self) -> BoxFuture<'static, Error> {
+        self.until_failure(Frontend::check_not_abandoned)
+    }
+
     /// Waits until [`check_readable`](Self::check_readable) fails, and returns its error. A stream must then end, because
     /// it would miss the source's changes.
     pub fn until_unreadable(&self) -> BoxFuture<'static, Error> {
+        self.until_failure(Frontend::check_readable)
+    }
+
+    fn until_failure(
+        &self,
+        check: fn(&Frontend) -> Result<(), Error>,
+    ) -> BoxFuture<'static, Error> {
         let frontend = self.clone();
         Box::pin(async move {
             let mut changes = frontend.shared.auth_cache.subscribe();
             loop {
-                if let Err(error) = frontend.check_readable() {
+                if let Err(error) = check(&frontend) {
                     return error;
                 }
                 // Cannot fail: `frontend` holds the channel's sender.
@@ -73,6 +122,13 @@ impl Frontend {
             .as_ref()
             .map_or(Ok(()), |known| check(known.accounts().following(), effect))
     }
+}
+
+fn has_comparisons(txn: &Txn) -> bool {
+    let mut operations = txn.then.iter().chain(&txn.otherwise);
+    !txn.compares.is_empty()
+        || operations
+            .any(|it| matches!(&it.operation, Some(TxnOp::Txn(inner)) if has_comparisons(inner)))
 }
 
 fn check(record: &Following, effect: StoreEffect) -> Result<(), Error> {

@@ -278,7 +278,10 @@ impl Frontend {
         next: &(dyn Fn() -> Instant + Sync),
     ) -> Result<Transacted, Error> {
         let charge = self.enter_txn(&txn, next()).await?;
-        self.check_effect(|| StoreEffect::of_txn(&txn))?;
+        if self.is_restricted() {
+            self.check_effect(|| StoreEffect::of_txn(&txn))?;
+            self.check_comparable(&txn)?;
+        }
         self.allow_leases_of_txn(&mut txn, next()).await?;
         self.check_quota_for_txn(&txn, next()).await?;
         let line = self.admit_change(self.draft_of(&txn), next()).await?;

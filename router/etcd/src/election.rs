@@ -122,7 +122,7 @@ impl Election for EtcdServices {
         }
         let observer = Observer::begin(&self.frontend, &queue, deadline);
         let observer = observer.await.map_err(refused)?;
-        let state = (observer, self.frontend.until_unreadable());
+        let state = (observer, self.frontend.until_abandoned());
         let changes = try_unfold(state, |(mut observer, mut unreadable)| async move {
             let change = tokio::select! {
                 biased;

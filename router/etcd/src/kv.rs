@@ -112,7 +112,7 @@ impl EtcdServices {
         }
         if request.range_end.is_empty() && request.revision <= 0 && !request.serializable {
             let read = range::latest(&self.frontend, &request, call_deadlines.next());
-            return Ok(self.range_response(read.await?));
+            return self.confirmed(&request, self.range_response(read.await?));
         }
         let spans = [tree::span(&request.key, &request.range_end)];
         let read_mode = (request.revision, request.serializable);
@@ -125,7 +125,24 @@ impl EtcdServices {
         {
             read = range::read(&self.frontend, &request, older, call_deadlines).await;
         }
-        Ok(self.range_response(read?))
+        self.confirmed(&request, self.range_response(read?))
+    }
+
+    /// Fails if an outdated cluster would confirm a holder. Clients find one by its key, or as the first key of a queue.
+    #[inline]
+    fn confirmed(
+        &self,
+        request: &RangeRequest,
+        response: RangeResponse,
+    ) -> Result<RangeResponse, Status> {
+        if response.kvs.first().is_some_and(|it| it.lease != 0)
+            && (request.range_end.is_empty() || request.limit == 1)
+            && request.revision <= 0
+            && !request.serializable
+        {
+            self.frontend.check_current().map_err(refused)?;
+        }
+        Ok(response)
     }
 
     pub(super) fn range_response(

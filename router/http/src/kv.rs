@@ -165,6 +165,10 @@ async fn get(call: &HttpCall<'_>, path_key: Option<&str>, head: bool) -> Result<
         let read = frontend.get_at(key.clone(), head, at, at_least, deadline);
         read.await?
     };
+    let is_leased = read.record.as_ref().is_some_and(|it| it.lease != 0);
+    if is_leased && at.is_none() && !params.wants_serializable() {
+        frontend.check_current()?;
+    }
     let hint = frontend.node_hint(&key);
     let found = read.record.as_ref().map(|record| record.mod_revision);
     let mut answer = match (condition.judge(found), read.record) {

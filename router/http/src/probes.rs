@@ -80,6 +80,7 @@ async fn readyz(call: HttpCall<'_>) -> Result<Answer, Problem> {
         | Readiness::CatchingUp
         | Readiness::NoPlacement
         | Readiness::AuditFailing
+        | Readiness::Deposed
         | Readiness::Leaving => Vec::new(),
     };
     Ok(reply::object(StatusCode::SERVICE_UNAVAILABLE, |object| {

@@ -197,6 +197,9 @@ pub(super) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
     let deadline = Instant::now() + timeout;
     let transacted = call.frontend.txn(txn.clone(), name, deadline).await;
     let transacted = transacted.or_else(Transacted::branches_only)?;
+    if caucus_api::txn::reads_only(&txn) {
+        call.frontend.check_comparable(&txn)?;
+    }
     if let Some(problem) = &transacted.done.problem {
         return Err(assertion::rejection(&mut txn, *problem).of_write());
     }

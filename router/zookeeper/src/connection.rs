@@ -159,6 +159,9 @@ impl ZkConnection {
             if self.client.peer.slot.is_provisional() && self.client.is_admitted() {
                 establish(&self.client.peer, &self.client.frontend, Duration::ZERO).await?;
             }
+            // Any response would confirm a session that the new primary has ended.
+            let current = self.client.frontend.check_not_abandoned();
+            current.map_err(|error| ZkFailure::Disconnect(error.to_string()))?;
             self.take_requests();
             self.fill_output();
             let was_full = !self.has_room();

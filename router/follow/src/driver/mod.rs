@@ -81,6 +81,7 @@ impl Follower {
             let is_active = !shown.phase().accepts_writes();
             self.router
                 .set_following(is_active.then(|| shown.refusal()));
+            self.router.set_deposed(shown.phase() == Phase::Deposed);
             if shown.source.is_none() {
                 self.disconnect();
             }

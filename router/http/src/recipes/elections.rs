@@ -206,7 +206,7 @@ async fn observe(call: HttpCall<'_>, election: &str) -> Result<Streamed, Problem
         frames,
         None,
         call.shutdown,
-        call.frontend.until_unreadable(),
+        call.frontend.until_abandoned(),
         observer,
     ))
 }

@@ -172,7 +172,7 @@ async fn watch(call: HttpCall<'_>, group: &str) -> Result<Streamed, Problem> {
         frames,
         None,
         call.shutdown,
-        call.frontend.until_unreadable(),
+        call.frontend.until_abandoned(),
         watch,
     ))
 }

@@ -24,8 +24,10 @@ impl Observer {
         queue: &WaitQueue,
         deadline: Instant,
     ) -> Result<Observer, Error> {
+        let mirror = Mirror::open(frontend, &queue.prefix, deadline).await?;
+        frontend.check_current()?;
         Ok(Observer {
-            mirror: Mirror::open(frontend, &queue.prefix, deadline).await?,
+            mirror,
             reported: (0, 0),
         })
     }

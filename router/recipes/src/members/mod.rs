@@ -272,9 +272,11 @@ impl MemberWatch {
         group: &str,
         deadline: Instant,
     ) -> Result<MemberWatch, caucus_router::Error> {
+        let mirror = Mirror::open(frontend, &directory(KIND, group), deadline).await?;
+        frontend.check_current()?;
         Ok(MemberWatch {
             group: group.to_owned(),
-            mirror: Mirror::open(frontend, &directory(KIND, group), deadline).await?,
+            mirror,
         })
     }
 
