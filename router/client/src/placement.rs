@@ -39,6 +39,7 @@ struct Inner {
     known: Mutex<KnownReplicas>,
     leading: Latest,
     local: OnceLock<Box<dyn LocalPlacement>>,
+    own_addr: OnceLock<String>,
 }
 
 /// The placement replica on the client's node. All methods return `None` while the node has no replica.
@@ -101,10 +102,22 @@ impl PlacementClient {
                 known: Mutex::default(),
                 leading: Latest::default(),
                 local: OnceLock::new(),
+                own_addr: OnceLock::new(),
             }),
         };
         client.learn(std::iter::empty());
         client
+    }
+
+    /// Sets this node's advertised peer address. Only the first call has an effect.
+    pub fn set_own_addr(&self, addr: &str) {
+        self.shared.own_addr.get_or_init(|| addr.to_owned());
+    }
+
+    /// Returns this node's ID and advertised peer address, which the map may lack.
+    pub fn own_addr(&self) -> Option<(u32, String)> {
+        let addr = self.shared.own_addr.get()?;
+        Some((self.shared.peers.fence().member(), addr.clone()))
     }
 
     /// Returns the number of nodes that this node has fenced because a group recovery declared them lost.

@@ -7,6 +7,7 @@
 //! The router keeps no state. Each decision follows from a new survey, and each step is safe to repeat, so a second run
 //! completes an interrupted recovery.
 
+mod discovery;
 mod ownership;
 mod plan;
 mod steps;

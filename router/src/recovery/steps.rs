@@ -1,17 +1,17 @@
 //! Sends the steps of a recovery to the nodes.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use caucus_api::recovery::{
     CatalogRecovery, ForcedReplica, LostNodes, NodeStorage, RecoveryRequest, RecoveryResponse,
     RecoveryStep, ReplicaSurvey,
 };
-use caucus_ring::{ClusterMap, GroupId, NodeId};
-use futures::future::{join_all, try_join_all};
+use caucus_ring::{GroupId, NodeId};
+use futures::future::try_join_all;
 use tokio::time::{Instant, sleep};
 
+use super::discovery::discover;
 use super::plan::{RecoveryPlan, plan};
 use super::survey::ClusterSurvey;
 use super::{RecoveryError, RecoveryReport};
@@ -41,26 +41,35 @@ fn after_fence(error: RecoveryError) -> RecoveryError {
 }
 
 impl Router {
-    /// Sends a step, and repeats it after transport errors until `limit` has passed.
+    /// Sends a step to the address at which a node has responded to the survey.
     async fn send_step(
         &self,
-        map: &ClusterMap,
+        survey: &ClusterSurvey,
+        node: u32,
+        step: RecoveryStep,
+        limit: Duration,
+    ) -> Result<RecoveryResponse, RecoveryError> {
+        let silent = || RecoveryError::Interrupted(format!("node {node} does not respond"));
+        let addr = survey.address(node).ok_or_else(silent)?;
+        self.send_step_to(addr, node, step, limit).await
+    }
+
+    /// Sends a step, and repeats it after transport errors until `limit` has passed.
+    async fn send_step_to(
+        &self,
+        addr: &str,
         node: u32,
         step: RecoveryStep,
         limit: Duration,
     ) -> Result<RecoveryResponse, RecoveryError> {
         let failed = |why: &str| RecoveryError::Interrupted(format!("node {node}: {why}"));
-        let known = map
-            .node(NodeId(node))
-            .ok_or_else(|| failed("not in the map"))?;
         let request = RecoveryRequest {
             node,
             step: Some(step),
         };
         let (deadline, client) = (Instant::now() + limit, &self.shared.placement);
         loop {
-            let called =
-                client.call_recovery(&known.peer_address, &request, limit.min(ATTEMPT_TIMEOUT));
+            let called = client.call_recovery(addr, &request, limit.min(ATTEMPT_TIMEOUT));
             match called.await {
                 Ok(response) if response.error.is_empty() => return Ok(response),
                 Ok(response) => return Err(failed(&response.error)),
@@ -71,55 +80,47 @@ impl Router {
         }
     }
 
-    /// Inspects all nodes except `skipped`, including those that only another node's map lists.
-    pub(super) async fn survey(
+    /// Inspects all nodes except `skipped`, including those that only another node knows. The search continues from an
+    /// `earlier` survey, because the fence closes the links that have carried the announcements.
+    async fn survey(
         &self,
+        earlier: Option<&ClusterSurvey>,
         skipped: &BTreeSet<u32>,
         limit: Duration,
     ) -> Result<ClusterSurvey, RecoveryError> {
         let no_map = || RecoveryError::Unsettled("this node has no cluster map yet".to_owned());
-        let mut survey = ClusterSurvey {
-            map: self.map().ok_or_else(no_map)?,
-            nodes: BTreeMap::new(),
+        let map = earlier.map(|it| it.map.clone()).or_else(|| self.map());
+        let own = self.shared.placement.own_addr();
+        let mut known = earlier.map(ClusterSurvey::addresses).unwrap_or_default();
+        known.extend(own.clone());
+        let inspect = |node: u32, addr: String, epoch: u64| async move {
+            let sent = self.send_step_to(&addr, node, RecoveryStep::Inspect(epoch), limit);
+            sent.await.ok()?.survey
         };
-        let mut asked = skipped.clone();
-        loop {
-            let map = survey.map.clone();
-            let nodes = map.nodes().iter().map(|node| node.id.0);
-            let nodes: Vec<u32> = nodes.filter(|node| asked.insert(*node)).collect();
-            if nodes.is_empty() {
-                return Ok(survey);
-            }
-            let inspect = |node: &u32| {
-                self.send_step(&map, *node, RecoveryStep::Inspect(map.epoch().0), limit)
-            };
-            let responses = join_all(nodes.iter().map(inspect)).await;
-            for (node, response) in nodes.into_iter().zip(responses) {
-                let Some(mut found) = response.ok().and_then(|response| response.survey) else {
-                    continue;
-                };
-                let newer = ClusterMap::decode(&std::mem::take(&mut found.map)).ok();
-                if let Some(newer) = newer.filter(|newer| newer.epoch() > survey.map.epoch()) {
-                    survey.map = Arc::new(newer);
-                }
-                survey.nodes.insert(node, found);
-            }
+        let survey = discover(map.ok_or_else(no_map)?, known, skipped, inspect).await;
+        match own.filter(|(node, _)| survey.map.node(NodeId(*node)).is_none()) {
+            Some((node, _)) => Err(RecoveryError::Refused(format!(
+                "node {node} is no longer a member; send the command to another node"
+            ))),
+            None => Ok(survey),
         }
     }
 
     /// Inspects all nodes, to find out which of them are lost.
     pub(super) async fn first_survey(&self) -> Result<ClusterSurvey, RecoveryError> {
         // The second survey sees the survivors after the wait for the lost nodes, and not before it.
-        let lost = self
-            .survey(&BTreeSet::new(), LOST_AFTER)
-            .await?
-            .lost_nodes();
-        self.survey(&lost, LOST_AFTER).await
+        let first = self.survey(None, &BTreeSet::new(), LOST_AFTER).await?;
+        self.survey(Some(&first), &first.lost_nodes(), LOST_AFTER)
+            .await
     }
 
     /// Inspects the nodes that are not lost, all of which must respond.
-    async fn survey_survivors(&self, lost: &BTreeSet<u32>) -> Result<ClusterSurvey, RecoveryError> {
-        let survey = self.survey(lost, ATTEMPT_TIMEOUT).await?;
+    async fn survey_survivors(
+        &self,
+        earlier: &ClusterSurvey,
+        lost: &BTreeSet<u32>,
+    ) -> Result<ClusterSurvey, RecoveryError> {
+        let survey = self.survey(Some(earlier), lost, ATTEMPT_TIMEOUT).await?;
         match survey.lost_nodes().difference(lost).next() {
             Some(node) => Err(RecoveryError::Interrupted(format!(
                 "node {node} does not respond"
@@ -140,21 +141,18 @@ impl Router {
         }
         tracing::warn!(plan = ?preview, "recovering groups that have lost their quorum");
         let named = preview.groups.iter().map(|it| it.group).collect();
-        let nodes = lost.iter().copied().collect();
-        let fence = RecoveryStep::Fence(LostNodes { nodes });
-        let send = |node: &u32| self.send_step(&survey.map, *node, fence.clone(), STEP_TIMEOUT);
-        try_join_all(survey.nodes.keys().map(send)).await?;
+        self.fence_survivors(&survey, lost).await?;
         // Only the fence has made the survivors' logs final.
-        let survey = self.survey_survivors(lost).await?;
+        let survey = self.survey_survivors(&survey, lost).await?;
         let fenced = plan(&survey, &named).map_err(after_fence)?;
         self.force_data_groups(&fenced, RecoveryStep::Seal).await?;
-        let survey = self.survey_survivors(lost).await?;
+        let survey = self.survey_survivors(&survey, lost).await?;
         let sealed = plan(&survey, &named).map_err(after_fence)?;
         self.update_catalog(&sealed, lost).await?;
         // Transactions that waited for the oracle have ended by now, and the recovered data groups are still unchanged.
         let waited = self.granted(Instant::now() + STEP_TIMEOUT).await;
         waited.map_err(|error| RecoveryError::Interrupted(error.to_string()))?;
-        let mut report = sealed.report(&self.survey_survivors(lost).await?);
+        let mut report = sealed.report(&self.survey_survivors(&survey, lost).await?);
         report.lost_nodes.clone_from(lost);
         tracing::warn!(?report, "groups continue from their surviving replicas");
         self.force_data_groups(&sealed, RecoveryStep::Resume)
@@ -163,15 +161,32 @@ impl Router {
         Ok(report)
     }
 
+    /// Cuts the surveyed nodes off from all others. No node enters the new generation before all have prepared it, so an
+    /// interruption fences no survivor.
+    async fn fence_survivors(
+        &self,
+        survey: &ClusterSurvey,
+        lost: &BTreeSet<u32>,
+    ) -> Result<(), RecoveryError> {
+        let (nodes, lineage) = (lost.iter().copied().collect(), survey.next_generation());
+        let mut steps = Vec::from_iter(lineage.clone().map(RecoveryStep::PrepareGeneration));
+        steps.push(RecoveryStep::Fence(LostNodes { nodes, lineage }));
+        for step in steps {
+            let send = |node: &u32| self.send_step(survey, *node, step.clone(), STEP_TIMEOUT);
+            try_join_all(survey.nodes.keys().map(send)).await?;
+        }
+        Ok(())
+    }
+
     async fn force_data_groups(
         &self,
         plan: &RecoveryPlan<'_>,
         step: fn(ForcedReplica) -> RecoveryStep,
     ) -> Result<(), RecoveryError> {
         for survivor in plan.data_groups() {
-            let (map, node) = (&plan.survey.map, survivor.member.node);
+            let (survey, node) = (plan.survey, survivor.member.node);
             let step = step(forced(plan.survey, survivor));
-            self.send_step(map, node, step, STEP_TIMEOUT).await?;
+            self.send_step(survey, node, step, STEP_TIMEOUT).await?;
         }
         Ok(())
     }
@@ -196,7 +211,7 @@ impl Router {
         let nodes = || survey.nodes.iter();
         let newest = nodes().max_by_key(|(_, it)| it.accounts_version);
         let newest = newest.map_or(survivor.member.node, |(node, _)| *node);
-        let accounts = self.send_step(map, newest, RecoveryStep::Accounts(0), STEP_TIMEOUT);
+        let accounts = self.send_step(survey, newest, RecoveryStep::Accounts(0), STEP_TIMEOUT);
         let accounts = accounts.await?.accounts;
         let storages = nodes().map(|(node, it)| NodeStorage {
             node: *node,
@@ -219,7 +234,7 @@ impl Router {
             catalog: Some(catalog),
             ..forced(survey, survivor)
         });
-        let resumed = self.send_step(map, survivor.member.node, resume, STEP_TIMEOUT);
+        let resumed = self.send_step(survey, survivor.member.node, resume, STEP_TIMEOUT);
         resumed.await.map(drop)
     }
 
@@ -236,7 +251,7 @@ impl Router {
         for node in nodes.iter().cycle() {
             let step = RecoveryStep::Record(recovery.clone());
             done = self
-                .send_step(&survey.map, *node, step, ATTEMPT_TIMEOUT)
+                .send_step(survey, *node, step, ATTEMPT_TIMEOUT)
                 .await
                 .map(drop);
             if done.is_ok() || Instant::now() >= deadline {

@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use caucus_api::recovery::{DataSurvey, NodeSurvey, ReplicaSurvey};
-use caucus_ring::{ClusterMap, GroupId};
+use caucus_api::recovery::{DataSurvey, ForkKind, Lineage, NodeSurvey, ReplicaSurvey};
+use caucus_planted as planted;
+use caucus_ring::{ClusterMap, FormatLevel, GroupId};
 
 /// The responses of the nodes at about one point in time.
 #[derive(Debug, Clone)]
@@ -42,13 +43,46 @@ impl ClusterSurvey {
         self.leader(group).or(self.best(group))?.data.as_ref()
     }
 
-    /// Returns the nodes that have not responded, among those that the map or a current membership lists.
+    /// Returns the address at which a node has responded.
+    pub(super) fn address(&self, node: u32) -> Option<&String> {
+        self.nodes.get(&node)?.addresses.get(&node)
+    }
+
+    /// Returns the nodes that have responded, with their addresses.
+    pub(super) fn addresses(&self) -> Vec<(u32, String)> {
+        let nodes = self.nodes.keys();
+        nodes
+            .filter_map(|node| Some((*node, self.address(*node)?.clone())))
+            .collect()
+    }
+
+    /// Returns the generation that a recovery starts, if the cluster is known to have reached format level 13. It continues the
+    /// highest prepared one, which an interrupted recovery may have started on a node that is now lost.
+    pub(super) fn next_generation(&self) -> Option<Lineage> {
+        let known = self.nodes.values().filter_map(|it| it.lineage.clone());
+        let has_level = self.map.pending().supports(FormatLevel::Release0_5)
+            && !planted::is(planted::FENCE_BY_LIST);
+        let parent = known
+            .max_by_key(Lineage::rank)
+            .or_else(|| has_level.then(Lineage::default))?;
+        let states = self.map.groups().iter().filter_map(|it| self.data(it.id));
+        let revision = states.map(|it| it.resolved).min().unwrap_or(0);
+        let id = self.nodes.values().next()?.nonce;
+        Some(parent.forked(id, ForkKind::Recovery, revision))
+    }
+
+    /// Returns the nodes that have not responded, among those that the map, a current membership or an announcement names.
     pub(super) fn lost_nodes(&self) -> BTreeSet<u32> {
         let groups = self.map.groups().iter().chain([self.map.placement()]);
         let sets = groups.filter_map(|group| self.best(group.id));
         let voters = sets.flat_map(|it| &it.voters).flat_map(|set| &set.members);
         let listed = self.map.nodes().iter().map(|node| node.id.0);
         let all = listed.chain(voters.map(|voter| voter.node));
+        let all = all.chain(
+            self.nodes
+                .values()
+                .flat_map(|it| it.addresses.keys().copied()),
+        );
         all.filter(|node| !self.nodes.contains_key(node)).collect()
     }
 }

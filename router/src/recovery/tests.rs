@@ -12,6 +12,7 @@ use caucus_ring::{
     SplitMode, SplitRange, Splits, Vnode, VnodeMove, VnodeRanges, VnodeSet,
 };
 
+use super::discovery::discover;
 use super::plan::plan;
 use super::survey::ClusterSurvey;
 use super::{RecoveryError, RecoveryReport};
@@ -313,4 +314,51 @@ fn move_with_a_frozen_source_is_flipped() {
         source.frozen = BTreeMap::from([(7, vnodes.to_packed())]);
         assert_eq!(plan(&survey, &BTreeSet::new()).unwrap().flipped_moves, [7]);
     }
+}
+
+/// Node 5 has moved and is known to node 3. Node 6 has joined and is known to node 5. Node 7 is not a member.
+#[test]
+fn survey_follows_announcements_beyond_a_stale_map() {
+    let mut newer = content();
+    let joined = Node {
+        id: NodeId(6),
+        peer_address: "host6:1".to_owned(),
+        ..newer.nodes[0].clone()
+    };
+    newer.nodes.push(joined);
+    newer.epoch = Epoch(2);
+    let newer = ClusterMap::new(newer).unwrap();
+    let respond = |node: u32, addr: &str| {
+        let (next, at) = match (node, addr) {
+            (3, "own:1") => (5, "moved:1"),
+            (5, "moved:1") => (6, "host6:1"),
+            (6, "host6:1") | (7, "host7:1") => (7, "host7:1"),
+            _ => return None,
+        };
+        let map = if node == 6 {
+            newer.encode()
+        } else {
+            Vec::new()
+        };
+        Some(NodeSurvey {
+            map: map.into(),
+            addresses: [(next, at.to_owned())].into(),
+            ..NodeSurvey::default()
+        })
+    };
+    let inspect = |node, addr: String, _| std::future::ready(respond(node, &addr));
+    let (stale, own) = (survey_of(content(), &[]).map, vec![(3, "own:1".to_owned())]);
+    let survey = futures::executor::block_on(discover(stale, own, &BTreeSet::new(), inspect));
+    assert_eq!(survey.map.epoch(), Epoch(2));
+    assert_eq!(survey.lost_nodes(), BTreeSet::from([1, 2, 4, 7]));
+    assert_eq!(survey.address(5).unwrap(), "moved:1");
+}
+
+#[test]
+fn generations_start_at_level_13_and_continue_despite_a_stale_map() {
+    let (mut stale, mut current) = (survey_of(content(), &[3, 4]), content());
+    assert_eq!(stale.next_generation(), None);
+    current.pending.level = FormatLevel::Release0_5.number();
+    stale.nodes.get_mut(&4).unwrap().lineage = survey_of(current, &[4]).next_generation();
+    assert_eq!(stale.next_generation().unwrap().generation(), 2);
 }

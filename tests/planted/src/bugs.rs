@@ -81,6 +81,10 @@ bugs! {
     // ---- Group recovery (node, placement) ----
     /// A group recovery does not fence the lost nodes, so they return as a second quorum.
     NO_FENCING = "no-fencing", breaks [1, 3], seen by ["recovery"];
+    /// A group recovery starts no generation, so the lost nodes that no survivor knows return as a second cluster.
+    FENCE_BY_LIST = "fence-by-list", breaks [1, 3], seen by ["recovery"];
+    /// A group recovery finds nodes only through stale maps, and misses a running node with a newer replica.
+    SURVEY_BY_MAP = "survey-by-map", breaks [3], seen by ["recovery"];
     /// A recovered placement group continues from its survivor's ceiling, below revisions that the lost quorum granted.
     REVISIONS_REPEAT = "revisions-repeat", breaks [1], seen by ["recovery"];
 

@@ -29,6 +29,8 @@ pub(crate) struct NodeContext {
     pub(crate) settings: NodeSettings,
     pub(crate) hooks: NodeHooks,
     pub(crate) storage_id: Bytes,
+    /// A random number that distinguishes this process from one on a copy of the data directory.
+    pub(crate) process: u64,
     pub(crate) engine: Arc<dyn Engine>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) fence: Arc<StoredFence>,
@@ -62,7 +64,7 @@ impl NodeContext {
             peers.set_cluster_id(id);
         }
         let fence = StoredFence::open(engine.clone(), peers.clone(), member)?;
-        let book = AddressBook::open(&settings, engine.clone());
+        let book = AddressBook::open(&settings, engine.clone(), peers.fence().subscribe());
         let book = Arc::new(book.map_err(HostError::from)?);
         let host = Host::open(HostParts {
             engine: engine.clone(),
@@ -72,6 +74,7 @@ impl NodeContext {
             marks: parts.marks,
         })?;
         let client = PlacementClient::new(peers.clone(), settings.seeds.clone());
+        client.set_own_addr(&settings.peer_addr);
         book.teach(&client);
         let own = Arc::<OwnPlacement>::default();
         let id = parts.storage_id.clone();
@@ -80,6 +83,7 @@ impl NodeContext {
             last_known: LastKnown::open(engine.clone()),
             registration: Registration::new(&settings, id, client.clone(), peers.clone()),
             settings,
+            process: random_number(&parts.hooks).map_err(Error::System)?,
             hooks: parts.hooks,
             storage_id: parts.storage_id,
             engine,
@@ -110,6 +114,12 @@ impl NodeContext {
         self.tasks
             .spawn(end.clone().run_until_cancelled_owned(task));
     }
+}
+
+pub(crate) fn random_number(hooks: &NodeHooks) -> Result<u64, String> {
+    let mut bytes = [0; 8];
+    (hooks.random)(&mut bytes)?;
+    Ok(u64::from_le_bytes(bytes))
 }
 
 /// Returns a monotonic clock that starts at zero.

@@ -6,7 +6,7 @@
 //! overrides the map while the link that carried it is open, because the map cannot change before the placement group has a
 //! quorum again.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, RwLockReadGuard, Weak};
 
 use caucus_client::PlacementClient;
@@ -22,6 +22,8 @@ use crate::NodeSettings;
 
 /// The `record` of [`keys::node`] that stores [`KnownNodes`]. This value is persisted and must never change.
 const KNOWN_NODES: u8 = 2;
+/// The maximum number of announcements from nodes that no map has listed.
+const UNLISTED_MAX: usize = 1024;
 
 #[derive(Clone, PartialEq, Message)]
 struct KnownNodes {
@@ -102,9 +104,12 @@ impl AddressTable {
 /// Peer addresses by node.
 pub(crate) struct AddressBook {
     addresses: AddressTable,
+    /// The members that have joined after the last map. A group recovery must find them.
+    unlisted: RwLock<BTreeMap<u32, Announcement>>,
     /// This node's ID and configured address, if the ID is known.
     own: Option<(u32, String)>,
     engine: Arc<dyn Engine>,
+    lost: watch::Receiver<BTreeSet<u32>>,
     /// A copy of the record in the engine. Its lock is taken before that of `addresses`.
     known: caucus_sync::Mutex<KnownNodes>,
 }
@@ -114,6 +119,7 @@ impl AddressBook {
     pub(crate) fn open(
         settings: &NodeSettings,
         engine: Arc<dyn Engine>,
+        lost: watch::Receiver<BTreeSet<u32>>,
     ) -> Result<AddressBook, Error> {
         let known = match engine.get(Space::State, &keys::node(KNOWN_NODES))? {
             Some(stored) => KnownNodes::decode(stored).map_err(|error| Error::Corruption {
@@ -131,20 +137,34 @@ impl AddressBook {
         addresses.update(first.chain(later));
         Ok(AddressBook {
             addresses,
+            unlisted: RwLock::default(),
             own: settings
                 .node
                 .map(|node| (node.get(), settings.peer_addr.clone())),
             engine,
+            lost,
             known: caucus_sync::Mutex::new(known),
         })
     }
 
-    /// Passes the current addresses of the placement members of the last map to the client.
+    /// Passes the current addresses of the placement members of the last map to the client. The group may have moved
+    /// since, so the announced addresses follow. If a recovery has fenced a member, all other nodes count as members.
     pub(crate) fn teach(&self, client: &PlacementClient) {
         // The lock is held to the end, so that an older list cannot replace a newer one.
         let known = self.known.lock().expect("the mutex is not poisoned");
-        let members = known.nodes.iter().filter(|node| node.has_placement);
-        let addresses: Vec<String> = members.filter_map(|it| self.current(it.node)).collect();
+        let lost = self.lost.borrow().clone();
+        let has_lost_member = known
+            .nodes
+            .iter()
+            .any(|it| it.has_placement && lost.contains(&it.node));
+        let members = known
+            .nodes
+            .iter()
+            .filter(|it| (it.has_placement || has_lost_member) && !lost.contains(&it.node));
+        let mut addresses: Vec<String> = members.filter_map(|it| self.current(it.node)).collect();
+        let mut announced = self.announced();
+        announced.retain(|_, addr| !addresses.contains(addr));
+        addresses.extend(announced.into_values());
         client.learn(addresses.iter().map(String::as_str));
     }
 
@@ -164,19 +184,33 @@ impl AddressBook {
     }
 
     /// Returns the announced addresses that the map does not have yet.
-    pub(crate) fn announced(&self) -> Vec<String> {
+    pub(crate) fn announced(&self) -> BTreeMap<u32, String> {
+        let unlisted = self.unlisted.read().expect("the lock is not poisoned");
         let entries = self.addresses.read();
-        let current = entries
-            .values()
-            .filter_map(AddressEntry::current_announcement);
-        current.cloned().collect()
+        let joined = unlisted
+            .iter()
+            .filter(|(node, it)| it.is_current() && !entries.contains_key(*node));
+        let joined = joined.map(|(node, it)| (*node, it.peer_addr.clone()));
+        let moved = entries
+            .iter()
+            .filter_map(|(node, it)| Some((*node, it.current_announcement()?.clone())));
+        joined.chain(moved).collect()
     }
 
-    /// Records the address that a known node has announced on `link`; returns whether its address has changed.
+    /// Records the address that a member has announced on `link`; returns whether that address is new.
     pub(crate) fn announce(&self, node: u32, peer_addr: String, link: &Arc<Link>) -> bool {
         let link = Arc::downgrade(link);
-        let Some(before) = self.addresses.announce(node, peer_addr.clone(), link) else {
-            return false;
+        let Some(before) = self
+            .addresses
+            .announce(node, peer_addr.clone(), link.clone())
+        else {
+            let mut unlisted = self.unlisted.write().expect("the lock is not poisoned");
+            unlisted.retain(|_, it| it.is_current());
+            let has_room = node != 0 && unlisted.len() < UNLISTED_MAX;
+            return has_room
+                && unlisted
+                    .insert(node, Announcement { peer_addr, link })
+                    .is_none();
         };
         let has_changed = before != peer_addr;
         if has_changed {

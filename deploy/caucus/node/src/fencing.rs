@@ -1,34 +1,39 @@
-//! Stores the nodes that a group recovery has declared lost, and detects that this node is one of them.
+//! Stores the node's generation and the lost nodes, and detects that a group recovery has fenced this node.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
-use caucus_api::recovery::LostNodes;
+use caucus_api::recovery::{Lineage, LostNodes};
+use caucus_client::PlacementClient;
 use caucus_engine::{Engine, Space, WriteBatch, keys};
 use caucus_metrics::BackgroundTask;
-use caucus_peer::Peers;
+use caucus_peer::{FenceRecord, Peers};
 use caucus_sync::watch;
 use prost::Message;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 use crate::Error;
+use crate::directory::AddressBook;
 
-/// The `record` of [`keys::node`] that stores [`LostNodes`]. This value is persisted and must never change.
+/// The `record` of [`keys::node`] that stores the [`FenceRecord`]. This value is persisted and must never change.
 const LOST_NODES: u8 = 50;
+/// The time that a fenced node spends on notifying the other nodes of its side.
+const SPREAD_TIMEOUT: Duration = Duration::from_millis(500);
+const SUPERSEDED: &str = "another recovery has started";
 
 /// The durable side of the node's [`caucus_peer::Fence`].
 pub(crate) struct StoredFence {
     engine: Arc<dyn Engine>,
     peers: Arc<Peers>,
-    /// The lost nodes whose record is synced.
-    durable: watch::Sender<BTreeSet<u32>>,
+    /// The record that is synced.
+    durable: watch::Sender<FenceRecord>,
     /// Cancelled once this node is fenced, and has tried to record that.
     fenced: CancellationToken,
 }
 
 impl StoredFence {
-    /// Loads the lost nodes into the fence of `peers`. `member` is the node's ID, if it has registered before.
+    /// Loads the record into the fence of `peers`. `member` is the node's ID, if it has registered before.
     pub(crate) fn open(
         engine: Arc<dyn Engine>,
         peers: Arc<Peers>,
@@ -37,14 +42,14 @@ impl StoredFence {
         let unreadable = |why: String| Error::System(format!("cannot read the lost nodes: {why}"));
         let stored = engine.get(Space::State, &keys::node(LOST_NODES));
         let stored = stored.map_err(|error| unreadable(error.to_string()))?;
-        let lost = LostNodes::decode(stored.unwrap_or_default());
-        let lost = lost.map_err(|error| unreadable(error.to_string()))?;
+        let record = FenceRecord::decode(stored.unwrap_or_default());
+        let record = record.map_err(|error| unreadable(error.to_string()))?;
         peers.fence().set_member(member.unwrap_or(0));
-        peers.fence().add(lost.nodes.iter().copied());
+        peers.fence().load(record.clone());
         let this = StoredFence {
             engine,
             peers,
-            durable: watch::Sender::new(lost.nodes.into_iter().collect()),
+            durable: watch::Sender::new(record),
             fenced: CancellationToken::new(),
         };
         match this.peers.fence().is_fenced() {
@@ -53,10 +58,29 @@ impl StoredFence {
         }
     }
 
+    /// Prepares a generation, and completes once that is durable.
+    pub(crate) async fn prepare(&self, lineage: &Lineage) -> Result<(), &'static str> {
+        if !self.peers.fence().prepare(lineage) {
+            return Err(SUPERSEDED);
+        }
+        self.synced().await;
+        Ok(())
+    }
+
     /// Fences nodes, and completes once that is durable.
-    pub(crate) async fn add(&self, nodes: &[u32]) {
-        self.peers.fence().add(nodes.iter().copied());
-        let is_stored = |durable: &BTreeSet<u32>| nodes.iter().all(|node| durable.contains(node));
+    pub(crate) async fn add(&self, lost: LostNodes) -> Result<(), &'static str> {
+        match &lost.lineage {
+            Some(lineage) if self.peers.fence().enter(lineage, &lost.nodes) => {}
+            Some(_) => return Err(SUPERSEDED),
+            None => self.peers.fence().add(lost.nodes),
+        }
+        self.synced().await;
+        Ok(())
+    }
+
+    /// Completes once the current record is durable.
+    pub(crate) async fn synced(&self) {
+        let is_stored = |durable: &FenceRecord| *durable == self.peers.fence().record();
         // The wait cannot fail, because `self` holds the sender.
         _ = self.durable.subscribe().wait_for(is_stored).await;
     }
@@ -75,16 +99,20 @@ impl StoredFence {
     }
 
     /// Stores each change of the fence. Runs until the future is dropped.
-    pub(crate) async fn run(self: Arc<Self>) {
-        let mut changes = self.peers.fence().subscribe();
+    pub(crate) async fn run(self: Arc<Self>, book: Arc<AddressBook>, client: PlacementClient) {
+        let mut changes = self.peers.fence().records();
         loop {
-            let lost = changes.borrow_and_update().clone();
-            let is_stored = lost == *self.durable.borrow();
+            let record = changes.borrow_and_update().clone();
+            book.teach(&client);
+            let is_fenced = record.lost.contains(&self.peers.fence().member());
+            let is_stored = record == *self.durable.borrow();
             let stored = match is_stored {
                 true => Ok(()),
-                false => self.store(lost).await,
+                false => self.store(record).await,
             };
-            if self.peers.fence().is_fenced() {
+            if is_fenced && !self.fenced.is_cancelled() {
+                let addrs = Vec::from_iter(book.known_nodes().into_iter().map(|(_, addr)| addr));
+                self.peers.spread_fence(&addrs, SPREAD_TIMEOUT).await;
                 self.fenced.cancel();
             }
             match stored {
@@ -92,17 +120,15 @@ impl StoredFence {
                 Ok(()) => _ = changes.changed().await,
                 Err(error) => {
                     BackgroundTask::NodeState.failed(format_args!("lost nodes: {error}"));
-                    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+                    tokio::time::sleep(Duration::from_secs(1)).await;
                 }
             }
         }
     }
 
-    async fn store(&self, lost: BTreeSet<u32>) -> Result<(), caucus_engine::Error> {
-        let nodes = lost.iter().copied().collect();
+    async fn store(&self, record: FenceRecord) -> Result<(), caucus_engine::Error> {
         let mut batch = WriteBatch::new();
-        let record = LostNodes { nodes }.encode_to_vec();
-        batch.put(Space::State, keys::node(LOST_NODES), record);
+        batch.put(Space::State, keys::node(LOST_NODES), record.encode_to_vec());
         self.engine.write(batch.essential())?;
         let (sender, synced) = oneshot::channel();
         self.engine.sync(Box::new(move |result| {
@@ -110,8 +136,11 @@ impl StoredFence {
             let _ = sender.send(result);
         }));
         synced.await.unwrap_or(Err(caucus_engine::Error::Closed))?;
-        tracing::warn!(nodes = ?lost, "fenced the nodes that a group recovery declared lost");
-        self.durable.send_replace(lost);
+        let before = self.durable.send_replace(record.clone());
+        if before.lost != record.lost || before.lineage != record.lineage {
+            let generation = record.lineage.as_ref().map_or(0, Lineage::generation);
+            tracing::warn!(nodes = ?record.lost, generation, "fenced the nodes that a group recovery declared lost");
+        }
         Ok(())
     }
 }

@@ -6,19 +6,25 @@
 //! nodes.
 //!
 //! The handshake of a link rejects nodes of other clusters. A new address is accepted only if the node no longer runs at
-//! its previous one, so a copy of a data directory cannot displace the running original.
+//! its previous one, so a copy of a data directory cannot displace the running original. A copy that keeps the address finds
+//! another process there, and stops.
+//!
+//! From format level 13, a registered node also greets each other node until that node's map lists it. A node that was down
+//! during a join therefore knows the new member when a group recovery surveys it.
 //!
 //! A greeting travels as a placement request that consists of field 71. Earlier releases reject it as an unknown request.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_peer::{Link, Service};
+use caucus_peer::{Lane, Link, Service};
+use caucus_ring::FormatLevel;
 use futures::StreamExt as _;
 use prost::Message;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::Error;
 use crate::context::NodeContext;
@@ -29,6 +35,10 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of greetings in flight.
 const GREETINGS_MAX: usize = 16;
+/// The number of nodes that a registered node greets per round, so that its traffic does not grow with the cluster.
+const INTRODUCTIONS_MAX: usize = 3;
+/// The interval at which a running node checks which process responds at its address.
+const COPY_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The request and its response.
 #[derive(Clone, PartialEq, Message)]
@@ -47,6 +57,9 @@ pub(crate) struct Greeting {
     /// In a response: the responder's accounts, if they are newer.
     #[prost(bytes = "bytes", tag = "5")]
     accounts: Bytes,
+    /// In the response to an anonymous request: the responder's random token. Only the responder itself relies on it.
+    #[prost(fixed64, optional, tag = "6")]
+    process: Option<u64>,
 }
 
 impl Greeting {
@@ -67,21 +80,61 @@ pub(crate) struct Greeter {
     /// This node's ID; 0 if the cluster has not assigned it before this start.
     node: u32,
     context: Arc<NodeContext>,
+    /// Cancelled when another process responds as this node.
+    duplicated: CancellationToken,
 }
 
 impl Greeter {
     pub(crate) fn new(context: Arc<NodeContext>) -> Arc<Greeter> {
         let node = context.settings.node.map_or(0, |node| node.get());
-        Arc::new(Greeter { node, context })
+        Arc::new(Greeter {
+            node,
+            context,
+            duplicated: CancellationToken::new(),
+        })
     }
 
-    /// Fails if this node has a new address and still runs at its previous one. Call this before any replica starts.
+    /// Fails if this node already runs at its current or its previous address. Call this before any replica starts.
     pub(crate) async fn check_not_a_copy(&self) -> Result<(), Error> {
+        if self.is_duplicated().await {
+            return Err(self.copy_refusal());
+        }
         let Some(previous) = self.previous_addr() else {
             return Ok(());
         };
         let checked = self.check_left(self.node, &previous, &self.context.settings.peer_addr);
         checked.await.map_err(Error::Refused)
+    }
+
+    /// Whether another process responds as this node at its address. The predecessor of a restarted node cannot, because it
+    /// has released the data directory.
+    async fn is_duplicated(&self) -> bool {
+        let (context, member) = (&self.context, self.context.peers.fence().member());
+        // The request would count as evidence that other nodes can connect again.
+        if member == 0 || context.peers.unreachable_since().is_some() {
+            return false;
+        }
+        let found = self.call_on_new_link(&context.settings.peer_addr, Greeting::default());
+        found
+            .await
+            .is_some_and(|(it, _)| it.node == member && it.process != Some(context.process))
+    }
+
+    fn copy_refusal(&self) -> Error {
+        Error::Refused(format!(
+            "this node is already running at {}, so one of the two processes uses a copy of its data directory; do not start \
+             a copy, and add a node with an empty data directory instead",
+            self.context.settings.peer_addr
+        ))
+    }
+
+    /// Completes with the reason to stop once another process responds as this node.
+    pub(crate) fn duplicated(&self) -> impl Future<Output = Error> + Send + use<> {
+        let (duplicated, refusal) = (self.duplicated.clone(), self.copy_refusal());
+        async move {
+            duplicated.cancelled().await;
+            refusal
+        }
     }
 
     /// Returns this node's address in its last map, if that differs from the configured one.
@@ -91,8 +144,77 @@ impl Greeter {
         Some(addr).filter(|addr| *addr != self.context.settings.peer_addr)
     }
 
-    /// Greets other nodes until this node has registered.
+    /// Announces this node, and looks for a copy of it. Runs until the future is dropped.
     pub(crate) async fn run(&self) {
+        let announcing = async {
+            self.greet_until_registered().await;
+            self.context.registration.registered().await;
+            self.introduce().await;
+        };
+        let checking = async {
+            sleep(COPY_CHECK_INTERVAL).await;
+            while !self.is_duplicated().await {
+                sleep(COPY_CHECK_INTERVAL).await;
+            }
+            self.duplicated.cancel();
+        };
+        futures::future::join(announcing, checking).await;
+    }
+
+    /// Greets the other nodes in turn, until the map of each has this node's address. Later members start with such a map.
+    async fn introduce(&self) {
+        let has_level = || {
+            let map = self
+                .context
+                .roles
+                .0
+                .load_full()
+                .and_then(|it| it.router.map());
+            map.is_some_and(|map| map.pending().supports(FormatLevel::Release0_5))
+        };
+        while !has_level() || self.context.book.known_nodes().is_empty() {
+            sleep(ROUND_INTERVAL).await;
+        }
+        let known = || BTreeMap::from_iter(self.context.book.known_nodes());
+        let own = self.context.registration.node();
+        // An announcement lasts as long as its link, so each entry keeps the last link open.
+        let mut pending: VecDeque<(u32, Option<DropGuard>)> = known()
+            .into_keys()
+            .filter(|node| *node != own)
+            .map(|node| (node, None))
+            .collect();
+        while !pending.is_empty() {
+            let round = Vec::from_iter(pending.drain(..pending.len().min(INTRODUCTIONS_MAX)));
+            let greetings = round
+                .into_iter()
+                .map(|(node, link)| self.introduce_to(node, link));
+            let unconfirmed = futures::future::join_all(greetings).await;
+            pending.extend(unconfirmed.into_iter().flatten());
+            sleep(ROUND_INTERVAL).await;
+            let members = known();
+            pending.retain(|(node, _)| members.contains_key(node));
+        }
+    }
+
+    /// Greets a node. Returns it with the link to keep, unless its map has this node's address.
+    async fn introduce_to(
+        &self,
+        node: u32,
+        link: Option<DropGuard>,
+    ) -> Option<(u32, Option<DropGuard>)> {
+        let addr = self.context.book.current(node)?;
+        match self.call_on_new_link(&addr, self.own_greeting()).await {
+            Some((response, link)) if response.node == node => {
+                let is_unlisted = response
+                    .announced
+                    .contains(&self.context.settings.peer_addr);
+                is_unlisted.then_some((node, Some(link)))
+            }
+            Some(_) | None => Some((node, link)),
+        }
+    }
+
+    async fn greet_until_registered(&self) {
         // A node without a cluster ID has not been a member.
         if self.node == 0 || self.context.peers.cluster_id().is_empty() {
             return;
@@ -137,16 +259,28 @@ impl Greeter {
     async fn call(&self, addr: &str, request: Greeting) -> Option<(Greeting, Arc<Link>)> {
         let exchange = async {
             let lane = self.context.peers.peer(addr).lane().await.ok()?;
-            let response = lane.request(Service::Placement, encode(request)).ok()?;
-            let response = GreetingEnvelope::decode(response.await.ok()?).ok()?;
-            Some((response.greeting?, lane.link().clone()))
+            Some((send(&lane, request).await?, lane.link().clone()))
+        };
+        timeout(TIMEOUT, exchange).await.ok().flatten()
+    }
+
+    /// Avoids the shared link, which may predate the registration or lead to an earlier holder of the address.
+    async fn call_on_new_link(
+        &self,
+        addr: &str,
+        request: Greeting,
+    ) -> Option<(Greeting, DropGuard)> {
+        let exchange = async {
+            let lane = self.context.peers.peer(addr).own_lane().await.ok()?;
+            let link = lane.link().close_on_drop();
+            Some((send(&lane, request).await?, link))
         };
         timeout(TIMEOUT, exchange).await.ok().flatten()
     }
 
     fn own_greeting(&self) -> Greeting {
         Greeting {
-            node: self.node,
+            node: self.context.registration.node(),
             peer_addr: self.context.settings.peer_addr.clone(),
             ..Greeting::default()
         }
@@ -156,9 +290,14 @@ impl Greeter {
     pub(crate) fn respond(&self, request: &Greeting) -> Bytes {
         let version = request.accounts_version;
         let accounts = version.map(|version| self.context.last_known.accounts_after(version));
+        let mut announced = self.context.book.announced();
+        let claim = (request.node, request.peer_addr.clone());
+        if request.node != 0 && !self.context.book.known_nodes().contains(&claim) {
+            announced.insert(claim.0, claim.1);
+        }
         encode(Greeting {
-            node: self.context.registration.node(),
-            announced: self.context.book.announced(),
+            announced: announced.into_values().collect(),
+            process: request.is_anonymous().then_some(self.context.process),
             accounts: accounts.unwrap_or_default(),
             ..self.own_greeting()
         })
@@ -204,6 +343,13 @@ impl Greeter {
             Some(_) | None => Ok(()),
         }
     }
+}
+
+async fn send(lane: &Lane, request: Greeting) -> Option<Greeting> {
+    let response = lane.request(Service::Placement, encode(request)).ok()?;
+    GreetingEnvelope::decode(response.await.ok()?)
+        .ok()?
+        .greeting
 }
 
 fn encode(greeting: Greeting) -> Bytes {

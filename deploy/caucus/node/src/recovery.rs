@@ -15,7 +15,7 @@ use caucus_shard::Shard;
 use prost::Message;
 use tokio::sync::Semaphore;
 
-use crate::context::NodeContext;
+use crate::context::{NodeContext, random_number};
 
 /// The maximum number of steps in progress. A recovery sends one at a time.
 const STEPS_MAX: usize = 16;
@@ -65,9 +65,15 @@ impl RecoveryService {
         }
         let mut response = RecoveryResponse::default();
         match request.step.ok_or("unknown recovery step")? {
-            RecoveryStep::Inspect(epoch) => response.survey = Some(self.survey(node, epoch)),
+            RecoveryStep::Inspect(epoch) => {
+                let nonce = random_number(&self.context.hooks)?;
+                response.survey = Some(self.survey(node, epoch, nonce));
+            }
+            RecoveryStep::PrepareGeneration(lineage) => {
+                self.context.fence.prepare(&lineage).await?
+            }
             RecoveryStep::Fence(_) if planted::is(planted::NO_FENCING) => {}
-            RecoveryStep::Fence(lost) => self.context.fence.add(&lost.nodes).await,
+            RecoveryStep::Fence(lost) => self.context.fence.add(lost).await?,
             RecoveryStep::Seal(forced) => {
                 let _forcing = self.forcing.lock().await;
                 let group = self.replica(&forced)?;
@@ -117,7 +123,7 @@ impl RecoveryService {
         Ok(())
     }
 
-    fn survey(&self, node: u32, known_epoch: u64) -> NodeSurvey {
+    fn survey(&self, node: u32, known_epoch: u64, nonce: u64) -> NodeSurvey {
         let serving = self.context.roles.0.load_full();
         let view = self
             .context
@@ -129,6 +135,7 @@ impl RecoveryService {
         let is_starting = followed
             .as_ref()
             .is_none_or(|map| self.lacks_replicas(node, map));
+        let followed = followed.or_else(|| self.context.last_known.map());
         let maps = [followed, view.as_ref().and_then(|view| view.map())];
         let map = maps.into_iter().flatten().max_by_key(|map| map.epoch());
         let map = map.filter(|map| map.epoch().0 > known_epoch);
@@ -145,6 +152,9 @@ impl RecoveryService {
             highest_revision: highest.unwrap_or_default().0,
             accounts_version: accounts.map_or(0, |known| known.accounts().version()),
             is_starting,
+            addresses: self.context.book.announced(),
+            lineage: self.context.peers.fence().record().newest().cloned(),
+            nonce,
             replicas: running.map(describe).collect(),
         }
     }

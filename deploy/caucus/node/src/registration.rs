@@ -102,12 +102,19 @@ impl Registration {
             node,
             ..self.request.clone()
         });
+        let lineage = self.peers.fence().record().lineage;
         match self.client.call(request, Instant::now() + limit).await {
             Ok(PlacementResponseBody::Registered(Registered { node: 0, .. })) => {
                 Err(Error::Refused("no node ID was assigned".to_owned()))
             }
             Ok(PlacementResponseBody::Registered(registered)) => {
-                self.peers.fence().set_member(registered.node);
+                if !self
+                    .peers
+                    .fence()
+                    .register(registered.node, lineage.as_ref())
+                {
+                    return Ok(None);
+                }
                 self.peers.set_cluster_id(registered.cluster_id.clone());
                 self.accepted.send_replace(Some(registered.node));
                 Ok(Some((NodeId(registered.node), registered.cluster_id)))

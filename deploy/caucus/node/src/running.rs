@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use self::provisional::Provisional;
 use crate::consistency::Checker;
-use crate::context::{NodeContext, monotonic};
+use crate::context::{NodeContext, monotonic, random_number};
 use crate::dispatch::Dispatch;
 use crate::placement_replica::{self, PlacementLifecycle};
 use crate::reports::Reporter;
@@ -70,7 +70,12 @@ impl RunningNode {
         let (dispatch, shutdown) = (self.dispatch.clone(), context.shutdown.clone());
         let server = caucus_peer::serve(listener, options, dispatch, shutdown);
         context.tasks.spawn(server);
-        context.spawn(context.fence.clone().run());
+        context.spawn(
+            context
+                .fence
+                .clone()
+                .run(context.book.clone(), context.client.clone()),
+        );
         context.spawn(context.peers.clone().monitor());
     }
 
@@ -81,10 +86,16 @@ impl RunningNode {
     ///
     /// [`Error::Refused`], for example if the node ID is registered with a different storage ID.
     pub async fn register(&self) -> Result<(NodeId, Bytes), Error> {
+        let registering = async {
+            let registered = self.context.registration.register().await;
+            // A member that restarted without its generation would be fenced.
+            self.context.fence.synced().await;
+            registered
+        };
         tokio::select! {
             biased;
             refusal = self.fenced() => Err(refusal),
-            registered = self.context.registration.register() => registered,
+            registered = registering => registered,
         }
     }
 
@@ -93,10 +104,11 @@ impl RunningNode {
         self.context.peers.fence().subscribe()
     }
 
-    /// Completes once a group recovery has declared this node lost, or an operator has removed it and load balancers have had
-    /// time to notice. The caller must then stop the node.
+    /// Completes once a group recovery has declared this node lost, another process runs as this node, or an operator has removed
+    /// it and load balancers have had time to notice. The caller must then stop the node.
     pub fn fenced(&self) -> impl Future<Output = Error> + Send + use<> {
         let (fence, removed) = (self.context.fence.clone(), self.context.removed.clone());
+        let duplicated = self.dispatch.greeter.duplicated();
         async move {
             let reason = "it was removed from the cluster, and can return only under a new ID";
             let noticed = async {
@@ -107,6 +119,7 @@ impl RunningNode {
             tokio::select! {
                 biased;
                 refusal = fence.fenced() => refusal,
+                refusal = duplicated => refusal,
                 () = noticed => Error::Refused(reason.to_owned()),
             }
         }
@@ -240,13 +253,12 @@ impl RunningNode {
         maps: Maps,
         shard: Option<Shard>,
     ) -> Result<Router, Error> {
-        let mut session = [0; 8];
-        (self.context.hooks.random)(&mut session).map_err(Error::System)?;
+        let session = random_number(&self.context.hooks).map_err(Error::System)?;
         let local = shard.map(|shard| (node, Arc::new(shard) as Arc<dyn Groups>));
         let links = NodeLinks::new(
             self.context.peers.clone(),
             LinksOptions::default(),
-            u64::from_le_bytes(session),
+            session,
             local,
         );
         let options = self.context.settings.router.clone();

@@ -2,6 +2,7 @@
 //! they concern have no leader. All of them require format level 8. Tags must never change.
 
 use bytes::Bytes;
+pub use caucus_lineage::{ForkKind, Lineage};
 use prost::{Message, Oneof};
 
 /// One step of a recovery, for one node. Every step is safe to repeat.
@@ -11,7 +12,7 @@ pub struct RecoveryRequest {
     #[prost(uint32, tag = "1")]
     pub node: u32,
     /// The step.
-    #[prost(oneof = "RecoveryStep", tags = "2, 3, 4, 5, 6, 7")]
+    #[prost(oneof = "RecoveryStep", tags = "2, 3, 4, 5, 6, 7, 20")]
     pub step: Option<RecoveryStep>,
 }
 
@@ -21,6 +22,9 @@ pub enum RecoveryStep {
     /// Requests a [`NodeSurvey`], with the cluster map if that is newer than this epoch.
     #[prost(uint64, tag = "2")]
     Inspect(u64),
+    /// Durably records that the node survives into a new generation. Requires format level 13.
+    #[prost(message, tag = "20")]
+    PrepareGeneration(Lineage),
     /// Durably fences the lost nodes.
     #[prost(message, tag = "3")]
     Fence(LostNodes),
@@ -44,6 +48,9 @@ pub struct LostNodes {
     /// The node IDs.
     #[prost(uint32, repeated, tag = "1")]
     pub nodes: Vec<u32>,
+    /// From format level 13: the prepared generation that the node enters, which also fences unknown nodes.
+    #[prost(message, optional, tag = "2")]
+    pub lineage: Option<Lineage>,
 }
 
 /// The replica from which a group continues.
@@ -175,6 +182,16 @@ pub struct NodeSurvey {
     /// The running replicas.
     #[prost(message, repeated, tag = "6")]
     pub replicas: Vec<ReplicaSurvey>,
+    /// The peer addresses that connected members have announced and the node's map lacks. The router adds the address at
+    /// which the node itself has responded.
+    #[prost(btree_map = "uint32, string", tag = "20")]
+    pub addresses: std::collections::BTreeMap<u32, String>,
+    /// The highest generation that the node has prepared or entered.
+    #[prost(message, optional, tag = "21")]
+    pub lineage: Option<Lineage>,
+    /// A new random number, from which the router takes the ID of a generation.
+    #[prost(fixed64, tag = "22")]
+    pub nonce: u64,
 }
 
 /// The state of a running replica.

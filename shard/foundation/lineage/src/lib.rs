@@ -84,6 +84,13 @@ impl Lineage {
         u64::from(self.forgotten) + self.forks.len() as u64
     }
 
+    /// Returns the key of a total order: the generation, then the last fork's revision and ID. A descendant ranks above its
+    /// ancestors.
+    pub fn rank(&self) -> (u64, u64, u64) {
+        let last = self.forks.last().copied().unwrap_or_default();
+        (self.generation(), last.revision, last.id)
+    }
+
     /// Returns the retained forks, oldest first.
     pub fn forks(&self) -> &[Fork] {
         &self.forks

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
+use tokio::io::AsyncWriteExt as _;
 use tokio::time::timeout;
 
 use crate::frame::{read_head, read_rest, write_frame};
@@ -100,6 +101,15 @@ impl PeerDialer {
             Ok(Some(())) => Probed::Reached,
             Ok(None) | Err(_) => probed,
         }
+    }
+
+    /// Sends only a hello to `target`, and waits until it has been read.
+    pub(crate) async fn send_hello(&self, target: &str, hello: &Hello) -> io::Result<()> {
+        let mut socket = self.dial(None, target).await?;
+        let frame = Frame::new(Service::Hello, 0, hello.encode_to_vec().into());
+        write_frame(&mut socket, frame).await?;
+        socket.shutdown().await?;
+        read_head(&mut socket).await.map(drop)
     }
 
     async fn request(

@@ -1,29 +1,86 @@
-//! Fencing of the nodes that a group recovery has declared lost (protocols.md §13).
+//! Fencing of the nodes that a group recovery has left behind (protocols.md §13).
 //!
-//! Every hello carries the sender's list of lost nodes, so the list spreads with each new link. A node accepts no link
-//! from a node on its list. A node that finds itself on a list closes all links and opens no new ones.
+//! Every hello carries the sender's generation, and links exist only within one generation. A member that meets a higher
+//! generation enters it if the recovery has prepared it on that member, and is fenced otherwise. A fenced node closes all links
+//! and opens no new ones.
+//!
+//! A hello also lists the known lost nodes. Below format level 13, recoveries start no generation, and that list is the fence.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
+use caucus_lineage::{Kinship, Lineage};
 use caucus_sync::atomic::{AtomicU32, Ordering};
 use caucus_sync::{Mutex, watch};
 
 use crate::{Hello, Link};
 
-/// The lost nodes that this process knows of. The set only grows.
+/// The number of prepared generations that a node retains.
+const PREPARED_MAX: usize = 16;
+
+/// The state of a fence. It is persisted, so tags must never change.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct FenceRecord {
+    /// The lost nodes, in ascending order. The list only grows, and includes this node once it is fenced.
+    #[prost(uint32, repeated, tag = "1")]
+    pub lost: Vec<u32>,
+    /// The generation that this node has entered; absent for generation 0.
+    #[prost(message, optional, tag = "2")]
+    pub lineage: Option<Lineage>,
+    /// The higher generations that count this node as a survivor, by ascending rank.
+    #[prost(message, repeated, tag = "3")]
+    prepared: Vec<Lineage>,
+}
+
+impl FenceRecord {
+    /// Returns the highest generation that this node has prepared or entered.
+    pub fn newest(&self) -> Option<&Lineage> {
+        self.prepared.last().or(self.lineage.as_ref())
+    }
+
+    fn add(&mut self, nodes: impl IntoIterator<Item = u32>) {
+        self.lost
+            .extend(nodes.into_iter().filter(|node| *node != 0));
+        self.lost.sort_unstable();
+        self.lost.dedup();
+    }
+
+    fn enter(&mut self, lineage: &Lineage, lost: &[u32]) {
+        self.prepared.retain(|it| it.rank() > lineage.rank());
+        self.lineage = Some(lineage.clone());
+        self.add(lost.iter().copied());
+    }
+}
+
+/// Decides with which nodes this process may communicate.
 #[derive(Debug, Default)]
 pub struct Fence {
+    record: watch::Sender<FenceRecord>,
+    /// A copy of the record's list, which changes under the record's lock.
     lost: watch::Sender<BTreeSet<u32>>,
     /// The ID under which this node has registered, or 0.
     member: AtomicU32,
+    /// The hello of the generation that has fenced this node.
+    pub(crate) superseded_by: OnceLock<Hello>,
     links: Mutex<Vec<Weak<Link>>>,
 }
 
 impl Fence {
-    /// Sets the ID under which this node has registered.
+    /// Sets the ID under which this node has registered in an earlier run.
     pub fn set_member(&self, node: u32) {
         self.member.store(node, Ordering::Relaxed);
+    }
+
+    /// Accepts the ID from a registration that began in `lineage`. Returns `false` if a new node has entered another
+    /// generation since, because the ID may then come from the lost side.
+    pub fn register(&self, node: u32, lineage: Option<&Lineage>) -> bool {
+        self.update(|record| {
+            let is_valid = self.member() != 0 || record.lineage.as_ref() == lineage;
+            if is_valid {
+                self.set_member(node);
+            }
+            is_valid
+        })
     }
 
     /// Returns the ID under which this node has registered, or 0.
@@ -31,19 +88,69 @@ impl Fence {
         self.member.load(Ordering::Relaxed)
     }
 
-    /// Adds lost nodes. A new one closes all links, because a link does not always know which node is at its other end.
+    /// Sets the stored state. Call this before the first link opens.
+    pub fn load(&self, stored: FenceRecord) {
+        self.update(|record| *record = stored);
+    }
+
+    /// Adds lost nodes.
     pub fn add(&self, nodes: impl IntoIterator<Item = u32>) {
-        let has_grown = self.lost.send_if_modified(|lost| {
-            let before = lost.len();
-            lost.extend(nodes.into_iter().filter(|node| *node != 0));
-            lost.len() > before
-        });
-        if has_grown {
-            let links = std::mem::take(&mut *self.links.lock().expect("the mutex is not poisoned"));
-            for link in links.iter().filter_map(Weak::upgrade) {
-                link.close();
+        self.update(|record| record.add(nodes));
+    }
+
+    /// Records that this node survives into `lineage`, and fences nothing. Returns `false` if it knows a higher generation.
+    pub fn prepare(&self, lineage: &Lineage) -> bool {
+        self.update(|record| {
+            if record.newest().is_none_or(|it| it.rank() < lineage.rank()) {
+                if record.prepared.len() >= PREPARED_MAX {
+                    record.prepared.remove(0);
+                }
+                record.prepared.push(lineage.clone());
             }
-        }
+            record.newest() == Some(lineage)
+        })
+    }
+
+    /// Enters a generation that all of its survivors have prepared. Returns `false` unless it is this node's newest one.
+    pub fn enter(&self, lineage: &Lineage, lost: &[u32]) -> bool {
+        self.update(|record| {
+            let is_newest = record.newest() == Some(lineage);
+            if is_newest {
+                record.enter(lineage, lost);
+            }
+            is_newest
+        })
+    }
+
+    /// Changes the record. A new generation or lost node closes all links, because a link does not always know which node is at
+    /// its other end.
+    fn update<T: Default>(&self, change: impl FnOnce(&mut FenceRecord) -> T) -> T {
+        let mut result = T::default();
+        self.record.send_if_modified(|record| {
+            let before = record.clone();
+            result = change(record);
+            if record.lost != before.lost || record.lineage != before.lineage {
+                self.lost
+                    .send_replace(record.lost.iter().copied().collect());
+                let links =
+                    std::mem::take(&mut *self.links.lock().expect("the mutex is not poisoned"));
+                for link in links.iter().filter_map(Weak::upgrade) {
+                    link.close();
+                }
+            }
+            *record != before
+        });
+        result
+    }
+
+    /// Returns the current state.
+    pub fn record(&self) -> FenceRecord {
+        self.record.borrow().clone()
+    }
+
+    /// Subscribes to the state.
+    pub fn records(&self) -> watch::Receiver<FenceRecord> {
+        self.record.subscribe()
     }
 
     /// Subscribes to the set of lost nodes.
@@ -53,41 +160,76 @@ impl Fence {
 
     /// Whether this node has been declared lost.
     pub fn is_fenced(&self) -> bool {
-        self.has(self.member())
+        self.record.borrow().lost.contains(&self.member())
     }
 
-    pub(crate) fn has(&self, node: u32) -> bool {
-        self.lost.borrow().contains(&node)
-    }
-
-    /// Registers a link for closing. Call this before the handshake reads the set.
+    /// Registers a link for closing. Call this before the handshake reads the record.
     pub(crate) fn track(&self, link: &Arc<Link>) {
         let mut links = self.links.lock().expect("the mutex is not poisoned");
         links.retain(|link| link.strong_count() > 0);
         links.push(Arc::downgrade(link));
     }
 
-    /// Adds this node's ID and the lost nodes to a hello.
+    /// Adds this node's ID, its generation and the lost nodes to a hello.
     pub(crate) fn stamp(&self, hello: Hello) -> Hello {
+        let record = self.record.borrow();
         Hello {
             member: self.member(),
-            lost_nodes: self.lost.borrow().iter().copied().collect(),
+            lost_nodes: record.lost.clone(),
+            lineage: record.lineage.clone(),
             ..hello
         }
     }
 
-    /// Adopts the list in a peer's hello, unless the peer is unregistered or lost itself.
+    /// Acts on the hello of a registered peer. The list of another generation counts only if this node enters it, because two
+    /// sides may have assigned the same IDs.
     pub(crate) fn learn(&self, theirs: &Hello) {
-        if theirs.member != 0 && !self.has(theirs.member) {
-            self.add(theirs.lost_nodes.iter().copied());
+        let their_lineage = theirs.lineage.clone().unwrap_or_default();
+        self.update(|record| {
+            let member = self.member();
+            if theirs.member == 0 || record.lost.contains(&member) {
+                return;
+            }
+            let ours = record.lineage.clone().unwrap_or_default();
+            match ours.compare(&their_lineage) {
+                Kinship::Same if record.lost.contains(&theirs.member) => {}
+                Kinship::Same => record.add(theirs.lost_nodes.iter().copied()),
+                _ if ours.rank() > their_lineage.rank() => {}
+                _ if member == 0 || record.prepared.contains(&their_lineage) => {
+                    record.enter(&their_lineage, &theirs.lost_nodes);
+                }
+                kinship => {
+                    tracing::warn!(
+                        peer = theirs.member,
+                        both_sides_recovered = matches!(kinship, Kinship::Diverged(_)),
+                        "a group recovery has continued the cluster without this node"
+                    );
+                    self.superseded_by.get_or_init(|| theirs.clone());
+                    record.add([member]);
+                }
+            }
+        });
+    }
+
+    /// Acts on the hello of a caller. An unregistered node cannot tell whether the caller belongs to its cluster, and learns
+    /// only from the nodes that it calls.
+    pub(crate) fn learn_from_caller(&self, theirs: &Hello) {
+        if self.member() != 0 {
+            self.learn(theirs);
         }
     }
 
-    /// Whether a caller must receive this node's list in place of a link: the caller is lost, or its list is outdated.
+    /// Whether a peer is listed as lost, or belongs to another generation.
+    pub(crate) fn excludes(&self, theirs: &Hello) -> bool {
+        let record = self.record.borrow();
+        record.lineage != theirs.lineage || record.lost.contains(&theirs.member)
+    }
+
+    /// Whether a caller must receive this node's hello in place of a link: the caller is excluded, or its list is outdated.
     pub(crate) fn turns_away(&self, theirs: &Hello) -> bool {
         let is_unknown = |node: &u32| !theirs.lost_nodes.contains(node);
-        let is_outdated = self.member() != 0 && self.lost.borrow().iter().any(is_unknown);
-        is_outdated || self.has(theirs.member)
+        let is_outdated = self.member() != 0 && self.record.borrow().lost.iter().any(is_unknown);
+        is_outdated || self.excludes(theirs)
     }
 }
 
@@ -95,6 +237,8 @@ impl Fence {
 mod tests {
     use std::time::Duration;
 
+    use caucus_lineage::ForkKind;
+    use prost::Message;
     use tokio::net::TcpListener;
 
     use super::*;
@@ -166,6 +310,74 @@ mod tests {
         assert!(reaches(&old, &address).await);
         new.fence().set_member(2);
         assert!(!new.fence().is_fenced());
+    }
+
+    fn first_generation(id: u64) -> Lineage {
+        Lineage::default().forked(id, ForkKind::Recovery, 0)
+    }
+
+    fn recover(node: &Peers, lineage: &Lineage, lost: &[u32]) {
+        assert!(node.fence().prepare(lineage) && node.fence().enter(lineage, lost));
+    }
+
+    #[tokio::test]
+    async fn generation_fences_unlisted_nodes_and_reused_ids() {
+        let ((one, first), (twin, _), (five, fifth)) =
+            (node(1).await, node(1).await, node(5).await);
+        recover(&one, &first_generation(1), &[]);
+        assert!(!reaches(&twin, &first).await && twin.fence().is_fenced());
+        assert!(!reaches(&one, &fifth).await && five.fence().is_fenced());
+        let (six, sixth) = node(6).await;
+        five.spread_fence(&[first, sixth], Duration::from_secs(30))
+            .await;
+        assert!(six.fence().is_fenced() && !one.fence().is_fenced());
+    }
+
+    #[tokio::test]
+    async fn prepared_survivor_enters_the_generation_of_an_interrupted_recovery() {
+        let ((one, first), (two, _)) = (node(1).await, node(2).await);
+        let lineage = first_generation(1);
+        let repeated = lineage.forked(2, ForkKind::Recovery, 0);
+        assert!(two.fence().prepare(&lineage) && two.fence().prepare(&repeated));
+        assert!(!two.fence().prepare(&lineage) && !two.fence().enter(&lineage, &[]));
+        recover(&one, &lineage, &[3]);
+        assert!(reaches(&two, &first).await);
+        assert_eq!(two.fence().record().lost, [3]);
+        assert!(two.fence().enter(&repeated, &[3]));
+    }
+
+    #[tokio::test]
+    async fn one_of_two_recovered_sides_stops() {
+        for (ours, theirs) in [(1, 2), (2, 1)] {
+            let ((one, _), (two, second)) = (node(1).await, node(2).await);
+            recover(&one, &first_generation(ours), &[2]);
+            recover(&two, &first_generation(theirs), &[1]);
+            assert!(!reaches(&one, &second).await);
+            assert_eq!(one.fence().is_fenced(), ours < theirs);
+            assert_eq!(two.fence().is_fenced(), theirs < ours);
+        }
+    }
+
+    #[tokio::test]
+    async fn new_node_registers_only_in_its_generation() {
+        let ((one, first), (lost, second), (new, third)) =
+            (node(1).await, node(2).await, node(0).await);
+        let lineage = first_generation(1);
+        recover(&one, &lineage, &[]);
+        assert!(reaches(&new, &second).await && reaches(&new, &first).await);
+        assert!(!reaches(&new, &second).await && !reaches(&lost, &third).await);
+        assert!(!new.fence().register(3, None));
+        assert!(new.fence().register(3, Some(&lineage)));
+    }
+
+    #[test]
+    fn list_without_a_generation_keeps_the_format_of_level_12() {
+        let (stored, fence) = ([0x0a, 2, 1, 2], Fence::default());
+        fence.load(FenceRecord::decode(&stored[..]).unwrap());
+        fence.set_member(2);
+        assert!(fence.is_fenced());
+        assert_eq!(fence.record().encode_to_vec(), stored);
+        assert_eq!(fence.stamp(Hello::default()).lineage, None);
     }
 
     #[tokio::test]

@@ -2,6 +2,7 @@
 //! own hello and closes the link.
 
 use bytes::Bytes;
+use caucus_lineage::Lineage;
 
 /// The newest version of the peer protocol that this build speaks.
 pub const PROTOCOL_VERSION: u32 = 1;
@@ -33,6 +34,9 @@ pub struct Hello {
     /// The ID under which the sender has registered, or 0.
     #[prost(uint32, tag = "51")]
     pub member: u32,
+    /// The sender's generation; absent until a group recovery at format level 13 or above.
+    #[prost(message, optional, tag = "52")]
+    pub lineage: Option<Lineage>,
 }
 
 impl Hello {

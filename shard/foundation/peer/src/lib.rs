@@ -63,7 +63,7 @@ mod server;
 pub use batching::Batching;
 pub use dialer::PeersOptions;
 pub use error::{CallError, Gone};
-pub use fence::Fence;
+pub use fence::{Fence, FenceRecord};
 pub use frame::{FRAME_BYTES_MAX, Frame, REPLY, Service};
 pub use hello::{Hello, PROTOCOL_VERSION};
 pub use lane::Lane;

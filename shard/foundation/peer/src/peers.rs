@@ -24,7 +24,7 @@ pub trait Handler: Send + Sync + 'static {
     fn frame(&self, link: &Arc<Link>, frame: Frame);
 
     /// Returns the dialing side of the handler's node, if it belongs to one. The node then relays connections, and checks
-    /// the cluster id and the lost nodes in each handshake.
+    /// the cluster id and the fence in each handshake.
     fn peers(&self) -> Option<&Peers> {
         None
     }
@@ -62,12 +62,21 @@ impl Peers {
 
     /// Returns the cluster id; empty while unknown.
     pub fn cluster_id(&self) -> Bytes {
-        self.dialer.hello().cluster_id
+        self.dialer.cluster_id.get().cloned().unwrap_or_default()
     }
 
     /// Returns the nodes with which this process must not communicate.
     pub fn fence(&self) -> &Fence {
         &self.dialer.fence
+    }
+
+    /// If a higher generation has fenced this node, passes its hello on to the nodes at `addrs`, which may not reach it.
+    pub async fn spread_fence(&self, addrs: &[String], limit: Duration) {
+        if let Some(hello) = self.fence().superseded_by.get() {
+            let sends = addrs.iter().map(|addr| self.dialer.send_hello(addr, hello));
+            // A node that misses the hello stops at its own first contact.
+            _ = timeout(limit, futures::future::join_all(sends)).await;
+        }
     }
 
     /// Returns the peer at an address (`host:port`). Connects on first use.
@@ -292,9 +301,12 @@ impl Peer {
             }
             // The accepting side sends a hello only to reject the link.
             if let Ok(theirs) = Hello::decode(frame.body) {
-                match theirs.lost_nodes.is_empty() || dialer.hello().refusal(&theirs).is_some() {
+                let ours = dialer.hello();
+                let has_generation = ours.lineage.is_some() || theirs.lineage.is_some();
+                let is_fence = has_generation || !theirs.lost_nodes.is_empty();
+                match !is_fence || ours.refusal(&theirs).is_some() {
                     true => _ = link.greet(theirs, true),
-                    // The next link carries the updated list.
+                    // The next link carries the updated fence.
                     false => dialer.fence.learn(&theirs),
                 }
             }

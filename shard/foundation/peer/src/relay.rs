@@ -55,7 +55,8 @@ pub(crate) async fn serve(
 /// Connects to the target of a request, if it is a node of the cluster.
 async fn connect(request: &RelayRequest, handler: &dyn Handler) -> Result<Box<dyn Socket>, String> {
     let peers = handler.peers().ok_or("this process is not a relay")?;
-    if peers.fence().is_fenced() || peers.fence().has(request.hello.member) {
+    peers.fence().learn_from_caller(&request.hello);
+    if peers.fence().is_fenced() || peers.fence().excludes(&request.hello) {
         return Err("a group recovery has declared one of the nodes lost".to_owned());
     }
     let target = &request.target;

@@ -130,10 +130,7 @@ fn on_frame(cluster_name: &str, handler: &dyn Handler, link: &Arc<Link>, frame: 
         refuse(link, &ours);
     } else if let Some(fence) = handler.peers().map(Peers::fence) {
         fence.track(link);
-        // An unregistered node cannot tell whether the caller belongs to its cluster. It learns the list when it registers.
-        if fence.member() != 0 {
-            fence.learn(&theirs);
-        }
+        fence.learn_from_caller(&theirs);
         if fence.is_fenced() {
             return false;
         }

@@ -218,6 +218,17 @@ async fn a_relay_does_not_bypass_the_fence() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_relay_passes_a_generation_on() {
+    let (network, [a, b, relay]) = start();
+    let lineage = caucus_lineage::Lineage::default().forked(1, Default::default(), 0);
+    assert!(a.fence().prepare(&lineage) && relay.fence().prepare(&lineage));
+    assert!(a.fence().enter(&lineage, &[]));
+    network.cuts.send_replace([("a", "b")].into());
+    assert!(!reaches_within(&a, "b", 10).await);
+    assert!(b.fence().is_fenced() && !relay.fence().is_fenced());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_node_notices_that_its_port_is_closed() {
     let (network, [_, b, _]) = start();
     let own = Some("b".to_owned());
