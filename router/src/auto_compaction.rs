@@ -72,7 +72,8 @@ impl Router {
                 pause_after_recoveries,
                 self.follow_retention(keeps),
                 self.collect(&as_leader),
-                self.complete_compactions(&as_leader)
+                self.complete_compactions(&as_leader),
+                self.complete_recoveries(&as_leader)
             );
         }
     }

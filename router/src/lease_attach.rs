@@ -222,7 +222,7 @@ impl Router {
         }
     }
 
-    async fn lease_step(
+    pub(crate) async fn lease_step(
         &self,
         table: &std::sync::Arc<RoutingTable>,
         group: GroupId,

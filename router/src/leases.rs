@@ -171,7 +171,7 @@ impl Router {
     }
 
     /// Sends one call to each home group of `ids`. All calls run to completion, even if one fails.
-    async fn call_homes(
+    pub(crate) async fn call_homes(
         &self,
         ids: &[u64],
         call_of: fn(LeaseIds) -> Call,

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use caucus_api::holds::{HoldRefusal, HoldRequest};
 use caucus_api::placement::OperationResult;
+use caucus_api::relations::FollowerPosition;
 use caucus_ring::FormatLevel;
 use prost::Message;
 
@@ -34,10 +35,15 @@ impl Placement {
             }
         }
         let catalog = self.view.catalog();
+        let following = match catalog.pending().supports(FormatLevel::Release0_5) {
+            true => FollowerPosition::from(self.view.accounts().following()),
+            false => FollowerPosition::default(),
+        };
         Ok(OperationResult {
             level: catalog.pending().level,
             epoch: catalog.epoch().0,
             holds: self.view.holds().encode_to_vec().into(),
+            following: following.encode_to_vec().into(),
             refusal,
             ..OperationResult::default()
         })

@@ -393,6 +393,7 @@ fn payload_bytes(request: &Request) -> usize {
         Some(RequestBody::Lease(call)) => prost::Message::encoded_len(call),
         Some(RequestBody::ReadIndex(index)) => prost::Message::encoded_len(index),
         Some(RequestBody::Move(call)) => prost::Message::encoded_len(call),
+        Some(RequestBody::Relations(query)) => query.len(),
         Some(RequestBody::Ingest(step)) => prost::Message::encoded_len(step),
         Some(
             RequestBody::Hash(_)

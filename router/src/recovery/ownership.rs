@@ -1,18 +1,23 @@
 //! Checks that the groups and the cluster map agree on the owner of each key. A survivor that missed a move of
 //! vnodes or key ranges would serve keys that another group owns, or lack keys of any age.
+//! The module also refuses the other disagreements that no reconciliation can repair.
 
 use std::collections::BTreeSet;
 
 use caucus_api::recovery::DataSurvey;
-use caucus_ring::{GroupId, VnodeRanges};
+use caucus_api::relations::FollowerPosition;
+use caucus_ring::{GroupId, Rules, VnodeRanges};
 
 use super::RecoveryError;
 use super::survey::ClusterSurvey;
+use crate::relations::{Disagreement, SharedState, comparison};
+
+fn malformed() -> RecoveryError {
+    RecoveryError::Refused("a replica has sent a malformed list of its vnodes".to_owned())
+}
 
 fn unpacked(packed: &[u8]) -> Result<VnodeRanges, RecoveryError> {
-    let malformed =
-        |_| RecoveryError::Refused("a replica has sent a malformed list of its vnodes".to_owned());
-    VnodeRanges::from_packed(packed).map_err(malformed)
+    VnodeRanges::from_packed(packed).map_err(|_| malformed())
 }
 
 /// Returns the moves that the catalog must flip, or the first disagreement that the recovery of `recovered` would leave.
@@ -23,9 +28,8 @@ pub(super) fn check(
     let map = &survey.map;
     let may_lag = recovered.contains(&GroupId::PLACEMENT);
     let is_affected = |group: GroupId| may_lag || recovered.contains(&group);
-    let (mut flipped, mut moving) = (Vec::new(), VnodeRanges::new());
+    let mut flipped = Vec::new();
     for (number, known) in &map.pending().moves {
-        moving.union_with(&known.vnodes);
         let (Some(from), Some(to)) = (survey.data(known.from), survey.data(known.to)) else {
             continue;
         };
@@ -51,22 +55,39 @@ pub(super) fn check(
         let Some(data) = survey.data(group.id) else {
             continue;
         };
-        let assigned = map.owned_by(group.id).difference(&moving);
-        let held = held(data)?.difference(&moving);
+        held(data)?;
+        let can_adopt = |rules: &Rules| {
+            !recovered.contains(&group.id) || comparison::can_adopt(map, group.id, data, rules)
+        };
         let has_later_rules = may_lag && data.rules_version > map.rules().version();
-        if has_later_rules || !assigned.is_subset(&held) || !held.is_subset(&assigned) {
+        if has_later_rules
+            || !can_adopt(map.rules())
+            || !comparison::owns_its_share(map, group.id, data)
+        {
             return Err(disagreement(group.id));
+        }
+        // A running catalog may have accepted the scan of the lost leader. A recovered one repeats all scans.
+        let change = map.pending().rules.change.as_ref();
+        if !may_lag && change.is_some_and(|it| it.is_closing && !can_adopt(&it.rules)) {
+            let why = "a routing rule is changing; try again when the change has ended";
+            return Err(RecoveryError::Unsettled(why.to_owned()));
+        }
+        if following(survey).is_some_and(|it| comparison::has_unusable_copy(data, it)) {
+            let found = Disagreement::new(group.id, SharedState::FollowerCopy, false);
+            return Err(RecoveryError::Refused(found.to_string()));
         }
     }
     Ok(flipped)
 }
 
+/// Returns the newest record of follower mode, which a recovered catalog adopts.
+pub(super) fn following(survey: &ClusterSurvey) -> Option<FollowerPosition> {
+    let records = survey.nodes.values().filter_map(|node| node.following);
+    records.max_by_key(|it| it.serial)
+}
+
 fn held(data: &DataSurvey) -> Result<VnodeRanges, RecoveryError> {
-    let mut held = unpacked(&data.owned)?;
-    for frozen in data.frozen.values() {
-        held.union_with(&unpacked(frozen)?);
-    }
-    Ok(held)
+    comparison::held(data).ok_or_else(malformed)
 }
 
 fn disagreement(group: GroupId) -> RecoveryError {

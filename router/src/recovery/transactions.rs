@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use caucus_ring::GroupId;
 
+use super::ownership::following;
 use super::survey::ClusterSurvey;
 
 /// Returns the revisions of the partly applied transactions, and the last revision at which every transaction is certain
@@ -14,6 +15,14 @@ pub(super) fn partial(survey: &ClusterSurvey, recovered: &[GroupId]) -> (Vec<u64
         let Some(own) = survey.data(*id) else {
             continue;
         };
+        // No group lists the transactions of a followed store, and a primary does not copy them again.
+        let is_primary = following(survey).is_some_and(|it| !it.is_active);
+        if is_primary
+            && survey.map.groups().len() > 1
+            && own.following.is_some_and(|it| it.is_active)
+        {
+            bounds.push(own.resolved);
+        }
         // A prepared transaction is completed from its coordinator's recent commits.
         let committed = own.partners.iter().flat_map(|it| it.commits.keys());
         let present: BTreeSet<u64> = committed.chain(&own.attempts).copied().collect();

@@ -5,6 +5,7 @@ mod digest;
 pub(crate) mod handle;
 mod latches;
 mod lead;
+mod relations;
 pub(crate) mod replicas;
 pub(crate) mod report;
 pub(crate) mod requests;

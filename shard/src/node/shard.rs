@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::{latches, requests};
+use super::{latches, relations, requests};
 use crate::caller::Caller;
 use crate::failure::queue_is_full;
 use crate::lease::Lessor;
@@ -512,8 +512,23 @@ impl Shard {
             Some(ref body) if requests::needs_no_quorum(body) => {
                 handle.unconfirmed(request, deadline, caller);
             }
+            _ => self.dispatch_other(handle, request, leadership.term, deadline, caller),
+        }
+    }
+
+    /// Serves the leader's requests that need a task of their own, and queues the remaining ones as reads.
+    #[inline(always)]
+    fn dispatch_other(
+        &self,
+        handle: &Arc<ReplicaHandle>,
+        request: Request,
+        term: u64,
+        deadline: Instant,
+        caller: Caller,
+    ) {
+        match request.body {
             Some(RequestBody::Compact(ref compact)) => {
-                let (replica, term) = (handle.replica.clone(), leadership.term);
+                let replica = handle.replica.clone();
                 let compacting = compaction::compact(replica, term, *compact, deadline);
                 self.serve(caller, compacting);
             }
@@ -533,8 +548,11 @@ impl Shard {
                 self.serve(caller, handle.moves.clone().receive(body, deadline));
             }
             Some(RequestBody::Ingest(step)) => {
-                let (replica, term) = (handle.replica.clone(), leadership.term);
+                let replica = handle.replica.clone();
                 self.serve(caller, ingest::propose(replica, term, step, deadline));
+            }
+            Some(RequestBody::Relations(query)) => {
+                self.serve(caller, relations::read(handle.clone(), query, deadline));
             }
             _ => handle.read(request, deadline, caller),
         }

@@ -85,6 +85,8 @@ bugs! {
     FENCE_BY_LIST = "fence-by-list", breaks [1, 3], seen by ["recovery"];
     /// A group recovery finds nodes only through stale maps, and misses a running node with a newer replica.
     SURVEY_BY_MAP = "survey-by-map", breaks [3], seen by ["recovery"];
+    /// A group recovery does not reconcile the attached keys with their leases, so locks outlive their leases.
+    LEASES_NOT_RECONCILED = "leases-not-reconciled", breaks [9], seen by ["recovery"];
     /// A recovered placement group continues from its survivor's ceiling, below revisions that the lost quorum granted.
     REVISIONS_REPEAT = "revisions-repeat", breaks [1], seen by ["recovery"];
 

@@ -7,6 +7,7 @@ use caucus_api::recovery::{
     ForcedReplica, GroupMember, NodeSurvey, RecoveryRequest, RecoveryResponse, RecoveryStep,
     ReplicaSurvey, VoterSet,
 };
+use caucus_api::relations::FollowerPosition;
 use caucus_peer::{Frame, Link};
 use caucus_planted as planted;
 use caucus_raft::Group;
@@ -151,12 +152,23 @@ impl RecoveryService {
             map: map.map(|map| map.encode()).unwrap_or_default().into(),
             highest_revision: highest.unwrap_or_default().0,
             accounts_version: accounts.map_or(0, |known| known.accounts().version()),
+            following: self.following(),
             is_starting,
             addresses: self.context.book.announced(),
             lineage: self.context.peers.fence().record().newest().cloned(),
             nonce,
             replicas: running.map(describe).collect(),
         }
+    }
+
+    /// Returns the newer record of follower mode: that of the placement replica, or that of the node's copy.
+    fn following(&self) -> Option<FollowerPosition> {
+        let own = self.context.own.now().clone();
+        let own = own.map(|own| FollowerPosition::from(own.view().accounts().following()));
+        let serving = self.context.roles.0.load_full();
+        let copy = serving.and_then(|serving| serving.auth_cache.now().clone());
+        let copy = copy.map(|copy| FollowerPosition::from(copy.accounts().following()));
+        own.into_iter().chain(copy).max_by_key(|it| it.serial)
     }
 
     /// Whether the map assigns a data replica to this node that has neither started nor turned out to be corrupt.

@@ -45,6 +45,7 @@ pub mod limits;
 pub mod quota;
 pub mod range;
 pub mod recovery;
+pub mod relations;
 pub mod scan_cost;
 pub mod source;
 pub mod standby;

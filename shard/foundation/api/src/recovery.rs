@@ -5,6 +5,8 @@ use bytes::Bytes;
 pub use caucus_lineage::{ForkKind, Lineage};
 use prost::{Message, Oneof};
 
+use crate::relations::FollowerPosition;
+
 /// One step of a recovery, for one node. Every step is safe to repeat.
 #[derive(Clone, PartialEq, Message)]
 pub struct RecoveryRequest {
@@ -182,6 +184,9 @@ pub struct NodeSurvey {
     /// The running replicas.
     #[prost(message, repeated, tag = "6")]
     pub replicas: Vec<ReplicaSurvey>,
+    /// The newest record of follower mode on the node. Releases up to 0.4.0 omit it.
+    #[prost(message, optional, tag = "20")]
+    pub following: Option<FollowerPosition>,
     /// The peer addresses that connected members have announced and the node's map lacks. The router adds the address at
     /// which the node itself has responded.
     #[prost(btree_map = "uint32, string", tag = "20")]
@@ -261,6 +266,18 @@ pub struct DataSurvey {
     /// For a group without an item in `partners`, no transaction has committed above this revision.
     #[prost(uint64, tag = "8")]
     pub commits_known_above: u64,
+    /// The routing rules. Releases up to 0.4.0 omit this field and the next three.
+    #[prost(message, optional, tag = "20")]
+    pub rules: Option<caucus_ring::wire::Rules>,
+    /// The part of `owned` that is closed for a change of the routing rules.
+    #[prost(bytes = "bytes", tag = "21")]
+    pub closed: Bytes,
+    /// The last step of follower mode.
+    #[prost(message, optional, tag = "22")]
+    pub following: Option<FollowerPosition>,
+    /// Whether the group has an uncommitted copy of a followed store.
+    #[prost(bool, tag = "23")]
+    pub is_copying: bool,
 }
 
 /// The latest transactions that a replica has committed together with another group.

@@ -138,6 +138,7 @@ impl MemoryGroups {
                 | RequestBody::FindMember(_)
                 | RequestBody::ReadIndex(_)
                 | RequestBody::Ingest(_)
+                | RequestBody::Relations(_)
                 | RequestBody::Move(_),
             )
             | None => not_here(),

@@ -1,0 +1,85 @@
+//! The state that a data group shares with the catalog and with other groups (protocols.md §13). The request requires
+//! format level 13. Tags must never change.
+
+use bytes::Bytes;
+use prost::Message;
+
+use crate::recovery::DataSurvey;
+
+/// A linearizable read of a group's shared state.
+#[derive(Clone, PartialEq, Message)]
+pub struct RelationsQuery {
+    /// Requests a page of the attached keys from this position. The read first waits for the prepared transactions.
+    #[prost(message, optional, tag = "1")]
+    pub attached_from: Option<LeaseAttachment>,
+    /// Requests a page of the open leases from this ID.
+    #[prost(uint64, optional, tag = "2")]
+    pub opened_from: Option<u64>,
+}
+
+/// A key with its lease. The order is that of a group's index.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Message)]
+pub struct LeaseAttachment {
+    /// The lease ID.
+    #[prost(uint64, tag = "1")]
+    pub lease: u64,
+    /// The key.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub key: Bytes,
+    /// The grant revision in the key's record; 0 in a position.
+    #[prost(uint64, tag = "3")]
+    pub grant: u64,
+}
+
+/// The response to a [`RelationsQuery`].
+#[derive(Clone, PartialEq, Message)]
+pub struct GroupRelations {
+    /// The state that a recovery also inspects before it changes anything.
+    #[prost(message, required, tag = "1")]
+    pub data: DataSurvey,
+    /// The replica IDs of the voters.
+    #[prost(uint64, repeated, tag = "2")]
+    pub voters: Vec<u64>,
+    /// The highest applied revision.
+    #[prost(uint64, tag = "3")]
+    pub highest: u64,
+    /// The compacted revision.
+    #[prost(uint64, tag = "4")]
+    pub compacted: u64,
+    /// The history floor.
+    #[prost(uint64, tag = "5")]
+    pub floor: u64,
+    /// The keys of the page that the group serves, except those whose leases it stores itself.
+    #[prost(message, repeated, tag = "6")]
+    pub attached: Vec<LeaseAttachment>,
+    /// The position of the next page, if there is one.
+    #[prost(message, optional, tag = "7")]
+    pub next_attached: Option<LeaseAttachment>,
+    /// The IDs of the open leases, in ascending order. Only an empty page is the last one.
+    #[prost(uint64, repeated, tag = "8")]
+    pub opened: Vec<u64>,
+}
+
+/// Follower mode, according to the catalog or to a group.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct FollowerPosition {
+    /// Whether the cluster follows another store.
+    #[prost(bool, tag = "1")]
+    pub is_active: bool,
+    /// The number of the last driver.
+    #[prost(uint64, tag = "2")]
+    pub driver: u64,
+    /// The serial number of the catalog's record, or the number of the driver's last step in a group.
+    #[prost(uint64, tag = "3")]
+    pub serial: u64,
+}
+
+impl From<&caucus_accounts::Following> for FollowerPosition {
+    fn from(record: &caucus_accounts::Following) -> FollowerPosition {
+        FollowerPosition {
+            is_active: record.is_active,
+            driver: record.driver,
+            serial: record.serial,
+        }
+    }
+}
