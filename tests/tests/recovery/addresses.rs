@@ -120,6 +120,13 @@ fn two_nodes_swap_addresses_and_copies_of_a_running_node_are_refused() {
         assert!(log.contains(&running), "{log}");
         site.kill(copy);
     }
+    // A clone advertises the address of its original.
+    let advertised = format!("listen.advertise_peer = {:?}\n", site.peer_address(5));
+    edit(&site, 7, |text| advertised + &text);
+    site.spawn(7);
+    assert_eq!(site.process(7).wait(LIMIT), Some(2));
+    assert!(site.log_output(7).contains("this node is already running"));
+    site.kill(7);
     await_addresses(&site, &[5, 3, 2]);
     site.run("cluster status --wait").succeeds();
     assert_eq!(site.run("kv get /kept").stdout, "after");

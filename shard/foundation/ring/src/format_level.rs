@@ -55,6 +55,7 @@ pub enum FormatLevel {
     /// - ZooKeeper: batches carry the `mtime` for puts of znodes, and `setData` clears the content type. A session's
     ///   secret depends on its tree. A sequential create with the path `/` waits for locks on the new child.
     ///   Large ACLs count toward the byte limit of a transaction.
+    /// - Fencing: a group recovery starts a generation, which handshakes compare. Registered nodes greet each other.
     /// - Connections: nodes report the limits that they have reached.
     /// - Activity: nodes exchange the usage of their users.
     /// - History: the catalog stores the pause of compaction after a group recovery, skipped revisions and the last full
