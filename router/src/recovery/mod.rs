@@ -1,7 +1,7 @@
 //! Recovery of groups that have lost their quorum for good (protocols.md §13).
 //!
 //! ```text
-//!   survey ─▶ plan ─▶ (confirmation) ─▶ fence ─▶ seal data groups ─▶ update the catalog ─▶ report ─▶ resume data groups
+//!   survey ─▶ plan ─▶ (confirmation) ─▶ fence ─▶ seal data groups ─▶ update the catalog ─▶ report ─▶ resume ─▶ reconcile
 //! ```
 //!
 //! The router keeps no state. Each decision follows from a new survey, and each step is safe to repeat, so a second run
@@ -10,6 +10,7 @@
 mod discovery;
 mod ownership;
 mod plan;
+mod reconciliation;
 mod steps;
 mod survey;
 #[cfg(test)]
@@ -18,10 +19,10 @@ mod transactions;
 
 use std::collections::BTreeSet;
 
-use crate::Router;
+use crate::{Disagreement, Router};
 
 /// What a recovery does, and what it may lose.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RecoveryReport {
     /// The nodes that do not respond. The recovery fences them permanently.
     pub lost_nodes: BTreeSet<u32>,
@@ -31,6 +32,8 @@ pub struct RecoveryReport {
     pub partial_transactions: Vec<u64>,
     /// If a transaction may be partly applied: the last revision at which none is.
     pub consistent_revision: Option<u64>,
+    /// The findings of the reconciliation. A plan has them only if every group has a quorum.
+    pub disagreements: Vec<Disagreement>,
 }
 
 /// A group that continues from one replica.
@@ -85,6 +88,9 @@ impl Router {
         groups: &BTreeSet<u32>,
     ) -> Result<RecoveryReport, RecoveryError> {
         let survey = self.first_survey().await?;
+        if groups.is_empty() && plan::has_all_quorums(&survey) {
+            return Box::pin(self.plan_reconciliation()).await;
+        }
         Ok(plan::plan(&survey, groups)?.report(&survey))
     }
 

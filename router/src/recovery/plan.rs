@@ -44,6 +44,16 @@ pub(super) fn plan<'a>(
     })
 }
 
+/// Returns the refusal for a cluster in which every group has a quorum.
+pub(super) fn unnecessary() -> RecoveryError {
+    RecoveryError::Refused("every group has a quorum and needs no recovery".to_owned())
+}
+
+/// Whether a settled survey shows no group to recover.
+pub(super) fn has_all_quorums(survey: &ClusterSurvey) -> bool {
+    plan(survey, &BTreeSet::new()).is_err_and(|error| error == unnecessary())
+}
+
 /// Rejects a survey that may not show which replicas are really lost.
 fn check_settled(survey: &ClusterSurvey, named: &BTreeSet<u32>) -> Result<(), RecoveryError> {
     let mut replicas = survey.nodes.values().flat_map(|node| &node.replicas);
@@ -109,7 +119,7 @@ fn choose<'g>(
         return refused(format!("group {id} has a quorum and needs no recovery"));
     }
     if ids.is_empty() {
-        return refused("every group has a quorum and needs no recovery".to_owned());
+        return Err(unnecessary());
     }
     if named.is_empty() || *named == ids {
         return Ok(broken.to_vec());
@@ -162,6 +172,13 @@ impl RecoveryPlan<'_> {
         &self.survivors[usize::from(self.placement().is_some())..]
     }
 
+    /// Whether every group has a quorum after this plan.
+    pub(super) fn restores_all_quorums(&self) -> bool {
+        let is_chosen = |id: GroupId| self.survivors.iter().any(|it| it.member.group == id.0);
+        let mut groups = self.survey.map.groups().iter();
+        groups.all(|group| is_chosen(group.id) || has_quorum(self.survey, group))
+    }
+
     pub(super) fn members(&self) -> Vec<GroupMember> {
         self.survivors.iter().map(|it| it.member).collect()
     }
@@ -186,6 +203,7 @@ impl RecoveryPlan<'_> {
             groups: self.survivors.iter().map(describe).collect(),
             partial_transactions,
             consistent_revision,
+            disagreements: Vec::new(),
         }
     }
 }

@@ -12,7 +12,7 @@ use futures::future::try_join_all;
 use tokio::time::{Instant, sleep};
 
 use super::discovery::discover;
-use super::plan::{RecoveryPlan, plan};
+use super::plan::{RecoveryPlan, has_all_quorums, plan};
 use super::survey::ClusterSurvey;
 use super::{RecoveryError, RecoveryReport};
 use crate::Router;
@@ -135,6 +135,10 @@ impl Router {
         lost: &BTreeSet<u32>,
     ) -> Result<RecoveryReport, RecoveryError> {
         let survey = self.first_survey().await?;
+        if named.is_empty() && lost.is_empty() && has_all_quorums(&survey) {
+            let report = self.plan_reconciliation().await?;
+            return self.reconciled(report).await;
+        }
         let preview = plan(&survey, named)?.report(&survey);
         if preview.lost_nodes != *lost {
             return Err(RecoveryError::OtherNodes(preview.lost_nodes));
@@ -158,7 +162,10 @@ impl Router {
         self.force_data_groups(&sealed, RecoveryStep::Resume)
             .await?;
         self.shared.metrics.recovered(report.groups.len());
-        Ok(report)
+        match sealed.restores_all_quorums() {
+            true => self.reconciled(report).await,
+            false => Ok(report),
+        }
     }
 
     /// Cuts the surveyed nodes off from all others. No node enters the new generation before all have prepared it, so an

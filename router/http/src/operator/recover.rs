@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use caucus_router::{RecoveredGroup, RecoveryError, RecoveryReport};
+use caucus_router::{Disagreement, RecoveredGroup, RecoveryError, RecoveryReport};
 use serde_json::{Value, json};
 
 use crate::body;
@@ -23,11 +23,14 @@ struct GroupsRecover {
 pub(super) fn operation() -> openapi::Operation {
     let group = fields().numbers("group node replica");
     let group = group.has("complete_revision", or_null(number()));
+    let finding = fields().numbers("group keys").texts("state detail");
+    let finding = finding.booleans("repaired").list("leases", openapi::text());
     let report = fields()
         .booleans("recovered")
         .list("lost_nodes", number())
         .list("groups", group.named("RecoveredGroup"))
         .list("partial_transactions", number())
+        .list("disagreements", finding.named("Disagreement"))
         .has("consistent_revision", or_null(number()));
     let summary = "Plans or executes the recovery of groups that have lost their quorum";
     openapi::post("recover_groups", "/v1/cluster/recover", summary)
@@ -82,5 +85,17 @@ fn described(report: &RecoveryReport, is_recovered: bool) -> Value {
         "groups": report.groups.iter().map(group).collect::<Vec<_>>(),
         "partial_transactions": report.partial_transactions,
         "consistent_revision": report.consistent_revision,
+        "disagreements": report.disagreements.iter().map(finding).collect::<Vec<_>>(),
+    })
+}
+
+fn finding(it: &Disagreement) -> Value {
+    json!({
+        "group": it.group,
+        "state": it.state.name(),
+        "repaired": it.is_repaired,
+        "keys": it.keys,
+        "leases": it.leases.iter().map(u64::to_string).collect::<Vec<_>>(),
+        "detail": it.to_string(),
     })
 }

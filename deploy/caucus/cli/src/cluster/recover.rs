@@ -55,6 +55,11 @@ pub(super) async fn run(args: GroupRecoverArgs, target: &ClientArgs) -> Result<(
     let confirmed = json!({ "groups": groups, "lost_nodes": plan["lost_nodes"] });
     let report = progress::during("recovering", target.fetch(&request(confirmed))).await?;
     show(&report, target.output)?;
+    if items(&report["disagreements"]).any(|it| it["repaired"] != true) {
+        return Err(Fatal::failed(
+            "the groups have resumed, but some disagreements have no safe repair",
+        ));
+    }
     if !args.wait {
         return Ok(());
     }
@@ -133,13 +138,20 @@ fn text(report: &Value) -> String {
             "  Group {group} continues from node {node}. {loss}"
         ));
     }
-    lines.extend(transaction_notes(report));
+    lines.extend(recovery_notes(report));
     lines.join("\n") + "\n"
 }
 
-/// Describes the cross-group transactions that a recovery leaves partly applied.
-pub(crate) fn transaction_notes(report: &Value) -> Vec<String> {
-    let mut lines = Vec::new();
+/// Describes the reconciliation, and the cross-group transactions that a recovery leaves partly applied.
+pub(crate) fn recovery_notes(report: &Value) -> Vec<String> {
+    let details = items(&report["disagreements"]).filter_map(|it| it["detail"].as_str());
+    let mut lines: Vec<String> = details
+        .map(|it| format!("  Reconciliation: {it}."))
+        .collect();
+    // A reconciliation alone knows nothing about the transactions of an earlier recovery.
+    if items(&report["groups"]).next().is_none() {
+        return lines;
+    }
     let partial = &report["partial_transactions"];
     if items(partial).next().is_some() {
         let revisions = listed(partial, REVISIONS_SHOWN_MAX);
