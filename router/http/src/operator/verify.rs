@@ -25,7 +25,10 @@ pub(super) fn view() -> Operation {
 /// Returns the schema of both responses.
 pub(super) fn schema() -> Value {
     let check = fields()
-        .has("result", word("consistent quarantined mismatch incomplete"))
+        .has(
+            "result",
+            word("consistent quarantined mismatch incomplete unreconciled"),
+        )
         .numbers("index time_ms")
         .texts("detail");
     fields()
@@ -60,8 +63,13 @@ async fn describe(
         error => Problem::new(Code::Unavailable, error.to_string()),
     })?;
     let last = |check: ConsistencyCheck| {
+        let result = match check.outcome() {
+            _ if check.is_unreconciled => "unreconciled",
+            _ if check.is_partial => "incomplete",
+            outcome => outcome.as_str_name(),
+        };
         json!({
-            "result": check.outcome().as_str_name().to_lowercase(),
+            "result": result.to_lowercase(),
             "index": check.index,
             "time_ms": check.time_ms,
             "detail": check.detail,

@@ -28,7 +28,7 @@ impl Tone {
                 Tone::Good
             }
             "suspect" | "critical" | "unavailable" | "no leader" | "quarantined" | "mismatch"
-            | "delete" | "conflict" | "error" => Tone::Bad,
+            | "unreconciled" | "delete" | "conflict" | "error" => Tone::Bad,
             "voter" | "state" | "info" => Tone::Normal,
             _ => Tone::Warning,
         }

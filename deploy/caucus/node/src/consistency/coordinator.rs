@@ -10,6 +10,7 @@ use caucus_api::placement::{ConsistencyCheck, ConsistencyRequest, ConsistencyRes
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_metrics::BackgroundTask;
 use caucus_raft::Group;
+use caucus_ring::GroupId;
 use futures::future::join_all;
 
 use super::participant::CAPTURE_WITHIN;
@@ -65,13 +66,17 @@ impl Checker {
                 outcome = Outcome::Mismatch;
             }
         }
-        let check = ConsistencyCheck {
+        let mut check = ConsistencyCheck {
             group: leader.id(),
             index,
             time_ms: (self.context.settings.router.unix_ms)(),
             outcome: outcome.into(),
             detail,
+            ..ConsistencyCheck::default()
         };
+        if outcome == Outcome::Consistent {
+            self.check_relations(&mut check).await;
+        }
         report(&check);
         self.finish(&check);
         let conclude = |voter| {
@@ -82,6 +87,31 @@ impl Checker {
             self.call(voter, request)
         };
         join_all(voters.iter().map(conclude)).await;
+    }
+
+    /// Compares a group with the catalog and the other groups. The outcome stays that of the replicas, so a failure here
+    /// neither causes nor prolongs a mismatch.
+    async fn check_relations(&self, check: &mut ConsistencyCheck) {
+        let serving = self.context.roles.0.load_full();
+        let Some(router) = serving.map(|serving| serving.router.clone()) else {
+            (check.is_partial, check.detail) =
+                (true, "the leader's node is not serving".to_owned());
+            return;
+        };
+        match router.check_relations(Some(GroupId(check.group))).await {
+            Ok(found) if found.is_empty() => {}
+            Ok(found) => {
+                let texts: Vec<String> = found.iter().map(ToString::to_string).collect();
+                (check.is_unreconciled, check.detail) = (true, texts.join("; "));
+                BackgroundTask::ConsistencyCheck.failed(&check.detail);
+            }
+            Err(error) => {
+                check.is_partial = true;
+                check.detail =
+                    format!("the comparison with the catalog and the other groups failed: {error}");
+            }
+        }
+        check.time_ms = (self.context.settings.router.unix_ms)();
     }
 
     /// Returns the voters, or none unless the map and the group's log agree on a settled membership.

@@ -58,6 +58,7 @@ impl CheckHistory {
         // While a voter is down, an early retry would hash the other replicas without a result.
         let voters = || leader.members().into_iter().flat_map(|it| it.voters);
         match last.outcome() {
+            Outcome::Consistent if last.is_partial => age >= soon,
             Outcome::Incomplete if age >= soon && voters().all(|voter| leader.keeps_up(voter)) => {
                 true
             }
