@@ -68,6 +68,7 @@ fn create(init: InitCluster) -> Result<CatalogCluster, Refusal> {
         removed: BTreeSet::new(),
         lost: BTreeSet::new(),
         removing: BTreeSet::new(),
+        defers_skip: false,
         holds: Default::default(),
         plans: Default::default(),
     })

@@ -5,7 +5,8 @@
 //! the newest map and accounts of any node, and skips the numbers that the lost quorum may have used unseen.
 
 use caucus_accounts::AccountsDelta;
-use caucus_api::recovery::{CatalogRecovery, GroupMember};
+use caucus_api::holds::{HoldCommand, SkippedRevisions};
+use caucus_api::recovery::{CatalogRecovery, GroupMember, REVISIONS_SKIPPED};
 use caucus_ring::{
     ClusterMap, Epoch, FormatLevel, GroupId, NodeId, PendingChanges, Replica, ReplicaId,
     ReplicaRole,
@@ -28,6 +29,20 @@ impl Catalog {
     pub fn is_lost(&self, node: NodeId) -> bool {
         let cluster = self.cluster.as_ref();
         cluster.is_some_and(|cluster| cluster.lost.contains(&node))
+    }
+
+    /// Skips the revisions that a recovery could not, because the ceiling was a frontier. The lost quorum may have left
+    /// follower mode unseen, and granted revisions from the same ceiling.
+    pub(super) fn skip_deferred_revisions(&mut self) {
+        let Some(cluster) = self.cluster.as_mut().filter(|it| it.defers_skip) else {
+            return;
+        };
+        let after = self.ceiling.0;
+        let through = after.saturating_add(REVISIONS_SKIPPED);
+        (cluster.defers_skip, self.ceiling.0) = (false, through);
+        let skip = HoldCommand::Skip(SkippedRevisions { after, through });
+        // Only a new hold can be refused.
+        _ = cluster.holds.apply(&skip);
     }
 
     pub(super) fn recover(&mut self, recovery: &CatalogRecovery) -> HandlerResult {
@@ -57,6 +72,9 @@ impl Catalog {
         if accounts.version() > next.accounts.version() {
             next.accounts.take(accounts);
         }
+        cluster.defers_skip |= !recovery.map.is_empty()
+            && next.accounts.following().is_active
+            && cluster.pending.supports(FormatLevel::Release0_5);
         // A demoted primary refuses a new ceiling, and may resume from the one at its demotion.
         next.ceiling.0 = next.ceiling.0.max(next.accounts.following().switched_at);
         next.check().map_err(invalid)?;
@@ -107,8 +125,14 @@ fn adopt(cluster: &mut CatalogCluster, map: &ClusterMap, recovery: &CatalogRecov
     cluster.pending = PendingChanges {
         next_replica: ReplicaId(0),
         next_group: GroupId(0),
+        replication: None,
         ..pending.clone()
     };
+    if let Some(factor) = pending.replication
+        && pending.supports(FormatLevel::Release0_5)
+    {
+        cluster.settings.replication = factor;
+    }
     // The map does not contain the ratio, and this replica may have missed the command that set it.
     if before != (cluster.pending.level, cluster.remaining_groups()) {
         cluster.group_ratio = None;

@@ -60,6 +60,8 @@ pub(super) struct CatalogCluster {
     pub(super) lost: BTreeSet<NodeId>,
     /// The draining nodes that the controller removes once they are empty.
     pub(super) removing: BTreeSet<NodeId>,
+    /// Whether the placement group was recovered in follower mode, and has not skipped revisions since.
+    pub(super) defers_skip: bool,
     pub(super) holds: caucus_api::holds::HistoryHolds,
     pub(super) plans: super::plan_history::PlanHistory,
 }

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use caucus_api::recovery::{
-    CatalogRecovery, ForcedReplica, LostNodes, NodeStorage, RecoveryRequest, RecoveryResponse,
-    RecoveryStep, ReplicaSurvey,
+    CatalogRecovery, ForcedReplica, LostNodes, NodeStorage, REVISIONS_SKIPPED, RecoveryRequest,
+    RecoveryResponse, RecoveryStep, ReplicaSurvey,
 };
 use caucus_ring::{GroupId, NodeId};
 use futures::future::try_join_all;
@@ -26,8 +26,6 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The number of terms that a recovered group skips, so that its leader supersedes every lost one.
 const TERMS_SKIPPED: u64 = 1_000_000;
-/// The number of revisions that a recovered placement group skips: twelve days at a million per second.
-const REVISIONS_SKIPPED: u64 = 1 << 40;
 
 /// Corrects the remedy of a refusal that only the sealed logs have revealed.
 fn after_fence(error: RecoveryError) -> RecoveryError {

@@ -158,6 +158,47 @@ fn a_survivor_that_missed_the_demotion_adopts_its_ceiling() {
     assert_eq!(survivor.ceiling(), Revision(500));
 }
 
+/// Recovers the placement group with the map of another catalog, and reloads the result.
+fn recover_from(survivor: &mut Catalog, newest: &Catalog) {
+    let recovery = CatalogRecovery {
+        map: newest.cluster_map().unwrap().encode().into(),
+        ..CatalogRecovery::default()
+    };
+    run(survivor, Command::Recover(recovery)).unwrap();
+    let loaded = Catalog::decode(&survivor.encode(), survivor.ceiling()).unwrap();
+    *survivor = loaded.with_accounts(survivor.accounts().clone());
+}
+
+#[test]
+fn a_survivor_that_missed_the_reinstatement_skips_revisions_from_level_13() {
+    for (level, ceiling) in [(LEVEL, 7), (LEVEL + 1, 7 + (1 << 40))] {
+        let mut catalog = settled();
+        run(&mut catalog, Command::RaiseLevel(level)).unwrap();
+        run(&mut catalog, set(1, 1, true)).unwrap();
+        let newest = catalog.clone();
+        recover_from(&mut catalog, &newest);
+        assert!(run(&mut catalog, set(9, 1, false)).is_err());
+        assert_eq!(catalog.ceiling(), Revision(7));
+        for (serial, is_active) in [(2, false), (3, true), (4, false)] {
+            run(&mut catalog, set(serial, 1, is_active)).unwrap();
+            assert_eq!(catalog.ceiling(), Revision(ceiling));
+            assert_eq!(catalog.accounts().following().switched_at, ceiling);
+        }
+    }
+}
+
+#[test]
+fn a_survivor_adopts_the_replication_factor_from_level_13() {
+    for (level, factor) in [(LEVEL, 3), (LEVEL + 1, 2)] {
+        let mut survivor = settled();
+        run(&mut survivor, Command::RaiseLevel(level)).unwrap();
+        let mut newest = survivor.clone();
+        run(&mut newest, Command::SetReplication(2)).unwrap();
+        recover_from(&mut survivor, &newest);
+        assert_eq!(survivor.settings().unwrap().replication, factor);
+    }
+}
+
 #[test]
 fn the_commands_and_the_record_keep_their_bytes() {
     let advance = follow(2, FollowCommand::Advance(9));

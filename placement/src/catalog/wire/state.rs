@@ -77,6 +77,9 @@ struct State {
     /// Empty below format level 13.
     #[prost(uint32, repeated, packed = "true", tag = "51")]
     removing: Vec<u32>,
+    /// Unset below format level 13.
+    #[prost(bool, tag = "60")]
+    defers_skip: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -136,6 +139,7 @@ impl From<&CatalogCluster> for State {
             removed: wire::ids(&cluster.removed),
             lost: wire::ids(&cluster.lost),
             removing: wire::ids(&cluster.removing),
+            defers_skip: cluster.defers_skip,
             heirs: wire::heirs(&cluster.pending),
             moves: wire::moves(&cluster.pending),
             emptying: wire::ids(&cluster.pending.emptying),
@@ -192,6 +196,7 @@ impl TryFrom<State> for CatalogCluster {
             removed: state.removed.into_iter().map(NodeId).collect(),
             lost: state.lost.into_iter().map(NodeId).collect(),
             removing: state.removing.into_iter().map(NodeId).collect(),
+            defers_skip: state.defers_skip,
             holds: state.holds.unwrap_or_default(),
             plans: plans::decode(state.plans.unwrap_or_default())?,
         })
