@@ -2,6 +2,7 @@
 
 mod corrupt;
 mod recovery;
+mod set_aside;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -16,6 +17,7 @@ use caucus_planted as planted;
 use caucus_sync::Mutex;
 use futures::future::BoxFuture;
 use openraft::{Config, SnapshotPolicy};
+use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -321,7 +323,8 @@ impl Host {
 
     /// Stops a replica and permanently removes its data. The replica can never start on this node again.
     ///
-    /// Returns `false` for one of [`Host::contradicted_replicas`], which keeps its data.
+    /// Returns `false` if the data remains: one of [`Host::contradicted_replicas`] keeps it, and that of a protected replica
+    /// is set aside ([`Host::protect`]).
     pub async fn wipe(&self, group: u32, replica: u64) -> Result<bool, HostError> {
         if let Some(ended) = self.end(group, replica).await {
             ended.log.give_up().await;
@@ -329,13 +332,14 @@ impl Host {
         if self.contradicted_replicas().contains(&(group, replica)) {
             return Ok(false);
         }
+        let is_kept = self.set_aside(group, replica).await?;
         // Remove the mark first, because a mark without its log would quarantine the replica.
         self.marks.forget(group, replica);
         self.quarantined.forget(group, replica);
         self.failed_starts().remove(&(group, replica));
         self.write_marks(Vec::new()).await;
         self.places.wipe(group, replica)?;
-        Ok(true)
+        Ok(!is_kept)
     }
 
     /// Transfers all leaderships to other nodes, the lowest group id last, and stops campaigning. Returns the number of
@@ -381,6 +385,7 @@ impl Host {
     pub fn record_gauges(&self) {
         let led = self.led_groups().len();
         gauge(&self.groups(), led, self.quarantined.count());
+        ::metrics::gauge!(metrics::SET_ASIDE).set(self.set_aside_bytes() as f64);
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<(u32, u64), Group>> {
@@ -388,10 +393,16 @@ impl Host {
     }
 
     async fn run_maintenance(self: Arc<Self>) {
+        let mut measuring: Option<JoinHandle<()>> = None;
         let mut tick = tokio::time::interval(HOUSEKEEPING_EVERY);
         while let Some(_tick) = self.shutdown.run_until_cancelled(tick.tick()).await {
             let groups = self.groups();
             self.announce_restarts();
+            if measuring.as_ref().is_none_or(JoinHandle::is_finished) {
+                let mut copies = self.set_aside_copies().into_iter();
+                let next = copies.find(|copy| copy.bytes.is_none());
+                measuring = next.map(|copy| tokio::spawn(self.clone().measure(copy.storage)));
+            }
             self.write_marks(groups).await;
         }
     }

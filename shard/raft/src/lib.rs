@@ -100,7 +100,10 @@ pub use options::Options;
 pub use run_blocking::run_blocking;
 pub use space::GroupSpace;
 pub use stall::{Stall, StallCause};
-pub use state::{Checkpoint, CheckpointSink, Position, StateMachine, StateView, Txn};
+pub use state::{
+    Checkpoint, CheckpointSink, Position, ProtectionCause, SetAsideCopy, StateMachine, StateView,
+    Txn,
+};
 pub use stored::{LogExtent, StoredCommands, StoredReplica};
 pub use transfer::{TRANSFER_TIMEOUT, TransferTarget};
 pub use types::Reply;

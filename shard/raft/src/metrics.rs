@@ -55,6 +55,8 @@ caucus_metrics::table! {
     pub(crate) STOPPED = describe_gauge "caucus_raft_stopped_replicas" in Count;
     /// Replicas on this node that are quarantined because their logs have lost data
     pub(crate) QUARANTINED = describe_gauge "caucus_raft_doubted_replicas" in Count;
+    /// Replica data on this node that is set aside until an operator discards it
+    pub(crate) SET_ASIDE = describe_gauge "caucus_raft_set_aside_bytes" in Bytes;
 }
 
 pub(crate) struct LogWriter {

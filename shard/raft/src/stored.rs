@@ -9,8 +9,9 @@ use caucus_engine::record::{CHAIN_START, Record, decode_record};
 use caucus_engine::{Direction, Error, Reader, Scan, Space, keys};
 use prost::Message;
 
-use crate::log::{DIVERGED, META_PURGED, META_VOTE, Marks, Purged};
-use crate::state::{Position, ReplicaStorage, applied};
+use crate::log::{DIVERGED, META_PURGED, META_VOTE, Mark, Marks, Purged};
+use crate::state::{Position, ReplicaStorage, RetentionRecord, applied};
+use crate::types::RECOVERY_TERM_GAP_MIN;
 use crate::wire::{self, LogId, WireEntry};
 
 /// The storage of one replica on a stopped node.
@@ -22,7 +23,11 @@ pub struct StoredReplica {
     pub replica: u64,
     /// The storage ID of the state.
     pub state: keys::StorageId,
+    /// Whether the data is set aside, and no longer takes part in the group.
+    pub is_set_aside: bool,
     log: keys::StorageId,
+    /// The last synced mark of a copy that is set aside.
+    mark: Option<Mark>,
 }
 
 /// The usable part of a stored log. All bounds are exclusive indexes.
@@ -38,6 +43,8 @@ pub struct LogExtent {
     pub end: u64,
     /// The term of the last intact entry.
     pub term: u64,
+    /// `term` and `end` without the seals of an unfinished group recovery, which raise the term but add no data.
+    pub unsealed: (u64, u64),
     /// The voters of the latest membership: one set, or two during joint consensus.
     pub voters: Vec<BTreeSet<u64>>,
     /// The reason why the log may lack entries that the replica has acknowledged.
@@ -46,8 +53,15 @@ pub struct LogExtent {
     pub has_diverged: bool,
 }
 
+impl LogExtent {
+    /// Whether `other` continues after a group recovery that this log has missed.
+    pub fn predates_recovery_of(&self, other: &LogExtent) -> bool {
+        other.unsealed.0.saturating_sub(self.unsealed.0) >= RECOVERY_TERM_GAP_MIN
+    }
+}
+
 impl StoredReplica {
-    /// Lists the replicas in a store.
+    /// Lists the replicas in a store, and then the copies that are set aside.
     pub fn list(store: &dyn Reader) -> Result<Vec<StoredReplica>, Error> {
         let invalid = || corrupt("a replica's storage pointer is invalid");
         let places = ReplicaStorage::list(store, invalid)?.into_iter();
@@ -55,9 +69,17 @@ impl StoredReplica {
             group,
             replica,
             state,
+            is_set_aside: false,
             log,
+            mark: None,
         };
-        Ok(places.map(replica).collect())
+        let copies = RetentionRecord::load(store)?.copies.into_iter();
+        let copies = copies.map(|copy| StoredReplica {
+            is_set_aside: true,
+            mark: copy.mark,
+            ..replica(((copy.group, copy.replica), copy.storage))
+        });
+        Ok(places.map(replica).chain(copies).collect())
     }
 
     /// Verifies the entries that follow the state. A corrupt entry ends the usable log. `marks` is the path of the
@@ -72,13 +94,58 @@ impl StoredReplica {
             end: applied,
             term: state.last.map_or(0, |last| last.term),
             voters: voters(&state.membership),
+            unsealed: (0, 0),
             damage: None,
             has_diverged: false,
         };
         let verified = self.verify(store, state.last, &mut extent);
         let marked = self.compare_with_mark(store, marks, &mut extent);
         extent.damage = verified.and(marked).err().map(|error| error.to_string());
+        extent.unsealed = self.before_seals(store, &extent);
         Ok(extent)
+    }
+
+    /// Returns the term and the end before the first seal among the trailing blank entries. A seal skips many terms.
+    fn before_seals(&self, store: &dyn Reader, extent: &LogExtent) -> (u64, u64) {
+        let (mut unsealed, mut next_term) = ((extent.term, extent.end), extent.term);
+        for index in (extent.start.saturating_sub(1)..extent.end).rev() {
+            let entry = self.entry(store, extent, index);
+            let purged = || {
+                // `verify` has reported an unreadable record.
+                let purged: Purged = self.meta(store, META_PURGED).ok()??;
+                Some(purged.log_id).filter(|id| id.index == index)
+            };
+            let Some(id) = entry.as_ref().map(|it| it.log_id).or_else(purged) else {
+                break;
+            };
+            if next_term.saturating_sub(id.term) >= RECOVERY_TERM_GAP_MIN {
+                unsealed = (id.term, index + 1);
+            }
+            if entry.is_none_or(|it| it.command.is_some() || it.membership.is_some()) {
+                break;
+            }
+            next_term = id.term;
+        }
+        unsealed
+    }
+
+    /// Returns the encoding of a log entry, for a comparison with another log. Returns `None` if it is purged or unreadable.
+    pub fn encoded_entry(
+        &self,
+        store: &dyn Reader,
+        extent: &LogExtent,
+        index: u64,
+    ) -> Option<Vec<u8>> {
+        Some(self.entry(store, extent, index)?.encode_to_vec())
+    }
+
+    fn entry(&self, store: &dyn Reader, extent: &LogExtent, index: u64) -> Option<WireEntry> {
+        if !(extent.start..extent.end).contains(&index) {
+            return None;
+        }
+        // An unreadable entry proves nothing, like a purged one.
+        let mut entries = self.commands(store, index..index + 1).ok()?;
+        Some(entries.next_entry().ok()??.1)
     }
 
     fn verify(
@@ -129,8 +196,11 @@ impl StoredReplica {
         marks: Option<&Path>,
         extent: &mut LogExtent,
     ) -> Result<(), Error> {
-        let marks = Marks::open(marks.map(Path::to_owned))?;
-        let Some(mark) = marks.get(self.group, self.replica) else {
+        let mark = match self.is_set_aside {
+            true => self.mark,
+            false => Marks::open(marks.map(Path::to_owned))?.get(self.group, self.replica),
+        };
+        let Some(mark) = mark else {
             return Ok(());
         };
         extent.committed = mark

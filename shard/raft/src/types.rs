@@ -79,3 +79,6 @@ pub(crate) fn committed(term: u64) -> CommittedLeaderId {
     use openraft::vote::RaftLeaderId;
     LeaderId::new(term, 0).to_committed()
 }
+
+/// A gap in terms that only a recovery causes. The router skips twice as many, and elections never get that far.
+pub(crate) const RECOVERY_TERM_GAP_MIN: u64 = 500_000;

@@ -7,11 +7,8 @@ use openraft::raft::AppendEntriesRequest;
 
 use super::receive::ReplicaReceiver;
 use crate::log::{CONTRADICTED, Contradiction, DIVERGED, LeaderLog};
-use crate::types::TypeConfig;
+use crate::types::{RECOVERY_TERM_GAP_MIN, TypeConfig};
 use crate::wire;
-
-/// A gap in terms that only a recovery causes. The router skips twice as many, and elections never get that far.
-const RECOVERY_TERM_GAP_MIN: u64 = 500_000;
 
 impl ReplicaReceiver {
     /// Returns whether openraft may receive an append or a heartbeat.

@@ -12,7 +12,7 @@
 use std::io;
 use std::sync::Arc;
 
-use caucus_engine::{Space, WriteBatch, keys};
+use caucus_engine::{WriteBatch, keys};
 use caucus_planted as planted;
 use futures::{Stream, StreamExt};
 use openraft::RaftSnapshotBuilder;
@@ -293,9 +293,13 @@ impl Adapter {
             state: storage,
         };
         let engine = self.view.engine().clone();
+        if self.places.retention().protects((group, replica)) {
+            // The old state is set aside without the log that could restore its unflushed part.
+            applied::flush(&engine).await?;
+        }
         planted::at(planted::SNAPSHOT_INSTALLING);
         self.log
-            .unless_wiped(|| self.places.point(group, replica, place))?;
+            .unless_wiped(|| self.places.replace_state((group, replica), old, place))?;
         self.view.swap(storage);
         synced(engine.as_ref()).await?;
         self.log.clone().unless_wiped(|| {
@@ -305,9 +309,7 @@ impl Adapter {
             Ok(())
         })?;
         // Readers use the old state until the new one is published. After a failure, the node's next start removes it.
-        let mut batch = WriteBatch::new();
-        batch.delete_range(Space::State, keys::prefix_range(old));
-        engine.write(batch.essential())?;
+        self.places.release_state(old)?;
         planted::at(planted::SNAPSHOT_INSTALLED);
         Ok(())
     }

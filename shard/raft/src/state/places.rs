@@ -3,13 +3,18 @@
 //! A storage id is never reused. A replica's pointer record holds the ids of its log and its state. A snapshot is
 //! received under a new id and installed with one pointer write. Unreferenced ids are removed when the node starts.
 
+mod retention;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use caucus_engine::{Direction, Engine, Error, Reader, Space, WriteBatch, keys};
-use caucus_sync::Mutex;
+use caucus_sync::{ArcSwap, Mutex};
 use prost::Message;
+
+pub(crate) use self::retention::RetentionRecord;
+pub use self::retention::{ProtectionCause, SetAsideCopy};
 
 /// The [`keys::node`] record of the next storage id.
 const NEXT_STORAGE: u8 = 1;
@@ -45,11 +50,15 @@ impl ReplicaStorage {
 pub(crate) struct Places {
     engine: Arc<dyn Engine>,
     inner: Mutex<Inner>,
+    /// Replaced only while `inner` is locked.
+    retention: ArcSwap<RetentionRecord>,
 }
 
 struct Inner {
     next: keys::StorageId,
     places: BTreeMap<(u32, u64), ReplicaStorage>,
+    /// The states that are set aside, but serve reads until their snapshot is installed.
+    still_read: BTreeSet<keys::StorageId>,
 }
 
 impl Places {
@@ -60,8 +69,13 @@ impl Places {
         };
         let places = ReplicaStorage::list(engine.as_ref(), corrupt)?;
         let this = Places {
+            retention: ArcSwap::from_pointee(RetentionRecord::load(engine.as_ref())?),
             engine,
-            inner: Mutex::new(Inner { next, places }),
+            inner: Mutex::new(Inner {
+                next,
+                places,
+                still_read: BTreeSet::new(),
+            }),
         };
         this.sweep()?;
         Ok(this)
@@ -70,7 +84,9 @@ impl Places {
     /// Removes unreferenced storage, such as unfinished snapshots and replaced states.
     fn sweep(&self) -> Result<(), Error> {
         let inner = self.lock();
-        let (next, places) = (inner.next, inner.places.values());
+        let (next, retention) = (inner.next, self.retention());
+        let set_aside = retention.copies.iter().map(|copy| &copy.storage);
+        let places = inner.places.values().chain(set_aside);
         let used = BTreeSet::from_iter(places.flat_map(|place| [place.log, place.state]));
         let mut batch = WriteBatch::new();
         let mut from = 1;
@@ -141,13 +157,7 @@ impl Places {
         let Some(place) = self.lock().places.remove(&(group, replica)) else {
             return Ok(());
         };
-        let mut batch = WriteBatch::new();
-        batch.delete(Space::State, keys::pointer(u64::from(group), replica));
-        batch.put(
-            Space::State,
-            keys::wiped(u64::from(group), replica),
-            Bytes::new(),
-        );
+        let mut batch = removal(group, replica);
         batch.delete_range(Space::Log, keys::prefix_range(place.log));
         batch.delete_range(Space::State, keys::prefix_range(place.state));
         self.engine.write(batch.essential())
@@ -157,6 +167,14 @@ impl Places {
     pub(crate) fn replicas(&self) -> Vec<(u32, u64)> {
         self.lock().places.keys().copied().collect()
     }
+}
+
+/// Returns the batch that replaces a replica's pointer with its tombstone.
+fn removal(group: u32, replica: u64) -> WriteBatch {
+    let (mut batch, group) = (WriteBatch::new(), u64::from(group));
+    batch.delete(Space::State, keys::pointer(group, replica));
+    batch.put(Space::State, keys::wiped(group, replica), Bytes::new());
+    batch
 }
 
 fn corrupt() -> Error {

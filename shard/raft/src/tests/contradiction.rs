@@ -10,8 +10,8 @@ use prost::Message;
 
 use super::support::{entry, until};
 use super::support_cluster::{GROUP, RaftTestCluster, replica};
-use crate::HostError;
 use crate::wire::{self, LogId, WireEntry};
+use crate::{HostError, ProtectionCause};
 
 pub(super) const NODE: u32 = 1;
 /// The replica that leads term 2.
@@ -208,5 +208,19 @@ async fn group_recovery_is_not_reported_as_lost_writes() {
     until("the quarantine", || !host.corrupt_replicas().is_empty()).await;
     assert_eq!(host.contradicted_replicas(), []);
     assert!(host.wipe(GROUP, TO.replica).await.unwrap());
+    cluster.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn protected_replica_is_set_aside_and_measured() {
+    let cluster = start(RaftTestCluster::new()).await;
+    let host = &cluster.nodes[&NODE].host;
+    let protected = host.protect((GROUP, TO.replica), ProtectionCause::Recovery, true);
+    protected.await.unwrap();
+    assert!(!host.wipe(GROUP, TO.replica).await.unwrap());
+    assert!(host.stored().is_empty());
+    until("the measurement", || host.set_aside_bytes() > 0).await;
+    host.discard_set_aside().await.unwrap();
+    assert!(host.set_aside_copies().is_empty());
     cluster.end().await;
 }

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use caucus_engine::memory::MemoryEngine;
 use caucus_engine::{Direction, Engine, Reader, Space, WriteBatch, keys};
 
+use crate::ProtectionCause::{Dispute, Recovery};
+use crate::StoredReplica;
 use crate::state::{Places, Staged};
 
 fn fill_state(engine: &MemoryEngine, storage: keys::StorageId) {
@@ -117,4 +119,51 @@ fn staged_state_is_removed_unless_kept() {
     engine.write(batch).unwrap();
     drop(staged);
     assert_eq!(keys_of(&engine, storage), 0);
+}
+
+#[test]
+fn a_protected_replica_survives_every_crash_until_it_is_discarded() {
+    for kept_writes in 0..=2 {
+        let engine = MemoryEngine::new();
+        let places = open(&engine);
+        let place = places.of(1, 1).unwrap();
+        fill_log(&engine, place.log);
+        fill_state(&engine, place.state);
+        places.protect((1, 1), Recovery, true).unwrap();
+        places.protect((1, 1), Dispute, false).unwrap();
+        engine.sync(Box::new(Result::unwrap));
+        assert!(places.set_aside((1, 1), None).unwrap());
+        assert_eq!(places.discard().unwrap().len(), 1);
+
+        let engine = engine.crash_with(kept_writes);
+        let places = open(&engine);
+        let listed = StoredReplica::list(&engine).unwrap();
+        let is_set_aside = listed.first().map(|it| it.is_set_aside);
+        assert_eq!(is_set_aside, [Some(false), Some(true), None][kept_writes]);
+        assert_eq!(places.was_wiped(1, 1).unwrap(), kept_writes > 0);
+        assert_eq!(places.retention().protects((1, 1)), kept_writes == 0);
+        let records = keys_of(&engine, place.log) + keys_of(&engine, place.state);
+        assert_eq!(records, 3 * listed.len());
+    }
+}
+
+#[test]
+fn the_first_snapshot_sets_the_state_of_a_disputed_replica_aside() {
+    let engine = MemoryEngine::new();
+    let places = open(&engine);
+    let mut place = places.of(1, 1).unwrap();
+    let mut install = |is_disputed| {
+        places.protect((1, 1), Dispute, is_disputed).unwrap();
+        let old = std::mem::replace(&mut place.state, places.allocate().unwrap());
+        fill_state(&engine, old);
+        places.replace_state((1, 1), old, place).unwrap();
+        places.release_state(old).unwrap();
+        drop(open(&engine));
+        keys_of(&engine, old)
+    };
+    assert_eq!(install(false), 0);
+    // Without a protection, the store keeps the format of earlier releases.
+    assert_eq!(engine.get(Space::State, &keys::node(2)).unwrap(), None);
+    assert_eq!([install(true), install(true)], [2, 0]);
+    assert_eq!(places.discard().unwrap().len(), 1);
 }

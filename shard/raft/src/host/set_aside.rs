@@ -1,0 +1,107 @@
+//! Protects replicas that may be the best copy of their group, and manages the data that they leave behind.
+
+use std::sync::Arc;
+
+use caucus_engine::{Direction, Error, Space, keys};
+use caucus_metrics::BackgroundTask;
+
+use super::Host;
+use crate::log::synced;
+use crate::state::ReplicaStorage;
+use crate::{ProtectionCause, SetAsideCopy, run_blocking};
+
+impl Host {
+    /// Durably adds or removes a cause for which a replica's data is set aside instead of deleted. `id` is the group and the
+    /// replica. Adding a cause requires format level 13, because earlier releases delete such data at startup.
+    pub async fn protect(
+        &self,
+        id: (u32, u64),
+        cause: ProtectionCause,
+        applies: bool,
+    ) -> Result<(), Error> {
+        if !applies && !self.places.retention().has_cause(id, cause) {
+            return Ok(());
+        }
+        self.places.protect(id, cause, applies)?;
+        synced(self.engine.as_ref()).await
+    }
+
+    /// Whether a replica differs from others of its group, and may be the correct one.
+    pub fn is_disputed(&self, id: (u32, u64)) -> bool {
+        let retention = self.places.retention();
+        retention.has_cause(id, ProtectionCause::Dispute)
+            || self.contradicted_replicas().contains(&id)
+    }
+
+    /// Returns the term of a replica's last vote that is known to be synced. The replica need not run.
+    pub fn synced_term(&self, (group, replica): (u32, u64)) -> u64 {
+        let vote = self.marks.get(group, replica).and_then(|mark| mark.vote);
+        vote.map_or(0, |vote| vote.term)
+    }
+
+    /// Returns the copies that are set aside, oldest first.
+    pub fn set_aside_copies(&self) -> Vec<SetAsideCopy> {
+        self.places.retention().copies.clone()
+    }
+
+    /// Returns the total size of the measured [`Host::set_aside_copies`].
+    pub fn set_aside_bytes(&self) -> u64 {
+        self.set_aside_copies()
+            .iter()
+            .filter_map(|it| it.bytes)
+            .sum()
+    }
+
+    /// Durably deletes the copies that are set aside.
+    pub async fn discard_set_aside(&self) -> Result<(), Error> {
+        for SetAsideCopy { group, replica, .. } in self.places.discard()? {
+            tracing::warn!(group, replica, "discarded the data that was set aside");
+        }
+        synced(self.engine.as_ref()).await
+    }
+
+    /// Durably sets a stopped replica aside if it is protected, and returns whether it was.
+    pub(super) async fn set_aside(&self, group: u32, replica: u64) -> Result<bool, Error> {
+        let mark = self.marks.get(group, replica);
+        let is_kept = self.places.set_aside((group, replica), mark)?;
+        if is_kept {
+            synced(self.engine.as_ref()).await?;
+            tracing::warn!(group, replica, "set aside the data of a removed replica");
+        }
+        Ok(is_kept)
+    }
+
+    /// Records the size of a copy. The engine's estimates omit blob files, so the records are read once.
+    pub(super) async fn measure(self: Arc<Self>, storage: ReplicaStorage) {
+        let host = self.clone();
+        let work = move || {
+            let mut bytes = 0;
+            for (space, id) in [(Space::State, storage.state), (Space::Log, storage.log)] {
+                match host.add_size(space, id, &mut bytes) {
+                    // A corrupt copy counts up to the damage.
+                    Err(error) if error.is_corruption() => {}
+                    counted => counted?,
+                }
+            }
+            host.places.record_size(storage, bytes)
+        };
+        let measured = run_blocking(self.engine.as_ref(), work).await;
+        if let Err(error) = measured.unwrap_or(Err(Error::Closed)) {
+            BackgroundTask::NodeState.retries(format_args!("size of the data set aside: {error}"));
+        }
+    }
+
+    fn add_size(&self, space: Space, id: keys::StorageId, bytes: &mut u64) -> Result<(), Error> {
+        let range = keys::prefix_range(id);
+        let mut scan = self
+            .engine
+            .scan(space, &range.start, &range.end, Direction::Forward)?;
+        while let Some((key, value)) = scan.next()? {
+            if self.shutdown.is_cancelled() {
+                return Err(Error::Closed);
+            }
+            *bytes += (key.len() + value.len()) as u64;
+        }
+        Ok(())
+    }
+}
