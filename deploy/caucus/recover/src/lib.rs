@@ -11,6 +11,7 @@
 //! under "Offline recovery".
 
 mod command;
+mod conflicts;
 mod cut;
 mod directory;
 mod error;

@@ -27,6 +27,9 @@ pub struct RecoveryOptions {
     /// Keep every surviving write, even if cross-group transactions are then half applied.
     #[arg(long)]
     pub allow_partial_transactions: bool,
+    /// Prefer the replicas that were set aside to the current ones. The state then lacks the later writes of their groups.
+    #[arg(long)]
+    pub set_aside: bool,
 }
 
 /// A consistent state of a cluster, reconstructed from surviving replicas.
@@ -57,7 +60,7 @@ impl OfflineRecovery {
             placement,
             mut groups,
             warnings,
-        } = SelectedReplicas::load(survivors, scratch, on_progress)?;
+        } = SelectedReplicas::load(survivors, scratch, options.set_aside, on_progress)?;
         let causes: String = warnings.iter().map(|why| format!("; {why}")).collect();
         let ring =
             |group: &RecoveredGroup| Some(group.published.view().scope.routing.clone()?.ring);

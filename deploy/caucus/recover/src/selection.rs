@@ -10,6 +10,7 @@ use caucus_engine::{Direction, Engine, Error, Snapshot, Space, keys};
 use caucus_raft::{LogExtent, StateView, StoredCommands, StoredReplica};
 use caucus_ring::{GroupId, ReplicaId};
 
+use crate::conflicts;
 use crate::overlay::Overlay;
 use crate::replay::{RecoveredGroup, RecoveredPlacement};
 
@@ -70,49 +71,125 @@ pub(crate) struct SelectedReplicas {
     pub(crate) warnings: Vec<String>,
 }
 
+/// Verifies replicas, and opens their states for a replay.
+struct ReplicaOpener<'a> {
+    scratch: &'a Arc<dyn Engine>,
+    on_progress: &'a dyn Fn(CheckProgress),
+    progress: CheckProgress,
+    overlays: u32,
+}
+
+impl ReplicaOpener<'_> {
+    fn open(&mut self, replica: &SurvivingReplica) -> Result<StateView, Error> {
+        replica.verify(&mut |bytes| {
+            self.progress.bytes += bytes as u64;
+            (self.on_progress)(self.progress);
+        })?;
+        self.overlays += 1;
+        let store = replica.survivor.store.clone();
+        let overlay = Overlay::new(store, self.scratch.clone(), self.overlays);
+        Ok(StateView::new(Arc::new(overlay), replica.stored.state))
+    }
+}
+
 impl SelectedReplicas {
     pub(crate) fn load(
         survivors: &[Survivor],
         scratch: &Arc<dyn Engine>,
+        prefers_set_aside: bool,
         on_progress: &dyn Fn(CheckProgress),
     ) -> Result<SelectedReplicas, Error> {
         let mut selected = SelectedReplicas::default();
-        let candidates = selected.candidates(survivors);
-        let mut progress = CheckProgress {
+        let mut candidates = selected.candidates(survivors);
+        let progress = CheckProgress {
             groups: candidates.len(),
             ..CheckProgress::default()
         };
-        let mut overlays = 0;
-        for (group, mut replicas) in candidates {
-            // This is the order of a Raft election. Among equal logs, the higher commit index proves more.
-            replicas.sort_by_key(|one| Reverse((one.log.term, one.log.end, one.log.committed)));
-            // A diverged replica may hold wrong data, so it is the last resort.
-            replicas.sort_by_key(|one| one.log.has_diverged);
-            for (rank, replica) in replicas.iter().enumerate() {
-                let replica = SurvivingReplica {
-                    has_quorum: is_quorum(&replicas[rank..], &replica.log)
-                        && selected.is_member(&replica.stored),
-                    ..replica.clone()
-                };
-                let verified = replica.verify(&mut |bytes| {
-                    progress.bytes += bytes as u64;
-                    on_progress(progress);
-                });
-                overlays += 1;
-                let overlay =
-                    Overlay::new(replica.survivor.store.clone(), scratch.clone(), overlays);
-                let view = StateView::new(Arc::new(overlay), replica.stored.state);
-                let name = replica.survivor.name.clone();
-                match verified.and_then(|()| selected.replay(replica, view)) {
-                    Ok(()) => break,
-                    Err(error) if error.is_no_space() => return Err(error),
-                    Err(error) => selected.reject(&name, group, &error),
-                }
+        let mut opener = ReplicaOpener {
+            scratch,
+            on_progress,
+            progress,
+            overlays: 0,
+        };
+        let mut abandoned = Vec::new();
+        for (&group, replicas) in &mut candidates {
+            selected.rank(replicas, prefers_set_aside);
+            if group == 0 {
+                let replay = |replica, view: StateView| RecoveredPlacement::replay(replica, &view);
+                selected.placement = selected
+                    .first_usable(replicas, &mut opener, replay)?
+                    .flatten();
+            } else if let Some(best) =
+                selected.first_usable(replicas, &mut opener, RecoveredGroup::replay)?
+            {
+                let mut earlier = replicas.clone();
+                earlier.retain(|it| !prefers_set_aside && !it.log.has_diverged);
+                earlier
+                    .retain(|it| it.log.end > 0 && it.log.predates_recovery_of(&best.replica.log));
+                abandoned.extend(selected.first_usable(
+                    &mut earlier,
+                    &mut opener,
+                    RecoveredGroup::replay,
+                )?);
+                selected.groups.insert(group, best);
             }
-            progress.done += 1;
-            on_progress(progress);
+            opener.progress.done += 1;
+            on_progress(opener.progress);
+        }
+        for better in conflicts::better_histories(&selected.groups, abandoned)? {
+            selected.groups.insert(better.id(), better);
+        }
+        let chosen = selected.placement.iter().map(|it| &it.replica);
+        for replica in chosen.chain(selected.groups.values().map(|it| &it.replica)) {
+            let replicas = &candidates[&replica.stored.group];
+            selected
+                .warnings
+                .extend(conflicts::warning(replica, replicas));
         }
         Ok(selected)
+    }
+
+    /// Sorts the replicas of a group, the best first.
+    fn rank(&self, replicas: &mut Vec<SurvivingReplica>, prefers_set_aside: bool) {
+        if let Some(placement) = self.placement.as_ref().filter(|_| !prefers_set_aside) {
+            // Other groups have taken the keys of a removed group.
+            let is_gone = |group| placement.map.is_gone(GroupId(group));
+            replicas.retain(|it| !(it.stored.is_set_aside && is_gone(it.stored.group)));
+        }
+        replicas.sort_by_key(|SurvivingReplica { stored, log, .. }| {
+            Reverse((
+                prefers_set_aside && stored.is_set_aside,
+                // A diverged replica may hold wrong data, so it is the last resort.
+                !log.has_diverged,
+                // This is the order of a Raft election. Among equal logs, the higher commit index proves more.
+                log.unsealed,
+                !stored.is_set_aside,
+                log.committed,
+            ))
+        });
+    }
+
+    /// Replays the first usable replica, and removes those before it.
+    fn first_usable<T>(
+        &mut self,
+        replicas: &mut Vec<SurvivingReplica>,
+        opener: &mut ReplicaOpener<'_>,
+        replay: impl Fn(SurvivingReplica, StateView) -> Result<T, Error>,
+    ) -> Result<Option<T>, Error> {
+        while let Some(first) = replicas.first() {
+            let is_current = !first.stored.is_set_aside && self.is_member(&first.stored);
+            let replica = SurvivingReplica {
+                has_quorum: is_current && is_quorum(replicas, &first.log),
+                ..first.clone()
+            };
+            match opener.open(first).and_then(|view| replay(replica, view)) {
+                Ok(replayed) => return Ok(Some(replayed)),
+                Err(error) if error.is_no_space() => return Err(error),
+                Err(error) => self.reject(&first.survivor.name, first.stored.group, &error),
+            }
+            replicas.remove(0);
+        }
+        Ok(None)
     }
 
     /// Whether the catalog, which is loaded first, lists a replica. Former members can be a quorum by their own logs,
@@ -132,7 +209,11 @@ impl SelectedReplicas {
                 Vec::new()
             });
             for stored in listed {
-                let group = stored.group;
+                let mut survivor = survivor.clone();
+                if stored.is_set_aside {
+                    survivor.name.push_str(" (set aside)");
+                }
+                let (name, group) = (&survivor.name, stored.group);
                 let log = match stored.extent(store, survivor.marks.as_deref()) {
                     Ok(log) => log,
                     Err(error) => {
@@ -146,7 +227,7 @@ impl SelectedReplicas {
                     ));
                 }
                 candidates.entry(group).or_default().push(SurvivingReplica {
-                    survivor: survivor.clone(),
+                    survivor,
                     stored,
                     log,
                     has_quorum: false,
@@ -154,17 +235,6 @@ impl SelectedReplicas {
             }
         }
         candidates
-    }
-
-    fn replay(&mut self, replica: SurvivingReplica, view: StateView) -> Result<(), Error> {
-        match replica.stored.group {
-            0 => self.placement = RecoveredPlacement::replay(replica, &view)?,
-            group => {
-                let recovered = RecoveredGroup::replay(replica, view)?;
-                self.groups.insert(group, recovered);
-            }
-        }
-        Ok(())
     }
 
     fn reject(&mut self, name: &str, group: u32, error: &Error) {
@@ -178,7 +248,7 @@ impl SelectedReplicas {
 fn is_quorum(replicas: &[SurvivingReplica], log: &LogExtent) -> bool {
     let survives = |voter: &&u64| {
         let mut intact = replicas.iter().filter(|one| one.log.damage.is_none());
-        intact.any(|one| one.stored.replica == **voter)
+        intact.any(|one| one.stored.replica == **voter && !one.stored.is_set_aside)
     };
     let mut configs = log.voters.iter();
     !log.voters.is_empty()

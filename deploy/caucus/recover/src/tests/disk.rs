@@ -110,6 +110,28 @@ impl TestDisk {
         self
     }
 
+    /// Appends the blank entry of a group recovery, which [`TestDisk::flush`] cannot apply.
+    pub(super) fn seal(&mut self) -> &mut Self {
+        self.term += 1_000_001;
+        let (index, chain) = (self.log.len() as u64, self.log.last().unwrap().1);
+        let entry = fields(&[numbers([self.term, index])]);
+        let (record, chain) = encode_record(chain, &[&entry]);
+        self.store(Space::Log, keys::entry(LOG, index), record);
+        self.log.push((Bytes::new(), chain));
+        self
+    }
+
+    /// Replaces the replica's pointer with a copy that is set aside.
+    pub(super) fn set_aside(&self, group: u64, replica: u64) {
+        let (mut copy, mut record) = (numbers([group, replica]), Vec::new());
+        field::encode(4, &numbers([LOG.into(), STATE.into()]), &mut copy);
+        field::encode(2, &copy, &mut record);
+        self.store(Space::State, keys::node(2), record);
+        let mut batch = WriteBatch::new();
+        batch.delete(Space::State, keys::pointer(group, replica));
+        self.engine.write(batch).unwrap();
+    }
+
     pub(super) fn write(&mut self, revision: u64, key: &Bytes, action: WriteAction) -> &mut Self {
         let write = Write {
             id: Some(RequestId {
@@ -269,6 +291,7 @@ pub(super) const DEFAULTS: RecoveryOptions = RecoveryOptions {
     to_revision: None,
     allow_missing_groups: true,
     allow_partial_transactions: false,
+    set_aside: false,
 };
 
 pub(super) fn plan<'a>(

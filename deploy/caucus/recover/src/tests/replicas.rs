@@ -116,3 +116,49 @@ fn backup_revision_covers_discarded_changes() {
     assert_eq!((report.revision, revisions), (2, [1, 2, 0]));
     assert_eq!(report.backup_revision, 5_000_000_000);
 }
+
+#[test]
+fn seals_do_not_outrank_writes() {
+    for is_purged in [false, true] {
+        let (mut sealed, current) = (replica(1, &[5]), replica(2, &[5, 6]));
+        if is_purged {
+            sealed.purge();
+        }
+        sealed.seal().seal();
+        let (report, revisions) = recover([&sealed, &current]);
+        assert_eq!((revisions[0], report.groups[0].has_quorum), (6, true));
+        assert!(!report.warnings.concat().contains("conflicting"));
+    }
+}
+
+#[test]
+fn the_history_with_the_latest_write_wins_and_the_conflict_is_reported() {
+    let (mut resumed, abandoned) = (replica(1, &[5]), replica(2, &[5, 6]));
+    resumed.seal().forget(&transfer(1, [1, 2]));
+    let read = |disks: &[&TestDisk], set_aside| {
+        let options = RecoveryOptions {
+            set_aside,
+            ..DEFAULTS
+        };
+        let (report, revisions) = recover_with(disks.iter().copied(), options).unwrap();
+        assert!(report.warnings[0].contains("group 1 has conflicting histories"));
+        revisions[0]
+    };
+    assert_eq!(read(&[&resumed, &abandoned], false), 6);
+    abandoned.set_aside(1, 2);
+    assert_eq!(read(&[&resumed, &abandoned], false), 6);
+    let mut other_group = TestDisk::new(2);
+    other_group.put(8, &key(2));
+    assert_eq!(read(&[&resumed, &abandoned, &other_group], false), 5);
+    resumed.put(9, &key(1));
+    assert_eq!(read(&[&resumed, &abandoned], false), 9);
+    assert_eq!(read(&[&resumed, &abandoned], true), 6);
+}
+
+#[test]
+fn different_committed_entries_are_reported() {
+    let (mut one, other) = (replica(1, &[5, 6]), replica(2, &[5, 7, 8]));
+    assert!(recover([&one, &other]).0.warnings.is_empty());
+    one.flush();
+    assert!(recover([&one, &other]).0.warnings[0].contains("writes that are in disk 1"));
+}
