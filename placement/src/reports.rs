@@ -215,6 +215,7 @@ impl Reports {
         let known = self.about.lock().expect("the mutex is not poisoned");
         let mut health = Health {
             to_rebuild,
+            disputed: repairs::disputed_groups(catalog, |node| known.get(&node)),
             overflowed: work.progress.overflowed(now),
             led_for: liveness.age(now),
             oracle: catalog

@@ -1,6 +1,7 @@
 //! Decisions on corrupt data, which the health model derives from the reports. The model is evaluated only while a node
 //! reports corruption.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use caucus_api::health::{Repair, View};
@@ -10,6 +11,20 @@ use caucus_ring::{GroupId, NodeId, ReplicaId};
 use super::Reports;
 use crate::catalog::Catalog;
 use crate::liveness::NodeLiveness;
+
+/// Returns the groups for which the node of a replica has last reported a mismatch.
+pub(super) fn disputed_groups<'a>(
+    catalog: &Catalog,
+    about: impl Fn(NodeId) -> Option<&'a NodeStatus>,
+) -> BTreeSet<GroupId> {
+    let placement = catalog.placement();
+    let disputed = catalog.groups().chain(&placement).filter(|group| {
+        let reports = group.replicas.iter().filter_map(|it| about(it.node));
+        let mut checks = reports.flat_map(|it| &it.mismatches);
+        checks.any(|check| check.group == group.id.0)
+    });
+    disputed.map(|group| group.id).collect()
+}
 
 impl Reports {
     pub(super) fn rebuilds(&self, catalog: &Catalog, node: NodeId) -> Rebuilds {

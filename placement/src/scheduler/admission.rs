@@ -101,6 +101,7 @@ impl<'a> Constraints<'a> {
         }
         let mut conditions = rules.waits_for.iter().copied();
         self.safety(action)
+            .or_else(|| self.dispute(action))
             .or_else(|| self.pin(proposal))
             .or_else(|| self.switch(proposal.policy))
             .or_else(|| self.fitness(action))
@@ -109,6 +110,7 @@ impl<'a> Constraints<'a> {
             .or_else(|| self.concurrency(action))
             .or_else(|| self.operator_priority(proposal))
             .or_else(|| self.health.timers.hold(proposal))
+            .or_else(|| self.unknown_dispute(action))
     }
 
     fn safety(&self, action: &Action) -> Option<Hold> {
@@ -133,6 +135,24 @@ impl<'a> Constraints<'a> {
                 (!self.health.contradicted.is_empty()).then_some(Hold::LostWrites)
             }
         }
+    }
+
+    /// Leaves the replicas, the keys and the leader of a disputed group where they are.
+    fn dispute(&self, action: &Action) -> Option<Hold> {
+        let (from, to) = match action {
+            Action::Transfer { group, .. } => (*group, *group),
+            Action::Command(Command::ChangeReplicas(change)) => (change.group, change.group),
+            Action::Command(_) => action.moved_between()?,
+        };
+        let mut groups = [from, to].into_iter();
+        let disputed = groups.find(|it| self.health.disputed.contains(it));
+        disputed.map(Hold::Disputed)
+    }
+
+    /// A move deletes keys from all replicas of its source, and a new leader learns of disputes only from the reports.
+    fn unknown_dispute(&self, action: &Action) -> Option<Hold> {
+        action.moved_between()?;
+        self.health.awaits_reports.then_some(Hold::AwaitsReports)
     }
 
     /// Protects the layout of a directory that an operator has chosen, or that its transactions need.

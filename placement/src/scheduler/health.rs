@@ -33,6 +33,8 @@ pub(crate) struct Health {
     pub(crate) to_rebuild: Vec<(GroupId, ReplicaId)>,
     /// The nodes with committed writes that the other replicas have lost.
     pub(crate) contradicted: BTreeSet<NodeId>,
+    /// The groups whose replicas differ, although no quorum has outvoted any of them.
+    pub(crate) disputed: BTreeSet<GroupId>,
     /// The highest format level of each node that has reported one to this leader.
     pub(crate) levels: BTreeMap<NodeId, u32>,
     /// The time for which this leader has been collecting reports.

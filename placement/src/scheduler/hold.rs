@@ -15,6 +15,8 @@ pub(crate) enum Hold {
     FormatLevel,
     /// A replica has the last copy of lost writes, and a move could destroy it.
     LostWrites,
+    /// The replicas of the group differ, and a change could spread the wrong one.
+    Disputed(GroupId),
     Following,
     Pinned,
     ManualRanges,
@@ -71,6 +73,7 @@ impl Hold {
         let text = match self {
             Hold::FormatLevel => "the cluster's format level does not support moves",
             Hold::LostWrites => "a node has the last copy of lost writes",
+            Hold::Disputed(group) => return format!("the replicas of group {group} differ"),
             Hold::Following => caucus_api::standby::FOLLOWS_ANOTHER_STORE,
             Hold::Pinned => "an operator has pinned the directory",
             Hold::ManualRanges => "an operator has chosen the directory's ranges",
@@ -164,7 +167,7 @@ impl Decision {
                 Some(_) | None => "",
             },
             (Hold::FormatLevel, _) => "caucus cluster upgrade",
-            (Hold::LostWrites, _) => "caucus cluster status",
+            (Hold::LostWrites | Hold::Disputed(_), _) => "caucus cluster status",
             (Hold::Following, _) => "caucus follow status",
             (Hold::Pinned, _) => "caucus pin PREFIX --undo",
             (Hold::ManualRanges, _) => "caucus split PREFIX --release",

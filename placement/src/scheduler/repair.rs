@@ -48,7 +48,6 @@ pub(crate) fn repairs(catalog: &Catalog, health: &Health, limits: PlannerLimits)
     if running >= limits.replica_changes {
         return commands;
     }
-    let goes = |node: &NodeId| pending.draining.contains(node) || dead.contains(node);
     let lacking = |group| {
         let group: &Group = group;
         let nodes = || group.replicas.iter().map(|replica| replica.node);
@@ -59,6 +58,9 @@ pub(crate) fn repairs(catalog: &Catalog, health: &Health, limits: PlannerLimits)
         if !is_settled || 2 * live <= group.replicas.len() {
             return None;
         }
+        // A dead node may have the only correct replica of a disputed group.
+        let is_dead = |node: &NodeId| dead.contains(node) && !health.disputed.contains(&group.id);
+        let goes = |node: &NodeId| pending.draining.contains(node) || is_dead(node);
         // Replacing a dead replica is more urgent than draining a live one.
         let from = nodes().filter(goes).max_by_key(|node| dead.contains(node));
         let has_few = group.replicas.len() < catalog.replicas_wanted(group.id);

@@ -490,3 +490,30 @@ fn a_node_with_the_last_copy_of_lost_writes_keeps_its_replicas() {
         assert_eq!(next(&health), None);
     }
 }
+
+#[test]
+fn a_disputed_group_changes_only_on_request() {
+    let mut catalog = upgraded();
+    catalog.apply(Command::Pause(false)).answer.unwrap();
+    register_at(&mut catalog, 5, 5, Roles::ALL);
+    let limits = PlannerLimits {
+        is_auto: true,
+        ..PlannerLimits::default()
+    };
+    let changes = |catalog: &Catalog, dead: &[u32], is_disputed: bool| {
+        let mut health = silent(catalog, dead);
+        health.dead = health.silent.clone();
+        health.usable = health.live();
+        let groups = catalog.groups().map(|it| it.id).chain([GroupId::PLACEMENT]);
+        health.disputed = groups.filter(|_| is_disputed).collect();
+        let next = controller::decide(catalog, &health, &beginning(), limits).0;
+        matches!(next, Some(Command::ChangeReplicas(_)))
+    };
+    for dead in [&[][..], &[2]] {
+        assert!(changes(&catalog, dead, false));
+        assert!(!changes(&catalog, dead, true));
+    }
+    let drain = Command::ChangeNode(NodeId(2), NodeChange::Drain);
+    catalog.apply(drain).answer.unwrap();
+    assert!(changes(&catalog, &[], true));
+}

@@ -158,9 +158,19 @@ impl Reporter {
             stalled_watches: failing.watches,
             is_certificate_expired: (self.context.hooks.is_certificate_expired)(),
             reached_connection_limits: self.reached_connection_limits(),
+            set_aside_groups: self.set_aside_groups(),
+            set_aside_bytes: self.context.host.set_aside_bytes(),
         };
         self.add_corrupt_replicas(&mut about);
         about
+    }
+
+    fn set_aside_groups(&self) -> Vec<u32> {
+        let copies = self.context.host.set_aside_copies();
+        let mut groups = Vec::from_iter(copies.iter().map(|copy| copy.group));
+        groups.sort_unstable();
+        groups.dedup();
+        groups
     }
 
     fn is_out_of_space(&self) -> bool {

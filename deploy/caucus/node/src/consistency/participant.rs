@@ -8,8 +8,8 @@ use caucus_api::placement::{ConsistencyRequest, ConsistencyResponse};
 use caucus_engine::Error;
 use caucus_engine::keys::StorageId;
 use caucus_metrics::BackgroundTask;
-use caucus_raft::{Checkpoint, Group, run_blocking};
-use caucus_ring::GroupId;
+use caucus_raft::{Checkpoint, Group, ProtectionCause, run_blocking};
+use caucus_ring::{FormatLevel, GroupId};
 use caucus_shard::StateDigest;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
@@ -173,6 +173,22 @@ impl Checker {
         Ok(job)
     }
 
+    /// Keeps the data of a replica from deletion for as long as its group has a mismatch.
+    async fn protect_if_disputed(&self, replica: &Group) {
+        let map = self.maps.current();
+        if !map.is_some_and(|map| map.pending().supports(FormatLevel::Release0_5)) {
+            return;
+        }
+        let (host, id) = (&self.context.host, (replica.id(), replica.replica()));
+        let is_disputed = lock(&self.history).has_mismatch(id.0);
+        if let Err(error) = host
+            .protect(id, ProtectionCause::Dispute, is_disputed)
+            .await
+        {
+            BackgroundTask::NodeState.failed(format_args!("dispute of group {}: {error}", id.0));
+        }
+    }
+
     /// Stores the result, and quarantines the replica if it was outvoted.
     pub(super) async fn conclude(
         &self,
@@ -182,6 +198,7 @@ impl Checker {
         let job = self.take_job(replica, request.index);
         if let Some(check) = &request.check {
             self.remember(check);
+            self.protect_if_disputed(replica).await;
         }
         if !request.is_outvoted {
             return response(State::Done);

@@ -90,7 +90,11 @@ impl<'a> View<'a> {
                      move-replica`"
                 .to_owned(),
         });
-        spread.into_iter().chain(self.paused_work()).collect()
+        spread
+            .into_iter()
+            .chain(self.paused_work())
+            .chain(self.set_aside_data())
+            .collect()
     }
 
     fn could_spread(&self, group: &Group) -> bool {

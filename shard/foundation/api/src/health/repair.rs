@@ -1,11 +1,11 @@
 //! The repair of corrupt replicas and stores. The placement leader's decision and the operator's advice come from the same
 //! functions, so they cannot disagree.
 
-use caucus_ring::{FormatLevel, GroupId, NodeId, ReplicaId};
+use caucus_ring::{FormatLevel, Group, GroupId, NodeId, ReplicaId};
 
 use super::view::View;
-use super::{HealthProblem, Kind, Status, listed};
-use crate::placement::Rebuilds;
+use super::{HealthProblem, HealthWarning, Kind, Status, listed};
+use crate::placement::{ConsistencyCheck, Rebuilds};
 
 /// The way to repair corrupt data, in ascending order of the attention that it needs.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,6 +50,8 @@ impl<'a> View<'a> {
             "the upgrade is not finalized (`caucus cluster upgrade`)"
         } else if !rebuilds.is_some_and(|rebuilds| rebuilds.is_automatic) {
             "`balance.auto_rebuild` is off"
+        } else if self.is_disputed(node, group) {
+            "the replicas differ, and this one may be the correct one"
         } else if pending.draining.contains(&node) {
             "the node is being drained"
         } else if group.is_some_and(is_exhausted) {
@@ -66,6 +68,39 @@ impl<'a> View<'a> {
     pub(super) fn contradicted_groups(&self, node: NodeId) -> &'a [u32] {
         let about = self.seen(node).and_then(|seen| seen.about.as_ref());
         about.map_or(&[], |about| &about.contradicted_groups)
+    }
+
+    /// Whether a mismatch is reported for `group`, or else for any group with a replica on the node.
+    fn is_disputed(&self, node: NodeId, group: Option<GroupId>) -> bool {
+        let mut hosted = self.groups().filter(|it| it.replica_on(node).is_some());
+        hosted.any(|it| group.is_none_or(|only| only == it.id) && self.mismatch(it).is_some())
+    }
+
+    /// The latest mismatch that the node of a replica reports.
+    fn mismatch(&self, group: &Group) -> Option<&ConsistencyCheck> {
+        let reports = group.replicas.iter().filter_map(|it| self.about(it.node));
+        let found = reports.flat_map(|about| &about.mismatches);
+        let found = found.filter(|check| check.group == group.id.0);
+        found.max_by_key(|check| check.index)
+    }
+
+    /// One warning for each node with data that is set aside.
+    pub(super) fn set_aside_data(&self) -> impl Iterator<Item = HealthWarning> {
+        self.map.nodes().iter().filter_map(|node| {
+            let (node, about) = (node.id, self.about(node.id)?);
+            (!about.set_aside_groups.is_empty()).then(|| HealthWarning {
+                kind: "data_set_aside",
+                problem: format!(
+                    "node {node} has set aside {} MiB of {}, which may hold writes that the cluster lacks",
+                    about.set_aside_bytes.div_ceil(1 << 20),
+                    listed("group", about.set_aside_groups.iter().copied())
+                ),
+                advice: format!(
+                    "save the writes that you need with `caucus recover --set-aside`, and then run `caucus node \
+                     discard-set-aside {node}`"
+                ),
+            })
+        })
     }
 
     fn rebuilds(&self, node: NodeId) -> Option<&'a Rebuilds> {
@@ -151,10 +186,7 @@ impl<'a> View<'a> {
     /// One problem for each group for which the node of a replica reports a mismatch.
     pub(super) fn mismatches(&self) -> impl Iterator<Item = HealthProblem> {
         self.groups().filter_map(|group| {
-            let reports = group.replicas.iter().filter_map(|it| self.about(it.node));
-            let found = reports.flat_map(|about| &about.mismatches);
-            let found = found.filter(|check| check.group == group.id.0);
-            let (id, check) = (group.id, found.max_by_key(|check| check.index)?);
+let (id, check) = (group.id, self.mismatch(group)?);
             Some(HealthProblem {
                 status: Status::Degraded,
                 kind: Kind::ReplicasDiffer,

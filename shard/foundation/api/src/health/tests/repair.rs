@@ -114,3 +114,26 @@ fn the_last_copy_of_lost_writes_is_reported_and_never_repaired() {
             .has(Kind::WritesLost)
     );
 }
+
+#[test]
+fn a_replica_of_a_disputed_group_is_not_rebuilt_automatically() {
+    let (map, mut reports) = (upgraded(3), quarantined(3));
+    reports.about(1).mismatches = vec![crate::placement::ConsistencyCheck {
+        group: GROUP.0,
+        ..Default::default()
+    }];
+    let view = View::new(&map, Some(&reports.0));
+    assert!(view.replicas_to_rebuild().is_empty());
+    assert!(advice(&view, Kind::ReplicaStopped).contains("the replicas differ"));
+}
+
+#[test]
+fn data_that_is_set_aside_is_a_warning_with_its_size() {
+    let (map, mut reports) = (upgraded(3), Reports::healthy(3));
+    reports.about(2).set_aside_groups = vec![GROUP.0];
+    reports.about(2).set_aside_bytes = 3 << 20;
+    let view = View::new(&map, Some(&reports.0));
+    assert!(view.problems().is_empty());
+    let warning = view.warnings().pop().expect("a warning").problem;
+    assert!(warning.starts_with("node 2 has set aside 3 MiB of group 1"));
+}
