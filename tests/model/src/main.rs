@@ -34,6 +34,7 @@ mod routing_rules;
 mod settle;
 mod splits;
 mod store;
+mod timelines;
 mod unnumbered_steps;
 mod visited;
 
@@ -60,7 +61,7 @@ macro_rules! families {
     };
 }
 
-families!(oracle store lease entries attempts requests ranges history feed marks revoke moves moved_leases replicas rollbacks routing_rules settle recovery splits follower_reads global_reads lock_waits unnumbered_steps early_grants lock_fairness lock_places latches holds followed_changes promotion read_waits);
+families!(oracle store lease entries attempts requests ranges history feed marks revoke moves moved_leases replicas rollbacks routing_rules settle recovery splits follower_reads global_reads lock_waits unnumbered_steps early_grants lock_fairness lock_places latches holds followed_changes promotion timelines read_waits);
 
 fn main() {
     let filter = std::env::args().nth(1).unwrap_or_default();
