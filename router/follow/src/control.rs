@@ -51,12 +51,16 @@ impl Follower {
                 );
             }
         }
+        if head.revision < frontier {
+            self.record_restored_source(&head, frontier).await?;
+        }
         check_revisions(frontier, &head)?;
         let started = self.update(|state| {
             if state.phase().accepts_writes() != was_primary {
                 let is_started = state.source.as_ref() == Some(&options) && was_primary;
                 return is_started.then_some(()).ok_or(FollowError::Superseded);
             }
+            state.accept_relative(&head, frontier);
             let phase = phase_for(state, &head, discards)?;
             state.enter(phase);
             if phase != Phase::Aborting {
@@ -73,6 +77,21 @@ impl Follower {
             true => refused(&state.abort_reason),
             false => Ok(()),
         }
+    }
+
+    /// Records that the source of a stopped follower is behind its frontier, which no driver would notice.
+    async fn record_restored_source(&self, head: &SourceHead, frontier: u64) -> FollowResult {
+        let now_ms = self.now_ms();
+        let recorded = self.update(|state| {
+            if state.phase() == Phase::Stopped
+                && state.has_source_id(&head.id)
+                && let Some(why) = state.find_divergence(head, frontier)
+            {
+                state.diverge(&why, now_ms);
+            }
+            Ok(())
+        });
+        recorded.await.map(drop)
     }
 
     /// Recorded responses do not count, and the copy removes them.

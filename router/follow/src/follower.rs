@@ -16,7 +16,10 @@ use prost::Message;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::error::{FollowResult, refused};
-use crate::{Connector, FollowError, FollowState, Source, SourceHead, SourceOptions, Ticket};
+use crate::lineage::OwnHistory;
+use crate::{
+    Connector, DataLineage, FollowError, FollowState, Source, SourceHead, SourceOptions, Ticket,
+};
 
 /// The timeout of a request to this cluster.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -228,6 +231,20 @@ impl Follower {
         older != *state
     }
 
+    pub(crate) fn own_history(&self) -> OwnHistory {
+        let (known, lost_nodes) = (self.accounts.now().clone(), self.router.lost_node_count());
+        OwnHistory {
+            cluster: self.id(),
+            generation: known.map_or(0, |it| it.accounts().restores().generation(lost_nodes)),
+        }
+    }
+
+    /// Returns the current lineage of this cluster's data, from format level 13.
+    pub(crate) fn lineage(&self, state: &FollowState) -> Option<DataLineage> {
+        let lineage = state.current_lineage(self.own_history());
+        lineage.filter(|_| self.has_level_13(state))
+    }
+
     pub(crate) fn now_ms(&self) -> u64 {
         (self.router.options().unix_ms)()
     }
@@ -246,7 +263,10 @@ impl Follower {
             diverged_at: state.diverged_at,
             source_id: state.source_id.clone(),
             addresses: routers.map(|node| node.client_address.clone()).collect(),
-            lineage: None,
+            // A former primary adopts this lineage, so it must not include a later restore or recovery.
+            lineage: state
+                .recorded_lineage(self.id())
+                .filter(|_| self.has_level_13(state)),
         }
     }
 

@@ -33,7 +33,7 @@ pub use control::PromotionOptions;
 pub use error::FollowError;
 pub use follower::{Follower, FollowerSlot};
 pub use layout::PrimaryLayout;
-pub use lineage::DataLineage;
+pub use lineage::{DataLineage, SourceStanding};
 pub use metrics::describe as describe_metrics;
 pub use skipped::{SkippedKey, SkippedKeys};
 pub use source::{

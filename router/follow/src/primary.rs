@@ -4,20 +4,20 @@ use std::time::Duration;
 
 use caucus_api::placement::Abort;
 use caucus_api::placement::operate::Operation;
+use prost::Message as _;
 
 use crate::error::refused;
 use crate::follower::deadline;
-use crate::{FollowError, FollowState, Follower, Phase, SourceOptions, Ticket};
+use crate::lineage::{STALE_SOURCE, Succession};
+use crate::source::UNRESPONSIVE;
+use crate::{FollowError, FollowState, Follower, Phase, SourceOptions, SourceStanding, Ticket};
 
 /// The time for which a request waits for the driver.
 const DRIVER_WAIT: Duration = Duration::from_secs(8);
 /// The number of standbys whose withdrawn attempts are remembered.
 const WITHDRAWN_MAX: usize = 16;
-
-fn is_successor(state: &FollowState, ticket: &Ticket) -> bool {
-    let is_handing_over = matches!(state.phase(), Phase::Demoting | Phase::Demoted);
-    is_handing_over && state.successor.as_ref().is_some_and(|it| it.is(ticket))
-}
+const CONTESTED: &str =
+    "another cluster has taken over from the source, and may also accept writes";
 
 fn is_withdrawn(state: &FollowState, ticket: &Ticket) -> bool {
     let mut withdrawn = state.withdrawn.iter();
@@ -25,6 +25,22 @@ fn is_withdrawn(state: &FollowState, ticket: &Ticket) -> bool {
 }
 
 impl Follower {
+    /// Returns the encoded [`SourceStanding`] for the head that a standby reads; it is empty below format level 13.
+    pub fn encoded_standing(&self, state: &FollowState) -> Vec<u8> {
+        if !self.has_level_13(state) {
+            return Vec::new();
+        }
+        let is_cut_off =
+            state.problem.starts_with(UNRESPONSIVE) || state.problem.starts_with(STALE_SOURCE);
+        let standing = SourceStanding {
+            lineage: self.lineage(state),
+            phase: state.phase,
+            rival_revision: state.rival_revision,
+            is_cut_off: is_cut_off && state.phase().replicates(),
+        };
+        standing.encode_to_vec()
+    }
+
     /// Stops all writes for a standby's promotion, and returns the last revision.
     pub async fn demote(&self, ticket: &Ticket) -> Result<u64, FollowError> {
         // Nodes learn of the first version of the accounts only from their next report. With a change of its own, that
@@ -35,13 +51,15 @@ impl Follower {
         })
         .await?;
         self.update(|state| match state.phase() {
-            _ if is_successor(state, ticket) => Ok(()),
-            _ if is_withdrawn(state, ticket) || ticket.promotions <= state.promotions => {
+            _ if state.is_demoted_by(ticket) => Ok(()),
+            _ if is_withdrawn(state, ticket)
+                || state.has_outlived(self.lineage(state).as_ref(), ticket) =>
+            {
                 refused("the attempt is outdated")
             }
             Phase::Primary => {
                 state.enter(Phase::Demoting);
-                (state.successor, state.source) = (Some(ticket.clone()), None);
+                (state.successor, state.source) = (Some(ticket.stored()), None);
                 state.is_complete = true;
                 Ok(())
             }
@@ -52,7 +70,7 @@ impl Follower {
         let state = self
             .wait_within(DRIVER_WAIT, |it| it.phase() != Phase::Demoting)
             .await?;
-        match is_successor(&state, ticket) {
+        match state.is_demoted_by(ticket) {
             true => self.frontier().await,
             false => refused("the attempt is outdated"),
         }
@@ -61,13 +79,13 @@ impl Follower {
     /// Accepts writes again after a standby has aborted its promotion. The attempt can never demote this cluster afterwards.
     pub async fn reinstate(&self, ticket: &Ticket) -> Result<(), FollowError> {
         let reinstated = self.update(|state| {
-            if is_successor(state, ticket) {
+            if state.is_demoted_by(ticket) {
                 state.enter(Phase::Opening);
                 state.successor = None;
             }
             if !is_withdrawn(state, ticket) {
                 state.withdrawn.retain(|it| it.follower != ticket.follower);
-                state.withdrawn.insert(0, ticket.clone());
+                state.withdrawn.insert(0, ticket.stored());
                 state.withdrawn.truncate(WITHDRAWN_MAX);
             }
             Ok(())
@@ -84,31 +102,31 @@ impl Follower {
     ) -> Result<(), FollowError> {
         let lost_nodes = self.router.lost_node_count() as u64;
         let change = |state: &mut FollowState| {
-            let is_follower = !state.phase().accepts_writes() && state.successor.is_none();
-            if ticket.promotions <= state.promotions || is_follower {
-                return match state.replaced_by == ticket.follower {
-                    true => Ok(()),
-                    false => refused(
-                        "another cluster has taken over from the source, and may also accept writes",
-                    ),
-                };
+            match state.succession(self.lineage(state).as_ref(), ticket) {
+                Succession::Known => return Ok(()),
+                Succession::Contested => return refused(CONTESTED),
+                Succession::Follows => {
+                    state.enter(Phase::Following);
+                    (state.source, state.successor) = (Some(successor.clone()), None);
+                    (state.source_id, state.skipped, state.diverged_at) = Default::default();
+                    state.lineage = ticket.valid_lineage().cloned();
+                    state.lineage_generation = self.own_history().generation;
+                }
+                Succession::Deposed(shared) => {
+                    state.enter(Phase::Deposed);
+                    (state.source, state.successor) = (None, Some(ticket.stored()));
+                    let forced_to = ticket.valid_lineage().map_or(0, |it| it.forced_to);
+                    state.rival_revision = state.rival_revision.max(forced_to);
+                    state.diverged_at = shared;
+                }
             }
             state.replaced_by = ticket.follower;
-            if ticket.diverged_at == 0 && is_successor(state, ticket) {
-                state.enter(Phase::Following);
-                (state.source, state.successor) = (Some(successor.clone()), None);
-                (state.source_id, state.skipped) = Default::default();
-            } else {
-                state.enter(Phase::Deposed);
-                (state.source, state.successor) = (None, Some(ticket.clone()));
-            }
-            (state.promotions, state.diverged_at) = (ticket.promotions, ticket.diverged_at);
+            state.promotions = ticket.promotions.max(state.promotions.saturating_add(1));
             (state.is_complete, state.lost_nodes) = (true, lost_nodes);
             Ok(())
         };
         let changed = self.update(change).await;
-        if matches!(changed, Err(FollowError::Refused(_)))
-            && ticket.promotions > self.state().promotions
+        if matches!(&changed, Err(FollowError::Refused(why)) if why != CONTESTED)
             && !self.is_active()
         {
             // Moves prevent the change. The standby repeats its request.

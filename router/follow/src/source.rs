@@ -11,7 +11,7 @@ use futures::stream::BoxStream;
 
 use crate::etcd::{EtcdConnection, EtcdSource};
 use crate::standby::PrimarySource;
-use crate::{SourceKind, SourceOptions, Ticket};
+use crate::{SourceKind, SourceOptions, SourceStanding, Ticket};
 
 /// The start of the message of [`SourceError::Unavailable`].
 pub(crate) const UNRESPONSIVE: &str = "the source does not respond";
@@ -53,6 +53,8 @@ pub struct SourceHead {
     pub promotions: u64,
     /// The attempts of the asking follower that currently fence the source, or have left a claim in it.
     pub fences: Vec<u64>,
+    /// The lineage and the phase of a Caucus cluster.
+    pub standing: SourceStanding,
 }
 
 /// Consecutive changes of a source.

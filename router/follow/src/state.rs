@@ -281,10 +281,14 @@ impl FollowState {
         if !self.divergence_reason.is_empty() {
             return Some(&self.divergence_reason);
         }
-        // Below format level 13, only the problem of a stopped follower records a divergence.
-        let is_reason =
-            self.problem.starts_with(OTHER_SOURCE) || self.problem.starts_with(RESTORED_SOURCE);
-        (self.phase() == Phase::Stopped && is_reason).then_some(self.problem.as_str())
+        // Below format level 13, only the reason for a stop or an abort records a divergence.
+        let is_aborting = self.phase() == Phase::Aborting;
+        let reason = match is_aborting {
+            true => self.abort_reason.as_str(),
+            false => self.problem.as_str(),
+        };
+        let is_reason = reason.starts_with(OTHER_SOURCE) || reason.starts_with(RESTORED_SOURCE);
+        (is_reason && (is_aborting || self.phase() == Phase::Stopped)).then_some(reason)
     }
 
     /// Stops following because of a divergence. A promotion lifts its fence first.
@@ -301,8 +305,9 @@ impl FollowState {
 
     /// Leaves the phase Aborting after the fence is lifted.
     pub(crate) fn end_abort(&mut self, now_ms: u64) {
+        let divergence = self.divergence().map(str::to_owned);
         self.enter(Phase::Following);
-        if let Some(reason) = self.divergence().map(str::to_owned) {
+        if let Some(reason) = divergence {
             self.diverge(&reason, now_ms);
         }
     }

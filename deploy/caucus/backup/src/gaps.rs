@@ -3,6 +3,8 @@
 //! Clients have seen numbers that were issued after the backup, by the lost cluster or by an earlier restore of the same
 //! backup. No file records those numbers, so the gaps grow with the wall clock.
 
+use caucus_api::backup::revision_after_fork;
+
 /// The minimum distance between the source's last revision and the first new one.
 const REVISIONS_APART: u64 = 1_000_000_000;
 const ZNODE_GAP_MIN: u64 = 1_000_000;
@@ -28,13 +30,13 @@ impl BackupAge {
         self.now_ms.saturating_sub(self.backup_ms)
     }
 
-    /// Like [`revision_floor`], and at least 500,000 higher for each second by which the restore is later.
+    /// Like [`revision_floor`], and at least 500,000 higher for each second by which the restore is later. It also exceeds
+    /// the revisions of one forced promotion or recovery that has followed the backup.
     pub fn revision_floor(self, known: u64) -> u64 {
-        let clock = caucus_api::backup::revision_at_time(self.now_ms);
-        // The source may be ahead of the clock, for example shortly after its own restore. The second term then orders
+        // The source may be ahead of the clock, for example shortly after its own restore. This term then orders
         // the restores. It grows more slowly, so the clock takes over again.
         let ahead = revision_floor(known).saturating_add(self.elapsed_ms().saturating_mul(500));
-        clock.max(ahead)
+        revision_after_fork(ahead, self.now_ms)
     }
 
     /// Returns the amount by which the counters of sequential znodes advance.
@@ -55,6 +57,8 @@ pub(crate) fn advance_znode_counter(created: u32, gap: u32) -> u32 {
 
 #[cfg(test)]
 mod tests {
+    use caucus_api::backup::REVISIONS_SKIPPED;
+
     use super::*;
 
     /// 2027-01-01T00:00:00Z.
@@ -80,7 +84,19 @@ mod tests {
             now_ms: 0,
             ..after(0)
         };
-        assert_eq!(unset_clock.revision_floor(7), 7 + REVISIONS_APART);
+        assert_eq!(
+            unset_clock.revision_floor(7),
+            7 + REVISIONS_APART + REVISIONS_SKIPPED
+        );
+    }
+
+    #[test]
+    fn a_restore_starts_above_an_earlier_forced_promotion_or_recovery() {
+        for known in [7, after(0).revision_floor(0), 1 << 50] {
+            let forced = revision_after_fork(known + 1000, after(60).now_ms);
+            assert!(forced >= known + 1000 + REVISIONS_SKIPPED);
+            assert!(after(61).revision_floor(known) >= forced + 500_000);
+        }
     }
 
     #[test]

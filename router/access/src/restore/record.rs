@@ -118,9 +118,8 @@ impl Frontend {
         Ok(self.generation_with(&restores))
     }
 
-    /// A sum would not do: a recovery can lose the record of a restore.
     pub(crate) fn generation_with(&self, restores: &Restores) -> u64 {
-        ((self.shared.router.lost_node_count() as u64) << 32) | restores.replacements
+        restores.generation(self.shared.router.lost_node_count())
     }
 
     /// Whether a group recovery has declared a node of this cluster lost.

@@ -16,6 +16,7 @@ use crate::{Phase, SkippedKeys};
 impl Work<'_> {
     pub(super) async fn copy(self) -> FollowResult {
         let (source, started) = (self.source()?, Instant::now());
+        let own = self.follower.own_history();
         let lost_nodes = self.follower.router.lost_node_count() as u64;
         let head = self.head().await?;
         if self.follower.current_state().await?.may_have_keys {
@@ -59,8 +60,8 @@ impl Work<'_> {
         self.update(|state| {
             state.enter(Phase::Following);
             (state.is_complete, state.skipped) = (true, skipped.clone());
-            (state.source_id, state.lost_nodes) = (head.id.clone(), lost_nodes);
-            (state.promotions, state.diverged_at) = (head.promotions, 0);
+            (state.lost_nodes, state.diverged_at) = (lost_nodes, 0);
+            state.adopt_lineage(&head, own);
         })
         .await
     }

@@ -3,6 +3,7 @@
 //! The work of each phase is idempotent, and ends with the change to the next phase. A new driver first takes a higher
 //! fencing number in the catalog and in all groups, and then repeats the work of the phase that it finds.
 
+mod contact;
 mod copy;
 mod monitor;
 mod promotion;
@@ -20,16 +21,13 @@ use metrics::gauge;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
-pub(crate) use self::promotion::REVISIONS_SKIPPED;
-use crate::control::check_revisions;
 use crate::error::FollowResult;
 use crate::ingester::Ingester;
 use crate::leases::LeaseCopy;
 use crate::metrics::{LAG, show};
 use crate::source::UNRESPONSIVE;
 use crate::{
-    FollowError, FollowState, Follower, Phase, PrimaryLayout, Source, SourceError, SourceHead,
-    SourceKind,
+    FollowError, FollowState, Follower, Phase, PrimaryLayout, Source, SourceError, SourceKind,
 };
 
 /// The interval between checks of this node's leadership.
@@ -303,35 +301,6 @@ impl Work<'_> {
             Ok(())
         });
         updated.await.map(drop)
-    }
-
-    /// Returns the state of the source, and fails unless its history can continue the frontier.
-    async fn head(self) -> FollowResult<SourceHead> {
-        let frontier = self.frontier().await;
-        let head = self.source()?.head(self.follower.id()).await?;
-        caucus_api::source::check_revision(head.revision)?;
-        let state = self.follower.state();
-        if !state.has_source_id(&head.id) {
-            let expected = match state.source_id.is_empty() {
-                true => format!("{:016x}", state.replaced_by),
-                false => state.source_id.clone(),
-            };
-            return Err(FollowError::Diverged(format!(
-                "the source is another cluster or has been restored: its ID is {}, and was {expected}",
-                head.id
-            )));
-        }
-        // The frontier of a former primary starts at its oracle's ceiling, which lies above its last write.
-        if self.task.may_have_keys {
-            check_revisions(frontier, &head)?;
-        }
-        if head.revision < frontier {
-            return Err(FollowError::Diverged(format!(
-                "the source has been restored: it is at revision {}, and this cluster at {frontier}",
-                head.revision
-            )));
-        }
-        Ok(head)
     }
 
     /// Copies the source's accounts and leases.

@@ -8,7 +8,7 @@ use caucus_router::Error;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Work;
-use crate::error::FollowResult;
+use crate::error::{FollowResult, refused};
 use crate::follower::deadline;
 use crate::{FollowError, SourceError};
 
@@ -38,8 +38,11 @@ impl Work<'_> {
     async fn measure_lag(self) -> FollowResult<Infallible> {
         loop {
             let asked = Instant::now();
-            self.reach(self.head().await?.revision).await?;
-            self.current_at.send_replace(asked);
+            let head = self.head().await?;
+            self.reach(head.revision).await?;
+            if head.standing.staleness().is_none() {
+                self.current_at.send_replace(asked);
+            }
             if self.has_recovered() {
                 return Err(FollowError::Superseded);
             }
@@ -134,6 +137,7 @@ impl Work<'_> {
             raised.await.or_else(Error::unless_compacted)?;
             *floor = wanted;
         }
-        self.copy_metadata().await
+        self.copy_metadata().await?;
+        head.standing.staleness().map_or(Ok(()), refused)
     }
 }

@@ -9,7 +9,6 @@ use std::future::pending;
 use std::time::Duration;
 
 use caucus_accounts::{AccountChanges, Change, ChangeEnvelope, FollowCommand};
-use caucus_api::backup::revision_at_time;
 use caucus_metrics::BackgroundTask;
 use caucus_planted as planted;
 use caucus_ring::Revision;
@@ -20,7 +19,7 @@ use tokio::time::{sleep, timeout};
 use super::{GroupSession, RECOVERED, Work};
 use crate::error::{FollowResult, refused};
 use crate::follower::deadline;
-use crate::{FollowError, FollowState, Phase, SourceLease};
+use crate::{FollowError, FollowState, Phase, SourceError, SourceLease};
 
 /// The maximum time for catching up, during which the source still accepts writes.
 const CATCH_UP_MAX: Duration = Duration::from_secs(30);
@@ -28,8 +27,6 @@ const CATCH_UP_MAX: Duration = Duration::from_secs(30);
 const FENCED_MAX: Duration = Duration::from_secs(10);
 /// The pauses in seconds before the checks of a stopped follower for late fences.
 const FENCE_CHECK_PAUSES_S: [u64; 6] = [1, 2, 4, 8, 15, 30];
-/// The minimum distance between the last revision that a forced promotion keeps and the first new one.
-pub(crate) const REVISIONS_SKIPPED: u64 = 1 << 40;
 
 impl Work<'_> {
     pub(super) async fn promote(self) -> FollowResult {
@@ -44,7 +41,16 @@ impl Work<'_> {
             Err(error) = self.replicate() => return Err(error),
             switched = switching => switched?,
         }
-        self.update(take_over).await
+        self.commit_promotion().await
+    }
+
+    async fn commit_promotion(self) -> FollowResult {
+        let frontier = self.frontier().await;
+        self.update(|state| {
+            state.record_promotion(self.follower.own_history(), frontier);
+            take_over(state);
+        })
+        .await
     }
 
     /// Does as much as possible before the fence, to keep the pause short.
@@ -58,7 +64,7 @@ impl Work<'_> {
     }
 
     async fn drain(self) -> FollowResult {
-        let (source, ticket) = (self.source()?, self.follower.ticket(self.task));
+        let (source, ticket) = (self.source()?, self.current_ticket()?);
         let fence = || async {
             match planted::is(planted::SOURCE_NOT_FENCED) {
                 true => Ok(self.frontier().await),
@@ -139,7 +145,7 @@ impl Work<'_> {
         self.update(|state| {
             if state.skips_to == 0 {
                 state.diverged_at = frontier;
-                let above = forced_revision(frontier, now_ms);
+                let above = state.forced_revision(frontier, now_ms);
                 state.skips_to =
                     planted::unless(planted::PROMOTION_REPEATS_REVISIONS, above, frontier);
             }
@@ -164,7 +170,7 @@ impl Work<'_> {
         // A client that has seen later revisions of the source must reload its cache.
         let compacted = self.follower.router.compact(Revision(skips_to), deadline());
         compacted.await.or_else(Error::unless_compacted)?;
-        self.update(take_over).await
+        self.commit_promotion().await
     }
 
     pub(super) async fn open(self) -> FollowResult {
@@ -205,21 +211,18 @@ impl Work<'_> {
         if self.task.source.is_none() {
             return Ok(());
         }
-        self.source()?
-            .hand_over(&self.follower.ticket(self.task))
-            .await?;
+        let ticket = self.follower.ticket(self.task);
+        let reported = self.source()?.hand_over(&ticket).await;
+        if matches!(reported, Err(SourceError::Refused(_))) && self.yield_to_source().await? {
+            return Ok(());
+        }
+        reported?;
         self.update(|state| {
             state.source = None;
             state.set_problem(String::new(), 0);
         })
         .await
     }
-}
-
-/// Returns the revision above which a forced promotion continues.
-fn forced_revision(frontier: u64, now_ms: u64) -> u64 {
-    let known = revision_at_time(now_ms).max(frontier);
-    known.saturating_add(REVISIONS_SKIPPED)
 }
 
 fn take_over(state: &mut FollowState) {
@@ -245,8 +248,6 @@ mod tests {
 
     #[test]
     fn extreme_numbers_of_a_source_do_not_wrap() {
-        assert_eq!(forced_revision(7, 0), 7 + REVISIONS_SKIPPED);
-        assert_eq!(forced_revision(u64::MAX - 1, 0), u64::MAX);
         let mut state = FollowState {
             phase: Phase::Forcing as i32,
             promotions: u64::MAX,

@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 
+use caucus_api::backup::REVISIONS_SKIPPED;
 use caucus_api::limits::KEY_BYTES_MAX;
 use caucus_api::shard::{Record, SourceChange};
 use caucus_api::source::admit_changes;
@@ -16,6 +17,7 @@ use crate::error::{FollowResult, refused};
 use crate::follower::deadline;
 use crate::metrics::CHANGES;
 use crate::skipped::add_gap;
+use crate::state::RESTORED_SOURCE;
 use crate::{ChangeBatch, FollowError, Phase, SkippedKeys, SourceError, SourceStream};
 
 /// The size at which a batch takes no further revisions.
@@ -25,17 +27,9 @@ const COMPARED_MAX: usize = 16;
 
 impl Work<'_> {
     pub(super) async fn follow(self) -> FollowResult {
-        let head = self.head().await?;
-        let has_recovered = self.has_recovered();
-        self.update(|state| {
-            (state.source_id, state.promotions) = (head.id.clone(), head.promotions);
-            if has_recovered {
-                state.enter(Phase::Copying);
-            }
-        })
-        .await?;
-        if has_recovered {
-            return Ok(());
+        self.head().await?;
+        if self.has_recovered() {
+            return self.update(|state| state.enter(Phase::Copying)).await;
         }
         let Err(error) = tokio::select! {
             biased;
@@ -64,6 +58,10 @@ impl Work<'_> {
                 bytes += size(&ready);
                 batch.through = batch.through.max(ready.through);
                 batch.changes.extend(ready.changes);
+            }
+            // The lineage must name a forced promotion of the source before the frontier passes it.
+            if batch.through.saturating_sub(self.frontier().await) >= REVISIONS_SKIPPED {
+                self.head().await?;
             }
             self.apply(batch, &mut skipped).await?;
             batch = match next(&mut stream).now_or_never() {
@@ -104,9 +102,11 @@ impl Work<'_> {
             .take(COMPARED_MAX)
             .filter(|_| skipped.is_empty())
         {
-            if change.key.len() <= KEY_BYTES_MAX && !self.has(change).await? {
+            if change.key.len() <= KEY_BYTES_MAX
+                && (!self.has(change).await? || self.deletes_unknown_key(change).await?)
+            {
                 return Err(FollowError::Diverged(format!(
-                    "the source has been restored: its revision {frontier} differs from this cluster's"
+                    "{RESTORED_SOURCE}: its revision {frontier} differs from this cluster's"
                 )));
             }
         }

@@ -7,6 +7,7 @@
 //! in the promoted cluster, and in any etcd that is restored from a snapshot. A claim without a lease is void.
 
 use bytes::Bytes;
+use caucus_api::backup::REVISIONS_SKIPPED;
 use caucus_etcd::etcdserverpb::alarm_request::AlarmAction;
 use caucus_etcd::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use caucus_etcd::etcdserverpb::{
@@ -20,7 +21,6 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::EtcdConnection;
 use super::errors::{is, is_fenced};
 use super::head::Barrier;
-use crate::driver::REVISIONS_SKIPPED;
 use crate::{SourceError, Ticket};
 
 /// The key has no leading slash, so it lies outside every prefix of Kubernetes.

@@ -154,6 +154,7 @@ impl HeadReader {
             revision: barrier.revision,
             floor: known.floor.min(barrier.revision),
             promotions: 0,
+            standing: Default::default(),
         })
     }
 }

@@ -19,7 +19,7 @@ use tokio::sync::Mutex;
 use self::connection::PrimaryConnection;
 use crate::{
     ChangeBatch, Source, SourceError, SourceHead, SourceKind, SourceLease, SourceOptions,
-    SourceResult, SourceStream, Ticket,
+    SourceResult, SourceStanding, SourceStream, Ticket,
 };
 
 /// The body of a request that demotes, reinstates or replaces a primary.
@@ -89,7 +89,9 @@ impl Source for PrimarySource {
     fn head(&self, follower: u64) -> SourceResult<'_, SourceHead> {
         Box::pin(async move {
             let head = self.primary_head(follower).await?;
+            let invalid = || connection::malformed("its lineage is invalid");
             Ok(SourceHead {
+                standing: SourceStanding::of(&head).ok_or_else(invalid)?,
                 id: head.id,
                 revision: head.revision,
                 floor: head.floor,

@@ -14,7 +14,7 @@ pub(super) const READ_ALL: AuthAction<'static> = AuthAction::Range(Access::Read,
 pub(crate) fn described_summary() -> ObjectSchema {
     fields()
         .has("phase", word(&Phase::ALL.map(Phase::name).join(" ")))
-        .has("kind problem problem_since", or_null(text()))
+        .has("kind problem problem_since divergence", or_null(text()))
         .list("endpoints", text())
         .has("successor", or_null(list(text())))
 }
@@ -51,6 +51,7 @@ fn of_state(caller: &Frontend, state: &FollowState) -> Value {
         "successor": state.successor.as_ref().map(|ticket| &ticket.addresses),
         "problem": optional(caller, &state.problem),
         "problem_since": since,
+        "divergence": state.divergence().map(|why| visible(caller, why)),
     })
 }
 

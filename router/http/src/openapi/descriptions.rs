@@ -208,6 +208,7 @@ pub(super) fn field(name: &str) -> Option<&'static str> {
         "content_type" => "the media type of the value",
         "create_revision" => "the revision at which the key was created",
         "cursor" => "if there are more results, the `cursor` parameter for the next page",
+        "divergence" => "the reason why the source's history does not continue this cluster's copy",
         "diverged_at" => "after a forced promotion, the last revision that both histories share",
         "earliest_time" => {
             "in a history, the start of the span that ends at `time`, if the exact second is unknown"

@@ -24,7 +24,9 @@ pub(super) async fn head(call: HttpCall<'_>) -> Result<Answer, Problem> {
     let standby = standby_id(&call)?;
     let head = call.frontend.standby_head(call.deadline).await?;
     // The head has just refreshed the accounts, which contain the state.
-    let head = with_state(head, &follower.state(), standby).map_err(invalid)?;
+    let state = follower.state();
+    let mut head = with_state(head, &state, standby).map_err(invalid)?;
+    head.standing = follower.encoded_standing(&state);
     Ok(encoded(&head))
 }
 

@@ -73,6 +73,11 @@ pub struct RestoreStart {
 }
 
 impl Restores {
+    /// Returns the generation of the cluster's history. A sum would not do: a recovery can lose the record of a restore.
+    pub fn generation(&self, lost_nodes: usize) -> u64 {
+        ((lost_nodes as u64) << 32) | self.replacements
+    }
+
     pub(crate) fn start(&mut self, start: RestoreStart) -> Result<bool, AccountRefusal> {
         self.start_run(start, 0)
     }

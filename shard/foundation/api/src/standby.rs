@@ -37,6 +37,9 @@ pub struct PrimaryHead {
     /// The conditions that prevent a planned promotion of the asking standby, each with its remedy.
     #[prost(string, repeated, tag = "6")]
     pub blockers: Vec<String>,
+    /// The encoded `caucus_follow::SourceStanding`; empty below format level 13.
+    #[prost(bytes = "vec", tag = "7")]
+    pub standing: Vec<u8>,
 }
 
 /// Returns the ID of a cluster's history, which changes with its generation (protocols.md §17).

@@ -139,6 +139,7 @@ impl EtcdModel {
             revision: self.revision(),
             floor: self.floor,
             promotions: 0,
+            standing: Default::default(),
             fences: attempts.into_iter().collect(),
         }
     }

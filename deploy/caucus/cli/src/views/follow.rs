@@ -45,6 +45,10 @@ fn meaning(status: &Value) -> &'static str {
         "aborting" => {
             "The promotion has failed, and this cluster is lifting the fence from its source."
         }
+        "stopped" if !status["divergence"].is_null() => {
+            "This cluster has diverged from its source, and may hold the only copy of some writes. \
+             `caucus follow promote --force` keeps that copy."
+        }
         "stopped" => "This cluster has stopped following. The command that started it resumes it.",
         "demoting" | "demoted" => {
             "This cluster rejects writes while its standby is being promoted."

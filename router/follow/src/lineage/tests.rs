@@ -1,0 +1,278 @@
+use caucus_api::backup::REVISIONS_SKIPPED;
+
+use super::Succession::{Contested, Deposed, Follows, Known};
+use super::*;
+use crate::control::phase_for;
+use crate::{SourceOptions, Ticket};
+
+const RECOVERED: u64 = 1 << 32;
+
+#[derive(Clone)]
+struct LineageSite {
+    state: FollowState,
+    own: OwnHistory,
+}
+
+fn origin(cluster: u64) -> LineageSite {
+    let (state, generation) = (FollowState::default(), 0);
+    let own = OwnHistory {
+        cluster,
+        generation,
+    };
+    LineageSite { state, own }
+}
+
+impl LineageSite {
+    fn head(&self) -> SourceHead {
+        SourceHead {
+            id: format!("{:016x}-{}", self.own.cluster, self.own.generation),
+            revision: 5000,
+            promotions: self.state.promotions,
+            standing: SourceStanding {
+                lineage: self.state.current_lineage(self.own),
+                phase: self.state.phase,
+                ..SourceStanding::default()
+            },
+            ..SourceHead::default()
+        }
+    }
+
+    fn standby(&self, cluster: u64) -> LineageSite {
+        let mut site = origin(cluster);
+        site.state.enter(Phase::Following);
+        (site.state.source, site.state.is_complete) = (Some(SourceOptions::default()), true);
+        site.state.adopt_lineage(&self.head(), site.own);
+        site
+    }
+
+    /// Promotes the cluster, by force unless `skips_to` is 0.
+    fn promoted(mut self, frontier: u64, skips_to: u64) -> LineageSite {
+        let state = &mut self.state;
+        state.enter(Phase::Promoting);
+        if skips_to > 0 {
+            state.enter(Phase::Forcing);
+            (state.diverged_at, state.skips_to) = (frontier, skips_to);
+        }
+        state.record_promotion(self.own, frontier);
+        state.enter(Phase::Primary);
+        state.promotions += 1;
+        self
+    }
+
+    /// Returns the cluster as release 0.4.0 would have left it.
+    fn upgraded(mut self) -> LineageSite {
+        self.state.drop_level_13_fields();
+        self
+    }
+
+    fn ticket(&self) -> Ticket {
+        Ticket {
+            follower: self.own.cluster,
+            promotions: self.state.promotions,
+            diverged_at: self.state.diverged_at,
+            lineage: self.state.recorded_lineage(self.own.cluster),
+            ..Ticket::default()
+        }
+    }
+
+    fn learns_of(&self, other: &LineageSite) -> Succession {
+        let own = self.state.current_lineage(self.own);
+        self.state.succession(own.as_ref(), &other.ticket())
+    }
+
+    fn resumes_from(&self, source: &LineageSite, frontier: u64) -> bool {
+        let (mut state, head) = (self.state.clone(), source.head());
+        state.accept_relative(&head, frontier);
+        phase_for(&state, &head, false) == Ok(Phase::Following)
+            && state.find_divergence(&head, frontier).is_none()
+    }
+}
+
+#[test]
+fn a_standby_that_has_missed_promotions_deposes_its_source() {
+    let second = origin(1).standby(2).promoted(10, 0);
+    let rehearsed = second.standby(1).promoted(20, 0);
+    let third = origin(1).standby(3);
+    assert!(third.resumes_from(&rehearsed, 30));
+    assert_eq!(rehearsed.learns_of(&third.promoted(30, 1000)), Deposed(30));
+
+    // A follower of etcd has no lineage to pass on.
+    let migrating = origin(9).standby(1).upgraded();
+    let forced = migrating.standby(2).promoted(30, 1000);
+    assert_eq!(migrating.promoted(10, 0).learns_of(&forced), Deposed(30));
+}
+
+#[test]
+fn late_requests_do_not_affect_a_descendant() {
+    let standby = origin(1).standby(2);
+    let forced = standby.clone().promoted(10, 1000);
+    let back = forced.standby(1).promoted(1010, 0);
+    assert_eq!(back.learns_of(&forced), Known);
+    let (state, own) = (&back.state, back.state.lineage.as_ref());
+    assert!(state.has_outlived(own, &standby.ticket()));
+    assert!(!state.has_outlived(own, &back.standby(2).ticket()));
+}
+
+#[test]
+fn the_later_of_two_forced_promotions_prevails_in_both_directions() {
+    let early = origin(1).standby(2).promoted(12, 1000);
+    let late = origin(1).standby(3).promoted(10, 2000);
+    assert_eq!(late.learns_of(&early), Contested);
+    assert_eq!(early.learns_of(&late), Deposed(10));
+    let rival = |site: &LineageSite, source: &LineageSite| {
+        let own = site.state.lineage.as_ref()?;
+        let ticket = site.state.ticket_of_rival(own, &source.head())?;
+        Some(site.state.succession(Some(own), &ticket))
+    };
+    assert_eq!(rival(&early, &late), Some(Deposed(10)));
+    assert_eq!(rival(&late, &early), None);
+    assert_eq!(rival(&early, &origin(7).promoted(10, 2000)), None);
+}
+
+#[test]
+fn a_copy_continues_from_any_cluster_that_has_its_history() {
+    let copy = origin(1).standby(3);
+    let promoted = |skips_to| origin(1).standby(2).promoted(10, skips_to);
+    assert!(copy.resumes_from(&promoted(0), 15));
+    assert!(copy.resumes_from(&promoted(1000), 10));
+    assert!(!copy.resumes_from(&promoted(1000), 11));
+    assert!(!copy.resumes_from(&origin(7), 10));
+    // The source has kept its ID, and has replaced its data.
+    assert!(!copy.resumes_from(&promoted(1000).standby(1), 11));
+}
+
+#[test]
+fn restores_and_recoveries_are_forks() {
+    for (generation, kind) in [(1, ForkKind::Restore), (RECOVERED, ForkKind::Recovery)] {
+        let (mut source, copy) = (origin(1), origin(1).standby(3));
+        source.own.generation = generation;
+        let heir = source.standby(2).promoted(20, 0);
+        let forks = heir.state.lineage.as_ref().unwrap().forks.forks();
+        let kinds = Vec::from_iter(forks.iter().map(Fork::kind));
+        assert_eq!(kinds, [ForkKind::Origin, kind, ForkKind::Promotion]);
+        assert!(!copy.resumes_from(&source, 10) && !copy.resumes_from(&heir, 10));
+
+        let planned = copy.clone().promoted(10, 0);
+        assert_eq!(source.learns_of(&copy.promoted(10, 1000)), Deposed(10));
+        source.state.enter(Phase::Demoted);
+        source.state.successor = Some(planned.ticket());
+        assert_eq!(source.learns_of(&planned), Deposed(10));
+    }
+}
+
+#[test]
+fn a_hand_over_of_level_12_completes_with_either_side_upgraded() {
+    for (phase, skips_to, expected) in [
+        (Phase::Demoting, 0, Follows),
+        (Phase::Demoted, 0, Follows),
+        (Phase::Demoted, 1000, Deposed(10)),
+        (Phase::Opening, 1000, Deposed(10)),
+        (Phase::Primary, 1000, Deposed(10)),
+        (Phase::Deposed, 1000, Known),
+        (Phase::Copying, 1000, Known),
+        (Phase::Following, 0, Known),
+        (Phase::Stopped, 0, Known),
+    ] {
+        let new = origin(1).standby(2).promoted(10, skips_to).upgraded();
+        let LineageSite { mut state, own } = origin(1);
+        state.enter(phase);
+        let has_successor = matches!(phase, Phase::Demoting | Phase::Demoted | Phase::Deposed);
+        state.successor = has_successor.then(|| new.ticket().stored());
+        if expected == Known {
+            (state.replaced_by, state.promotions) = (2, 1);
+        }
+        for lineage in [None, state.current_lineage(own)] {
+            for ticket in [new.ticket().stored(), new.ticket()] {
+                let found = state.succession(lineage.as_ref(), &ticket);
+                assert_eq!(found, expected, "{phase:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_follower_of_level_12_continues_in_every_phase() {
+    let source = origin(9).standby(1).promoted(5, 0);
+    for phase in Phase::ALL {
+        let mut state = source.standby(2).upgraded().state;
+        state.enter(phase);
+        assert_eq!(state.find_divergence(&source.head(), 10), None);
+        assert_eq!(state.divergence(), None);
+    }
+    let mut older = source.head();
+    older.standing = SourceStanding::default();
+    assert_eq!(source.standby(2).state.find_divergence(&older, 10), None);
+    // An upgrade also separates two primaries that the counters have left.
+    let stuck = origin(1).standby(2).promoted(10, 1000).upgraded();
+    assert_eq!(source.upgraded().learns_of(&stuck), Deposed(10));
+}
+
+#[test]
+fn a_divergence_stays_until_the_copy_is_discarded() {
+    let source = origin(1);
+    for phase in [Phase::Following, Phase::Promoting] {
+        let mut copy = source.standby(2);
+        let why = copy.state.find_divergence(&source.head(), 5001).unwrap();
+        copy.state.enter(phase);
+        copy.state.diverge(&why, 1);
+        for mut copy in [copy.clone().upgraded(), copy] {
+            if phase == Phase::Promoting {
+                assert_eq!(copy.state.phase(), Phase::Aborting);
+                copy.state.end_abort(2);
+            }
+            assert_eq!(copy.state.divergence(), Some(why.as_str()));
+            assert!(!copy.resumes_from(&source, 10));
+            assert!(!copy.resumes_from(&source.standby(3), 10));
+            let discarded = phase_for(&copy.state, &source.head(), true);
+            assert_eq!(discarded, Ok(Phase::Copying));
+            assert_eq!(copy.promoted(10, 1000).state.divergence(), None);
+        }
+    }
+}
+
+#[test]
+fn a_forced_promotion_exceeds_every_known_branch() {
+    let mut state = FollowState::default();
+    assert_eq!(state.forced_revision(7, 0), 7 + REVISIONS_SKIPPED);
+    assert_eq!(state.forced_revision(u64::MAX - 1, 0), u64::MAX);
+    state.rival_revision = 3 * REVISIONS_SKIPPED;
+    assert_eq!(state.forced_revision(7, 0), 4 * REVISIONS_SKIPPED);
+}
+
+#[test]
+fn a_deposed_source_of_either_level_is_stale() {
+    let is_stale = |head: &PrimaryHead| Some(SourceStanding::of(head)?.staleness().is_some());
+    let mut head = PrimaryHead::default();
+    assert_eq!(is_stale(&head), Some(false));
+    head.blockers = vec!["the source is not a primary, but deposed: see there".to_owned()];
+    assert_eq!(is_stale(&head), Some(true));
+    head.blockers.clear();
+    for (standing, expected) in [
+        (b"\x10\x0a", Some(true)),
+        (b"\x20\x01", Some(true)),
+        (b"\x10\x02", Some(false)),
+        (b"\x0a\x00", None),
+    ] {
+        head.standing = standing.to_vec();
+        assert_eq!(is_stale(&head), expected);
+    }
+}
+
+#[test]
+fn the_lineage_keeps_its_bytes_and_requires_level_13() {
+    let mut state = FollowState {
+        lineage: Some(DataLineage {
+            forks: Lineage::default().forked(1, ForkKind::Origin, 2),
+            forced_to: 3,
+        }),
+        lineage_generation: 4,
+        divergence_reason: "d".to_owned(),
+        rival_revision: 5,
+        ..FollowState::default()
+    };
+    let bytes = b"\x5a\0\xaa\x01\x13\x0a\x0f\x0a\x0d\x09\x01\0\0\0\0\0\0\0\x10\x04\x18\x02\x10\x03\
+        \xb0\x01\x04\xba\x01\x01d\xc0\x01\x05";
+    assert_eq!(state.encode_to_vec(), bytes);
+    state.drop_level_13_fields();
+    assert_eq!(state, FollowState::default());
+}
