@@ -7,4 +7,5 @@ manual    the examples of the manual
 programs  external programs and their cache
 report    tables for the terminal and the documentation
 system    server processes on loopback
+workers   worker processes for concurrent seeds
 """

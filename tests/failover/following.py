@@ -1,0 +1,103 @@
+"""The operations that keep the primary."""
+
+from failover.checker import require
+from failover.clients import DIRECTORIES, LEASES
+from failover.stores import DATA, Caucus, Store, eventually, prefix_range
+from failover.world import World
+
+
+def attach(world: World, cluster: Caucus, source: Store) -> None:
+    """Starts or resumes following. Only an outdated cluster may discard its data."""
+    with world.clients.writing([world.primary]):
+        world.command(cluster, *world.follow_arguments(source), *["--discard"] * (cluster.role == "outdated"))
+        cluster.role, cluster.source = "following", source
+        if world.chance(world.fault_rate):
+            world.disturb(cluster, source)
+        cluster.await_phase("following")
+
+
+def follow(world: World, cluster: Caucus) -> None:
+    attach(world, cluster, world.primary)
+
+
+def chain(world: World, cluster: Caucus) -> None:
+    attach(world, cluster, world.random.choice(world.followers()))
+
+
+def stop(world: World, cluster: Caucus) -> None:
+    with world.clients.writing([world.primary, cluster]):
+        world.command(cluster, "follow", "stop")
+    cluster.role = "stopped"
+
+
+def resume(world: World, cluster: Caucus) -> None:
+    assert cluster.source
+    attach(world, cluster, cluster.source)
+
+
+def detach(world: World, cluster: Caucus) -> None:
+    """A detached cluster leaves the lineage: it keeps its copy, and both it and the primary accept writes."""
+    copy = cluster.contents() if world.is_current(cluster) else {}
+    world.command(cluster, "follow", "detach", "--yes")
+    eventually(cluster.probe, "no-progress", f"{cluster} accepts no writes after `follow detach`")
+    world.disturb(cluster)
+    require(copy.items() <= cluster.contents().items(), "lost-copy", f"`follow detach` has changed the keys of {cluster}")
+    world.clients.end_leases(cluster)
+    world.destroy(cluster)
+
+
+def outage(world: World, store: Store) -> None:
+    with world.clients.writing([world.primary, *world.followers()]):
+        world.disturb(store)
+
+
+def lock(world: World, primary: Store) -> None:
+    world.clients.lock(primary, world.random.choice(LEASES))
+
+
+def change_accounts(world: World, primary: Store) -> None:
+    """Returns before the followers have polled the change, so that a promotion can overtake it."""
+    number, value = world.random.randrange(2), world.random.randrange(1, 100)
+    user, role = f"user{number}", f"role{number}"
+    if world.chance(0.3):
+        primary.v3("auth/user/delete", "not found", name=user)
+        primary.v3("auth/role/delete", "not found", role=role)
+    else:
+        primary.v3("auth/role/add", "already exists", name=role)
+        primary.v3("auth/role/grant", name=role, perm={"permType": "READWRITE", **prefix_range(f"/tenant{value:02}/")})
+        primary.v3("auth/user/add", "already exists", name=user, password=str(value))
+        primary.v3("auth/user/grant", user=user, role=role)
+    if primary.kind == "caucus":
+        primary.call("PUT", f"/v1/quotas?prefix=/tenant{number}/", {"keys": value})
+        primary.call("PUT", "/v1/holds", {"enabled": value % 2 == 0})
+
+
+def rebalance(world: World, primary: Store) -> None:
+    """Changes the layout. A move may still run during the next operation."""
+    number = world.random.randrange(DIRECTORIES)
+    place = primary.call("GET", f"/v1/ring?key={DATA}{number}/0")
+    changes = {
+        "vnode move": ("POST", "/v1/vnodes/move", {"vnodes": [place["vnode"]], "to": 3 - place["group"]}),
+        "split": ("POST", "/v1/splits", {"action": "split", "prefix": f"{DATA}{number}/"}),
+        "pin": ("POST", "/v1/splits", {"action": "pin", "prefix": f"{DATA}{number}/"}),
+        "routing rule": ("PUT", f"/v1/routes?prefix=/routed{number}/", {"rule": "key"}),
+    }
+    with world.clients.writing([primary]):
+        for name in world.random.sample(list(changes), 2):
+            # A running change can exclude another one. A long run must reach each kind.
+            response = primary.request(*changes[name])
+            world.event(name if response else f"refused {name}", f"{changes[name]} {response}")
+
+
+def compact(world: World, primary: Store) -> None:
+    """Compacts changes that the followers lack. A follower of etcd must copy again by itself."""
+    copying = world.direct_followers() if primary.kind == "etcd" else []
+    world.inject("partition", primary)
+    for _ in range(3):
+        world.clients.write(primary)
+    primary.v3("kv/compaction", "compacted", revision=primary.revision())
+    world.heal(primary)
+    world.outdate_followers(primary)
+    for follower in copying:
+        follower.role, follower.source = "following", primary
+        world.event("automatic copy", follower)

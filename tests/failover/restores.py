@@ -1,0 +1,107 @@
+"""Backups and restores of the primary. After a restore, its followers hold the only copy of the later writes."""
+
+import pathlib
+import subprocess
+
+from failover.checker import Violation, require
+from failover.following import follow
+from failover.promotions import request_promotion
+from failover.stores import Caucus, Store, encode
+from failover.world import Backup, World
+
+HALTED = ("stopped", "diverged")
+
+
+def copy_directory(source: pathlib.Path, target: pathlib.Path) -> None:
+    """etcd preallocates its log, so the copy is sparse."""
+    subprocess.run(["cp", "-a", "--sparse=always", source, target], check=True)
+
+
+def back_up(world: World, primary: Store) -> None:
+    world.backup = Backup(primary.kind, world.directory / f"backup{len(world.history)}", primary.contents())
+    if isinstance(primary, Caucus):
+        world.command(primary, "backup", "create", world.backup.path)
+    else:
+        primary.kill()
+        copy_directory(primary.data, world.backup.path)
+        primary.start()
+
+
+def pass_revision(world: World, revision: int) -> None:
+    """Creates and deletes a key until the restored etcd has passed a revision, whose change is usually a deletion."""
+    etcd, key = world.primary, encode("/temporary")
+    if (revision - etcd.revision()) % 2 == world.chance(0.8):
+        etcd.v3("kv/put", key=key)
+    while etcd.revision() <= revision + 2:
+        etcd.v3("kv/put", key=key)
+        etcd.v3("kv/deleterange", key=key)
+
+
+def replace_primary(world: World, backup: Backup) -> None:
+    primary, revision = world.primary, world.primary.revision()
+    world.inject("partition", primary)
+    primary.erase()
+    if isinstance(primary, Caucus):
+        primary.start()
+        world.command(primary, "restore", backup.path)
+        world.event("restored caucus")
+    else:
+        copy_directory(backup.path, primary.data)
+        primary.start()
+        world.ledger.rewind()
+        if world.chance(0.35):
+            # The effect of `etcdutl snapshot restore --bump-revision --mark-compacted`, which etcd 3.4 lacks.
+            pass_revision(world, revision + 10)
+            primary.v3("kv/compaction", "compacted", revision=primary.revision())
+            world.event("restored etcd with a bump")
+        else:
+            world.event("restored etcd")
+    contents = primary.contents()
+    require(backup.contents.keys() <= contents.keys(), "lost-write", f"the restored {primary} lacks keys of its backup")
+    world.ledger.restore(contents)
+    world.heal(primary)
+
+
+def resume_carelessly(world: World, cluster: Caucus) -> None:
+    """Repeats the command that started a diverged follower, and attempts a planned promotion."""
+    world.attempt(cluster, *world.follow_arguments(world.primary))
+    if not world.attempt(cluster, "follow", "promote", "--yes", "--ignore-clients").returncode:
+        world.ledger.check(cluster.contents())
+        raise Violation("wrong-state", f"the diverged {cluster} was promoted without `--force`")
+    cluster.await_phase(*HALTED, rule="wrong-state")
+
+
+def restore(world: World, cluster: Caucus) -> None:
+    """Restores the source of a cluster, and then continues with either the restored state or the cluster's copy."""
+    primary = world.primary
+    if not world.backup or world.backup.kind != primary.kind:
+        back_up(world, primary)
+    assert world.backup
+    # The restored etcd must stay behind its followers, even after its leases have expired again.
+    for _ in range(8):
+        world.clients.write(primary)
+    world.check()
+    copy, followers, highest = cluster.contents(), world.direct_followers(), primary.revision()
+    replace_primary(world, world.backup)
+    for follower in followers:
+        follower.await_phase(*HALTED, rule="lost-copy")
+    world.outdate_followers(primary)
+    world.clients.write(primary)
+    if primary.kind == "etcd":
+        pass_revision(world, cluster.status()["revision"])
+        pass_revision(world, highest + 4)
+    if world.chance(world.fault_rate):
+        world.disturb(cluster)
+    if world.chance(0.3):
+        world.attempt(cluster, "follow", "stop")
+    resume_carelessly(world, cluster)
+    if world.chance(0.5):
+        world.event("discarded copy", cluster)
+        follow(world, cluster)
+        return
+    world.event("kept copy", cluster)
+    world.destroy(primary)
+    request_promotion(world, cluster, [cluster], "--force")
+    world.set_primary(cluster)
+    require(copy.items() <= (kept := cluster.contents()).items(), "lost-copy", f"{cluster} has lost keys of the newer copy")
+    world.ledger.restore(kept)
