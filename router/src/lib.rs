@@ -93,7 +93,7 @@ pub use list::{Listing, Page};
 pub use metrics::describe as describe_metrics;
 pub use read_ahead::ReadAhead;
 pub use ready::Readiness;
-pub use recovery::{RecoveredGroup, RecoveryError, RecoveryReport};
+pub use recovery::{RecoveredGroup, RecoveryError, RecoveryReport, SetAsideReplica};
 pub use relations::{Disagreement, SharedState};
 pub use retention::Retention;
 pub use router::{Read, Router, RouterOptions};

@@ -18,6 +18,7 @@ from upgrade.removals import check_removal
 from upgrade.restores import check_restores
 from upgrade.results import check_compaction, check_refused_retry, check_results, create
 from upgrade.schemas import check_pattern
+from upgrade.set_aside import check_set_aside
 from upgrade.topics import check_gap
 from upgrade.transfers import Transfers
 from upgrade.usage import check_usage
@@ -72,6 +73,7 @@ def check_requests(cluster: MixedCluster, node: int, level: int) -> None:
     check_quotas(cluster, node, level)
     check_pattern(cluster, node, level)
     check_usage(cluster, node, level)
+    check_set_aside(cluster, node)
     check_restores(cluster, node, level)
 
 

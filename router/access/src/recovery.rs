@@ -25,6 +25,15 @@ impl AuditResult for RecoveryError {
     }
 }
 
+/// The reason why a node has not confirmed the deletion of the data that it has set aside.
+struct UnconfirmedDiscard(String);
+
+impl AuditResult for UnconfirmedDiscard {
+    fn audit_result(&self) -> &'static str {
+        "unknown"
+    }
+}
+
 impl Frontend {
     /// Recovers groups without a quorum, or only describes the recovery if `lost_nodes` is `None`. The `admin` privilege
     /// is checked against the node's own copy of the accounts, so the placement group is not needed.
@@ -59,6 +68,30 @@ impl Frontend {
             ))
         };
         Ok(recovering.await.unwrap_or_else(stopped))
+    }
+
+    /// Deletes the replica data that a node has set aside. That data may be the last copy of writes, so the request needs the
+    /// `admin` privilege.
+    ///
+    /// # Errors
+    ///
+    /// The outer error is a denial. After the inner one, the deletion may still take effect.
+    pub async fn discard_set_aside(
+        &self,
+        node: u32,
+        deadline: Instant,
+    ) -> Result<Result<(), String>, Error> {
+        self.require(ClusterPrivilege::Admin, deadline).await?;
+        let draft = self.draft("discard_set_aside", || json!({ "node": node }));
+        let line = self.admit_change(draft, deadline).await?;
+        // A client that disconnects does not suppress the audit line.
+        let this = self.clone();
+        let discarding = tokio::spawn(async move {
+            let done = this.shared.router.discard_set_aside(node, deadline).await;
+            audited(line, done.map_err(UnconfirmedDiscard)).map_err(|error| error.0)
+        });
+        let stopped = |_| Err("the node is stopping".to_owned());
+        Ok(discarding.await.unwrap_or_else(stopped))
     }
 
     fn record_recovery(&self, report: &RecoveryReport) {

@@ -11,6 +11,7 @@ mod discovery;
 mod ownership;
 mod plan;
 mod reconciliation;
+mod set_aside;
 mod steps;
 mod survey;
 #[cfg(test)]
@@ -19,6 +20,7 @@ mod transactions;
 
 use std::collections::BTreeSet;
 
+pub use self::set_aside::SetAsideReplica;
 use crate::{Disagreement, Router};
 
 /// What a recovery does, and what it may lose.
@@ -28,6 +30,8 @@ pub struct RecoveryReport {
     pub lost_nodes: BTreeSet<u32>,
     /// The recovered groups.
     pub groups: Vec<RecoveredGroup>,
+    /// The other replicas of those groups that may have better data.
+    pub set_aside: Vec<SetAsideReplica>,
     /// The revisions of the transactions that another group has applied and a recovered group lacks.
     pub partial_transactions: Vec<u64>,
     /// If a transaction may be partly applied: the last revision at which none is.

@@ -6,7 +6,9 @@ use caucus_api::recovery::{GroupMember, ReplicaSurvey};
 use caucus_ring::{FormatLevel, Group, GroupId};
 
 use super::survey::ClusterSurvey;
-use super::{RecoveredGroup, RecoveryError, RecoveryReport, ownership, transactions};
+use super::{
+    RecoveredGroup, RecoveryError, RecoveryReport, SetAsideReplica, ownership, transactions,
+};
 
 /// A recovery that is possible in the surveyed state.
 #[derive(Debug)]
@@ -183,6 +185,13 @@ impl RecoveryPlan<'_> {
         self.survivors.iter().map(|it| it.member).collect()
     }
 
+    pub(super) fn set_aside(&self) -> Vec<SetAsideReplica> {
+        let survivors = self.survivors.iter();
+        survivors
+            .flat_map(|it| self.survey.set_aside_for(it))
+            .collect()
+    }
+
     /// Describes what may be lost, given the state of the groups in `survey`.
     pub(super) fn report(&self, survey: &ClusterSurvey) -> RecoveryReport {
         let describe = |survivor: &&ReplicaSurvey| {
@@ -201,6 +210,7 @@ impl RecoveryPlan<'_> {
         RecoveryReport {
             lost_nodes: self.survey.lost_nodes(),
             groups: self.survivors.iter().map(describe).collect(),
+            set_aside: self.set_aside(),
             partial_transactions,
             consistent_revision,
             disagreements: Vec::new(),

@@ -7,12 +7,13 @@ use caucus_api::recovery::{
     CatalogRecovery, ForcedReplica, LostNodes, NodeStorage, REVISIONS_SKIPPED, RecoveryRequest,
     RecoveryResponse, RecoveryStep, ReplicaSurvey,
 };
-use caucus_ring::{GroupId, NodeId};
+use caucus_ring::{FormatLevel, GroupId, NodeId};
 use futures::future::try_join_all;
 use tokio::time::{Instant, sleep};
 
 use super::discovery::discover;
 use super::plan::{RecoveryPlan, has_all_quorums, plan};
+use super::set_aside::TERMS_SKIPPED;
 use super::survey::ClusterSurvey;
 use super::{RecoveryError, RecoveryReport};
 use crate::Router;
@@ -24,8 +25,6 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout of one attempt of a step.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// The number of terms that a recovered group skips, so that its leader supersedes every lost one.
-const TERMS_SKIPPED: u64 = 1_000_000;
 
 /// Corrects the remedy of a refusal that only the sealed logs have revealed.
 fn after_fence(error: RecoveryError) -> RecoveryError {
@@ -147,6 +146,12 @@ impl Router {
         // Only the fence has made the survivors' logs final.
         let survey = self.survey_survivors(&survey, lost).await?;
         let fenced = plan(&survey, &named).map_err(after_fence)?;
+        let set_aside = fenced.set_aside();
+        for it in &set_aside {
+            let step = RecoveryStep::Protect(it.member);
+            self.send_step(&survey, it.member.node, step, STEP_TIMEOUT)
+                .await?;
+        }
         self.force_data_groups(&fenced, RecoveryStep::Seal).await?;
         let survey = self.survey_survivors(&survey, lost).await?;
         let sealed = plan(&survey, &named).map_err(after_fence)?;
@@ -156,6 +161,7 @@ impl Router {
         waited.map_err(|error| RecoveryError::Interrupted(error.to_string()))?;
         let mut report = sealed.report(&self.survey_survivors(&survey, lost).await?);
         report.lost_nodes.clone_from(lost);
+        report.set_aside = set_aside;
         tracing::warn!(?report, "groups continue from their surviving replicas");
         self.force_data_groups(&sealed, RecoveryStep::Resume)
             .await?;
@@ -181,6 +187,30 @@ impl Router {
             try_join_all(survey.nodes.keys().map(send)).await?;
         }
         Ok(())
+    }
+
+    /// Deletes the replica data that a node has set aside.
+    ///
+    /// # Errors
+    ///
+    /// The node is unknown, or has not confirmed the deletion by the deadline.
+    pub async fn discard_set_aside(&self, node: u32, deadline: Instant) -> Result<(), String> {
+        let map = self.map().ok_or("this node has no cluster map yet")?;
+        let known = map.node(NodeId(node)).ok_or("the node is not a member")?;
+        if !map.pending().supports(FormatLevel::Release0_5) {
+            // No data is set aside below that level.
+            return Ok(());
+        }
+        let step = Some(RecoveryStep::DiscardSetAside(()));
+        let (client, request) = (&self.shared.placement, RecoveryRequest { node, step });
+        let limit = deadline.saturating_duration_since(Instant::now());
+        let response = client
+            .call_recovery(&known.peer_address, &request, limit)
+            .await?;
+        match response.error.is_empty() {
+            true => Ok(()),
+            false => Err(response.error),
+        }
     }
 
     async fn force_data_groups(
@@ -270,10 +300,11 @@ impl Router {
 
 fn forced(survey: &ClusterSurvey, survivor: &ReplicaSurvey) -> ForcedReplica {
     let replicas = survey.replicas(GroupId(survivor.member.group));
+    let stopped = survey.doubtful(survivor.member.group).map(|it| it.term);
     ForcedReplica {
         group: survivor.member.group,
         replica: survivor.member.replica,
-        term_min: replicas.map(|it| it.term).max().unwrap_or(0) + TERMS_SKIPPED,
+        term_min: replicas.map(|it| it.term).chain(stopped).max().unwrap_or(0) + TERMS_SKIPPED,
         membership_index: survivor.membership_index,
         ..ForcedReplica::default()
     }

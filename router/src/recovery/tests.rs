@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use caucus_api::recovery::{
-    DataSurvey, GroupMember, NodeSurvey, PartnerCommits, ReplicaSurvey, VoterSet,
+    DataSurvey, DoubtfulReplica, GroupMember, NodeSurvey, PartnerCommits, ReplicaSurvey, VoterSet,
 };
 use caucus_ring::{
     ClusterId, ClusterMap, Epoch, FormatLevel, Group, GroupId, GroupState, MapContent, Node,
@@ -361,4 +361,35 @@ fn generations_start_at_level_13_and_continue_despite_a_stale_map() {
     current.pending.level = FormatLevel::Release0_5.number();
     stale.nodes.get_mut(&4).unwrap().lineage = survey_of(current, &[4]).next_generation();
     assert_eq!(stale.next_generation().unwrap().generation(), 2);
+}
+
+#[test]
+fn replicas_that_may_be_better_are_set_aside_from_level_13() {
+    let set_aside = |level: FormatLevel, change: fn(&mut ClusterSurvey)| {
+        let mut content = content();
+        content.pending.level = level.number();
+        let mut survey = survey_of(content, &[3, 4, 5]);
+        let mut learner = replica_of(&mut survey, 1, 3).clone();
+        (learner.member, learner.last_index, learner.applied) = (member(1, 5), 9, 9);
+        survey.nodes.get_mut(&5).unwrap().replicas.push(learner);
+        change(&mut survey);
+        let found = report(&survey, &[]).unwrap().set_aside;
+        Vec::from_iter(found.iter().map(|it| (it.member.node, it.reason)))
+    };
+    fn doubt(survey: &mut ClusterSurvey, node: u32, is_disputed: bool) {
+        // Group 3 has a quorum, which rebuilds its replica as usual.
+        let doubtful = [1, 3].map(|group| DoubtfulReplica {
+            member: member(group, node),
+            term: 1,
+            is_disputed,
+        });
+        survey.nodes.get_mut(&node).unwrap().doubtful = doubtful.into();
+    }
+    let level = FormatLevel::Release0_5;
+    assert!(set_aside(level, |_| ()).is_empty());
+    assert_eq!(set_aside(level, |it| doubt(it, 4, false)), [(4, "stopped")]);
+    assert_eq!(set_aside(level, |it| doubt(it, 3, true)), [(5, "disputed")]);
+    let sealed = set_aside(level, |it| replica_of(it, 1, 3).last_term = 1_000_002);
+    assert_eq!(sealed, [(5, "possibly_newer")]);
+    assert!(set_aside(FormatLevel::Recovery, |it| doubt(it, 4, false)).is_empty());
 }

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use caucus_engine::keys::{self, state_kind};
 use caucus_engine::rocks::{Options, RocksEngine};
 use caucus_engine::{Direction, Engine, Reader, Space, WriteBatch};
+use caucus_tests::runbook::Runbook;
 use caucus_tests::site::Site;
 use caucus_tests::wait::{LIMIT, wait_for, wait_until};
 use serde_json::Value;
@@ -143,4 +144,29 @@ fn periodic_checks_report_a_mismatch_without_a_quorum_and_stop_nothing() {
             .contains("replica_stopped")
     );
     site.run("kv put /other value").succeeds();
+    a_mistaken_rebuild_keeps_the_correct_replica(&mut site);
+}
+
+fn a_mistaken_rebuild_keeps_the_correct_replica(site: &mut Site) {
+    wait_until("the rebuild", 2 * LIMIT, || {
+        site.run("group rebuild 1 --node 1 --wait").code == Some(0)
+    });
+    await_problem(site, "node 1 has set aside 1 MiB of group 1");
+    site.stop(1);
+    let (mut runbook, backup) = (Runbook::section("Data set aside"), site.path("lost"));
+    runbook.replace("/var/lib/caucus", &site.data_dir(1).display().to_string());
+    runbook.replace("/backups/lost", &backup);
+    runbook.replace("discard-set-aside 2", "discard-set-aside 1");
+    runbook.run_next(site).succeeds();
+    site.spawn(1);
+    site.await_ready(1);
+    site.run(&format!(
+        "restore {backup} --prefix /key --to-prefix /lost/key"
+    ))
+    .succeeds();
+    assert_eq!(site.run("kv get /lost/key").succeeds(), "intact");
+    runbook.run_next(site).succeeds();
+    wait_until("the deletion", LIMIT, || {
+        site.run("node show 1 -o json").json()["set_aside_bytes"] == 0
+    });
 }

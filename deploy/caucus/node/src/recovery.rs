@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use caucus_api::recovery::{
-    ForcedReplica, GroupMember, NodeSurvey, RecoveryRequest, RecoveryResponse, RecoveryStep,
-    ReplicaSurvey, VoterSet,
+    DoubtfulReplica, ForcedReplica, GroupMember, NodeSurvey, RecoveryRequest, RecoveryResponse,
+    RecoveryStep, ReplicaSurvey, VoterSet,
 };
 use caucus_api::relations::FollowerPosition;
 use caucus_peer::{Frame, Link};
 use caucus_planted as planted;
-use caucus_raft::Group;
+use caucus_raft::{Group, ProtectionCause};
 use caucus_ring::{ClusterMap, GroupId};
 use caucus_shard::Shard;
 use prost::Message;
@@ -75,6 +75,11 @@ impl RecoveryService {
             }
             RecoveryStep::Fence(_) if planted::is(planted::NO_FENCING) => {}
             RecoveryStep::Fence(lost) => self.context.fence.add(lost).await?,
+            RecoveryStep::Protect(it) => self.protect((it.group, it.replica), true).await?,
+            RecoveryStep::DiscardSetAside(()) => {
+                let discarded = self.context.host.discard_set_aside().await;
+                discarded.map_err(|error| error.to_string())?;
+            }
             RecoveryStep::Seal(forced) => {
                 let _forcing = self.forcing.lock().await;
                 let group = self.replica(&forced)?;
@@ -96,6 +101,12 @@ impl RecoveryService {
             RecoveryStep::Resume(forced) => self.resume(node, forced).await?,
         }
         Ok(response)
+    }
+
+    async fn protect(&self, id: (u32, u64), applies: bool) -> Result<(), String> {
+        let host = &self.context.host;
+        let stored = host.protect(id, ProtectionCause::Recovery, applies).await;
+        stored.map_err(|error| error.to_string())
     }
 
     fn replica(&self, forced: &ForcedReplica) -> Result<Group, &'static str> {
@@ -121,7 +132,8 @@ impl RecoveryService {
             replica,
             "the group continues from this replica alone"
         );
-        Ok(())
+        // An interrupted recovery may have chosen another survivor.
+        self.protect((group, replica), false).await
     }
 
     fn survey(&self, node: u32, known_epoch: u64, nonce: u64) -> NodeSurvey {
@@ -158,6 +170,7 @@ impl RecoveryService {
             lineage: self.context.peers.fence().record().newest().cloned(),
             nonce,
             replicas: running.map(describe).collect(),
+            doubtful: self.doubtful_replicas(node),
         }
     }
 
@@ -169,6 +182,25 @@ impl RecoveryService {
         let copy = serving.and_then(|serving| serving.auth_cache.now().clone());
         let copy = copy.map(|copy| FollowerPosition::from(copy.accounts().following()));
         own.into_iter().chain(copy).max_by_key(|it| it.serial)
+    }
+
+    fn doubtful_replicas(&self, node: u32) -> Vec<DoubtfulReplica> {
+        let host = &self.context.host;
+        let describe = |(group, replica): (u32, u64)| {
+            let started = host.group(group, replica);
+            let is_stopped = started.is_none_or(|it| it.progress().stopped.is_some());
+            let is_disputed = host.is_disputed((group, replica));
+            (is_stopped || is_disputed).then(|| DoubtfulReplica {
+                member: GroupMember {
+                    group,
+                    replica,
+                    node,
+                },
+                term: host.synced_term((group, replica)),
+                is_disputed,
+            })
+        };
+        host.stored().into_iter().filter_map(describe).collect()
     }
 
     /// Whether the map assigns a data replica to this node that has neither started nor turned out to be corrupt.

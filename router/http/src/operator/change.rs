@@ -158,6 +158,7 @@ pub(super) fn operations() -> Vec<openapi::Operation> {
     operations
         .map(|it| it.query(TIMEOUT).fails(REFUSALS))
         .chain([recover::operation().query(TIMEOUT)])
+        .chain([recover::discard_operation().query(TIMEOUT)])
         .collect()
 }
 

@@ -103,6 +103,7 @@ fn of_node() -> ObjectSchema {
         .has("state", state)
         .has("suspect", or_null(json!({ "type": "boolean" })))
         .has("silent_ms level disk_bytes free_bytes", or_null(number()))
+        .has("set_aside_bytes?", or_null(number()))
         .has("release build_commit", or_null(text()))
         .texts("peer_address client_address zone")
         .has("roles", fields().booleans("router shard placement"))

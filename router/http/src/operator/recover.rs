@@ -1,13 +1,14 @@
-//! Recovery of groups without a quorum: `POST /v1/cluster/recover`.
+//! Recovery of groups without a quorum: `POST /v1/cluster/recover`, and the data that it sets aside.
 
 use std::collections::BTreeSet;
 
-use caucus_router::{Disagreement, RecoveredGroup, RecoveryError, RecoveryReport};
+use caucus_accounts::ClusterPrivilege;
+use caucus_router::{Disagreement, RecoveredGroup, RecoveryError, RecoveryReport, SetAsideReplica};
 use serde_json::{Value, json};
 
 use crate::body;
-use crate::call::HttpCall;
-use crate::openapi::{self, fields, number, or_null};
+use crate::call::{HttpCall, require};
+use crate::openapi::{self, fields, number, or_null, word};
 use crate::problem::{Code, Problem};
 
 #[derive(Default, serde::Deserialize, schemars::JsonSchema)]
@@ -25,10 +26,13 @@ pub(super) fn operation() -> openapi::Operation {
     let group = group.has("complete_revision", or_null(number()));
     let finding = fields().numbers("group keys").texts("state detail");
     let finding = finding.booleans("repaired").list("leases", openapi::text());
+    let kept = fields().numbers("group node replica");
+    let kept = kept.has("reason", word("stopped disputed possibly_newer"));
     let report = fields()
         .booleans("recovered")
         .list("lost_nodes", number())
         .list("groups", group.named("RecoveredGroup"))
+        .list("set_aside?", kept.named("SetAsideReplica"))
         .list("partial_transactions", number())
         .list("disagreements", finding.named("Disagreement"))
         .has("consistent_revision", or_null(number()));
@@ -60,6 +64,25 @@ async fn recover(call: HttpCall<'_>) -> Result<Value, Problem> {
     Ok(described(&report, is_confirmed))
 }
 
+pub(super) fn discard_operation() -> openapi::Operation {
+    let summary = "Deletes the replica data that a node has set aside";
+    openapi::delete("discard_set_aside", "/v1/nodes/{node}/set-aside", summary)
+        .repeated()
+        .handler(discard)
+        .gives(200, fields().numbers("node").named("SetAsideDiscarded"))
+        .fails(&[Code::NodeNotFound, Code::Unavailable])
+}
+
+async fn discard(call: HttpCall<'_>, named: &str) -> Result<Value, Problem> {
+    let (frontend, deadline) = (call.frontend, call.deadline);
+    require(frontend, ClusterPrivilege::Admin, deadline).await?;
+    let map = call.views.system.map().ok_or_else(super::no_map)?;
+    let node = super::stop::find(&map, named)?.0;
+    let done = frontend.discard_set_aside(node, deadline).await?;
+    done.map_err(|why| Problem::new(Code::Unavailable, format!("node {node}: {why}")))?;
+    Ok(json!({ "node": node }))
+}
+
 fn code(error: &RecoveryError) -> Code {
     match error {
         RecoveryError::FormatLevel(_) => Code::MixedVersions,
@@ -79,10 +102,19 @@ fn described(report: &RecoveryReport, is_recovered: bool) -> Value {
             "complete_revision": it.complete_revision,
         })
     };
+    let kept = |SetAsideReplica { member, reason }: &SetAsideReplica| {
+        json!({
+            "group": member.group,
+            "node": member.node,
+            "replica": member.replica,
+            "reason": reason,
+        })
+    };
     json!({
         "recovered": is_recovered,
         "lost_nodes": report.lost_nodes,
         "groups": report.groups.iter().map(group).collect::<Vec<_>>(),
+        "set_aside": report.set_aside.iter().map(kept).collect::<Vec<_>>(),
         "partial_transactions": report.partial_transactions,
         "consistent_revision": report.consistent_revision,
         "disagreements": report.disagreements.iter().map(finding).collect::<Vec<_>>(),

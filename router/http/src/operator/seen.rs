@@ -174,6 +174,7 @@ impl ObservedCluster {
             "in_placement": self.map.placement().replica_on(node.id).is_some(),
             "disk_bytes": about.map(|about| about.disk_bytes),
             "free_bytes": about.map(|about| about.free_bytes),
+            "set_aside_bytes": about.map(|about| about.set_aside_bytes),
         })
     }
 

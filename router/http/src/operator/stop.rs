@@ -97,7 +97,7 @@ fn verdict(node: NodeId, reasons: &[String]) -> Value {
     json!({ "node": node.0, "safe": reasons.is_empty(), "reasons": reasons })
 }
 
-fn find(map: &ClusterMap, named: &str) -> Result<NodeId, Problem> {
+pub(super) fn find(map: &ClusterMap, named: &str) -> Result<NodeId, Problem> {
     let node = named.parse().map(NodeId).ok();
     let node = node.filter(|id| map.node(*id).is_some());
     node.ok_or_else(|| missing(Code::NodeNotFound, "node", named))

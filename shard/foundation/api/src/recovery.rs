@@ -17,7 +17,7 @@ pub struct RecoveryRequest {
     #[prost(uint32, tag = "1")]
     pub node: u32,
     /// The step.
-    #[prost(oneof = "RecoveryStep", tags = "2, 3, 4, 5, 6, 7, 20")]
+    #[prost(oneof = "RecoveryStep", tags = "2, 3, 4, 5, 6, 7, 20, 40, 41")]
     pub step: Option<RecoveryStep>,
 }
 
@@ -33,6 +33,9 @@ pub enum RecoveryStep {
     /// Durably fences the lost nodes.
     #[prost(message, tag = "3")]
     Fence(LostNodes),
+    /// Makes the node set a replica aside when it leaves its group, instead of deleting it. Requires format level 13.
+    #[prost(message, tag = "40")]
+    Protect(GroupMember),
     /// Makes the survivor of a data group commit and apply its whole log.
     #[prost(message, tag = "4")]
     Seal(ForcedReplica),
@@ -45,6 +48,9 @@ pub enum RecoveryStep {
     /// Makes a survivor the only member of its group.
     #[prost(message, tag = "7")]
     Resume(ForcedReplica),
+    /// Deletes the data that the node has set aside, at an operator's request. Requires format level 13.
+    #[prost(message, tag = "41")]
+    DiscardSetAside(()),
 }
 
 /// The nodes that are declared lost.
@@ -187,6 +193,9 @@ pub struct NodeSurvey {
     /// The running replicas.
     #[prost(message, repeated, tag = "6")]
     pub replicas: Vec<ReplicaSurvey>,
+    /// The replicas that have data on the node, but are stopped or disputed. The router uses them from format level 13.
+    #[prost(message, repeated, tag = "40")]
+    pub doubtful: Vec<DoubtfulReplica>,
     /// The newest record of follower mode on the node. Releases up to 0.4.0 omit it.
     #[prost(message, optional, tag = "20")]
     pub following: Option<FollowerPosition>,
@@ -200,6 +209,20 @@ pub struct NodeSurvey {
     /// A new random number, from which the router takes the ID of a generation.
     #[prost(fixed64, tag = "22")]
     pub nonce: u64,
+}
+
+/// A replica whose log does not show whether it has the best data of its group.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct DoubtfulReplica {
+    /// The replica.
+    #[prost(message, required, tag = "1")]
+    pub member: GroupMember,
+    /// The term of its last synced vote.
+    #[prost(uint64, tag = "2")]
+    pub term: u64,
+    /// Whether it is known to differ from other replicas. Otherwise it has stopped.
+    #[prost(bool, tag = "3")]
+    pub is_disputed: bool,
 }
 
 /// The state of a running replica.

@@ -39,6 +39,7 @@ pub(super) enum SimCommand {
         to: u32,
     },
     Verify(GroupId),
+    DiscardSetAside(u32),
     Hold(HoldCommand),
     Compact {
         is_physical: bool,
@@ -101,6 +102,9 @@ pub(super) const COMMANDS: &[CommandRow] = &[
     ("upgrade", 1, |_| Operate(Operation::Upgrade(Upgrade {}))),
     ("transfer_leader transfer_lead", 3, CommandDraw::transfer),
     ("verify_group", 1, |it| SimCommand::Verify(it.group().id)),
+    ("discard_set_aside", 1, |it| {
+        SimCommand::DiscardSetAside(it.node())
+    }),
     ("reserve_stop", 1, |it| {
         let (node, seconds) = (it.node(), pick(&mut it.random, &[SHORT_RESERVATION, 3600]));
         Operate(Operation::ReserveStop(ReserveStop { node, seconds }))
@@ -302,6 +306,7 @@ impl SimCommand {
                     return Err(debug_text(body));
                 }
             }
+            SimCommand::DiscardSetAside(node) => router.discard_set_aside(node, deadline()).await?,
             SimCommand::Verify(group) => {
                 router
                     .consistency(group, true, deadline())

@@ -123,6 +123,15 @@ pub enum NodeCommand {
     // A clap alias would not appear as a command in the help, where the release compatibility check looks for it.
     /// Alias of `undrain`.
     Add(NodeChangeArgs),
+    /// Delete the replicas that a node has set aside after a group recovery or a mismatch.
+    DiscardSetAside {
+        /// The node and the options of the change.
+        #[command(flatten)]
+        change: NodeChangeArgs,
+        /// Do not ask for confirmation.
+        #[arg(long)]
+        yes: bool,
+    },
     /// Remove a node that has no replicas.
     Remove {
         /// The node and the options of the change.
@@ -286,6 +295,13 @@ pub(crate) async fn node(command: NodeCommand) -> Result<(), Fatal> {
         }
         NodeCommand::Undrain(change) | NodeCommand::Add(change) => {
             change.make(Method::POST, "/add").await
+        }
+        NodeCommand::DiscardSetAside { change, yes } => {
+            let question = "The data may be the last copy of writes. Type `yes` to delete it:";
+            if !yes && terminal::prompt(question, "confirm the deletion with --yes")? != "yes" {
+                return Err(Fatal::failed("nothing was changed"));
+            }
+            change.make(Method::DELETE, "/set-aside").await
         }
         NodeCommand::Remove { change, dead, wait } => {
             let how = if dead { "?dead" } else { "" };

@@ -138,6 +138,7 @@ fn text(report: &Value) -> String {
             "  Group {group} continues from node {node}. {loss}"
         ));
     }
+    lines.extend(set_aside_notes(report));
     lines.extend(recovery_notes(report));
     lines.join("\n") + "\n"
 }
@@ -167,6 +168,15 @@ pub(crate) fn recovery_notes(report: &Value) -> Vec<String> {
         None => "  No cross-group transaction is partly applied.".to_owned(),
     });
     lines
+}
+
+/// Describes the replicas that may have better data than the survivors.
+pub(crate) fn set_aside_notes(report: &Value) -> impl Iterator<Item = String> {
+    items(&report["set_aside"]).map(|it| {
+        let (group, node) = (&it["group"], &it["node"]);
+        let reason = it["reason"].as_str().unwrap_or_default().replace('_', " ");
+        format!("  Node {node} sets aside a {reason} replica of group {group}, which may have the lost writes.")
+    })
 }
 
 #[cfg(test)]

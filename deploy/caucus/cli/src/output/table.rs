@@ -10,7 +10,7 @@ use crate::json::{JsonShape, field, items, one_line, visible};
 type FieldSlice<'a> = [(String, &'a RawValue)];
 
 /// The columns that a later release has added to a table. They come last, so that the other columns keep their positions.
-const ADDED_COLUMNS: [&str; 1] = ["build_commit"];
+const ADDED_COLUMNS: [&str; 2] = ["build_commit", "set_aside_bytes"];
 
 /// Formats a response: first the plain fields, one per line, and then each list of objects as a named table.
 pub(super) fn text(response: &RawValue) -> String {

@@ -19,6 +19,9 @@ pub(super) const VIEWS: &[(&str, Renderer)] = &[
     }),
     ("node undrain", undrain),
     ("node add", undrain),
+    ("node discard-set-aside", |v| {
+        v.say("Node {$node} has discarded the data that was set aside.")
+    }),
     ("node remove", remove_node),
     ("group list", |v| {
         v.screen.table(&groups(v.rows("")), GROUPS)
@@ -118,6 +121,7 @@ fn node(v: &mut CommandView<'_>) {
         ("Roles", "roles", With(roles)),
         ("Placement replica", "in_placement", Name),
         ("Disk used", "disk_bytes", Bytes),
+        ("Set aside", "set_aside_bytes", Bytes),
         ("Disk free", "free_bytes", Bytes),
         ("Release", "release", Name),
         ("Commit", "build_commit", Name),

@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::cluster::group_name;
 use super::view::{CommandView, Renderer};
-use crate::cluster::recover::recovery_notes;
+use crate::cluster::recover::{recovery_notes, set_aside_notes};
 use crate::terminal::CellFormat::{Name, Status, With};
 use crate::terminal::{Tone, plain, units};
 
@@ -125,6 +125,9 @@ fn recover(v: &mut CommandView<'_>) {
     v.screen.gap();
     v.screen.table(v.rows("groups"), &columns);
     v.screen.gap();
+    for note in set_aside_notes(v.response) {
+        v.screen.paragraph(Tone::Warning, note.trim_start());
+    }
     for note in recovery_notes(v.response) {
         v.screen.paragraph(Tone::Normal, note.trim_start());
     }
