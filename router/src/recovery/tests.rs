@@ -1,5 +1,7 @@
 //! Plans for surveys of a cluster with five nodes.
 
+mod relations;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

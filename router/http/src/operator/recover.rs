@@ -6,10 +6,10 @@ use caucus_accounts::ClusterPrivilege;
 use caucus_router::{Disagreement, RecoveredGroup, RecoveryError, RecoveryReport, SetAsideReplica};
 use serde_json::{Value, json};
 
-use crate::body;
 use crate::call::{HttpCall, require};
 use crate::openapi::{self, fields, number, or_null, word};
 use crate::problem::{Code, Problem};
+use crate::{body, lease};
 
 #[derive(Default, serde::Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -25,7 +25,7 @@ pub(super) fn operation() -> openapi::Operation {
     let group = fields().numbers("group node replica");
     let group = group.has("complete_revision", or_null(number()));
     let finding = fields().numbers("group keys").texts("state detail");
-    let finding = finding.booleans("repaired").list("leases", openapi::text());
+    let finding = finding.booleans("repaired").list("leases", lease::schema());
     let kept = fields().numbers("group node replica");
     let kept = kept.has("reason", word("stopped disputed possibly_newer"));
     let report = fields()
@@ -127,7 +127,7 @@ fn finding(it: &Disagreement) -> Value {
         "state": it.state.name(),
         "repaired": it.is_repaired,
         "keys": it.keys,
-        "leases": it.leases.iter().map(u64::to_string).collect::<Vec<_>>(),
+        "leases": it.leases.iter().copied().map(lease::show).collect::<Vec<_>>(),
         "detail": it.to_string(),
     })
 }

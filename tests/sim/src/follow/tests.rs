@@ -1,5 +1,7 @@
 //! Scripted cases of follower mode, in which a single node follows the model of etcd.
 
+mod relations;
+
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 
 use bytes::Bytes;

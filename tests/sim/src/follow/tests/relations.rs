@@ -1,0 +1,174 @@
+//! Forges the states that a recovery from a stale survivor leaves, and then repeats the recovery command.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use caucus_api::placement::MoveVnodes;
+use caucus_api::placement::operate::Operation;
+use caucus_api::shard::{Ingest, Put, RequestId, Unit, Write};
+use caucus_api::txn::{TxnBuilder, lease_step};
+use caucus_api::{IngestStep, LeaseStepKind, ReplyBody, RequestBody, WriteAction};
+use caucus_ring::{GroupId, Revision};
+use caucus_router::{Router, SharedState};
+use prost::Message;
+use tokio::time::sleep;
+
+use super::FollowCase;
+use crate::scene::deadline;
+
+fn run<F: Future<Output = ()> + Send + 'static>(test: impl FnOnce(Router) -> F) {
+    let mut case = FollowCase::new();
+    let router = case.process().router;
+    case.call(|_| test(router));
+}
+
+/// Returns a key of group 1, and a lease ID whose home is group 2.
+fn key_and_lease(router: &Router, number: usize) -> (Bytes, u64) {
+    let map = router.map().unwrap();
+    let keys = (0..1000).map(|it| Bytes::from(format!("/app/{it}/key")));
+    let key = keys.filter(|it| map.locate(it).1 == GroupId(1)).nth(number);
+    let is_foreign = |id: &u64| map.owner(map.ring().lease_vnode(*id)) == GroupId(2);
+    let lease = (1..100_000_u64).filter(is_foreign).nth(number);
+    (key.unwrap(), lease.unwrap())
+}
+
+async fn grant(router: &Router, id: u64) -> u64 {
+    let granted = router.grant_to(None, Some(id), 600, None, deadline()).await;
+    granted.unwrap().revision.0
+}
+
+async fn exists(router: &Router, key: &Bytes) -> bool {
+    let read = router
+        .get(key.clone(), false, Revision(0), deadline())
+        .await;
+    read.unwrap().record.is_some()
+}
+
+/// Executes a transaction in group 1 without any step in another group, and returns its revision.
+async fn forge(router: &Router, txn: TxnBuilder) -> u64 {
+    let write = Write {
+        id: Some(RequestId::default()),
+        rules_version: router.map().unwrap().rules().version(),
+        action: Some(WriteAction::Own(txn.build())),
+        ..Write::default()
+    };
+    let body = RequestBody::Write(write.encode_to_vec().into());
+    match router.call_group(1, &body, deadline()).await.unwrap().body {
+        Some(ReplyBody::Txn(done)) if done.problem.is_none() => done.revision,
+        other => panic!("{other:?}"),
+    }
+}
+
+async fn attach_unregistered(router: &Router, keys: Vec<Bytes>, lease: u64, lease_grant: u64) {
+    let open = TxnBuilder::new().lease(lease_step(LeaseStepKind::Open, lease));
+    let lease_open = forge(router, open).await;
+    let put = Put {
+        lease,
+        lease_grant,
+        lease_open,
+        ..Put::default()
+    };
+    for batch in keys.chunks(100) {
+        let txn = batch
+            .iter()
+            .fold(TxnBuilder::new(), |txn, key| txn.put(key, put.clone()));
+        forge(router, txn).await;
+    }
+}
+
+/// Asserts that the check finds these states with their numbers of keys, and that one run repairs them.
+async fn assert_reconciled(router: &Router, expected: &[(SharedState, u64)]) {
+    let none = BTreeSet::new();
+    let plan = router.plan_recovery(&none).await.unwrap();
+    let report = router.recover_groups(&none, &none).await.unwrap();
+    for (found, is_repaired) in [(plan.disagreements, false), (report.disagreements, true)] {
+        assert!(found.iter().all(|it| it.is_repaired == is_repaired));
+        assert_eq!(
+            Vec::from_iter(found.iter().map(|it| (it.state, it.keys))),
+            expected
+        );
+    }
+    let refusal = router.plan_recovery(&none).await.unwrap_err().to_string();
+    assert!(refusal.contains("needs no recovery"), "{refusal}");
+}
+
+#[test]
+fn keys_are_reconciled_with_their_leases() {
+    run(|router| async move {
+        let (orphan, ended) = key_and_lease(&router, 0);
+        let (key, alive) = key_and_lease(&router, 1);
+        let mut orphans = vec![orphan.clone()];
+        // These keys share the first one's directory, and fill more than a page.
+        for number in 0..500_u32 {
+            orphans.push([&orphan[..], number.to_string().as_bytes()].concat().into());
+        }
+        attach_unregistered(&router, orphans, ended, 1).await;
+        let granted = grant(&router, alive).await;
+        attach_unregistered(&router, vec![key.clone()], alive, granted).await;
+
+        let expected = [
+            (SharedState::Leases, 501),
+            (SharedState::LeaseRegistrations, 1),
+        ];
+        assert_reconciled(&router, &expected).await;
+        assert!(!exists(&router, &orphan).await && exists(&router, &key).await);
+        router.revoke(alive, deadline()).await.unwrap();
+        assert!(!exists(&router, &key).await);
+    });
+}
+
+#[test]
+fn a_group_that_missed_a_promotion_serves_its_leases_again() {
+    run(|router| async move {
+        let (_, lease) = key_and_lease(&router, 0);
+        grant(&router, lease).await;
+        let begin = RequestBody::Ingest(Ingest {
+            number: 1,
+            step: Some(IngestStep::Begin(Unit {})),
+            ..Ingest::default()
+        });
+        router.call_group(2, &begin, deadline()).await.unwrap();
+        assert_reconciled(&router, &[(SharedState::FollowerMode, 0)]).await;
+        router.keep_alive(lease, deadline()).await.unwrap();
+    });
+}
+
+#[test]
+fn reused_leases_and_moves_cause_no_disagreement() {
+    run(|router| async move {
+        let (key, lease) = key_and_lease(&router, 0);
+        let vnode = router.map().unwrap().vnode(&key);
+        let changes = async {
+            for round in 0..20_u32 {
+                grant(&router, lease).await;
+                let put = Put {
+                    lease,
+                    ..Put::default()
+                };
+                let txn = TxnBuilder::new().put(&key, put).build();
+                router.txn(txn, None, deadline()).await.unwrap();
+                let request = Operation::MoveVnodes(MoveVnodes {
+                    vnodes: vec![vnode.0.into()],
+                    to: 1 + round / 5 % 2,
+                });
+                router.operate(request, deadline()).await.unwrap();
+                router.revoke(lease, deadline()).await.unwrap();
+            }
+        };
+        let checks = async {
+            loop {
+                let found = router.check_relations(None).await.unwrap();
+                if !found.is_empty() {
+                    return found;
+                }
+                sleep(Duration::from_millis(3)).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = changes => {}
+            found = checks => panic!("{found:?}"),
+        }
+    });
+}
