@@ -62,6 +62,8 @@ pub enum FormatLevel {
     /// - History: the catalog stores the pause of compaction after a group recovery, skipped revisions and the last full
     ///   restore. A clock that falls far behind does not replace time marks at once.
     /// - Restores: the catalog records each run. The import of a znode updates the child count of a protected parent.
+    /// - Reconciliation: groups report the state that they share, and consistency checks compare it. A recovered catalog
+    ///   adopts the replication factor, and defers its skip of revisions in follower mode.
     Release0_5 = 13,
 }
 
