@@ -57,6 +57,7 @@ pub enum FormatLevel {
     ///   Large ACLs count toward the byte limit of a transaction.
     /// - Fencing: a group recovery starts a generation, which handshakes compare. Registered nodes greet each other.
     /// - Replicas: a node sets aside the data that a group recovery or a mismatch would delete, and reports its size.
+    /// - Lineage: followers store and exchange their lineage, and store a divergence.
     /// - Connections: nodes report the limits that they have reached.
     /// - Activity: nodes exchange the usage of their users.
     /// - History: the catalog stores the pause of compaction after a group recovery, skipped revisions and the last full

@@ -115,6 +115,7 @@ fn a_restored_or_replaced_source_stops_the_follower() {
     assert_stops(&cluster, "has been restored");
     follow(&cluster, &etcd, "--discard").assert_stderr(1, &["with a new cluster"]);
     write(&etcd.api(0), 10, "restored");
+    follow(&cluster, &etcd, "").assert_stderr(1, &["has been restored", "--discard"]);
     follow(&cluster, &etcd, "--discard --wait").succeeds();
     await_same_keys(&etcd.api(0), &copy);
 
@@ -125,6 +126,32 @@ fn a_restored_or_replaced_source_stops_the_follower() {
     follow(&cluster, &etcd, "").assert_stderr(1, &["--discard"]);
     follow(&cluster, &etcd, "--discard --wait").succeeds();
     await_same_keys(&etcd.api(0), &copy);
+}
+
+#[test]
+fn the_deletion_of_an_unknown_key_reveals_a_restored_source() {
+    let Some(mut etcd) = plain_etcd(1) else {
+        return;
+    };
+    let cluster = follower_of(&etcd, 1);
+    let (data, saved) = (etcd.data_dir(0), etcd.path("saved"));
+    etcd.kill_all();
+    finish(Command::new("cp").args(["-a", &data, &saved])).succeeds();
+    etcd.start_stopped();
+    for value in ["1", "2"] {
+        etcd.api(0).put(&key(0, "lost"), value);
+    }
+    await_same_keys(&etcd.api(0), &EtcdApi::at(&cluster.address(1)));
+    run(&cluster, "follow stop").succeeds();
+
+    etcd.kill_all();
+    std::fs::remove_dir_all(&data).expect("the data directory exists");
+    std::fs::rename(&saved, &data).expect("the saved directory exists");
+    etcd.start_stopped();
+    etcd.api(0).put(&key(0, "lock"), "1");
+    etcd.api(0).txn([delete_op(&key(0, "lock"))]);
+    follow(&cluster, &etcd, "").succeeds();
+    assert_stops(&cluster, "has been restored");
 }
 
 fn assert_stops(cluster: &DevCluster, cause: &str) {

@@ -170,6 +170,28 @@ fn a_forced_failover_keeps_whole_transactions_and_fails_back() {
     assert_eq!(old.get(&key(0, "lost")), None);
 }
 
+#[test]
+fn a_second_standby_deposes_the_primary_after_a_rehearsal() {
+    let [first, second, third] = [1; 3].map(new_cluster);
+    run(&first, "kv put /app/0/key one").succeeds();
+    // The third cluster changes its source without a new copy.
+    for (standby, source) in [(&second, &first), (&third, &second), (&third, &first)] {
+        let follow = format!("follow caucus --wait --from {}", source.endpoints());
+        run(standby, &follow).succeeds();
+    }
+    for standby in [&second, &first] {
+        await_promotable(standby);
+        run(standby, "follow promote --yes").succeeds();
+    }
+    await_promotable(&second);
+
+    run(&third, "follow promote --force --yes").succeeds();
+    await_phase(&first, "deposed");
+    super::await_status(&second, "the problem of a deposed source", |status| {
+        status["problem"].to_string().contains("deposed")
+    });
+}
+
 /// Waits until a client has replaced the connection that a restart has broken.
 fn reconnected(api: EtcdApi) -> EtcdApi {
     wait_until("a new connection", LIMIT, || api.try_keys(0).is_ok());
