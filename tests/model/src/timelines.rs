@@ -9,7 +9,7 @@ use crate::checker::TransitionSystem;
 const TWO_PRIMARIES: &str = "two primaries accept writes after a contact";
 const HEIR_DEPOSED: &str = "a promotion deposes its own descendant";
 const MIXED: &str = "a copy mixes two histories";
-const NEEDLESS_STOP: &str = "a follower stops although all promotions were planned";
+const NEEDLESS_STOP: &str = "a follower stops although its stream was never interrupted";
 
 const CLUSTERS: usize = 3;
 const WRITES: usize = 2;
@@ -140,7 +140,7 @@ impl TimelineRules {
             s.adopt(at, source);
         } else {
             s.clusters[at].role = Diverged;
-            s.fail_if(s.planned.count_ones() == s.commands.into(), NEEDLESS_STOP);
+            s.fail_if(own.is_streaming, NEEDLESS_STOP);
         }
         Some(continues)
     }
@@ -363,7 +363,7 @@ pub(crate) fn cases() -> Vec<ModelCase> {
         "AE wrong: a late hand-over takes effect": Fails(HEIR_DEPOSED), star, ignores_known = false;
         "AE wrong: only the receiver of a hand-over yields": Fails(TWO_PRIMARIES), star, sender_yields = false;
         "AE wrong: a planned promotion of the source limits the frontier": Fails(NEEDLESS_STOP), star, passes_planned = false;
-        "AE wrong: a stream passes skipped revisions without a poll": Fails(MIXED), star, polls_at_skips = false, commands = 4;
+        "AE wrong: a stream passes skipped revisions without a poll": Fails(NEEDLESS_STOP), star, polls_at_skips = false, is_chain = true;
         "AE wrong: a restore is no fork": Fails(MIXED), star, restores_fork = false;
         "AE wrong: a former primary adopts a later restore": Fails(MIXED), star, ends_at_promotion = false;
         "AE wrong: a diverged follower resumes": Fails(MIXED), star, is_etcd = true, stores_divergence = false;
