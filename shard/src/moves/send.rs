@@ -10,7 +10,7 @@ use caucus_api::shard::move_call::Call;
 use caucus_api::shard::move_stepped::Result as Stepped;
 use caucus_api::shard::{Adopt, Content, Freeze, LeaseStep, MoveCall, MoveStepped, Txn};
 use caucus_api::txn::lease_step;
-use caucus_api::{CommandBody, Failure, LeaseStepKind, ReplyBody, RequestBody, TxnOp};
+use caucus_api::{CommandBody, Failure, LeaseStepKind, ProblemKind, ReplyBody, RequestBody, TxnOp};
 use caucus_metrics::BackgroundTask;
 use caucus_planted as planted;
 use caucus_ring::{ClusterMap, VnodeMove, VnodeRanges};
@@ -555,7 +555,10 @@ impl<'a> Sender<'a> {
         };
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         let done = self.mover.txns.run_txn_in(home, register, deadline).await;
-        done.is_ok_and(|done| done.problem.is_none())
+        // After the flip, only the destination can delete the keys of an ended lease, so the copy must not wait for that.
+        let skips_ended = self.known.is_flipped && leases.len() == 1;
+        let is_harmless = |kind: ProblemKind| skips_ended && kind == ProblemKind::LeaseNotFound;
+        done.is_ok_and(|done| done.problem.is_none_or(|it| is_harmless(it.kind())))
     }
 }
 

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use caucus_api::shard::lease_call::Call;
 use caucus_api::shard::{LeaseCall, LeaseIds, Put, Remove};
-use caucus_api::txn::{TxnBuilder, only};
-use caucus_api::{Failure, ReplyBody, RequestBody, TxnOp, WriteAction};
+use caucus_api::txn::{TxnBuilder, lease_step, only};
+use caucus_api::{Failure, LeaseStepKind, ReplyBody, RequestBody, TxnOp, WriteAction};
 
 use super::lock_queue::assert_prepared;
 use super::support::{TestShardCluster, failure, outcome, until, within};
@@ -95,5 +95,30 @@ async fn a_failed_freeze_does_not_count_against_a_lease() {
         }
     })
     .await;
+    cluster.end().await;
+}
+
+#[tokio::test]
+async fn a_flipped_move_repeats_its_copy_despite_a_lost_lease() {
+    let cluster = TestShardCluster::one().await;
+    let (map, key) = (cluster.map(), cluster.key(1, 0));
+    let mut ids = (0..1000).map(|number| cluster.lease_id(1, number));
+    let lease = ids
+        .find(|id| map.ring().lease_vnode(*id) != map.locate(&key).0)
+        .unwrap();
+    let open = lease_step(LeaseStepKind::Open, lease);
+    cluster.execute_in(1, TxnBuilder::new().lease(open)).await;
+    let [source, target] = [1, 2].map(|group| cluster.nodes[&1].shard.published(group));
+    let put = Put {
+        lease,
+        lease_grant: 1,
+        lease_open: source.view().highest,
+        ..Put::default()
+    };
+    cluster
+        .execute_in(1, TxnBuilder::new().put(&key, put))
+        .await;
+    cluster.publish_move(1, &key, true);
+    until("the move", || target.view().taken == 1).await;
     cluster.end().await;
 }

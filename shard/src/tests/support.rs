@@ -348,15 +348,22 @@ impl TestShardCluster {
 
     /// Publishes a map whose only move takes the vnode of a key from group 1 to group 2.
     pub(super) fn start_move(&self, number: u64, key: &Bytes) {
+        self.publish_move(number, key, false);
+    }
+
+    pub(super) fn publish_move(&self, number: u64, key: &Bytes, is_flipped: bool) {
         let map = self.map();
         let known = VnodeMove {
             from: GroupId(1),
             to: GroupId(2),
             vnodes: VnodeSet::from_iter([map.locate(key).0]).into(),
-            is_flipped: false,
+            is_flipped,
         };
         let mut content = map.content().clone();
         content.epoch.0 += 1;
+        if is_flipped {
+            content.owners[usize::from(map.locate(key).0.0)] = GroupId(2);
+        }
         content.pending.moves = BTreeMap::from([(number, known)]);
         let map = Arc::new(ClusterMap::new(content).unwrap());
         self.map.send_replace(Some(map));
