@@ -197,7 +197,7 @@ pub struct NodeSurvey {
     #[prost(message, repeated, tag = "40")]
     pub doubtful: Vec<DoubtfulReplica>,
     /// The newest record of follower mode on the node. Releases up to 0.4.0 omit it.
-    #[prost(message, optional, tag = "40")]
+    #[prost(message, optional, tag = "57")]
     pub following: Option<FollowerPosition>,
     /// The peer addresses that connected members have announced and the node's map lacks. The router adds the address at
     /// which the node itself has responded.
