@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 
-use super::event::{GroupWatchEnd, WatchUpdate};
+use super::event::{End, GroupWatchEnd, WatchUpdate};
 
 /// The credits of a group watch. Each credit covers one message or [`CREDIT_BYTES`] of events.
 const CREDITS: u32 = 16;

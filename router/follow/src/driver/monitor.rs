@@ -80,7 +80,15 @@ impl Work<'_> {
     async fn poll_accounts(self) -> Infallible {
         loop {
             sleep(POLL_DURING_COPY_EVERY).await;
-            if let Err(error) = self.copy_accounts().await {
+            let polled = async {
+                // Another cluster may have taken the source's address.
+                let head = self.source()?.head(self.follower.id()).await?;
+                match self.task.has_source_id(&head.id) {
+                    true => self.copy_accounts().await,
+                    false => Ok(()),
+                }
+            };
+            if let Err(error) = polled.await {
                 caucus_metrics::BackgroundTask::Follower.retries(error);
             }
         }
