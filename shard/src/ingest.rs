@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use caucus_api::shard::{Ingest, Ingested, MovedLease};
+use caucus_api::shard::{Ingest, Ingested, MovedLease, RequestCursor};
 use caucus_api::{CommandBody, Failure, IngestStep, ReplyBody};
 use caucus_state::values::pack_record;
 use tokio::time::{Instant, timeout_at};
@@ -50,6 +50,9 @@ pub(crate) async fn propose(
         {
             copied.items.iter_mut().for_each(pack_record);
         }
+        if let Some(IngestStep::Requests(copied)) = &mut ingest.step {
+            (copied.time_ms, _) = replica.idempotency_time(term);
+        }
         let is_begin = matches!(ingest.step, Some(IngestStep::Begin(_)));
         let frontier = ingest.frontier;
         let applied = replica.propose(term, CommandBody::Ingest(ingest)).await?;
@@ -75,4 +78,20 @@ pub(crate) async fn propose(
         ingested.attached = leases.with_keys();
     }
     Ok(ReplyBody::Ingested(ingested))
+}
+
+/// Returns a page of the idempotency records, for a standby that takes over.
+pub(crate) async fn requests(
+    replica: Arc<LocalReplica>,
+    cursor: RequestCursor,
+) -> Result<ReplyBody, Failure> {
+    let term = replica.confirm().await?;
+    let (_, expired_before) = replica.idempotency_time(term);
+    let published = replica.published.clone();
+    let reading = replica.blocking(move |_| {
+        caucus_state::list_requests(&published.view(), cursor, term, expired_before)
+    });
+    let page = reading.await?;
+    let page = page.map_err(|error| Failure::Internal(error.to_string()))?;
+    Ok(ReplyBody::RequestPage(Box::new(page)))
 }

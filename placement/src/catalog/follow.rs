@@ -41,9 +41,18 @@ impl Catalog {
                 let is_legacy = !cluster.pending.supports(FormatLevel::Release0_5);
                 self.copy_accounts(copied, is_legacy)
             }
-            Some(FollowCommand::Advance(_) | FollowCommand::CopyAccounts(_)) | None => {
-                Err(Refusal::Superseded)
+            Some(FollowCommand::AdoptIdentity(identity)) if is_driver => {
+                level::needs(cluster, FormatLevel::Release0_5)?;
+                self.accounts.adopt_identity(&identity);
+                let version = self.accounts.version();
+                Ok((CommandOutput::Accounts { version }, Change::Accounts))
             }
+            Some(
+                FollowCommand::Advance(_)
+                | FollowCommand::CopyAccounts(_)
+                | FollowCommand::AdoptIdentity(_),
+            )
+            | None => Err(Refusal::Superseded),
         }
     }
 

@@ -401,6 +401,7 @@ fn payload_bytes(request: &Request) -> usize {
             | RequestBody::Compact(_)
             | RequestBody::Resolve(_)
             | RequestBody::TransferLead(_)
+            | RequestBody::ListRequests(_)
             | RequestBody::FindMember(_),
         )
         | None => 0,

@@ -15,6 +15,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         .boxed("caucus.shard.Request.read_mark")
         .boxed("caucus.shard.Reply.early_grant")
         .boxed("caucus.shard.Reply.read_mark")
+        .boxed("caucus.shard.Reply.body.request_page")
         .boxed("caucus.shard.MovedChange.commit")
         .boxed("caucus.shard.Record.znode")
         .boxed("caucus.shard.Record.directory")

@@ -192,6 +192,7 @@ pub(crate) fn read_job(request: Request, deadline: Instant, caller: Caller) -> O
             | RequestBody::FindMember(_)
             | RequestBody::ReadIndex(_)
             | RequestBody::Ingest(_)
+            | RequestBody::ListRequests(_)
             | RequestBody::Relations(_)
             | RequestBody::Move(_),
         )

@@ -551,6 +551,9 @@ impl Shard {
                 let replica = handle.replica.clone();
                 self.serve(caller, ingest::propose(replica, term, step, deadline));
             }
+            Some(RequestBody::ListRequests(cursor)) => {
+                self.serve(caller, ingest::requests(handle.replica.clone(), cursor));
+            }
             Some(RequestBody::Relations(query)) => {
                 self.serve(caller, relations::read(handle.clone(), query, deadline));
             }

@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_api::shard::{Put, Request, RequestId, Write};
-use caucus_api::{Failure, RequestBody, WriteAction};
+use caucus_api::shard::{
+    CopiedRequests, Put, Request, RequestCursor, RequestId, RequestPage, Unit, Write,
+};
+use caucus_api::{Failure, IngestStep, ReplyBody, RequestBody, WriteAction};
 use prost::Message;
 
 use super::support::{TestShardCluster, failure, outcome, value, without_oracle_timeout};
@@ -106,4 +108,45 @@ async fn full_table_accepts_a_key_once_its_oldest_has_expired() {
     cluster.pass(Duration::from_millis(1));
     outcome(cluster.call(named(&cluster, &key, "v", (99, 9))).await);
     cluster.end().await;
+}
+
+async fn page(cluster: &TestShardCluster, cursor: RequestCursor) -> RequestPage {
+    let request = cluster.request(RequestBody::ListRequests(cursor));
+    match cluster.call(request).await.body {
+        Some(ReplyBody::RequestPage(page)) => *page,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[tokio::test]
+async fn a_successor_recognizes_the_retries_of_its_primary() {
+    let (primary, standby) = (cluster().await, cluster().await);
+    let (key, start) = (primary.key(1, 0), RequestCursor::default());
+    outcome(primary.call(named(&primary, &key, "one", (2, 5))).await);
+    let cursor = page(&primary, start).await.next.unwrap();
+    let late = outcome(primary.call(named(&primary, &key, "two", (1, 5))).await);
+    let requests = page(&primary, cursor).await.requests;
+    let newest = page(&primary, RequestCursor { newest: 1, ..start }).await;
+    assert_eq!(newest.requests.len(), 1);
+    primary.pass(2 * WINDOW);
+    assert!(page(&primary, start).await.requests.is_empty());
+
+    // The standby's own record of the ID belongs to a discarded history.
+    outcome(standby.call(named(&standby, &key, "own", (1, 6))).await);
+    let copied = CopiedRequests {
+        requests,
+        replaces: true,
+        time_ms: 0,
+    };
+    let steps = [
+        IngestStep::Begin(Unit {}),
+        IngestStep::Requests(copied),
+        IngestStep::End(Unit {}),
+    ];
+    for (number, step) in (1..).zip(steps) {
+        super::ingest::ingest(&standby, number, 0, Some(step)).await;
+    }
+    let retried = outcome(standby.call(named(&standby, &key, "two", (1, 5))).await);
+    assert_eq!(retried, late);
+    assert_eq!(value(standby.call(standby.get(&key)).await).unwrap(), "own");
 }

@@ -19,7 +19,12 @@ use super::support::{TestShardCluster, failure, until, value, within};
 use super::transactions::{done, is, place, text};
 
 /// Sends a step of driver 1 to group 1.
-async fn ingest(cluster: &TestShardCluster, number: u64, frontier: u64, step: Option<IngestStep>) {
+pub(super) async fn ingest(
+    cluster: &TestShardCluster,
+    number: u64,
+    frontier: u64,
+    step: Option<IngestStep>,
+) {
     let body = RequestBody::Ingest(Ingest {
         driver: 1,
         number,

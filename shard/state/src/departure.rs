@@ -398,7 +398,7 @@ impl Departure {
             place.ok_or_else(|| corrupt("the key of an idempotency record"))?;
         self.time = time;
         let record = IdempotentRecord::decode(value).map_err(|_| corrupt("a name"))?;
-        if self.is_moving(record.vnode) {
+        if record.vnode == caucus_api::standby::ANY_VNODE || self.is_moving(record.vnode) {
             part.add(record.results.len());
             part.content.requests.push(MovedRequest {
                 session,

@@ -26,8 +26,8 @@ use super::record::{IdempotentRecord, corrupt};
 pub struct IdempotencyKeys {
     /// The number of retained keys.
     pub count: usize,
-    /// The number of those keys that came with a key range. A range brings the keys of its whole vnode, so they do not
-    /// count toward the size limit.
+    /// The number of those keys that came with a key range or from another cluster. Their former group has admitted them,
+    /// so they do not count toward the size limit.
     pub copies: usize,
     /// The timestamp of the oldest key.
     pub oldest: u64,
@@ -149,7 +149,7 @@ impl IdempotencyTable {
                 vnode: request.vnode,
                 fingerprint: request.fingerprint,
                 outcome: request.outcome.unwrap_or_default(),
-                is_copy,
+                is_copy: is_copy || request.vnode == caucus_api::standby::ANY_VNODE,
                 results: request.results.clone(),
             };
             self.store(txn, time, id, &record);

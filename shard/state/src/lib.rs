@@ -60,6 +60,7 @@ mod directories;
 mod engine_view;
 pub mod feed;
 mod idempotency_keys;
+mod idempotency_pages;
 pub mod leases;
 pub mod list;
 pub mod load;
@@ -92,6 +93,7 @@ mod write_cache;
 
 pub use engine_view::EngineView;
 pub use idempotency_keys::IdempotencyKeys;
+pub use idempotency_pages::list_requests;
 pub use machine::moves::{MoveStep, last_left};
 pub use machine::offline::VnodeHolding;
 pub use machine::{GroupState, NO_REVISION, layout, rules};

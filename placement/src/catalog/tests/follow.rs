@@ -230,3 +230,17 @@ fn the_commands_and_the_record_keep_their_bytes() {
     let read = Accounts::read(stored.into_iter()).unwrap();
     assert_eq!(read.following(), &record);
 }
+
+#[test]
+fn only_the_driver_adopts_an_identity_and_only_from_level_13() {
+    let (mut catalog, needed, level) = (settled(), LEVEL + 1, LEVEL);
+    let adopt = |driver| follow(driver, FollowCommand::AdoptIdentity(Default::default()));
+    run(&mut catalog, set(1, 2, true)).unwrap();
+    assert_eq!(
+        run(&mut catalog, adopt(2)),
+        Err(Refusal::Level { needed, level })
+    );
+    run(&mut catalog, Command::RaiseLevel(needed)).unwrap();
+    assert_eq!(run(&mut catalog, adopt(1)), Err(Refusal::Superseded));
+    assert_eq!(run(&mut catalog, adopt(2)), Ok(()));
+}

@@ -1,6 +1,7 @@
 //! Applies changes: the only way to modify users, roles and quotas.
 
 mod atomic;
+pub(crate) mod identity;
 
 use std::sync::Arc;
 
@@ -61,7 +62,7 @@ impl Accounts {
     ///
     /// Returns the reason for rejecting the change. The state is unchanged.
     pub fn apply_in(&mut self, format: RoleFormat, change: Change) -> Result<bool, AccountRefusal> {
-        let version = self.head.version + 1;
+        let (version, was_on) = (self.head.version + 1, self.head.is_on);
         let has_changed = match change {
             Change::EnableAuth(secret) => {
                 let root = self.user(ROOT).ok_or(AccountRefusal::NoRootUser)?;
@@ -125,9 +126,16 @@ impl Accounts {
                 .is_some_and(|it| it.end(&prefix)),
         };
         if has_changed {
-            self.head.version = version;
+            self.finish_change(version, was_on);
         }
         Ok(has_changed)
+    }
+
+    fn finish_change(&mut self, version: u64, was_on: bool) {
+        self.head.version = version;
+        if self.head.is_on != was_on {
+            self.head.seal_key = Bytes::new();
+        }
     }
 
     fn step_restore(&mut self, step: crate::RestoreRunStep) -> Result<bool, AccountRefusal> {

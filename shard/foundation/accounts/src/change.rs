@@ -275,7 +275,7 @@ pub struct FollowEnvelope {
     #[prost(uint64, tag = "1")]
     pub driver: u64,
     /// `None` if the command comes from a later release.
-    #[prost(oneof = "FollowCommand", tags = "2, 3, 4")]
+    #[prost(oneof = "FollowCommand", tags = "2, 3, 4, 5")]
     pub command: Option<FollowCommand>,
 }
 
@@ -291,6 +291,9 @@ pub enum FollowCommand {
     /// Applies changes of the source's accounts, all or none.
     #[prost(message, tag = "4")]
     CopyAccounts(AccountChanges),
+    /// Adopts the primary's inputs of request IDs. Requires format level 13.
+    #[prost(message, tag = "5")]
+    AdoptIdentity(crate::RequestIdentity),
 }
 
 /// A list of changes to the accounts.

@@ -41,6 +41,7 @@ mod state;
 mod tests;
 
 pub use alarms::{ALARMS_MAX, Alarm, AlarmKind};
+pub use apply::identity::RequestIdentity;
 pub use apply::{NAME_BYTES_MAX, PERMISSIONS_MAX, ROLES_MAX, RoleFormat, USERS_MAX};
 pub use change::{
     AccountChanges, AtomicChanges, Change, ChangeEnvelope, ChangeOptions, FollowCommand,

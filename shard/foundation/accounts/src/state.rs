@@ -238,6 +238,9 @@ pub(crate) struct AccountsHeader {
     /// them. Requires format level 13.
     #[prost(uint64, optional, tag = "90")]
     pub(crate) quotas_version: Option<u64>,
+    /// See [`Accounts::adopted_seal_key`]. Requires format level 13.
+    #[prost(bytes = "bytes", tag = "94")]
+    pub(crate) seal_key: Bytes,
 }
 
 impl fmt::Debug for AccountsHeader {
@@ -370,6 +373,7 @@ impl Accounts {
                 Some(_) | None => self.head.quotas.clone(),
             },
             secret: self.head.secret.clone(),
+            seal_key: self.head.seal_key.clone(),
             alarms: self.head.alarms.clone(),
             restores: self.head.restores.clone(),
             following: self.head.following.clone(),

@@ -2,6 +2,8 @@
 //! releases, so tags are never reused.
 
 use bytes::BytesMut;
+use caucus_accounts::RequestIdentity;
+use caucus_ring::wire::RuleEntry;
 use prost::Message;
 
 use crate::backup::{self, BadEntry, ClusterMetadata};
@@ -12,6 +14,10 @@ pub const MEDIA_TYPE: &str = "application/vnd.caucus.standby";
 
 /// The reason for which the oracle, the scheduler and the groups of a follower refuse work.
 pub const FOLLOWS_ANOTHER_STORE: &str = "the cluster follows another store";
+
+/// The home vnode of an idempotency record from a cluster that routes keys differently. Every group stores such a record,
+/// and every move copies it.
+pub const ANY_VNODE: u32 = u32::MAX;
 
 /// The maximum size of the changes in a frame, unless it has only one.
 const FRAME_BYTES: usize = 1 << 20;
@@ -69,6 +75,23 @@ pub struct PrimaryAccounts {
     /// `None` if the accounts are those of the tag in the request.
     #[prost(message, optional, tag = "2")]
     pub metadata: Option<ClusterMetadata>,
+}
+
+/// The location and the naming of a primary's idempotency records. The message is empty below format level 13.
+#[derive(Clone, PartialEq, Message)]
+pub struct PrimaryRequests {
+    /// The groups that own keys.
+    #[prost(uint32, repeated, tag = "1")]
+    pub groups: Vec<u32>,
+    /// The number of vnodes.
+    #[prost(uint32, tag = "2")]
+    pub vnodes: u32,
+    /// The routing rules.
+    #[prost(message, repeated, tag = "3")]
+    pub rules: Vec<RuleEntry>,
+    /// The inputs of the records' IDs.
+    #[prost(message, optional, tag = "4")]
+    pub identity: Option<RequestIdentity>,
 }
 
 /// The response to a demotion.

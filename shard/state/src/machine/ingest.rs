@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use caucus_api::IngestStep;
-use caucus_api::shard::{CopiedKeys, Ingest, LeaseUpdates, StagedChanges};
+use caucus_api::shard::{CopiedKeys, CopiedRequests, Ingest, LeaseUpdates, StagedChanges, TxnDone};
 use caucus_engine::{Direction, Error, Reader, Space, keys};
 use caucus_planted as planted;
 use caucus_raft::{StateView, Txn};
@@ -169,6 +169,7 @@ impl GroupState {
             Some(IngestStep::Clear(revision)) => self.clear_for_copy(txn, revision)?,
             Some(IngestStep::Load(keys)) => self.load_copied(txn, routing, &keys)?,
             Some(IngestStep::Leases(updates)) => self.update_leases(txn, routing, updates),
+            Some(IngestStep::Requests(copied)) => self.copy_requests(txn, &copied),
             Some(IngestStep::End(_)) => self.ingest.record.is_following = false,
         }
         if planted::is(planted::STAGED_CHANGES_VISIBLE) && self.ingest.staged.is_some() {
@@ -299,6 +300,19 @@ impl GroupState {
                 .import(vnode, key, &item.record, &item.packed_value)?;
         }
         Ok(())
+    }
+
+    fn copy_requests(&mut self, txn: &mut Txn, copied: &CopiedRequests) {
+        if copied.replaces {
+            self.idempotent.forget(txn, u64::MAX);
+        }
+        let time = copied.time_ms.max(self.idempotent.names().newest);
+        for request in &copied.requests {
+            // A retry would report unreadable results as a corruption of this replica.
+            if TxnDone::decode(request.results.clone()).is_ok() {
+                self.idempotent.import(txn, time, request, true);
+            }
+        }
     }
 
     fn update_leases(&mut self, txn: &mut Txn, routing: &Routing, updates: LeaseUpdates) {

@@ -40,7 +40,12 @@ variants! { Change, d:
 }
 
 variants! { FollowCommand, d:
-    1 Set(following(d)),
+    2 Set(following(d)),
+    1 AdoptIdentity(RequestIdentity {
+        version: d.u64(),
+        seal_key: d.key(),
+        incarnations: d.list(|d| (d.text(), d.u64())).into_iter().collect(),
+    }),
     1 Advance(d.u64()),
     1 CopyAccounts(AccountChanges { changes: changes(d) })
 }

@@ -57,7 +57,7 @@ variants! { Command, d:
     1 ReserveStop(node(d), d.usually(3600) as u32),
     1 ReleaseStop(d.id(4)),
     5 Holds(d.variant()),
-    8 Follow(FollowEnvelope { driver: d.id(1), command: Some(d.variant()) })
+    12 Follow(FollowEnvelope { driver: d.id(1), command: Some(d.variant()) })
 }
 
 variants! { PlanCommand, d:

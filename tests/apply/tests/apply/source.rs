@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use caucus_api::shard::{
-    Abort, CopiedKeys, Ingest, Lease, LeaseUpdates, MovedKey, MovedLease, Record, SourceChange,
-    StagedChanges, Unit,
+    Abort, CopiedKeys, CopiedRequests, Ingest, Lease, LeaseUpdates, MovedKey, MovedLease,
+    MovedRequest, Outcome, Record, SourceChange, StagedChanges, Unit,
 };
 use caucus_api::{CommandBody, IngestStep, WriteAction, source};
 use caucus_state::{MoveStep, values};
@@ -19,6 +19,7 @@ variants! { IngestStep, d:
     1 Clear(d.usually(d.now)),
     2 Load(CopiedKeys { complete: !d.one_in(4), items: d.list(copied) }),
     2 Leases(LeaseUpdates { leases: d.list(|d| MovedLease { id: d.id(2), lease: d.mostly(lease) }) }),
+    1 Requests(CopiedRequests { replaces: d.flag(), time_ms: d.u64(), requests: d.list(request) }),
     1 End(Unit {})
 }
 
@@ -59,6 +60,23 @@ fn copied(d: &mut StepChoices<'_>) -> MovedKey {
         key: d.key(),
         record: record(d).encode_to_vec().into(),
         packed_value: Bytes::new(),
+    }
+}
+
+fn request(d: &mut StepChoices<'_>) -> MovedRequest {
+    MovedRequest {
+        session: d.id(2),
+        sequence: d.u64(),
+        vnode: d.u32(),
+        outcome: d.mostly(|d| Outcome {
+            kind: d.code(6),
+            revision: d.now,
+            create_revision: d.u64(),
+            version: d.u64(),
+            found_revision: d.u64(),
+        }),
+        fingerprint: d.u64(),
+        results: d.rarely(|d| d.key()),
     }
 }
 
@@ -103,9 +121,13 @@ impl FuzzedGroup<'_> {
             }
             Some(IngestStep::Clear(revision)) => self.copy(revision, CopiedKeys::default()),
             Some(IngestStep::Load(keys)) => self.copy(self.granted, keys),
-            Some(IngestStep::Begin(_) | IngestStep::Leases(_) | IngestStep::End(_)) | None => {
-                self.send(step)
-            }
+            Some(
+                IngestStep::Begin(_)
+                | IngestStep::Leases(_)
+                | IngestStep::Requests(_)
+                | IngestStep::End(_),
+            )
+            | None => self.send(step),
         }
     }
 

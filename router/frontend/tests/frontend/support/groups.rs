@@ -138,6 +138,7 @@ impl MemoryGroups {
                 | RequestBody::FindMember(_)
                 | RequestBody::ReadIndex(_)
                 | RequestBody::Ingest(_)
+                | RequestBody::ListRequests(_)
                 | RequestBody::Relations(_)
                 | RequestBody::Move(_),
             )
