@@ -5,10 +5,11 @@
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
 use aws_lc_rs::hmac;
+use bytes::Bytes;
 
 use crate::Frontend;
 
-/// The identity of one request of one user in one cluster.
+/// The identity of one request of one user in one cluster, or in its successor after a planned promotion.
 #[derive(Clone)]
 pub struct RequestSeal {
     /// The name of the record, as 32 hexadecimal digits.
@@ -21,20 +22,34 @@ pub struct RequestSeal {
 impl Frontend {
     /// Returns the seal of the principal's request, or `None` until the node has loaded the map and the accounts.
     pub fn seal_request(&self, request: &[&[u8]]) -> Option<RequestSeal> {
+        let (key, is_secret) = self.seal_key()?;
+        let user = self.qualified_user().unwrap_or_default();
+        RequestSeal::new(&key, is_secret, &user, request)
+    }
+
+    /// Returns the key of all seals, and whether it is secret.
+    pub(crate) fn seal_key(&self) -> Option<(Bytes, bool)> {
         let known = self.shared.auth_cache.now().clone()?;
         let secret: &[u8] = match known.accounts().is_on() {
             true => known.accounts().secret(),
             false => &[],
         };
         let cluster = self.map()?.cluster_id().0;
-        let user = self.qualified_user().unwrap_or_default();
-        RequestSeal::new(&cluster, secret, &user, request)
+        let adopted = known.accounts().adopted_seal_key().cloned();
+        let key = adopted.unwrap_or_else(|| derived_key(&cluster, secret));
+        Some((key, !secret.is_empty()))
     }
 }
 
+/// A standby receives this key, which must therefore not reveal the token secret.
+fn derived_key(cluster: &[u8], secret: &[u8]) -> Bytes {
+    let key = hmac::Key::new(hmac::HMAC_SHA384, &[cluster, secret].concat());
+    Bytes::copy_from_slice(hmac::sign(&key, b"recorded responses").as_ref())
+}
+
 impl RequestSeal {
-    fn new(cluster: &[u8], secret: &[u8], user: &str, request: &[&[u8]]) -> Option<RequestSeal> {
-        let key = hmac::Key::new(hmac::HMAC_SHA384, &[cluster, secret].concat());
+    fn new(key: &[u8], is_secret: bool, user: &str, request: &[&[u8]]) -> Option<RequestSeal> {
+        let key = hmac::Key::new(hmac::HMAC_SHA384, key);
         let mut context = hmac::Context::with_key(&key);
         for part in request.iter().copied().chain([user.as_bytes()]) {
             context.update(&(part.len() as u64).to_be_bytes());
@@ -45,7 +60,7 @@ impl RequestSeal {
         let (id, key) = digest.split_first_chunk::<16>()?;
         Some(RequestSeal {
             id: format!("{:032x}", u128::from_be_bytes(*id)),
-            is_secret: !secret.is_empty(),
+            is_secret,
             key: key.try_into().ok()?,
         })
     }
@@ -79,7 +94,8 @@ mod tests {
     fn only_the_same_request_finds_and_decrypts_a_record() {
         let seal = |[cluster, secret, user, key, body]: [&str; 5]| {
             let request = [key.as_bytes(), body.as_bytes()];
-            RequestSeal::new(cluster.as_bytes(), secret.as_bytes(), user, &request).unwrap()
+            let key = derived_key(cluster.as_bytes(), secret.as_bytes());
+            RequestSeal::new(&key, true, user, &request).unwrap()
         };
         let own = seal(["a"; 5]);
         let mut stored = own.encrypt(b"response".to_vec()).unwrap();

@@ -138,6 +138,15 @@ impl Frontend {
         self.key_entries(revision, start, deadline).await
     }
 
+    /// Authorizes the export of idempotency records, whose results contain values. Returns the key of recorded responses.
+    pub async fn allow_request_export(&self, deadline: Instant) -> Result<Bytes, Error> {
+        self.allow_standby(deadline).await?;
+        self.allow(AuthAction::Range(Access::Read, &[], &[]), deadline)
+            .await?;
+        let missing = || unavailable("the node has no cluster map yet", Outcome::Read);
+        Ok(self.seal_key().ok_or_else(missing)?.0)
+    }
+
     /// Returns all leases, whether their TTLs run or are suspended.
     pub async fn standby_leases(&self, deadline: Instant) -> Result<PrimaryLeases, LeaseError> {
         self.allow_standby(deadline).await?;

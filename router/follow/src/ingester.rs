@@ -11,7 +11,7 @@ use std::time::Duration;
 use caucus_accounts::FollowCommand;
 use caucus_api::shard::move_stepped::Result as Stepped;
 use caucus_api::shard::{
-    CopiedKeys, Ingest, Ingested, Item, MovedKey, Resolve, StagedChanges, Unit,
+    CopiedKeys, CopiedRequests, Ingest, Ingested, Item, MovedKey, Resolve, StagedChanges, Unit,
 };
 use caucus_api::{IngestStep, ReplyBody, RequestBody};
 use caucus_ring::{ClusterMap, GroupId};
@@ -30,6 +30,12 @@ const REPEAT_AFTER: Duration = Duration::from_millis(2);
 
 /// The steps for each group, in order.
 pub(crate) type GroupSteps = BTreeMap<GroupId, Vec<Option<IngestStep>>>;
+
+/// Returns the groups that own keys or leases. Others may be removed at any time.
+pub(crate) fn owning_groups(map: &ClusterMap) -> impl Iterator<Item = GroupId> + '_ {
+    let groups = map.groups().iter().map(|group| group.id);
+    groups.filter(|id| map.owners().contains(id) || map.splits().has_ranges_in(*id))
+}
 
 /// One driver's session with the groups. No key changes its group meanwhile.
 pub(crate) struct Ingester {
@@ -81,7 +87,7 @@ impl Ingester {
         self.broadcast(IngestStep::End(Unit {})).await
     }
 
-    /// Deletes all keys and leases, for a copy at a revision.
+    /// Deletes all keys, leases and idempotency records, for a copy at a revision.
     pub(crate) async fn clear(&mut self, revision: u64) -> FollowResult {
         caucus_sync::invariant!(
             revision >= self.frontier,
@@ -95,7 +101,9 @@ impl Ingester {
                 "the source has been restored: it is at revision {revision}, and this cluster at {resolved}"
             )));
         }
-        self.broadcast(IngestStep::Clear(revision)).await
+        self.broadcast(IngestStep::Clear(revision)).await?;
+        // A former primary's records would acknowledge the retries of its lost writes.
+        self.forget_requests().await
     }
 
     /// Returns the resolved revision of a group.
@@ -181,10 +189,20 @@ impl Ingester {
         self.run(steps, true).await
     }
 
-    /// Returns the groups that own keys or leases. Others may be removed at any time.
+    /// Deletes all idempotency records, from format level 13.
+    pub(crate) async fn forget_requests(&mut self) -> FollowResult {
+        if !self.follower.has_level_13(&self.follower.state()) {
+            return Ok(());
+        }
+        let none = CopiedRequests {
+            replaces: true,
+            ..CopiedRequests::default()
+        };
+        self.broadcast(IngestStep::Requests(none)).await
+    }
+
     fn groups(&self) -> impl Iterator<Item = GroupId> + '_ {
-        let groups = self.map.groups().iter().map(|group| group.id);
-        groups.filter(|id| self.map.owners().contains(id) || self.map.splits().has_ranges_in(*id))
+        owning_groups(&self.map)
     }
 
     async fn broadcast(&mut self, step: IngestStep) -> FollowResult {

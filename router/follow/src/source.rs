@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use caucus_api::backup::ClusterMetadata;
-use caucus_api::shard::{Item, SourceChange};
+use caucus_api::shard::{Item, RequestCursor, RequestPage, SourceChange};
+use caucus_api::standby::PrimaryRequests;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 
@@ -101,6 +102,16 @@ pub trait Source: Send + Sync {
 
     /// Returns the current users, roles, quotas, sequence offset and authentication setting.
     fn accounts(&self) -> SourceResult<'_, Arc<ClusterMetadata>>;
+
+    /// Describes the idempotency records. The result is empty for a source that provides none.
+    fn requests(&self) -> SourceResult<'_, PrimaryRequests> {
+        Box::pin(async { Ok(PrimaryRequests::default()) })
+    }
+
+    /// Returns a page of the idempotency records of a group that [`requests`](Self::requests) names.
+    fn request_page(&self, _cursor: RequestCursor) -> SourceResult<'_, RequestPage> {
+        Box::pin(async { Ok(RequestPage::default()) })
+    }
 
     /// Asks the source to keep its history from a revision on, or with `None` to release it. A source may ignore this.
     fn retain(&self, follower: u64, revision: Option<u64>) -> SourceResult<'_, ()>;

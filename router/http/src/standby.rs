@@ -49,6 +49,7 @@ fn read_operations() -> Vec<Operation> {
     let keys = "Internal: streams the keys at a revision to a standby";
     let changes = "Internal: streams all changes above a revision to a standby";
     let leases = "Internal: returns all leases to a standby";
+    let retries = "Internal: returns idempotency records to a standby that takes over";
     let accounts = "Internal: returns the users, roles and quotas to a standby";
     vec![
         with_standby(openapi::get("standby_head", "/v1/standby/head", head))
@@ -75,6 +76,19 @@ fn read_operations() -> Vec<Operation> {
         .needs("after")
         .fails(&[Code::Compacted, Code::FutureRevision]),
         read("standby_leases", "/v1/standby/leases", leases, MEDIA_TYPE).handler(reads::leases),
+        read(
+            "standby_retries",
+            "/v1/standby/retries",
+            retries,
+            MEDIA_TYPE,
+        )
+        .handler(reads::retries)
+        .query(&["from64"])
+        .param(
+            "from64",
+            text(),
+            "the cursor of a page; without it, an index",
+        ),
         read(
             "standby_accounts",
             "/v1/standby/accounts",

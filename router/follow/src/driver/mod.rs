@@ -8,6 +8,7 @@ mod copy;
 mod monitor;
 mod promotion;
 mod replication;
+mod requests;
 
 use std::convert::Infallible;
 use std::future::pending;

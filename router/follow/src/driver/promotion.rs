@@ -16,6 +16,7 @@ use caucus_router::Error;
 use futures::future::join;
 use tokio::time::{sleep, timeout};
 
+use super::requests::RequestTransfer;
 use super::{GroupSession, RECOVERED, Work};
 use crate::error::{FollowResult, refused};
 use crate::follower::deadline;
@@ -23,6 +24,8 @@ use crate::{FollowError, FollowState, Phase, SourceError, SourceLease};
 
 /// The maximum time for catching up, during which the source still accepts writes.
 const CATCH_UP_MAX: Duration = Duration::from_secs(30);
+/// The maximum time for copying the idempotency records, during which the source still accepts writes.
+const REQUESTS_MAX: Duration = Duration::from_secs(300);
 /// The maximum time from the fence to the commit point.
 const FENCED_MAX: Duration = Duration::from_secs(10);
 /// The pauses in seconds before the checks of a stopped follower for late fences.
@@ -33,7 +36,10 @@ impl Work<'_> {
         let switching = async {
             let ready = timeout(CATCH_UP_MAX, self.prepare()).await;
             ready.or_else(|_| refused("the follower did not catch up in time"))??;
-            let drained = timeout(FENCED_MAX, self.drain()).await;
+            let mut requests = RequestTransfer::default();
+            let copied = timeout(REQUESTS_MAX, self.copy_requests(&mut requests)).await;
+            copied.or_else(|_| refused("the idempotency records did not arrive in time"))??;
+            let drained = timeout(FENCED_MAX, self.drain(requests)).await;
             drained.or_else(|_| refused("the source's last changes did not arrive in time"))?
         };
         tokio::select! {
@@ -63,7 +69,7 @@ impl Work<'_> {
         check(&blockers)
     }
 
-    async fn drain(self) -> FollowResult {
+    async fn drain(self, requests: RequestTransfer) -> FollowResult {
         let (source, ticket) = (self.source()?, self.current_ticket()?);
         let fence = || async {
             match planted::is(planted::SOURCE_NOT_FENCED) {
@@ -78,6 +84,7 @@ impl Work<'_> {
             self.reach(last),
         )?;
         self.finish_leases(Some(leases)).await?;
+        self.finish_requests(requests).await?;
         // An operator of the source may have lifted the fence meanwhile.
         let (confirmed, _, blockers) = tokio::try_join!(fence(), self.head(), self.blockers())?;
         if confirmed != last && !planted::is(planted::SOURCE_NOT_FENCED) {

@@ -20,6 +20,9 @@ use crate::{SourceError, SourceOptions};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// The error code for a request that names another history than the primary's.
 const OTHER_HISTORY: &str = "stale_plan";
+/// The refusal for a route that the source lacks.
+pub(super) const UNKNOWN_ROUTE: &str =
+    "the source runs a release without standbys: upgrade it first";
 
 /// The endpoints of a primary. The password accompanies each request, so there is no token that could expire.
 pub(super) struct PrimaryConnection {
@@ -165,7 +168,7 @@ pub(super) fn classify(error: &Error) -> SourceError {
     SourceError::Refused(match problem.code.as_str() {
         "compacted" => return SourceError::Compacted,
         _ if problem.retryable => return SourceError::Unavailable(problem.to_string()),
-        "not_found" => "the source runs a release without standbys: upgrade it first".to_owned(),
+        "not_found" => UNKNOWN_ROUTE.to_owned(),
         "not_signed_in" | "permission_denied" => format!(
             "the source requires a user with the `admin` privilege and read permission on all keys: {detail}"
         ),

@@ -8,10 +8,14 @@ mod tests;
 
 use std::sync::Arc;
 
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use caucus_api::backup::ClusterMetadata;
-use caucus_api::shard::{Item, MovedLease};
-use caucus_api::standby::{PrimaryAccounts, PrimaryDemoted, PrimaryHead, PrimaryLeases};
+use caucus_api::shard::{Item, MovedLease, RequestCursor, RequestPage};
+use caucus_api::standby::{
+    PrimaryAccounts, PrimaryDemoted, PrimaryHead, PrimaryLeases, PrimaryRequests,
+};
 use caucus_sdk::encoded;
 use prost::Message;
 use tokio::sync::Mutex;
@@ -146,6 +150,25 @@ impl Source for PrimarySource {
             *self.accounts.lock().await = (response.tag, metadata.clone());
             Ok(metadata)
         })
+    }
+
+    fn requests(&self) -> SourceResult<'_, PrimaryRequests> {
+        Box::pin(async move {
+            let route = format!("retries?{}", self.connection.history_param());
+            match self.connection.get::<PrimaryRequests>(&route).await {
+                // The primary runs release 0.4.0.
+                Err(SourceError::Refused(why)) if why == connection::UNKNOWN_ROUTE => {
+                    Ok(PrimaryRequests::default())
+                }
+                response => response,
+            }
+        })
+    }
+
+    fn request_page(&self, cursor: RequestCursor) -> SourceResult<'_, RequestPage> {
+        let from = encoded(&BASE64_STANDARD.encode(cursor.encode_to_vec()));
+        let route = format!("retries?from64={from}&{}", self.connection.history_param());
+        Box::pin(async move { self.connection.get(&route).await })
     }
 
     fn retain(&self, follower: u64, revision: Option<u64>) -> SourceResult<'_, ()> {

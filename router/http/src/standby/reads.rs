@@ -96,6 +96,20 @@ pub(super) async fn leases(call: HttpCall<'_>) -> Result<Answer, Problem> {
     Ok(encoded(&call.frontend.standby_leases(call.deadline).await?))
 }
 
+pub(super) async fn retries(call: HttpCall<'_>) -> Result<Answer, Problem> {
+    history(&call).await?;
+    let follower = admit(call.frontend, call.deadline).await?;
+    let seal_key = call.frontend.allow_request_export(call.deadline).await?;
+    let response = match call.params.get("from64").map(key::base64).transpose()? {
+        Some(cursor) => follower.request_page(cursor).await.map(|it| encoded(&it)),
+        None => follower.requests(seal_key).await.map(|it| encoded(&it)),
+    };
+    response.map_err(|error| match error {
+        caucus_follow::FollowError::Refused(why) => invalid(why),
+        error => Problem::new(Code::Unavailable, error.to_string()),
+    })
+}
+
 pub(super) async fn accounts(call: HttpCall<'_>) -> Result<Answer, Problem> {
     history(&call).await?;
     let known = call.params.text("known")?.unwrap_or_default();

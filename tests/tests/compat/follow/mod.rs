@@ -2,6 +2,7 @@
 //! the one on `PATH`.
 
 mod bank;
+mod clients;
 mod migration;
 mod promotion;
 mod replication;
