@@ -58,6 +58,8 @@ pub enum FormatLevel {
     /// - Fencing: a group recovery starts a generation, which handshakes compare. Registered nodes greet each other.
     /// - Replicas: a node sets aside the data that a group recovery or a mismatch would delete, and reports its size.
     /// - Lineage: followers store and exchange their lineage, and store a divergence.
+    /// - Clients of followers: groups list and copy idempotency records, and the catalog adopts the inputs of their IDs.
+    ///   A follower stores the gaps in its events, and whether a copy replaces one of the same source.
     /// - Connections: nodes report the limits that they have reached.
     /// - Activity: nodes exchange the usage of their users.
     /// - History: the catalog stores the pause of compaction after a group recovery, skipped revisions and the last full
