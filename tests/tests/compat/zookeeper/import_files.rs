@@ -1,7 +1,7 @@
 //! `caucus import zookeeper --data-dir`, on the files of a real server.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 
 use caucus_tests::process::{Finished, run_at};
@@ -249,13 +249,16 @@ fn replays_separate_logs(cluster: &DevCluster, dir: &TempDir, expected: &TreeCon
     check_and_delete(cluster, expected);
 }
 
-/// Serves requests until `count` have arrived, as a node that rejects `zxids_up_to` with `code`. Returns their targets.
-fn serve_below_level_10(listener: &TcpListener, code: &str, count: usize) -> Vec<String> {
+/// Serves requests until the line `END`, as a node that rejects `zxids_up_to` with `code`. Returns the targets of the POSTs.
+fn serve_below_level_10(listener: &TcpListener, code: &str) -> Vec<String> {
     let mut targets = Vec::new();
-    while targets.len() < count {
+    loop {
         let mut stream = BufReader::new(listener.accept().expect("a connection").0);
         let lines = stream.by_ref().lines().map_while(Result::ok);
         let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+        if head == ["END"] {
+            return targets;
+        }
         let mut lengths = head
             .iter()
             .filter_map(|line| line.strip_prefix("content-length: "));
@@ -278,17 +281,20 @@ fn serve_below_level_10(listener: &TcpListener, code: &str, count: usize) -> Vec
         // A health probe may have closed its connection already.
         _ = stream.get_mut().write_all(response.as_bytes());
     }
-    targets
 }
 
 /// The first code is that of an earlier release, and the second that of a cluster whose upgrade is not finalized.
 fn warns_below_level_10(dir: &TempDir) {
     for code in ["unknown_query_parameter", "mixed_versions"] {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-        let url = format!("http://{}", listener.local_addr().expect("an address"));
-        let node = std::thread::spawn(move || serve_below_level_10(&listener, code, 4));
+        let address = listener.local_addr().expect("an address");
+        let url = format!("http://{address}");
+        let node = std::thread::spawn(move || serve_below_level_10(&listener, code));
         let imported = run_at(&url, &format!("import zookeeper {}", data_dir(dir))[..]);
         imported.assert_stderr(0, &["the order of their zxids is lost", "format level 12"]);
-        assert_eq!(node.join().expect("the node failed")[3], "/v1/restore");
+        let mut end = TcpStream::connect(address).expect("a connection");
+        end.write_all(b"END\r\n\r\n").expect("failed to write");
+        let targets = node.join().expect("the node failed");
+        assert!(targets.iter().any(|it| it == "/v1/restore"), "{targets:?}");
     }
 }
