@@ -235,7 +235,7 @@ impl TimelineRules {
         s.end_streams(at);
         if self.is_etcd {
             // No follower can detect a restore of etcd unless it sees the lower revision.
-            s.clusters[at].revision = 0;
+            s.clusters[at].revision = 1;
             for other in 0..CLUSTERS {
                 self.poll(s, other);
             }
@@ -302,6 +302,10 @@ impl TransitionSystem for TimelineRules {
 
     fn init(&self) -> TimelineState {
         let mut s = TimelineState::default();
+        // An empty store is at revision 1, so no copy continues across a fork at revision 0.
+        for cluster in &mut s.clusters {
+            cluster.revision = 1;
+        }
         for (at, source) in [(1, 0), (2, u8::from(self.is_chain))] {
             (s.clusters[at].role, s.clusters[at].source) = (Following, Some(source));
         }
