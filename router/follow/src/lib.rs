@@ -20,6 +20,7 @@ mod leases;
 mod lineage;
 mod metrics;
 mod primary;
+mod primary_head;
 mod request_export;
 mod skipped;
 mod source;

@@ -5,8 +5,7 @@ use std::convert::Infallible;
 use axum::body::Body;
 use bytes::Bytes;
 use caucus_api::backup;
-use caucus_api::standby::{MEDIA_TYPE, PrimaryHead};
-use caucus_follow::{FollowState, Phase, SourceKind};
+use caucus_api::standby::MEDIA_TYPE;
 use caucus_ring::Revision;
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
@@ -24,38 +23,8 @@ pub(super) async fn head(call: HttpCall<'_>) -> Result<Answer, Problem> {
     let standby = standby_id(&call)?;
     let head = call.frontend.standby_head(call.deadline).await?;
     // The head has just refreshed the accounts, which contain the state.
-    let state = follower.state();
-    let mut head = with_state(head, &state, standby).map_err(invalid)?;
-    head.standing = follower.encoded_standing(&state);
+    let head = follower.complete_head(head, standby).map_err(invalid)?;
     Ok(encoded(&head))
-}
-
-/// Adds the state of follower mode to a head, or refuses a standby that would follow its own data.
-fn with_state(
-    mut head: PrimaryHead,
-    state: &FollowState,
-    standby: u64,
-) -> Result<PrimaryHead, &'static str> {
-    let (phase, digits) = (state.phase(), format!("{standby:016x}"));
-    if head.id.starts_with(&digits) {
-        return Err("a cluster cannot follow itself: give the addresses of the primary");
-    }
-    let follows = phase.replicates() && state.source_kind() == Some(SourceKind::Caucus);
-    if follows && state.source_id.starts_with(&digits) {
-        return Err("the source is a standby of this cluster: promote it to reverse the roles");
-    }
-    let is_handing_over = matches!(phase, Phase::Demoting | Phase::Demoted);
-    let successor = state.successor.as_ref();
-    match successor.filter(|ticket| is_handing_over && ticket.follower == standby) {
-        Some(ticket) => head.fences.push(ticket.attempt),
-        None if phase == Phase::Primary => {}
-        None => head.blockers.push(format!(
-            "the source is not a primary, but {}: see `caucus follow status` there",
-            phase.name()
-        )),
-    }
-    head.promotions = state.promotions;
-    Ok(head)
 }
 
 /// Returns the ID of the history, and fails if the request names another one.
@@ -128,55 +97,4 @@ fn streamed(
     let media_type = HeaderValue::from_static(media_type);
     response.headers_mut().insert(CONTENT_TYPE, media_type);
     response
-}
-
-#[cfg(test)]
-mod tests {
-    use caucus_follow::{SourceOptions, Ticket};
-
-    use super::*;
-
-    /// Returns the fences and the number of blockers that cluster 1 reports in a phase. Its source and successor is cluster 2.
-    fn reported(phase: Phase, standby: u64) -> Result<(Vec<u64>, usize), &'static str> {
-        let head = PrimaryHead {
-            id: "0000000000000001ff-0".to_owned(),
-            ..PrimaryHead::default()
-        };
-        let state = FollowState {
-            phase: phase.into(),
-            source: Some(SourceOptions {
-                kind: SourceKind::Caucus.into(),
-                ..SourceOptions::default()
-            }),
-            source_id: "0000000000000002ff-0".to_owned(),
-            successor: Some(Ticket {
-                follower: 2,
-                attempt: 7,
-                ..Ticket::default()
-            }),
-            ..FollowState::default()
-        };
-        with_state(head, &state, standby).map(|head| (head.fences, head.blockers.len()))
-    }
-
-    #[test]
-    fn cycles_are_refused_except_during_a_hand_over() {
-        assert!(reported(Phase::Primary, 1).unwrap_err().contains("itself"));
-        assert!(
-            reported(Phase::Following, 2)
-                .unwrap_err()
-                .contains("promote")
-        );
-        assert_eq!(reported(Phase::Primary, 2), Ok((vec![], 0)));
-        assert_eq!(reported(Phase::Following, 3), Ok((vec![], 1)));
-    }
-
-    #[test]
-    fn a_demotion_fences_for_its_standby_and_blocks_the_others() {
-        for phase in [Phase::Demoting, Phase::Demoted] {
-            assert_eq!(reported(phase, 2), Ok((vec![7], 0)));
-            assert_eq!(reported(phase, 3), Ok((vec![], 1)));
-        }
-        assert_eq!(reported(Phase::Deposed, 2), Ok((vec![], 1)));
-    }
 }
