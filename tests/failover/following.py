@@ -35,6 +35,25 @@ def resume(world: World, cluster: Caucus) -> None:
     attach(world, cluster, cluster.source)
 
 
+def switch(world: World, cluster: Caucus) -> None:
+    """Names the primary as the source without `--discard`. The cluster may refuse or stop, but must not differ."""
+    is_accepted = not world.attempt(cluster, *world.follow_arguments(world.primary)).returncode
+    world.outdate(cluster)
+    if not is_accepted:
+        return
+    world.clients.write(world.primary)
+    revision = world.ledger.highest
+
+    def has_settled() -> bool:
+        status = cluster.status()
+        if status["phase"] == "following" and status["revision"] >= revision:
+            cluster.role, cluster.source = "following", world.primary
+            world.event("switch without a copy", cluster)
+        return cluster.role == "following" or status["phase"] == "stopped"
+
+    eventually(has_settled, "no-progress", f"{cluster} neither follows {world.primary} nor stops")
+
+
 def detach(world: World, cluster: Caucus) -> None:
     """A detached cluster leaves the lineage: it keeps its copy, and both it and the primary accept writes."""
     copy = cluster.contents() if world.is_current(cluster) else {}

@@ -20,6 +20,7 @@ REBALANCING = re.compile("mov(e|ing)|rebalanc")
 def request_promotion(world: World, cluster: Caucus, victims: list[Store], *options: str) -> None:
     """Promotes a cluster. The first attempt may meet a fault, and the operator repeats a justified abort."""
     before = cluster.phase()
+    world.skips += "--force" in options
 
     def disturb(command: subprocess.Popen[str]) -> None:
         while command.poll() is None and cluster.phase() == before:
@@ -145,6 +146,31 @@ def await_deposition(world: World, old: Store, lost: list[Transaction]) -> None:
         check_report(lost, reported, world.primary.contents())
         refusal = world.attempt(old, *world.follow_arguments(world.primary))
         require(refusal.returncode or not lost, "lost-copy", f"{old} discards its lost writes without `--discard`")
+
+
+def contest(world: World, rival: Caucus) -> None:
+    """A forced promotion reaches the primary only after a failover to the third cluster and back. The last forced one wins."""
+    home = world.primary
+    assert isinstance(home, Caucus)
+    [third] = [cluster for cluster in world.direct_followers() if cluster is not rival]
+    world.inject("partition", home)
+    request_promotion(world, rival, [rival], "--force")
+    diverged_at = rival.status()["diverged_at"]
+    world.inject("kill", rival)
+    world.outdate(rival)
+    world.heal(home)
+    world.check()
+    if world.chance(0.5):
+        force_under(world, third, None, is_lost=False)
+        fail_back(world, home)
+        world.heal(rival)
+        await_deposition(world, rival, [])
+    else:
+        round_trip(world, third)
+        world.heal(rival)
+        world.outdate(home)
+        world.set_primary(rival)
+        await_deposition(world, home, world.ledger.fork(diverged_at))
 
 
 def fail_back(world: World, cluster: Caucus) -> None:

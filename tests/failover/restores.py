@@ -5,11 +5,9 @@ import subprocess
 
 from failover.checker import Violation, require
 from failover.following import follow
-from failover.promotions import request_promotion
+from failover.promotions import await_deposition, request_promotion
 from failover.stores import Caucus, Store, encode
 from failover.world import Backup, World
-
-HALTED = ("stopped", "diverged")
 
 
 def copy_directory(source: pathlib.Path, target: pathlib.Path) -> None:
@@ -18,7 +16,7 @@ def copy_directory(source: pathlib.Path, target: pathlib.Path) -> None:
 
 
 def back_up(world: World, primary: Store) -> None:
-    world.backup = Backup(primary.kind, world.directory / f"backup{len(world.history)}", primary.contents())
+    world.backup = Backup(primary.kind, world.directory / f"backup{len(world.history)}", primary.contents(), world.skips)
     if isinstance(primary, Caucus):
         world.command(primary, "backup", "create", world.backup.path)
     else:
@@ -44,6 +42,7 @@ def replace_primary(world: World, backup: Backup) -> None:
     if isinstance(primary, Caucus):
         primary.start()
         world.command(primary, "restore", backup.path)
+        world.skips += 1
         world.event("restored caucus")
     else:
         copy_directory(backup.path, primary.data)
@@ -68,28 +67,30 @@ def resume_carelessly(world: World, cluster: Caucus) -> None:
     if not world.attempt(cluster, "follow", "promote", "--yes", "--ignore-clients").returncode:
         world.ledger.check(cluster.contents())
         raise Violation("wrong-state", f"the diverged {cluster} was promoted without `--force`")
-    cluster.await_phase(*HALTED, rule="wrong-state")
+    cluster.await_phase("stopped", rule="wrong-state")
 
 
 def restore(world: World, cluster: Caucus) -> None:
     """Restores the source of a cluster, and then continues with either the restored state or the cluster's copy."""
     primary = world.primary
-    if not world.backup or world.backup.kind != primary.kind:
+    # The gap of a restore covers only one skip since the backup (docs/operate/backup.md).
+    if not world.backup or world.backup.kind != primary.kind or world.skips > world.backup.skips + 1:
         back_up(world, primary)
     assert world.backup
     # The restored etcd must stay behind its followers, even after its leases have expired again.
     for _ in range(8):
         world.clients.write(primary)
     world.check()
-    copy, followers, highest = cluster.contents(), world.direct_followers(), primary.revision()
+    copy, followers = cluster.contents(), world.direct_followers()
     replace_primary(world, world.backup)
     for follower in followers:
-        follower.await_phase(*HALTED, rule="lost-copy")
+        follower.await_phase("stopped", rule="lost-copy")
     world.outdate_followers(primary)
     world.clients.write(primary)
     if primary.kind == "etcd":
         pass_revision(world, cluster.status()["revision"])
-        pass_revision(world, highest + 4)
+        # Revisions cannot decrease, so even a new copy requires a source beyond the follower's revision.
+        pass_revision(world, max(other.status()["revision"] for other in world.clusters()))
     if world.chance(world.fault_rate):
         world.disturb(cluster)
     if world.chance(0.3):
@@ -100,8 +101,13 @@ def restore(world: World, cluster: Caucus) -> None:
         follow(world, cluster)
         return
     world.event("kept copy", cluster)
-    world.destroy(primary)
+    # A restored cluster has a new ID, so only a restored etcd is fenced.
+    if isinstance(primary, Caucus):
+        world.destroy(primary)
     request_promotion(world, cluster, [cluster], "--force")
     world.set_primary(cluster)
+    if primary.kind == "etcd":
+        world.outdate(primary)
+        await_deposition(world, primary, [])
     require(copy.items() <= (kept := cluster.contents()).items(), "lost-copy", f"{cluster} has lost keys of the newer copy")
     world.ledger.restore(kept)

@@ -35,15 +35,27 @@ def primary(world: World) -> list[Store]:
     return [world.primary]
 
 
+def distant_clusters(world: World) -> list[Caucus]:
+    """Returns the clusters with data that do not follow a Caucus primary directly."""
+    clusters = having(world, "following", "stopped", "outdated") if having(world, "primary") else []
+    return [cluster for cluster in clusters if cluster.source is not world.primary]
+
+
+def standbys(world: World) -> list[Caucus]:
+    return world.direct_followers() if having(world, "primary") else []
+
+
 OPERATIONS = {
     "follow": Operation(8, following.follow, lambda it: having(it, "empty", "outdated")),
     "chain": Operation(20, following.chain, lambda it: having(it, "empty", "outdated") if it.followers() else []),
     "stop": Operation(2, following.stop, World.followers),
     "resume": Operation(10, following.resume, lambda it: [one for one in having(it, "stopped") if it.is_current(one.source)]),
+    "switch": Operation(3, following.switch, distant_clusters),
     "detach": Operation(1, following.detach, lambda it: having(it, "following", "stopped")),
     "promote": Operation(6, promotions.promote, World.direct_followers),
-    "round-trip": Operation(3, promotions.round_trip, lambda it: it.direct_followers() if having(it, "primary") else []),
+    "round-trip": Operation(3, promotions.round_trip, standbys),
     "force": Operation(5, promotions.force, lambda it: having(it, "following", "stopped") + 2 * it.direct_followers()),
+    "contest": Operation(6, promotions.contest, lambda it: standbys(it) if len(standbys(it)) == 2 else []),
     "fail-back": Operation(4, promotions.fail_back, lambda it: having(it, "outdated")),
     "backup": Operation(1, restores.back_up, primary),
     "restore": Operation(3, restores.restore, World.direct_followers),
