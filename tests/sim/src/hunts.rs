@@ -73,6 +73,13 @@ const UNDER_OPERATOR: [Bug; 4] = [
     planted::UNCONFIRMED_VOTERS,
 ];
 
+/// The bugs that require a recovery from a stale survivor.
+const IN_RECOVERY: [Bug; 3] = [
+    planted::SURVEY_BY_MAP,
+    planted::FENCE_BY_LIST,
+    planted::LEASES_NOT_RECONCILED,
+];
+
 /// The bugs that require a load of the fairness phase.
 const UNDER_LOAD: &[(Bug, SteadyLoad)] =
     &[(planted::READ_WAITS_FOR_LATER_TXNS, SteadyLoad::Committing)];
@@ -118,6 +125,11 @@ pub(crate) fn needs_follower(name: &str) -> bool {
 /// Whether the search for this bug uses `--operator`.
 pub(crate) fn needs_operator(name: &str) -> bool {
     UNDER_OPERATOR.iter().any(|bug| bug.name() == name)
+}
+
+/// Whether the search for this bug uses `--recovery`.
+pub(crate) fn needs_recovery(name: &str) -> bool {
+    IN_RECOVERY.iter().any(|bug| bug.name() == name)
 }
 
 /// Returns the load, if the search for this bug uses `--fairness`.

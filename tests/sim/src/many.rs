@@ -208,7 +208,7 @@ fn arguments(args: &Args, bug: Option<&str>, seed: u64) -> Vec<String> {
     if args.operator || bug.is_some_and(hunts::needs_operator) {
         words.push_str(" --operator");
     }
-    if args.recovery {
+    if args.recovery || bug.is_some_and(hunts::needs_recovery) {
         words.push_str(" --recovery");
     }
     if args.cancellations {

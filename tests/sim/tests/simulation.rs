@@ -121,6 +121,18 @@ fn simulated_seeds_pass_with_a_recovery_from_stale_survivors() {
     assert!(holds, "{output}");
 }
 
+#[test]
+fn simulated_seeds_find_the_bugs_of_recoveries() {
+    for (bug, reason) in [
+        ("survey-by-map", "reachable node"),
+        ("fence-by-list", "one cluster"),
+        ("leases-not-reconciled", "outlived their leases"),
+    ] {
+        let (is_found, output) = sim(&["--planted", bug, "--from", FIRST, "--seeds", "100"]);
+        assert!(is_found && output.contains(reason), "{output}");
+    }
+}
+
 /// A run of this length also fails if it misses a rare path.
 #[test]
 fn simulated_seeds_pass() {

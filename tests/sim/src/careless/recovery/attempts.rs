@@ -25,7 +25,7 @@ pub(super) enum SimRecoveryEnd {
     /// The command has found a quorum in every group.
     Unnecessary,
     Refused,
-    /// The refusal has followed the fence.
+    /// The command has failed after the fence.
     Stopped,
 }
 
@@ -38,6 +38,8 @@ pub(super) struct RecoveryAttempts {
     pub(super) has_resumed_data: bool,
     has_fenced: bool,
     interruptions_left: u8,
+    /// The duration of the last plan's survey, in ms.
+    survey_time: u64,
 }
 
 impl RecoveryAttempts {
@@ -47,6 +49,7 @@ impl RecoveryAttempts {
             lost_nodes: BTreeSet::new(),
             has_resumed_data: false,
             has_fenced: false,
+            survey_time: 0,
             interruptions_left: pick(&mut cluster.random, &[0, 0, 0, 1, 1, 2]),
         }
     }
@@ -71,7 +74,16 @@ impl RecoveryAttempts {
             self.has_fenced |= cluster.has_fence();
             last = format!("{result:?}");
             match result {
+                Ok(report) if report.disagreements.iter().any(|it| !it.is_repaired) => {
+                    return Ok(SimRecoveryEnd::Stopped);
+                }
+                Ok(report) if report.groups.is_empty() && !self.has_fenced => {
+                    return Ok(SimRecoveryEnd::Unnecessary);
+                }
                 Ok(_) if is_whole => return Ok(SimRecoveryEnd::Completed),
+                Err(RecoveryError::Refused(why)) if why.contains("to another node") => {
+                    preferred = None
+                }
                 Err(RecoveryError::Refused(why)) => {
                     match (why.contains("needs no recovery"), self.has_fenced) {
                         (true, _) if !is_whole || !why.starts_with("every group") => {}
@@ -152,7 +164,9 @@ impl RecoveryAttempts {
             cluster.router.clone(),
         );
         let planning = cluster.spawn(async move { router.plan_recovery(&named).await });
+        let begun = cluster.world.now;
         let planned = await_result(cluster, &planning)?;
+        self.survey_time = cluster.world.now - begun;
         let surveyed = ReplicaLogs::of_all(cluster);
         surveyed.print(cluster);
         cluster.note(format!("plan: {planned:?}"));
@@ -219,9 +233,10 @@ impl RecoveryAttempts {
         if self.interruptions_left == 0 {
             return await_result(cluster, &running);
         }
-        // The survey takes seconds, and each later step only a few round trips.
+        // The survey takes seconds, and each later step only a few round trips. The first ones have no visible effect.
+        let limit = pick(&mut cluster.random, &[self.survey_time, RESPONSE_BOUND]);
         let (had_fence, mut result) = (cluster.has_fence(), None);
-        cluster.wait_until(RESPONSE_BOUND, |it| {
+        cluster.wait_until(limit, |it| {
             result = poll(&running);
             result.is_some()
                 || (!had_fence && it.has_fence())

@@ -91,7 +91,7 @@ impl ReplicaLogs {
             for ((group, node, _), end) in &self.0 {
                 if *group == it.group && Some(end.last) > chosen {
                     return Err(format!(
-                        "newest: group {group} continues from node {} at {chosen:?}, but node {node} has {:?}",
+                        "newest: group {group} continues from node {} at {chosen:?}, but the reachable node {node} has {:?}",
                         it.node, end.last
                     ));
                 }

@@ -62,7 +62,7 @@ pub(super) fn check(cluster: &mut OperatedCluster) -> RuleResult {
     Ok(())
 }
 
-/// Runs `caucus group verify` until a new check has compared all voters, which rebalancing can prevent.
+/// Runs `caucus group verify` until a new check is complete, which rebalancing can prevent.
 async fn verify(router: Router, group: GroupId) -> Result<(), String> {
     let end = Instant::now() + Duration::from_millis(CONVERGENCE_BOUND);
     let mut status = router.consistency(group, true, deadline()).await;
@@ -77,10 +77,11 @@ async fn verify(router: Router, group: GroupId) -> Result<(), String> {
         let Ok(response) = &status else { continue };
         let is_new = *previous.get_or_insert_with(|| response.last.clone()) != response.last;
         if let Some(check) = response.last.as_ref().filter(|_| is_new) {
-            if check.outcome() == Outcome::Consistent {
-                return Ok(());
-            } else if check.outcome() != Outcome::Incomplete {
-                break;
+            match check.outcome() {
+                Outcome::Consistent if check.is_unreconciled => break,
+                Outcome::Consistent if !check.is_partial => return Ok(()),
+                Outcome::Consistent | Outcome::Incomplete => {}
+                Outcome::Quarantined | Outcome::Mismatch => break,
             }
         }
     }

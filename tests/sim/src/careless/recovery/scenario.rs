@@ -133,7 +133,8 @@ fn check_stop(cluster: &mut OperatedCluster, attempts: &RecoveryAttempts) -> Rul
     stopped.check_kept(cluster)?;
     match attempts.has_resumed_data {
         true => Err(
-            "refusal: the recovery has resumed some data groups, and refuses the others".to_owned(),
+            "refusal: the recovery has resumed data groups, although it has no safe result"
+                .to_owned(),
         ),
         false => copies::check_disks(cluster),
     }
