@@ -139,7 +139,10 @@ fn a_protected_replica_survives_every_crash_until_it_is_discarded() {
         let places = open(&engine);
         let listed = StoredReplica::list(&engine).unwrap();
         let is_set_aside = listed.first().map(|it| it.is_set_aside);
-        assert_eq!(is_set_aside, [Some(false), Some(true), None][kept_writes]);
+        assert_eq!(
+            is_set_aside,
+            [Some(false), Some(true), None][kept_writes as usize]
+        );
         assert_eq!(places.was_wiped(1, 1).unwrap(), kept_writes > 0);
         assert_eq!(places.retention().protects((1, 1)), kept_writes == 0);
         let records = keys_of(&engine, place.log) + keys_of(&engine, place.state);
