@@ -77,7 +77,7 @@ enum Stage {
     /// Reading the messages of a view from an offset.
     CatchUp(TopicView, u64),
     /// Watching for later publications, with the generation of the last one.
-    Follow(Watches, TopicGeneration),
+    Follow(Box<Watches>, TopicGeneration),
 }
 
 impl Stage {
@@ -174,7 +174,7 @@ impl Subscription {
             Stage::CatchUp(view, _) => {
                 let range = prefix_range(&inside(topic, "m/"));
                 let watches = watch_after(frontend, range, view.revision, deadline).await?;
-                self.stage = Stage::Follow(watches, view.generation);
+                self.stage = Stage::Follow(Box::new(watches), view.generation);
             }
             Stage::Follow(watches, generation) => match watches.next().await.update {
                 WatchUpdate::Events { events, .. } => {
