@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
-use caucus_api::health::{SILENT_AFTER_MS, View};
+use caucus_api::health::{FollowerHealth, SILENT_AFTER_MS, View};
 use caucus_api::placement::{
     BlockedWork, HealthSummary, Leads, NodeReport, NodeStatus, Report, Reported,
 };
@@ -143,6 +143,7 @@ impl Reports {
             let accounts = self.view.accounts();
             let view = View::new(&map, Some(&nodes)).with_alarms(accounts.alarms());
             let view = view.with_unfinished_restores(accounts.restores().unfinished.len());
+            let view = view.with_follower(FollowerHealth::of(&accounts.following().state));
             let view = view.with_overridden_holds(self.view.holds().is_overridden);
             *last = Some((now, view.with_blocked_work(blocked).summary()));
         }

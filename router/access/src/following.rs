@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use caucus_accounts::{FollowerFacts, Following};
 use caucus_api::TxnOp;
+use caucus_api::health::FollowerHealth;
 use caucus_api::shard::Txn;
 use caucus_client::AuthSnapshot;
 use caucus_router::{Error, Outcome, Reason};
@@ -27,6 +28,13 @@ impl Frontend {
         known
             .as_ref()
             .is_none_or(|known| known.is_restored() || known.accounts().following().is_active)
+    }
+
+    /// Returns the input of the health model, as far as this node knows it.
+    pub fn follower_health(&self) -> FollowerHealth {
+        let known = self.shared.auth_cache.now();
+        let record = known.as_ref().map(|known| known.accounts().following());
+        record.map_or_else(FollowerHealth::default, |it| FollowerHealth::of(&it.state))
     }
 
     /// Waits until the node knows whether it follows a store, or until the deadline. With `accepts_stored`, the record on

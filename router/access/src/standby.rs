@@ -10,7 +10,7 @@ use bytes::Bytes;
 use caucus_accounts::{Access, Accounts, Alarm, ClusterPrivilege};
 use caucus_api::holds::{HoldCommand, NewHold};
 use caucus_api::shard::{Lease, MovedLease};
-use caucus_api::standby::{PrimaryHead, PrimaryLeases, history_id};
+use caucus_api::standby::{PrimaryHead, PrimaryLeases, SOURCE_RESTORES, history_id};
 use caucus_ring::Revision;
 use caucus_router::{Error, LeaseError, LeaseStatus, Outcome, Reason};
 use caucus_sync::Mutex;
@@ -68,8 +68,7 @@ impl Frontend {
             });
         }
         if !restores.unfinished.is_empty() {
-            let why = "a restore or import is unfinished in the source";
-            return Err(unavailable(why, Outcome::Read));
+            return Err(unavailable(SOURCE_RESTORES, Outcome::Read));
         }
         let missing = || unavailable("the node has no cluster map yet", Outcome::Read);
         let cluster = self.map().ok_or_else(missing)?.cluster_id().to_string();

@@ -14,6 +14,7 @@ mod driver;
 mod error;
 pub mod etcd;
 mod follower;
+mod health;
 mod ingester;
 mod layout;
 mod leases;

@@ -6,7 +6,7 @@ mod tests;
 
 use caucus_api::backup::revision_after_fork;
 use caucus_api::source::SOURCE_REVISION_MAX;
-use caucus_api::standby::PrimaryHead;
+use caucus_api::standby::{PrimaryHead, STALE_SOURCE};
 use caucus_lineage::{FORKS_MAX, Fork, ForkKind, Lineage};
 use prost::Message;
 use xxhash_rust::xxh3::xxh3_64;
@@ -14,9 +14,6 @@ use xxhash_rust::xxh3::xxh3_64;
 pub(crate) use self::succession::Succession;
 use crate::state::{OTHER_SOURCE, RESTORED_SOURCE};
 use crate::{FollowState, Phase, SourceHead};
-
-/// The start of the problem of a follower whose source is itself cut off from the primary.
-pub(crate) const STALE_SOURCE: &str = "the source receives no writes";
 
 /// The origin, promotions, restores and recoveries of a cluster's data. A standby has the lineage of its source.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -56,7 +53,7 @@ pub struct SourceStanding {
     /// See [`FollowState::rival_revision`].
     #[prost(uint64, tag = "3")]
     pub rival_revision: u64,
-    /// Whether the cluster follows a store that is unreachable or receives no writes.
+    /// Whether the cluster follows a store, and has a problem with that.
     #[prost(bool, tag = "4")]
     pub is_cut_off: bool,
 }
@@ -84,8 +81,10 @@ impl SourceStanding {
             "it is deposed: follow the new primary with `--discard`"
         } else if self.phase() == Phase::Stopped {
             "it has stopped following: see `caucus follow status` there"
+        } else if self.phase() == Phase::Demoted {
+            "a promotion or an alarm has fenced it, and another cluster may have taken over"
         } else if self.is_cut_off {
-            "it is cut off from the primary: see `caucus follow status` there"
+            "it is cut off from the primary or far behind: see `caucus follow status` there"
         } else {
             return None;
         };

@@ -8,8 +8,7 @@ use prost::Message as _;
 
 use crate::error::refused;
 use crate::follower::deadline;
-use crate::lineage::{STALE_SOURCE, Succession};
-use crate::source::UNRESPONSIVE;
+use crate::lineage::Succession;
 use crate::{FollowError, FollowState, Follower, Phase, SourceOptions, SourceStanding, Ticket};
 
 /// The time for which a request waits for the driver.
@@ -30,13 +29,11 @@ impl Follower {
         if !self.has_level_13(state) {
             return Vec::new();
         }
-        let is_cut_off =
-            state.problem.starts_with(UNRESPONSIVE) || state.problem.starts_with(STALE_SOURCE);
         let standing = SourceStanding {
             lineage: self.lineage(state),
             phase: state.phase,
             rival_revision: state.rival_revision,
-            is_cut_off: is_cut_off && state.phase().replicates(),
+            is_cut_off: !state.problem.is_empty() && state.phase().replicates(),
         };
         standing.encode_to_vec()
     }

@@ -10,14 +10,10 @@ use std::fmt;
 
 use bytes::Bytes;
 use caucus_accounts::{EventGap, Following};
+pub(crate) use caucus_api::standby::{OTHER_SOURCE, RESTORED_SOURCE};
 use prost::{Enumeration, Message};
 
 use crate::{DataLineage, PrimaryLayout, SkippedKeys};
-
-/// The start of the reason for a divergence that the source's ID shows. Release 0.4.0 has stored this text.
-pub(crate) const OTHER_SOURCE: &str = "the source is another cluster or has been restored";
-/// The start of the reason for a divergence of a source that has kept its ID. Release 0.4.0 has stored this text.
-pub(crate) const RESTORED_SOURCE: &str = "the source has been restored";
 
 /// The role of a cluster, or its step between two roles.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]

@@ -2,6 +2,7 @@
 
 use caucus_access::{AuthAction, Frontend};
 use caucus_accounts::Access;
+use caucus_api::health::without_names;
 use caucus_follow::{FollowState, FollowStatus, FollowerSlot, Phase, SourceKind};
 use serde_json::{Value, json};
 
@@ -15,6 +16,7 @@ pub(crate) fn described_summary() -> ObjectSchema {
     fields()
         .has("phase", word(&Phase::ALL.map(Phase::name).join(" ")))
         .has("kind problem problem_since divergence", or_null(text()))
+        .has("problem_kind advice", or_null(text()))
         .list("endpoints", text())
         .has("successor", or_null(list(text())))
 }
@@ -44,6 +46,7 @@ pub(crate) fn summary(caller: &Frontend) -> Option<Value> {
 fn of_state(caller: &Frontend, state: &FollowState) -> Value {
     let since = (state.problem_since_ms > 0).then(|| times::format(state.problem_since_ms / 1000));
     let endpoints = state.source.as_ref().map(|source| source.endpoints.clone());
+    let (problem_kind, advice) = state.diagnosis().unzip();
     json!({
         "phase": state.phase().name(),
         "kind": state.source_kind().map(SourceKind::name),
@@ -51,6 +54,8 @@ fn of_state(caller: &Frontend, state: &FollowState) -> Value {
         "successor": state.successor.as_ref().map(|ticket| &ticket.addresses),
         "problem": optional(caller, &state.problem),
         "problem_since": since,
+        "problem_kind": problem_kind,
+        "advice": advice,
         "divergence": state.divergence().map(|why| visible(caller, why)),
     })
 }
@@ -82,38 +87,5 @@ pub(super) fn visible(caller: &Frontend, message: &str) -> String {
     match caller.judge(&READ_ALL) {
         Some(Ok(())) => message.to_owned(),
         Some(Err(_)) | None => without_names(message),
-    }
-}
-
-/// Hides the key names, which a message escapes and puts in double quotes.
-fn without_names(message: &str) -> String {
-    let (mut shown, mut is_name) = (String::new(), false);
-    let mut characters = message.chars();
-    while let Some(character) = characters.next() {
-        match (is_name, character) {
-            (false, '"') => {
-                is_name = true;
-                shown.push_str("(hidden)");
-            }
-            (false, _) => shown.push(character),
-            (true, '\\') => _ = characters.next(),
-            (true, _) => is_name = character != '"',
-        }
-    }
-    shown
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_quote_in_a_key_does_not_reveal_its_rest() {
-        let key = br#"/a"b\"#.escape_ascii();
-        let message = format!("the key \"{key}\" is long; \"/c\" too");
-        assert_eq!(
-            without_names(&message),
-            "the key (hidden) is long; (hidden) too"
-        );
     }
 }

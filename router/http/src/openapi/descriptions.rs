@@ -219,6 +219,9 @@ pub(super) fn field(name: &str) -> Option<&'static str> {
         "joined" => "a number that uniquely identifies this membership",
         "key64" => "the key in base64, if it is not UTF-8",
         "lag" => "the number of unacknowledged messages",
+        "problem_kind" => {
+            "the `kind` of follower mode's problem or warning in the cluster's health"
+        }
         "lag_ms" => "the time to reach `source_revision`; null if it is unknown or over a second",
         "level" => "the format level of the cluster",
         "more" => "whether there are more results",

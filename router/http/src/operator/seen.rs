@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use caucus_access::Frontend;
 use caucus_accounts::Alarm;
-use caucus_api::health::{Liveness, View};
+use caucus_api::health::{FollowerHealth, Liveness, View};
 use caucus_api::placement::{NodeReport, NodeStatus, ReplicaReport, Reported};
 use caucus_ring::{ClusterMap, Group, GroupId, Node, NodeId, Replica};
 use serde_json::{Value, json};
@@ -25,6 +25,7 @@ pub(super) struct ObservedCluster {
     pub(super) reported: Option<Reported>,
     alarms: Vec<Alarm>,
     unfinished_restores: usize,
+    follower: FollowerHealth,
     /// The leader of each group as cached by this router, which may be stale.
     cached_leaders: HashMap<GroupId, NodeId>,
     /// The groups without a quorum. They have no leader, whatever was last reported or cached.
@@ -46,6 +47,7 @@ impl ObservedCluster {
             reported: frontend.placement_report(deadline).await,
             alarms: frontend.alarms(),
             unfinished_restores: frontend.unfinished_restore_count(),
+            follower: frontend.follower_health(),
             map,
             without_quorum: HashSet::from([GroupId::PLACEMENT]),
         };
@@ -63,6 +65,7 @@ impl ObservedCluster {
         let reports = self.reported.as_ref().map(|reported| &*reported.nodes);
         let view = View::new(&self.map, reports).with_alarms(&self.alarms);
         let view = view.with_unfinished_restores(self.unfinished_restores);
+        let view = view.with_follower(self.follower.clone());
         match &self.reported {
             Some(reported) => view.with_findings(reported),
             None => view,

@@ -15,6 +15,15 @@ pub const MEDIA_TYPE: &str = "application/vnd.caucus.standby";
 /// The reason for which the oracle, the scheduler and the groups of a follower refuse work.
 pub const FOLLOWS_ANOTHER_STORE: &str = "the cluster follows another store";
 
+/// The start of the reason for a divergence that the source's ID shows. Release 0.4.0 has stored this text.
+pub const OTHER_SOURCE: &str = "the source is another cluster or has been restored";
+/// The start of the reason for a divergence of a source that has kept its ID. Release 0.4.0 has stored this text.
+pub const RESTORED_SOURCE: &str = "the source has been restored";
+/// The start of the problem of a follower whose source is itself cut off from the primary.
+pub const STALE_SOURCE: &str = "the source receives no writes";
+/// The reason for which a primary serves no standby for a time. Release 0.4.0 sends this text.
+pub const SOURCE_RESTORES: &str = "a restore or import is unfinished in the source";
+
 /// The home vnode of an idempotency record from a cluster that routes keys differently. Every group stores such a record,
 /// and every move copies it.
 pub const ANY_VNODE: u32 = u32::MAX;

@@ -82,7 +82,13 @@ async fn await_verdict(endpoints: &Endpoints, owner: &RegisteredNode) -> bool {
 
 /// Returns `None` if the cluster's map may be outdated.
 fn is_removed(cluster: &Value, owner: &RegisteredNode) -> Option<bool> {
-    let is_available = cluster["status"].as_str()? != "unavailable";
+    let problems = cluster["problems"].as_array().into_iter().flatten();
+    let severe = problems.filter(|it| it["status"] == "unavailable");
+    // A stopped follower or a former primary still has a current map.
+    let is_only_outdated = severe
+        .map(|it| &it["kind"])
+        .eq([&cluster["follow"]["problem_kind"]]);
+    let is_available = cluster["status"].as_str()? != "unavailable" || is_only_outdated;
     let mut nodes = cluster["nodes"].as_array()?.iter();
     let is_absent = nodes.all(|node| node["node"] != owner.node);
     is_available.then_some(is_absent && cluster["cluster_id"] == owner.cluster_id)
@@ -120,5 +126,13 @@ mod tests {
             assert_eq!(is_removed(&cluster, &owner), expected, "{cluster}");
         }
         assert_eq!(is_removed(&json!({}), &owner), None);
+        for (kind, expected) in [("primary_deposed", Some(true)), ("no_quorum", None)] {
+            let cluster = json!({
+                "status": "unavailable", "cluster_id": "ab", "nodes": [],
+                "problems": [{ "status": "unavailable", "kind": kind }],
+                "follow": { "problem_kind": "primary_deposed" },
+            });
+            assert_eq!(is_removed(&cluster, &owner), expected, "{cluster}");
+        }
     }
 }

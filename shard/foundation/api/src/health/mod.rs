@@ -9,6 +9,7 @@
 //! that a leadership transfer does not look like an outage.
 
 mod alarms;
+mod following;
 mod holds;
 mod problems;
 mod progress;
@@ -24,6 +25,7 @@ mod work;
 pub use caucus_accounts::AlarmKind;
 use caucus_ring::{ClusterMap, GroupId};
 
+pub use self::following::{FollowerHealth, without_names};
 pub use self::redundancy::{HealthWarning, Tolerance, spread_gain};
 pub use self::repair::Repair;
 pub use self::view::{Liveness, SILENT_AFTER_MS, View};
@@ -85,6 +87,14 @@ kinds! {
     NoQuorum "no_quorum",
     /// A client has raised an alarm, which rejects writes.
     Alarm "alarm",
+    /// A standby has replaced this primary by force.
+    PrimaryDeposed "primary_deposed",
+    /// This primary rejects writes for the promotion of a standby.
+    PrimaryDemoted "primary_demoted",
+    /// The source's history does not continue this follower's copy.
+    FollowerDiverged "follower_diverged",
+    /// This cluster has stopped following its source.
+    FollowerStopped "follower_stopped",
     /// Requests through some nodes fail, and no other problem explains that.
     RequestsFailing "requests_failing",
     /// A node's disk is below its reserve of free space.
@@ -119,6 +129,10 @@ kinds! {
     AuditFailing "audit_failing",
     /// A client port of a node has reached its connection limit.
     ConnectionLimit "connection_limit",
+    /// Replication or a promotion fails or is far behind.
+    FollowerStalled "follower_stalled",
+    /// This follower has no complete copy of its source.
+    FollowerCopying "follower_copying",
     /// The last scheduled backup failed.
     BackupFailing "backup_failing",
     /// A nearly full disk overrides the history holds.
@@ -168,7 +182,10 @@ impl HealthSummary {
     /// The status of the cluster.
     pub fn status(&self) -> Status {
         let are_groups_impaired = !self.unavailable.is_empty() || !self.read_only.is_empty();
-        if are_groups_impaired || self.has(Kind::Alarm) || self.has(Kind::RequestsFailing) {
+        let mut severe = [Kind::Alarm, Kind::RequestsFailing]
+            .into_iter()
+            .chain(Kind::OUTDATED);
+        if are_groups_impaired || severe.any(|kind| self.has(kind)) {
             Status::Unavailable
         } else if self.kinds.is_empty() {
             Status::Healthy

@@ -93,6 +93,7 @@ impl<'a> View<'a> {
         spread
             .into_iter()
             .chain(self.paused_work())
+            .chain(self.follower.warning())
             .chain(self.set_aside_data())
             .collect()
     }

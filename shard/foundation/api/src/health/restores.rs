@@ -15,7 +15,8 @@ impl View<'_> {
         (self.unfinished_restores > 0).then(|| HealthProblem {
             status: Status::Degraded,
             kind: Kind::RestoreUnfinished,
-            problem: "a restore or import is unfinished: keys may be missing, and the cluster takes no backups"
+            problem: "a restore or import is unfinished: keys may be missing, standbys receive no changes, and the cluster \
+                      takes no backups"
                 .to_owned(),
             advice: "wait for the command; if it was interrupted, repeat it, or accept the current keys with \
                      `caucus restore --abandon`"

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use caucus_accounts::Alarm;
 use caucus_ring::{ClusterMap, Group, GroupId, NodeId, Replica};
 
-use super::Access;
+use super::{Access, FollowerHealth};
 use crate::placement::{BlockedWork, Contact, NodeReport, NodeStatus, ReplicaReport};
 
 /// Nodes report every second. A node is silent once it has missed a report by another second.
@@ -45,6 +45,7 @@ pub struct View<'a> {
     pub(super) has_reports: bool,
     pub(super) alarms: &'a [Alarm],
     pub(super) unfinished_restores: usize,
+    pub(super) follower: FollowerHealth,
     pub(super) are_holds_overridden: bool,
     pub(super) blocked: &'a [BlockedWork],
     /// The nodes that have been silent for long enough to be removed as dead.
@@ -71,6 +72,7 @@ impl<'a> View<'a> {
             has_reports: reports.is_some(),
             alarms: &[],
             unfinished_restores: 0,
+            follower: FollowerHealth::default(),
             are_holds_overridden: false,
             blocked: &[],
             suspects: &[],

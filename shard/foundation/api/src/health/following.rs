@@ -1,0 +1,200 @@
+//! The problems of follower mode (protocols.md §21), which follow from its stored state alone.
+
+use prost::Message;
+
+use super::{HealthProblem, HealthWarning, Kind, Status, View};
+use crate::standby::{OTHER_SOURCE, RESTORED_SOURCE, SOURCE_RESTORES, STALE_SOURCE};
+
+// The numbers of the phases.
+const PRIMARY: i32 = 0;
+const COPYING: i32 = 1;
+const FOLLOWING: i32 = 2;
+const ABORTING: i32 = 4;
+const STOPPED: i32 = 7;
+const DEMOTING: i32 = 8;
+const DEMOTED: i32 = 9;
+const DEPOSED: i32 = 10;
+
+const RETRIES: &str = "the cluster retries: check the source, the network and this cluster's disks; to change URLs or \
+     credentials, repeat the command that started following";
+
+/// The fields of a follower's state that decide its health, under the same tags.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct FollowerHealth {
+    #[prost(int32, tag = "1")]
+    phase: i32,
+    #[prost(string, tag = "9")]
+    cause: String,
+    #[prost(string, tag = "23")]
+    divergence: String,
+}
+
+impl FollowerHealth {
+    /// Decodes a follower's state.
+    pub fn of(state: &[u8]) -> FollowerHealth {
+        // Only the follower writes the state, and protobuf ignores its other fields.
+        FollowerHealth::decode(state).unwrap_or_default()
+    }
+
+    /// Returns the problem, unless the cluster is a primary or makes progress as a follower.
+    pub fn problem(&self) -> Option<HealthProblem> {
+        let (kind, subject, advice) = self.outdated().or_else(|| self.delayed())?;
+        Some(HealthProblem {
+            status: match Kind::OUTDATED.contains(&kind) {
+                true => Status::Unavailable,
+                false => Status::Degraded,
+            },
+            kind,
+            problem: self.with_cause(subject),
+            advice: advice.to_owned(),
+        })
+    }
+
+    /// Returns the remaining work of a new primary. It is no problem, because the source of a forced promotion is usually
+    /// lost, and a failover script may wait for a healthy cluster.
+    pub fn warning(&self) -> Option<HealthWarning> {
+        (self.phase == PRIMARY && !self.cause.is_empty()).then(|| HealthWarning {
+            kind: "promotion_unfinished",
+            problem: self.with_cause("this primary has yet to stop its former source, or to adopt its layout"),
+            advice: "keep clients away from the former source; the cluster retries, and `caucus follow stop` ends that if \
+                     the source is permanently lost"
+                .to_owned(),
+        })
+    }
+
+    /// Returns the kind, the subject and the remedy for a cluster that neither accepts nor copies writes.
+    fn outdated(&self) -> Option<(Kind, &'static str, &'static str)> {
+        // Below format level 13, only the reason for the stop records a divergence.
+        let has_diverged = !self.divergence.is_empty()
+            || self.cause.starts_with(OTHER_SOURCE)
+            || self.cause.starts_with(RESTORED_SOURCE);
+        Some(match self.phase {
+            STOPPED if has_diverged => (
+                Kind::FollowerDiverged,
+                "this cluster has diverged from its source, and may hold the only copy of some writes",
+                "to keep this copy and stop the source, run `caucus follow promote --force`; to replace the copy, repeat \
+                 the command that started following with `--discard`, or use a new cluster if the source has a lower \
+                 revision",
+            ),
+            STOPPED => (
+                Kind::FollowerStopped,
+                "this cluster has stopped following its source",
+                match self.cause.is_empty() {
+                    true => "to resume, repeat the command that started following",
+                    false => {
+                        "to copy the source again, repeat the command that started following with `--discard`"
+                    }
+                },
+            ),
+            DEMOTING | DEMOTED => (
+                Kind::PrimaryDemoted,
+                "this primary rejects writes until its standby completes or aborts a promotion",
+                "if this lasts, start the standby and check the network from it; only if the standby is permanently lost, \
+                 run `caucus follow promote --force` here, which discards the history",
+            ),
+            DEPOSED => (
+                Kind::PrimaryDeposed,
+                "a standby has replaced this primary, which rejects writes and serves outdated keys",
+                "move the clients to the new primary, save the output of `caucus follow lost-writes`, and run `caucus \
+                 follow caucus --discard` with the new primary's URLs",
+            ),
+            _ => return None,
+        })
+    }
+
+    /// Like [`outdated`](Self::outdated), for work that the cluster continues by itself.
+    fn delayed(&self) -> Option<(Kind, &'static str, &'static str)> {
+        let remedy = if self.cause.starts_with(SOURCE_RESTORES) {
+            "wait for that command; if it was interrupted, repeat it, or run `caucus restore --abandon` on the source"
+        } else if self.cause.starts_with(STALE_SOURCE) {
+            "repair the source, or follow the cluster that accepts writes now"
+        } else if self.cause.is_empty() {
+            "wait for the copy"
+        } else {
+            RETRIES
+        };
+        Some(match self.phase {
+            COPYING => (
+                Kind::FollowerCopying,
+                "this cluster is copying its source, and cannot be promoted yet",
+                remedy,
+            ),
+            _ if self.phase == PRIMARY || self.cause.is_empty() => return None,
+            FOLLOWING => (
+                Kind::FollowerStalled,
+                "this cluster may lack recent changes",
+                remedy,
+            ),
+            ABORTING => (
+                Kind::FollowerStalled,
+                "a promotion has failed, and the source may reject writes until this cluster reaches it",
+                "restore the connection; only if the source is permanently lost, run `caucus follow promote --force`",
+            ),
+            _ => (
+                Kind::FollowerStalled,
+                "a promotion makes no progress",
+                "the cluster retries: resolve the problems of its groups",
+            ),
+        })
+    }
+
+    /// The `status` privilege does not include the names of keys.
+    fn with_cause(&self, subject: &str) -> String {
+        match self.cause.is_empty() {
+            true => subject.to_owned(),
+            false => format!("{subject}: {}", without_names(&self.cause)),
+        }
+    }
+}
+
+impl Kind {
+    /// The problems of a cluster that neither accepts nor copies writes. They make it unavailable.
+    pub(super) const OUTDATED: [Kind; 4] = [
+        Kind::PrimaryDeposed,
+        Kind::PrimaryDemoted,
+        Kind::FollowerDiverged,
+        Kind::FollowerStopped,
+    ];
+}
+
+impl View<'_> {
+    /// Adds the state of follower mode to the view.
+    #[must_use]
+    pub fn with_follower(mut self, follower: FollowerHealth) -> Self {
+        self.follower = follower;
+        self
+    }
+}
+
+/// Hides the key names, which a message escapes and puts in double quotes.
+pub fn without_names(message: &str) -> String {
+    let (mut shown, mut is_name) = (String::new(), false);
+    let mut characters = message.chars();
+    while let Some(character) = characters.next() {
+        match (is_name, character) {
+            (false, '"') => {
+                is_name = true;
+                shown.push_str("(hidden)");
+            }
+            (false, _) => shown.push(character),
+            (true, '\\') => _ = characters.next(),
+            (true, _) => is_name = character != '"',
+        }
+    }
+    shown
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_quote_in_a_key_does_not_reveal_its_rest() {
+        let key = br#"/a"b\"#.escape_ascii();
+        let message = format!("the key \"{key}\" is long; \"/c\" too");
+        assert_eq!(
+            without_names(&message),
+            "the key (hidden) is long; (hidden) too"
+        );
+    }
+}
