@@ -98,7 +98,7 @@ OVERVIEW = [
           {"{{instance}}": NODES.series("process_resident_memory_bytes")}),
     graph("Follower phase", "The phase in follower mode. An ordinary cluster is a primary.", "short",
           {"{{phase}}": highest("caucus_follow_phases", "phase") + " == 1"}),
-    graph("Follower lag", "The time since a follower last had all of its source's changes.", "s",
+    graph("Follower lag", "The age of the newest state that a forced promotion would keep.", "s",
           {"lag": highest("caucus_follow_lag_seconds")}),
     graph("Requests by user", UNNAMED, "reqps", by_user("requests", "waits", "refusals")),
     graph("Bytes by user", UNNAMED, "Bps", by_user("bytes", "scanned_bytes")),

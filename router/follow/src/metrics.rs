@@ -9,7 +9,7 @@ caucus_metrics::table! {
     PHASE = describe_gauge "caucus_follow_phases" in Count by "phase";
     /// 1 while the follower has a problem, which `caucus follow status` names
     PROBLEM = describe_gauge "caucus_follow_problems" in Count;
-    /// Time since the follower last had all of the source's changes; reported by the placement leader
+    /// Age of the newest state that a forced promotion would keep; reported by the placement leader
     pub(crate) LAG = describe_gauge "caucus_follow_lag_seconds" in Seconds;
     /// Keys copied and changes applied from the source
     pub(crate) CHANGES = describe_counter "caucus_follow_changes_total" in Count;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use caucus_api::backup::ClusterMetadata;
 use caucus_api::shard::{Item, RequestCursor, RequestPage, SourceChange};
-use caucus_api::standby::PrimaryRequests;
+use caucus_api::standby::{PrimaryRequests, SOURCE_RESTORES};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 
@@ -31,9 +31,16 @@ pub enum SourceError {
     /// The source has rejected the request, or the options are invalid. The text names the cause.
     #[error("{0}")]
     Refused(String),
-    /// The source did not respond. A change may have taken effect.
-    #[error("{UNRESPONSIVE}: {0}")]
+    /// The source did not respond, or cannot serve the request yet. A change may have taken effect.
+    #[error("{}", describe_outage(.0))]
     Unavailable(String),
+}
+
+fn describe_outage(cause: &str) -> String {
+    match cause.contains(SOURCE_RESTORES) {
+        true => format!("{SOURCE_RESTORES}, which is unavailable to standbys meanwhile"),
+        false => format!("{UNRESPONSIVE}: {cause}"),
+    }
 }
 
 /// The pending result of a request to a source. Every request has a timeout of its own.

@@ -254,6 +254,9 @@ pub struct FollowState {
     /// During a copy that replaces an earlier one: the `source_id` whose accounts are in force.
     #[prost(string, tag = "41")]
     pub previous_source_id: String,
+    /// A Unix time in milliseconds at which the source had no change that the copy lacks, or 0.
+    #[prost(uint64, tag = "57")]
+    pub current_at_ms: u64,
 }
 
 impl FollowState {
@@ -311,6 +314,7 @@ impl FollowState {
     /// Removes the fields that require format level 13.
     pub(crate) fn drop_level_13_fields(&mut self) {
         self.gaps.clear();
+        self.current_at_ms = 0;
         self.previous_source_id.clear();
         (self.lineage, self.lineage_generation) = (None, 0);
         (self.divergence_reason, self.rival_revision) = (String::new(), 0);
@@ -343,6 +347,9 @@ impl FollowState {
         self.set_phase(phase);
         self.set_problem(String::new(), 0);
         self.is_complete &= phase != Phase::Copying;
+        if phase == Phase::Copying || phase.accepts_writes() {
+            self.current_at_ms = 0;
+        }
         if phase.accepts_writes() {
             self.divergence_reason.clear();
         }

@@ -56,7 +56,9 @@ impl Work<'_> {
         groups.ingester.complete_copy(head.revision).await?;
         drop(groups);
 
-        self.current_at.send_replace(started);
+        if head.standing.staleness().is_none() {
+            self.current_at.send_replace(started);
+        }
         self.update(|state| {
             state.enter(Phase::Following);
             (state.is_complete, state.skipped) = (true, skipped.clone());

@@ -5,6 +5,7 @@
 
 mod contact;
 mod copy;
+mod lag;
 mod monitor;
 mod promotion;
 mod replication;
@@ -35,6 +36,8 @@ use crate::{
 const LEADER_CHECK_EVERY: Duration = Duration::from_millis(100);
 /// The pause after a failure.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
+/// The maximum number of failures after which the stored cause of an outage is replaced.
+const REFRESH_EVERY: u64 = 512;
 /// The reason why neither replication nor a planned promotion continues after a recovery.
 const RECOVERED: &str = "a group recovery may have lost changes: wait for the new copy";
 
@@ -90,7 +93,8 @@ impl Follower {
 
     /// Works on the current phase, retries after failures, and records their causes.
     async fn lead(&self, node: NodeId) -> Infallible {
-        let (mut driver, current_at) = (None, watch::Sender::new(Instant::now()));
+        let (started, mut failures) = (Instant::now(), 0_u64);
+        let (mut driver, current_at) = (None, watch::Sender::new(started));
         let working = async {
             loop {
                 let task = self.state();
@@ -101,7 +105,14 @@ impl Follower {
                     worked = self.work(node, &mut driver, &task, &current_at) => worked,
                 };
                 if let Err(error) = worked {
-                    self.report(&task, error).await;
+                    failures = if self.state().problem.is_empty() {
+                        1
+                    } else {
+                        failures + 1
+                    };
+                    let refreshes =
+                        failures.is_power_of_two() || failures.is_multiple_of(REFRESH_EVERY);
+                    self.report(&task, error, refreshes).await;
                     // Readers wait for the last batch, so its commit cannot wait for the retry.
                     if let Some(driver) = &driver {
                         let committed = driver.groups.lock().await.ingester.commit().await;
@@ -113,19 +124,10 @@ impl Follower {
                 _ = timeout(RETRY_AFTER, next_task()).await;
             }
         };
-        let exporting = async {
-            loop {
-                let phase = self.state().phase();
-                let lags = phase.replicates() || phase == Phase::Copying;
-                let lag = lags.then(|| current_at.borrow().elapsed());
-                gauge!(LAG).set(lag.unwrap_or_default());
-                sleep(LEADER_CHECK_EVERY).await;
-            }
-        };
         tokio::select! {
             biased;
             never = working => never,
-            never = exporting => never,
+            never = self.publish_lag(&current_at, started) => never,
         }
     }
 
@@ -169,8 +171,9 @@ impl Follower {
     }
 
     /// Records the failure of a phase's work, and changes the phase if a retry cannot succeed.
-    async fn report(&self, task: &FollowState, error: FollowError) {
+    async fn report(&self, task: &FollowState, error: FollowError, refreshes: bool) {
         let now_ms = self.now_ms();
+        let is_silent = error.to_string().starts_with(UNRESPONSIVE);
         let change = |state: &mut FollowState| {
             match (&error, state.phase()) {
                 _ if !state.has_task_of(task) => {}
@@ -200,8 +203,7 @@ impl Follower {
                     state.set_problem(error.to_string(), now_ms);
                 }
                 // An unreachable source fails in varying words, and each change of the state goes to all nodes.
-                (FollowError::Source(SourceError::Unavailable(_)), _)
-                    if state.problem.starts_with(UNRESPONSIVE) => {}
+                _ if is_silent && !refreshes && state.problem.starts_with(UNRESPONSIVE) => {}
                 _ => state.set_problem(error.to_string(), now_ms),
             }
             Ok(())

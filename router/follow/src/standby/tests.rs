@@ -155,6 +155,17 @@ async fn a_broken_copy_resumes_after_its_last_page() {
 }
 
 #[test]
+fn a_restoring_primary_is_not_called_unresponsive() {
+    let detail = "a restore or import is unfinished in the source";
+    let error = classify(&Error::Refused(Problem {
+        code: "unavailable".to_owned(),
+        detail: detail.to_owned(),
+        retryable: true,
+    }));
+    assert!(error.to_string().starts_with(detail), "{error}");
+}
+
+#[test]
 fn errors_name_their_remedy() {
     let error = |code: &str, retryable| {
         classify(&Error::Refused(Problem {

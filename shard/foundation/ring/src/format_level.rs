@@ -60,6 +60,7 @@ pub enum FormatLevel {
     /// - Lineage: followers store and exchange their lineage, and store a divergence.
     /// - Clients of followers: groups list and copy idempotency records, and the catalog adopts the inputs of their IDs.
     ///   A follower stores the gaps in its events, and whether a copy replaces one of the same source.
+    /// - Lag: a follower stores the time at which its copy was current.
     /// - Connections: nodes report the limits that they have reached.
     /// - Activity: nodes exchange the usage of their users.
     /// - History: the catalog stores the pause of compaction after a group recovery, skipped revisions and the last full
