@@ -14,10 +14,10 @@ use crate::{FollowError, FollowState, Follower, Phase, Source, SourceHead, Sourc
 /// The time for which a request waits for the driver to confirm that the cluster is empty.
 const START_WAIT: Duration = Duration::from_secs(15);
 /// The time for which a request waits for the outcome of a promotion.
-const PROMOTION_WAIT: Duration = Duration::from_secs(50);
+pub(crate) const PROMOTION_WAIT: Duration = Duration::from_secs(50);
 /// The commands that resolve a divergence.
-const RESOLUTION: &str = "add `--discard` to replace this cluster's copy, or run `caucus follow promote --force` to keep it \
-     and fence the source";
+const RESOLUTION: &str = "add `--discard` to replace this cluster's copy, or keep it with `caucus follow detach`, or with \
+     `caucus follow promote --force`, which fences the source";
 
 /// The options of a promotion.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -147,18 +147,27 @@ impl Follower {
             Ok(())
         });
         let state = stopped.await?;
-        if let Some(options) = &state.source
-            && let Err(error) = self.leave(&*self.connect(options)?, &state).await
-        {
-            tracing::warn!(%error, "failed to remove this cluster's hold and fences from the source");
-        }
+        self.leave(&state).await;
         Ok(())
     }
 
-    async fn leave(&self, source: &dyn Source, state: &FollowState) -> FollowResult {
-        self.lift_old_fences(source, state, &source.head(self.id()).await?)
-            .await?;
-        Ok(source.retain(self.id(), None).await?)
+    /// Tries to remove this cluster's hold and old fences from the source of a state.
+    pub(crate) async fn leave(&self, state: &FollowState) {
+        let Some(options) = &state.source else {
+            return;
+        };
+        let leaving = async {
+            let source = self.connect(options)?;
+            let head = source.head(self.id()).await?;
+            self.lift_old_fences(&*source, state, &head).await?;
+            source
+                .retain(self.id(), None)
+                .await
+                .map_err(FollowError::from)
+        };
+        if let Err(error) = leaving.await {
+            tracing::warn!(%error, "failed to remove this cluster's hold and fences from the source");
+        }
     }
 
     /// Lifts the fences that delayed requests of aborted attempts have raised. `state` must not be in a promotion, and a
@@ -267,9 +276,15 @@ pub(crate) fn request_promotion(
         _ if !state.is_complete => return refused("the copy of the source is incomplete"),
         (Phase::Following, false) => Phase::Promoting,
         (_, true) => Phase::Forcing,
-        (Phase::Stopped | Phase::Deposed, false) => {
+        (Phase::Stopped, false) => {
             return refused(
-                "this cluster does not follow its source, so a promotion needs `--force`",
+                "this cluster does not follow its source, so a promotion needs `--force`, which fences the source \
+                 against writes; `caucus follow detach` leaves the source unchanged",
+            );
+        }
+        (Phase::Deposed, false) => {
+            return refused(
+                "this cluster is deposed, so a promotion needs `--force`, after which its successor still accepts writes",
             );
         }
         (phase, false) => return in_progress(phase),
@@ -281,7 +296,7 @@ pub(crate) fn request_promotion(
     Ok(())
 }
 
-fn in_progress<T>(phase: Phase) -> FollowResult<T> {
+pub(crate) fn in_progress<T>(phase: Phase) -> FollowResult<T> {
     refused(format!(
         "a promotion is in progress, and the cluster is {}: see `caucus follow status`",
         phase.name()

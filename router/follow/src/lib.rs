@@ -10,6 +10,7 @@
 
 mod accounts;
 mod control;
+mod detach;
 mod driver;
 mod error;
 pub mod etcd;

@@ -140,6 +140,14 @@ impl FollowState {
         (self.lineage, self.lineage_generation) = (Some(lineage), own.generation);
     }
 
+    /// Makes a detached cluster a new origin, so that no primary of its former lineage yields to it.
+    pub(crate) fn leave_lineage(&mut self, own: OwnHistory) {
+        let lineage = self.lineage.get_or_insert_default();
+        lineage.forks = Lineage::default();
+        lineage.fork(own.cluster, self.attempt, ForkKind::Origin, 0);
+        self.lineage_generation = own.generation;
+    }
+
     /// Returns the revision above which a forced promotion continues.
     pub(crate) fn forced_revision(&self, frontier: u64, now_ms: u64) -> u64 {
         let forced_to = self.lineage.as_ref().map_or(0, |it| it.forced_to);

@@ -27,7 +27,8 @@ const FOLLOW: &str = "/v1/follow";
 #[derive(serde::Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct PromotionBody {
-    /// Whether to take over without the source, and to lose the changes that this cluster lacks.
+    /// Whether to take over without the source, and to lose the changes that this cluster lacks. The source is fenced
+    /// as soon as it responds.
     force: Option<bool>,
     /// Whether to proceed although clients are connected to etcd.
     ignore_clients: Option<bool>,
@@ -64,6 +65,9 @@ pub(super) fn operations() -> Vec<Operation> {
             .gives(200, status::described()),
         openapi::post("stop_following", "/v1/follow/stop", "Stops following").repeated()
             .handler(stop)
+            .gives(200, status::described()),
+        openapi::post("detach_follower", "/v1/follow/detach", "Makes this follower a primary without fencing its source").repeated()
+            .handler(detach)
             .gives(200, status::described()),
         openapi::get("verify_follower", "/v1/follow/verify", "Compares a part of the keys with the source's")
             .handler(verify)
@@ -118,6 +122,10 @@ async fn stop(call: HttpCall<'_>) -> Result<Value, Problem> {
     change(call.frontend, FollowChange::Stop, call.deadline).await
 }
 
+async fn detach(call: HttpCall<'_>) -> Result<Value, Problem> {
+    change(call.frontend, FollowChange::Detach, call.deadline).await
+}
+
 async fn verify(call: HttpCall<'_>) -> Result<Value, Problem> {
     require(call.frontend, ClusterPrivilege::Admin, call.deadline).await?;
     call.frontend.allow(status::READ_ALL, call.deadline).await?;
@@ -149,6 +157,7 @@ enum FollowChange {
     Start(SourceOptions, bool),
     Promote(PromotionOptions),
     Stop,
+    Detach,
 }
 
 impl FollowChange {
@@ -167,6 +176,7 @@ impl FollowChange {
                 json!({ "force": it.is_forced, "ignore_clients": it.ignores_clients }),
             ),
             FollowChange::Stop => ("stop_following", Value::Null),
+            FollowChange::Detach => ("detach_follower", Value::Null),
         }
     }
 
@@ -182,6 +192,7 @@ impl FollowChange {
             }
             FollowChange::Promote(options) => follower.promote(options).await.map(drop),
             FollowChange::Stop => follower.stop().await,
+            FollowChange::Detach => follower.detach().await,
         };
         done.map_err(|error| match error {
             FollowError::Refused(why) => FollowError::Refused(status::visible(frontend, &why)),

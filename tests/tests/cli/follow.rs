@@ -66,6 +66,7 @@ fn invalid_source_options_fail_before_any_request() {
 fn a_primary_refuses_the_commands_of_a_follower() {
     let cluster = DevCluster::start(Options::nodes(1));
     follow(&cluster, "promote --yes --force").fails(1, &["already a primary"]);
+    follow(&cluster, "detach --yes").fails(1, &["already a primary"]);
     follow(&cluster, "stop").fails(1, &["follows no store"]);
     follow(&cluster, "verify").fails(1, &["follows no store"]);
     let status = follow(&cluster, "status -o json").json();

@@ -1,5 +1,6 @@
 //! `caucus follow`: follower mode, for a live migration from etcd and for standbys.
 
+mod detach;
 mod lost_writes;
 mod promote;
 mod start;
@@ -50,7 +51,7 @@ Example:
     /// Make this cluster the primary. Interrupting the command does not cancel the promotion.
     #[command(
         after_help = "A planned promotion pauses writes briefly and loses nothing; if it fails, the source remains in \
-        charge. Use --force only if the source is lost.
+        charge. Use --force only if the source is lost: it fences the source as soon as that responds.
 
 Examples:
   caucus follow promote
@@ -59,6 +60,13 @@ Examples:
     Promote(PromoteArgs),
     /// Stop following, and leave the source in charge. On a new primary, stop trying to reach the former one.
     Stop,
+    /// Make this follower an independent primary that keeps its copy. The source continues to accept writes.
+    #[command(after_help = "Example:\n  caucus follow detach --yes")]
+    Detach {
+        /// Do not ask for confirmation.
+        #[arg(long)]
+        yes: bool,
+    },
     /// On a primary that a forced promotion has deposed, list the writes that its successor lacks.
     #[command(after_help = "Example:\n  caucus follow lost-writes -o json > lost.jsonl")]
     LostWrites,
@@ -76,6 +84,7 @@ pub(crate) async fn run(Targeted(command, target): Targeted<Command>) -> Result<
                 .print(&post("/v1/follow/stop", "").wait(SERVER_WAIT))
                 .await
         }
+        Command::Detach { yes } => detach::run(yes, &target).await,
         Command::LostWrites => lost_writes::run(&target).await,
     }
 }

@@ -5,7 +5,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{POLL_INTERVAL, SERVER_WAIT, status_request};
 use crate::client_args::ClientArgs;
-use crate::endpoints::{Endpoints, Error};
+use crate::endpoints::{Ask, Endpoints, Error};
 use crate::fatal::Fatal;
 use crate::notice;
 use crate::output::{OutputFormat, print_preview};
@@ -21,7 +21,7 @@ pub struct PromoteArgs {
     /// Do not ask for confirmation.
     #[arg(long)]
     yes: bool,
-    /// Take over without the source. The changes that this cluster lacks are lost.
+    /// Take over without the source, and fence it as soon as it responds. The changes that this cluster lacks are lost.
     #[arg(long)]
     force: bool,
     /// Proceed although clients are connected to etcd. Their writes fail afterwards, and their reads are stale.
@@ -30,15 +30,8 @@ pub struct PromoteArgs {
 }
 
 pub(super) async fn run(args: PromoteArgs, target: &ClientArgs) -> Result<(), Fatal> {
-    let (endpoints, request) = (target.cluster.connect()?, status_request());
-    let before = progress::during("checking the source", endpoints.send_for_json(&request)).await?;
-    if before["phase"] == "primary" {
-        return Err(Fatal::failed("this cluster is already a primary"));
-    }
-    if !args.yes {
-        let raw = serde_json::value::to_raw_value(&before).map_err(Fatal::failed)?;
-        print_preview(&before, &OutputFormat::Table.text(&raw))?;
-    }
+    let endpoints = target.cluster.connect()?;
+    let before = follower_status(&endpoints, !args.yes).await?;
     if !args.yes || args.force {
         notice!("{}", plan(&before, args.force));
     }
@@ -50,16 +43,34 @@ pub(super) async fn run(args: PromoteArgs, target: &ClientArgs) -> Result<(), Fa
     {
         return Err(Fatal::failed("nothing was changed"));
     }
-    let after = progress::during("promoting", promote(&endpoints, &args)).await?;
+    let body = json!({ "force": args.force, "ignore_clients": args.ignore_clients });
+    let promoting = take_over(&endpoints, post("/v1/follow/promote", body));
+    let after = progress::during("promoting", promoting).await?;
     target.output.print(&after)?;
     notice!("{}", advice(&before, &after));
     Ok(())
 }
 
+/// Returns the status, and prints it for a preview. Fails on a primary.
+pub(super) async fn follower_status(
+    endpoints: &Endpoints,
+    is_preview: bool,
+) -> Result<Value, Fatal> {
+    let request = status_request();
+    let status = progress::during("checking the source", endpoints.send_for_json(&request)).await?;
+    if status["phase"] == "primary" {
+        return Err(Fatal::failed("this cluster is already a primary"));
+    }
+    if is_preview {
+        let raw = serde_json::value::to_raw_value(&status).map_err(Fatal::failed)?;
+        print_preview(&status, &OutputFormat::Table.text(&raw))?;
+    }
+    Ok(status)
+}
+
 /// Sends one request. A second one could start another attempt after an abort, so only the status is read again.
-async fn promote(endpoints: &Endpoints, args: &PromoteArgs) -> Result<Value, Fatal> {
-    let body = json!({ "force": args.force, "ignore_clients": args.ignore_clients });
-    let request = post("/v1/follow/promote", body).wait(SERVER_WAIT);
+pub(super) async fn take_over(endpoints: &Endpoints, request: Ask) -> Result<Value, Fatal> {
+    let request = request.wait(SERVER_WAIT);
     let end = Instant::now() + SERVER_WAIT;
     let error = match endpoints.send_for_json(&request).await {
         Ok(status) => return Ok(status),
@@ -98,10 +109,26 @@ fn plan(status: &Value, is_forced: bool) -> String {
                 (None, "") => "The source's current revision is unknown.".to_owned(),
                 (None, since) => format!("Replication from the source has been failing since {since}."),
             };
-            format!("warning: a forced promotion may lose the source's writes after revision {revision}. {contact}")
+            format!("warning: a forced promotion may lose the source's writes after revision {revision}. {contact} {}", effect_on_source(status))
         }
     };
     format!("{effect} Interrupting this command does not cancel the promotion.")
+}
+
+/// Describes what a forced promotion does to the other store.
+fn effect_on_source(status: &Value) -> String {
+    let urls = plain(&status["endpoints"]);
+    let action = match status["kind"].as_str() {
+        Some("etcd") => format!("fences etcd at {urls} with the CORRUPT alarm"),
+        Some(_) => format!("deposes the primary at {urls}"),
+        None => {
+            return "This cluster cannot fence its successor, so both may accept writes.".to_owned();
+        }
+    };
+    format!(
+        "At its next contact, this cluster {action}, unless the source's ID has changed. The source then rejects all \
+         writes. To keep the source in service, run `caucus follow detach` instead."
+    )
 }
 
 /// Returns the next step after a promotion. The new primary may already have discarded its source.
@@ -124,6 +151,23 @@ fn advice(before: &Value, after: &Value) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_preview_names_the_effect_on_the_source() {
+        for (kind, is_forced, effect) in [
+            (Some("etcd"), false, "fences etcd"),
+            (Some("etcd"), true, "fences etcd at http://a:1"),
+            (Some("caucus"), false, "reverses the roles"),
+            (Some("caucus"), true, "deposes the primary at http://a:1"),
+            (None, true, "both may accept writes"),
+        ] {
+            let text = plan(
+                &json!({ "kind": kind, "endpoints": ["http://a:1"] }),
+                is_forced,
+            );
+            assert!(text.contains(effect), "{text}");
+        }
+    }
 
     #[test]
     fn a_forced_promotion_names_what_may_be_lost() {

@@ -13,6 +13,7 @@ pub(super) const VIEWS: &[(&str, Renderer)] = &[
     ("follow status", status),
     ("follow promote", status),
     ("follow stop", status),
+    ("follow detach", status),
     ("follow verify", verify),
 ];
 
@@ -47,9 +48,11 @@ fn meaning(status: &Value) -> &'static str {
         }
         "stopped" if !status["divergence"].is_null() => {
             "This cluster has diverged from its source, and may hold the only copy of some writes. \
-             `caucus follow promote --force` keeps that copy."
+             `caucus follow detach` keeps that copy, and `caucus follow promote --force` also fences the source."
         }
-        "stopped" => "This cluster has stopped following. The command that started it resumes it.",
+        "stopped" => {
+            "This cluster has stopped following. The command that started it resumes it, and `caucus follow detach` makes it independent."
+        }
         "demoting" | "demoted" => {
             "This cluster rejects writes while its standby is being promoted."
         }
