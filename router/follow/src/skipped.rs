@@ -76,6 +76,12 @@ impl SkippedKeys {
         self.listed.is_empty() && !self.has_more
     }
 
+    /// Whether the copy may lack a key because of its size.
+    pub(crate) fn may_include(&self, key: &[u8]) -> bool {
+        let hash = xxh3_64(key);
+        self.has_more || self.listed.iter().any(|it| it.hash == hash)
+    }
+
     /// Records a key's new record or its deletion, and returns whether this cluster can store the result.
     pub(crate) fn admit(&mut self, key: &[u8], record: Option<&Record>) -> bool {
         let is_key_too_long = key.len() > KEY_BYTES_MAX;

@@ -95,6 +95,11 @@ pub trait Source: Send + Sync {
     /// Returns the keys from `start` at a revision, in ascending order and in pages of a few MiB.
     fn read(&self, revision: u64, start: Bytes) -> SourceStream<Vec<Item>>;
 
+    /// Like [`read`](Self::read), but a record may have only its revisions and its version.
+    fn read_revisions(&self, revision: u64, start: Bytes) -> SourceStream<Vec<Item>> {
+        self.read(revision, start)
+    }
+
     /// Returns all changes above a revision. The stream reaches every revision that [`head`](Self::head) reports.
     fn changes(&self, after: u64) -> SourceStream<ChangeBatch>;
 

@@ -94,50 +94,65 @@ impl Follower {
     async fn compare(
         &self,
         part: &mut VerifiedPart,
-        (start, end): (Bytes, Bytes),
+        range: (Bytes, Bytes),
         page: Vec<Item>,
     ) -> FollowResult {
         part.keys += page.len() as u64;
         let mut expected: BTreeMap<Bytes, Option<Record>> =
             page.into_iter().map(|it| (it.key, it.record)).collect();
+        let revision = part.revision;
+        let compare = |Item { key, mut record }: Item| {
+            // A former primary has importers that its successor has not copied.
+            record.iter_mut().for_each(clear_importer);
+            let what = match expected.remove(&key) {
+                Some(wanted) => {
+                    difference(&record.unwrap_or_default(), &wanted.unwrap_or_default())
+                }
+                None => Some("extra"),
+            };
+            if let Some(what) = what {
+                part.note(key, what);
+            }
+        };
+        self.visit_keys(revision, range, false, compare).await?;
+        expected
+            .into_keys()
+            .for_each(|key| part.note(key, "missing"));
+        Ok(())
+    }
+
+    /// Passes this cluster's keys in a range to `visit`.
+    pub(crate) async fn visit_keys(
+        &self,
+        revision: u64,
+        (start, end): (Bytes, Bytes),
+        keys_only: bool,
+        mut visit: impl FnMut(Item),
+    ) -> FollowResult {
         // No stored key is longer, so a shortened bound selects the same keys.
         let bound = |key: Bytes| key.slice(..key.len().min(KEY_BYTES_MAX + 1));
         let mut listing = Listing {
             start: bound(start),
             end: bound(end),
             limit: PAGE_KEYS_MAX,
-            revision: Some(Revision(part.revision)),
+            revision: Some(Revision(revision)),
+            keys_only,
             below_floor: true,
             ..Listing::default()
         };
         while listing.end.is_empty() || listing.start < listing.end {
             let found = self.router.list(&listing, Revision(0), deadline()).await?;
-            for Item { key, mut record } in found.items {
-                // A former primary has importers that its successor has not copied.
-                record.iter_mut().for_each(clear_importer);
-                let what = match expected.remove(&key) {
-                    Some(wanted) => {
-                        difference(&record.unwrap_or_default(), &wanted.unwrap_or_default())
-                    }
-                    None => Some("extra"),
-                };
-                if let Some(what) = what {
-                    part.note(key, what);
-                }
-            }
+            found.items.into_iter().for_each(&mut visit);
             match found.next {
                 Some(next) => listing.start = next,
                 None => break,
             }
         }
-        expected
-            .into_keys()
-            .for_each(|key| part.note(key, "missing"));
         Ok(())
     }
 }
 
-fn successor(key: &[u8]) -> Bytes {
+pub(crate) fn successor(key: &[u8]) -> Bytes {
     [key, b"\0"].concat().into()
 }
 

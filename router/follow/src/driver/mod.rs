@@ -8,6 +8,7 @@ mod copy;
 mod lag;
 mod monitor;
 mod promotion;
+mod recopy;
 mod replication;
 mod requests;
 
@@ -194,13 +195,6 @@ impl Follower {
                 {
                     state.enter(Phase::Stopped);
                     state.set_problem(format!("{error}: follow it again with `--discard`"), now_ms);
-                }
-                (
-                    FollowError::Source(SourceError::Compacted | SourceError::TooFarBehind),
-                    Phase::Following,
-                ) => {
-                    state.enter(Phase::Copying);
-                    state.set_problem(error.to_string(), now_ms);
                 }
                 // An unreachable source fails in varying words, and each change of the state goes to all nodes.
                 _ if is_silent && !refreshes && state.problem.starts_with(UNRESPONSIVE) => {}

@@ -77,7 +77,7 @@ impl Work<'_> {
         }
     }
 
-    async fn poll_accounts(self) -> Infallible {
+    pub(super) async fn poll_accounts(self) -> Infallible {
         loop {
             sleep(POLL_DURING_COPY_EVERY).await;
             let polled = async {

@@ -18,7 +18,7 @@ use crate::follower::deadline;
 use crate::metrics::CHANGES;
 use crate::skipped::add_gap;
 use crate::state::RESTORED_SOURCE;
-use crate::{ChangeBatch, FollowError, Phase, SkippedKeys, SourceError, SourceStream};
+use crate::{ChangeBatch, FollowError, Phase, SkippedKeys, SourceError, SourceKind, SourceStream};
 
 /// The size at which a batch takes no further revisions.
 const BATCH_BYTES: usize = 2 << 20;
@@ -36,7 +36,14 @@ impl Work<'_> {
             ended = self.replicate() => ended,
             ended = self.monitor() => ended,
         };
-        Err(error)
+        match error {
+            FollowError::Source(cause @ (SourceError::Compacted | SourceError::TooFarBehind))
+                if self.task.source_kind() == Some(SourceKind::Etcd) =>
+            {
+                Box::pin(self.copy_again(cause)).await
+            }
+            error => Err(error),
+        }
     }
 
     /// Applies changes until an error. The source's stream is read only as fast as the groups apply it.

@@ -65,7 +65,11 @@ impl Source for EtcdSource {
     }
 
     fn read(&self, revision: u64, start: Bytes) -> SourceStream<Vec<Item>> {
-        pages::read(self.connection.clone(), revision, start)
+        pages::read(self.connection.clone(), revision, start, false)
+    }
+
+    fn read_revisions(&self, revision: u64, start: Bytes) -> SourceStream<Vec<Item>> {
+        pages::read(self.connection.clone(), revision, start, true)
     }
 
     fn changes(&self, after: u64) -> SourceStream<ChangeBatch> {

@@ -34,8 +34,13 @@ pub(super) fn read(
     connection: EtcdConnection,
     revision: u64,
     start: Bytes,
+    keys_only: bool,
 ) -> SourceStream<Vec<Item>> {
-    let state = (connection, RangeCursor::new(revision, start));
+    let cursor = RangeCursor {
+        keys_only,
+        ..RangeCursor::new(revision, start)
+    };
+    let state = (connection, cursor);
     Box::pin(try_unfold(state, |(connection, mut cursor)| async move {
         let page = next_page(&connection, &mut cursor).await;
         page.map(|page| (!page.is_empty()).then_some((page, (connection, cursor))))
@@ -89,6 +94,7 @@ struct RangeCursor {
     /// The number of bytes by which the prefix shrinks next. It doubles with each empty response.
     step: usize,
     limit: i64,
+    keys_only: bool,
     is_done: bool,
 }
 
@@ -100,6 +106,7 @@ impl RangeCursor {
             prefix: Bytes::new(),
             step: 1,
             limit: FIRST_LIMIT,
+            keys_only: false,
             is_done: false,
         }
     }
@@ -109,6 +116,7 @@ impl RangeCursor {
             key: self.start.clone(),
             range_end: prefix_end(&self.prefix).unwrap_or(Bytes::from_static(UNBOUNDED)),
             limit: self.limit,
+            keys_only: self.keys_only,
             revision: self.revision as i64,
             ..RangeRequest::default()
         }

@@ -1,0 +1,135 @@
+//! The check before an automatic new copy. A restored etcd may look like one that has only compacted its history.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use caucus_api::shard::{Item, Record};
+use futures::StreamExt as _;
+
+use super::Work;
+use crate::error::FollowResult;
+use crate::state::RESTORED_SOURCE;
+use crate::verify::successor;
+use crate::{FollowError, Phase, SkippedKeys, SourceError};
+
+/// The number of leading bytes that name a key in the reason for a stop.
+const NAME_BYTES: usize = 64;
+
+impl Work<'_> {
+    /// Starts a new copy because the stream cannot continue, unless the source has lost a write of this copy.
+    pub(super) async fn copy_again(self, cause: SourceError) -> FollowResult {
+        self.driver.groups.lock().await.ingester.commit().await?;
+        let now_ms = self.follower.now_ms();
+        self.update(|state| state.set_problem(cause.to_string(), now_ms))
+            .await?;
+        let reverted = tokio::select! {
+            biased;
+            found = self.find_reverted_key() => found?,
+            never = self.poll_accounts() => match never {},
+        };
+        let head = self.head().await?;
+        // A recovery during the comparison may have set back the copy itself.
+        if let Some(key) = reverted.filter(|_| !self.has_recovered()) {
+            let why = format!(
+                "{RESTORED_SOURCE}: it lacks this cluster's last change of the key \"{}\"",
+                key[..key.len().min(NAME_BYTES)].escape_ascii()
+            );
+            self.update(|state| state.rival_revision = state.rival_revision.max(head.revision))
+                .await?;
+            return Err(FollowError::Diverged(why));
+        }
+        tracing::warn!(%cause, "the follower replaces its copy");
+        self.update(|state| {
+            state.enter(Phase::Copying);
+            state.set_problem(cause.to_string(), now_ms);
+        })
+        .await
+    }
+
+    /// Returns a key of the source that does not descend from the copy.
+    async fn find_reverted_key(self) -> FollowResult<Option<Bytes>> {
+        let (source, mut start) = (self.source()?, Bytes::new());
+        let state = self.follower.current_state().await?;
+        let mut revision = self.head().await?.revision;
+        let mut pages = source.read_revisions(revision, start.clone());
+        while let Some(page) = pages.next().await {
+            // Each key is judged alone, so a compaction need not restart the comparison.
+            if matches!(page, Err(SourceError::Compacted)) {
+                let current = self.head().await?.revision;
+                if current > revision {
+                    revision = current;
+                    pages = source.read_revisions(revision, start.clone());
+                    continue;
+                }
+            }
+            let page = page?;
+            let Some(end) = page.last().map(|last| successor(&last.key)) else {
+                continue;
+            };
+            let range = (std::mem::replace(&mut start, end.clone()), end);
+            if let Some(key) = self.find_in_page(range, page, &state.skipped).await? {
+                return Ok(Some(key));
+            }
+        }
+        Ok(None)
+    }
+
+    async fn find_in_page(
+        self,
+        range: (Bytes, Bytes),
+        page: Vec<Item>,
+        skipped: &SkippedKeys,
+    ) -> FollowResult<Option<Bytes>> {
+        let (frontier, mut reverted) = (self.frontier().await, None);
+        let mut unmatched: BTreeMap<Bytes, Record> = page
+            .into_iter()
+            .map(|it| (it.key, it.record.unwrap_or_default()))
+            .collect();
+        let compare = |own: Item| {
+            if let Some(record) = unmatched.remove(&own.key)
+                && !descends(&record, &own.record.unwrap_or_default(), frontier)
+            {
+                reverted = Some(own.key);
+            }
+        };
+        self.follower
+            .visit_keys(frontier, range, true, compare)
+            .await?;
+        let undeleted = unmatched
+            .into_iter()
+            .find(|(key, record)| record.mod_revision <= frontier && !skipped.may_include(key));
+        Ok(reverted.or(undeleted.map(|(key, _)| key)))
+    }
+}
+
+/// Whether changes above the frontier can have turned the copy's record into the source's.
+fn descends(source: &Record, own: &Record, frontier: u64) -> bool {
+    let is_continued = match source.mod_revision > frontier {
+        true => source.version > own.version,
+        false => (source.mod_revision, source.version) == (own.mod_revision, own.version),
+    };
+    source.create_revision > frontier
+        || source.create_revision == own.create_revision && is_continued
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_descends_only_through_changes_above_the_frontier() {
+        let record = |[create_revision, mod_revision, version]: [u64; 3]| Record {
+            create_revision,
+            mod_revision,
+            version,
+            ..Record::default()
+        };
+        let check = |source| descends(&record(source), &record([4, 8, 3]), 10);
+        for later in [[4, 8, 3], [4, 11, 4], [12, 12, 1]] {
+            assert!(check(later), "{later:?}");
+        }
+        for restored in [[4, 6, 2], [4, 10, 4], [4, 11, 3], [2, 11, 9], [10, 10, 1]] {
+            assert!(!check(restored), "{restored:?}");
+        }
+    }
+}
