@@ -9,8 +9,9 @@
 
 mod assets;
 
-use caucus_http::reply::{self, Answer};
-use caucus_http::{Code, Problem, page_file};
+use caucus_http_message::problem::{Code, Problem};
+use caucus_http_message::reply::{self, Answer};
+use caucus_http_message::static_file::page_file;
 use http::header::{ACCEPT, LOCATION, VARY};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, StatusCode};

@@ -28,7 +28,7 @@ fn status_number(constant: &str) -> String {
 
 /// Returns the entries of the `codes!` invocation. This crate does not link the frontend, so it reads the source.
 fn defined() -> BTreeSet<String> {
-    let source = read("router/http/src/problem.rs");
+    let source = read("router/http/message/src/problem.rs");
     let (_, entries) = source
         .split_once("\ncodes! {\n")
         .expect("the source invokes codes!");

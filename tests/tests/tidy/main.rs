@@ -75,7 +75,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     // The protocols do not depend on each other.
     (
         "caucus-http",
-        "access accounts activity api client follow http-wire metrics recipes ring router tls",
+        "access accounts activity api client follow http-message http-wire metrics recipes ring router tls",
     ),
     (
         "caucus-etcd-server",
@@ -86,8 +86,9 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
         "access accounts activity api metrics planted ring router tls zookeeper",
     ),
     ("caucus-dns", "access metrics recipes ring router"),
+    ("caucus-http-message", "access api recipes ring router"),
     ("caucus-http-wire", "access client tls"),
-    ("caucus-console", "http"),
+    ("caucus-console", "http-message"),
     (
         "caucus-frontend",
         "access api cancellation client console dns engine etcd etcd-server follow http metrics node peer placement recipes ring router tls zookeeper zookeeper-server",

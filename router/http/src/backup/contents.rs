@@ -16,7 +16,7 @@ use http::{HeaderValue, Response};
 use super::REVISION_MAX;
 use crate::call::HttpCall;
 use crate::operator::no_map;
-use crate::problem::{Code, Problem, invalid};
+use crate::problem::{Problem, invalid};
 use crate::{key, reply};
 
 /// `revision` is the revision to read at, `after` selects an incremental backup, and `from64` is the first key, for
@@ -77,17 +77,4 @@ fn numeric_header<T: FromStr>(parts: &Parts, name: &str) -> Result<Option<T>, Pr
         number.ok_or_else(|| invalid(format!("`{name}` must be a number")))
     };
     parts.headers.get(name).map(parse).transpose()
-}
-
-impl From<ContentsError> for Problem {
-    fn from(error: ContentsError) -> Problem {
-        match error {
-            ContentsError::Compacted(why) => Problem::new(Code::Compacted, why),
-            ContentsError::HistoryReplaced => Problem::new(Code::Compacted, error.to_string()),
-            ContentsError::RestoreUnfinished => Problem::new(Code::InProgress, error.to_string()),
-            ContentsError::Silent => Problem::new(Code::Unavailable, error.to_string()),
-            ContentsError::Store(error) => error.into(),
-            ContentsError::Lease(error) => error.into(),
-        }
-    }
 }

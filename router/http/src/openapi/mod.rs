@@ -3,13 +3,12 @@
 //! The operations are also the server's list of paths and methods. Each operation names its handler, with the handler's
 //! body types, parameter list and error codes. The routing table is built from the operations.
 
-mod descriptions;
 mod operation;
 mod page;
-mod schema;
 
 use std::sync::OnceLock;
 
+use caucus_http_message::{descriptions, schema};
 use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};

@@ -1,7 +1,7 @@
 //! The HTTP API of single and double barriers.
 
 use bytes::Bytes;
-use caucus_recipes::barriers::{self, Error, PARTIES_MAX};
+use caucus_recipes::barriers::{self, PARTIES_MAX};
 use tokio::time::Instant;
 
 use crate::call::{HttpCall, TIMEOUT, WAIT_S_MAX, check_count, wait};
@@ -159,23 +159,4 @@ async fn leave(mut call: HttpCall<'_>, barrier: &str) -> Result<Answer, Problem>
     let party = (&key, requested.token);
     let revision = barriers::leave(call.frontend, barrier, party, until, call.deadline).await?;
     Ok(reply::true_at("left", revision))
-}
-
-impl From<Error> for Problem {
-    fn from(error: Error) -> Problem {
-        let code = match error {
-            Error::Store(error) => return error.into(),
-            Error::Late(_) => Code::NotAcquired,
-            // The departure is applied, so the outcome must not be `not_applied`.
-            Error::LeftEarly => {
-                let mut problem = Problem::new(Code::NotAcquired, error.to_string());
-                problem.outcome = Some(caucus_router::Outcome::Unknown);
-                return problem;
-            }
-            Error::Lost => Code::SessionExpired,
-            Error::Begun => Code::Begun,
-            Error::NotIn => Code::NotHeld,
-        };
-        Problem::new(code, error.to_string()).of_write()
-    }
 }

@@ -1,6 +1,6 @@
 //! The HTTP API of counters and sequences.
 
-use caucus_recipes::counters::{self, Count, Error};
+use caucus_recipes::counters::{self, Count};
 
 use crate::call::{HttpCall, TIMEOUT, check_count};
 use crate::condition;
@@ -162,16 +162,4 @@ fn answer(count: &Count, fields: impl FnOnce(&mut ObjectWriter<'_>)) -> Answer {
         fields(object);
         object.number("revision", count.changed.0);
     })
-}
-
-impl From<Error> for Problem {
-    fn from(error: Error) -> Problem {
-        match error {
-            Error::Store(error) => error.into(),
-            Error::ConditionFailed(found) => Problem::condition_failed(found).of_write(),
-            Error::Overflow | Error::NotANumber => {
-                Problem::new(Code::Impossible, error.to_string()).of_write()
-            }
-        }
-    }
 }

@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use caucus_api::shard::Put;
 use caucus_recipes::elections::{self, Candidacy, ElectionCandidate, Error, Observer};
-use caucus_recipes::queue::AttemptFailure;
 use serde_json::value::RawValue;
 
 use crate::call::{HttpCall, TIMEOUT, WAIT_S_MAX, wait};
@@ -222,21 +221,5 @@ impl MessageSource for Observer {
             object.number("at", revision.0);
         });
         Ok(())
-    }
-}
-
-impl From<Error> for Problem {
-    fn from(error: Error) -> Problem {
-        let code = match error {
-            Error::Store(error) | Error::AttemptFailure(AttemptFailure::Store(error)) => {
-                return error.into();
-            }
-            Error::AttemptFailure(AttemptFailure::LeaseNotFound) => Code::LeaseNotFound,
-            Error::AttemptFailure(AttemptFailure::Lost) => Code::SessionExpired,
-            Error::AttemptFailure(AttemptFailure::Late { .. }) => Code::NotAcquired,
-            Error::NotLeader => Code::NotLeading,
-            Error::NoLeader => Code::NoLeader,
-        };
-        Problem::new(code, error.to_string()).of_write()
     }
 }

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use caucus_router::{LeaseError, LeaseStatus};
+use caucus_router::LeaseStatus;
 use http::StatusCode;
 
 use crate::call::{HttpCall, TIMEOUT};
@@ -193,14 +193,4 @@ fn write_status(object: &mut ObjectWriter<'_>, lease: &LeaseStatus) {
     object.number("ttl", lease.ttl.as_secs());
     object.decimal("rest", lease.rest.as_secs_f64());
     object.number("revision", lease.grant.0);
-}
-
-impl From<LeaseError> for Problem {
-    fn from(error: LeaseError) -> Problem {
-        match error {
-            LeaseError::Store(error) => error.into(),
-            LeaseError::NotFound => Problem::new(Code::LeaseNotFound, error.to_string()),
-            LeaseError::Exists => Problem::new(Code::LeaseExists, error.to_string()),
-        }
-    }
 }

@@ -3,7 +3,7 @@
 //! Tokens are create revisions, so a later holder of a lock always has a higher token.
 
 use bytes::Bytes;
-use caucus_recipes::locks::{self, AcquireOptions, Error, LockKind, PERMITS_MAX};
+use caucus_recipes::locks::{self, AcquireOptions, LockKind, PERMITS_MAX};
 
 use crate::body::or_default;
 use crate::call::{HttpCall, TIMEOUT, check_length, wait};
@@ -219,19 +219,5 @@ fn write_kind(object: &mut ObjectWriter<'_>, kind: LockKind) {
             object.text("kind", "semaphore");
             object.number("permits", u64::from(permits));
         }
-    }
-}
-
-impl From<Error> for Problem {
-    fn from(error: Error) -> Problem {
-        let code = match error {
-            Error::Store(error) => return error.into(),
-            Error::NotAcquired { .. } => Code::NotAcquired,
-            Error::Lost => Code::SessionExpired,
-            Error::LeaseNotFound => Code::LeaseNotFound,
-            Error::OtherKind { .. } => Code::OtherKind,
-            Error::NotHeld => Code::NotHeld,
-        };
-        Problem::new(code, error.to_string()).of_write()
     }
 }

@@ -1,7 +1,7 @@
 //! The HTTP API of group membership.
 
 use caucus_recipes::Written;
-use caucus_recipes::members::{self, Error, GroupMember, Joining, MemberEvent, MemberWatch};
+use caucus_recipes::members::{self, GroupMember, Joining, MemberEvent, MemberWatch};
 use http::StatusCode;
 
 use crate::body::or_default;
@@ -193,17 +193,5 @@ impl MessageSource for MemberWatch {
             });
         }
         Ok(())
-    }
-}
-
-impl From<Error> for Problem {
-    fn from(error: Error) -> Problem {
-        let code = match error {
-            Error::Store(error) => return error.into(),
-            Error::LeaseNotFound => Code::LeaseNotFound,
-            Error::Exists => Code::Exists,
-            Error::NotFound => Code::MemberNotFound,
-        };
-        Problem::new(code, error.to_string()).of_write()
     }
 }

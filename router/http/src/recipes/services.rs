@@ -340,14 +340,3 @@ impl MessageSource for ServiceWatch {
         Ok(())
     }
 }
-
-impl From<Error> for Problem {
-    fn from(error: Error) -> Problem {
-        let code = match error {
-            Error::Store(error) => return error.into(),
-            Error::NotFound => Code::InstanceNotFound,
-            Error::Contended => Code::Busy,
-        };
-        Problem::new(code, error.to_string()).of_write()
-    }
-}

@@ -24,12 +24,12 @@ mod schema;
 mod show;
 mod watch;
 
-use caucus_recipes::config::{Error, Path};
+use caucus_recipes::config::Path;
 use http::{Method, Response};
 
 use crate::call::HttpCall;
 use crate::key::percent_decode;
-use crate::problem::{Code, Problem, invalid};
+use crate::problem::{Problem, invalid};
 use crate::recipes::listing;
 use crate::reply;
 
@@ -89,33 +89,4 @@ fn bad_path() -> Problem {
         "a path must have the form `namespace/segment/…`: up to 1024 bytes of UTF-8, without empty \
          segments or control characters",
     )
-}
-
-impl From<Error> for Problem {
-    fn from(error: Error) -> Problem {
-        use caucus_recipes::config::schema::ValidationError::{
-            InvalidSchema, NotPortable, SchemaViolation, ValidationLimit,
-        };
-        let code = match error {
-            Error::Store(error) => return error.into(),
-            Error::NotFound(_) => Code::KeyNotFound,
-            Error::VersionGone { .. } => Code::VersionGone,
-            Error::NoVersion { .. } => Code::NoVersion,
-            Error::OtherVersion { .. } => Code::OtherVersion,
-            Error::Contended => Code::Conflict,
-            Error::TooLarge { .. } => Code::InvalidRequest,
-            Error::TooSlow => Code::Deadline,
-            Error::NoSchema(_) => Code::SchemaNotFound,
-            Error::OtherSchemaRevision(found) => return Problem::condition_failed(found),
-            Error::Validation(InvalidSchema { .. }) | Error::ValidatorFailed => Code::InvalidSchema,
-            Error::Validation(SchemaViolation(ref found))
-            | Error::IncompatibleSchema(ref found) => {
-                return Problem::schema_violation(error.to_string(), &found.0);
-            }
-            Error::Validation(ValidationLimit { .. }) => Code::ValidationLimit,
-            Error::Validation(NotPortable { .. }) => Code::MixedVersions,
-            Error::ValidatorBusy => Code::Busy,
-        };
-        Problem::new(code, error.to_string())
-    }
 }

@@ -5,7 +5,7 @@ mod described;
 mod messages;
 mod stream;
 
-use caucus_recipes::topics::{self, Error, Policy, StartOffset, TopicGeneration};
+use caucus_recipes::topics::{self, Policy, StartOffset, TopicGeneration};
 
 use crate::body::or_default;
 use crate::call::HttpCall;
@@ -13,7 +13,7 @@ use crate::condition;
 use crate::idempotency::GENERATION;
 use crate::json::ObjectWriter;
 use crate::params::{Params, impossible};
-use crate::problem::{Code, Problem, invalid};
+use crate::problem::Problem;
 use crate::reply::{self, Answer};
 
 pub(crate) use self::described::operations;
@@ -88,22 +88,5 @@ fn begin_of(text: &[u8]) -> Result<StartOffset, Problem> {
             let offset = offset.map(StartOffset::Offset);
             offset.ok_or_else(|| impossible("from", "`first`, `last` or an offset"))
         }
-    }
-}
-
-impl From<Error> for Problem {
-    fn from(error: Error) -> Problem {
-        let code = match error {
-            Error::Store(error) => return error.into(),
-            Error::Gone { .. } | Error::Recreated(_) => Code::OffsetGone,
-            Error::Beyond { .. } => Code::BeyondEnd,
-            Error::Behind { .. } => Code::Acknowledged,
-            Error::NoConsumer => Code::NoConsumer,
-            Error::Exists => Code::Exists,
-            Error::Kind(why) => return invalid(why),
-            Error::Full => Code::Busy,
-            Error::Contended => Code::Conflict,
-        };
-        Problem::new(code, error.to_string())
     }
 }

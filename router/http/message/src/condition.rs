@@ -11,7 +11,7 @@ use super::problem::{Code, Problem};
 
 /// The value of `If-Match` or `If-None-Match`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Tags {
+enum Tags {
     Any,
     Revisions(Vec<u64>),
 }
@@ -26,7 +26,7 @@ impl Tags {
 }
 
 /// Parses the condition of a write.
-pub(crate) fn of_write(headers: &HeaderMap) -> Result<Option<Condition>, Problem> {
+pub fn of_write(headers: &HeaderMap) -> Result<Option<Condition>, Problem> {
     let kind = match (
         tags(headers, &IF_MATCH, false)?,
         tags(headers, &IF_NONE_MATCH, true)?,
@@ -51,7 +51,7 @@ pub(crate) fn of_write(headers: &HeaderMap) -> Result<Option<Condition>, Problem
 }
 
 /// Returns whether a target without an ETag must exist or be absent, or `None` if the condition allows both.
-pub(crate) fn required_existence(condition: Option<Condition>) -> Result<Option<bool>, Problem> {
+pub fn required_existence(condition: Option<Condition>) -> Result<Option<bool>, Problem> {
     match condition.and_then(|condition| condition.kind) {
         Some(ConditionKind::RevisionIs(_)) => {
             let why = "the target has no ETag; use `If-Match: *`";
@@ -63,7 +63,8 @@ pub(crate) fn required_existence(condition: Option<Condition>) -> Result<Option<
     }
 }
 
-pub(crate) fn wrong_existence(exists: bool) -> Problem {
+/// Returns the error for a target that violates [`required_existence`].
+pub fn wrong_existence(exists: bool) -> Problem {
     let why = match exists {
         true => "the target already exists",
         false => "the target does not exist",
@@ -72,7 +73,7 @@ pub(crate) fn wrong_existence(exists: bool) -> Problem {
 }
 
 /// Returns the condition that a key is at a revision, or is absent for `None`.
-pub(crate) fn unchanged(revision: Option<u64>) -> Condition {
+pub fn unchanged(revision: Option<u64>) -> Condition {
     let kind = match revision.map(|revision| vec![revision]) {
         Some(revisions) => ConditionKind::RevisionIs(Revisions { revisions }),
         None => ConditionKind::Absent(Unit {}),
@@ -82,21 +83,25 @@ pub(crate) fn unchanged(revision: Option<u64>) -> Condition {
 
 /// The result of evaluating a read's preconditions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum PreconditionResult {
+pub enum PreconditionResult {
+    /// The preconditions hold.
     Answer,
+    /// `If-None-Match` matches, so the status is 304.
     NotModified,
+    /// `If-Match` does not match, so the status is 412.
     Failed,
 }
 
 /// The preconditions of a read.
 #[derive(Debug)]
-pub(crate) struct ReadConditions {
+pub struct ReadConditions {
     matches: Option<Tags>,
     none_matches: Option<Tags>,
 }
 
 impl ReadConditions {
-    pub(crate) fn parse(headers: &HeaderMap) -> Result<ReadConditions, Problem> {
+    /// Parses `If-Match` and `If-None-Match`.
+    pub fn parse(headers: &HeaderMap) -> Result<ReadConditions, Problem> {
         Ok(ReadConditions {
             matches: tags(headers, &IF_MATCH, false)?,
             none_matches: tags(headers, &IF_NONE_MATCH, true)?,
@@ -104,7 +109,7 @@ impl ReadConditions {
     }
 
     /// Evaluates the preconditions against the key's revision, which is `None` if the key does not exist.
-    pub(crate) fn judge(&self, revision: Option<u64>) -> PreconditionResult {
+    pub fn judge(&self, revision: Option<u64>) -> PreconditionResult {
         let holds = |tags: &Tags| revision.is_some_and(|revision| tags.hold(revision));
         if self.matches.as_ref().is_some_and(|tags| !holds(tags)) {
             return PreconditionResult::Failed;

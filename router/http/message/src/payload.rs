@@ -16,7 +16,7 @@ use super::problem::{Code, Problem};
 const DRAINED_BYTES_MAX: usize = 4 << 20;
 
 /// The body of one request.
-pub(crate) struct Payload {
+pub struct Payload {
     body: Either<Incoming, Empty<Bytes>>,
     charge: Option<RequestCharge>,
     limit: Duration,
@@ -30,7 +30,8 @@ pub(crate) struct Payload {
 
 impl Payload {
     /// Wraps a body that must arrive within `limit`.
-    pub(crate) fn new(parts: &Parts, body: Incoming, limit: Duration) -> Payload {
+    #[inline]
+    pub fn new(parts: &Parts, body: Incoming, limit: Duration) -> Payload {
         Payload {
             body: Either::Left(body),
             charge: parts.extensions.get().cloned(),
@@ -43,7 +44,7 @@ impl Payload {
     }
 
     /// Returns a payload that yields the result of reading this one, and that does not depend on the connection.
-    pub(crate) async fn buffered(&mut self) -> Payload {
+    pub async fn buffered(&mut self) -> Payload {
         let peeked = Some(self.read().await);
         Payload {
             body: Either::Right(Empty::new()),
@@ -53,25 +54,26 @@ impl Payload {
         }
     }
 
-    pub(crate) fn set_bytes_max(&mut self, most: usize) {
+    /// Replaces the default size limit.
+    pub fn set_bytes_max(&mut self, most: usize) {
         self.most = most;
     }
 
     /// Reads the whole body, with a size limit other than the default.
-    pub(super) async fn read_up_to(&mut self, most: usize) -> Result<Bytes, Problem> {
+    pub async fn read_up_to(&mut self, most: usize) -> Result<Bytes, Problem> {
         self.most = most;
         self.read().await
     }
 
     /// Reads the whole body, and keeps the result for the next read.
-    pub(crate) async fn peek(&mut self) -> Result<Bytes, Problem> {
+    pub async fn peek(&mut self) -> Result<Bytes, Problem> {
         let read = self.read().await;
         self.peeked = Some(read.clone());
         read
     }
 
     /// Reads the whole body.
-    pub(crate) async fn read(&mut self) -> Result<Bytes, Problem> {
+    pub async fn read(&mut self) -> Result<Bytes, Problem> {
         if let Some(peeked) = self.peeked.take() {
             return peeked;
         }
@@ -149,7 +151,7 @@ impl Payload {
     }
 
     /// Discards the unread part of the body. Returns whether the connection can be reused.
-    pub(crate) async fn drain(&mut self) -> bool {
+    pub async fn drain(&mut self) -> bool {
         if self.broken {
             return false;
         }

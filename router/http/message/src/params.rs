@@ -16,7 +16,7 @@ const TIMEOUT_HEADER: &str = "caucus-timeout";
 
 /// The query parameters of one request.
 #[derive(Debug, Default)]
-pub(crate) struct Params<'a> {
+pub struct Params<'a> {
     given: Vec<Param<'a>>,
 }
 
@@ -29,10 +29,7 @@ struct Param<'a> {
 
 impl<'a> Params<'a> {
     /// Parses a query string. Only `allowed` names may occur, each at most once.
-    pub(crate) fn parse(
-        query: Option<&'a str>,
-        allowed: &[&'static str],
-    ) -> Result<Params<'a>, Problem> {
+    pub fn parse(query: Option<&'a str>, allowed: &[&'static str]) -> Result<Params<'a>, Problem> {
         let mut given: Vec<Param<'a>> = Vec::new();
         let pairs = query.unwrap_or("").split('&');
         for pair in pairs.filter(|pair| !pair.is_empty()) {
@@ -56,27 +53,30 @@ impl<'a> Params<'a> {
     }
 
     /// Returns the decoded bytes of a parameter.
-    pub(crate) fn get(&self, name: &str) -> Option<&[u8]> {
+    #[inline]
+    pub fn get(&self, name: &str) -> Option<&[u8]> {
         self.find(name).map(|param| &*param.value)
     }
 
     /// Returns a parameter as UTF-8 text.
-    pub(crate) fn text(&self, name: &'static str) -> Result<Option<&str>, Problem> {
+    pub fn text(&self, name: &'static str) -> Result<Option<&str>, Problem> {
         let text = self.get(name).map(std::str::from_utf8).transpose();
         text.map_err(|_| impossible(name, "UTF-8, percent-encoded"))
     }
 
     /// Returns a parameter without decoding it.
-    pub(crate) fn raw(&self, name: &str) -> Option<&'a str> {
+    pub fn raw(&self, name: &str) -> Option<&'a str> {
         self.find(name).map(|param| param.raw)
     }
 
+    #[inline]
     fn find(&self, name: &str) -> Option<&Param<'a>> {
         self.given.iter().find(|param| param.name == name)
     }
 
     /// Parses a boolean flag. A bare name, `=true` and `=1` mean true.
-    pub(crate) fn flag(&self, name: &'static str) -> Result<bool, Problem> {
+    #[inline]
+    pub fn flag(&self, name: &'static str) -> Result<bool, Problem> {
         match self.get(name) {
             None | Some(b"false" | b"0") => Ok(false),
             Some(b"" | b"true" | b"1") => Ok(true),
@@ -85,7 +85,7 @@ impl<'a> Params<'a> {
     }
 
     /// Parses a number that must be in `range`.
-    pub(crate) fn number(
+    pub fn number(
         &self,
         name: &'static str,
         range: std::ops::RangeInclusive<usize>,
@@ -104,19 +104,19 @@ impl<'a> Params<'a> {
     }
 
     /// Parses the `lease` parameter.
-    pub(crate) fn lease(&self) -> Result<Option<u64>, Problem> {
+    pub fn lease(&self) -> Result<Option<u64>, Problem> {
         self.text("lease")?.map(lease::id).transpose()
     }
 
     /// Parses the revision to read at.
-    pub(crate) fn revision(&self) -> Result<Option<Revision>, Problem> {
+    pub fn revision(&self) -> Result<Option<Revision>, Problem> {
         let range = 1..=usize::MAX >> 1;
         let revision = self.number("revision", range)?;
         Ok(revision.map(|revision| Revision(revision as u64)))
     }
 
     /// Whether the read must see every revision that any client has observed, across all groups.
-    pub(crate) fn wants_global(&self) -> Result<bool, Problem> {
+    pub fn wants_global(&self) -> Result<bool, Problem> {
         match self.get("consistency") {
             None | Some(b"default" | b"serializable") => Ok(false),
             Some(b"global") => Ok(true),
@@ -128,16 +128,13 @@ impl<'a> Params<'a> {
     }
 
     /// Whether the read may be stale, and so needs no quorum.
-    pub(crate) fn wants_serializable(&self) -> bool {
+    #[inline]
+    pub fn wants_serializable(&self) -> bool {
         self.get("consistency") == Some(b"serializable")
     }
 
     /// Returns the request's timeout.
-    pub(crate) fn timeout(
-        &self,
-        parts: &Parts,
-        options: &RouterOptions,
-    ) -> Result<Duration, Problem> {
+    pub fn timeout(&self, parts: &Parts, options: &RouterOptions) -> Result<Duration, Problem> {
         let header = parts
             .headers
             .get(TIMEOUT_HEADER)
@@ -163,7 +160,7 @@ impl<'a> Params<'a> {
 }
 
 /// Returns the error for an invalid parameter value.
-pub(crate) fn impossible(name: &str, wanted: &str) -> Problem {
+pub fn impossible(name: &str, wanted: &str) -> Problem {
     Problem::new(Code::BadQueryValue, format!("`{name}` must be {wanted}"))
 }
 
@@ -182,7 +179,7 @@ fn unknown(name: &str, allowed: &[&'static str]) -> Problem {
 }
 
 /// Decodes a value as HTML forms encode it, where `+` is a space.
-pub(crate) fn form_decode(value: &str) -> Result<Cow<'_, [u8]>, Problem> {
+pub fn form_decode(value: &str) -> Result<Cow<'_, [u8]>, Problem> {
     if !value.contains('+') {
         return percent_decode(value);
     }

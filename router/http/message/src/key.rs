@@ -16,7 +16,7 @@ const STANDARD: GeneralPurpose = GeneralPurpose::new(&alphabet::STANDARD, ANY_PA
 const URL_SAFE: GeneralPurpose = GeneralPurpose::new(&alphabet::URL_SAFE, ANY_PADDING);
 
 /// Decodes one level of percent-encoding.
-pub(crate) fn percent_decode(text: &str) -> Result<Cow<'_, [u8]>, Problem> {
+pub fn percent_decode(text: &str) -> Result<Cow<'_, [u8]>, Problem> {
     if !text.contains('%') {
         return Ok(Cow::Borrowed(text.as_bytes()));
     }
@@ -45,7 +45,7 @@ pub(crate) fn percent_decode(text: &str) -> Result<Cow<'_, [u8]>, Problem> {
 }
 
 /// Decodes the key in a path, which is everything after `/v1/kv/`.
-pub(crate) fn from_path(rest: &str) -> Result<Bytes, Problem> {
+pub fn from_path(rest: &str) -> Result<Bytes, Problem> {
     let key = match percent_decode(rest)? {
         Cow::Borrowed(key) => Bytes::copy_from_slice(key),
         Cow::Owned(key) => Bytes::from(key),
@@ -60,12 +60,12 @@ pub(crate) fn from_path(rest: &str) -> Result<Bytes, Problem> {
 }
 
 /// Decodes a binary key from either base64 alphabet, with or without padding.
-pub(crate) fn from_base64(text: &[u8]) -> Result<Bytes, Problem> {
+pub fn from_base64(text: &[u8]) -> Result<Bytes, Problem> {
     checked(base64(text)?)
 }
 
 /// Decodes base64.
-pub(crate) fn base64(text: &[u8]) -> Result<Bytes, Problem> {
+pub fn base64(text: &[u8]) -> Result<Bytes, Problem> {
     // Query decoding has turned an unescaped `+` into a space.
     let text: Cow<'_, [u8]> = if text.contains(&b' ') {
         Cow::Owned(
@@ -92,7 +92,7 @@ pub(crate) fn base64(text: &[u8]) -> Result<Bytes, Problem> {
 }
 
 /// Validates the length of a key.
-pub(crate) fn checked(key: Bytes) -> Result<Bytes, Problem> {
+pub fn checked(key: Bytes) -> Result<Bytes, Problem> {
     if key.is_empty() {
         return Err(Problem::new(
             Code::KeyEmpty,

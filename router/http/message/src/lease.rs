@@ -6,17 +6,17 @@ use super::params::impossible;
 use super::problem::{Problem, invalid};
 
 /// Formats a lease ID.
-pub(crate) fn show(lease: u64) -> String {
+pub fn show(lease: u64) -> String {
     format!("{lease:016x}")
 }
 
 /// Returns the schema of the input of [`id`].
-pub(crate) fn schema() -> serde_json::Value {
+pub fn schema() -> serde_json::Value {
     serde_json::json!({ "type": "string", "pattern": "^[0-9a-fA-F]{1,16}$" })
 }
 
 /// Parses a lease ID.
-pub(crate) fn id(text: &str) -> Result<u64, Problem> {
+pub fn id(text: &str) -> Result<u64, Problem> {
     let digits = (1..=16).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_hexdigit());
     match u64::from_str_radix(text, 16) {
         Ok(lease) if digits && lease != 0 => Ok(lease),
@@ -25,7 +25,7 @@ pub(crate) fn id(text: &str) -> Result<u64, Problem> {
 }
 
 /// Parses the existing lease that a request may name instead of a TTL.
-pub(crate) fn existing(lease: Option<&str>, ttl: Option<i64>) -> Result<Option<u64>, Problem> {
+pub fn existing(lease: Option<&str>, ttl: Option<i64>) -> Result<Option<u64>, Problem> {
     let why = "`ttl` cannot be combined with `lease`, which has its own TTL";
     match (lease.map(id).transpose()?, ttl) {
         (Some(_), Some(_)) => Err(invalid(why)),
@@ -34,7 +34,7 @@ pub(crate) fn existing(lease: Option<&str>, ttl: Option<i64>) -> Result<Option<u
 }
 
 /// Validates a lease TTL in seconds.
-pub(crate) fn ttl(seconds: i64) -> Result<u64, Problem> {
+pub fn ttl(seconds: i64) -> Result<u64, Problem> {
     match u64::try_from(seconds) {
         Ok(ttl) if (1..=LEASE_TTL_S_MAX).contains(&ttl) => Ok(ttl),
         Ok(_) | Err(_) => Err(invalid(format!(

@@ -9,8 +9,8 @@ use http::header::{ALLOW, CONNECTION, RETRY_AFTER, WWW_AUTHENTICATE};
 use http::{HeaderValue, StatusCode};
 
 use super::json::{self, ObjectWriter};
-use super::openapi::{ObjectSchema, fields, word};
 use super::reply::{self, Answer};
+use super::schema::{ObjectSchema, fields, word};
 
 macro_rules! codes {
     ($($(#[$doc:meta])* $code:ident $name:literal $status:ident $retryable:literal $title:literal,)*) => {
@@ -163,7 +163,7 @@ codes! {
 
 impl Code {
     /// Whether the code reports an invalid path, query or body. A fetch can report `BeyondEnd` after its write.
-    pub(crate) fn is_validation_error(self) -> bool {
+    pub fn is_validation_error(self) -> bool {
         matches!(self.status().as_u16(), 400 | 408 | 413 | 415) && self != Code::BeyondEnd
     }
 }
@@ -171,15 +171,17 @@ impl Code {
 /// The error of a rejected or failed request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
-    pub(crate) code: Code,
+    /// The error code.
+    pub code: Code,
     detail: Cow<'static, str>,
-    pub(crate) outcome: Option<Outcome>,
+    /// Whether the request may have taken effect.
+    pub outcome: Option<Outcome>,
     /// For a failed condition, the key's current revision, or 0 if the key does not exist.
     found: Option<u64>,
     violations: Box<[FieldViolation]>,
     allow: Option<&'static str>,
     /// Whether the connection must be closed because part of the request body is unread.
-    pub(crate) closes: bool,
+    pub closes: bool,
 }
 
 impl fmt::Display for Problem {
@@ -207,7 +209,8 @@ impl Problem {
         self.code
     }
 
-    pub(crate) fn condition_failed(found: u64) -> Problem {
+    /// The error for a failed condition. `found` is the key's revision, or 0 if the key does not exist.
+    pub fn condition_failed(found: u64) -> Problem {
         let detail = match found {
             0 => "the key does not exist".to_owned(),
             found => format!("the key is at revision {found}"),
@@ -218,7 +221,8 @@ impl Problem {
         }
     }
 
-    pub(crate) fn schema_violation(detail: String, violations: &[FieldViolation]) -> Problem {
+    /// The error for a write that conflicts with a JSON Schema.
+    pub fn schema_violation(detail: String, violations: &[FieldViolation]) -> Problem {
         Problem {
             violations: violations.into(),
             ..Problem::new(Code::SchemaViolation, detail).of_write()
@@ -226,7 +230,7 @@ impl Problem {
     }
 
     /// The 404 error for a path that no handler serves.
-    pub(crate) fn no_route(path: &str) -> Problem {
+    pub fn no_route(path: &str) -> Problem {
         let path: String = path.chars().take(128).collect();
         Problem::new(Code::NotFound, format!("there is no route `{path}`"))
     }
@@ -243,23 +247,24 @@ impl Problem {
     }
 
     /// Replaces the detail with a more specific one.
-    pub(crate) fn with_detail(self, detail: &'static str) -> Problem {
+    pub fn with_detail(self, detail: &'static str) -> Problem {
         let detail = detail.into();
         Problem { detail, ..self }
     }
 
     /// Marks the problem as the error of a write. The outcome defaults to `NotApplied`.
-    pub(crate) fn of_write(mut self) -> Problem {
+    pub fn of_write(mut self) -> Problem {
         self.outcome.get_or_insert(Outcome::NotApplied);
         self
     }
 
-    pub(crate) fn write_json(&self, out: &mut Vec<u8>) {
+    /// Writes the problem as a JSON object.
+    pub fn write_json(&self, out: &mut Vec<u8>) {
         json::object(out, |object| self.write_fields(object));
     }
 
     /// Writes the problem's fields into an existing object.
-    pub(crate) fn write_fields(&self, object: &mut ObjectWriter<'_>) {
+    pub fn write_fields(&self, object: &mut ObjectWriter<'_>) {
         let kind = ["urn:caucus:problem:", self.code.name()].concat();
         object.text("type", &kind);
         object.text("title", self.code.title());
@@ -285,7 +290,8 @@ impl Problem {
         }
     }
 
-    pub(crate) fn into_response(self) -> Answer {
+    /// Returns the response, with the headers that the code requires.
+    pub fn into_response(self) -> Answer {
         let mut body = Vec::with_capacity(256);
         self.write_json(&mut body);
         let media_type = HeaderValue::from_static("application/problem+json");
@@ -312,7 +318,7 @@ impl Problem {
 }
 
 /// Returns the schema of the output of [`Problem::write_fields`].
-pub(super) fn described() -> ObjectSchema {
+pub fn described() -> ObjectSchema {
     let codes: Vec<&str> = Code::ALL.iter().map(|code| code.name()).collect();
     let mut code = word(&codes.join(" "));
     let description = Code::ALL.iter();
@@ -330,7 +336,7 @@ pub(super) fn described() -> ObjectSchema {
 }
 
 /// Returns the error for an invalid body, parameter or field.
-pub(crate) fn invalid(why: impl Into<Cow<'static, str>>) -> Problem {
+pub fn invalid(why: impl Into<Cow<'static, str>>) -> Problem {
     Problem::new(Code::InvalidRequest, why)
 }
 

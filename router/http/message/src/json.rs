@@ -10,18 +10,21 @@ use super::lease;
 use super::media::{self, JsonFault};
 
 /// A writer for one JSON object.
-pub(crate) struct ObjectWriter<'a> {
+pub struct ObjectWriter<'a> {
     out: &'a mut Vec<u8>,
     next: u8,
 }
 
 impl<'a> ObjectWriter<'a> {
-    pub(crate) fn begin(out: &'a mut Vec<u8>) -> ObjectWriter<'a> {
+    /// Starts an object at the end of `out`.
+    #[inline]
+    pub fn begin(out: &'a mut Vec<u8>) -> ObjectWriter<'a> {
         ObjectWriter { out, next: b'{' }
     }
 
     /// Writes a field name and returns the buffer for its value. `name` must not need escaping.
-    pub(crate) fn field(&mut self, name: &str) -> &mut Vec<u8> {
+    #[inline]
+    pub fn field(&mut self, name: &str) -> &mut Vec<u8> {
         self.out.push(self.next);
         self.next = b',';
         self.out.push(b'"');
@@ -30,24 +33,28 @@ impl<'a> ObjectWriter<'a> {
         self.out
     }
 
-    pub(crate) fn text(&mut self, name: &str, value: &str) {
+    /// Writes a string.
+    pub fn text(&mut self, name: &str, value: &str) {
         text(self.field(name), value);
     }
 
-    pub(crate) fn number(&mut self, name: &str, value: u64) {
+    /// Writes an unsigned integer.
+    pub fn number(&mut self, name: &str, value: u64) {
         let _ = write!(self.field(name), "{value}");
     }
 
-    pub(crate) fn integer(&mut self, name: &str, value: i64) {
+    /// Writes a signed integer.
+    pub fn integer(&mut self, name: &str, value: i64) {
         let _ = write!(self.field(name), "{value}");
     }
 
-    pub(crate) fn decimal(&mut self, name: &str, value: f64) {
+    /// Writes a number with three decimal places.
+    pub fn decimal(&mut self, name: &str, value: f64) {
         let _ = write!(self.field(name), "{value:.3}");
     }
 
     /// Writes an array of objects, with `write` producing the fields of each.
-    pub(crate) fn objects<T>(
+    pub fn objects<T>(
         &mut self,
         name: &str,
         items: impl IntoIterator<Item = T>,
@@ -59,35 +66,37 @@ impl<'a> ObjectWriter<'a> {
     }
 
     /// Writes already serialized JSON verbatim.
-    pub(crate) fn json(&mut self, name: &str, value: &str) {
+    pub fn json(&mut self, name: &str, value: &str) {
         self.field(name).extend_from_slice(value.as_bytes());
     }
 
-    pub(crate) fn boolean(&mut self, name: &str, value: bool) {
+    /// Writes `true` or `false`.
+    pub fn boolean(&mut self, name: &str, value: bool) {
         let word: &[u8] = if value { b"true" } else { b"false" };
         self.field(name).extend_from_slice(word);
     }
 
     /// Writes the field `name` if the bytes are UTF-8, and otherwise `name64` in base64.
-    pub(crate) fn bytes(&mut self, name: &'static str, name64: &'static str, value: &[u8]) {
+    pub fn bytes(&mut self, name: &'static str, name64: &'static str, value: &[u8]) {
         match std::str::from_utf8(value) {
             Ok(value) => self.text(name, value),
             Err(_) => self.base64(name64, value),
         }
     }
 
-    pub(crate) fn key(&mut self, key: &[u8]) {
+    /// Writes a key as `key`, or as `key64` if it is not UTF-8.
+    pub fn key(&mut self, key: &[u8]) {
         self.bytes("key", "key64", key);
     }
 
     /// Writes a record's value according to its media type, followed by that type.
-    pub(crate) fn value(&mut self, record: &Record) {
+    pub fn value(&mut self, record: &Record) {
         self.typed(&record.content_type, &record.value);
     }
 
     /// Writes a value and its media type. JSON that many parsers reject is encoded as bytes, because embedding it would
     /// make the whole response unparsable.
-    pub(crate) fn typed(&mut self, content_type: &str, value: &[u8]) {
+    pub fn typed(&mut self, content_type: &str, value: &[u8]) {
         let mut name = media::name(content_type);
         match media::check_typed(content_type, value) {
             Some(Ok(())) => self.field("value").extend_from_slice(value),
@@ -102,7 +111,7 @@ impl<'a> ObjectWriter<'a> {
     }
 
     /// Writes a key and its record, omitting the value if `keys_only` is set.
-    pub(crate) fn record(&mut self, key: &[u8], record: &Record, keys_only: bool) {
+    pub fn record(&mut self, key: &[u8], record: &Record, keys_only: bool) {
         self.key(key);
         if !keys_only {
             self.value(record);
@@ -114,13 +123,15 @@ impl<'a> ObjectWriter<'a> {
     }
 
     /// Writes a record's revisions and version.
-    pub(crate) fn revisions(&mut self, revision: u64, create_revision: u64, version: u64) {
+    pub fn revisions(&mut self, revision: u64, create_revision: u64, version: u64) {
         self.number("revision", revision);
         self.number("create_revision", create_revision);
         self.number("version", version);
     }
 
-    pub(crate) fn end(self) {
+    /// Closes the object.
+    #[inline]
+    pub fn end(self) {
         if self.next == b'{' {
             self.out.push(b'{');
         }
@@ -136,20 +147,20 @@ impl<'a> ObjectWriter<'a> {
 }
 
 /// Writes an object, with `write` producing its fields.
-pub(crate) fn object(out: &mut Vec<u8>, write: impl FnOnce(&mut ObjectWriter<'_>)) {
+pub fn object(out: &mut Vec<u8>, write: impl FnOnce(&mut ObjectWriter<'_>)) {
     let mut object = ObjectWriter::begin(out);
     write(&mut object);
     object.end();
 }
 
 /// Writes a JSON string.
-pub(crate) fn text(out: &mut Vec<u8>, value: &str) {
+pub fn text(out: &mut Vec<u8>, value: &str) {
     // Writing to a `Vec` cannot fail.
     let _ = serde_json::to_writer(out, value);
 }
 
 /// Replaces line breaks in JSON with spaces. This is safe because line breaks inside strings are escaped.
-pub(crate) fn join_lines(json: &mut [u8]) {
+pub fn join_lines(json: &mut [u8]) {
     for byte in json {
         *byte = match *byte {
             b'\n' | b'\r' => b' ',
@@ -159,7 +170,7 @@ pub(crate) fn join_lines(json: &mut [u8]) {
 }
 
 /// Writes an array, with `write` producing each element.
-pub(crate) fn array<T>(
+pub fn array<T>(
     out: &mut Vec<u8>,
     items: impl IntoIterator<Item = T>,
     mut write: impl FnMut(&mut Vec<u8>, T),

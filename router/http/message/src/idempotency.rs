@@ -6,15 +6,16 @@ use http::request::Parts;
 
 use super::problem::{Code, Problem};
 
-pub(crate) const HEADER: &str = "idempotency-key";
+/// The name of the header.
+pub const HEADER: &str = "idempotency-key";
 /// The header with a topic's generation. Like a precondition, it belongs to the identity of a request.
-pub(crate) const GENERATION: &str = "caucus-generation";
+pub const GENERATION: &str = "caucus-generation";
 /// The maximum length of an idempotency key.
 const NAME_BYTES_MAX: usize = 255;
 
 /// Returns the request's idempotency key, if any. `scope` and `content` are as for [`IdempotencyKey::new`]. The content
 /// type and the conditional headers are added to the content.
-pub(crate) fn name(
+pub fn name(
     frontend: &Frontend,
     parts: &Parts,
     scope: &[&[u8]],

@@ -9,13 +9,13 @@ use super::problem::{Code, Problem};
 const BOM: &[u8] = b"\xef\xbb\xbf";
 
 /// Parses a body, borrowing strings and raw values from it.
-pub(crate) fn parse<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Problem> {
+pub fn parse<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Problem> {
     let text = text(body).map_err(|why| malformed(format!("the body is {why}")))?;
     serde_json::from_str(text).map_err(|error| malformed(explain::<T>(text, &error)))
 }
 
 /// Parses a body whose fields all have defaults. An empty body or `null` counts as `{}`.
-pub(crate) fn parse_any<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Problem> {
+pub fn parse_any<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Problem> {
     match body.trim_ascii() {
         b"" | b"null" => parse(b"{}"),
         _ => parse(body),
@@ -23,9 +23,7 @@ pub(crate) fn parse_any<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Pro
 }
 
 /// Parses a body that may be omitted.
-pub(crate) fn parse_optional<'a, T: Deserialize<'a> + Default>(
-    body: &'a [u8],
-) -> Result<T, Problem> {
+pub fn parse_optional<'a, T: Deserialize<'a> + Default>(body: &'a [u8]) -> Result<T, Problem> {
     match body.is_empty() {
         true => Ok(T::default()),
         false => parse(body),
@@ -37,12 +35,12 @@ fn malformed(why: String) -> Problem {
 }
 
 /// Strips a leading BOM.
-pub(crate) fn strip_bom(json: &[u8]) -> &[u8] {
+pub fn strip_bom(json: &[u8]) -> &[u8] {
     json.strip_prefix(BOM).unwrap_or(json)
 }
 
 /// Decodes JSON as UTF-8, as RFC 8259, section 8.1 requires. The error describes the invalid encoding.
-pub(crate) fn text(json: &[u8]) -> Result<&str, String> {
+pub fn text(json: &[u8]) -> Result<&str, String> {
     std::str::from_utf8(strip_bom(json)).map_err(|error| {
         let hint = match json {
             [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => "; it starts with a UTF-16 byte order mark",
@@ -54,7 +52,7 @@ pub(crate) fn text(json: &[u8]) -> Result<&str, String> {
 
 /// Treats `null` like an omitted field; use it as `deserialize_with` together with `default`. Go encodes an empty list
 /// as `null`.
-pub(crate) fn or_default<'de, D, T>(deserializer: D) -> Result<T, D::Error>
+pub fn or_default<'de, D, T>(deserializer: D) -> Result<T, D::Error>
 where
     D: Deserializer<'de>,
     T: Deserialize<'de> + Default,

@@ -6,7 +6,7 @@ use super::schema::{number, range, text, word};
 use crate::lease;
 
 /// Returns a parameter's schema and description. A route can override both.
-pub(super) fn param(name: &str) -> Option<(Value, &'static str)> {
+pub fn param(name: &str) -> Option<(Value, &'static str)> {
     let found = PARAMS.iter().find(|(known, ..)| *known == name);
     found.map(|(_, schema, description)| (schema(), *description))
 }
@@ -163,7 +163,7 @@ fn consistency() -> Value {
 }
 
 /// Returns the schema, description and an example of a path parameter.
-pub(super) fn segment(name: &str) -> (Value, &'static str, Value) {
+pub fn segment(name: &str) -> (Value, &'static str, Value) {
     match name {
         "key" => (
             json!({ "type": "string", "minLength": 1, "maxLength": 4096 }),
@@ -195,7 +195,7 @@ pub(super) fn segment(name: &str) -> (Value, &'static str, Value) {
 }
 
 /// Returns the description of a response field whose name is not self-explanatory.
-pub(super) fn field(name: &str) -> Option<&'static str> {
+pub(crate) fn field(name: &str) -> Option<&'static str> {
     Some(match name {
         "acked" => "the first unacknowledged offset",
         "arc_share" => "the share of the ring, from 0 to 1",

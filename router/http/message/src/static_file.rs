@@ -10,11 +10,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::reply::{self, Answer};
 
 /// Returns the content, or 304 if the client's ETag matches.
-pub(crate) fn tagged(
-    headers: &HeaderMap,
-    media_type: &'static str,
-    bytes: &'static [u8],
-) -> Answer {
+pub fn tagged(headers: &HeaderMap, media_type: &'static str, bytes: &'static [u8]) -> Answer {
     let etag = format!("\"{:016x}\"", xxh3_64(bytes));
     let known = headers.get_all(IF_NONE_MATCH).iter();
     let mut known = known.flat_map(|line| line.as_bytes().split(|byte| *byte == b','));

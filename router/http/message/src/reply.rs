@@ -14,10 +14,10 @@ use super::json::ObjectWriter;
 pub type Answer = Response<Full<Bytes>>;
 
 /// A streaming response, as handlers return it.
-pub(crate) type Streamed = Response<axum::body::Body>;
+pub type Streamed = Response<axum::body::Body>;
 
 /// A response body: usually one buffer, otherwise a stream.
-pub(crate) type Body = Either<Full<Bytes>, axum::body::Body>;
+pub type Body = Either<Full<Bytes>, axum::body::Body>;
 
 /// The header for the store revision at which the response is valid.
 const REVISION: HeaderName = HeaderName::from_static("caucus-revision");
@@ -25,47 +25,51 @@ const POSITION: HeaderName = HeaderName::from_static("caucus-position");
 const HINT: HeaderName = HeaderName::from_static("caucus-hint");
 const NODE: HeaderName = HeaderName::from_static("caucus-node");
 
-pub(crate) fn json(status: StatusCode, body: Vec<u8>) -> Answer {
+/// Returns a response with already serialized JSON.
+#[inline]
+pub fn json(status: StatusCode, body: Vec<u8>) -> Answer {
     typed(status, HeaderValue::from_static("application/json"), body)
 }
 
-pub(crate) fn value(status: StatusCode, body: &serde_json::Value) -> Answer {
+/// Returns a response with a JSON value.
+pub fn value(status: StatusCode, body: &serde_json::Value) -> Answer {
     json(status, body.to_string().into_bytes())
 }
 
 /// Returns a JSON object response, with `write` producing its fields.
-pub(crate) fn object(status: StatusCode, write: impl FnOnce(&mut ObjectWriter<'_>)) -> Answer {
+pub fn object(status: StatusCode, write: impl FnOnce(&mut ObjectWriter<'_>)) -> Answer {
     let mut body = Vec::new();
     super::json::object(&mut body, write);
     json(status, body)
 }
 
 /// Returns a JSON object response with a revision header.
-pub(crate) fn object_at(revision: Revision, write: impl FnOnce(&mut ObjectWriter<'_>)) -> Answer {
+pub fn object_at(revision: Revision, write: impl FnOnce(&mut ObjectWriter<'_>)) -> Answer {
     let mut answer = object(StatusCode::OK, write);
     set_revision(answer.headers_mut(), revision);
     answer
 }
 
 /// Returns 204 No Content with a revision header.
-pub(crate) fn done_at(revision: Revision) -> Answer {
+pub fn done_at(revision: Revision) -> Answer {
     let mut answer = empty(StatusCode::NO_CONTENT);
     set_revision(answer.headers_mut(), revision);
     answer
 }
 
 /// Returns `{"<what>": true}` with a revision header.
-pub(crate) fn true_at(what: &str, revision: Revision) -> Answer {
+pub fn true_at(what: &str, revision: Revision) -> Answer {
     object_at(revision, |object| object.boolean(what, true))
 }
 
 /// Wraps a buffered response.
-pub(crate) fn whole(answer: Answer) -> Response<Body> {
+#[inline]
+pub fn whole(answer: Answer) -> Response<Body> {
     answer.map(Either::Left)
 }
 
 /// Wraps a streaming response.
-pub(crate) fn streamed(answer: Streamed) -> Response<Body> {
+pub fn streamed(answer: Streamed) -> Response<Body> {
     answer.map(Either::Right)
 }
 
@@ -84,12 +88,14 @@ pub fn empty(status: StatusCode) -> Answer {
     answer
 }
 
-pub(crate) fn set_revision(headers: &mut HeaderMap, revision: Revision) {
+/// Sets the store revision at which the response is valid.
+#[inline]
+pub fn set_revision(headers: &mut HeaderMap, revision: Revision) {
     headers.insert(REVISION, HeaderValue::from(revision.0));
 }
 
 /// Sets the response's position in its group's log, as a structured dictionary (RFC 9651).
-pub(crate) fn set_position(headers: &mut HeaderMap, position: Option<Position>) {
+pub fn set_position(headers: &mut HeaderMap, position: Option<Position>) {
     let Some(at) = position else { return };
     let text = format!(
         "group={}, epoch={}, term={}, index={}",
@@ -102,7 +108,7 @@ pub(crate) fn set_position(headers: &mut HeaderMap, position: Option<Position>) 
 }
 
 /// Names a better node for the request's key, as a structured dictionary.
-pub(crate) fn set_hint(headers: &mut HeaderMap, hint: Option<NodeHint>) {
+pub fn set_hint(headers: &mut HeaderMap, hint: Option<NodeHint>) {
     let Some(hint) = hint else { return };
     let (node, prefix, address) = (hint.node.0, hint.prefix_bytes, hint.address());
     let split = if hint.is_split { ", split" } else { "" };
@@ -113,13 +119,14 @@ pub(crate) fn set_hint(headers: &mut HeaderMap, hint: Option<NodeHint>) {
 }
 
 /// Names the responding node, so that a client can match hints to its endpoints.
-pub(crate) fn set_node(headers: &mut HeaderMap, node: Option<NodeId>) {
+pub fn set_node(headers: &mut HeaderMap, node: Option<NodeId>) {
     if let Some(node) = node {
         headers.insert(NODE, HeaderValue::from(node.0));
     }
 }
 
-pub(crate) fn set_etag(headers: &mut HeaderMap, revision: u64) {
+/// Sets the ETag, which is the revision in quotes.
+pub fn set_etag(headers: &mut HeaderMap, revision: u64) {
     // Digits and quotes are always a valid header value.
     if let Ok(tag) = HeaderValue::try_from(format!("\"{revision}\"")) {
         headers.insert(ETAG, tag);

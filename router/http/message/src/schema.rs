@@ -5,23 +5,23 @@ use serde_json::{Map, Value, json};
 use super::descriptions;
 
 /// Marks a named schema, which appears once in the document's components.
-pub(super) const NAMED: &str = "x-named";
+pub const NAMED: &str = "x-named";
 
 /// The schema of a response object. Methods take field names separated by spaces; a `?` suffix marks an optional field.
 #[derive(Clone, Default)]
-pub(crate) struct ObjectSchema {
+pub struct ObjectSchema {
     properties: Map<String, Value>,
     required: Vec<Value>,
 }
 
 /// Starts an object schema without fields.
-pub(crate) fn fields() -> ObjectSchema {
+pub fn fields() -> ObjectSchema {
     ObjectSchema::default()
 }
 
 impl ObjectSchema {
     /// Adds fields with the given schema.
-    pub(crate) fn has(mut self, names: &str, schema: impl Into<Value>) -> ObjectSchema {
+    pub fn has(mut self, names: &str, schema: impl Into<Value>) -> ObjectSchema {
         let schema: Value = schema.into();
         for name in names.split(' ') {
             let mut schema = schema.clone();
@@ -46,24 +46,28 @@ impl ObjectSchema {
         self.properties.insert(name.to_owned(), schema.take());
     }
 
-    pub(crate) fn texts(self, names: &str) -> ObjectSchema {
+    /// Adds string fields.
+    pub fn texts(self, names: &str) -> ObjectSchema {
         self.has(names, text())
     }
 
-    pub(crate) fn numbers(self, names: &str) -> ObjectSchema {
+    /// Adds non-negative integer fields.
+    pub fn numbers(self, names: &str) -> ObjectSchema {
         self.has(names, number())
     }
 
-    pub(crate) fn booleans(self, names: &str) -> ObjectSchema {
+    /// Adds boolean fields.
+    pub fn booleans(self, names: &str) -> ObjectSchema {
         self.has(names, json!({ "type": "boolean" }))
     }
 
-    pub(crate) fn list(self, name: &str, of: impl Into<Value>) -> ObjectSchema {
+    /// Adds an array field.
+    pub fn list(self, name: &str, of: impl Into<Value>) -> ObjectSchema {
         self.has(name, list(of))
     }
 
     /// Adds the fields of key names that can be hidden from the caller.
-    pub(crate) fn key_names(self, names: &str) -> ObjectSchema {
+    pub fn key_names(self, names: &str) -> ObjectSchema {
         names.split(' ').fold(self, |fields, name| {
             let fields = fields.texts(&format!("{name}? {name}64?"));
             fields.booleans(&format!("{name}_hidden?"))
@@ -71,23 +75,23 @@ impl ObjectSchema {
     }
 
     /// Adds the fields of a key, as text or in base64.
-    pub(crate) fn key(self) -> ObjectSchema {
+    pub fn key(self) -> ObjectSchema {
         self.texts("key? key64?")
     }
 
     /// Adds the fields of a value and its media type.
-    pub(crate) fn value(self) -> ObjectSchema {
+    pub fn value(self) -> ObjectSchema {
         self.has("value?", json!({}))
             .texts("value64? content_type?")
     }
 
     /// Adds the revision and version fields of a record.
-    pub(crate) fn revisions(self) -> ObjectSchema {
+    pub fn revisions(self) -> ObjectSchema {
         self.numbers("revision create_revision version")
     }
 
     /// Names the schema so that other schemas can refer to it.
-    pub(crate) fn named(self, name: &str) -> Value {
+    pub fn named(self, name: &str) -> Value {
         let mut schema = Value::from(self);
         schema[NAMED] = name.into();
         schema
@@ -100,44 +104,49 @@ impl From<ObjectSchema> for Value {
     }
 }
 
-pub(crate) fn text() -> Value {
+/// Returns the schema of a string.
+pub fn text() -> Value {
     json!({ "type": "string" })
 }
 
 /// Returns a string enum of the space-separated words.
-pub(crate) fn word(words: &str) -> Value {
+pub fn word(words: &str) -> Value {
     let words: Vec<&str> = words.split(' ').collect();
     json!({ "type": "string", "enum": words })
 }
 
 /// Returns the schema of a non-negative integer.
-pub(crate) fn number() -> Value {
+pub fn number() -> Value {
     json!({ "type": "integer", "format": "int64", "minimum": 0 })
 }
 
-pub(crate) fn integer() -> Value {
+/// Returns the schema of a signed integer.
+pub fn integer() -> Value {
     json!({ "type": "integer", "format": "int64" })
 }
 
-pub(crate) fn decimal() -> Value {
+/// Returns the schema of a floating-point number.
+pub fn decimal() -> Value {
     json!({ "type": "number", "format": "double" })
 }
 
 /// Returns the schema of an integer in a range.
-pub(crate) fn range(range: std::ops::RangeInclusive<usize>) -> Value {
+pub fn range(range: std::ops::RangeInclusive<usize>) -> Value {
     json!({ "type": "integer", "format": "int64", "minimum": range.start(), "maximum": range.end() })
 }
 
-pub(crate) fn list(of: impl Into<Value>) -> Value {
+/// Returns the schema of an array.
+pub fn list(of: impl Into<Value>) -> Value {
     json!({ "type": "array", "items": of.into() })
 }
 
-pub(crate) fn either(schemas: impl IntoIterator<Item = Value>) -> Value {
+/// Returns the union of the schemas.
+pub fn either(schemas: impl IntoIterator<Item = Value>) -> Value {
     json!({ "anyOf": schemas.into_iter().collect::<Vec<_>>() })
 }
 
 /// Makes a schema nullable.
-pub(crate) fn or_null(schema: impl Into<Value>) -> Value {
+pub fn or_null(schema: impl Into<Value>) -> Value {
     let mut schema = schema.into();
     match schema
         .get("type")
@@ -153,11 +162,11 @@ pub(crate) fn or_null(schema: impl Into<Value>) -> Value {
 }
 
 /// Returns a reference to a schema that is [`named`](ObjectSchema::named) elsewhere.
-pub(crate) fn refer(name: &str) -> Value {
+pub fn refer(name: &str) -> Value {
     json!({ "$ref": format!("#/components/schemas/{name}") })
 }
 
 /// Returns the schema of a stream message.
-pub(crate) fn message(event: &str, fields: ObjectSchema) -> Value {
+pub fn message(event: &str, fields: ObjectSchema) -> Value {
     fields.has("event", json!({ "const": event })).into()
 }

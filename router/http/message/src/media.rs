@@ -9,16 +9,17 @@ use super::body;
 use super::problem::{Code, Problem};
 
 /// The default media type.
-pub(crate) const BYTES: &str = "application/octet-stream";
+pub const BYTES: &str = "application/octet-stream";
 /// The default media type of strings in batches.
-pub(crate) const TEXT: &str = "text/plain";
+pub const TEXT: &str = "text/plain";
 /// The default media type of other JSON values in batches.
-pub(crate) const JSON: &str = "application/json";
+pub const JSON: &str = "application/json";
 /// A signed 64-bit decimal integer.
-pub(crate) const INTEGER: &str = "application/vnd.caucus.integer";
+pub const INTEGER: &str = "application/vnd.caucus.integer";
 
 /// Returns a record's media type. Values written through the etcd API have none and get the default.
-pub(crate) fn name(content_type: &str) -> &str {
+#[inline]
+pub fn name(content_type: &str) -> &str {
     match content_type {
         "" => BYTES,
         named => named,
@@ -27,15 +28,19 @@ pub(crate) fn name(content_type: &str) -> &str {
 
 /// The format that a media type guarantees.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum MediaKind {
+pub enum MediaKind {
+    /// One JSON value.
     Json,
+    /// UTF-8 text.
     Text,
+    /// A signed 64-bit decimal integer.
     Integer,
+    /// Arbitrary bytes.
     Bytes,
 }
 
 /// Classifies a media type, ignoring its parameters.
-pub(crate) fn kind(content_type: &str) -> MediaKind {
+pub fn kind(content_type: &str) -> MediaKind {
     let essence = content_type.split(';').next().unwrap_or("").trim();
     if essence.eq_ignore_ascii_case(BYTES) {
         MediaKind::Bytes
@@ -52,7 +57,7 @@ pub(crate) fn kind(content_type: &str) -> MediaKind {
 
 /// The reason that bytes are not a single interoperable JSON value.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum JsonFault {
+pub enum JsonFault {
     /// The bytes are not valid JSON.
     Malformed(String),
     /// The JSON is grammatical, but many parsers reject any document that contains it.
@@ -60,7 +65,7 @@ pub(crate) enum JsonFault {
 }
 
 /// Checks that the bytes are a single interoperable JSON value.
-pub(crate) fn check_json(value: &[u8]) -> Result<(), JsonFault> {
+pub fn check_json(value: &[u8]) -> Result<(), JsonFault> {
     let text = std::str::from_utf8(value).map_err(|_| {
         let why = body::text(value).err().unwrap_or_default();
         JsonFault::Malformed(why)
@@ -72,7 +77,7 @@ pub(crate) fn check_json(value: &[u8]) -> Result<(), JsonFault> {
 
 /// Checks a stored value whose media type promises JSON. An append can break that promise, and reads then report the value
 /// as bytes.
-pub(crate) fn check_typed(content_type: &str, value: &[u8]) -> Option<Result<(), JsonFault>> {
+pub fn check_typed(content_type: &str, value: &[u8]) -> Option<Result<(), JsonFault>> {
     match kind(content_type) {
         MediaKind::Json | MediaKind::Integer => Some(check_json(value)),
         MediaKind::Text | MediaKind::Bytes => None,
@@ -80,7 +85,7 @@ pub(crate) fn check_typed(content_type: &str, value: &[u8]) -> Option<Result<(),
 }
 
 /// Checks that grammatically valid JSON is interoperable.
-pub(crate) fn check_readable(json: &str) -> Result<(), &'static str> {
+pub fn check_readable(json: &str) -> Result<(), &'static str> {
     if has_lone_surrogate(json) {
         return Err("it contains an unpaired surrogate, such as \"\\ud800\"");
     }
@@ -131,7 +136,7 @@ fn malformed(fault: JsonFault) -> Problem {
 
 /// Validates a media type and a value of that type, and returns the bytes to store. A leading BOM is stripped from
 /// JSON, because it would end up in the middle of responses.
-pub(crate) fn checked(content_type: &str, value: Bytes) -> Result<Bytes, Problem> {
+pub fn checked(content_type: &str, value: Bytes) -> Result<Bytes, Problem> {
     check_name(content_type)?;
     match kind(content_type) {
         MediaKind::Bytes => Ok(value),
@@ -155,11 +160,7 @@ pub(crate) fn checked(content_type: &str, value: Bytes) -> Result<Bytes, Problem
 }
 
 /// Like `checked`, for a raw value that the JSON parser has already extracted from a request body.
-pub(crate) fn checked_raw(
-    content_type: &str,
-    json: Bytes,
-    raw: &RawValue,
-) -> Result<Bytes, Problem> {
+pub fn checked_raw(content_type: &str, json: Bytes, raw: &RawValue) -> Result<Bytes, Problem> {
     if kind(content_type) != MediaKind::Json {
         return checked(content_type, json);
     }
