@@ -97,6 +97,14 @@ groups:
         annotations:
           summary: "Follower mode has a problem"
           runbook_url: docs/operate/monitoring.md#caucusfollowerfails
+      - alert: CaucusClusterOutdated
+        expr: max by (job, kind) (caucus_cluster_problems{job="caucus",kind=~"follower_stopped|follower_diverged|primary_deposed"}) == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The cluster neither accepts nor copies writes: {{ $labels.kind }}"
+          runbook_url: docs/operate/monitoring.md#caucusclusteroutdated
       - alert: CaucusPromotionStuck
         expr: max by (job) (caucus_follow_phases{job="caucus",phase=~"promoting|aborting|forcing|opening|demoting|demoted"}) == 1
         for: 2m

@@ -649,6 +649,44 @@ tests:
             exp_annotations:
               summary: "A promotion has not finished, and writes may fail"
               runbook_url: docs/operate/monitoring.md#caucuspromotionstuck
+  - interval: 15s
+    input_series:
+      - series: 'caucus_cluster_problems{job="caucus",instance="a:1",kind="follower_stopped"}'
+        values: "0x60 1x60"
+      - series: 'caucus_cluster_problems{job="caucus",instance="a:1",kind="follower_diverged"}'
+        values: "0x60 1x60"
+      - series: 'caucus_cluster_problems{job="caucus",instance="a:1",kind="primary_deposed"}'
+        values: "0x60 1x60"
+      - series: 'caucus_cluster_problems{job="caucus",instance="a:1",kind="follower_copying"}'
+        values: "0x60 1x60"
+    alert_rule_test:
+      - eval_time: 16m
+        alertname: CaucusClusterOutdated
+        exp_alerts: []
+      - eval_time: 18m
+        alertname: CaucusClusterOutdated
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: caucus
+              kind: follower_stopped
+            exp_annotations:
+              summary: "The cluster neither accepts nor copies writes: follower_stopped"
+              runbook_url: docs/operate/monitoring.md#caucusclusteroutdated
+          - exp_labels:
+              severity: warning
+              job: caucus
+              kind: follower_diverged
+            exp_annotations:
+              summary: "The cluster neither accepts nor copies writes: follower_diverged"
+              runbook_url: docs/operate/monitoring.md#caucusclusteroutdated
+          - exp_labels:
+              severity: warning
+              job: caucus
+              kind: primary_deposed
+            exp_annotations:
+              summary: "The cluster neither accepts nor copies writes: primary_deposed"
+              runbook_url: docs/operate/monitoring.md#caucusclusteroutdated
   # gRPC fails with HTTP status 200.
   - interval: 15s
     input_series:

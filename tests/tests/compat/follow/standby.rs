@@ -190,6 +190,11 @@ fn a_second_standby_deposes_the_primary_after_a_rehearsal() {
     super::await_status(&second, "the problem of a deposed source", |status| {
         status["problem"].to_string().contains("deposed")
     });
+    for (cluster, kind) in [(&first, "primary_deposed"), (&second, "follower_stalled")] {
+        let seen = cluster.client(1).get("/v1/cluster").done();
+        assert!(seen["problems"].to_string().contains(kind), "{seen}");
+        assert_eq!(seen["follow"]["problem_kind"], kind);
+    }
 }
 
 /// Waits until a client has replaced the connection that a restart has broken.

@@ -24,6 +24,7 @@ const STATUS: &[Column] = &[
     ("Revision", "revision", Name),
     ("Source revision", "source_revision", Name),
     ("Lag", "lag_ms", Latency),
+    ("Recovery point age", "recovery_lag_ms", Latency),
     ("Successor", "successor", Name),
     ("Last shared revision", "diverged_at", Name),
     ("Failing for", "problem_since", Age),
@@ -38,6 +39,7 @@ fn meaning(status: &Value) -> &'static str {
         "primary" if status["kind"].is_null() => "This cluster is a primary, and follows no store.",
         "primary" => "This cluster is a primary, and is reporting that to its former source.",
         "copying" => "This cluster is copying its source, and serves no keys yet.",
+        "following" if !status["problem"].is_null() => "This follower may lack recent changes.",
         "following" if has_blockers => "This cluster follows its source.",
         "following" => {
             "This cluster follows its source. `caucus follow promote` makes it the primary."
@@ -50,6 +52,7 @@ fn meaning(status: &Value) -> &'static str {
             "This cluster has diverged from its source, and may hold the only copy of some writes. \
              `caucus follow detach` keeps that copy, and `caucus follow promote --force` also fences the source."
         }
+        "stopped" if !status["problem"].is_null() => "This cluster has stopped following.",
         "stopped" => {
             "This cluster has stopped following. The command that started it resumes it, and `caucus follow detach` makes it independent."
         }
@@ -63,31 +66,13 @@ fn meaning(status: &Value) -> &'static str {
     }
 }
 
-/// Returns the next step for the problem of a phase.
-fn next_step(phase: &Value) -> &'static str {
-    match phase.as_str().unwrap_or_default() {
-        "primary" => {
-            "The cluster retries. If the former source is permanently lost, run `caucus follow stop`."
-        }
-        "stopped" => {
-            "To copy the source again, repeat the command that started following with --discard."
-        }
-        "aborting" => {
-            "The source may reject writes until this cluster reaches it. If it is lost, run `caucus follow promote --force`."
-        }
-        "copying" | "following" => {
-            "The cluster retries. To change URLs or credentials, repeat the command that started following."
-        }
-        _ => "The cluster retries. `caucus cluster status` shows the health of its groups.",
-    }
-}
-
 fn status(v: &mut CommandView<'_>) {
     let status = v.response;
     v.screen.paragraph(Tone::Normal, meaning(status));
     v.screen.gap();
     v.fields(STATUS);
     if status["phase"] == "following"
+        && status["problem"].is_null()
         && status["lag_ms"].is_null()
         && !status["source_revision"].is_null()
     {
@@ -96,8 +81,8 @@ fn status(v: &mut CommandView<'_>) {
     if !status["problem"].is_null() {
         v.screen.gap();
         v.say_as(Tone::Bad, "Problem: {problem}");
-        remedy(v, 0, &next_step(&status["phase"]).into());
     }
+    remedy(v, 0, &status["advice"]);
     if !status["abort_reason"].is_null() {
         v.screen.gap();
         v.say_as(
