@@ -83,7 +83,8 @@ impl ForwardPermit {
 }
 
 impl Frontend {
-    /// Checks a request against permissions, limits, alarms and quotas, as if this cluster executed it.
+    /// Checks a request against permissions, limits and alarms, as if this cluster executed it. Quotas apply only after
+    /// the promotion, because an operator cannot change them before.
     pub async fn admit_forwarded(
         &self,
         mut action: ForwardedAction,
@@ -99,7 +100,6 @@ impl Frontend {
                 permit.charge = self.enter_txn(txn, deadline).await?;
                 self.check_alarms(StoreEffect::of_txn(txn))?;
                 permit.leases = check_puts(txn)?;
-                self.check_quota_for_txn(txn, deadline).await?;
                 match reads_only(txn) {
                     true => None,
                     false if *did == "txn" => self.draft_of(txn),

@@ -83,6 +83,7 @@ pub use self::limits::{LeaseSlot, StepCharge, Upkeep, UserCounters, WatchPermit}
 pub(crate) use self::limits::{StepDemand, UsageTracker};
 pub use self::metrics::describe as describe_metrics;
 pub(crate) use self::passwords::Passwords;
+pub use self::passwords::is_verifiable;
 pub(crate) use self::principal::{CallerIdentity, Principal};
 pub use self::progress::PendingProgress;
 pub use self::quotas::QuotaObserver;

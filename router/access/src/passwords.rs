@@ -134,7 +134,7 @@ impl Passwords {
 }
 
 /// Whether a hash has a known algorithm and an acceptable cost.
-pub(crate) fn is_verifiable(hash: &str) -> bool {
+pub fn is_verifiable(hash: &str) -> bool {
     if let Ok(parts) = hash.parse::<bcrypt::HashParts>() {
         return parts.get_cost() <= BCRYPT_COST_MAX;
     }

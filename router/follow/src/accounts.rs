@@ -15,18 +15,28 @@ use crate::{FollowError, Follower};
 /// The maximum number of changes in one log entry.
 const ENTRY_CHANGES_MAX: usize = 200;
 
-/// Makes this cluster's accounts equal to those of the source.
+/// Makes this cluster's accounts equal to those of the source. With `keeps_quotas`, the source has no such feature.
 pub(crate) async fn copy(
     follower: &Follower,
     driver: u64,
     wanted: &ClusterMetadata,
+    keeps_quotas: bool,
 ) -> FollowResult {
     let mut secret = [0; 32];
     aws_lc_rs::rand::fill(&mut secret).map_err(|_| {
         FollowError::Unavailable("failed to get random bytes from the operating system".to_owned())
     })?;
     let known = follower.current_accounts().await?;
-    let changes = differences(known.accounts(), wanted, secret.to_vec().into())?;
+    let mut changes = differences(known.accounts(), wanted, secret.to_vec().into())?;
+    if keeps_quotas {
+        changes.retain(|change| !matches!(change, Change::SetQuota(_)));
+    }
+    // A refusal would leave revoked permissions in force.
+    if !changes.is_empty()
+        && let Err(error) = follower.sign_in.check_administrator(wanted)
+    {
+        tracing::warn!(%error, "the copied accounts lock out all administrators");
+    }
     let map = follower.router.map();
     let is_outdated = map.is_some_and(|map| !map.pending().supports(FormatLevel::Release0_5));
     if is_outdated && changes.iter().any(Change::stores_cost_limits) {

@@ -41,6 +41,7 @@ impl Follower {
         if accounts.users_omitted {
             return refused("the source's users are not readable: follow it as an administrator");
         }
+        self.sign_in.check_administrator(&accounts)?;
         let known = self.current_accounts().await?;
         let was_primary = self.current_state().await?.phase().accepts_writes();
         if was_primary {

@@ -18,7 +18,8 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::error::{FollowResult, refused};
 use crate::lineage::OwnHistory;
 use crate::{
-    Connector, DataLineage, FollowError, FollowState, Source, SourceHead, SourceOptions, Ticket,
+    Connector, DataLineage, FollowError, FollowState, SignInMethods, Source, SourceHead,
+    SourceOptions, Ticket,
 };
 
 /// The timeout of a request to this cluster.
@@ -39,6 +40,7 @@ pub struct FollowerSlot(pub OnceLock<Follower>);
 #[derive(Clone)]
 pub struct Follower {
     pub(crate) router: Router,
+    pub(crate) sign_in: SignInMethods,
     accounts: AuthCache,
     connector: Arc<dyn Connector>,
     cached: Arc<Mutex<CachedParts>>,
@@ -58,10 +60,17 @@ impl Follower {
     pub fn new(router: Router, accounts: AuthCache, connector: Arc<dyn Connector>) -> Follower {
         Follower {
             router,
+            sign_in: SignInMethods::ALL,
             accounts,
             connector,
             cached: Arc::default(),
         }
+    }
+
+    /// Sets the credentials that this node can verify; all of them by default.
+    #[must_use]
+    pub fn with_sign_in(self, sign_in: SignInMethods) -> Follower {
+        Follower { sign_in, ..self }
     }
 
     /// Whether another store assigns the revisions, as far as this node knows.
@@ -162,7 +171,9 @@ impl Follower {
             source
         };
         let reading = async {
-            let head = source.head(self.id()).await?;
+            let (checked, head) = tokio::join!(source.check_endpoints(), source.head(self.id()));
+            // A proxy may also be the cause of the head's error.
+            let head = checked.and(head)?;
             Ok::<_, FollowError>((head, source.accounts().await?))
         };
         let result = reading.await;
@@ -192,6 +203,10 @@ impl Follower {
             cached.state = (record.serial, Arc::new(state));
         }
         cached.state.1.clone()
+    }
+
+    pub(crate) fn known_accounts(&self) -> Option<Arc<AuthSnapshot>> {
+        self.accounts.now().clone()
     }
 
     pub(crate) async fn current_accounts(&self) -> FollowResult<Arc<AuthSnapshot>> {
@@ -263,6 +278,7 @@ impl Follower {
             diverged_at: state.diverged_at,
             source_id: state.source_id.clone(),
             addresses: routers.map(|node| node.client_address.clone()).collect(),
+            accounts: None,
             // A former primary adopts this lineage, so it must not include a later restore or recovery.
             lineage: state
                 .recorded_lineage(self.id())

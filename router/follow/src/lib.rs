@@ -20,6 +20,7 @@ mod ingester;
 mod layout;
 mod leases;
 mod lineage;
+mod losses;
 mod metrics;
 mod primary;
 mod primary_head;
@@ -38,6 +39,7 @@ pub use error::FollowError;
 pub use follower::{Follower, FollowerSlot};
 pub use layout::PrimaryLayout;
 pub use lineage::{DataLineage, SourceStanding};
+pub use losses::{AccountDigests, SignInMethods};
 pub use metrics::describe as describe_metrics;
 pub use skipped::{SkippedKey, SkippedKeys};
 pub use source::{

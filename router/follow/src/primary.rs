@@ -111,7 +111,9 @@ impl Follower {
                 }
                 Succession::Deposed(shared) => {
                     state.enter(Phase::Deposed);
-                    (state.source, state.successor) = (None, Some(ticket.stored()));
+                    let mut stored = ticket.stored();
+                    stored.accounts.clone_from(&ticket.accounts);
+                    (state.source, state.successor) = (None, Some(stored));
                     let forced_to = ticket.valid_lineage().map_or(0, |it| it.forced_to);
                     state.rival_revision = state.rival_revision.max(forced_to);
                     state.diverged_at = shared;

@@ -92,6 +92,11 @@ pub trait Source: Send + Sync {
     /// Returns the current state. `follower` is this cluster's [`Ticket::follower`].
     fn head(&self, follower: u64) -> SourceResult<'_, SourceHead>;
 
+    /// Fails if an endpoint is unsuitable for a follower.
+    fn check_endpoints(&self) -> SourceResult<'_, ()> {
+        Box::pin(async { Ok(()) })
+    }
+
     /// Returns the keys from `start` at a revision, in ascending order and in pages of a few MiB.
     fn read(&self, revision: u64, start: Bytes) -> SourceStream<Vec<Item>>;
 
@@ -115,6 +120,11 @@ pub trait Source: Send + Sync {
     /// Returns the current users, roles, quotas, sequence offset and authentication setting.
     fn accounts(&self) -> SourceResult<'_, Arc<ClusterMetadata>>;
 
+    /// Describes the items that the last result of [`accounts`](Self::accounts) lacks. The list is bounded.
+    fn omissions(&self) -> BoxFuture<'_, Vec<String>> {
+        Box::pin(async { Vec::new() })
+    }
+
     /// Describes the idempotency records. The result is empty for a source that provides none.
     fn requests(&self) -> SourceResult<'_, PrimaryRequests> {
         Box::pin(async { Ok(PrimaryRequests::default()) })
@@ -133,6 +143,14 @@ pub trait Source: Send + Sync {
 
     /// Stops all writes to the source, and returns its last revision. At most one follower succeeds at a time.
     fn fence<'a>(&'a self, ticket: &'a Ticket) -> SourceResult<'a, u64>;
+
+    /// Whether this attempt currently stops the source's writes.
+    fn has_fence<'a>(&'a self, ticket: &'a Ticket) -> SourceResult<'a, bool> {
+        Box::pin(async move {
+            let head = self.head(ticket.follower).await?;
+            Ok(head.fences.contains(&ticket.attempt))
+        })
+    }
 
     /// Undoes [`fence`](Self::fence) for this attempt, and leaves the fences of other attempts in place.
     fn unfence<'a>(&'a self, ticket: &'a Ticket) -> SourceResult<'a, ()>;

@@ -13,7 +13,7 @@ use caucus_accounts::{EventGap, Following};
 pub(crate) use caucus_api::standby::{OTHER_SOURCE, RESTORED_SOURCE};
 use prost::{Enumeration, Message};
 
-use crate::{DataLineage, PrimaryLayout, SkippedKeys};
+use crate::{AccountDigests, DataLineage, PrimaryLayout, SkippedKeys};
 
 /// The role of a cluster, or its step between two roles.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
@@ -164,6 +164,9 @@ pub struct Ticket {
     /// The follower's lineage, which includes this promotion once it has taken over. Requires format level 13.
     #[prost(message, optional, tag = "7")]
     pub lineage: Option<DataLineage>,
+    /// In the hand-over after a forced promotion: the follower's accounts. Requires format level 13.
+    #[prost(message, optional, tag = "60")]
+    pub accounts: Option<AccountDigests>,
 }
 
 impl Ticket {
@@ -254,6 +257,12 @@ pub struct FollowState {
     /// During a copy that replaces an earlier one: the `source_id` whose accounts are in force.
     #[prost(string, tag = "41")]
     pub previous_source_id: String,
+    /// The parts of the source's accounts that this cluster cannot store, each with the reason.
+    #[prost(string, repeated, tag = "61")]
+    pub omissions: Vec<String>,
+    /// The last attempt that has begun to fence the source.
+    #[prost(uint64, tag = "62")]
+    pub fenced_attempt: u64,
     /// A Unix time in milliseconds at which the source had no change that the copy lacks, or 0.
     #[prost(uint64, tag = "57")]
     pub current_at_ms: u64,
@@ -313,6 +322,10 @@ impl FollowState {
 
     /// Removes the fields that require format level 13.
     pub(crate) fn drop_level_13_fields(&mut self) {
+        (self.omissions, self.fenced_attempt) = (Vec::new(), 0);
+        if let Some(successor) = &mut self.successor {
+            successor.accounts = None;
+        }
         self.gaps.clear();
         self.current_at_ms = 0;
         self.previous_source_id.clear();
@@ -351,6 +364,7 @@ impl FollowState {
             self.current_at_ms = 0;
         }
         if phase.accepts_writes() {
+            self.omissions.clear();
             self.divergence_reason.clear();
         }
     }

@@ -26,7 +26,7 @@ pub struct FollowStatus {
     pub lag: Option<Duration>,
     /// The conditions that prevent a planned promotion.
     pub blockers: Vec<String>,
-    /// The differences from the source that a promotion may leave.
+    /// The differences from the source that a promotion may leave, or those from a successor's accounts.
     pub warnings: Vec<String>,
 }
 
@@ -37,15 +37,13 @@ impl Follower {
         let mut status = FollowStatus {
             revision: self.frontier().await?,
             state: state.clone(),
+            warnings: self.warnings(&state),
             ..FollowStatus::default()
         };
         if !matches!(state.phase(), Phase::Copying | Phase::Following) {
             return Ok(status);
         }
         status.blockers = state.skipped.blockers();
-        if let (Some(layout), Some(map)) = (&state.layout, self.router.map()) {
-            status.warnings = layout.warnings(map.rules());
-        }
         if !state.is_complete {
             status
                 .blockers

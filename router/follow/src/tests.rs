@@ -160,6 +160,7 @@ fn the_state_keeps_its_bytes() {
             source_id: text("s"),
             addresses: vec![text("h")],
             lineage: None,
+            accounts: None,
         }),
         withdrawn: vec![Ticket::default()],
         driver_node: 17,

@@ -41,6 +41,8 @@ pub struct VerifiedPart {
     pub differences: Vec<KeyDifference>,
     /// The start of the next part, or `None` after the last one.
     pub next: Option<Bytes>,
+    /// The [`FollowStatus::warnings`](crate::FollowStatus::warnings).
+    pub warnings: Vec<String>,
 }
 
 impl VerifiedPart {
@@ -70,6 +72,7 @@ impl Follower {
         };
         let mut part = VerifiedPart {
             revision,
+            warnings: self.warnings(&state),
             ..VerifiedPart::default()
         };
         let (mut pages, mut start, mut bytes) = (source.read(revision, start.clone()), start, 0);

@@ -43,6 +43,7 @@ pub(super) fn operations() -> Vec<Operation> {
     let part = fields().numbers("revision keys different");
     let part = part
         .list("differences", difference)
+        .list("warnings", text())
         .has("cursor", or_null(text()));
     let operations = [
         openapi::get("get_follow", FOLLOW, "Returns the phase and the lag of follower mode")
@@ -148,6 +149,7 @@ async fn verify(call: HttpCall<'_>) -> Result<Value, Problem> {
         "keys": part.keys,
         "different": part.different,
         "differences": Value::from_iter(part.differences.iter().map(shown)),
+        "warnings": part.warnings,
         "cursor": part.next.map(|next| BASE64_URL_SAFE_NO_PAD.encode(next)),
     }))
 }

@@ -315,11 +315,17 @@ impl Work<'_> {
         self.copy_accounts().await
     }
 
-    /// Copies the source's accounts, and records the layout of a primary.
+    /// Copies the source's accounts, and records their omissions and the layout of a primary.
     async fn copy_accounts(self) -> FollowResult {
-        let metadata = self.source()?.accounts().await?;
-        crate::accounts::copy(self.follower, self.driver.number, &metadata).await?;
+        let source = self.source()?;
+        let metadata = source.accounts().await?;
         let is_standby = self.task.source_kind() == Some(SourceKind::Caucus);
+        crate::accounts::copy(self.follower, self.driver.number, &metadata, !is_standby).await?;
+        let (omissions, known) = (source.omissions().await, self.follower.state());
+        if known.omissions != omissions && self.follower.has_level_13(&known) {
+            self.update(|state| state.omissions.clone_from(&omissions))
+                .await?;
+        }
         let layout = is_standby.then(|| PrimaryLayout::of(&metadata));
         if self.follower.state().layout != layout {
             self.update(|state| state.layout = layout.clone()).await?;

@@ -39,6 +39,7 @@ impl Work<'_> {
             let mut requests = RequestTransfer::default();
             let copied = timeout(REQUESTS_MAX, self.copy_requests(&mut requests)).await;
             copied.or_else(|_| refused("the idempotency records did not arrive in time"))??;
+            self.admit_fence().await?;
             let drained = timeout(FENCED_MAX, self.drain(requests)).await;
             drained.or_else(|_| refused("the source's last changes did not arrive in time"))?
         };
@@ -67,6 +68,20 @@ impl Work<'_> {
         self.reach(self.head().await?.revision).await?;
         blockers.extend(self.blockers().await?);
         check(&blockers)
+    }
+
+    /// Lets an attempt raise its fence only once. An operator who lifts it has put the source back in charge.
+    async fn admit_fence(self) -> FollowResult {
+        if self.follower.current_state().await?.fenced_attempt != self.task.attempt {
+            return self
+                .update(|state| state.fenced_attempt = state.attempt)
+                .await;
+        }
+        let (source, ticket) = (self.source()?, self.current_ticket()?);
+        match source.has_fence(&ticket).await? {
+            true => Ok(()),
+            false => refused("the promotion was interrupted, and the source is no longer fenced"),
+        }
     }
 
     async fn drain(self, requests: RequestTransfer) -> FollowResult {
@@ -218,7 +233,8 @@ impl Work<'_> {
         if self.task.source.is_none() {
             return Ok(());
         }
-        let ticket = self.follower.ticket(self.task);
+        let mut ticket = self.follower.ticket(self.task);
+        ticket.accounts = self.follower.account_digests(self.task);
         let reported = self.source()?.hand_over(&ticket).await;
         if matches!(reported, Err(SourceError::Refused(_))) && self.yield_to_source().await? {
             return Ok(());

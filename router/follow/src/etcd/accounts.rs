@@ -26,6 +26,7 @@ use super::errors::is;
 use super::messages::decode;
 use super::{AccountConverter, EtcdConnection};
 use crate::SourceError;
+use crate::losses::abridged;
 
 /// Identifies a state of the users and roles.
 #[derive(PartialEq)]
@@ -52,7 +53,9 @@ pub(super) struct AccountReader {
 #[derive(Default)]
 struct CachedEtcdAccounts {
     last: Option<(Arc<AccountsVersion>, Arc<ClusterMetadata>)>,
-    download: DetachedDownload<Arc<AccountsVersion>, ClusterMetadata>,
+    /// The items that `last` lacks.
+    omissions: Vec<String>,
+    download: DetachedDownload<Arc<AccountsVersion>, (ClusterMetadata, Vec<String>)>,
 }
 
 impl AccountReader {
@@ -61,6 +64,10 @@ impl AccountReader {
             scratch,
             cached: Mutex::default(),
         }
+    }
+
+    pub(super) async fn omissions(&self) -> Vec<String> {
+        self.cached.lock().await.omissions.clone()
     }
 
     pub(super) async fn read(
@@ -75,7 +82,9 @@ impl AccountReader {
             Some((_, metadata)) => metadata,
             None => {
                 let work = load(connection.clone(), self.scratch.clone(), version.clone());
-                Arc::new(cached.download.run(version.clone(), work).await?)
+                let (metadata, omissions) = cached.download.run(version.clone(), work).await?;
+                cached.omissions = omissions;
+                Arc::new(metadata)
             }
         };
         // Enabling authentication does not change the revision.
@@ -91,7 +100,7 @@ async fn load(
     connection: EtcdConnection,
     scratch: PathBuf,
     version: Arc<AccountsVersion>,
-) -> Result<ClusterMetadata, SourceError> {
+) -> Result<(ClusterMetadata, Vec<String>), SourceError> {
     let mut converter = AccountConverter::default();
     if list_users(&connection).await?.is_empty() {
         for role in list_roles(&connection).await? {
@@ -107,7 +116,9 @@ async fn load(
     for omission in converter.omissions() {
         tracing::warn!(%omission, "a part of etcd's accounts is not copied");
     }
-    Ok(converter.metadata())
+    let noun = "users, roles or permissions, which the placement leader logs";
+    let omissions = abridged(converter.omissions().iter().cloned(), noun);
+    Ok((converter.metadata(), omissions))
 }
 
 /// Returns the version of the accounts, and whether authentication is enabled. All these calls are linearizable.

@@ -7,6 +7,8 @@ use caucus_etcd::bolt::{
 };
 use caucus_ring::Rules;
 
+use crate::losses::quoted;
+
 /// Applies etcd's records to empty accounts, which validates them.
 #[derive(Default)]
 pub struct AccountConverter {
@@ -64,7 +66,7 @@ impl AccountConverter {
     }
 
     fn name(&mut self, kind: &str, name: Vec<u8>) -> Option<(String, String)> {
-        let what = format!("the {kind} `{}`", name.escape_ascii());
+        let what = format!("the {kind} {}", quoted(&name));
         match String::from_utf8(name) {
             Ok(name) => Some((what, name)),
             Err(_) => {
@@ -90,7 +92,7 @@ impl AccountConverter {
         };
         self.apply(&what, Change::SetRole(new));
         for one in record.permissions {
-            let what = format!("the permission of {what} on `{}`", one.key.escape_ascii());
+            let what = format!("the permission of {what} on {}", quoted(&one.key));
             let is_from_start = one.key.is_empty() && !one.range_end.is_empty();
             let permission = Permission {
                 role: name.clone(),
@@ -113,7 +115,10 @@ impl AccountConverter {
         let exists = |role: &String| role == ROOT || self.accounts.role(role).is_some();
         let (roles, missing): (Vec<_>, Vec<_>) = record.roles.into_iter().partition(exists);
         for role in missing {
-            let omission = format!("the role {role:?} of {what}: no such role");
+            let omission = format!(
+                "the role {} of {what}: no such role",
+                quoted(role.as_bytes())
+            );
             self.omissions.push(omission);
         }
         let password = match record.options.is_some_and(|options| options.no_password) {

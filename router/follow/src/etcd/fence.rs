@@ -6,6 +6,8 @@
 //! The claim has a lease, which cannot expire during the alarm. Otherwise it does expire: after a crash of the follower,
 //! in the promoted cluster, and in any etcd that is restored from a snapshot. A claim without a lease is void.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use caucus_api::backup::REVISIONS_SKIPPED;
 use caucus_etcd::etcdserverpb::alarm_request::AlarmAction;
@@ -15,6 +17,7 @@ use caucus_etcd::etcdserverpb::{
     TxnRequest,
 };
 use caucus_etcd::{OpRequest, Refusal};
+use tokio::time::timeout;
 use tonic::Status;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -27,6 +30,8 @@ use crate::{SourceError, Ticket};
 pub(super) const CLAIM_KEY: &str = "caucus-follow-claim";
 const CLAIM_TTL_S: i64 = 60;
 const ATTEMPT_MASK: u64 = u32::MAX as u64;
+/// The time after which a replaced etcd counts as stopped.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the member ID of an attempt's alarm, which is also the ID of its lease: 31 bits for the follower, and 32 for
 /// the attempt. Later releases must recognize these IDs.
@@ -78,6 +83,30 @@ pub(super) async fn raise(
         set_alarm(connection, id, AlarmAction::Activate).await?;
     }
     check_claim(connection, id).await
+}
+
+/// Whether etcd has the alarm of an attempt. The claim outlasts `etcdctl alarm disarm`, so it proves nothing.
+pub(super) async fn is_raised(
+    connection: &EtcdConnection,
+    ticket: &Ticket,
+) -> Result<bool, SourceError> {
+    let (_, alarms) = Barrier::with_alarms(connection).await?;
+    Ok(alarms.contains(&(
+        fence_id(ticket.follower, ticket.attempt),
+        AlarmType::Corrupt,
+    )))
+}
+
+/// Fails if an operator has lifted the fence after the commit point, while this cluster was down.
+async fn confirm(connection: &EtcdConnection, ticket: &Ticket) -> Result<(), SourceError> {
+    match timeout(CONFIRM_TIMEOUT, Barrier::with_alarms(connection)).await {
+        Ok(Ok((barrier, alarms))) if barrier.id == ticket.source_id && alarms.is_empty() => {
+            let why = "etcd's fence was lifted after the promotion, so both stores accept writes: stop one of them";
+            Err(SourceError::Refused(why.to_owned()))
+        }
+        // Operators stop etcd after a promotion.
+        Ok(_) | Err(_) => Ok(()),
+    }
 }
 
 /// Writes the claim, unless the key has a lease.
@@ -159,7 +188,7 @@ pub(super) async fn depose(
     ticket: &Ticket,
 ) -> Result<(), SourceError> {
     if ticket.diverged_at == 0 {
-        return Ok(());
+        return confirm(connection, ticket).await;
     }
     let barrier = Barrier::pass(connection).await?;
     // An etcd that is restored from the promoted cluster may have the old ID, but has the new revisions.

@@ -19,6 +19,7 @@ mod head;
 mod leases;
 mod messages;
 mod pages;
+mod proxy;
 mod ttls;
 
 use std::path::PathBuf;
@@ -28,6 +29,7 @@ use bytes::Bytes;
 use caucus_api::backup::ClusterMetadata;
 use caucus_api::shard::Item;
 use futures::TryStreamExt as _;
+use futures::future::BoxFuture;
 
 pub use self::connection::EtcdConnection;
 pub use self::converter::AccountConverter;
@@ -64,6 +66,10 @@ impl Source for EtcdSource {
         Box::pin(self.heads.read(&self.connection, follower))
     }
 
+    fn check_endpoints(&self) -> SourceResult<'_, ()> {
+        Box::pin(proxy::reject(&self.connection))
+    }
+
     fn read(&self, revision: u64, start: Bytes) -> SourceStream<Vec<Item>> {
         pages::read(self.connection.clone(), revision, start, false)
     }
@@ -95,6 +101,10 @@ impl Source for EtcdSource {
         Box::pin(self.accounts.read(&self.connection))
     }
 
+    fn omissions(&self) -> BoxFuture<'_, Vec<String>> {
+        Box::pin(self.accounts.omissions())
+    }
+
     /// etcd cannot hold its history for a client.
     fn retain(&self, _: u64, _: Option<u64>) -> SourceResult<'_, ()> {
         Box::pin(async { Ok(()) })
@@ -110,6 +120,10 @@ impl Source for EtcdSource {
             self.leases.forget_unproven(revision).await;
             Ok(revision)
         })
+    }
+
+    fn has_fence<'a>(&'a self, ticket: &'a Ticket) -> SourceResult<'a, bool> {
+        Box::pin(fence::is_raised(&self.connection, ticket))
     }
 
     fn unfence<'a>(&'a self, ticket: &'a Ticket) -> SourceResult<'a, ()> {

@@ -22,6 +22,7 @@ impl Ticket {
     pub(crate) fn stored(&self) -> Ticket {
         Ticket {
             lineage: None,
+            accounts: None,
             ..self.clone()
         }
     }

@@ -208,6 +208,11 @@ impl Source for SimSource {
         })
     }
 
+    fn has_fence<'a>(&'a self, ticket: &'a Ticket) -> SourceResult<'a, bool> {
+        let attempt = ticket.attempt;
+        self.call(move |store| store.has_fence(attempt))
+    }
+
     fn unfence<'a>(&'a self, ticket: &'a Ticket) -> SourceResult<'a, ()> {
         Box::pin(async move {
             self.call_for(ticket, EtcdModel::unfence).await?;

@@ -198,6 +198,10 @@ impl EtcdModel {
         self.fences.insert(attempt);
     }
 
+    pub(super) fn has_fence(&self, attempt: u64) -> bool {
+        self.fences.contains(&attempt)
+    }
+
     pub(super) fn unfence(&mut self, attempt: u64) {
         self.withdrawn.insert(attempt);
         self.fences.remove(&attempt);

@@ -285,3 +285,26 @@ fn a_fast_source_is_read_only_one_batch_ahead_of_the_frontier() {
     (case.world.hosts[0].sync_min, case.world.hosts[0].sync_max) = (0, 1);
     case.await_copy();
 }
+
+#[test]
+fn an_interrupted_promotion_continues_only_behind_its_fence() {
+    for (disarms, expected) in [(false, Phase::Primary), (true, Phase::Following)] {
+        let mut case = FollowCase::new();
+        assert_eq!(case.start(), Ok(()));
+        case.await_copy();
+        let operator = follower(&case.process(), &case.source);
+        // The restart ends the request.
+        case.world.hosts[0].spawn(async move { _ = operator.promote(Default::default()).await });
+        case.until(|case| case.source.lock().store.is_fenced().then_some(()));
+        case.world.hosts[0].restart(false, u64::MAX);
+        if disarms {
+            case.source.lock().store.unfence(1);
+        }
+        case.await_service();
+        case.until(|case| {
+            let state = follower(&case.process(), &case.source).state();
+            (state.attempt == 1 && state.phase() == expected).then_some(())
+        });
+        assert_eq!(case.source.lock().store.is_fenced(), !disarms);
+    }
+}

@@ -21,7 +21,7 @@ use crate::request::get;
 /// The time after which a stream without progress counts as broken.
 const STALL_MAX: Duration = Duration::from_secs(60);
 
-/// Prints each change above the last revision that both clusters share.
+/// Prints each change above the last revision that both clusters share, and warns of the accounts that differ.
 pub(super) async fn run(target: &ClientArgs) -> Result<(), Fatal> {
     let endpoints = target.cluster.connect()?;
     let status = endpoints.send_for_json(&get("/v1/follow")).await?;
@@ -31,6 +31,8 @@ pub(super) async fn run(target: &ClientArgs) -> Result<(), Fatal> {
             "this cluster's phase is {phase}: only a former primary that a forced promotion has deposed has lost writes"
         )));
     }
+    // Programs replay the standard output, so it has only keys.
+    super::print_warnings(&status);
     let after = status["diverged_at"].as_u64().unwrap_or(0);
     let until: u64 = endpoints.field(&status, "revision")?;
     let mut count = 0;

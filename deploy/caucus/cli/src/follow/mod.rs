@@ -92,3 +92,10 @@ pub(crate) async fn run(Targeted(command, target): Targeted<Command>) -> Result<
 fn status_request() -> Ask {
     get("/v1/follow").wait(SOURCE_WAIT)
 }
+
+/// Prints the warnings of a status to standard error.
+fn print_warnings(status: &serde_json::Value) {
+    for warning in status["warnings"].as_array().into_iter().flatten() {
+        crate::notice!("warning: {}", crate::terminal::plain(warning));
+    }
+}

@@ -32,6 +32,11 @@ pub struct PromoteArgs {
 pub(super) async fn run(args: PromoteArgs, target: &ClientArgs) -> Result<(), Fatal> {
     let endpoints = target.cluster.connect()?;
     let before = follower_status(&endpoints, !args.yes).await?;
+    if before["kind"] == "caucus" {
+        notice!(
+            "A promotion drops the primary's history holds and ZooKeeper sessions, and a forced one also its idempotency keys."
+        );
+    }
     if !args.yes || args.force {
         notice!("{}", plan(&before, args.force));
     }
@@ -64,6 +69,8 @@ pub(super) async fn follower_status(
     if is_preview {
         let raw = serde_json::value::to_raw_value(&status).map_err(Fatal::failed)?;
         print_preview(&status, &OutputFormat::Table.text(&raw))?;
+    } else {
+        super::print_warnings(&status);
     }
     Ok(status)
 }
@@ -122,7 +129,8 @@ fn effect_on_source(status: &Value) -> String {
         Some("etcd") => format!("fences etcd at {urls} with the CORRUPT alarm"),
         Some(_) => format!("deposes the primary at {urls}"),
         None => {
-            return "This cluster cannot fence its successor, so both may accept writes.".to_owned();
+            return "This cluster cannot fence its successor, so both may accept writes."
+                .to_owned();
         }
     };
     format!(

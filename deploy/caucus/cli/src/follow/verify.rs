@@ -22,6 +22,9 @@ struct ComparedPart {
     different: u64,
     differences: Vec<Value>,
     cursor: Option<String>,
+    /// Release 0.4.0 lacks this field.
+    #[serde(default)]
+    warnings: Vec<String>,
 }
 
 pub(super) async fn run(target: &ClientArgs) -> Result<(), Fatal> {
@@ -29,7 +32,7 @@ pub(super) async fn run(target: &ClientArgs) -> Result<(), Fatal> {
     let bar = progress::start("{spinner} comparing, {human_pos} keys, {elapsed}", None);
     let (mut revision, mut cursor): (Option<u64>, Option<String>) = (None, None);
     let (mut keys, mut different, mut differences) = (0, 0, Vec::new());
-    loop {
+    let warnings = loop {
         let query = Query("/v1/follow/verify".to_owned()).with("revision", revision);
         let request = get(query.with("cursor", cursor).0).wait(PART_WAIT);
         let part = serde_json::from_value::<ComparedPart>(endpoints.send_for_json(&request).await?);
@@ -41,11 +44,11 @@ pub(super) async fn run(target: &ClientArgs) -> Result<(), Fatal> {
         bar.set_position(keys);
         (revision, cursor) = (Some(part.revision), part.cursor);
         if cursor.is_none() {
-            break;
+            break part.warnings;
         }
-    }
+    };
     drop(bar);
-    let result = json!({ "revision": revision, "keys": keys, "different": different, "differences": differences });
+    let result = json!({ "revision": revision, "keys": keys, "different": different, "differences": differences, "warnings": warnings });
     target.output.print(&result)?;
     (different == 0).then_some(()).ok_or(Fatal::silent(1))
 }

@@ -90,11 +90,7 @@ fn status(v: &mut CommandView<'_>) {
             "The last promotion was aborted: {abort_reason}",
         );
     }
-    for warning in v.rows("warnings") {
-        v.screen.gap();
-        v.screen
-            .paragraph(Tone::Warning, &format!("Warning: {}", plain(warning)));
-    }
+    warnings(v);
     if !v.rows("blockers").is_empty() {
         v.screen.gap();
         v.say_as(Tone::Warning, "These conditions block a planned promotion:");
@@ -104,7 +100,20 @@ fn status(v: &mut CommandView<'_>) {
     }
 }
 
+fn warnings(v: &mut CommandView<'_>) {
+    for warning in v.rows("warnings") {
+        v.screen.gap();
+        v.screen
+            .paragraph(Tone::Warning, &format!("Warning: {}", plain(warning)));
+    }
+}
+
 fn verify(v: &mut CommandView<'_>) {
+    compared_keys(v);
+    warnings(v);
+}
+
+fn compared_keys(v: &mut CommandView<'_>) {
     if v.response["different"] == 0 {
         return v.say_as(
             Tone::Good,

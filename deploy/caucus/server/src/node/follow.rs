@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use caucus_activity::Activity;
 use caucus_activity::events::{ClusterEvent, ClusterEventKind};
-use caucus_follow::{FollowState, Follower, NetworkConnector, Phase};
+use caucus_follow::{FollowState, Follower, NetworkConnector, Phase, SignInMethods};
 use caucus_frontend::access::AuthCache;
 use caucus_metrics::BackgroundTask;
 use caucus_node::Serving;
@@ -21,7 +21,11 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 pub(super) fn follower(config: &ValidatedConfig, roles: &Serving) -> Follower {
     let scratch = config.node.data_dir.clone();
     let connector = Arc::new(NetworkConnector { scratch });
-    Follower::new(roles.router.clone(), roles.auth_cache.clone(), connector)
+    let sign_in = SignInMethods {
+        accepts_certificates: !config.tls.client_ca.as_os_str().is_empty(),
+        is_verifiable: caucus_frontend::access::is_verifiable,
+    };
+    Follower::new(roles.router.clone(), roles.auth_cache.clone(), connector).with_sign_in(sign_in)
 }
 
 /// Runs the driver and records events, until shutdown.
