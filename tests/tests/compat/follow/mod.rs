@@ -3,6 +3,7 @@
 
 mod bank;
 mod clients;
+mod losses;
 mod migration;
 mod promotion;
 mod replication;

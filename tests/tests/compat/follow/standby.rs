@@ -138,6 +138,8 @@ fn a_forced_failover_keeps_whole_transactions_and_fails_back() {
     second.kill_all();
     audits.finish();
     let lost = old.put(&key(0, "lost"), "unreplicated");
+    run(&first, "user set late --new-password secret").succeeds();
+    run(&first, "quota set /late/ --keys 1").succeeds();
     let [token, number] = issue_numbers(&first);
     first.kill_all();
     transfers.into_iter().for_each(|it| drop(it.finish()));
@@ -214,7 +216,11 @@ fn fail_back(first: &DevCluster, second: &DevCluster) {
     );
     let credentials = "--from-cacert /etc/caucus/server-ca.crt --from-user root:PASSWORD";
     runbook.replace(credentials, "");
-    runbook.run_next_on(first).succeeds();
+    let saved = runbook.run_next_on(first);
+    saved.assert_stderr(
+        0,
+        &["lacks the user \"late\"", "lacks the quota \"/late/\""],
+    );
     let listed = std::fs::read_to_string(first.dir().join("lost-writes.jsonl"));
     let listed = listed.expect("the guide saves the lost writes");
     let is_lost = |line: &&str| line.contains("/app/0/lost") && line.contains("unreplicated");
