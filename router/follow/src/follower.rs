@@ -306,6 +306,7 @@ impl Follower {
             let before = self.decode(known);
             let (mut state, mut driver) = (FollowState::clone(&before), known.driver);
             change(&mut state, &mut driver)?;
+            state.count_retired_secrets(&before);
             if !self.has_level_13(&before) {
                 state.drop_level_13_fields();
             }

@@ -25,6 +25,7 @@ mod metrics;
 mod primary;
 mod primary_head;
 mod request_export;
+mod secrets;
 mod skipped;
 mod source;
 pub mod standby;

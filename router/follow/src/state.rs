@@ -251,6 +251,9 @@ pub struct FollowState {
     /// The highest known revision of another branch of the lineage, which a forced promotion must exceed.
     #[prost(uint64, tag = "24")]
     pub rival_revision: u64,
+    /// The number of times that a password or a private key has left the state. Nodes decode it by its tag.
+    #[prost(uint64, tag = "30")]
+    pub retired_secrets: u64,
     /// The changes of skipped keys, oldest first. The access layer decodes this field and the phase by their tags.
     #[prost(message, repeated, tag = "40")]
     pub gaps: Vec<EventGap>,
@@ -327,6 +330,7 @@ impl FollowState {
             successor.accounts = None;
         }
         self.gaps.clear();
+        self.retired_secrets = 0;
         self.current_at_ms = 0;
         self.previous_source_id.clear();
         (self.lineage, self.lineage_generation) = (None, 0);

@@ -119,6 +119,12 @@ pub trait Engine: Reader + Send + Sync + 'static {
     /// and needs space for both the old and the new files.
     fn compact(&self) -> Result<()>;
 
+    /// Returns the sequence numbers of the writes since the oldest open snapshot. [`Engine::compact`] may keep the data that
+    /// those writes have replaced. Without a snapshot, the range is empty and starts at the last write.
+    fn pinned_writes(&self) -> Range<u64> {
+        0..0
+    }
+
     /// Stores the large records of [`Space::State`] in blob files from now on, where compactions do not rewrite them. The call is
     /// cheap and idempotent. The setting lasts until the engine is closed; existing blob files are always readable.
     fn enable_blob_files(&self) {}

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use caucus_engine::SpaceState;
+use caucus_engine::{Space, SpaceState, keys};
 use caucus_metrics::BackgroundTask;
 use caucus_sync::atomic::{AtomicU64, Ordering};
 use caucus_sync::{Mutex, watch};
@@ -278,6 +278,25 @@ impl Group {
         let is_low = self.view.engine().space() != SpaceState::Ok;
         let needed_bytes_max = (NEEDED_FACTOR * log_bytes_max).max(self.log.needed.sent_bytes());
         let is_urgent = is_low || bytes > needed_bytes_max;
+        self.purge_log(cut, is_urgent).await;
+    }
+
+    /// Takes a step toward purging the entries before an applied one, whatever the size of the log. Returns whether the
+    /// engine has deleted them.
+    pub async fn purge_before(&self, applied: u64) -> Result<bool, caucus_engine::Error> {
+        let Some(cut) = applied.checked_sub(1) else {
+            return Ok(true);
+        };
+        let key = keys::entry(self.log.place.storage, cut);
+        let is_stored = self.view.engine().get(Space::Log, &key)?.is_some();
+        if is_stored && !self.log.stop.has_stopped() {
+            self.purge_log(cut, false).await;
+        }
+        Ok(!is_stored)
+    }
+
+    /// Requests the next step of a purge up to `cut`.
+    async fn purge_log(&self, cut: u64, is_urgent: bool) {
         let cut = match is_urgent {
             true => cut,
             false => cut.min(self.log.needed.before()),

@@ -115,6 +115,20 @@ impl LastKnown {
         _ = timeout(DURABLE_WITHIN, durable.wait_for(|it| *it >= version)).await;
     }
 
+    /// Waits until the stored accounts have an erasure epoch other than 0 and `erased`, and returns it.
+    pub(crate) async fn erasure_epoch_after(&self, erased: u64) -> u64 {
+        let mut durable = self.durable.subscribe();
+        loop {
+            let facts = self.lock().as_ref().map(|it| it.following().facts());
+            let epoch = facts.map_or(0, |it| it.erasure_epoch());
+            if epoch != 0 && epoch != erased {
+                return epoch;
+            }
+            // `self` holds the sender.
+            _ = durable.changed().await;
+        }
+    }
+
     /// Persists every new map and every version of the accounts. Never completes.
     pub(crate) async fn follow(self: Arc<Self>, maps: Maps, cache: AuthCache) {
         tokio::join!(self.follow_maps(maps), self.follow_accounts(cache));

@@ -19,6 +19,7 @@ mod consistency;
 mod context;
 mod directory;
 mod dispatch;
+mod erasure;
 mod fencing;
 mod greeting;
 mod last_known;

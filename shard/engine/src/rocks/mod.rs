@@ -155,6 +155,17 @@ impl Engine for RocksEngine {
         self.reclaim.defragment()
     }
 
+    fn pinned_writes(&self) -> Range<u64> {
+        let last = self.store.db().latest_sequence_number();
+        match self
+            .store
+            .number(Space::State, c"rocksdb.oldest-snapshot-sequence")
+        {
+            0 => last..last,
+            oldest => oldest.min(last)..last,
+        }
+    }
+
     fn enable_blob_files(&self) {
         if self.store.blobs.files.request() {
             self.keeper.wake();

@@ -33,11 +33,19 @@ pub struct Following {
     pub state: Bytes,
 }
 
-/// The fields of a follower's state that affect reads, under the same tags. Records of release 0.4.0 have the phase too.
+/// The fields of a follower's state that other crates need, under the same tags. Records of release 0.4.0 have the phase too.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct FollowerFacts {
     #[prost(int32, tag = "1")]
     phase: i32,
+    #[prost(message, optional, tag = "2")]
+    source: Option<()>,
+    #[prost(uint64, tag = "6")]
+    attempt: u64,
+    #[prost(message, optional, tag = "21")]
+    lineage: Option<()>,
+    #[prost(uint64, tag = "30")]
+    retired_secrets: u64,
     /// The changes of the source that the history lacks.
     #[prost(message, repeated, tag = "40")]
     pub gaps: Vec<EventGap>,
@@ -51,6 +59,15 @@ impl FollowerFacts {
     /// Whether the cluster gets no more changes until an operator intervenes.
     pub fn is_abandoned(&self) -> bool {
         matches!(self.phase, Self::STOPPED | Self::DEPOSED)
+    }
+
+    /// Returns a number that changes when a secret of the source becomes obsolete, or 0 if none has.
+    pub fn erasure_epoch(&self) -> u64 {
+        match self.retired_secrets {
+            // A promotion below format level 13 has recorded neither its lineage nor the end of its secrets.
+            0 => u64::from(self.attempt > 0 && self.source.is_none() && self.lineage.is_none()),
+            count => count.saturating_add(1),
+        }
     }
 
     /// Whether another cluster may accept writes that do not reach this one.
@@ -74,7 +91,7 @@ pub struct EventGap {
 }
 
 impl Following {
-    /// Decodes the fields of the state that affect reads.
+    /// Decodes the fields of the state that other crates need.
     pub fn facts(&self) -> FollowerFacts {
         // Only the follower writes the state, and protobuf ignores its other fields.
         FollowerFacts::decode(self.state.clone()).unwrap_or_default()

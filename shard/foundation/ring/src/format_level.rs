@@ -59,6 +59,7 @@ pub enum FormatLevel {
     /// - Replicas: a node sets aside the data that a group recovery or a mismatch would delete, and reports its size.
     /// - Lineage: followers store and exchange their lineage, and store a divergence.
     /// - Promotions: a follower stores omitted accounts and the attempt that has fenced. A hand-over has account digests.
+    /// - Secrets: a follower counts its obsolete secrets, and nodes erase them.
     /// - Clients of followers: groups list and copy idempotency records, and the catalog adopts the inputs of their IDs.
     ///   A follower stores the gaps in its events, and whether a copy replaces one of the same source.
     /// - Lag: a follower stores the time at which its copy was current.

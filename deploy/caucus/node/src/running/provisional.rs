@@ -100,6 +100,8 @@ impl RunningNode {
         let last_known = self.context.last_known.clone();
         self.context
             .spawn(last_known.follow(maps.clone(), auth_cache.clone()));
+        self.context
+            .spawn(crate::erasure::run(self.context.clone(), maps.clone()));
         let Some(map) = self.provisional.map.get() else {
             return;
         };

@@ -1,0 +1,120 @@
+//! Erases a follower's obsolete secrets from this node's files (protocols.md §21).
+//!
+//! The secrets are in the placement group's log, and in old versions of the catalog and of the stored accounts. Those may lie
+//! under an earlier storage ID or in any blob file, so only a defragmentation reaches all of them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use caucus_client::Maps;
+use caucus_engine::{Error, Space, SpaceState, WriteBatch, keys};
+use caucus_metrics::BackgroundTask;
+use caucus_raft::run_blocking;
+use caucus_ring::{FormatLevel, GroupId};
+use tokio::time::{sleep, timeout};
+
+use crate::context::NodeContext;
+
+/// The `record` of [`keys::node`] that stores the last completed epoch. This value is persisted and must never change.
+const ERASED: u8 = 73;
+/// The time in which competing proposals, which may hold the old secrets, reach the log.
+const SETTLE_FOR: Duration = Duration::from_secs(2);
+/// The interval between two checks of the log or of the snapshots.
+const POLL_EVERY: Duration = Duration::from_millis(250);
+/// The time after which a wait for the log or for the snapshots counts as a failure.
+const WAIT_MAX: Duration = Duration::from_secs(60);
+/// The pause after a failure, which doubles up to the maximum.
+const RETRY_MIN: Duration = Duration::from_secs(10);
+const RETRY_MAX: Duration = Duration::from_secs(3600);
+
+/// Runs one erasure for each new epoch, from format level 13. Never completes.
+pub(crate) async fn run(context: Arc<NodeContext>, maps: Maps) {
+    // An unreadable record only repeats the erasure.
+    let stored = context
+        .engine
+        .get(Space::State, &keys::node(ERASED))
+        .unwrap_or_default();
+    let stored = stored.and_then(|bytes| bytes.first_chunk::<8>().copied());
+    let (mut erased, mut pause) = (stored.map_or(0, u64::from_be_bytes), RETRY_MIN);
+    await_level_13(&maps).await;
+    loop {
+        let epoch = context.last_known.erasure_epoch_after(erased).await;
+        match erase(&context, epoch).await {
+            Ok(()) => {
+                tracing::info!("erased the obsolete secrets of follower mode");
+                (erased, pause) = (epoch, RETRY_MIN);
+            }
+            Err(error) => {
+                BackgroundTask::Storage
+                    .failed(format_args!("cannot erase the source's secrets: {error}"));
+                sleep(pause).await;
+                pause = RETRY_MAX.min(pause * 2);
+            }
+        }
+    }
+}
+
+async fn await_level_13(maps: &Maps) {
+    let mut changes = maps.subscribe();
+    loop {
+        let map = changes.borrow_and_update().clone();
+        if map.is_some_and(|map| map.pending().supports(FormatLevel::Release0_5)) {
+            return;
+        }
+        // `maps` holds the sender.
+        _ = changes.changed().await;
+    }
+}
+
+async fn erase(context: &NodeContext, epoch: u64) -> Result<(), Error> {
+    let purged = timeout(WAIT_MAX, purge_placement_log(context, epoch)).await;
+    purged.map_err(|_| postponed("the placement replica has not purged its log"))??;
+    let engine = &context.engine;
+    let last = engine.pinned_writes().end;
+    let unpinned = async {
+        while engine.pinned_writes().start < last {
+            sleep(POLL_EVERY).await;
+        }
+    };
+    let unpinned = timeout(WAIT_MAX, unpinned).await;
+    unpinned.map_err(|_| postponed("a long read still needs the old files"))?;
+    // A compaction that reaches a corrupt block stops all writes.
+    if engine.space() != SpaceState::Ok || engine.recent_stats().corruption.is_some() {
+        return Err(postponed("the disk is nearly full, or a file is corrupt"));
+    }
+    let compacting = engine.clone();
+    let compacted = run_blocking(engine.as_ref(), move || compacting.compact()).await;
+    // A join error means that the runtime is shutting down.
+    compacted.unwrap_or(Err(Error::Closed))?;
+    let mut batch = WriteBatch::new();
+    batch.put(
+        Space::State,
+        keys::node(ERASED),
+        epoch.to_be_bytes().to_vec(),
+    );
+    engine.write(batch.essential())
+}
+
+/// Purges the entries before an epoch, if this node stores a placement replica.
+async fn purge_placement_log(context: &NodeContext, epoch: u64) -> Result<(), Error> {
+    let is_placement = |(group, _): (u32, u64)| group == GroupId::PLACEMENT.0;
+    while context.host.stored().into_iter().any(is_placement) {
+        let own = context.own.now().clone();
+        let own =
+            own.filter(|it| it.view().accounts().following().facts().erasure_epoch() >= epoch);
+        sleep(SETTLE_FOR).await;
+        if let Some(own) = own {
+            let applied = own.group().progress().applied;
+            while !own.group().purge_before(applied).await? {
+                sleep(POLL_EVERY).await;
+            }
+            break;
+        }
+    }
+    Ok(())
+}
+
+fn postponed(cause: &str) -> Error {
+    let context = cause.to_owned();
+    Error::Io { context }
+}

@@ -1,0 +1,67 @@
+//! Counts the source's secrets that have left the state, which each node then erases from its disk.
+
+use crate::FollowState;
+
+impl FollowState {
+    /// Records whether this state has removed or replaced a secret of its predecessor.
+    pub(crate) fn count_retired_secrets(&mut self, before: &FollowState) {
+        let Some(old) = &before.source else {
+            return;
+        };
+        let new = self.source.clone().unwrap_or_default();
+        let is_retired = !old.password.is_empty() && old.password != new.password
+            || !old.key.is_empty() && old.key != new.key;
+        self.retired_secrets = before.retired_secrets + u64::from(is_retired);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use caucus_accounts::Following;
+
+    use super::*;
+    use crate::SourceOptions;
+
+    fn epoch(state: &FollowState) -> u64 {
+        state.record(&Following::default()).facts().erasure_epoch()
+    }
+
+    #[test]
+    fn each_retired_secret_starts_an_erasure_from_level_13() {
+        let mut state = FollowState::default();
+        for (secrets, erases) in [
+            (Some(("", "")), false),
+            (Some(("p", "k")), false),
+            (Some(("p", "k")), false),
+            (Some(("q", "k")), true),
+            (Some(("q", "l")), true),
+            (None, true),
+            (None, false),
+        ] {
+            let before = state.clone();
+            state.source = secrets.map(|(password, key)| SourceOptions {
+                password: password.to_owned(),
+                key: key.into(),
+                ..SourceOptions::default()
+            });
+            state.count_retired_secrets(&before);
+            assert_eq!(epoch(&state) > epoch(&before), erases, "{secrets:?}");
+        }
+        state.drop_level_13_fields();
+        assert_eq!(state, FollowState::default());
+    }
+
+    #[test]
+    fn a_promotion_below_level_13_causes_one_erasure() {
+        let mut state = FollowState {
+            attempt: 1,
+            source: Some(SourceOptions::default()),
+            ..FollowState::default()
+        };
+        assert_eq!(epoch(&state), 0);
+        state.source = None;
+        assert_eq!(epoch(&state), 1);
+        state.record_promotion(Default::default(), 5);
+        assert_eq!(epoch(&state), 0);
+    }
+}
