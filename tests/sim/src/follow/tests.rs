@@ -1,5 +1,6 @@
 //! Scripted cases of follower mode, in which a single node follows the model of etcd.
 
+mod consent;
 mod relations;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};

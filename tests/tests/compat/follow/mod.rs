@@ -7,6 +7,7 @@ mod losses;
 mod migration;
 mod promotion;
 mod replication;
+mod secrets;
 mod source_faults;
 mod standby;
 mod store;

@@ -1,0 +1,112 @@
+//! A follower destroys neither its newer copy nor its source unless an operator asks for that.
+
+use bytes::Bytes;
+use caucus_engine::{Direction, Reader as _, Space};
+use caucus_follow::{Phase, SourceOptions};
+use caucus_ring::Revision;
+
+use super::{EtcdModel, FollowCase, follower};
+use crate::scene::deadline;
+
+const KEY: &str = "/a/key";
+
+/// Returns a store with these puts and deletions of the key.
+fn store(values: &[Option<&'static str>]) -> EtcdModel {
+    let mut store = EtcdModel::new();
+    for value in values {
+        store.write(vec![(KEY.into(), value.map(|it| (Bytes::from(it), 0)))]);
+    }
+    store
+}
+
+/// Copies one history, and then replaces the source with another one whose later revisions are compacted.
+fn after_compaction(copied: EtcdModel, mut next: EtcdModel) -> FollowCase {
+    let mut case = FollowCase::new();
+    case.source.lock().store = copied;
+    assert_eq!(case.start(), Ok(()));
+    case.await_copy();
+    for _ in 0..3 {
+        next.write(vec![("/bump".into(), Some((Bytes::new(), 0)))]);
+        next.write(vec![("/bump".into(), None)]);
+    }
+    // The key is not on the first page.
+    for number in 0..10 {
+        next.write(vec![(
+            format!("/0/{number}").into(),
+            Some((Bytes::new(), 0)),
+        )]);
+    }
+    next.compact(0);
+    case.source.lock().store = next;
+    case
+}
+
+fn detach(case: &mut FollowCase) {
+    let detached = case.call(|follower| async move { follower.detach().await });
+    assert_eq!(detached, Ok(()));
+}
+
+#[test]
+fn a_compaction_alone_starts_a_new_copy() {
+    after_compaction(store(&[Some("a")]), store(&[Some("a"), Some("b")])).await_copy();
+}
+
+#[test]
+fn the_newer_copy_survives_a_restore_and_detaches_without_a_fence() {
+    for lost in [Some("b"), None] {
+        let mut case = after_compaction(store(&[Some("a"), lost]), store(&[Some("a")]));
+        case.until(|case| case.problem().contains("has been restored").then_some(()));
+        assert!(case.problem().contains("/a/key") && case.start().is_err());
+
+        detach(&mut case);
+        case.run_for(3000);
+        let state = follower(&case.process(), &case.source).state();
+        assert_eq!(state.phase(), Phase::Primary);
+        assert!(!case.source.lock().store.is_fenced());
+        let router = case.process().router;
+        let read = case
+            .call(|_| async move { router.get(KEY.into(), false, Revision(0), deadline()).await });
+        assert_eq!(
+            read.unwrap().record.map(|it| it.value),
+            lost.map(Bytes::from)
+        );
+    }
+}
+
+fn stores(case: &FollowCase, secret: &str) -> bool {
+    let engine = &case.world.hosts[0].engine;
+    for space in [Space::Log, Space::State] {
+        let mut scan = engine.scan(space, b"", b"", Direction::Forward).unwrap();
+        while let Some((_, value)) = scan.next().unwrap() {
+            if value
+                .windows(secret.len())
+                .any(|it| it == secret.as_bytes())
+            {
+                return true;
+            }
+        }
+    }
+    false
+}
+
+#[test]
+fn obsolete_passwords_leave_the_log_despite_a_restart() {
+    let (mut case, passwords) = (FollowCase::new(), ["first secret", "second secret"]);
+    for password in passwords {
+        let options = SourceOptions {
+            password: password.to_owned(),
+            ..SourceOptions::default()
+        };
+        let started = case.call(|follower| async move { follower.start(options, false).await });
+        assert_eq!(started, Ok(()));
+        case.await_copy();
+    }
+    case.run_for(10_000);
+    assert_eq!(passwords.map(|it| stores(&case, it)), [false, true]);
+
+    detach(&mut case);
+    case.world.hosts[0].restart(false, u64::MAX);
+    case.await_service();
+    case.run_for(10_000);
+    assert_eq!(passwords.map(|it| stores(&case, it)), [false, false]);
+}
