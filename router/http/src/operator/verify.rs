@@ -62,18 +62,39 @@ async fn describe(
         }
         error => Problem::new(Code::Unavailable, error.to_string()),
     })?;
-    let last = |check: ConsistencyCheck| {
-        let result = match check.outcome() {
-            _ if check.is_unreconciled => "unreconciled",
-            _ if check.is_partial => "incomplete",
-            outcome => outcome.as_str_name(),
-        };
-        json!({
-            "result": result.to_lowercase(),
-            "index": check.index,
-            "time_ms": check.time_ms,
-            "detail": check.detail,
-        })
-    };
     Ok(json!({ "group": group, "running": state.is_checking, "last": state.last.map(last) }))
+}
+
+/// The outage of another group appears only in the detail, so that a healthy group passes its check.
+fn last(check: ConsistencyCheck) -> Value {
+    let result = match check.is_unreconciled {
+        true => "unreconciled",
+        false => check.outcome().as_str_name(),
+    };
+    json!({
+        "result": result.to_lowercase(),
+        "index": check.index,
+        "time_ms": check.time_ms,
+        "detail": check.detail,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use caucus_api::placement::consistency_check::Outcome;
+
+    use super::*;
+
+    #[test]
+    fn only_a_disagreement_changes_a_consistent_result() {
+        for (is_unreconciled, result) in [(true, "unreconciled"), (false, "consistent")] {
+            let check = ConsistencyCheck {
+                outcome: Outcome::Consistent.into(),
+                is_unreconciled,
+                is_partial: !is_unreconciled,
+                ..ConsistencyCheck::default()
+            };
+            assert_eq!(last(check)["result"], result);
+        }
+    }
 }

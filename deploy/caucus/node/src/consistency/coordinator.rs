@@ -217,6 +217,14 @@ fn report(check: &ConsistencyCheck) {
     let result = check.outcome().as_str_name().to_lowercase();
     let (group, index, detail) = (check.group, check.index, &check.detail);
     match check.outcome() {
+        Outcome::Consistent if check.is_unreconciled || check.is_partial => {
+            tracing::warn!(
+                group,
+                index,
+                detail,
+                "only the comparison of replicas passed"
+            );
+        }
         Outcome::Consistent => tracing::info!(group, index, "consistency check passed"),
         Outcome::Incomplete => {
             tracing::warn!(group, index, detail, "consistency check is incomplete")
