@@ -222,7 +222,7 @@ impl Router {
         }
     }
 
-    pub(crate) async fn lease_step(
+    async fn lease_step(
         &self,
         table: &std::sync::Arc<RoutingTable>,
         group: GroupId,

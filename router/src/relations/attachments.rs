@@ -5,24 +5,29 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use caucus_api::relations::{LeaseAttachment, RelationsQuery};
 use caucus_api::shard::lease_call::Call;
-use caucus_api::shard::{LeaseNow, LeaseStep, Remove};
+use caucus_api::shard::{LeaseNow, LeaseStep, Remove, RequestId, Txn, Write};
 use caucus_api::txn::{TxnBuilder, lease_step, only};
-use caucus_api::{LeaseStepKind, TxnOp};
-use caucus_ring::{GroupId, VnodeRanges};
+use caucus_api::{LeaseStepKind, ReplyBody, RequestBody, TxnOp, WriteAction};
+use caucus_ring::{GroupId, Revision, VnodeRanges};
 use futures::future::{join_all, try_join_all};
+use prost::Message;
+use tokio::time::{Instant, sleep};
 
-use super::{RelationsPass, SharedState, deadline, failed};
-use crate::attempt::RequestError;
+use super::{RETRY_DELAY, RelationsPass, STALL_MAX, SharedState, deadline, failed};
 use crate::lease_attach::home;
 use crate::router::unexpected_reply;
-use crate::{Error, Outcome};
+use crate::{Error, LeaseError, Outcome};
 
 /// The maximum number of concurrent writes.
 const WRITES_MAX: usize = 100;
+/// The maximum number of open records that one write closes.
+const CLOSES_MAX: usize = 100;
 
 /// The result of one read of a page and of its leases.
 struct AttachmentPage {
     suspects: Vec<(LeaseAttachment, SharedState)>,
+    /// The IDs and grants of the live leases of which a key has a later grant. Their homes have lost their ends.
+    superseded: BTreeSet<(u64, u64)>,
     next: Option<LeaseAttachment>,
     /// The keys that the group served during the read.
     served: VnodeRanges,
@@ -34,6 +39,7 @@ impl AttachmentPage {
         let mut confirmed = later.suspects;
         confirmed.retain(|it| self.suspects.iter().any(|first| first.0 == it.0));
         self.suspects = confirmed;
+        self.superseded = &self.superseded & &later.superseded;
         self.next = self.next.take().into_iter().chain(later.next).min();
         self.served = intersection(&self.served, &later.served);
     }
@@ -58,28 +64,60 @@ impl RelationsPass {
         &mut self,
         group: GroupId,
     ) -> Result<VnodeRanges, Error> {
-        if self.repairs {
+        if self.repairs && !self.closed.contains(&group) {
             self.close_open_records(group).await?;
+            self.closed.push(group);
         }
         let mut query = RelationsQuery {
             attached_from: Some(LeaseAttachment::default()),
             opened_from: None,
         };
         let mut examined: Option<VnodeRanges> = None;
+        let mut progressed = Instant::now();
         while query.attached_from.is_some() {
-            let mut page = self.read_page(group, &query).await?;
-            if !page.suspects.is_empty() {
-                let later = self.read_page(group, &query).await?;
-                page.confirm(later);
-            }
-            for batch in page.suspects.chunks(WRITES_MAX) {
-                self.resolve(group, batch).await?;
-            }
+            let page = match self.resolve_page(group, &query).await {
+                Ok(page) => page,
+                Err(error) => {
+                    if !self.repairs || self.is_gone(group) || progressed.elapsed() >= STALL_MAX {
+                        return Err(error);
+                    }
+                    // Any lease that ends before its registration fails a page, so a restart might never finish.
+                    sleep(RETRY_DELAY).await;
+                    continue;
+                }
+            };
+            progressed = Instant::now();
             let so_far = examined.as_ref().unwrap_or(&page.served);
             examined = Some(intersection(so_far, &page.served));
             query.attached_from = page.next;
         }
         Ok(examined.unwrap_or_default())
+    }
+
+    async fn resolve_page(
+        &mut self,
+        group: GroupId,
+        query: &RelationsQuery,
+    ) -> Result<AttachmentPage, Error> {
+        let mut page = self.read_page(group, query).await?;
+        if !page.suspects.is_empty() {
+            let later = self.read_page(group, query).await?;
+            page.confirm(later);
+        }
+        if self.repairs {
+            // A keepalive names only the ID, so it would succeed while its client loses the keys of the later grant.
+            for &(id, grant) in &page.superseded {
+                let grant = Some(Revision(grant));
+                match self.router.revoke_checked(id, grant, deadline()).await {
+                    Ok(_) | Err(LeaseError::NotFound) => {}
+                    Err(error) => return Err(Error::unavailable(error, Outcome::Unknown)),
+                }
+            }
+        }
+        for batch in page.suspects.chunks(WRITES_MAX) {
+            self.resolve(group, batch).await?;
+        }
+        Ok(page)
     }
 
     async fn read_page(
@@ -92,9 +130,12 @@ impl RelationsPass {
         let ids = Vec::from_iter(ids);
         let leases = self.router.call_homes(&ids, Call::Show, deadline()).await?;
         let leases: BTreeMap<u64, LeaseNow> = leases.into_iter().map(|it| (it.id, it)).collect();
-        let mut suspects = Vec::new();
+        let (mut suspects, mut superseded) = (Vec::new(), BTreeSet::new());
         for item in own.attached {
-            if let Some(state) = defect(group, &item, leases.get(&item.lease)) {
+            let lease = leases.get(&item.lease);
+            let earlier = lease.filter(|it| it.grant < item.grant && !it.ends);
+            superseded.extend(earlier.map(|it| (it.id, it.grant)));
+            if let Some(state) = defect(group, &item, lease) {
                 suspects.push((item, state));
             }
         }
@@ -103,6 +144,7 @@ impl RelationsPass {
         };
         Ok(AttachmentPage {
             suspects,
+            superseded,
             next: own.next_attached,
             served: unpack(&own.data.owned)?.difference(&unpack(&own.data.closed)?),
         })
@@ -142,7 +184,9 @@ impl RelationsPass {
                 grant: item.grant,
                 ..lease_step(LeaseStepKind::Register, item.lease)
             };
-            return self.send_lease_step(None, register).await;
+            let table = self.router.serving_table(deadline()).await?;
+            let txn = TxnBuilder::new().lease(register).build();
+            return self.send_lease_steps(home(&table, item.lease), txn).await;
         }
         // The condition spares a key that a client has overwritten since.
         let remove = TxnOp::Remove(Remove {
@@ -170,34 +214,35 @@ impl RelationsPass {
         };
         while query.opened_from.is_some() {
             let opened = self.read_group(group, &query).await?.opened;
-            for batch in opened.chunks(WRITES_MAX) {
-                let mut closes = Vec::new();
-                for id in batch {
-                    let close = lease_step(LeaseStepKind::Close, *id);
-                    closes.push(self.send_lease_step(Some(group), close));
+            for round in opened.chunks(WRITES_MAX * CLOSES_MAX) {
+                let mut writes = Vec::new();
+                for batch in round.chunks(CLOSES_MAX) {
+                    let closes = batch.iter().map(|id| lease_step(LeaseStepKind::Close, *id));
+                    let txn = closes.fold(TxnBuilder::new(), TxnBuilder::lease).build();
+                    writes.push(self.send_lease_steps(group, txn));
                 }
-                try_join_all(closes).await?;
+                try_join_all(writes).await?;
             }
             query.opened_from = opened.last().and_then(|id| id.checked_add(1));
         }
         Ok(())
     }
 
-    /// Executes a step in a group, or else in the home of its lease.
-    async fn send_lease_step(&self, group: Option<GroupId>, step: LeaseStep) -> Result<(), Error> {
-        let (router, no_key) = (&self.router, Bytes::new());
-        let table = router.serving_table(deadline()).await?;
-        let group = group.unwrap_or_else(|| home(&table, step.id));
-        match router
-            .lease_step(&table, group, &no_key, step, deadline())
-            .await
-        {
-            Ok(_) => Ok(()),
-            Err(RequestError::Failed(error)) => Err(error),
-            Err(RequestError::Stale { .. }) => Err(Error::unavailable(
-                "the cluster map has changed",
-                Outcome::Unknown,
-            )),
+    /// Executes lease steps that are safe to repeat.
+    async fn send_lease_steps(&self, group: GroupId, txn: Txn) -> Result<(), Error> {
+        let table = self.router.serving_table(deadline()).await?;
+        let write = Write {
+            id: Some(RequestId::default()),
+            rules_version: table.map().rules().version(),
+            action: Some(WriteAction::Own(txn)),
+            ..Write::default()
+        };
+        let body = RequestBody::Write(write.encode_to_vec().into());
+        let reply = self.router.call_group(group.0, &body, deadline()).await;
+        match reply.map_err(|failure| failed(group, &failure))?.body {
+            Some(ReplyBody::Txn(done)) if done.problem.is_none() => Ok(()),
+            Some(ReplyBody::Txn(_)) => Err(Error::lease_not_found()),
+            Some(_) | None => Err(unexpected_reply(Outcome::Unknown)),
         }
     }
 }
@@ -236,6 +281,7 @@ mod tests {
     fn a_suspect_needs_two_reads_and_the_shorter_page_continues() {
         let page = |ids: [u64; 2], next: Option<u64>| AttachmentPage {
             suspects: ids.map(|id| (item(id), SharedState::Leases)).to_vec(),
+            superseded: BTreeSet::new(),
             next: next.map(item),
             served: VnodeRanges::new(),
         };

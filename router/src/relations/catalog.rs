@@ -23,11 +23,8 @@ const SETTLE_TIME: Duration = Duration::from_secs(10);
 const COMPARISONS_MIN: u32 = 10;
 
 impl RelationsPass {
-    /// Records the lasting and the repaired differences, and returns the last state of the catalog.
-    pub(super) async fn compare_with_catalog(
-        &mut self,
-        group: GroupId,
-    ) -> Result<CatalogRelations, Error> {
+    /// Records the lasting and the repaired differences.
+    pub(super) async fn compare_with_catalog(&mut self, group: GroupId) -> Result<(), Error> {
         let (begun, mut comparisons) = (Instant::now(), 0);
         let mut lasting = Vec::new();
         loop {
@@ -54,7 +51,7 @@ impl RelationsPass {
                 }
             }
             if lasting.is_empty() || is_settled {
-                return Ok(catalog);
+                return Ok(());
             }
             sleep(RETRY_DELAY).await;
         }

@@ -37,7 +37,9 @@ pub(crate) fn differences(
     };
     let has_other_rules = rules_of(data).as_ref() != Some(map.rules());
     let is_ahead = !wanted.is_active && own.highest > catalog.granted;
-    let is_below_floor = has_keys && own.floor < holds.floor;
+    // A new group receives the floor with its first keys, which the map assigns to it earlier.
+    let has_received_keys = held(data).is_some_and(|held| !held.is_empty());
+    let is_below_floor = has_keys && has_received_keys && own.floor < holds.floor;
     let breaks_hold = holds.limit(own.compacted) < own.compacted;
     let all = [
         (!owns_its_share(map, group, data), SharedState::Ownership, 0),

@@ -53,6 +53,8 @@ struct RelationsPass {
     found: Vec<Disagreement>,
     /// The keys that the pass has examined. Moves preserve their relations.
     covered: VnodeRanges,
+    /// The groups whose open records the pass has closed.
+    closed: Vec<GroupId>,
 }
 
 impl Router {
@@ -67,11 +69,9 @@ impl Router {
             return Ok(Vec::new());
         };
         let mut pass = RelationsPass::new(self, false);
-        for group in serving_groups(&map) {
-            if only.is_none_or(|only| only == group) {
-                Box::pin(pass.visit(group)).await?;
-            }
-        }
+        let mut groups = serving_groups(&map);
+        groups.retain(|group| only.is_none_or(|only| only == *group));
+        Box::pin(pass.visit(&groups, &mut Vec::new())).await?;
         Ok(pass.found)
     }
 
@@ -133,6 +133,7 @@ impl RelationsPass {
             repairs,
             found: Vec::new(),
             covered: VnodeRanges::new(),
+            closed: Vec::new(),
         }
     }
 
@@ -140,12 +141,7 @@ impl RelationsPass {
     async fn visit_remaining(&mut self, visited: &mut Vec<GroupId>) -> Result<(), Error> {
         let map = self.read_catalog().await?.map;
         let groups = serving_groups(&map);
-        for &group in &groups {
-            if !visited.contains(&group) {
-                self.visit(group).await?;
-                visited.push(group);
-            }
-        }
+        self.visit(&groups, visited).await?;
         visited.retain(|group| map.owned_by(*group).is_subset(&self.covered));
         match groups.iter().all(|group| visited.contains(group)) {
             true => Ok(()),
@@ -156,23 +152,36 @@ impl RelationsPass {
         }
     }
 
-    async fn visit(&mut self, group: GroupId) -> Result<(), Error> {
-        let visited = self.examine(group).await;
-        // A removed group has no state left.
-        match self.router.map().is_some_and(|map| map.is_gone(group)) {
-            true => Ok(()),
-            false => visited,
+    /// Compares all groups with the catalog before any key with its lease, because any group can be the lease's home.
+    async fn visit(&mut self, groups: &[GroupId], visited: &mut Vec<GroupId>) -> Result<(), Error> {
+        let mut remaining = groups.to_vec();
+        remaining.retain(|group| !visited.contains(group));
+        for &group in &remaining {
+            let compared = self.compare_with_catalog(group).await;
+            if !self.is_gone(group) {
+                compared?;
+            }
         }
+        for group in remaining {
+            let examined = self.examine_keys(group).await;
+            if !self.is_gone(group) {
+                examined?;
+            }
+            visited.push(group);
+        }
+        Ok(())
     }
 
-    async fn examine(&mut self, group: GroupId) -> Result<(), Error> {
-        let catalog = self.compare_with_catalog(group).await?;
-        // A follower's promotion matches its leases with its keys. A group that needs the offline recovery keeps its keys.
+    /// Whether a group was removed. It then has no state left, and its errors do not matter.
+    fn is_gone(&self, group: GroupId) -> bool {
+        self.router.map().is_some_and(|map| map.is_gone(group))
+    }
+
+    async fn examine_keys(&mut self, group: GroupId) -> Result<(), Error> {
+        let catalog = self.read_catalog().await?;
+        // A follower's promotion matches its leases with its keys. The offline recovery may find the missing leases.
         let skips_leases = catalog.following.is_active
-            || self
-                .found
-                .iter()
-                .any(|it| it.group == group.0 && it.needs_offline_recovery())
+            || self.found.iter().any(Disagreement::needs_offline_recovery)
             || (self.repairs && planted::is(planted::LEASES_NOT_RECONCILED));
         let examined = match skips_leases {
             true => catalog.map.owned_by(group),

@@ -118,6 +118,8 @@ fn list_attached(
         if view.scope.owned.contains(vnode, &item.key)
             && let Some(stored) =
                 versions::find(snapshot.as_ref(), storage, vnode, &item.key, ReadAt::Now)?
+            // The entry of a key in the wrong vnode does not describe the key's current record.
+            && stored.record.lease == item.lease
         {
             item.grant = stored.record.lease_grant;
             found.attached.push(item);

@@ -85,6 +85,15 @@ fn differing(change: impl FnOnce(&mut CatalogRelations, &mut GroupRelations)) ->
 }
 
 #[test]
+fn a_group_needs_no_floor_before_its_first_keys() {
+    let found = differing(|it, own| {
+        it.holds.floor = 5;
+        own.data.owned = caucus_ring::VnodeRanges::new().to_packed().into();
+    });
+    assert!(!found.contains(&SharedState::HistoryFloor));
+}
+
+#[test]
 fn each_difference_from_the_catalog_is_found() {
     assert!(differing(|_, _| {}).is_empty());
     let cases = [

@@ -4,15 +4,17 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use caucus_api::holds::{HistoryHolds, HoldCommand, NewHold};
 use caucus_api::placement::MoveVnodes;
 use caucus_api::placement::operate::Operation;
-use caucus_api::shard::{Ingest, Put, RequestId, Unit, Write};
+use caucus_api::shard::{Compact, Ingest, Put, RequestId, Unit, Write};
 use caucus_api::txn::{TxnBuilder, lease_step};
 use caucus_api::{IngestStep, LeaseStepKind, ReplyBody, RequestBody, WriteAction};
 use caucus_ring::{GroupId, Revision};
-use caucus_router::{Router, SharedState};
+use caucus_router::{Retention, Router, SharedState};
 use prost::Message;
-use tokio::time::sleep;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
 
 use super::FollowCase;
 use crate::scene::deadline;
@@ -115,6 +117,107 @@ fn keys_are_reconciled_with_their_leases() {
         assert!(!exists(&router, &orphan).await && exists(&router, &key).await);
         router.revoke(alive, deadline()).await.unwrap();
         assert!(!exists(&router, &key).await);
+    });
+}
+
+#[test]
+fn the_holder_of_a_lost_grant_cannot_renew_an_earlier_one() {
+    run(|router| async move {
+        let (key, lease) = key_and_lease(&router, 0);
+        let earlier = grant(&router, lease).await;
+        attach_unregistered(&router, vec![key.clone()], lease, earlier + 1).await;
+        let (outdated, reused) = key_and_lease(&router, 1);
+        let later = grant(&router, reused).await;
+        attach_unregistered(&router, vec![outdated], reused, later - 1).await;
+
+        assert_reconciled(&router, &[(SharedState::Leases, 2)]).await;
+        assert!(!exists(&router, &key).await);
+        assert!(router.keep_alive(lease, deadline()).await.is_err());
+        router.keep_alive(reused, deadline()).await.unwrap();
+    });
+}
+
+#[test]
+fn a_consistency_check_reports_a_key_without_a_lease_and_keeps_it() {
+    run(|router| async move {
+        let (key, ended) = key_and_lease(&router, 0);
+        attach_unregistered(&router, vec![key.clone()], ended, 1).await;
+        loop {
+            let status = router.consistency(GroupId(1), true, deadline()).await;
+            if status.unwrap().last.is_some_and(|it| it.is_unreconciled) {
+                break;
+            }
+            sleep(Duration::from_millis(250)).await;
+        }
+        assert!(exists(&router, &key).await);
+    });
+}
+
+/// Runs the tasks of a placement leader after a recovery. Their survey of compactions acts only after 60 s.
+async fn lead_after_recovery(router: &Router, seconds: u64) {
+    let mut holds = HistoryHolds::default();
+    holds.start_pause();
+    let (leader, lost) = (router.clone(), watch::channel(BTreeSet::new()).1);
+    let tasks = leader.compact_by(Retention::default(), move || Some(holds.clone()), lost);
+    let ended = timeout(Duration::from_secs(seconds), Box::pin(tasks)).await;
+    assert!(ended.is_err());
+}
+
+#[test]
+fn the_placement_leader_repairs_leases_holds_and_the_floor() {
+    run(|router| async move {
+        let (orphan, ended) = key_and_lease(&router, 0);
+        attach_unregistered(&router, vec![orphan.clone()], ended, 1).await;
+        let mut revisions = Vec::new();
+        for id in ended + 1..ended + 4 {
+            revisions.push(grant(&router, id).await);
+        }
+        let take = |name: &str, revision: u64| {
+            HoldCommand::Take(NewHold {
+                name: name.to_owned(),
+                revision,
+                ttl_s: 600,
+            })
+        };
+        for command in [
+            HoldCommand::Enable(true),
+            take("broken", revisions[0]),
+            take("intact", revisions[1]),
+            HoldCommand::RaiseFloor(revisions[2]),
+        ] {
+            router.change_holds(command, deadline()).await.unwrap();
+        }
+        let compact = RequestBody::Compact(Compact {
+            revision: revisions[1],
+            keeps_history: false,
+        });
+        router.call_group(1, &compact, deadline()).await.unwrap();
+
+        lead_after_recovery(&router, 35).await;
+        assert!(!exists(&router, &orphan).await);
+        let holds = router.holds(deadline()).await.unwrap().holds;
+        assert!(holds[0].is_broken && !holds[1].is_broken);
+        let held = Revision(revisions[1]);
+        router.check_retained(held, deadline()).await.unwrap();
+        assert!(router.check_relations(None).await.unwrap().is_empty());
+    });
+}
+
+#[test]
+fn no_key_is_deleted_while_the_home_of_its_lease_needs_the_offline_recovery() {
+    run(|router| async move {
+        let (key, missing) = key_and_lease(&router, 0);
+        attach_unregistered(&router, vec![key.clone()], missing, 1).await;
+        let unknown_driver = RequestBody::Ingest(Ingest {
+            driver: 9,
+            number: 1,
+            step: Some(IngestStep::Begin(Unit {})),
+            ..Ingest::default()
+        });
+        let begun = router.call_group(2, &unknown_driver, deadline()).await;
+        begun.unwrap();
+        lead_after_recovery(&router, 45).await;
+        assert!(exists(&router, &key).await);
     });
 }
 
