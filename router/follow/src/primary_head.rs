@@ -1,8 +1,12 @@
 //! The part of a source's head that depends on its own follower mode.
 
 use caucus_api::standby::PrimaryHead;
+use caucus_ring::ClusterMap;
 
 use crate::{FollowState, Follower, Phase, SourceKind};
+
+const UNSETTLED: &str = "the primary's groups are starting or exchanging keys: wait for them, or run `caucus rebalance \
+     abort` there";
 
 impl Follower {
     /// Completes this cluster's head for a standby, or returns the reason why that standby cannot follow it.
@@ -14,8 +18,19 @@ impl Follower {
         let state = self.state();
         let mut head = with_state(head, &state, standby)?;
         head.standing = self.encoded_standing(&state);
+        if state.phase() == Phase::Primary
+            && self.router.map().is_some_and(|map| is_unsettled(&map))
+        {
+            head.blockers.push(UNSETTLED.to_owned());
+        }
         Ok(head)
     }
+}
+
+/// Whether the catalog would refuse a demotion, because keys may still change their group.
+fn is_unsettled(map: &ClusterMap) -> bool {
+    let is_starting = map.groups().iter().any(|group| !group.state.can_serve());
+    is_starting || !map.pending().moves.is_empty() || map.pending().rules.change.is_some()
 }
 
 /// Adds the state of follower mode to a head, or refuses a standby that would follow its own data.

@@ -12,6 +12,8 @@ use crate::{FollowError, FollowState, Follower, Phase};
 const SOURCE_WAIT: Duration = Duration::from_secs(3);
 /// The longest lag that a status measures.
 const LAG_WAIT: Duration = Duration::from_secs(1);
+/// The blocker for a source that has reported its revision, but not its blockers.
+const UNCHECKED: &str = "the source responds, but its checks did not finish in time: a promotion repeats them with a longer limit";
 
 /// The status of a cluster in follower mode.
 #[derive(Debug, Clone, Default)]
@@ -22,8 +24,10 @@ pub struct FollowStatus {
     pub revision: u64,
     /// The source's revision, if it was asked and has responded.
     pub source_revision: Option<u64>,
-    /// The time in which this cluster reached that revision, unless it took longer than a second.
+    /// The time in which this cluster reached that revision, unless it took longer than a second or the source is stale.
     pub lag: Option<Duration>,
+    /// The maximum age of the newest state that a forced promotion would keep, if it is known.
+    pub recovery_lag: Option<Duration>,
     /// The conditions that prevent a planned promotion.
     pub blockers: Vec<String>,
     /// The differences from the source that a promotion may leave, or those from a successor's accounts.
@@ -37,6 +41,7 @@ impl Follower {
         let mut status = FollowStatus {
             revision: self.frontier().await?,
             state: state.clone(),
+            recovery_lag: state.lag_bound(self.now_ms()),
             warnings: self.warnings(&state),
             ..FollowStatus::default()
         };
@@ -53,6 +58,9 @@ impl Follower {
         match asked {
             Ok(Ok(())) => {}
             Ok(Err(error)) => status.blockers.push(error.to_string()),
+            Err(_) if status.source_revision.is_some() => {
+                status.blockers.push(UNCHECKED.to_owned())
+            }
             Err(_) => status.blockers.push(crate::source::UNRESPONSIVE.to_owned()),
         }
         Ok(status)
@@ -60,16 +68,24 @@ impl Follower {
 
     async fn ask_source(&self, state: &FollowState, status: &mut FollowStatus) -> FollowResult {
         let source = self.source(state)?;
-        let revision = source.head(self.id()).await?.revision;
-        status.source_revision = Some(revision);
-        let asked = Instant::now();
-        if state.is_complete {
-            let reached = timeout(LAG_WAIT, self.reach(revision)).await;
-            status.lag = matches!(reached, Ok(Ok(()))).then(|| asked.elapsed());
-        }
-        status
-            .blockers
-            .extend(source.blockers(self.id(), false).await?);
+        let measuring = async {
+            let started = Instant::now();
+            let head = source.head(self.id()).await?;
+            status.source_revision = Some(head.revision);
+            let asked = Instant::now();
+            if state.is_complete
+                && head.standing.staleness().is_none()
+                && let Ok(Ok(())) = timeout(LAG_WAIT, self.reach(head.revision)).await
+            {
+                status.lag = Some(asked.elapsed());
+                status.recovery_lag = Some(started.elapsed());
+            }
+            Ok::<_, FollowError>(())
+        };
+        // Both parts take several round trips.
+        let checking = async { Ok::<_, FollowError>(source.blockers(self.id(), false).await) };
+        let ((), blockers) = futures::future::try_join(measuring, checking).await?;
+        status.blockers.extend(blockers?);
         Ok(())
     }
 }

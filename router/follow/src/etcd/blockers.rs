@@ -98,11 +98,19 @@ async fn reach(connection: &EtcdConnection, index: usize) -> Option<(u64, Reache
     Some((id, member))
 }
 
-/// Lowers the numbers of streams to those of a new sample.
+/// Lowers the numbers of streams to those of a new sample, which all members provide concurrently.
 async fn resample(reached: &mut BTreeMap<u64, ReachedMember<'_>>) {
+    let mut samples = Vec::new();
     for member in reached.values_mut() {
-        if let Ok(known) = &mut member.metrics
-            && let Ok(new) = MemberMetrics::fetch(member.endpoint).await
+        samples.push(member.resample());
+    }
+    join_all(samples).await;
+}
+
+impl ReachedMember<'_> {
+    async fn resample(&mut self) {
+        if let Ok(known) = &mut self.metrics
+            && let Ok(new) = MemberMetrics::fetch(self.endpoint).await
         {
             known.watches = known.watches.min(new.watches);
             known.keepalives = known.keepalives.min(new.keepalives);

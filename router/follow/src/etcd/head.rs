@@ -15,7 +15,7 @@ use tonic::Status;
 use super::EtcdConnection;
 use super::errors::is;
 use super::fence::{CLAIM_KEY, attempt_of};
-use crate::{SourceError, SourceHead};
+use crate::{Phase, SourceError, SourceHead, SourceStanding};
 
 pub(super) const RANGE: &str = "/etcdserverpb.KV/Range";
 pub(super) const STATUS: &str = "/etcdserverpb.Maintenance/Status";
@@ -154,9 +154,21 @@ impl HeadReader {
             revision: barrier.revision,
             floor: known.floor.min(barrier.revision),
             promotions: 0,
-            standing: Default::default(),
+            standing: standing(&alarms, follower),
         })
     }
+}
+
+/// An etcd with the fence of another follower corresponds to a demoted primary.
+fn standing(alarms: &[(u64, AlarmType)], follower: u64) -> SourceStanding {
+    let is_foreign = |(id, kind): &(u64, AlarmType)| {
+        *kind == AlarmType::Corrupt && attempt_of(*id, follower).is_none()
+    };
+    let mut standing = SourceStanding::default();
+    if alarms.iter().any(is_foreign) {
+        standing.set_phase(Phase::Demoted);
+    }
+    standing
 }
 
 /// Returns the compacted revision, or 0. A binary search with reads of one key finds it, because a watch from an old
@@ -228,6 +240,13 @@ async fn reject_other_clusters(connection: &EtcdConnection, id: &str) -> Result<
 mod tests {
     use super::super::fence::fence_id;
     use super::*;
+
+    #[test]
+    fn only_the_fence_of_another_follower_makes_etcd_stale() {
+        let alarms = [(fence_id(1, 1), AlarmType::Corrupt)];
+        assert!(standing(&alarms, 1).staleness().is_none());
+        assert!(standing(&alarms, 2).staleness().is_some());
+    }
 
     #[test]
     fn alarms_of_all_versions_are_parsed() {

@@ -219,14 +219,15 @@ pub(crate) fn field(name: &str) -> Option<&'static str> {
         "joined" => "a number that uniquely identifies this membership",
         "key64" => "the key in base64, if it is not UTF-8",
         "lag" => "the number of unacknowledged messages",
-        "problem_kind" => {
-            "the `kind` of follower mode's problem or warning in the cluster's health"
-        }
         "lag_ms" => "the time to reach `source_revision`; null if it is unknown or over a second",
         "level" => "the format level of the cluster",
         "more" => "whether there are more results",
         "next" => "the offset of the next message",
         "note" => "an explanation of the status",
+        "problem_kind" => {
+            "the `kind` of follower mode's problem or warning in the cluster's health"
+        }
+        "recovery_lag_ms" => "the maximum age of the state that a forced promotion would keep",
         "rest" => "the remaining TTL in seconds",
         "oldest_revision" => "the revision below which history is removed",
         "outcome" => "the outcome of a write: `unknown` if it may have been applied",

@@ -31,6 +31,7 @@ pub(super) fn described() -> Value {
         .has("revision", revision)
         .numbers("promotions")
         .has("source_revision lag_ms diverged_at", or_null(number()))
+        .has("recovery_lag_ms", or_null(number()))
         .has("abort_reason", or_null(text()))
         .list("blockers", text())
         .has("warnings", warnings)
@@ -66,6 +67,7 @@ pub(super) fn shown(caller: &Frontend, status: &FollowStatus) -> Value {
     shown["revision"] = status.revision.into();
     shown["source_revision"] = status.source_revision.into();
     shown["lag_ms"] = status.lag.map(|lag| lag.as_millis() as u64).into();
+    shown["recovery_lag_ms"] = status.recovery_lag.map(|it| it.as_millis() as u64).into();
     shown["promotions"] = state.promotions.into();
     shown["diverged_at"] = (state.diverged_at > 0).then_some(state.diverged_at).into();
     shown["abort_reason"] = optional(caller, &state.abort_reason).into();

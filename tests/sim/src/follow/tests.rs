@@ -1,6 +1,7 @@
 //! Scripted cases of follower mode, in which a single node follows the model of etcd.
 
 mod consent;
+mod health;
 mod relations;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
