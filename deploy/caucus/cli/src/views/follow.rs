@@ -49,13 +49,9 @@ fn meaning(status: &Value) -> &'static str {
             "The promotion has failed, and this cluster is lifting the fence from its source."
         }
         "stopped" if !status["divergence"].is_null() => {
-            "This cluster has diverged from its source, and may hold the only copy of some writes. \
-             `caucus follow detach` keeps that copy, and `caucus follow promote --force` also fences the source."
+            "This cluster has diverged from its source, and may hold the only copy of some writes."
         }
-        "stopped" if !status["problem"].is_null() => "This cluster has stopped following.",
-        "stopped" => {
-            "This cluster has stopped following. The command that started it resumes it, and `caucus follow detach` makes it independent."
-        }
+        "stopped" => "This cluster has stopped following.",
         "demoting" | "demoted" => {
             "This cluster rejects writes while its standby is being promoted."
         }

@@ -72,15 +72,18 @@ impl FollowerHealth {
             STOPPED if has_diverged => (
                 Kind::FollowerDiverged,
                 "this cluster has diverged from its source, and may hold the only copy of some writes",
-                "to keep this copy and stop the source, run `caucus follow promote --force`; to replace the copy, repeat \
-                 the command that started following with `--discard`, or use a new cluster if the source has a lower \
-                 revision",
+                "to keep this copy, run `caucus follow detach`, or `caucus follow promote --force`, which also fences the \
+                 source; to replace it, repeat the command that started following with `--discard`, or use a new cluster \
+                 if the source has a lower revision",
             ),
             STOPPED => (
                 Kind::FollowerStopped,
                 "this cluster has stopped following its source",
                 match self.cause.is_empty() {
-                    true => "to resume, repeat the command that started following",
+                    true => {
+                        "to resume, repeat the command that started following; `caucus follow detach` makes a complete \
+                         copy independent"
+                    }
                     false => {
                         "to copy the source again, repeat the command that started following with `--discard`"
                     }
@@ -108,8 +111,9 @@ impl FollowerHealth {
             "wait for that command; if it was interrupted, repeat it, or run `caucus restore --abandon` on the source"
         } else if self.cause.starts_with(STALE_SOURCE) {
             "repair the source, or follow the cluster that accepts writes now"
-        } else if self.cause.is_empty() {
-            "wait for the copy"
+        } else if self.phase == COPYING {
+            "wait for the copy; if it keeps failing, check the source, or repeat the command that started following with \
+             other URLs or credentials"
         } else {
             RETRIES
         };
