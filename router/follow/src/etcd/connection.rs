@@ -277,8 +277,13 @@ impl EtcdConnection {
             return self.exchange(index, rpc, None).await;
         };
         let login = self.login(index, credentials, None).await?;
+        // If etcd has enabled authentication since the login, it takes the client certificate's name for the user.
+        let lacks_token = matches!(login.token, Ok(None));
         match self.exchange(index, rpc, login.token?).await {
-            Err(failure) if needs_token(&failure.status) => {
+            Err(RpcFailure { status, .. })
+                if needs_token(&status)
+                    || lacks_token && is(&status, Refusal::PermissionDenied) =>
+            {
                 let login = self.login(index, credentials, Some(login.at)).await?;
                 self.exchange(index, rpc, login.token?).await
             }
