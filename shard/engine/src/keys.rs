@@ -107,7 +107,28 @@ fn key(storage: StorageId, kind: u8, parts: &[&[u8]]) -> Bytes {
     key.into()
 }
 
-/// Returns the key of a node record, such as the identity. `record` selects the record.
+/// The node records of all crates, in one enum so that the compiler rejects a duplicate number.
+#[derive(Debug, Clone, Copy)]
+pub enum NodeRecordId {
+    /// The next storage id.
+    NextStorage = 1,
+    /// The addresses of the last map.
+    KnownNodes = 2,
+    /// The protected replicas, and the copies that are set aside.
+    Retention = 3,
+    /// The generation and the lost nodes.
+    Fence = 50,
+    /// The last map.
+    Map = 70,
+    /// The resolved revisions of the replicas.
+    Resolved = 71,
+    /// The results of consistency checks.
+    Checks = 72,
+    /// The first record of the accounts, which also use the higher numbers.
+    Accounts = 128,
+}
+
+/// Returns the key of a node record. `record` comes from [`NodeRecordId`].
 pub fn node(record: u8) -> Bytes {
     key(NODE_STORAGE, node_kind::NODE, &[&[record]])
 }

@@ -7,7 +7,7 @@ use caucus_engine::{Reader, Space, WriteBatch, keys};
 use prost::Message;
 
 /// The `record` of [`keys::node`] that stores [`ResolvedReplicas`]. This value is persisted and must never change.
-const RESOLVED: u8 = 71;
+const RESOLVED: u8 = keys::NodeRecordId::Resolved as u8;
 
 /// The record of one node.
 #[derive(Clone, PartialEq, Message)]

@@ -21,7 +21,7 @@ use prost::Message;
 use crate::NodeSettings;
 
 /// The `record` of [`keys::node`] that stores [`KnownNodes`]. This value is persisted and must never change.
-const KNOWN_NODES: u8 = 2;
+const KNOWN_NODES: u8 = keys::NodeRecordId::KnownNodes as u8;
 /// The maximum number of announcements from nodes that no map has listed.
 const UNLISTED_MAX: usize = 1024;
 

@@ -17,7 +17,7 @@ use crate::Error;
 use crate::directory::AddressBook;
 
 /// The `record` of [`keys::node`] that stores the [`FenceRecord`]. This value is persisted and must never change.
-const LOST_NODES: u8 = 50;
+const LOST_NODES: u8 = keys::NodeRecordId::Fence as u8;
 /// The time that a fenced node spends on notifying the other nodes of its side.
 const SPREAD_TIMEOUT: Duration = Duration::from_millis(500);
 const SUPERSEDED: &str = "another recovery has started";

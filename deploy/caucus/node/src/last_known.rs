@@ -17,9 +17,9 @@ use prost::Message;
 use tokio::time::{sleep, timeout};
 
 /// The `record` of [`keys::node`] that stores the map. This value is persisted and must never change.
-const MAP: u8 = 70;
+const MAP: u8 = keys::NodeRecordId::Map as u8;
 /// The first of the [`Accounts::RECORDS`] records that store the accounts. This value must never change either.
-const ACCOUNTS: u8 = 128;
+const ACCOUNTS: u8 = keys::NodeRecordId::Accounts as u8;
 /// The maximum time by which a slow disk delays the acknowledgement of new accounts.
 const DURABLE_WITHIN: Duration = Duration::from_millis(500);
 /// The retry delay after a failed write.

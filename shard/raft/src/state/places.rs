@@ -17,7 +17,7 @@ pub(crate) use self::retention::RetentionRecord;
 pub use self::retention::{ProtectionCause, SetAsideCopy};
 
 /// The [`keys::node`] record of the next storage id.
-const NEXT_STORAGE: u8 = 1;
+const NEXT_STORAGE: u8 = keys::NodeRecordId::NextStorage as u8;
 
 /// The storage ids of one replica's log and state.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]

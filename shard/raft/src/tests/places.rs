@@ -151,6 +151,19 @@ fn a_protected_replica_survives_every_crash_until_it_is_discarded() {
 }
 
 #[test]
+fn a_protection_leaves_the_address_book_of_level_12_intact() {
+    let (engine, mut batch) = (MemoryEngine::new(), WriteBatch::new());
+    let book = bytes::Bytes::from_static(b"\x0a\x07\x08\x01\x12\x03a:1");
+    batch.put(Space::State, keys::node(2), book.clone());
+    engine.write(batch).unwrap();
+    let places = open(&engine);
+    places.of(1, 1).unwrap();
+    places.protect((1, 1), Recovery, true).unwrap();
+    let stored = engine.get(Space::State, &keys::node(2)).unwrap();
+    assert_eq!(stored, Some(book));
+}
+
+#[test]
 fn the_first_snapshot_sets_the_state_of_a_disputed_replica_aside() {
     let engine = MemoryEngine::new();
     let places = open(&engine);
@@ -166,7 +179,7 @@ fn the_first_snapshot_sets_the_state_of_a_disputed_replica_aside() {
     };
     assert_eq!(install(false), 0);
     // Without a protection, the store keeps the format of earlier releases.
-    assert_eq!(engine.get(Space::State, &keys::node(2)).unwrap(), None);
+    assert_eq!(engine.get(Space::State, &keys::node(3)).unwrap(), None);
     assert_eq!([install(true), install(true)], [2, 0]);
     assert_eq!(places.discard().unwrap().len(), 1);
 }

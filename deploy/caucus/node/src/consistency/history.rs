@@ -12,7 +12,7 @@ use prost::Message;
 use super::{Checker, lock};
 
 /// The `record` of [`keys::node`] that stores the history. This value is persisted and must never change.
-const CHECKS: u8 = 72;
+const CHECKS: u8 = keys::NodeRecordId::Checks as u8;
 /// The maximum delay of a group's first check, and of the check after an incomplete one.
 const RETRY_AFTER: Duration = Duration::from_secs(3600);
 

@@ -126,7 +126,7 @@ impl TestDisk {
         let (mut copy, mut record) = (numbers([group, replica]), Vec::new());
         field::encode(4, &numbers([LOG.into(), STATE.into()]), &mut copy);
         field::encode(2, &copy, &mut record);
-        self.store(Space::State, keys::node(2), record);
+        self.store(Space::State, keys::node(3), record);
         let mut batch = WriteBatch::new();
         batch.delete(Space::State, keys::pointer(group, replica));
         self.engine.write(batch).unwrap();

@@ -12,7 +12,7 @@ use super::{Inner, Places, ReplicaStorage, corrupt, removal};
 use crate::log::Mark;
 
 /// The [`keys::node`] record of the [`RetentionRecord`].
-const RETENTION: u8 = 2;
+const RETENTION: u8 = keys::NodeRecordId::Retention as u8;
 
 /// The reason why a replica may be the best copy of its group. The values are persisted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
