@@ -59,7 +59,7 @@ impl Catalog {
     fn set_following(&mut self, mut record: Following) -> HandlerResult {
         let last = self.accounts.following();
         if last.is_active && !record.is_active && record.serial == last.serial + 1 {
-            self.skip_deferred_revisions();
+            self.skip_deferred_revisions(record.switched_at);
         }
         let known = self.accounts.following();
         let switches = record.is_active != known.is_active;

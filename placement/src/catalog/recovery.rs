@@ -5,8 +5,9 @@
 //! the newest map and accounts of any node, and skips the numbers that the lost quorum may have used unseen.
 
 use caucus_accounts::AccountsDelta;
+use caucus_api::forks::REVISIONS_SKIPPED;
 use caucus_api::holds::{HoldCommand, SkippedRevisions};
-use caucus_api::recovery::{CatalogRecovery, GroupMember, REVISIONS_SKIPPED};
+use caucus_api::recovery::{CatalogRecovery, GroupMember};
 use caucus_ring::{
     ClusterMap, Epoch, FormatLevel, GroupId, NodeId, PendingChanges, Replica, ReplicaId,
     ReplicaRole,
@@ -32,13 +33,14 @@ impl Catalog {
     }
 
     /// Skips the revisions that a recovery could not, because the ceiling was a frontier. The lost quorum may have left
-    /// follower mode unseen, and granted revisions from the same ceiling.
-    pub(super) fn skip_deferred_revisions(&mut self) {
+    /// follower mode unseen, and granted revisions from the same ceiling. The skip stops at a `limit` above the ceiling.
+    pub(super) fn skip_deferred_revisions(&mut self, limit: u64) {
         let Some(cluster) = self.cluster.as_mut().filter(|it| it.defers_skip) else {
             return;
         };
         let after = self.ceiling.0;
-        let through = after.saturating_add(REVISIONS_SKIPPED);
+        let limit = if limit > after { limit } else { u64::MAX };
+        let through = after.saturating_add(REVISIONS_SKIPPED).min(limit);
         (cluster.defers_skip, self.ceiling.0) = (false, through);
         let skip = HoldCommand::Skip(SkippedRevisions { after, through });
         // Only a new hold can be refused.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use caucus_accounts::{FollowCommand, FollowEnvelope, Following};
 use caucus_api::backup::ClusterMetadata;
+use caucus_api::forks::{SKIP_MIN, clock_revision};
 use caucus_api::placement::OperationResult;
 use caucus_api::placement::operate::Operation;
 use caucus_client::{AuthCache, AuthSnapshot};
@@ -315,6 +316,8 @@ impl Follower {
             }
             let record = Following {
                 driver,
+                // The margin keeps the limit above a forced promotion that has just reached the clock revision.
+                switched_at: clock_revision(self.now_ms()).saturating_add(SKIP_MIN),
                 ..state.record(known)
             };
             match self.propose(driver, FollowCommand::Set(record)).await {

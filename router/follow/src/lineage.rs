@@ -4,7 +4,7 @@ mod succession;
 #[cfg(test)]
 mod tests;
 
-use caucus_api::backup::revision_after_fork;
+use caucus_api::forks::{REVISIONS_SKIPPED, revision_after_fork};
 use caucus_api::source::SOURCE_REVISION_MAX;
 use caucus_api::standby::{PrimaryHead, STALE_SOURCE};
 use caucus_lineage::{FORKS_MAX, Fork, ForkKind, Lineage};
@@ -13,7 +13,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 pub(crate) use self::succession::Succession;
 use crate::state::{OTHER_SOURCE, RESTORED_SOURCE};
-use crate::{FollowState, Phase, SourceHead};
+use crate::{FollowState, Phase, SourceHead, SourceKind};
 
 /// The origin, promotions, restores and recoveries of a cluster's data. A standby has the lineage of its source.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -148,16 +148,20 @@ impl FollowState {
         self.lineage_generation = own.generation;
     }
 
+    /// Returns the highest revision that any branch of the lineage is known to have reached.
+    pub(crate) fn highest_revision(&self, frontier: u64) -> u64 {
+        let forced_to = self.lineage.as_ref().map_or(0, |it| it.forced_to);
+        frontier.max(self.rival_revision).max(forced_to)
+    }
+
     /// Returns the revision above which a forced promotion continues.
     pub(crate) fn forced_revision(&self, frontier: u64, now_ms: u64) -> u64 {
-        let forced_to = self.lineage.as_ref().map_or(0, |it| it.forced_to);
-        let rival = self.rival_revision.max(forced_to);
-        // A branch that the clock has passed needs no further skip, which a later restore would not know of.
-        let known = match rival < revision_after_fork(0, now_ms) {
-            true => frontier,
-            false => frontier.max(rival),
-        };
-        revision_after_fork(known, now_ms)
+        let revision = revision_after_fork(self.highest_revision(frontier), now_ms);
+        // Only a full skip distinguishes the replaced etcd from one that is restored from this cluster.
+        match self.source_kind() == Some(SourceKind::Etcd) {
+            true => revision.max(frontier.saturating_add(REVISIONS_SKIPPED)),
+            false => revision,
+        }
     }
 
     /// Returns the highest frontier that a store's history continues, or `None` unless the lineages share a fork.

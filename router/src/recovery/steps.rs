@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use caucus_api::forks::{pause_before_fork, revision_after_recovery};
 use caucus_api::recovery::{
-    CatalogRecovery, ForcedReplica, LostNodes, NodeStorage, REVISIONS_SKIPPED, RecoveryRequest,
-    RecoveryResponse, RecoveryStep, ReplicaSurvey,
+    CatalogRecovery, ForcedReplica, LostNodes, NodeStorage, RecoveryRequest, RecoveryResponse,
+    RecoveryStep, ReplicaSurvey,
 };
 use caucus_ring::{FormatLevel, GroupId, NodeId};
 use futures::future::try_join_all;
@@ -264,8 +265,12 @@ impl Router {
         let seen = resolved
             .chain(nodes().map(|(_, it)| it.highest_revision))
             .max();
+        let (seen, unix_ms) = (seen.unwrap_or(0), self.options().unix_ms);
+        if let Some(pause) = pause_before_fork(seen, unix_ms()) {
+            sleep(pause).await;
+        }
         let resume = RecoveryStep::Resume(ForcedReplica {
-            ceiling: seen.unwrap_or(0).saturating_add(REVISIONS_SKIPPED),
+            ceiling: revision_after_recovery(seen, unix_ms()),
             catalog: Some(catalog),
             ..forced(survey, survivor)
         });

@@ -3,7 +3,7 @@
 //! Clients have seen numbers that were issued after the backup, by the lost cluster or by an earlier restore of the same
 //! backup. No file records those numbers, so the gaps grow with the wall clock.
 
-use caucus_api::backup::revision_after_fork;
+use caucus_api::forks::{REVISIONS_SKIPPED, clock_revision, is_ahead, revision_after_fork};
 
 /// The minimum distance between the source's last revision and the first new one.
 const REVISIONS_APART: u64 = 1_000_000_000;
@@ -30,13 +30,15 @@ impl BackupAge {
         self.now_ms.saturating_sub(self.backup_ms)
     }
 
-    /// Like [`revision_floor`], and at least 500,000 higher for each second by which the restore is later. It also exceeds
-    /// the revisions of one forced promotion or recovery that has followed the backup.
-    pub fn revision_floor(self, known: u64) -> u64 {
-        // The source may be ahead of the clock, for example shortly after its own restore. This term then orders
-        // the restores. It grows more slowly, so the clock takes over again.
+    /// Returns the revision that new revisions must exceed if the source had reached `known` at the time `known_ms`. It is
+    /// at least 500,000 higher for each second by which the restore is later.
+    pub fn revision_floor(self, known: u64, known_ms: u64) -> u64 {
+        if !is_ahead(known, known_ms.min(self.now_ms)) {
+            return revision_after_fork(known, self.now_ms);
+        }
+        // This term exceeds one other fork, and orders the restores. It grows more slowly, so the clock takes over again.
         let ahead = revision_floor(known).saturating_add(self.elapsed_ms().saturating_mul(500));
-        revision_after_fork(ahead, self.now_ms)
+        clock_revision(self.now_ms).max(ahead.saturating_add(2 * REVISIONS_SKIPPED))
     }
 
     /// Returns the amount by which the counters of sequential znodes advance.
@@ -57,8 +59,6 @@ pub(crate) fn advance_znode_counter(created: u32, gap: u32) -> u32 {
 
 #[cfg(test)]
 mod tests {
-    use caucus_api::backup::REVISIONS_SKIPPED;
-
     use super::*;
 
     /// 2027-01-01T00:00:00Z.
@@ -71,31 +71,50 @@ mod tests {
         }
     }
 
+    fn floor(seconds: u64, known: u64) -> u64 {
+        after(seconds).revision_floor(known, BACKUP_MS)
+    }
+
     #[test]
     fn a_later_restore_starts_above_an_earlier_one() {
-        for known in [0, 81_234, after(0).revision_floor(0), 1 << 50] {
-            for seconds in [0, 1, 999, 2000, 86_400, 1_000_000_000] {
-                let floor = after(seconds).revision_floor(known);
-                assert!(floor >= known + REVISIONS_APART && floor < 1 << 53);
-                assert!(after(seconds + 1).revision_floor(known) >= floor + 500_000);
+        let clock = clock_revision(BACKUP_MS);
+        for known in [
+            0,
+            81_234,
+            clock - REVISIONS_APART,
+            clock + REVISIONS_APART,
+            1 << 50,
+        ] {
+            for seconds in (0..2000).chain([86_400, 1_000_000_000]) {
+                let first = floor(seconds, known);
+                assert!(first >= known + REVISIONS_APART && first < 1 << 53);
+                assert!(floor(seconds + 1, known) >= first + 500_000);
             }
         }
         let unset_clock = BackupAge {
             now_ms: 0,
             ..after(0)
         };
-        assert_eq!(
-            unset_clock.revision_floor(7),
-            7 + REVISIONS_APART + REVISIONS_SKIPPED
-        );
+        for known in [7, clock] {
+            assert!(unset_clock.revision_floor(known, BACKUP_MS) > known + REVISIONS_SKIPPED);
+        }
     }
 
     #[test]
     fn a_restore_starts_above_an_earlier_forced_promotion_or_recovery() {
-        for known in [7, after(0).revision_floor(0), 1 << 50] {
+        for known in [7, floor(0, 0), 1 << 50] {
             let forced = revision_after_fork(known + 1000, after(60).now_ms);
-            assert!(forced >= known + 1000 + REVISIONS_SKIPPED);
-            assert!(after(61).revision_floor(known) >= forced + 500_000);
+            assert!(floor(61, known) >= forced + 500_000);
+        }
+    }
+
+    #[test]
+    fn an_older_backup_starts_above_chained_restores() {
+        let mut known = 7;
+        for seconds in (10..200).step_by(10) {
+            let first = after(seconds).revision_floor(known, after(seconds - 9).now_ms);
+            assert!(first > known && floor(seconds + 1, 7) >= first + 500_000);
+            known = first + 1000;
         }
     }
 

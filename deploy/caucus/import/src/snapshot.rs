@@ -42,6 +42,7 @@ pub(super) async fn run(file: &Path, args: &Args) -> Result<(), Fatal> {
             ..KeySelection::default()
         },
         known: args.prefix.is_empty().then_some(revision),
+        known_ms: 0,
         revision,
         backup_ms: None,
         skip_users: args.skip_users,

@@ -188,6 +188,22 @@ fn a_survivor_that_missed_the_reinstatement_skips_revisions_from_level_13() {
 }
 
 #[test]
+fn a_deferred_skip_stops_at_the_proposed_limit() {
+    let mut catalog = settled();
+    run(&mut catalog, Command::RaiseLevel(LEVEL + 1)).unwrap();
+    run(&mut catalog, set(1, 1, true)).unwrap();
+    let newest = catalog.clone();
+    recover_from(&mut catalog, &newest);
+    let record = Following {
+        serial: 2,
+        switched_at: 900,
+        ..Following::default()
+    };
+    run(&mut catalog, follow(0, FollowCommand::Set(record))).unwrap();
+    assert_eq!(catalog.ceiling(), Revision(900));
+}
+
+#[test]
 fn a_survivor_adopts_the_replication_factor_from_level_13() {
     for (level, factor) in [(LEVEL, 3), (LEVEL + 1, 2)] {
         let mut survivor = settled();

@@ -9,6 +9,7 @@ use std::future::pending;
 use std::time::Duration;
 
 use caucus_accounts::{AccountChanges, Change, ChangeEnvelope, FollowCommand};
+use caucus_api::forks::pause_before_fork;
 use caucus_metrics::BackgroundTask;
 use caucus_planted as planted;
 use caucus_ring::Revision;
@@ -163,7 +164,12 @@ impl Work<'_> {
 
     /// Takes over at the frontier, above every revision and sequence number that the source may have issued.
     pub(super) async fn force(self) -> FollowResult {
-        let (frontier, now_ms) = (self.frontier().await, self.follower.now_ms());
+        let frontier = self.frontier().await;
+        let known = self.task.highest_revision(frontier);
+        if let Some(pause) = pause_before_fork(known, self.follower.now_ms()) {
+            sleep(pause).await;
+        }
+        let now_ms = self.follower.now_ms();
         self.update(|state| {
             if state.skips_to == 0 {
                 state.diverged_at = frontier;

@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 
-use caucus_api::backup::REVISIONS_SKIPPED;
+use caucus_api::forks::SKIP_MIN;
 use caucus_api::limits::KEY_BYTES_MAX;
 use caucus_api::shard::{Record, SourceChange};
 use caucus_api::source::admit_changes;
@@ -67,7 +67,7 @@ impl Work<'_> {
                 batch.changes.extend(ready.changes);
             }
             // The lineage must name a forced promotion of the source before the frontier passes it.
-            if batch.through.saturating_sub(self.frontier().await) >= REVISIONS_SKIPPED {
+            if batch.through.saturating_sub(self.frontier().await) >= SKIP_MIN {
                 self.head().await?;
             }
             self.apply(batch, &mut skipped).await?;

@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_api::backup::REVISIONS_SKIPPED;
+use caucus_api::forks::REVISIONS_SKIPPED;
 use caucus_etcd::etcdserverpb::alarm_request::AlarmAction;
 use caucus_etcd::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use caucus_etcd::etcdserverpb::{

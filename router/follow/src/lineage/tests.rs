@@ -1,4 +1,4 @@
-use caucus_api::backup::REVISIONS_SKIPPED;
+use caucus_api::forks::clock_revision;
 
 use super::Succession::{Contested, Deposed, Follows, Known};
 use super::*;
@@ -233,10 +233,22 @@ fn a_divergence_stays_until_the_copy_is_discarded() {
 #[test]
 fn a_forced_promotion_exceeds_every_known_branch() {
     let mut state = FollowState::default();
-    assert_eq!(state.forced_revision(7, 0), 7 + REVISIONS_SKIPPED);
+    assert_eq!(state.forced_revision(7, 0), clock_revision(0));
     assert_eq!(state.forced_revision(u64::MAX - 1, 0), u64::MAX);
-    state.rival_revision = 3 * REVISIONS_SKIPPED;
-    assert_eq!(state.forced_revision(7, 0), 4 * REVISIONS_SKIPPED);
+    state.rival_revision = 30 * REVISIONS_SKIPPED;
+    assert_eq!(state.forced_revision(7, 0), 31 * REVISIONS_SKIPPED);
+
+    let now_ms = 1_900_000_000_000;
+    let recent = clock_revision(now_ms - 5000);
+    assert_eq!(
+        state.forced_revision(recent, now_ms),
+        clock_revision(now_ms)
+    );
+    state.source = Some(SourceOptions::default());
+    assert_eq!(
+        state.forced_revision(recent, now_ms),
+        recent + REVISIONS_SKIPPED
+    );
 }
 
 #[test]

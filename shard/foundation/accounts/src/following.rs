@@ -25,7 +25,8 @@ pub struct Following {
     /// The message for a rejected request.
     #[prost(string, tag = "5")]
     pub refusal: String,
-    /// The ceiling at the last change of `is_active`. The catalog sets this field.
+    /// The ceiling at the last change of `is_active`. The catalog sets this field. In a proposal, it limits the skip of
+    /// revisions that a recovery has deferred.
     #[prost(uint64, tag = "6")]
     pub switched_at: u64,
     /// The rest of the state, which the follower defines. See also [`facts`](Self::facts).

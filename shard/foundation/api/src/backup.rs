@@ -49,17 +49,6 @@ pub const ENTRY_BYTES_MAX: usize = crate::limits::ZNODE_BYTES_MAX + (2 << 20);
 /// The maximum size of an entry's length prefix.
 const LENGTH_BYTES_MAX: usize = 10;
 
-/// The minimum distance between the last known revision and the first one after a forced promotion or a full restore.
-pub const REVISIONS_SKIPPED: u64 = 1 << 40;
-
-/// Returns the revision above which a cluster continues if it replaces a lost one at this Unix time. The microseconds since
-/// 2026 order the forks that do not know of each other. They stay below 2^53, the limit of JSON numbers, for 285 years.
-pub fn revision_after_fork(known: u64, unix_ms: u64) -> u64 {
-    const EPOCH_MS: u64 = 1_767_225_600_000;
-    let clock = unix_ms.saturating_sub(EPOCH_MS).saturating_mul(1000);
-    clock.max(known).saturating_add(REVISIONS_SKIPPED)
-}
-
 /// One entry of a backup.
 #[derive(Clone, PartialEq, Message)]
 pub struct Entry {

@@ -35,6 +35,7 @@ pub mod backup;
 pub mod buffers;
 pub mod consistency;
 mod failure;
+pub mod forks;
 mod full_nodes;
 mod groups;
 pub mod health;

@@ -7,9 +7,6 @@ use prost::{Message, Oneof};
 
 use crate::relations::FollowerPosition;
 
-/// The number of revisions that a recovered placement group skips: twelve days at a million per second.
-pub const REVISIONS_SKIPPED: u64 = 1 << 40;
-
 /// One step of a recovery, for one node. Every step is safe to repeat.
 #[derive(Clone, PartialEq, Message)]
 pub struct RecoveryRequest {

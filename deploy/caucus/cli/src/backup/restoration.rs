@@ -8,6 +8,7 @@ use std::borrow::Cow;
 use std::num::NonZeroU64;
 use std::time::Duration;
 
+use caucus_api::forks::pause_before_fork;
 use caucus_backup::{
     BackupAge, DryRun, Error, KeySelection, RestoreTarget, Restored, revision_floor,
 };
@@ -31,6 +32,8 @@ pub struct Restoration<'a> {
     pub wanted: KeySelection,
     /// The highest revision of the source, if the whole source is written.
     pub known: Option<u64>,
+    /// The time of the source's newest backup, in milliseconds of Unix time; 0 for an import.
+    pub known_ms: u64,
     /// The revision of the restored state.
     pub revision: u64,
     /// The time of the backup, in milliseconds of Unix time; `None` for an import.
@@ -90,7 +93,7 @@ impl Restoration<'_> {
             return Ok(summary);
         }
         let is_full = metadata.as_ref().is_some_and(MetadataRestore::is_supported);
-        let (floor, age) = self.gaps(is_full);
+        let (floor, age) = self.gaps(is_full).await;
         let begun = send_begin(&endpoints, &json!({ "above": floor, "prefix": prefix })).await;
         summary["revisions_from"] = begun.map_err(|error| self.refused(error))?;
         let shares_record = is_unfinished(cluster, &prefix).await;
@@ -155,14 +158,17 @@ impl Restoration<'_> {
     }
 
     /// Returns the revision that new revisions must exceed, and the age of the backup.
-    fn gaps(&self, is_full: bool) -> (u64, Option<BackupAge>) {
+    async fn gaps(&self, is_full: bool) -> (u64, Option<BackupAge>) {
+        if let Some(pause) = self.known.and_then(|it| pause_before_fork(it, unix_ms())) {
+            tokio::time::sleep(pause).await;
+        }
         let now_ms = unix_ms();
         let age = self
             .backup_ms
             .map(|backup_ms| BackupAge { backup_ms, now_ms });
         let floor = match (self.known, age) {
             // A cluster of an earlier release would need hours to skip this many revisions.
-            (Some(known), Some(age)) if is_full => age.revision_floor(known),
+            (Some(known), Some(age)) if is_full => age.revision_floor(known, self.known_ms),
             (known, _) => known.map_or(0, revision_floor),
         };
         (floor, age)

@@ -118,6 +118,7 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<(), Fatal> {
     // Later backups show which revisions the cluster granted after the restored state.
     let revisions = inventory.of(&last.cluster).iter().map(|it| it.revision);
     let highest = revisions.fold(chain.highest(), u64::max);
+    let times = inventory.of(&last.cluster).iter().map(|it| it.time_ms);
     let restoration = Restoration {
         source: &source,
         wanted: KeySelection {
@@ -126,6 +127,7 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<(), Fatal> {
             znode_gap: 0,
         },
         known: is_whole.then_some(highest),
+        known_ms: times.fold(last.time_ms, u64::max),
         revision: chain.until(),
         backup_ms: Some(last.time_ms),
         skip_users: args.skip_users,
