@@ -222,14 +222,16 @@ impl Frontend {
         let admin = AuthAction::ClusterPrivilege(ClusterPrivilege::Admin);
         if !self.may(admin) {
             let metadata = ClusterMetadata::without_users(known.accounts(), map.rules());
-            return Ok(metadata.with_splits(&map));
+            return Ok(metadata
+                .with_splits(&map)
+                .with_lineage(known.accounts(), &map));
         }
         let metadata = ClusterMetadata::new(known.accounts(), map.rules()).with_splits(&map);
         if !metadata.users.is_empty() {
             let draft = self.draft("export_users", || metadata.users.len().into());
             self.record_admitted(draft, deadline).await?;
         }
-        Ok(metadata)
+        Ok(metadata.with_lineage(known.accounts(), &map))
     }
 
     async fn changes(

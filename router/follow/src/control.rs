@@ -132,6 +132,7 @@ impl Follower {
                 Phase::Primary if state.source.is_some() => {
                     state.enter(Phase::Primary);
                     state.source = None;
+                    state.rivals.clear();
                 }
                 Phase::Primary if before.layout.is_some() => {
                     state.enter(Phase::Primary);
@@ -285,7 +286,7 @@ pub(crate) fn request_promotion(
         }
         (Phase::Deposed, false) => {
             return refused(
-                "this cluster is deposed, so a promotion needs `--force`, after which its successor still accepts writes",
+                "this cluster is deposed, so a promotion needs `--force`, which deposes its successor from format level 13",
             );
         }
         (phase, false) => return in_progress(phase),

@@ -18,7 +18,7 @@ impl Follower {
         let before = self.current_state().await?;
         let requested =
             self.update(
-                |state| match state.attempt > before.attempt && state.source.is_none() {
+                |state| match state.attempt > before.attempt && !state.has_hand_over() {
                     true => Ok(()),
                     false => request_detach(state, self.own_history()),
                 },
@@ -39,7 +39,7 @@ fn request_detach(state: &mut FollowState, own: OwnHistory) -> FollowResult {
         Phase::Primary if state.source.is_some() => refused(
             "this cluster is already a primary: `caucus follow stop` ends its attempts to fence the former source",
         ),
-        Phase::Forcing | Phase::Opening if state.source.is_none() => Ok(()),
+        Phase::Forcing | Phase::Opening if !state.has_hand_over() => Ok(()),
         // The source may be fenced, and only this cluster can lift that fence.
         phase @ (Phase::Promoting
         | Phase::Aborting

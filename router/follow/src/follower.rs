@@ -277,7 +277,7 @@ impl Follower {
                 .promotions
                 .saturating_add(u64::from(!state.phase().accepts_writes())),
             diverged_at: state.diverged_at,
-            source_id: state.source_id.clone(),
+            source_id: state.known_source_id(),
             addresses: routers.map(|node| node.client_address.clone()).collect(),
             accounts: None,
             // A former primary adopts this lineage, so it must not include a later restore or recovery.

@@ -39,7 +39,7 @@ pub use control::PromotionOptions;
 pub use error::FollowError;
 pub use follower::{Follower, FollowerSlot};
 pub use layout::PrimaryLayout;
-pub use lineage::{DataLineage, SourceStanding};
+pub use lineage::{DataLineage, RivalStore, SourceStanding};
 pub use losses::{AccountDigests, SignInMethods};
 pub use metrics::describe as describe_metrics;
 pub use skipped::{SkippedKey, SkippedKeys};

@@ -1,9 +1,11 @@
 //! The lineage of a cluster's data, and the decisions that compare two lineages (protocols.md §21; model AE). Pure.
 
+mod rivals;
 mod succession;
 #[cfg(test)]
 mod tests;
 
+use caucus_api::backup::SavedLineage;
 use caucus_api::forks::{REVISIONS_SKIPPED, revision_after_fork};
 use caucus_api::source::SOURCE_REVISION_MAX;
 use caucus_api::standby::{PrimaryHead, STALE_SOURCE};
@@ -11,6 +13,7 @@ use caucus_lineage::{FORKS_MAX, Fork, ForkKind, Lineage};
 use prost::Message;
 use xxhash_rust::xxh3::xxh3_64;
 
+pub use self::rivals::RivalStore;
 pub(crate) use self::succession::Succession;
 use crate::state::{OTHER_SOURCE, RESTORED_SOURCE};
 use crate::{FollowState, Phase, SourceHead, SourceKind};
@@ -146,6 +149,22 @@ impl FollowState {
         lineage.forks = Lineage::default();
         lineage.fork(own.cluster, self.attempt, ForkKind::Origin, 0);
         self.lineage_generation = own.generation;
+        self.rivals.clear();
+    }
+
+    /// Makes a new cluster a branch of the lineage whose backup it restores. A malformed lineage counts as none.
+    pub(crate) fn join_lineage(&mut self, saved: &SavedLineage, own: OwnHistory) {
+        if self.lineage.is_some() || self.needs_driver() || saved.cluster == own.cluster {
+            return;
+        }
+        let lineage = match &saved.forks {
+            Some(forks) => DataLineage::decode(forks.clone()).ok(),
+            None => FollowState::default().recorded_lineage(saved.cluster),
+        };
+        if let Some(mut lineage) = lineage.filter(DataLineage::is_valid) {
+            lineage.fork(own.cluster, own.generation, ForkKind::Restore, 0);
+            (self.lineage, self.lineage_generation) = (Some(lineage), own.generation);
+        }
     }
 
     /// Returns the highest revision that any branch of the lineage is known to have reached.
@@ -177,11 +196,7 @@ impl FollowState {
     /// Returns the reason why the source does not continue this copy, which had `frontier` before `head` was read.
     pub(crate) fn find_divergence(&self, head: &SourceHead, frontier: u64) -> Option<String> {
         if !self.has_source_id(&head.id) {
-            let expected = match self.source_id.is_empty() {
-                true => format!("{:016x}", self.replaced_by),
-                false => self.source_id.clone(),
-            };
-            let id = &head.id;
+            let (id, expected) = (&head.id, self.known_source_id());
             return Some(format!(
                 "{OTHER_SOURCE}: its ID is {id}, and was {expected}"
             ));

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use caucus_api::backup::SavedLineage;
 use caucus_api::placement::Abort;
 use caucus_api::placement::operate::Operation;
 use prost::Message as _;
@@ -38,6 +39,22 @@ impl Follower {
         standing.encode_to_vec()
     }
 
+    /// Records the lineage of a restored backup, from format level 13. The standbys of the lost cluster can then depose this one.
+    pub async fn restore_lineage(&self, saved: &SavedLineage) -> Result<(), FollowError> {
+        let joined = self.update(|state| {
+            state.join_lineage(saved, self.own_history());
+            Ok(())
+        });
+        joined.await.map(drop)
+    }
+
+    /// Whether a ticket's lineage shares a fork with this cluster's, as of this call.
+    pub async fn is_relative(&self, ticket: &Ticket) -> Result<bool, FollowError> {
+        let state = self.current_state().await?;
+        let own = self.lineage(&state);
+        Ok(ticket.branches(own.as_ref()).is_some())
+    }
+
     /// Stops all writes for a standby's promotion, and returns the last revision.
     pub async fn demote(&self, ticket: &Ticket) -> Result<u64, FollowError> {
         // Nodes learn of the first version of the accounts only from their next report. With a change of its own, that
@@ -55,9 +72,7 @@ impl Follower {
                 refused("the attempt is outdated")
             }
             Phase::Primary => {
-                state.enter(Phase::Demoting);
-                (state.successor, state.source) = (Some(ticket.stored()), None);
-                state.is_complete = true;
+                state.begin_demotion(ticket);
                 Ok(())
             }
             Phase::Demoting | Phase::Demoted => refused("another standby is being promoted"),
@@ -109,15 +124,7 @@ impl Follower {
                     state.lineage = ticket.valid_lineage().cloned();
                     state.lineage_generation = self.own_history().generation;
                 }
-                Succession::Deposed(shared) => {
-                    state.enter(Phase::Deposed);
-                    let mut stored = ticket.stored();
-                    stored.accounts.clone_from(&ticket.accounts);
-                    (state.source, state.successor) = (None, Some(stored));
-                    let forced_to = ticket.valid_lineage().map_or(0, |it| it.forced_to);
-                    state.rival_revision = state.rival_revision.max(forced_to);
-                    state.diverged_at = shared;
-                }
+                Succession::Deposed(shared) => state.depose(ticket, &successor, shared),
             }
             state.replaced_by = ticket.follower;
             state.promotions = ticket.promotions.max(state.promotions.saturating_add(1));

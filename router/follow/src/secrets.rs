@@ -3,14 +3,18 @@
 use crate::FollowState;
 
 impl FollowState {
+    fn secrets(&self) -> impl Iterator<Item = &[u8]> {
+        let rivals = self.rivals.iter().map(|it| &it.options);
+        let stores = self.source.iter().chain(rivals);
+        let secrets = stores.flat_map(|it| [it.password.as_bytes(), &it.key[..]]);
+        secrets.filter(|it| !it.is_empty())
+    }
+
     /// Records whether this state has removed or replaced a secret of its predecessor.
     pub(crate) fn count_retired_secrets(&mut self, before: &FollowState) {
-        let Some(old) = &before.source else {
-            return;
-        };
-        let new = self.source.clone().unwrap_or_default();
-        let is_retired = !old.password.is_empty() && old.password != new.password
-            || !old.key.is_empty() && old.key != new.key;
+        let is_retired = before
+            .secrets()
+            .any(|old| self.secrets().all(|new| new != old));
         self.retired_secrets = before.retired_secrets + u64::from(is_retired);
     }
 }

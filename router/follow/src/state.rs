@@ -13,7 +13,7 @@ use caucus_accounts::{EventGap, Following};
 pub(crate) use caucus_api::standby::{OTHER_SOURCE, RESTORED_SOURCE};
 use prost::{Enumeration, Message};
 
-use crate::{AccountDigests, DataLineage, PrimaryLayout, SkippedKeys};
+use crate::{AccountDigests, DataLineage, PrimaryLayout, RivalStore, SkippedKeys};
 
 /// The role of a cluster, or its step between two roles.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
@@ -251,6 +251,9 @@ pub struct FollowState {
     /// The highest known revision of another branch of the lineage, which a forced promotion must exceed.
     #[prost(uint64, tag = "24")]
     pub rival_revision: u64,
+    /// The stores that get a hand-over after `source` once this cluster is a primary, newest first.
+    #[prost(message, repeated, tag = "25")]
+    pub rivals: Vec<RivalStore>,
     /// The number of times that a password or a private key has left the state. Nodes decode it by its tag.
     #[prost(uint64, tag = "30")]
     pub retired_secrets: u64,
@@ -331,6 +334,7 @@ impl FollowState {
         }
         self.gaps.clear();
         self.retired_secrets = 0;
+        self.rivals.clear();
         self.current_at_ms = 0;
         self.previous_source_id.clear();
         (self.lineage, self.lineage_generation) = (None, 0);
@@ -364,6 +368,9 @@ impl FollowState {
         self.set_phase(phase);
         self.set_problem(String::new(), 0);
         self.is_complete &= phase != Phase::Copying;
+        if phase == Phase::Copying {
+            self.rivals.clear();
+        }
         if phase == Phase::Copying || phase.accepts_writes() {
             self.current_at_ms = 0;
         }

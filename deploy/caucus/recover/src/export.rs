@@ -36,6 +36,7 @@ impl OfflineRecovery {
         if let Some(placement) = &self.placement {
             ClusterMetadata::new(&placement.catalog.accounts(), placement.map.rules())
                 .with_splits(&placement.map)
+                .with_lineage(&placement.catalog.accounts(), &placement.map)
                 .append(&mut out);
         }
         let sources: Vec<(&RecoveredGroup, VnodeRanges)> = (self.source_groups())

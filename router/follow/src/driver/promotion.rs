@@ -206,7 +206,11 @@ impl Work<'_> {
         groups.has_begun = false;
         groups.ingester.end().await?;
         drop(groups);
-        self.update(|state| state.enter(Phase::Primary)).await
+        self.update(|state| {
+            state.enter(Phase::Primary);
+            state.resume_hand_over();
+        })
+        .await
     }
 
     /// Does the work that remains for a new primary. An unreachable source must not delay the layout.
@@ -248,6 +252,7 @@ impl Work<'_> {
         reported?;
         self.update(|state| {
             state.source = None;
+            state.resume_hand_over();
             state.set_problem(String::new(), 0);
         })
         .await

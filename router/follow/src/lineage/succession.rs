@@ -32,7 +32,7 @@ impl Ticket {
     }
 
     /// Returns the forks that only `own` has, and those that only the ticket has.
-    fn branches<'a>(&'a self, own: Option<&'a DataLineage>) -> Option<[&'a [Fork]; 2]> {
+    pub(crate) fn branches<'a>(&'a self, own: Option<&'a DataLineage>) -> Option<[&'a [Fork]; 2]> {
         own?.forks.branches(&self.valid_lineage()?.forks)
     }
 }

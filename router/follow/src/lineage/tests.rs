@@ -288,3 +288,73 @@ fn the_lineage_keeps_its_bytes_and_requires_level_13() {
     state.drop_level_13_fields();
     assert_eq!(state, FollowState::default());
 }
+
+fn options_of(host: &str) -> SourceOptions {
+    SourceOptions {
+        kind: SourceKind::Caucus.into(),
+        endpoints: vec![format!("http://{host}")],
+        password: host.to_owned(),
+        ..SourceOptions::default()
+    }
+}
+
+#[test]
+fn a_deposed_cluster_that_is_forced_deposes_its_successor() {
+    let (mut first, mut second) = (origin(1), origin(1).standby(2).promoted(10, 1000));
+    first.state.depose(&second.ticket(), &options_of("b"), 10);
+    let mut ended = [(); 3].map(|()| first.state.clone());
+    ended[0].enter(Phase::Copying);
+    ended[0].count_retired_secrets(&first.state);
+    ended[1].leave_lineage(first.own);
+    ended[2].drop_level_13_fields();
+    assert!(ended[0].retired_secrets == 1 && !ended.iter().any(FollowState::has_hand_over));
+
+    let mut first = first.promoted(12, 2000);
+    first.state.resume_hand_over();
+    assert_eq!(first.state.source, Some(options_of("b")));
+    assert_eq!(first.state.known_source_id(), "0000000000000002");
+    assert_eq!(second.learns_of(&first), Deposed(10));
+    second.state.depose(&first.ticket(), &options_of("a"), 10);
+    assert_eq!(
+        (second.state.diverged_at, second.state.rivals.len()),
+        (1000, 1)
+    );
+}
+
+#[test]
+fn a_demotion_only_suspends_the_hand_over_to_an_unreached_source() {
+    let forced = origin(1).standby(2).promoted(10, 1000);
+    let mut state = forced.state.clone();
+    state.begin_demotion(&forced.standby(3).ticket());
+    assert_eq!(state.source, None);
+    (state.source_id, state.diverged_at) = Default::default();
+    state.resume_hand_over();
+    assert!(state.source.is_some() && state.has_source_id(&origin(1).head().id));
+    assert_eq!(state.diverged_at, 10);
+    // A source that has become a standby needs no hand-over.
+    state.begin_demotion(&forced.standby(1).ticket());
+    assert!(!state.has_hand_over());
+}
+
+#[test]
+fn a_restored_cluster_is_a_branch_of_its_backup() {
+    for lost in [origin(1), origin(9).standby(1).promoted(5, 0)] {
+        let record = lost.state.record(&caucus_accounts::Following::default());
+        let saved = SavedLineage {
+            cluster: 1,
+            forks: record.facts().lineage,
+        };
+        let (mut restored, copy) = (origin(3), lost.standby(2));
+        restored.state.join_lineage(&saved, restored.own);
+        assert!(!copy.resumes_from(&restored, 10));
+        let forced = copy.promoted(10, 1000);
+        assert!(
+            forced
+                .ticket()
+                .branches(restored.state.lineage.as_ref())
+                .is_some()
+        );
+        assert_eq!(restored.learns_of(&forced), Deposed(10));
+        assert_eq!(restored.upgraded().state, FollowState::default());
+    }
+}

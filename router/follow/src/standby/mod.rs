@@ -32,7 +32,7 @@ pub struct PromotionStep {
     /// The standby's attempt.
     #[prost(message, required, tag = "1")]
     pub ticket: Ticket,
-    /// For the hand-over after a planned promotion: the options with which the former primary follows the new one.
+    /// For a hand-over: the options with which the former primary reaches the new one.
     #[prost(message, optional, tag = "2")]
     pub successor: Option<SourceOptions>,
 }
@@ -199,8 +199,9 @@ impl Source for PrimarySource {
     }
 
     fn hand_over<'a>(&'a self, ticket: &'a Ticket) -> SourceResult<'a, ()> {
-        // A deposed primary follows no cluster, so it gets no credentials.
-        let successor = (ticket.diverged_at == 0).then(|| self.reversed_options(ticket));
+        // From format level 13, a deposed primary needs the credentials for its own forced promotion.
+        let is_needed = ticket.diverged_at == 0 || ticket.lineage.is_some();
+        let successor = is_needed.then(|| self.reversed_options(ticket));
         Box::pin(self.step::<()>("hand-over", ticket, successor))
     }
 }

@@ -3,6 +3,7 @@
 
 use caucus_access::Frontend;
 use caucus_api::backup::ClusterMetadata;
+use caucus_follow::FollowerSlot;
 use serde_json::json;
 
 use super::REVISION_MAX;
@@ -61,9 +62,14 @@ async fn restore(call: HttpCall<'_>) -> Result<Answer, Problem> {
     check_level(frontend)?;
     let metadata = ClusterMetadata::from_stream(call.payload.read_up_to(BODY_BYTES_MAX).await?);
     let metadata = metadata.map_err(|error| invalid(error.to_string()))?;
+    let lineage = metadata.lineage.clone().filter(|_| !dry_run);
     let wanted = (metadata, offset.unwrap_or(0) as u64);
     let restored = frontend.restore_metadata(wanted, dry_run, deadline).await;
     let restored = restored.map_err(refused)?;
+    if let Some((saved, follower)) = lineage.zip(frontend.extension::<FollowerSlot>().0.get()) {
+        let joined = Box::pin(follower.restore_lineage(&saved)).await;
+        joined.map_err(|error| Problem::new(Code::Unavailable, error.to_string()))?;
+    }
     let mut body = json!({
         "kept": restored.kept,
         "skipped_splits": restored.skipped_splits,

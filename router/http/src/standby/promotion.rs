@@ -62,8 +62,11 @@ pub(super) async fn hand_over(call: HttpCall<'_>) -> Result<Answer, Problem> {
     let (frontend, deadline) = (call.frontend, call.deadline);
     let follower = admit(frontend, deadline).await?;
     let PromotionStep { ticket, successor } = read_step(call.payload).await?;
-    // A cluster that has replaced the former primary at its addresses is not affected.
-    if !is_source(frontend, &ticket)? {
+    let unavailable = |error: FollowError| Problem::new(Code::Unavailable, error.to_string());
+    // An unrelated cluster that has replaced the former primary at its addresses is not affected.
+    if !is_source(frontend, &ticket)?
+        && !follower.is_relative(&ticket).await.map_err(unavailable)?
+    {
         return Ok(encoded(&()));
     }
     let (is_planned, successor) = (ticket.diverged_at == 0, successor.unwrap_or_default());
@@ -89,10 +92,11 @@ async fn read_step(payload: &mut Payload) -> Result<PromotionStep, Problem> {
     step.ok_or_else(|| invalid("the body is not a step of a promotion"))
 }
 
-/// Whether a ticket names this cluster as its source, in any generation.
+/// Whether a ticket names this cluster as its source, in any generation or by its short ID.
 fn is_source(frontend: &Frontend, ticket: &Ticket) -> Result<bool, Problem> {
     let own_id = frontend.map().ok_or_else(no_map)?.cluster_id().to_string();
-    Ok(cluster_of(&ticket.source_id) == own_id)
+    let named = cluster_of(&ticket.source_id);
+    Ok(named == own_id || own_id.get(..16) == Some(named))
 }
 
 /// Runs a step with its audit line.

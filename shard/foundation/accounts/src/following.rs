@@ -43,8 +43,9 @@ pub struct FollowerFacts {
     source: Option<()>,
     #[prost(uint64, tag = "6")]
     attempt: u64,
-    #[prost(message, optional, tag = "21")]
-    lineage: Option<()>,
+    /// The encoded lineage, if the cluster has stored one.
+    #[prost(bytes = "bytes", optional, tag = "21")]
+    pub lineage: Option<Bytes>,
     #[prost(uint64, tag = "30")]
     retired_secrets: u64,
     /// The changes of the source that the history lacks.

@@ -21,7 +21,7 @@ mod splits;
 use bytes::{Bytes, BytesMut};
 use prost::{DecodeError, Message, Oneof, decode_length_delimiter, length_delimiter_len};
 
-pub use self::metadata::{ClusterMetadata, MetadataChunk, MetadataReader};
+pub use self::metadata::{ClusterMetadata, MetadataChunk, MetadataReader, SavedLineage};
 pub use self::splits::{SavedDirectory, SavedMode, SavedSplits};
 use crate::shard::Item;
 

@@ -199,6 +199,28 @@ fn a_second_standby_deposes_the_primary_after_a_rehearsal() {
     }
 }
 
+#[test]
+fn each_forced_promotion_deposes_the_other_cluster() {
+    let [first, second] = [1; 2].map(new_cluster);
+    run(&first, "kv put /app/0/key one").succeeds();
+    let follow = format!("follow caucus --wait --from {}", first.endpoints());
+    run(&second, &follow).succeeds();
+    run(&second, "follow promote --force --yes").succeeds();
+    await_phase(&first, "deposed");
+    super::await_status(&second, "the end of the hand-over", |it| {
+        it["kind"].is_null()
+    });
+    run(&second, "kv put /app/0/lost two").succeeds();
+
+    run(&first, "follow promote --force --yes").succeeds();
+    await_phase(&second, "deposed");
+    assert!(
+        run(&second, "follow lost-writes")
+            .succeeds()
+            .contains("/app/0/lost")
+    );
+}
+
 /// Waits until a client has replaced the connection that a restart has broken.
 fn reconnected(api: EtcdApi) -> EtcdApi {
     wait_until("a new connection", LIMIT, || api.try_keys(0).is_ok());

@@ -128,13 +128,18 @@ fn effect_on_source(status: &Value) -> String {
     let action = match status["kind"].as_str() {
         Some("etcd") => format!("fences etcd at {urls} with the CORRUPT alarm"),
         Some(_) => format!("deposes the primary at {urls}"),
+        None if status["phase"] == "deposed" => {
+            return "This cluster deposes its successor at their next contact. If either lacked format level 13 at the \
+                    failover, both accept writes. To keep the successor in service, run `caucus follow detach` instead."
+                .to_owned();
+        }
         None => {
             return "This cluster cannot fence its successor, so both may accept writes."
                 .to_owned();
         }
     };
     format!(
-        "At its next contact, this cluster {action}, unless the source's ID has changed. The source then rejects all \
+        "At its next contact, this cluster {action}, unless an unrelated store has replaced it. The source then rejects all \
          writes. To keep the source in service, run `caucus follow detach` instead."
     )
 }

@@ -50,6 +50,20 @@ pub struct ClusterMetadata {
     /// The split and pinned directories; `None` if the source is below format level 9. Earlier releases ignore the field.
     #[prost(message, optional, tag = "10")]
     pub splits: Option<SavedSplits>,
+    /// The lineage of the data; `None` if the source is below format level 13. Earlier releases ignore the field.
+    #[prost(message, optional, tag = "11")]
+    pub lineage: Option<SavedLineage>,
+}
+
+/// The lineage of a backup's data (protocols.md §21).
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct SavedLineage {
+    /// The short ID of the cluster, which is the origin of the data if `forks` is `None`.
+    #[prost(fixed64, tag = "1")]
+    pub cluster: u64,
+    /// The lineage in the encoding of the follower's state.
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    pub forks: Option<Bytes>,
 }
 
 /// A part of the encoded [`ClusterMetadata`], the payload of [`Kind::Metadata`].
@@ -114,6 +128,7 @@ impl ClusterMetadata {
             users: Vec::new(),
             sequence_offset: accounts.sequence_offset(),
             splits: None,
+            lineage: None,
         }
     }
 
@@ -124,6 +139,17 @@ impl ClusterMetadata {
             splits: SavedSplits::of(map),
             ..self
         }
+    }
+
+    /// Adds the lineage of a cluster.
+    #[must_use]
+    pub fn with_lineage(self, accounts: &Accounts, map: &ClusterMap) -> ClusterMetadata {
+        let has_level = map.pending().supports(caucus_ring::FormatLevel::Release0_5);
+        let lineage = has_level.then(|| SavedLineage {
+            cluster: map.cluster_id().short(),
+            forks: accounts.following().facts().lineage,
+        });
+        ClusterMetadata { lineage, ..self }
     }
 
     /// Returns the metadata as one or more entries. They belong at the start of a backup stream.
