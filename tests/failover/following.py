@@ -1,6 +1,6 @@
 """The operations that keep the primary."""
 
-from failover.checker import require
+from failover.checker import Contents, require
 from failover.clients import DIRECTORIES, LEASES
 from failover.stores import DATA, Caucus, Store, eventually, prefix_range
 from failover.world import World
@@ -55,8 +55,11 @@ def switch(world: World, cluster: Caucus) -> None:
 
 
 def detach(world: World, cluster: Caucus) -> None:
+    detach_with(world, cluster, cluster.contents() if world.is_current(cluster) else {})
+
+
+def detach_with(world: World, cluster: Caucus, copy: Contents) -> None:
     """A detached cluster leaves the lineage: it keeps its copy, and both it and the primary accept writes."""
-    copy = cluster.contents() if world.is_current(cluster) else {}
     world.command(cluster, "follow", "detach", "--yes")
     eventually(cluster.probe, "no-progress", f"{cluster} accepts no writes after `follow detach`")
     world.disturb(cluster)

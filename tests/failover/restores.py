@@ -4,7 +4,7 @@ import pathlib
 import subprocess
 
 from failover.checker import Violation, require
-from failover.following import follow
+from failover.following import detach_with, follow
 from failover.promotions import await_deposition, request_promotion
 from failover.stores import Caucus, Store, encode
 from failover.world import Backup, World
@@ -96,7 +96,11 @@ def restore(world: World, cluster: Caucus) -> None:
     if world.chance(0.3):
         world.attempt(cluster, "follow", "stop")
     resume_carelessly(world, cluster)
-    if world.chance(0.5):
+    if (choice := world.random.random()) < 0.2:
+        world.event("detached copy", cluster)
+        detach_with(world, cluster, copy)
+        return
+    if choice < 0.5:
         world.event("discarded copy", cluster)
         follow(world, cluster)
         return
