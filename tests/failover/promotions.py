@@ -20,7 +20,6 @@ REBALANCING = re.compile("mov(e|ing)|rebalanc")
 def request_promotion(world: World, cluster: Caucus, victims: list[Store], *options: str) -> None:
     """Promotes a cluster. The first attempt may meet a fault, and the operator repeats a justified abort."""
     before = cluster.phase()
-    world.skips += "--force" in options
 
     def disturb(command: subprocess.Popen[str]) -> None:
         while command.poll() is None and cluster.phase() == before:
@@ -171,6 +170,20 @@ def contest(world: World, rival: Caucus) -> None:
         world.outdate(home)
         world.set_primary(rival)
         await_deposition(world, home, world.ledger.fork(diverged_at))
+
+
+def reclaim(world: World, cluster: Caucus) -> None:
+    """Forces a failover, and then forces the deposed primary."""
+    home = world.primary
+    assert isinstance(home, Caucus)
+    force_under(world, cluster, None, is_lost=False)
+    world.check()
+    kept = home.contents()
+    request_promotion(world, home, [home], "--force")
+    world.outdate(cluster)
+    world.set_primary(home)
+    await_deposition(world, cluster, [])
+    world.ledger.restore(kept)
 
 
 def fail_back(world: World, cluster: Caucus) -> None:

@@ -16,7 +16,7 @@ def copy_directory(source: pathlib.Path, target: pathlib.Path) -> None:
 
 
 def back_up(world: World, primary: Store) -> None:
-    world.backup = Backup(primary.kind, world.directory / f"backup{len(world.history)}", primary.contents(), world.skips)
+    world.backup = Backup(primary.kind, world.directory / f"backup{len(world.history)}", primary.contents())
     if isinstance(primary, Caucus):
         world.command(primary, "backup", "create", world.backup.path)
     else:
@@ -42,7 +42,6 @@ def replace_primary(world: World, backup: Backup) -> None:
     if isinstance(primary, Caucus):
         primary.start()
         world.command(primary, "restore", backup.path)
-        world.skips += 1
         world.event("restored caucus")
     else:
         copy_directory(backup.path, primary.data)
@@ -73,8 +72,7 @@ def resume_carelessly(world: World, cluster: Caucus) -> None:
 def restore(world: World, cluster: Caucus) -> None:
     """Restores the source of a cluster, and then continues with either the restored state or the cluster's copy."""
     primary = world.primary
-    # The gap of a restore covers only one skip since the backup (docs/operate/backup.md).
-    if not world.backup or world.backup.kind != primary.kind or world.skips > world.backup.skips + 1:
+    if not world.backup or world.backup.kind != primary.kind:
         back_up(world, primary)
     assert world.backup
     # The restored etcd must stay behind its followers, even after its leases have expired again.
@@ -105,13 +103,13 @@ def restore(world: World, cluster: Caucus) -> None:
         follow(world, cluster)
         return
     world.event("kept copy", cluster)
-    # A restored cluster has a new ID, so only a restored etcd is fenced.
-    if isinstance(primary, Caucus):
-        world.destroy(primary)
     request_promotion(world, cluster, [cluster], "--force")
     world.set_primary(cluster)
-    if primary.kind == "etcd":
-        world.outdate(primary)
+    world.outdate(primary)
+    if isinstance(primary, Caucus):
+        # The restore has replaced all revisions, so `lost-writes` has no history to list.
+        primary.await_phase("deposed", rule="two-primaries")
+    else:
         await_deposition(world, primary, [])
     require(copy.items() <= (kept := cluster.contents()).items(), "lost-copy", f"{cluster} has lost keys of the newer copy")
     world.ledger.restore(kept)

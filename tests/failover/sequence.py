@@ -56,6 +56,7 @@ OPERATIONS = {
     "round-trip": Operation(3, promotions.round_trip, standbys),
     "force": Operation(5, promotions.force, lambda it: having(it, "following", "stopped") + 2 * it.direct_followers()),
     "contest": Operation(6, promotions.contest, lambda it: standbys(it) if len(standbys(it)) == 2 else []),
+    "reclaim": Operation(2, promotions.reclaim, standbys),
     "fail-back": Operation(4, promotions.fail_back, lambda it: having(it, "outdated")),
     "backup": Operation(1, restores.back_up, primary),
     "restore": Operation(3, restores.restore, World.direct_followers),

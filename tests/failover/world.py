@@ -30,7 +30,6 @@ class Backup:
     kind: str
     path: pathlib.Path
     contents: Contents
-    skips: int
 
 
 class World:
@@ -46,8 +45,6 @@ class World:
         self.clients = Clients(self.ledger, self.event)
         self.stores: list[Store] = []
         self.backup: Backup | None = None
-        # The number of forced promotions and restores, each of which skips revisions.
-        self.skips = 0
         self.has_authentication = False
         self.fault_rate = 0.0
 
