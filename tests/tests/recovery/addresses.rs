@@ -131,3 +131,29 @@ fn two_nodes_swap_addresses_and_copies_of_a_running_node_are_refused() {
     site.run("cluster status --wait").succeeds();
     assert_eq!(site.run("kv get /kept").stdout, "after");
 }
+
+#[test]
+fn a_running_clone_stops_when_its_original_returns() {
+    let mut site = Site::start(1, "cluster.groups = 1");
+    site.stop(1);
+    let mut cp = Command::new("cp");
+    let copied = cp.arg("-a").arg(site.data_dir(1)).arg(site.data_dir(2));
+    assert!(copied.status().expect("cp").success());
+    let original = std::fs::read_to_string(site.config_file(1)).expect("the configuration");
+    let lines = original
+        .lines()
+        .map(|line| match line.starts_with("listen.") {
+            true => swap(&site, line.to_owned(), (1, 2)),
+            false => line.replace("/node-1\"", "/node-2\""),
+        });
+    let (rest, advertised) = (Vec::from_iter(lines).join("\n"), site.peer_address(1));
+    let text = format!("listen.advertise_peer = {advertised:?}\n{rest}");
+    std::fs::write(site.config_file(2), text).expect("the configuration");
+    site.spawn(2);
+    site.await_ready(2);
+    site.spawn(1);
+    assert_eq!(site.process(2).wait(2 * LIMIT), Some(2));
+    assert!(site.log_output(2).contains("this node is already running"));
+    site.kill(2);
+    site.await_ready(1);
+}

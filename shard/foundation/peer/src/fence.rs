@@ -182,12 +182,13 @@ impl Fence {
     }
 
     /// Acts on the hello of a registered peer. The list of another generation counts only if this node enters it, because two
-    /// sides may have assigned the same IDs.
-    pub(crate) fn learn(&self, theirs: &Hello) {
+    /// sides may have assigned the same IDs. A member ignores a hello without its `cluster_id`, which the handshake admits.
+    pub(crate) fn learn(&self, cluster_id: &[u8], theirs: &Hello) {
         let their_lineage = theirs.lineage.clone().unwrap_or_default();
         self.update(|record| {
             let member = self.member();
-            if theirs.member == 0 || record.lost.contains(&member) {
+            let is_foreign = member != 0 && theirs.cluster_id != cluster_id;
+            if is_foreign || theirs.member == 0 || record.lost.contains(&member) {
                 return;
             }
             let ours = record.lineage.clone().unwrap_or_default();
@@ -213,9 +214,9 @@ impl Fence {
 
     /// Acts on the hello of a caller. An unregistered node cannot tell whether the caller belongs to its cluster, and learns
     /// only from the nodes that it calls.
-    pub(crate) fn learn_from_caller(&self, theirs: &Hello) {
+    pub(crate) fn learn_from_caller(&self, cluster_id: &[u8], theirs: &Hello) {
         if self.member() != 0 {
-            self.learn(theirs);
+            self.learn(cluster_id, theirs);
         }
     }
 
@@ -368,6 +369,23 @@ mod tests {
         assert!(!reaches(&new, &second).await && !reaches(&lost, &third).await);
         assert!(!new.fence().register(3, None));
         assert!(new.fence().register(3, Some(&lineage)));
+    }
+
+    #[tokio::test]
+    async fn only_a_member_of_the_same_cluster_can_fence() {
+        for (id, cluster, fences) in [
+            (2, "", false),
+            (2, "b", false),
+            (0, "a", false),
+            (2, "a", true),
+        ] {
+            let ((one, first), (other, second)) = (node(1).await, node(id).await);
+            one.set_cluster_id("a".into());
+            other.set_cluster_id(cluster.into());
+            recover(&other, &first_generation(1), &[1]);
+            assert!(!reaches(&other, &first).await && !reaches(&one, &second).await);
+            assert_eq!(one.fence().is_fenced(), fences, "{id} of {cluster:?}");
+        }
     }
 
     #[test]

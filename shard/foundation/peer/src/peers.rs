@@ -307,7 +307,7 @@ impl Peer {
                 match !is_fence || ours.refusal(&theirs).is_some() {
                     true => _ = link.greet(theirs, true),
                     // The next link carries the updated fence.
-                    false => dialer.fence.learn(&theirs),
+                    false => dialer.fence.learn(&ours.cluster_id, &theirs),
                 }
             }
             false

@@ -55,7 +55,9 @@ pub(crate) async fn serve(
 /// Connects to the target of a request, if it is a node of the cluster.
 async fn connect(request: &RelayRequest, handler: &dyn Handler) -> Result<Box<dyn Socket>, String> {
     let peers = handler.peers().ok_or("this process is not a relay")?;
-    peers.fence().learn_from_caller(&request.hello);
+    peers
+        .fence()
+        .learn_from_caller(&peers.cluster_id(), &request.hello);
     if peers.fence().is_fenced() || peers.fence().excludes(&request.hello) {
         return Err("a group recovery has declared one of the nodes lost".to_owned());
     }

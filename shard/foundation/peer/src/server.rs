@@ -130,7 +130,7 @@ fn on_frame(cluster_name: &str, handler: &dyn Handler, link: &Arc<Link>, frame: 
         refuse(link, &ours);
     } else if let Some(fence) = handler.peers().map(Peers::fence) {
         fence.track(link);
-        fence.learn_from_caller(&theirs);
+        fence.learn_from_caller(&ours.cluster_id, &theirs);
         if fence.is_fenced() {
             return false;
         }
