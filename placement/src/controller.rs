@@ -227,6 +227,7 @@ pub(crate) fn next_change(
     let mut decisions = scheduler::schedule(catalog, &adjusted, limits);
     let repairs = takeover::next(catalog, health)
         .into_iter()
+        .chain(scheduler::abort_disputed_move(catalog, health))
         .chain(scheduler::repairs(catalog, &adjusted, limits))
         .chain(rebuild::next(catalog, health, limits))
         .chain(lost::next(catalog))

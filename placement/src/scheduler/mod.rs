@@ -26,7 +26,7 @@ pub(crate) use forecast::forecast;
 pub(crate) use health::{Health, RangeMoveBytes};
 pub(crate) use hold::Hold;
 pub(crate) use policy::{Action, Policy, Proposal};
-pub(crate) use repair::{repair, repairs};
+pub(crate) use repair::{abort_disputed_move, repair, repairs};
 pub(crate) use shrink::shrink;
 pub(crate) use timers::Timers;
 

@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use caucus_api::placement::plan_status::PlanOrigin;
 use caucus_ring::{FormatLevel, Group, GroupId, GroupState, NodeId, PendingChanges};
 
 use super::Health;
-use crate::catalog::{Catalog, ChangeId, ChangeReplicas, Command};
+use crate::catalog::{Catalog, ChangeId, ChangeReplicas, Command, MoveStep};
 use crate::planner::PlannerLimits;
 
 /// A group that needs another replica.
@@ -18,6 +19,23 @@ struct RepairCandidate<'c> {
     /// Whether the group moves last. Every write depends on the placement group, so it moves last unless it has lost a
     /// member.
     waits: bool,
+}
+
+/// Aborts a move that would delete keys from all replicas of a disputed group, unless an operator has started it directly.
+/// Below format level 13, the catalog does not record who has started a move.
+pub(crate) fn abort_disputed_move(catalog: &Catalog, health: &Health) -> Option<Command> {
+    let is_direct = |from: GroupId| {
+        let mut direct = catalog
+            .plans()
+            .filter(|it| it.origin == PlanOrigin::VnodeMove);
+        direct.any(|plan| plan.remaining.moves.iter().any(|it| it.from == from))
+    };
+    let pending = catalog.pending();
+    let mut moves = pending.moves.iter().filter(|(_, it)| !it.is_flipped);
+    let (number, _) =
+        moves.find(|(_, it)| health.disputed.contains(&it.from) && !is_direct(it.from))?;
+    let abort = Command::StepMove(*number, MoveStep::Abort);
+    pending.supports(FormatLevel::Release0_5).then_some(abort)
 }
 
 /// Returns the first of the [`repairs`] that the catalog accepts.

@@ -6,7 +6,7 @@ use caucus_ring::{FormatLevel, GroupId, NodeId, PlannedMove, Rule, RuleEntry, Vn
 
 use super::policy::Condition;
 use super::*;
-use crate::catalog::{ChangeReplicas, Command, MoveStep, RulesStep, SetRules};
+use crate::catalog::{ChangeReplicas, Command, MoveStep, PlanCommand, RulesStep, SetRules};
 use crate::planner::Weights;
 use crate::planner::tests::serving;
 
@@ -253,4 +253,30 @@ fn a_stop_reservation_expires_after_its_last_renewal() {
     }
     let release = Command::ReleaseStop(catalog.pending().stop.unwrap().number);
     assert_eq!(expired_at(&mut timers, &catalog, 120), Some(release));
+}
+
+#[test]
+fn a_dispute_holds_and_aborts_all_key_moves_except_direct_ones() {
+    let (mut catalog, limits) = (serving(64, 4), PlannerLimits::default());
+    let raise = Command::RaiseLevel(FormatLevel::Release0_5.number());
+    catalog.apply(raise).answer.unwrap();
+    let mut health = healthy(&catalog, &Weights::default());
+    health.disputed = [GroupId(1)].into();
+    let held = Some(Hold::Disputed(GroupId(1)));
+    for (from, to) in [(1, 2), (2, 1)] {
+        let constraints = Constraints::new(&catalog, &health, limits);
+        let found = holds(MOVERS, &vnode_move(&catalog, from, to), &constraints);
+        assert_eq!(found, [None, held, held, held]);
+    }
+    let begin = vnode_move(&catalog, 1, 2);
+    catalog.apply(begin.clone()).answer.unwrap();
+    let (abort, _) = crate::controller::next_change(&catalog, &health, limits);
+    catalog.apply(abort.unwrap()).answer.unwrap();
+    assert!(catalog.pending().moves.is_empty());
+    let Command::BeginMove(step) = begin else {
+        panic!("not a move");
+    };
+    let direct = Command::Plans(PlanCommand::MoveVnodes(step));
+    catalog.apply(direct).answer.unwrap();
+    assert_eq!(abort_disputed_move(&catalog, &health), None);
 }
