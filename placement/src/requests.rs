@@ -264,6 +264,7 @@ impl Placement {
         match self.group.members().filter(|_| confirmed.is_ok()) {
             Some(members) => Ok(ResponseBody::MemberStatus(MemberStatus {
                 is_member: members.may_have(replica),
+                is_disputed: self.group.is_disputed(),
             })),
             None => Err(self.not_leader(self.group.leadership().leader)),
         }

@@ -18,7 +18,7 @@ use crate::leadership::follow_leadership;
 use crate::log::Log;
 use crate::net::{Acked, LeaderChecks};
 use crate::space::SpaceReports;
-use crate::state::{CorruptionMonitor, Raft, StateView, applied, membership};
+use crate::state::{CorruptionMonitor, Places, Raft, StateView, applied, membership};
 use crate::transfer_gate::TransferGate;
 use crate::types::{Member, Payload, Reply, TypeConfig, committed};
 use crate::{Backing, ConfirmError, Confirmed, GroupSpace, Leadership, ProposeError, metrics};
@@ -46,6 +46,7 @@ pub struct Group {
     replica: u64,
     raft: Raft,
     view: StateView,
+    places: Arc<Places>,
     pub(crate) log: Arc<Log>,
     pub(crate) last_contact: Arc<LeaderContact>,
     pub(crate) acked: Arc<Acked>,
@@ -62,7 +63,7 @@ impl Group {
         id: u32,
         replica: u64,
         raft: Raft,
-        (view, damage): (StateView, CorruptionMonitor),
+        (view, damage, places): (StateView, CorruptionMonitor, Arc<Places>),
         log: Arc<Log>,
         leader_checks: Arc<LeaderChecks>,
         (acked, space_reports): (Arc<Acked>, Arc<SpaceReports>),
@@ -88,6 +89,7 @@ impl Group {
             }),
             raft,
             view,
+            places,
             log,
             last_contact: Arc::new(LeaderContact::never()),
             acked,
@@ -97,6 +99,11 @@ impl Group {
             meters,
             leaders,
         }
+    }
+
+    /// Whether the replica is protected because of a mismatch, which requires format level 13.
+    pub fn is_disputed(&self) -> bool {
+        self.places.is_disputed((self.id, self.replica))
     }
 
     pub(crate) fn raft(&self) -> &Raft {

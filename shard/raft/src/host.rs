@@ -248,7 +248,7 @@ impl Host {
             group,
             replica,
             raft.clone(),
-            (view, damage),
+            (view, damage, self.places.clone()),
             log.clone(),
             self.leader_checks.clone(),
             (acked, space),

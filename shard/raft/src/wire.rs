@@ -254,6 +254,9 @@ pub(crate) struct SnapshotEnd {
     /// The XXH3 hash of all keys and values in order.
     #[prost(fixed64, tag = "3")]
     pub(crate) hash: u64,
+    /// From format level 13: the sender knows of a mismatch, which the receiver may have missed.
+    #[prost(bool, tag = "4")]
+    pub(crate) is_disputed: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]

@@ -179,6 +179,8 @@ pub(crate) async fn find_member(group: Group, replica: u64) -> Result<ReplyBody,
         let leader = group.leadership().leader;
         return Err(Failure::NotLeader { leader });
     };
-    let is_member = members.may_have(replica);
-    Ok(ReplyBody::MemberFound(MemberFound { is_member }))
+    Ok(ReplyBody::MemberFound(MemberFound {
+        is_member: members.may_have(replica),
+        is_disputed: group.is_disputed(),
+    }))
 }

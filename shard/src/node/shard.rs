@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use caucus_api::latches::LatchTable;
-use caucus_api::shard::{FindMember, MemberFound, ReadMode, Request, SessionProgress};
+use caucus_api::shard::{FindMember, ReadMode, Request, SessionProgress};
 use caucus_api::{Failure, Groups, ReplyBody, ReplyTo, RequestBody, ScanGuard};
 use caucus_metrics::BackgroundTask;
 use caucus_planted as planted;
@@ -247,17 +247,16 @@ impl Shard {
         }
     }
 
-    /// Whether the group confirms that a replica is no longer a member.
+    /// Whether the group confirms that a replica is no longer a member. Protects it if the group is disputed.
     async fn has_left(&self, group: u32, replica: u64) -> bool {
         let body = RequestBody::FindMember(FindMember { replica });
-        let others = &self.inner.parts.others;
-        let body = others
-            .call_leader(group, body, Instant::now() + FIND_MEMBER_TIMEOUT)
-            .await;
+        let (parts, deadline) = (&self.inner.parts, Instant::now() + FIND_MEMBER_TIMEOUT);
+        let body = parts.others.call_leader(group, body, deadline).await;
         let body = body.inspect_err(|error| BackgroundTask::Membership.retries(error));
-        let found = body.ok().and_then(|reply| reply.body);
-        let gone = MemberFound { is_member: false };
-        found == Some(ReplyBody::MemberFound(gone))
+        let Some(ReplyBody::MemberFound(it)) = body.ok().and_then(|reply| reply.body) else {
+            return false;
+        };
+        !it.is_member && (!it.is_disputed || parts.host.protect_removed((group, replica)).await)
     }
 
     /// Starts the replicas that the map assigns to this node and that are not running. Returns `false` if any failed to

@@ -170,3 +170,21 @@ fn a_mistaken_rebuild_keeps_the_correct_replica(site: &mut Site) {
         site.run("node show 1 -o json").json()["set_aside_bytes"] == 0
     });
 }
+
+#[test]
+fn a_voter_that_missed_a_mismatch_is_set_aside() {
+    let mut site = Site::start(3, SETTINGS);
+    put_intact(&site);
+    falsify(&mut site, 2, b"forged");
+    falsify(&mut site, 3, b"broken");
+    site.stop(1);
+    wait_until("the mismatch", 2 * LIMIT, || {
+        site.run("group verify 1").stdout.contains("mismatch")
+    });
+    site.spawn(1);
+    site.await_ready(1);
+    wait_until("node 2 to lead", LIMIT, || {
+        site.run("group transfer-leader 1 --to 2").code == Some(0)
+    });
+    a_mistaken_rebuild_keeps_the_correct_replica(&mut site);
+}

@@ -106,11 +106,16 @@ impl PlacementLifecycle {
             let deadline = Instant::now() + FIND_WITHIN;
             let response = self.context.client.call(request, deadline).await;
             let response = response.inspect_err(|error| BackgroundTask::Membership.retries(error));
-            let Ok(PlacementResponseBody::MemberStatus(MemberStatus { is_member: false })) =
-                response
+            let Ok(PlacementResponseBody::MemberStatus(MemberStatus {
+                is_member: false,
+                is_disputed,
+            })) = response
             else {
                 return false;
             };
+            if is_disputed && !self.context.host.protect_removed((GROUP, replica)).await {
+                return false;
+            }
             let own = self.context.own.now().clone();
             if let Some(own) = own.filter(|own| own.group().replica() == replica) {
                 self.context.own.set(None);

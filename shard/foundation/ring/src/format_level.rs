@@ -57,6 +57,7 @@ pub enum FormatLevel {
     ///   Large ACLs count toward the byte limit of a transaction.
     /// - Fencing: a group recovery starts a generation, which handshakes compare. Registered nodes greet each other.
     /// - Replicas: a node sets aside the data that a group recovery or a mismatch would delete, and reports its size.
+    ///   Snapshots and confirmations of removals carry a mismatch, which also aborts automatic moves.
     /// - Lineage: followers store and exchange their lineage, and store a divergence and their rivals. Backups have the lineage.
     /// - Promotions: a follower stores omitted accounts and the attempt that has fenced. A hand-over has account digests.
     /// - Secrets: a follower counts its obsolete secrets, and nodes erase them.

@@ -26,11 +26,17 @@ impl Host {
         synced(self.engine.as_ref()).await
     }
 
+    /// Protects a removed replica whose leader reports a mismatch. Returns `false` if the replica must not be wiped yet.
+    pub async fn protect_removed(&self, id: (u32, u64)) -> bool {
+        let stored = self.protect(id, ProtectionCause::Dispute, true).await;
+        stored
+            .inspect_err(|error| BackgroundTask::NodeState.failed(error))
+            .is_ok()
+    }
+
     /// Whether a replica differs from others of its group, and may be the correct one.
     pub fn is_disputed(&self, id: (u32, u64)) -> bool {
-        let retention = self.places.retention();
-        retention.has_cause(id, ProtectionCause::Dispute)
-            || self.contradicted_replicas().contains(&id)
+        self.places.is_disputed(id) || self.contradicted_replicas().contains(&id)
     }
 
     /// Returns the term of a replica's last vote that is known to be synced. The replica need not run.

@@ -151,9 +151,10 @@ impl Staging {
             );
         }
         self.engine.flush().map_err(|error| error.to_string())?;
-        let Some(staged) = self.staged.take() else {
+        let Some(mut staged) = self.staged.take() else {
             return Err("this transfer has ended".to_owned());
         };
+        staged.is_disputed = end.is_disputed;
         Ok(Some((staged, end.applied)))
     }
 }

@@ -221,6 +221,7 @@ impl ChunkReader {
             applied: self.source.applied.clone(),
             pairs: self.pairs,
             hash: self.hash.digest(),
+            is_disputed: self.source.is_disputed,
         });
         let chunk = wire::SnapshotChunk {
             to: self.to,

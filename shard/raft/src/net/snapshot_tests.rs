@@ -39,6 +39,7 @@ fn chunks(pairs: &StatePairs, chunk_bytes: usize) -> Vec<wire::SnapshotChunk> {
     let source = SnapshotSource {
         engine: engine.snapshot(),
         storage: STORAGE,
+        is_disputed: false,
         applied: wire::Applied {
             last: Some(wire::LogId { term: 2, index: 7 }),
             ..wire::Applied::default()

@@ -19,7 +19,7 @@ use openraft::RaftSnapshotBuilder;
 use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
 use tokio::time::Instant;
 
-use super::places::ReplicaStorage;
+use super::places::{ProtectionCause, ReplicaStorage};
 use super::{Places, Position, Staged, StateMachine, StateView, Txn, applied};
 use crate::log::{Log, synced};
 use crate::types::{
@@ -52,6 +52,7 @@ pub(crate) struct SnapshotSource {
     pub(crate) engine: Arc<dyn caucus_engine::Snapshot>,
     pub(crate) storage: keys::StorageId,
     pub(crate) applied: wire::Applied,
+    pub(crate) is_disputed: bool,
 }
 
 /// The state of a replica after exactly one log index.
@@ -135,7 +136,9 @@ impl Adapter {
         planted::at(planted::SNAPSHOT_BUILDING);
         self.write()?;
         let storage = self.view.storage();
+        let id = (self.log.place.group, self.log.place.replica);
         let source = SnapshotSource {
+            is_disputed: self.places.is_disputed(id),
             engine: self.view.engine().snapshot(),
             storage,
             applied: self.applied.clone(),
@@ -285,8 +288,12 @@ impl Adapter {
 
     async fn install(&mut self, staged: Staged) -> Result<(), caucus_engine::Error> {
         self.checkpoint = None;
-        let storage = staged.keep();
         let (group, replica) = (self.log.place.group, self.log.place.replica);
+        if staged.is_disputed && self.applied.last.is_some() {
+            self.places
+                .protect((group, replica), ProtectionCause::Dispute, true)?;
+        }
+        let storage = staged.keep();
         let old = self.view.storage();
         let place = ReplicaStorage {
             log: self.log.place.storage,

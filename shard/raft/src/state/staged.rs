@@ -9,6 +9,8 @@ use super::Places;
 /// A storage id that no replica points to yet. Dropping it before installation, as after an interrupted transfer or a
 /// snapshot that openraft rejected, deletes its data.
 pub(crate) struct Staged {
+    /// Whether the state comes from a disputed replica.
+    pub(crate) is_disputed: bool,
     engine: Arc<dyn Engine>,
     storage: keys::StorageId,
     kept: bool,
@@ -17,6 +19,7 @@ pub(crate) struct Staged {
 impl Staged {
     pub(crate) fn new(engine: Arc<dyn Engine>, places: &Places) -> Result<Staged, Error> {
         Ok(Staged {
+            is_disputed: false,
             storage: places.allocate()?,
             engine,
             kept: false,

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use caucus_engine::keys;
 use caucus_engine::memory::MemoryEngine;
 use caucus_peer::Service;
 use prost::Message;
@@ -108,6 +109,7 @@ fn snapshot(vote: wire::Vote, last: LogId) -> wire::SnapshotChunk {
             membership: membership(),
         },
         pairs: 0,
+        is_disputed: false,
         hash: xxhash_rust::xxh3::Xxh3::new().digest(),
     };
     wire::SnapshotChunk {
@@ -223,4 +225,30 @@ async fn protected_replica_is_set_aside_and_measured() {
     host.discard_set_aside().await.unwrap();
     assert!(host.set_aside_copies().is_empty());
     cluster.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replica_that_missed_a_mismatch_learns_of_it_from_a_snapshot() {
+    for is_disputed in [false, true] {
+        let cluster = start(RaftTestCluster::new()).await;
+        let mut chunk = snapshot(request((2, LEADER)).vote, id((2, 9)));
+        let end = chunk.end.as_mut().unwrap();
+        let pair = wire::Pair {
+            // The record of the applied position, without its storage id.
+            key: keys::meta(0, 1).slice(4..),
+            value: end.applied.encode_to_vec().into(),
+        };
+        let mut hash = xxhash_rust::xxh3::Xxh3::new();
+        for part in [&pair.key, &pair.value] {
+            hash.update(&(part.len() as u64).to_le_bytes());
+            hash.update(part);
+        }
+        (end.pairs, end.hash, end.is_disputed) = (1, hash.digest(), is_disputed);
+        chunk.pairs.push(pair);
+        cluster.call(NODE, Service::RaftSnapshot, &chunk).await;
+        let node = &cluster.nodes[&NODE];
+        assert_eq!(node.host.set_aside_copies().len(), usize::from(is_disputed));
+        assert_eq!(node.group.is_disputed(), is_disputed);
+        cluster.end().await;
+    }
 }

@@ -62,7 +62,8 @@ impl Checker {
                 is_outvoted: true,
                 ..voter.request(Step::Conclude, index)
             };
-            if self.call(voter, request).await.state() != State::Done {
+            // The voter may have missed the mismatch, and would then yield to copies of a wrong replica.
+            if leader.is_disputed() || self.call(voter, request).await.state() != State::Done {
                 outcome = Outcome::Mismatch;
             }
         }

@@ -127,6 +127,7 @@ impl Checker {
     pub(crate) async fn run(self: Arc<Self>) {
         let expiry = async {
             loop {
+                self.protect_disputed().await;
                 tokio::time::sleep(TICK_MAX).await;
                 lock(&self.jobs).retain(|_, job| !job.has_expired());
             }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use caucus_api::placement::consistency_check::Outcome;
 use caucus_api::placement::consistency_response::State;
 use caucus_api::placement::{ConsistencyRequest, ConsistencyResponse};
 use caucus_engine::Error;
@@ -173,14 +174,23 @@ impl Checker {
         Ok(job)
     }
 
+    /// Protects the replicas whose stored mismatch predates format level 13, or whose protection has failed.
+    pub(super) async fn protect_disputed(&self) {
+        for replica in self.context.host.groups() {
+            let has_mismatch = lock(&self.history).has_mismatch(replica.id());
+            if has_mismatch && !replica.is_disputed() && replica.progress().last > 0 {
+                self.set_disputed(&replica, true).await;
+            }
+        }
+    }
+
     /// Keeps the data of a replica from deletion for as long as its group has a mismatch.
-    async fn protect_if_disputed(&self, replica: &Group) {
+    async fn set_disputed(&self, replica: &Group, is_disputed: bool) {
         let map = self.maps.current();
         if !map.is_some_and(|map| map.pending().supports(FormatLevel::Release0_5)) {
             return;
         }
         let (host, id) = (&self.context.host, (replica.id(), replica.replica()));
-        let is_disputed = lock(&self.history).has_mismatch(id.0);
         if let Err(error) = host
             .protect(id, ProtectionCause::Dispute, is_disputed)
             .await
@@ -197,8 +207,12 @@ impl Checker {
     ) -> ConsistencyResponse {
         let job = self.take_job(replica, request.index);
         if let Some(check) = &request.check {
+            // The protection comes first, so that a crash leaves no mismatch without it.
+            if check.outcome() != Outcome::Incomplete {
+                let is_disputed = check.outcome() == Outcome::Mismatch;
+                self.set_disputed(replica, is_disputed).await;
+            }
             self.remember(check);
-            self.protect_if_disputed(replica).await;
         }
         if !request.is_outvoted {
             return response(State::Done);

@@ -100,6 +100,10 @@ impl Places {
         self.retention.load_full()
     }
 
+    pub(crate) fn is_disputed(&self, id: (u32, u64)) -> bool {
+        self.retention().has_cause(id, ProtectionCause::Dispute)
+    }
+
     /// Writes `batch` together with a change of the record. Writes nothing if the record stays the same.
     fn change_retention(
         &self,
