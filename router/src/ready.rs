@@ -21,8 +21,6 @@ use crate::route::RoutingTable;
 
 /// A group that has responded within this time is not probed.
 const ANSWER_AGE_MAX: Duration = Duration::from_secs(2);
-/// The time for which a node of a deposed cluster is ready after its start, because supervisors and rollouts wait for that.
-const STARTED_FOR_MS: u64 = 5000;
 
 /// Whether requests can be served.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -86,7 +84,8 @@ impl Router {
         (self.shared.is_placement_lost).store(is_lost, Ordering::Relaxed);
     }
 
-    /// Sets whether a standby has replaced this cluster by force. The router is then not ready.
+    /// Sets whether a standby has replaced this cluster by force. Its nodes stay ready, because rollouts and the
+    /// operator's failback need them, but [`readiness`](Self::readiness) fails.
     pub fn set_deposed(&self, is_deposed: bool) {
         self.shared.is_deposed.store(is_deposed, Ordering::Relaxed);
     }
@@ -111,16 +110,7 @@ impl Router {
 
     /// Whether the node has caught up and at least one data group responds.
     pub async fn node_readiness(&self, deadline: Instant) -> Readiness {
-        let readiness = self.check(Required::AnyGroup, deadline).await;
-        if readiness == Readiness::Ready {
-            let (shared, now_ms) = (&self.shared, self.age_ms(Instant::now()));
-            let first_ms = shared.first_ready_ms.load(Ordering::Relaxed).min(now_ms);
-            shared.first_ready_ms.store(first_ms, Ordering::Relaxed);
-            if shared.is_deposed.load(Ordering::Relaxed) && now_ms - first_ms > STARTED_FOR_MS {
-                return Readiness::Deposed;
-            }
-        }
-        readiness
+        self.check(Required::AnyGroup, deadline).await
     }
 
     async fn check(&self, required: Required, deadline: Instant) -> Readiness {

@@ -100,8 +100,6 @@ pub(crate) struct RouterShared {
     pub(crate) following: ArcSwapOption<String>,
     /// Whether a standby has replaced this cluster by force.
     pub(crate) is_deposed: AtomicBool,
-    /// The router's age in milliseconds at its first successful readiness check.
-    pub(crate) first_ready_ms: AtomicU64,
     created_at: Instant,
 }
 
@@ -159,7 +157,6 @@ impl Router {
                 audit_failure: ArcSwapOption::empty(),
                 following: ArcSwapOption::empty(),
                 is_deposed: AtomicBool::new(false),
-                first_ready_ms: AtomicU64::new(u64::MAX),
                 auto_compaction: Mutex::default(),
                 created_at: Instant::now(),
             }),
