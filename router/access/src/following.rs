@@ -12,7 +12,7 @@ use caucus_api::shard::Txn;
 use caucus_client::AuthSnapshot;
 use caucus_router::{Error, Outcome, Reason};
 use futures::future::BoxFuture;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::Frontend;
 use crate::alarms::StoreEffect;
@@ -59,20 +59,37 @@ impl Frontend {
         self.check_following(StoreEffect::Reads)
     }
 
-    /// Fails unless the cluster may confirm a lock, a leader, a member or a lease. Its leases do not expire while it gets no
-    /// changes, and another cluster may have ended them.
-    pub fn check_current(&self) -> Result<(), Error> {
-        self.refuse_if(FollowerFacts::is_outdated)
+    /// Fails unless the cluster may confirm a lock, a leader, a member or a lease. A former primary's leases do not expire,
+    /// and its successor may have ended them. During a planned failover, the call waits for the outcome.
+    pub async fn check_current(&self, deadline: Instant) -> Result<(), Error> {
+        if self.refuse_if(FollowerFacts::is_outdated).is_ok() {
+            return Ok(());
+        }
+        Box::pin(self.wait_for_hand_over(deadline)).await
+    }
+
+    async fn wait_for_hand_over(&self, deadline: Instant) -> Result<(), Error> {
+        let mut changes = self.shared.auth_cache.subscribe();
+        loop {
+            let Err(error) = self.refuse_if(FollowerFacts::is_outdated) else {
+                return Ok(());
+            };
+            self.check_not_abandoned()?;
+            if timeout_at(deadline, changes.changed()).await.is_err() {
+                return Err(error);
+            }
+        }
     }
 
     /// Like [`check_current`](Self::check_current), if a transaction has comparisons, with which holders test their locks.
-    #[inline]
-    pub fn check_comparable(&self, txn: &Txn) -> Result<(), Error> {
-        self.refuse_if(|facts| facts.is_outdated() && has_comparisons(txn))
-            .map_err(|error| Error {
-                outcome: Outcome::NotApplied,
-                ..error
-            })
+    pub async fn check_comparable(&self, txn: &Txn, deadline: Instant) -> Result<(), Error> {
+        if !has_comparisons(txn) {
+            return Ok(());
+        }
+        self.check_current(deadline).await.map_err(|error| Error {
+            outcome: Outcome::NotApplied,
+            ..error
+        })
     }
 
     /// Like [`check_current`](Self::check_current), for a stream or a session, which outlasts the pause of a promotion.

@@ -280,7 +280,7 @@ impl Frontend {
         let charge = self.enter_txn(&txn, next()).await?;
         if self.is_restricted() {
             self.check_effect(|| StoreEffect::of_txn(&txn))?;
-            self.check_comparable(&txn)?;
+            self.check_comparable(&txn, next()).await?;
         }
         self.allow_leases_of_txn(&mut txn, next()).await?;
         self.check_quota_for_txn(&txn, next()).await?;

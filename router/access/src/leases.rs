@@ -241,7 +241,7 @@ impl Frontend {
     /// Returns the status of a lease, which every user may read.
     pub async fn lease(&self, id: u64, deadline: Instant) -> Result<LeaseStatus, LeaseError> {
         self.enter(AuthAction::SignedIn, deadline).await?;
-        self.check_current()?;
+        self.check_current(deadline).await?;
         self.shared.router.lease(id, deadline).await
     }
 

@@ -98,6 +98,15 @@ impl Kv for EtcdServices {
     }
 }
 
+/// Whether a response may confirm the holder of a lock. Clients find one by its key, or as the first key of a queue.
+#[inline]
+fn confirms_holder(request: &RangeRequest, response: &RangeResponse) -> bool {
+    response.kvs.first().is_some_and(|it| it.lease != 0)
+        && (request.range_end.is_empty() || request.limit == 1)
+        && request.revision <= 0
+        && !request.serializable
+}
+
 impl EtcdServices {
     pub(super) async fn read_range(
         &self,
@@ -112,7 +121,12 @@ impl EtcdServices {
         }
         if request.range_end.is_empty() && request.revision <= 0 && !request.serializable {
             let read = range::latest(&self.frontend, &request, call_deadlines.next());
-            return self.confirmed(&request, self.range_response(read.await?));
+            let response = self.range_response(read.await?);
+            if confirms_holder(&request, &response) {
+                let checked = self.frontend.check_current(call_deadlines.next());
+                checked.await.map_err(refused)?;
+            }
+            return Ok(response);
         }
         let spans = [tree::span(&request.key, &request.range_end)];
         let read_mode = (request.revision, request.serializable);
@@ -125,22 +139,10 @@ impl EtcdServices {
         {
             read = range::read(&self.frontend, &request, older, call_deadlines).await;
         }
-        self.confirmed(&request, self.range_response(read?))
-    }
-
-    /// Fails if an outdated cluster would confirm a holder. Clients find one by its key, or as the first key of a queue.
-    #[inline]
-    fn confirmed(
-        &self,
-        request: &RangeRequest,
-        response: RangeResponse,
-    ) -> Result<RangeResponse, Status> {
-        if response.kvs.first().is_some_and(|it| it.lease != 0)
-            && (request.range_end.is_empty() || request.limit == 1)
-            && request.revision <= 0
-            && !request.serializable
-        {
-            self.frontend.check_current().map_err(refused)?;
+        let response = self.range_response(read?);
+        if confirms_holder(&request, &response) {
+            let checked = self.frontend.check_current(call_deadlines.next());
+            checked.await.map_err(refused)?;
         }
         Ok(response)
     }

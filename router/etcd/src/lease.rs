@@ -280,7 +280,10 @@ impl Lease for EtcdServices {
             }
             let current = self.frontend.granted(deadline).await.map_err(refused)?;
             let leases = self.frontend.leases(deadline).await.map_err(not_leased)?;
-            self.frontend.check_current().map_err(refused)?;
+            self.frontend
+                .check_current(deadline)
+                .await
+                .map_err(refused)?;
             let leases = leases.into_iter();
             Ok(LeaseLeasesResponse {
                 header: Some(self.header(current)),

@@ -33,6 +33,13 @@ impl EtcdServices {
             call_deadlines.next(),
         );
         allowed.await.map_err(reply::refused)?;
+        // A holder tests its lock with comparisons alone, and has not asked for a stale result.
+        if request.success.is_empty() && request.failure.is_empty() {
+            let checked = self
+                .frontend
+                .check_comparable(&whole, call_deadlines.next());
+            checked.await.map_err(reply::refused)?;
+        }
         let spans = spans(request);
         let moment = self
             .moment(&spans, (0, true), call_deadlines.next())

@@ -207,7 +207,7 @@ fn the_access_layer_decodes_the_phase_and_the_gaps() {
         let mut known = state(phase, true);
         known.gaps.push(Default::default());
         let facts = known.record(&Following::default()).facts();
-        let is_abandoned = matches!(phase, Phase::Stopped | Phase::Deposed);
+        let is_abandoned = phase == Phase::Deposed;
         assert_eq!(facts.is_abandoned(), is_abandoned);
         assert_eq!(facts.is_outdated(), is_abandoned || phase == Phase::Demoted);
         assert_eq!(facts.gaps, known.gaps);

@@ -167,7 +167,7 @@ async fn get(call: &HttpCall<'_>, path_key: Option<&str>, head: bool) -> Result<
     };
     let is_leased = read.record.as_ref().is_some_and(|it| it.lease != 0);
     if is_leased && at.is_none() && !params.wants_serializable() {
-        frontend.check_current()?;
+        frontend.check_current(deadline).await?;
     }
     let hint = frontend.node_hint(&key);
     let found = read.record.as_ref().map(|record| record.mod_revision);

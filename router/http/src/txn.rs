@@ -198,7 +198,7 @@ pub(super) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
     let transacted = call.frontend.txn(txn.clone(), name, deadline).await;
     let transacted = transacted.or_else(Transacted::branches_only)?;
     if caucus_api::txn::reads_only(&txn) {
-        call.frontend.check_comparable(&txn)?;
+        call.frontend.check_comparable(&txn, deadline).await?;
     }
     if let Some(problem) = &transacted.done.problem {
         return Err(assertion::rejection(&mut txn, *problem).of_write());

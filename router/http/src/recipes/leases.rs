@@ -128,7 +128,7 @@ async fn list(call: HttpCall<'_>) -> Result<Answer, Problem> {
     let limit = limit.unwrap_or(LEASES_DEFAULT);
     let after = call.params.text("after")?.map(id).transpose()?.unwrap_or(0);
     let mut leases = call.frontend.leases(call.deadline).await?;
-    call.frontend.check_current()?;
+    call.frontend.check_current(call.deadline).await?;
     leases.retain(|lease| lease.id > after);
     let more = leases.len() > limit;
     leases.truncate(limit);

@@ -25,7 +25,7 @@ impl Observer {
         deadline: Instant,
     ) -> Result<Observer, Error> {
         let mirror = Mirror::open(frontend, &queue.prefix, deadline).await?;
-        frontend.check_current()?;
+        frontend.check_current(deadline).await?;
         Ok(Observer {
             mirror,
             reported: (0, 0),

@@ -273,7 +273,7 @@ impl MemberWatch {
         deadline: Instant,
     ) -> Result<MemberWatch, caucus_router::Error> {
         let mirror = Mirror::open(frontend, &directory(KIND, group), deadline).await?;
-        frontend.check_current()?;
+        frontend.check_current(deadline).await?;
         Ok(MemberWatch {
             group: group.to_owned(),
             mirror,

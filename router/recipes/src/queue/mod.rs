@@ -147,7 +147,7 @@ pub(crate) async fn read_in_order(
         ..RangeRead::default()
     });
     let mut done = frontend.execute(steps, None, deadline).await?;
-    frontend.check_current()?;
+    frontend.check_current(deadline).await?;
     Ok((done.ranged(0).items, done.store))
 }
 

@@ -54,13 +54,12 @@ pub struct FollowerFacts {
 }
 
 impl FollowerFacts {
-    const STOPPED: i32 = 7;
     const DEMOTED: i32 = 9;
     const DEPOSED: i32 = 10;
 
-    /// Whether the cluster gets no more changes until an operator intervenes.
+    /// Whether the cluster is a former primary that gets no more changes until an operator intervenes.
     pub fn is_abandoned(&self) -> bool {
-        matches!(self.phase, Self::STOPPED | Self::DEPOSED)
+        self.phase == Self::DEPOSED
     }
 
     /// Returns a number that changes when a secret of the source becomes obsolete, or 0 if none has.
@@ -72,7 +71,7 @@ impl FollowerFacts {
         }
     }
 
-    /// Whether another cluster may accept writes that do not reach this one.
+    /// Whether a successor may accept writes that do not reach this cluster.
     pub fn is_outdated(&self) -> bool {
         self.is_abandoned() || self.phase == Self::DEMOTED
     }
