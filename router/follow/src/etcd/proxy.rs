@@ -18,20 +18,25 @@ const MEMBER_LIST: &str = "/etcdserverpb.Cluster/MemberList";
 const SAMPLES: usize = 8;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Fails if any endpoint is a proxy. An endpoint that does not respond passes, because a member may be down.
+/// Fails if the first endpoint is a proxy. The follower uses the others only after a failure, so they cause a warning.
+/// An endpoint that does not respond passes, because a member may be down.
 pub(super) async fn reject(connection: &EtcdConnection) -> Result<(), SourceError> {
     let mut probes = Vec::new();
     for index in 0..connection.endpoints().len() {
         probes.push(is_proxy(connection, index));
     }
     let results = join_all(probes).await;
-    match results.iter().position(|it| *it) {
-        None => Ok(()),
-        Some(index) => Err(SourceError::Refused(format!(
+    for (index, _) in results.iter().enumerate().filter(|(_, found)| **found) {
+        let problem = format!(
             "{} is a gRPC proxy or load balancer: list the client URLs of etcd's members in --from",
             connection.endpoints()[index].url
-        ))),
+        );
+        if index == 0 {
+            return Err(SourceError::Refused(problem));
+        }
+        tracing::warn!(%problem, "the follower cannot fall back to an endpoint");
     }
+    Ok(())
 }
 
 async fn is_proxy(connection: &EtcdConnection, index: usize) -> bool {

@@ -55,12 +55,14 @@ fn a_grpc_proxy_is_refused_at_once() {
     wait_until("the proxy to serve", LIMIT, || {
         etcdctl_at(&address, "get ready").code == Some(0)
     });
-    for urls in [address.clone(), format!("{},{address}", etcd.urls())] {
+    for urls in [address.clone(), format!("{address},{}", etcd.urls())] {
         let refused = run(&cluster, &format!("follow etcd --from {urls}"));
         assert!(
             refused.code != Some(0) && refused.stderr.contains("proxy"),
             "{refused:?}"
         );
     }
-    follow(&cluster, &etcd, "--wait").succeeds();
+    // Release 0.4.0 follows this list.
+    let command = format!("follow etcd --wait --from {},{address}", etcd.urls());
+    run(&cluster, &command).succeeds();
 }
