@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use caucus_accounts::EventGap;
 use caucus_api::backup::ClusterMetadata;
 use caucus_api::shard::{Item, RequestCursor, RequestPage, SourceChange};
 use caucus_api::standby::{PrimaryRequests, SOURCE_RESTORES};
@@ -72,6 +73,8 @@ pub struct ChangeBatch {
     pub changes: Vec<SourceChange>,
     /// The revision up to which the stream is complete.
     pub through: u64,
+    /// The gaps that the source has recorded as a follower, in these changes or in later ones.
+    pub gaps: Vec<EventGap>,
 }
 
 /// A lease of a source.

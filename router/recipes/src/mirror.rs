@@ -21,19 +21,22 @@ pub(crate) fn prefix_range(prefix: &Bytes) -> (Bytes, Bytes) {
 /// Opens a single watch on the changes to a key range after a revision.
 pub(crate) async fn watch_after(
     frontend: &Frontend,
-    (start, end): (Bytes, Bytes),
+    range: (Bytes, Bytes),
     after: Revision,
     deadline: Instant,
 ) -> Result<Watches, Error> {
-    let spec = WatchSpec {
+    let mut watches = frontend.watches();
+    watches.open(0, &spec_after(range, after), deadline).await?;
+    Ok(watches)
+}
+
+fn spec_after((start, end): (Bytes, Bytes), after: Revision) -> WatchSpec {
+    WatchSpec {
         start,
         end: Some(end),
         from: Some(Revision(after.0 + 1)),
         ..WatchSpec::default()
-    };
-    let mut watches = frontend.watches();
-    watches.open(0, &spec, deadline).await?;
-    Ok(watches)
+    }
 }
 
 /// Visits all keys under `prefix` at the latest granted revision, and returns that revision.
@@ -63,11 +66,20 @@ pub(crate) struct RangeChanges {
 }
 
 impl RangeChanges {
-    pub(crate) fn new(watches: Watches) -> RangeChanges {
-        RangeChanges {
+    /// Starts after a revision. The stream fails at a change that a follower could not copy.
+    pub(crate) async fn open(
+        frontend: &Frontend,
+        range: (Bytes, Bytes),
+        after: Revision,
+        deadline: Instant,
+    ) -> Result<RangeChanges, Error> {
+        let mut watches = frontend.watches();
+        watches.end_at_gaps();
+        watches.open(0, &spec_after(range, after), deadline).await?;
+        Ok(RangeChanges {
             watches,
             ahead: VecDeque::new(),
-        }
+        })
     }
 
     /// Returns the next revision and its events. Cancel safe.
@@ -108,9 +120,10 @@ impl Mirror {
         let mut keys = BTreeMap::new();
         let insert = |item: Item| keys.extend(mirrored(item));
         let revision = scan_prefix(frontend, prefix, deadline, insert).await?;
-        let watches = watch_after(frontend, prefix_range(prefix), revision, deadline).await?;
+        let changes =
+            RangeChanges::open(frontend, prefix_range(prefix), revision, deadline).await?;
         Ok(Mirror {
-            changes: RangeChanges::new(watches),
+            changes,
             keys,
             revision,
         })

@@ -64,8 +64,10 @@ impl Frontend {
         };
         let frames = unfold(Some(feed), |feed| async move {
             let (mut feed, mut out) = (feed?, BytesMut::new());
+            let sent = feed.through;
             match feed.collect().await {
                 Ok(changes) => {
+                    feed.append_gaps(sent, &mut out);
                     ChangeFrame::append_changes(changes, feed.through, &mut out);
                     Some((out.freeze(), Some(feed)))
                 }
@@ -124,6 +126,22 @@ impl StandbyFeed {
         }
         self.check().map_err(failure)?;
         Ok(changes)
+    }
+
+    /// Appends a frame with the gaps above a revision, if there are any. Nodes learn of a gap before its revision commits.
+    fn append_gaps(&self, after: u64, out: &mut BytesMut) {
+        let Some(known) = self.frontend.shared.auth_cache.now().clone() else {
+            return;
+        };
+        let mut gaps = known.accounts().following().facts().gaps;
+        gaps.retain(|gap| gap.revision > after);
+        if !gaps.is_empty() {
+            let frame = ChangeFrame {
+                gaps,
+                ..ChangeFrame::default()
+            };
+            frame.append(out);
+        }
     }
 
     /// Adds the events of an update to `changes`, and returns their size.

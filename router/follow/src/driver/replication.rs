@@ -65,6 +65,9 @@ impl Work<'_> {
                 bytes += size(&ready);
                 batch.through = batch.through.max(ready.through);
                 batch.changes.extend(ready.changes);
+                for gap in ready.gaps {
+                    add_gap(&mut batch.gaps, gap);
+                }
             }
             // The lineage must name a forced promotion of the source before the frontier passes it.
             if batch.through.saturating_sub(self.frontier().await) >= SKIP_MIN {
@@ -139,7 +142,10 @@ impl Work<'_> {
 
     async fn apply(self, mut batch: ChangeBatch, skipped: &mut SkippedKeys) -> FollowResult {
         let before = skipped.clone();
-        let gaps = skipped.reduce(&mut batch.changes);
+        let mut gaps = std::mem::take(&mut batch.gaps);
+        // The source repeats a gap until the stream has passed it.
+        gaps.retain(|gap| !self.follower.state().gaps.contains(gap));
+        gaps.extend(skipped.reduce(&mut batch.changes));
         // A key is recorded before the frontier passes it.
         if *skipped != before || !gaps.is_empty() {
             self.update(|state| {

@@ -213,6 +213,7 @@ mod tests {
             Ok(ChangeBatch {
                 changes: vec![change],
                 through: revision,
+                gaps: Vec::new(),
             })
         };
         let revisions = stream::iter(after + 1..=last).chain(stream::pending());

@@ -242,7 +242,11 @@ impl RevisionAssembler {
         if self.complete.is_empty() {
             self.complete.shrink_to(SCAN_REVISIONS as usize);
         }
-        ChangeBatch { changes, through }
+        ChangeBatch {
+            changes,
+            through,
+            gaps: Vec::new(),
+        }
     }
 }
 

@@ -110,6 +110,7 @@ mod tests {
             changed.record(&ChangeBatch {
                 changes: vec![change],
                 through: revision,
+                gaps: Vec::new(),
             });
         }
         changed.invalidate(&mut ttls, 20);

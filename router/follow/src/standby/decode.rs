@@ -1,6 +1,7 @@
 //! Decodes a primary's streams, whose bytes arrive in chunks with arbitrary boundaries. No I/O.
 
 use bytes::BytesMut;
+use caucus_accounts::EventGap;
 use caucus_api::backup::{self, Kind};
 use caucus_api::limits::PAGE_BYTES_MAX;
 use caucus_api::shard::{Item, SourceChange};
@@ -8,6 +9,7 @@ use caucus_api::standby::ChangeFrame;
 use caucus_api::znode::clear_importer;
 
 use super::connection::malformed;
+use crate::skipped::add_gap;
 use crate::{ChangeBatch, SourceError};
 
 /// The maximum size of one revision. It exceeds the largest transaction, because a lease may have any number of keys.
@@ -22,6 +24,8 @@ pub(super) struct BatchDecoder {
     /// The size of the frames since the last batch.
     bytes: usize,
     through: u64,
+    /// The gaps since the last batch.
+    gaps: Vec<EventGap>,
 }
 
 impl BatchDecoder {
@@ -49,6 +53,9 @@ impl BatchDecoder {
             if self.bytes > REVISION_BYTES_MAX {
                 return Err(malformed("a revision exceeds 1 GiB"));
             }
+            for gap in frame.gaps {
+                add_gap(&mut self.gaps, gap);
+            }
             for mut change in frame.changes {
                 change.record.iter_mut().for_each(clear_importer);
                 self.partial.push(change);
@@ -60,7 +67,12 @@ impl BatchDecoder {
                 let rest = self.partial.split_off(whole);
                 let changes = std::mem::replace(&mut self.partial, rest);
                 let bytes = std::mem::take(&mut self.bytes);
-                return Ok(Some((ChangeBatch { changes, through }, bytes)));
+                let batch = ChangeBatch {
+                    changes,
+                    through,
+                    gaps: std::mem::take(&mut self.gaps),
+                };
+                return Ok(Some((batch, bytes)));
             }
         }
     }

@@ -10,7 +10,6 @@ use tokio::time::Instant;
 use super::path::Path;
 use super::stored::Meta;
 use crate::RangeChanges;
-use crate::mirror::watch_after;
 
 /// The change that a publication made to a path.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -37,7 +36,7 @@ impl ConfigWatch {
     ) -> Result<ConfigWatch, caucus_router::Error> {
         Ok(ConfigWatch {
             namespace: path.namespace().to_owned(),
-            changes: RangeChanges::new(watch_after(frontend, path.span(), after, deadline).await?),
+            changes: RangeChanges::open(frontend, path.span(), after, deadline).await?,
         })
     }
 

@@ -2,7 +2,7 @@
 //! releases, so tags are never reused.
 
 use bytes::BytesMut;
-use caucus_accounts::RequestIdentity;
+use caucus_accounts::{EventGap, RequestIdentity};
 use caucus_ring::wire::RuleEntry;
 use prost::Message;
 
@@ -123,6 +123,9 @@ pub struct ChangeFrame {
     /// Set in the last frame of a stream that cannot continue.
     #[prost(message, optional, tag = "3")]
     pub failure: Option<ChangeFailure>,
+    /// The gaps in the changes that follow. Only a source with format level 13 has any.
+    #[prost(message, repeated, tag = "4")]
+    pub gaps: Vec<EventGap>,
 }
 
 /// The reason why a stream of changes ends.

@@ -168,6 +168,7 @@ impl EtcdModel {
         let batch = |through: u64| ChangeBatch {
             changes: self.changes_between(through - 1, through),
             through,
+            gaps: Vec::new(),
         };
         let revisions = (after + 1..=self.revision()).take(STREAMED_MAX);
         Ok(revisions.map(batch).collect())
