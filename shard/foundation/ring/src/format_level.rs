@@ -62,7 +62,7 @@ pub enum FormatLevel {
     /// - Promotions: a follower stores omitted accounts and the attempt that has fenced. A hand-over has account digests.
     /// - Secrets: a follower counts its obsolete secrets, and nodes erase them.
     /// - Clients of followers: groups list and copy idempotency records, and the catalog adopts the inputs of their IDs.
-    ///   A follower stores the gaps in its events, and whether a copy replaces one of the same source.
+    ///   A follower stores and sends the gaps in its events, and stores whether a copy replaces one of the same source.
     /// - Lag: a follower stores the time at which its copy was current.
     /// - Connections: nodes report the limits that they have reached.
     /// - Activity: nodes exchange the usage of their users.
