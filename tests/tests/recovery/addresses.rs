@@ -134,7 +134,7 @@ fn two_nodes_swap_addresses_and_copies_of_a_running_node_are_refused() {
 
 #[test]
 fn a_running_clone_stops_when_its_original_returns() {
-    let mut site = Site::start(1, "cluster.groups = 1");
+    let mut site = Site::start(1, "cluster.groups = 1\ncluster.replication = 1");
     site.stop(1);
     let mut cp = Command::new("cp");
     let copied = cp.arg("-a").arg(site.data_dir(1)).arg(site.data_dir(2));
