@@ -150,7 +150,10 @@ fn a_running_clone_stops_when_its_original_returns() {
     let text = format!("listen.advertise_peer = {advertised:?}\n{rest}");
     std::fs::write(site.config_file(2), text).expect("the configuration");
     site.spawn(2);
-    site.await_ready(2);
+    // The first registration follows the check at startup.
+    wait_until("the clone to call its seed", LIMIT, || {
+        site.log_output(2).contains("peer is unreachable")
+    });
     site.spawn(1);
     assert_eq!(site.process(2).wait(2 * LIMIT), Some(2));
     assert!(site.log_output(2).contains("this node is already running"));
