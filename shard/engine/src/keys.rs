@@ -124,6 +124,8 @@ pub enum NodeRecordId {
     Resolved = 71,
     /// The results of consistency checks.
     Checks = 72,
+    /// The last completed erasure of secrets.
+    Erased = 73,
     /// The first record of the accounts, which also use the higher numbers.
     Accounts = 128,
 }

@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 use crate::context::NodeContext;
 
 /// The `record` of [`keys::node`] that stores the last completed epoch. This value is persisted and must never change.
-const ERASED: u8 = 73;
+const ERASED: u8 = keys::NodeRecordId::Erased as u8;
 /// The time in which competing proposals, which may hold the old secrets, reach the log.
 const SETTLE_FOR: Duration = Duration::from_secs(2);
 /// The interval between two checks of the log or of the snapshots.
