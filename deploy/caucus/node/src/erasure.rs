@@ -10,7 +10,7 @@ use caucus_client::Maps;
 use caucus_engine::{Error, Space, SpaceState, WriteBatch, keys};
 use caucus_metrics::BackgroundTask;
 use caucus_raft::run_blocking;
-use caucus_ring::{FormatLevel, GroupId};
+use caucus_ring::{FormatLevel, GroupId, NodeId};
 use tokio::time::{sleep, timeout};
 
 use crate::context::NodeContext;
@@ -23,12 +23,14 @@ const SETTLE_FOR: Duration = Duration::from_secs(2);
 const POLL_EVERY: Duration = Duration::from_millis(250);
 /// The time after which a wait for the log or for the snapshots counts as a failure.
 const WAIT_MAX: Duration = Duration::from_secs(60);
+/// The assumed throughput of a defragmentation, which determines the length of a node's turn.
+const REWRITE_BYTES_PER_MS: u64 = 16_000;
 /// The pause after a failure, which doubles up to the maximum.
 const RETRY_MIN: Duration = Duration::from_secs(10);
 const RETRY_MAX: Duration = Duration::from_secs(3600);
 
 /// Runs one erasure for each new epoch, from format level 13. Never completes.
-pub(crate) async fn run(context: Arc<NodeContext>, maps: Maps) {
+pub(crate) async fn run(context: Arc<NodeContext>, node: NodeId, maps: Maps) {
     // An unreadable record only repeats the erasure.
     let stored = context
         .engine
@@ -39,6 +41,12 @@ pub(crate) async fn run(context: Arc<NodeContext>, maps: Maps) {
     await_level_13(&maps).await;
     loop {
         let epoch = context.last_known.erasure_epoch_after(erased).await;
+        let earlier = maps.current().map_or(0, |map| {
+            map.nodes().iter().filter(|it| it.id.0 < node.0).count()
+        });
+        let wait = time_to_turn(earlier, context.engine.recent_stats().disk_bytes);
+        tracing::info!(?wait, "scheduled the erasure of obsolete secrets");
+        sleep(wait).await;
         match erase(&context, epoch).await {
             Ok(()) => {
                 tracing::info!("erased the obsolete secrets of follower mode");
@@ -52,6 +60,12 @@ pub(crate) async fn run(context: Arc<NodeContext>, maps: Maps) {
             }
         }
     }
+}
+
+/// Returns the delay that staggers the nodes' rewrites. The first turn stays free for the load that follows a failover.
+fn time_to_turn(earlier_nodes: usize, disk_bytes: u64) -> Duration {
+    let turn_ms = disk_bytes / REWRITE_BYTES_PER_MS;
+    Duration::from_millis(turn_ms.saturating_mul(earlier_nodes as u64 + 1))
 }
 
 async fn await_level_13(maps: &Maps) {
@@ -117,4 +131,16 @@ async fn purge_placement_log(context: &NodeContext, epoch: u64) -> Result<(), Er
 fn postponed(cause: &str) -> Error {
     let context = cause.to_owned();
     Error::Io { context }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn large_stores_are_rewritten_in_turns() {
+        let waits_s = |bytes| [0, 1, 2].map(|earlier| time_to_turn(earlier, bytes).as_secs());
+        assert_eq!(waits_s(8_000_000_000), [500, 1000, 1500]);
+        assert_eq!(waits_s(1_000_000), [0; 3]);
+    }
 }

@@ -134,7 +134,7 @@ impl RunningNode {
         let (context, maps) = (&self.context, Maps::default());
         let (proxy, last_known) = (context.proxy.clone(), context.last_known.clone());
         let auth_cache = placement::auth_cache(node, proxy, last_known, maps.clone());
-        self.connect_last_known(&maps, &auth_cache);
+        self.connect_last_known(node, &maps, &auth_cache);
         let (book, peers) = (context.book.clone(), context.peers.clone());
         context.spawn(maps.clone().follow(context.client.clone()));
         context.spawn(book.follow(maps.subscribe(), context.client.clone()));

@@ -96,12 +96,15 @@ impl RunningNode {
 
     /// Persists maps and accounts from now on. Without a registration, also provides the stored ones and keeps
     /// registering.
-    pub(super) fn connect_last_known(&self, maps: &Maps, auth_cache: &AuthCache) {
+    pub(super) fn connect_last_known(&self, node: NodeId, maps: &Maps, auth_cache: &AuthCache) {
         let last_known = self.context.last_known.clone();
         self.context
             .spawn(last_known.follow(maps.clone(), auth_cache.clone()));
-        self.context
-            .spawn(crate::erasure::run(self.context.clone(), maps.clone()));
+        self.context.spawn(crate::erasure::run(
+            self.context.clone(),
+            node,
+            maps.clone(),
+        ));
         let Some(map) = self.provisional.map.get() else {
             return;
         };
