@@ -15,6 +15,8 @@ use crate::{FollowError, FollowState, Follower, Phase, Source, SourceHead, Sourc
 const START_WAIT: Duration = Duration::from_secs(15);
 /// The time for which a request waits for the outcome of a promotion.
 pub(crate) const PROMOTION_WAIT: Duration = Duration::from_secs(50);
+/// The refusal to make a part of the source's keys a primary.
+const INCOMPLETE: &str = "the copy of the source is incomplete: follow the source until the copy is complete, or create a new cluster";
 /// The commands that resolve a divergence.
 const RESOLUTION: &str = "add `--discard` to replace this cluster's copy, or keep it with `caucus follow detach`, or with \
      `caucus follow promote --force`, which fences the source";
@@ -242,7 +244,10 @@ pub(crate) fn phase_for(
     let divergence = state.divergence();
     let divergence = divergence.filter(|why| is_same && !why.starts_with(OTHER_SOURCE));
     if let (Some(why), Phase::Stopped, false) = (divergence, state.phase(), discards) {
-        return refused(format!("{why}: {RESOLUTION}"));
+        return refused(match state.is_complete {
+            true => format!("{why}: {RESOLUTION}"),
+            false => format!("{why}: add `--discard` to replace this cluster's incomplete copy"),
+        });
     }
     match state.phase() {
         Phase::Primary => Ok(Phase::Copying),
@@ -275,7 +280,7 @@ pub(crate) fn request_promotion(
     let phase = match (state.phase(), options.is_forced) {
         (Phase::Forcing | Phase::Opening, _) | (Phase::Promoting, false) => return Ok(()),
         (Phase::Primary, _) => return refused("this cluster is already a primary"),
-        _ if !state.is_complete => return refused("the copy of the source is incomplete"),
+        _ if !state.is_complete => return refused(INCOMPLETE),
         (Phase::Following, false) => Phase::Promoting,
         (_, true) => Phase::Forcing,
         (Phase::Stopped, false) => {

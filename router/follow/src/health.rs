@@ -26,6 +26,7 @@ mod tests {
         FollowState {
             phase: phase.into(),
             problem: problem.to_owned(),
+            is_complete: phase != Phase::Copying,
             ..FollowState::default()
         }
     }
@@ -60,6 +61,17 @@ mod tests {
                 found == kind && advice.contains(remedy),
                 "{found}: {advice}"
             );
+        }
+    }
+
+    #[test]
+    fn an_incomplete_copy_gets_no_remedy_that_it_refuses() {
+        for problem in ["", RESTORED_SOURCE] {
+            let mut known = state(Phase::Stopped, problem);
+            known.is_complete = false;
+            let (_, advice) = known.diagnosis().unwrap();
+            assert!(advice.contains("--discard") && advice.contains("new cluster"));
+            assert!(!advice.contains("detach") && !advice.contains("promote"));
         }
     }
 

@@ -16,13 +16,16 @@ const DEMOTED: i32 = 9;
 const DEPOSED: i32 = 10;
 
 const RETRIES: &str = "the cluster retries: check the source, the network and this cluster's disks; to change URLs or \
-     credentials, repeat the command that started following";
+     credentials, repeat the command that started following; only if the source is permanently lost, run `caucus follow \
+     promote --force`";
 
 /// The fields of a follower's state that decide its health, under the same tags.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct FollowerHealth {
     #[prost(int32, tag = "1")]
     phase: i32,
+    #[prost(bool, tag = "4")]
+    is_complete: bool,
     #[prost(string, tag = "9")]
     cause: String,
     #[prost(string, tag = "23")]
@@ -69,6 +72,15 @@ impl FollowerHealth {
             || self.cause.starts_with(OTHER_SOURCE)
             || self.cause.starts_with(RESTORED_SOURCE);
         Some(match self.phase {
+            STOPPED if !self.is_complete => (
+                match has_diverged {
+                    true => Kind::FollowerDiverged,
+                    false => Kind::FollowerStopped,
+                },
+                "this cluster has stopped with an incomplete copy, which cannot be promoted or detached",
+                "repeat the command that started following with `--discard`; if the source is lost or has a lower \
+                 revision, create a new cluster",
+            ),
             STOPPED if has_diverged => (
                 Kind::FollowerDiverged,
                 "this cluster has diverged from its source, and may hold the only copy of some writes",
@@ -81,11 +93,12 @@ impl FollowerHealth {
                 "this cluster has stopped following its source",
                 match self.cause.is_empty() {
                     true => {
-                        "to resume, repeat the command that started following; `caucus follow detach` makes a complete \
-                         copy independent"
+                        "to resume, repeat the command that started following; `caucus follow detach` makes the copy \
+                         independent"
                     }
                     false => {
-                        "to copy the source again, repeat the command that started following with `--discard`"
+                        "to copy the source again, repeat the command that started following with `--discard`; to keep this \
+                         copy, run `caucus follow detach`"
                     }
                 },
             ),
@@ -111,9 +124,11 @@ impl FollowerHealth {
             "wait for that command; if it was interrupted, repeat it, or run `caucus restore --abandon` on the source"
         } else if self.cause.starts_with(STALE_SOURCE) {
             "repair the source, or follow the cluster that accepts writes now"
+        } else if self.phase == FOLLOWING && !self.is_complete {
+            "wait for the new copy; if the source is lost, run `caucus follow stop` and then `caucus follow detach`"
         } else if self.phase == COPYING {
             "wait for the copy; if it keeps failing, check the source, or repeat the command that started following with \
-             other URLs or credentials"
+             other URLs or credentials; if the source is lost, create a new cluster"
         } else {
             RETRIES
         };
@@ -152,12 +167,11 @@ impl FollowerHealth {
 }
 
 impl Kind {
-    /// The problems of a cluster that neither accepts nor copies writes. They make it unavailable.
-    pub(super) const OUTDATED: [Kind; 4] = [
+    /// The problems of follower mode that make a cluster unavailable. A stop is usually deliberate, and must page nobody.
+    pub(super) const OUTDATED: [Kind; 3] = [
         Kind::PrimaryDeposed,
         Kind::PrimaryDemoted,
         Kind::FollowerDiverged,
-        Kind::FollowerStopped,
     ];
 }
 

@@ -12,7 +12,7 @@ fn the_summary_agrees_with_the_problem_of_each_phase() {
         let view = View::new(&map, Some(&reports.0)).with_follower(follower);
         let expected = match phase {
             0 => Status::Healthy,
-            1..=6 => Status::Degraded,
+            1..=7 => Status::Degraded,
             _ => Status::Unavailable,
         };
         assert_eq!(Status::of(&view.problems()), expected);
