@@ -31,6 +31,11 @@ impl Follower {
             return Vec::new();
         }
         let mut warnings = of_copy(state);
+        if state.is_complete && self.has_recovered(state) {
+            warnings.push(
+                "a forced promotion drops the changes that a group recovery has lost".to_owned(),
+            );
+        }
         if let (Some(layout), Some(map)) = (&state.layout, self.router.map()) {
             warnings.extend(layout.warnings(map.rules()));
         }

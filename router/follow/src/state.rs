@@ -365,6 +365,8 @@ impl FollowState {
             true => self.source_id.clone(),
             false => String::new(),
         };
+        // The comparison after a recovery only hides the keys, so an operator can still keep them.
+        self.is_complete |= self.phase() == Phase::Following && phase == Phase::Stopped;
         self.set_phase(phase);
         self.set_problem(String::new(), 0);
         self.is_complete &= phase != Phase::Copying;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
+use crate::driver::RECOVERED;
 use crate::error::FollowResult;
 use crate::{FollowError, FollowState, Follower, Phase};
 
@@ -41,19 +42,16 @@ impl Follower {
         let mut status = FollowStatus {
             revision: self.frontier().await?,
             state: state.clone(),
-            recovery_lag: state.lag_bound(self.now_ms()),
+            recovery_lag: state
+                .lag_bound(self.now_ms())
+                .filter(|_| !self.has_recovered(&state)),
             warnings: self.warnings(&state),
             ..FollowStatus::default()
         };
         if !matches!(state.phase(), Phase::Copying | Phase::Following) {
             return Ok(status);
         }
-        status.blockers = state.skipped.blockers();
-        if !state.is_complete {
-            status
-                .blockers
-                .push("the copy of the source is incomplete".to_owned());
-        }
+        status.blockers = self.own_blockers(&state);
         let asked = timeout(SOURCE_WAIT + LAG_WAIT, self.ask_source(&state, &mut status)).await;
         match asked {
             Ok(Ok(())) => {}
@@ -66,6 +64,22 @@ impl Follower {
         Ok(status)
     }
 
+    /// Whether a recovery since the last copy may have set back a group or the frontier.
+    pub(crate) fn has_recovered(&self, state: &FollowState) -> bool {
+        self.router.lost_node_count() as u64 != state.lost_nodes
+    }
+
+    /// Returns the conditions of this cluster that prevent a planned promotion.
+    pub(crate) fn own_blockers(&self, state: &FollowState) -> Vec<String> {
+        let mut blockers = state.skipped.blockers();
+        if !state.is_complete {
+            blockers.push("the copy of the source is incomplete".to_owned());
+        } else if self.has_recovered(state) {
+            blockers.push(RECOVERED.to_owned());
+        }
+        blockers
+    }
+
     async fn ask_source(&self, state: &FollowState, status: &mut FollowStatus) -> FollowResult {
         let source = self.source(state)?;
         let measuring = async {
@@ -74,6 +88,7 @@ impl Follower {
             status.source_revision = Some(head.revision);
             let asked = Instant::now();
             if state.is_complete
+                && !self.has_recovered(state)
                 && head.standing.staleness().is_none()
                 && let Ok(Ok(())) = timeout(LAG_WAIT, self.reach(head.revision)).await
             {

@@ -29,7 +29,7 @@ impl EtcdServices {
             let Some(etcd) = FollowedEtcd::find(&self.frontend, deadline).await? else {
                 return Ok(false);
             };
-            if etcd.state.copies_again() {
+            if !etcd.state.is_complete {
                 self.frontend.check_readable().map_err(refused)?;
             }
             let reaching = timeout_at(deadline, reach_source(&etcd, deadline));

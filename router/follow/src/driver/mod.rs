@@ -40,7 +40,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(500);
 /// The maximum number of failures after which the stored cause of an outage is replaced.
 const REFRESH_EVERY: u64 = 512;
 /// The reason why neither replication nor a planned promotion continues after a recovery.
-const RECOVERED: &str = "a group recovery may have lost changes: wait for the new copy";
+pub(crate) const RECOVERED: &str = "a group recovery may have lost changes: wait for the new copy";
 
 impl Follower {
     /// Exports the state as metrics, and runs the driver whenever it has work and `node` leads the placement group.
@@ -283,9 +283,8 @@ impl Work<'_> {
         self.driver.groups.lock().await.ingester.frontier()
     }
 
-    /// Whether a recovery since the last copy may have set back a group or the frontier.
     fn has_recovered(self) -> bool {
-        self.follower.router.lost_node_count() as u64 != self.task.lost_nodes
+        self.follower.has_recovered(self.task)
     }
 
     /// Changes the state, unless another driver or another task has taken over.

@@ -18,7 +18,7 @@ use futures::future::join;
 use tokio::time::{sleep, timeout};
 
 use super::requests::RequestTransfer;
-use super::{GroupSession, RECOVERED, Work};
+use super::{GroupSession, Work};
 use crate::error::{FollowResult, refused};
 use crate::follower::deadline;
 use crate::{FollowError, FollowState, Phase, SourceError, SourceLease};
@@ -112,11 +112,7 @@ impl Work<'_> {
     /// Returns the conditions of this cluster that prevent a planned promotion.
     async fn blockers(self) -> FollowResult<Vec<String>> {
         let state = self.follower.current_state().await?;
-        let mut blockers = state.skipped.blockers();
-        if self.follower.router.lost_node_count() as u64 != state.lost_nodes {
-            blockers.push(RECOVERED.to_owned());
-        }
-        Ok(blockers)
+        Ok(self.follower.own_blockers(&state))
     }
 
     /// Commits the last batch, and prepares the leases.

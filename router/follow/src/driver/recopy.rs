@@ -17,19 +17,35 @@ const NAME_BYTES: usize = 64;
 
 impl Work<'_> {
     /// Starts a new copy because the stream cannot continue, unless the source has lost a write of this copy.
-    pub(super) async fn copy_again(self, cause: SourceError) -> FollowResult {
+    pub(super) async fn copy_again(self, cause: &str) -> FollowResult {
         self.driver.groups.lock().await.ingester.commit().await?;
         let now_ms = self.follower.now_ms();
-        self.update(|state| state.set_problem(cause.to_string(), now_ms))
-            .await?;
+        let is_outdated = self.has_recovered();
+        self.update(|state| {
+            state.set_problem(cause.to_owned(), now_ms);
+            // Clients must not read the groups that a recovery has set back.
+            state.is_complete &= !is_outdated;
+        })
+        .await?;
         let reverted = tokio::select! {
             biased;
-            found = self.find_reverted_key() => found?,
+            found = self.find_reverted_key(is_outdated) => found,
             never = self.poll_accounts() => match never {},
+        };
+        let reverted = match reverted {
+            // A recovered group may be unable to serve the frontier until it has a new copy.
+            Err(FollowError::Unavailable(error)) if is_outdated => {
+                tracing::warn!(%error, "cannot compare the recovered copy with the source");
+                None
+            }
+            found => found?,
         };
         let head = self.head().await?;
         // A recovery during the comparison may have set back the copy itself.
-        if let Some(key) = reverted.filter(|_| !self.has_recovered()) {
+        if self.has_recovered() != is_outdated {
+            return Err(FollowError::Superseded);
+        }
+        if let Some(key) = reverted {
             let why = format!(
                 "{RESTORED_SOURCE}: it lacks this cluster's last change of the key \"{}\"",
                 key[..key.len().min(NAME_BYTES)].escape_ascii()
@@ -41,13 +57,13 @@ impl Work<'_> {
         tracing::warn!(%cause, "the follower replaces its copy");
         self.update(|state| {
             state.enter(Phase::Copying);
-            state.set_problem(cause.to_string(), now_ms);
+            state.set_problem(cause.to_owned(), now_ms);
         })
         .await
     }
 
-    /// Returns a key of the source that does not descend from the copy.
-    async fn find_reverted_key(self) -> FollowResult<Option<Bytes>> {
+    /// Returns a key of the source that does not descend from the copy. An outdated copy may lack changes below its frontier.
+    async fn find_reverted_key(self, is_outdated: bool) -> FollowResult<Option<Bytes>> {
         let (source, mut start) = (self.source()?, Bytes::new());
         let state = self.follower.current_state().await?;
         let mut revision = self.head().await?.revision;
@@ -67,7 +83,10 @@ impl Work<'_> {
                 continue;
             };
             let range = (std::mem::replace(&mut start, end.clone()), end);
-            if let Some(key) = self.find_in_page(range, page, &state.skipped).await? {
+            if let Some(key) = self
+                .find_in_page(range, page, &state.skipped, is_outdated)
+                .await?
+            {
                 return Ok(Some(key));
             }
         }
@@ -79,6 +98,7 @@ impl Work<'_> {
         range: (Bytes, Bytes),
         page: Vec<Item>,
         skipped: &SkippedKeys,
+        is_outdated: bool,
     ) -> FollowResult<Option<Bytes>> {
         let (frontier, mut reverted) = (self.frontier().await, None);
         let mut unmatched: BTreeMap<Bytes, Record> = page
@@ -86,8 +106,14 @@ impl Work<'_> {
             .map(|it| (it.key, it.record.unwrap_or_default()))
             .collect();
         let compare = |own: Item| {
+            let known = own.record.unwrap_or_default();
+            let current_at = if is_outdated {
+                known.mod_revision
+            } else {
+                frontier
+            };
             if let Some(record) = unmatched.remove(&own.key)
-                && !descends(&record, &own.record.unwrap_or_default(), frontier)
+                && !descends(&record, &known, current_at)
             {
                 reverted = Some(own.key);
             }
@@ -95,9 +121,9 @@ impl Work<'_> {
         self.follower
             .visit_keys(frontier, range, true, compare)
             .await?;
-        let undeleted = unmatched
-            .into_iter()
-            .find(|(key, record)| record.mod_revision <= frontier && !skipped.may_include(key));
+        let undeleted = unmatched.into_iter().find(|(key, record)| {
+            !is_outdated && record.mod_revision <= frontier && !skipped.may_include(key)
+        });
         Ok(reverted.or(undeleted.map(|(key, _)| key)))
     }
 }

@@ -29,7 +29,11 @@ impl Work<'_> {
     pub(super) async fn follow(self) -> FollowResult {
         self.head().await?;
         if self.has_recovered() {
-            return self.update(|state| state.enter(Phase::Copying)).await;
+            return match self.task.source_kind() == Some(SourceKind::Etcd) {
+                true => Box::pin(self.copy_again(RECOVERED)).await,
+                // The ID of a Caucus source reveals its restores.
+                false => self.update(|state| state.enter(Phase::Copying)).await,
+            };
         }
         let Err(error) = tokio::select! {
             biased;
@@ -40,7 +44,7 @@ impl Work<'_> {
             FollowError::Source(cause @ (SourceError::Compacted | SourceError::TooFarBehind))
                 if self.task.source_kind() == Some(SourceKind::Etcd) =>
             {
-                Box::pin(self.copy_again(cause)).await
+                Box::pin(self.copy_again(&cause.to_string())).await
             }
             error => Err(error),
         }

@@ -1,9 +1,12 @@
 //! A follower destroys neither its newer copy nor its source unless an operator asks for that.
 
 use bytes::Bytes;
+use caucus_accounts::{FollowCommand, FollowEnvelope};
+use caucus_api::placement::operate::Operation;
 use caucus_engine::{Direction, Reader as _, Space};
-use caucus_follow::{Phase, SourceOptions};
+use caucus_follow::{FollowState, Phase, SourceOptions};
 use caucus_ring::Revision;
+use prost::Message as _;
 
 use super::{EtcdModel, FollowCase, follower};
 use crate::scene::deadline;
@@ -71,6 +74,56 @@ fn the_newer_copy_survives_a_restore_and_detaches_without_a_fence() {
             lost.map(Bytes::from)
         );
     }
+}
+
+/// Stops a follower, and changes its count of lost nodes so that its copy seems to precede a group recovery.
+fn after_recovery(copied: EtcdModel) -> FollowCase {
+    let mut case = FollowCase::new();
+    case.source.lock().store = copied;
+    assert_eq!(case.start(), Ok(()));
+    case.await_copy();
+    case.call(|follower| async move { follower.stop().await.unwrap() });
+    case.run_for(10_000);
+    let known = case.process().auth_cache.now().clone().unwrap();
+    let mut record = known.accounts().following().clone();
+    let mut state = FollowState::decode(record.state.clone()).unwrap();
+    state.lost_nodes += 1;
+    record.serial += 1;
+    record.state = state.encode_to_vec().into();
+    let envelope = FollowEnvelope {
+        driver: record.driver,
+        command: Some(FollowCommand::Set(record)),
+    };
+    let request = Operation::Follow(envelope.encode_to_vec().into());
+    let router = case.process().router;
+    let forged = case.call(|_| async move { router.operate(request, deadline()).await });
+    assert_eq!(forged.unwrap().refusal, "");
+    case
+}
+
+#[test]
+fn a_recovered_copy_is_replaced_only_if_it_is_older() {
+    let mut lacks_write = store(&[Some("a")]);
+    lacks_write.write(vec![("/bump".into(), Some((Bytes::new(), 0)))]);
+    let mut case = after_recovery(store(&[Some("a"), Some("b")]));
+    let status = case.call(|follower| async move { follower.status().await.unwrap() });
+    assert_eq!(status.recovery_lag, None);
+    assert!(status.warnings.concat().contains("group recovery"));
+    case.source.lock().store = lacks_write;
+    assert_eq!(case.start(), Ok(()));
+    case.until(|case| case.problem().contains("/a/key").then_some(()));
+    detach(&mut case);
+    drop(case);
+
+    // This copy lacks the second write, which lies below its frontier.
+    let mut outdated = store(&[Some("a")]);
+    outdated.write(vec![("/bump".into(), Some((Bytes::new(), 0)))]);
+    let mut next = store(&[Some("a"), Some("b")]);
+    next.write(vec![("/later".into(), Some((Bytes::new(), 0)))]);
+    let mut case = after_recovery(outdated);
+    case.source.lock().store = next;
+    assert_eq!(case.start(), Ok(()));
+    case.await_copy();
 }
 
 fn stores(case: &FollowCase, secret: &str) -> bool {
