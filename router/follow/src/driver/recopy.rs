@@ -20,7 +20,7 @@ impl Work<'_> {
     pub(super) async fn copy_again(self, cause: &str) -> FollowResult {
         self.driver.groups.lock().await.ingester.commit().await?;
         let now_ms = self.follower.now_ms();
-        let is_outdated = self.has_recovered();
+        let is_outdated = self.has_recovered() || !self.task.is_complete;
         self.update(|state| {
             state.set_problem(cause.to_owned(), now_ms);
             // Clients must not read the groups that a recovery has set back.
@@ -42,7 +42,7 @@ impl Work<'_> {
         };
         let head = self.head().await?;
         // A recovery during the comparison may have set back the copy itself.
-        if self.has_recovered() != is_outdated {
+        if self.has_recovered() && !is_outdated {
             return Err(FollowError::Superseded);
         }
         if let Some(key) = reverted {

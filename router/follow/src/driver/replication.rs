@@ -28,7 +28,7 @@ const COMPARED_MAX: usize = 16;
 impl Work<'_> {
     pub(super) async fn follow(self) -> FollowResult {
         self.head().await?;
-        if self.has_recovered() {
+        if self.has_recovered() || !self.task.is_complete {
             return match self.task.source_kind() == Some(SourceKind::Etcd) {
                 true => Box::pin(self.copy_again(RECOVERED)).await,
                 // The ID of a Caucus source reveals its restores.
