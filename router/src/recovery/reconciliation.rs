@@ -2,7 +2,7 @@
 
 use super::plan::unnecessary;
 use super::{RecoveryError, RecoveryReport};
-use crate::Router;
+use crate::{Router, SharedState};
 
 impl Router {
     /// Returns a plan without groups and lost nodes, or a refusal if a reconciliation would repair nothing.
@@ -20,6 +20,9 @@ impl Router {
             });
         }
         Err(match disagreements.first() {
+            Some(first) if first.state == SharedState::PreparedTransactions => {
+                RecoveryError::Unsettled(first.to_string())
+            }
             Some(first) => RecoveryError::Refused(first.to_string()),
             None => unnecessary(),
         })

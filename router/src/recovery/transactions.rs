@@ -6,6 +6,7 @@ use caucus_ring::GroupId;
 
 use super::ownership::following;
 use super::survey::ClusterSurvey;
+use crate::relations::comparison::{commits_known_above, missing_commits};
 
 /// Returns the revisions of the partly applied transactions, and the last revision at which every transaction is certain
 /// to be complete. The latter is `None` if that holds for all revisions.
@@ -23,19 +24,14 @@ pub(super) fn partial(survey: &ClusterSurvey, recovered: &[GroupId]) -> (Vec<u64
         {
             bounds.push(own.resolved);
         }
-        // A prepared transaction is completed from its coordinator's recent commits.
-        let committed = own.partners.iter().flat_map(|it| it.commits.keys());
-        let present: BTreeSet<u64> = committed.chain(&own.attempts).copied().collect();
         let others = survey.map.groups().iter().filter(|other| other.id != *id);
         for other in others.filter_map(|other| survey.data(other.id)) {
-            let shared = other.partners.iter().find(|it| it.group == id.0);
-            if shared.map_or(other.commits_known_above, |it| it.known_above) > own.resolved {
+            if commits_known_above(other, *id) > own.resolved {
                 bounds.push(own.resolved);
             }
-            let commits = shared.into_iter().flat_map(|it| &it.commits);
-            let missing = commits.filter(|(attempt, _)| !present.contains(*attempt));
-            let revisions = missing.map(|(_, revision)| *revision);
-            partial.extend(revisions.filter(|revision| *revision > own.resolved));
+            if let Some(shared) = other.partners.iter().find(|it| it.group == id.0) {
+                partial.extend(missing_commits(own, shared, own.resolved));
+            }
         }
     }
     bounds.extend(partial.first().map(|first| first - 1));

@@ -70,7 +70,7 @@ impl RelationsPass {
         }
         let mut query = RelationsQuery {
             attached_from: Some(LeaseAttachment::default()),
-            opened_from: None,
+            ..RelationsQuery::default()
         };
         let mut examined: Option<VnodeRanges> = None;
         let mut progressed = Instant::now();
@@ -209,8 +209,8 @@ impl RelationsPass {
     /// Makes the routers register the group again before their next attach. Their caches may hold lost registrations.
     async fn close_open_records(&self, group: GroupId) -> Result<(), Error> {
         let mut query = RelationsQuery {
-            attached_from: None,
             opened_from: Some(0),
+            ..RelationsQuery::default()
         };
         while query.opened_from.is_some() {
             let opened = self.read_group(group, &query).await?.opened;

@@ -36,6 +36,8 @@ impl RelationsPass {
                 // The catalog records a removal before the groups, and the collector may be paused.
                 found.retain(|it| it.0 != SharedState::HistoryFloor);
             }
+            // A reconciliation waits for the decisions when it reads the keys.
+            found.retain(|it| !self.repairs || it.0 != SharedState::PreparedTransactions);
             (lasting, comparisons) = (found, comparisons + 1);
             let is_settled = comparisons >= COMPARISONS_MIN && begun.elapsed() >= SETTLE_TIME;
             for &(state, _) in &lasting {
@@ -93,7 +95,9 @@ impl RelationsPass {
                 let force = HoldCommand::Force(own.compacted);
                 return self.router.change_holds(force, deadline()).await.map(drop);
             }
-            SharedState::Ownership
+            SharedState::Settings
+            | SharedState::PreparedTransactions
+            | SharedState::Ownership
             | SharedState::RoutingRules
             | SharedState::Membership
             | SharedState::Revisions

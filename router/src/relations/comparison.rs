@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use caucus_api::holds::HistoryHolds;
-use caucus_api::recovery::DataSurvey;
+use caucus_api::recovery::{DataSurvey, PartnerCommits};
 use caucus_api::relations::{FollowerPosition, GroupRelations};
 use caucus_ring::{ClusterMap, GroupId, Rules, VnodeRanges};
 
@@ -41,7 +41,10 @@ pub(crate) fn differences(
     let has_received_keys = held(data).is_some_and(|held| !held.is_empty());
     let is_below_floor = has_keys && has_received_keys && own.floor < holds.floor;
     let breaks_hold = holds.limit(own.compacted) < own.compacted;
+    let has_other_settings =
+        own.cluster_id[..] != map.cluster_id().0[..] || own.vnodes != map.ring().vnodes();
     let all = [
+        (has_other_settings, SharedState::Settings, 0),
         (!owns_its_share(map, group, data), SharedState::Ownership, 0),
         (
             has_other_rules,
@@ -60,9 +63,29 @@ pub(crate) fn differences(
         (breaks_hold, SharedState::Holds, 0),
     ];
     let differing = all.into_iter().filter(|it| it.0);
+    let undecided = own.undecided.iter();
     differing
         .map(|(_, state, number)| (state, number))
+        .chain(undecided.map(|attempt| (SharedState::PreparedTransactions, *attempt)))
         .collect()
+}
+
+/// Returns the revisions above `after` of the commits of a partner that a group has neither committed nor prepared.
+pub(crate) fn missing_commits(own: &DataSurvey, shared: &PartnerCommits, after: u64) -> Vec<u64> {
+    let is_present = |attempt: &u64| {
+        let mut partners = own.partners.iter();
+        // A prepared transaction is completed from its coordinator's recent commits.
+        partners.any(|it| it.commits.contains_key(attempt)) || own.attempts.contains(attempt)
+    };
+    let commits = shared.commits.iter();
+    let missing = commits.filter(|it| *it.1 > after && !is_present(it.0));
+    missing.map(|it| *it.1).collect()
+}
+
+/// Returns the revision above which a group lists all of its commits with a partner.
+pub(crate) fn commits_known_above(own: &DataSurvey, partner: GroupId) -> u64 {
+    let shared = own.partners.iter().find(|it| it.group == partner.0);
+    shared.map_or(own.commits_known_above, |it| it.known_above)
 }
 
 /// Returns the keys that a group serves or has frozen, or `None` if a list is malformed.

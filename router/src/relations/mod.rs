@@ -63,7 +63,7 @@ impl Router {
     ///
     /// # Errors
     ///
-    /// A group does not respond, or a prepared transaction does not end, within 15 s.
+    /// A group does not respond within 15 s, and the check has found nothing before.
     pub async fn check_relations(&self, only: Option<GroupId>) -> Result<Vec<Disagreement>, Error> {
         let Some(map) = self.map_with_relations() else {
             return Ok(Vec::new());
@@ -71,8 +71,40 @@ impl Router {
         let mut pass = RelationsPass::new(self, false);
         let mut groups = serving_groups(&map);
         groups.retain(|group| only.is_none_or(|only| only == *group));
-        Box::pin(pass.visit(&groups, &mut Vec::new())).await?;
+        let visited = Box::pin(pass.visit(&groups, &mut Vec::new())).await;
+        if pass.found.is_empty() {
+            visited?;
+        }
         Ok(pass.found)
+    }
+
+    /// Returns the lowest revision of a recent transaction that a group has committed and another participant lacks. The
+    /// check finds nothing below format level 13.
+    ///
+    /// # Errors
+    ///
+    /// A group does not respond within 15 s.
+    pub async fn check_commits(&self, group: GroupId) -> Result<Option<u64>, Error> {
+        let groups = self.map_with_relations().map(|map| serving_groups(&map));
+        let Some(groups) = groups.filter(|groups| groups.contains(&group)) else {
+            return Ok(None);
+        };
+        let pass = RelationsPass::new(self, false);
+        let query = RelationsQuery {
+            lists_commits: true,
+            ..RelationsQuery::default()
+        };
+        // Each participant has a record before the first commit, so the later reads must find one.
+        let own = pass.read_group(group, &query).await?;
+        let mut partial: Vec<u64> = Vec::new();
+        for shared in &own.data.partners {
+            if groups.contains(&GroupId(shared.group)) {
+                let other = pass.read_group(GroupId(shared.group), &query).await?;
+                let after = comparison::commits_known_above(&other.data, group).max(own.compacted);
+                partial.extend(comparison::missing_commits(&other.data, shared, after));
+            }
+        }
+        Ok(partial.into_iter().min())
     }
 
     /// Repairs what [`Router::check_relations`] finds, as far as that is safe, and returns all findings.
@@ -179,9 +211,10 @@ impl RelationsPass {
 
     async fn examine_keys(&mut self, group: GroupId) -> Result<(), Error> {
         let catalog = self.read_catalog().await?;
-        // A follower's promotion matches its leases with its keys. The offline recovery may find the missing leases.
+        // A follower's promotion matches its leases with its keys. The offline recovery may find the missing leases, and
+        // a stuck transaction would block the read.
         let skips_leases = catalog.following.is_active
-            || self.found.iter().any(Disagreement::needs_offline_recovery)
+            || self.found.iter().any(|it| !it.state.is_repairable())
             || (self.repairs && planted::is(planted::LEASES_NOT_RECONCILED));
         let examined = match skips_leases {
             true => catalog.map.owned_by(group),

@@ -12,6 +12,10 @@ const LEASES_MAX: usize = 1000;
 /// A kind of state on which a group can disagree with the catalog or with another group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SharedState {
+    /// The cluster ID and the number of vnodes.
+    Settings,
+    /// The decisions of the transactions that the group has prepared.
+    PreparedTransactions,
     /// The vnodes and key ranges of the group.
     Ownership,
     /// The routing rules.
@@ -48,6 +52,16 @@ impl SharedState {
     /// Returns the name, the problem of a group, and the result of its repair.
     fn texts(self) -> (&'static str, &'static str, Option<&'static str>) {
         match self {
+            SharedState::Settings => (
+                "settings",
+                "disagrees with the cluster map on the cluster ID or the number of vnodes",
+                None,
+            ),
+            SharedState::PreparedTransactions => (
+                "prepared_transactions",
+                "holds the locks of a transaction that its coordinator does not resolve",
+                None,
+            ),
             SharedState::Ownership => (
                 "ownership",
                 "disagrees with the cluster map on the owner of some keys",
@@ -134,10 +148,6 @@ impl Disagreement {
             self.leases.insert(item.lease);
         }
     }
-
-    pub(crate) fn needs_offline_recovery(&self) -> bool {
-        !self.state.is_repairable()
-    }
 }
 
 /// Describes the repair, or the problem with its remedy. The text names no key and no lease.
@@ -145,8 +155,15 @@ impl fmt::Display for Disagreement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (_, problem, repair) = self.state.texts();
         let (text, remedy) = match repair {
+            Some(repair) if self.is_repaired && self.state == SharedState::Leases => (
+                repair,
+                ": each lock among them can have two holders until its old holder's next keepalive",
+            ),
             Some(repair) if self.is_repaired => (repair, ""),
             Some(_) => (problem, ": `caucus group recover --all` repairs that"),
+            None if self.state == SharedState::PreparedTransactions => {
+                (problem, ": look for an outage with `caucus cluster status`")
+            }
             None => (problem, ": rebuild the cluster with `caucus recover`"),
         };
         match self.keys {

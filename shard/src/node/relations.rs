@@ -67,8 +67,14 @@ fn describe(published: &PublishedState, query: &RelationsQuery) -> Result<GroupR
         floor: view.history_floor,
         ..GroupRelations::default()
     };
-    // Only the report of a recovery needs the recent commits, which can be large.
-    found.data.partners.clear();
+    let settings = caucus_state::stored_settings(&*view.engine.snapshot(), view.storage);
+    (found.cluster_id, found.vnodes) = settings.map_err(engine_failure)?;
+    let attempts = published.prepared().all();
+    let undecided = attempts.iter().filter(|it| it.revision == 0);
+    found.undecided = undecided.map(|it| it.attempt).collect();
+    if !query.lists_commits {
+        found.data.partners.clear();
+    }
     if let Some(from) = query.attached_from.as_ref().filter(|_| !is_copy(&view)) {
         list_attached(&view, from, &mut found).map_err(engine_failure)?;
         let local_grant = |id: u64| published.leases().get(id).map(|lease| lease.grant);

@@ -102,6 +102,7 @@ pub use prepared::{PreparedTxns, WriteKeys};
 pub use published::PublishedState;
 pub use read_cache::{CachedRecords, NodeReadCache};
 pub use recent_commits::RecentCommits;
+pub use record::stored_settings;
 pub use replica_view::{LocalMoves, ReplicaView};
 pub use scope::Scope;
 pub use txn::{COPY_LOCK, Holder};

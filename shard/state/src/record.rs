@@ -39,6 +39,17 @@ pub(super) struct GroupRecord {
     pub(super) rules: Bytes,
 }
 
+/// Returns the cluster ID and the number of vnodes, which are the only settings that a group stores.
+pub fn stored_settings(
+    reader: &dyn caucus_engine::Reader,
+    storage: keys::StorageId,
+) -> Result<(Bytes, u32), caucus_engine::Error> {
+    let stored = reader.get(Space::State, &keys::meta(storage, META_GROUP))?;
+    let record = GroupRecord::decode(stored.unwrap_or_default());
+    let record = record.map_err(|_| corrupt("the group record"))?;
+    Ok((record.cluster_id, record.vnodes))
+}
+
 /// The position of the group.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(super) struct PositionRecord {

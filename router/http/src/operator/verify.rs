@@ -65,14 +65,9 @@ async fn describe(
     Ok(json!({ "group": group, "running": state.is_checking, "last": state.last.map(last) }))
 }
 
-/// The outage of another group appears only in the detail, so that a healthy group passes its check.
 fn last(check: ConsistencyCheck) -> Value {
-    let result = match check.is_unreconciled {
-        true => "unreconciled",
-        false => check.outcome().as_str_name(),
-    };
     json!({
-        "result": result.to_lowercase(),
+        "result": check.result(),
         "index": check.index,
         "time_ms": check.time_ms,
         "detail": check.detail,

@@ -79,6 +79,8 @@ fn differing(change: impl FnOnce(&mut CatalogRelations, &mut GroupRelations)) ->
         following: FollowerPosition::default(),
         granted: 100,
     };
+    own.cluster_id = catalog.map.cluster_id().0.to_vec().into();
+    own.vnodes = catalog.map.ring().vnodes();
     change(&mut catalog, &mut own);
     let found = differences(&catalog, GroupId(1), &own);
     found.into_iter().map(|it| it.0).collect()
@@ -97,6 +99,15 @@ fn a_group_needs_no_floor_before_its_first_keys() {
 fn each_difference_from_the_catalog_is_found() {
     assert!(differing(|_, _| {}).is_empty());
     let cases = [
+        (SharedState::Settings, differing(|_, own| own.vnodes += 1)),
+        (
+            SharedState::Settings,
+            differing(|_, own| own.cluster_id.clear()),
+        ),
+        (
+            SharedState::PreparedTransactions,
+            differing(|_, own| own.undecided.push(7)),
+        ),
         (
             SharedState::Ownership,
             differing(|_, own| own.data.owned = owned(2).to_packed().into()),
@@ -140,4 +151,10 @@ fn each_difference_from_the_catalog_is_found() {
     for (state, found) in cases {
         assert_eq!(found, [state]);
     }
+}
+
+#[test]
+fn a_deletion_of_leased_keys_warns_of_two_holders() {
+    let found = crate::Disagreement::new(GroupId(1), SharedState::Leases, true);
+    assert!(found.to_string().contains("two holders"));
 }

@@ -2,7 +2,19 @@
 
 use bytes::Bytes;
 
+use crate::placement::ConsistencyCheck;
 use crate::placement::consistency_check::Outcome;
+
+impl ConsistencyCheck {
+    /// Returns the result in the API, the log and the metric. The outage of another group appears only in the detail, so
+    /// that a healthy group passes its check.
+    pub fn result(&self) -> String {
+        match self.is_unreconciled {
+            true => "unreconciled".to_owned(),
+            false => self.outcome().as_str_name().to_lowercase(),
+        }
+    }
+}
 
 /// One voter's part in a comparison.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -15,6 +15,9 @@ pub struct RelationsQuery {
     /// Requests a page of the open leases from this ID.
     #[prost(uint64, optional, tag = "2")]
     pub opened_from: Option<u64>,
+    /// Requests the recent commits, which can be large.
+    #[prost(bool, tag = "3")]
+    pub lists_commits: bool,
 }
 
 /// A key with its lease. The order is that of a group's index.
@@ -58,6 +61,15 @@ pub struct GroupRelations {
     /// The IDs of the open leases, in ascending order. Only an empty page is the last one.
     #[prost(uint64, repeated, tag = "8")]
     pub opened: Vec<u64>,
+    /// The attempts that hold locks while they wait for their decisions.
+    #[prost(uint64, repeated, tag = "9")]
+    pub undecided: Vec<u64>,
+    /// The stored cluster ID.
+    #[prost(bytes = "bytes", tag = "10")]
+    pub cluster_id: Bytes,
+    /// The stored number of vnodes in the ring.
+    #[prost(uint32, tag = "11")]
+    pub vnodes: u32,
 }
 
 /// Follower mode, according to the catalog or to a group.

@@ -456,6 +456,7 @@ impl GroupState {
         let path = decide.path.clone();
         self.attempts
             .decide(txn, decide.attempt, revision, path.clone());
+        self.published.prepared().recent().skip_to(revision);
         self.highest = revision;
         Ok(WriteVerdict::Committed {
             revision,

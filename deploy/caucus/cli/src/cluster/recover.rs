@@ -149,6 +149,12 @@ pub(crate) fn recovery_notes(report: &Value) -> Vec<String> {
     let mut lines: Vec<String> = details
         .map(|it| format!("  Reconciliation: {it}."))
         .collect();
+    let loses_writes = items(&report["groups"]).any(|it| it["complete_revision"].is_u64());
+    let deletes_keys = items(&report["disagreements"]).any(|it| it["state"] == "leases");
+    if report["recovered"] != true && (loses_writes || deletes_keys) {
+        let text = "  A lock whose lease is lost can have two holders until its old holder's next keepalive.";
+        lines.push(text.to_owned());
+    }
     // A reconciliation alone knows nothing about the transactions of an earlier recovery.
     if items(&report["groups"]).next().is_none() {
         return lines;
@@ -191,6 +197,14 @@ mod tests {
             .collect();
         let group = json!({ "replicas": vec![json!({ "role": "voter" }); voters] });
         json!({ "nodes": nodes, "groups": [group], "placement": group })
+    }
+
+    #[test]
+    fn a_plan_warns_of_two_holders_if_it_can_free_locks() {
+        let warns = |plan: Value| text(&plan).contains("two holders");
+        assert!(warns(json!({ "groups": [{ "complete_revision": 5 }] })));
+        assert!(warns(json!({ "disagreements": [{ "state": "leases" }] })));
+        assert!(!warns(json!({ "groups": [{ "group": 0 }] })));
     }
 
     #[test]

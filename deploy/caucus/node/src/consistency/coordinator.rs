@@ -99,18 +99,34 @@ impl Checker {
                 (true, "the leader's node is not serving".to_owned());
             return;
         };
-        match router.check_relations(Some(GroupId(check.group))).await {
-            Ok(found) if found.is_empty() => {}
+        let (group, mut texts) = (GroupId(check.group), Vec::<String>::new());
+        let commits = match router.check_relations(Some(group)).await {
             Ok(found) => {
-                let texts: Vec<String> = found.iter().map(ToString::to_string).collect();
-                (check.is_unreconciled, check.detail) = (true, texts.join("; "));
-                BackgroundTask::ConsistencyCheck.failed(&check.detail);
+                check.is_unreconciled = !found.is_empty();
+                texts.extend(found.iter().map(ToString::to_string));
+                router.check_commits(group).await
+            }
+            Err(error) => Err(error),
+        };
+        match commits {
+            Ok(None) => {}
+            Ok(Some(first)) => {
+                // A recovery reports this loss, and the records stay after the operator has reverted the keys.
+                check.is_unreconciled |= router.lost_node_count() == 0;
+                texts.push(format!(
+                    "transactions from revision {first} were only partly applied: `caucus kv undo` can revert their keys"
+                ));
             }
             Err(error) => {
                 check.is_partial = true;
-                check.detail =
-                    format!("the comparison with the catalog and the other groups failed: {error}");
+                texts.push(format!(
+                    "the comparison with the catalog and the other groups failed: {error}"
+                ));
             }
+        }
+        check.detail = texts.join("; ");
+        if check.is_unreconciled {
+            BackgroundTask::ConsistencyCheck.failed(&check.detail);
         }
         check.time_ms = (self.context.settings.router.unix_ms)();
     }
@@ -215,10 +231,10 @@ impl CheckedVoter {
 
 /// Logs and counts a result.
 fn report(check: &ConsistencyCheck) {
-    let result = check.outcome().as_str_name().to_lowercase();
+    let result = check.result();
     let (group, index, detail) = (check.group, check.index, &check.detail);
     match check.outcome() {
-        Outcome::Consistent if check.is_unreconciled || check.is_partial => {
+        Outcome::Consistent if !detail.is_empty() => {
             tracing::warn!(
                 group,
                 index,

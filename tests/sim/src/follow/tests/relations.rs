@@ -7,7 +7,9 @@ use bytes::Bytes;
 use caucus_api::holds::{HistoryHolds, HoldCommand, NewHold};
 use caucus_api::placement::MoveVnodes;
 use caucus_api::placement::operate::Operation;
-use caucus_api::shard::{Compact, Ingest, Put, RequestId, Unit, Write};
+use caucus_api::shard::{
+    Commit, Compact, Ingest, Participant, Prepare, Put, RequestId, Unit, Write,
+};
 use caucus_api::txn::{TxnBuilder, lease_step};
 use caucus_api::{IngestStep, LeaseStepKind, ReplyBody, RequestBody, WriteAction};
 use caucus_ring::{GroupId, Revision};
@@ -142,14 +144,76 @@ fn a_consistency_check_reports_a_key_without_a_lease_and_keeps_it() {
     run(|router| async move {
         let (key, ended) = key_and_lease(&router, 0);
         attach_unregistered(&router, vec![key.clone()], ended, 1).await;
-        loop {
-            let status = router.consistency(GroupId(1), true, deadline()).await;
-            if status.unwrap().last.is_some_and(|it| it.is_unreconciled) {
-                break;
-            }
-            sleep(Duration::from_millis(250)).await;
-        }
+        failed_check(&router).await;
         assert!(exists(&router, &key).await);
+    });
+}
+
+/// Checks group 1 until the result is `unreconciled`, and returns the detail.
+async fn failed_check(router: &Router) -> String {
+    loop {
+        let status = router.consistency(GroupId(1), true, deadline()).await;
+        if let Some(check) = status.unwrap().last.filter(|it| it.is_unreconciled) {
+            return check.detail;
+        }
+        sleep(Duration::from_millis(250)).await;
+    }
+}
+
+async fn send_step(router: &Router, action: WriteAction) {
+    let write = Write {
+        id: Some(RequestId::default()),
+        key: key_and_lease(router, 0).0,
+        rules_version: router.map().unwrap().rules().version(),
+        action: Some(action),
+        ..Write::default()
+    };
+    let body = RequestBody::Write(write.encode_to_vec().into());
+    router.call_group(1, &body, deadline()).await.unwrap();
+}
+
+/// Prepares a transaction in group 1 that its coordinator does not know, and returns the attempt.
+async fn prepare_alone(router: &Router, coordinator: u32) -> u64 {
+    let (key, lease) = key_and_lease(router, 0);
+    let attempt = grant(router, lease).await;
+    let map = router.map().unwrap();
+    let participants = [(1, 1), (coordinator, 2)].map(|(group, owner)| Participant {
+        group,
+        vnodes: map.owned_by(GroupId(owner)).to_packed().into(),
+    });
+    let prepare = Prepare {
+        txn: Some(TxnBuilder::new().put(&key, Put::default()).build()),
+        coordinator,
+        attempt,
+        priority: attempt,
+        participants: participants.into(),
+        ..Prepare::default()
+    };
+    send_step(router, WriteAction::Prepare(prepare)).await;
+    attempt
+}
+
+#[test]
+fn a_consistency_check_reports_a_stuck_transaction() {
+    run(|router| async move {
+        prepare_alone(&router, 99).await;
+        assert!(failed_check(&router).await.contains("holds the locks"));
+    });
+}
+
+#[test]
+fn a_consistency_check_reports_a_partial_commit() {
+    run(|router| async move {
+        let attempt = prepare_alone(&router, 2).await;
+        let revision = grant(&router, key_and_lease(&router, 1).1).await;
+        let commit = Commit {
+            attempt,
+            revision,
+            path: vec![true],
+        };
+        send_step(&router, WriteAction::Commit(commit)).await;
+        let expected = format!("from revision {revision} were only partly applied");
+        assert!(failed_check(&router).await.contains(&expected));
     });
 }
 
@@ -261,6 +325,8 @@ fn reused_leases_and_moves_cause_no_disagreement() {
         };
         let checks = async {
             loop {
+                let partial = router.check_commits(GroupId(1)).await.unwrap();
+                assert_eq!(partial, None);
                 let found = router.check_relations(None).await.unwrap();
                 if !found.is_empty() {
                     return found;
