@@ -1,7 +1,7 @@
 //! The catalog of a cluster that follows another store (protocols.md §21). The oracle then grants no revisions, and its
 //! ceiling is the *frontier*: the source's revision up to which all groups have the changes.
 
-use caucus_accounts::{AccountChanges, FollowCommand, FollowEnvelope, Following};
+use caucus_accounts::{AccountChanges, FollowCommand, FollowEnvelope, Following, RoleFormat};
 use caucus_ring::{FormatLevel, GroupState, Revision};
 
 use super::change::{Change, HandlerResult};
@@ -84,13 +84,17 @@ impl Catalog {
     }
 
     fn copy_accounts(&mut self, copied: AccountChanges, is_legacy: bool) -> HandlerResult {
+        let format = match is_legacy {
+            true => RoleFormat::WithPrivileges,
+            false => RoleFormat::WithIncarnations,
+        };
         let mut accounts = self.accounts.clone();
         for mut change in copied.changes.into_iter().filter_map(|it| it.change) {
             if is_legacy {
                 change.drop_cost_limits();
                 accounts.check_legacy_capacity(&change)?;
             }
-            accounts.apply(change)?;
+            accounts.apply_in(format, change)?;
         }
         self.accounts = accounts;
         let version = self.accounts.version();

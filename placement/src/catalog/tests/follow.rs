@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use caucus_accounts::{
     AccountChanges, Accounts, Change as AccountsChange, ChangeEnvelope, FollowCommand,
-    FollowEnvelope, Following, RoleBinding,
+    FollowEnvelope, Following, RoleBinding, UserSpec,
 };
 use caucus_api::recovery::CatalogRecovery;
 use caucus_ring::{FormatLevel, GroupId, PlannedMove, Revision};
@@ -143,6 +143,27 @@ fn copied_accounts_apply_together_or_not_at_all() {
     assert!(run(&mut catalog, copy(1, vec![add.clone(), grant])).is_err());
     run(&mut catalog, copy(1, vec![add])).unwrap();
     assert!(catalog.accounts().roles().contains(&"reader"));
+}
+
+#[test]
+fn only_users_copied_from_level_13_have_an_incarnation() {
+    let incarnation = |catalog: &mut Catalog, name: &str| {
+        let user = UserSpec {
+            name: name.to_owned(),
+            password: Some("hash".to_owned()),
+            ..UserSpec::default()
+        };
+        run(catalog, copy(1, vec![AccountsChange::SetUser(user)])).unwrap();
+        catalog.accounts().user(name).unwrap().incarnation
+    };
+    let mut catalog = settled();
+    run(&mut catalog, set(1, 1, true)).unwrap();
+    assert_eq!(incarnation(&mut catalog, "ann"), 0);
+    run(&mut catalog, Command::RaiseLevel(LEVEL + 1)).unwrap();
+    assert_eq!(incarnation(&mut catalog, "ann"), 0);
+    let first = incarnation(&mut catalog, "bob");
+    assert_ne!(first, 0);
+    assert_eq!(incarnation(&mut catalog, "bob"), first);
 }
 
 #[test]

@@ -48,7 +48,7 @@ pub enum FormatLevel {
     ///   Counts include large metadata.
     /// - Leases: the deletion of a lease's keys has the wait-die age of the lease. A participant checks the home of a
     ///   lease only for its own puts.
-    /// - Users: new users and their leases record an incarnation, and idempotency keys depend on the user. Attaches
+    /// - Users: new or copied users and their leases record an incarnation, and idempotency keys depend on the user. Attaches
     ///   and revocations name the checked grant. Imports of znodes obey ACLs, and record their importer.
     /// - Recipes: leaders serve latches. The deletion of a large topic writes a tombstone, and a fetched range stores
     ///   the gap that it has reported. The patterns of a schema may use Annex B of ECMA-262.
