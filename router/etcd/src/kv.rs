@@ -3,7 +3,9 @@
 use std::pin::pin;
 
 use bytes::Bytes;
+use caucus_api::holders::{reads_latest, returns_leased_key};
 use caucus_api::shard::{self, NoOpMode};
+use caucus_api::txn::reads_only;
 use caucus_api::{OutcomeKind, WriteAction};
 use caucus_etcd::OpRequest;
 use caucus_etcd::OpResponse;
@@ -98,13 +100,10 @@ impl Kv for EtcdServices {
     }
 }
 
-/// Whether a response may confirm the holder of a lock. Clients find one by its key, or as the first key of a queue.
+/// Whether a response may confirm the holder of a lock.
 #[inline]
 fn confirms_holder(request: &RangeRequest, response: &RangeResponse) -> bool {
-    response.kvs.first().is_some_and(|it| it.lease != 0)
-        && (request.range_end.is_empty() || request.limit == 1)
-        && request.revision <= 0
-        && !request.serializable
+    response.kvs.iter().any(|it| it.lease != 0) && request.revision <= 0 && !request.serializable
 }
 
 impl EtcdServices {
@@ -251,6 +250,7 @@ impl EtcdServices {
         if self.frontend.supports(FormatLevel::HoldsAndFollowing) {
             tree::order_events(&mut txn, &mut 0);
         }
+        let may_confirm = reads_only(&txn) && reads_latest(&txn);
         let transacted = self
             .frontend
             .txn_unless_no_op(txn, no_op_mode, &|| call_deadlines.next())
@@ -258,6 +258,10 @@ impl EtcdServices {
             .map_err(refused)?;
         if let Some(problem) = &transacted.done.problem {
             return Err(reply::problem(problem));
+        }
+        if may_confirm && returns_leased_key(&transacted.done) {
+            let checked = self.frontend.check_current(call_deadlines.next());
+            checked.await.map_err(refused)?;
         }
         let header = self.header(Revision(transacted.done.revision));
         let response = reply::txn(&request, transacted.done);

@@ -62,6 +62,9 @@ impl EtcdServices {
         if request.range_end.is_empty() || request.count_only {
             let read = range::read(&self.frontend, &request, moment, deadline.into());
             let whole = self.range_response(read.await?);
+            if is_linearizable(&request) {
+                self.check_holders(&whole.kvs, until).await?;
+            }
             return Ok(Box::pin(iter([Ok(piece(whole))])));
         }
         let mut reading = RangeStreamReader::new(self.clone(), &request, moment, until);
@@ -76,6 +79,15 @@ impl EtcdServices {
             Ok(Some((piece(next), rest)))
         });
         Ok(Box::pin(iter([Ok(piece(first))]).chain(rest)))
+    }
+
+    /// Fails if a former primary would confirm the holder of a lock.
+    async fn check_holders(&self, kvs: &[KeyValue], until: Option<Instant>) -> Result<(), Status> {
+        if kvs.iter().any(|it| it.lease != 0) {
+            let checked = self.frontend.check_current(self.page_deadline(until));
+            checked.await.map_err(refused)?;
+        }
+        Ok(())
     }
 
     /// Returns a page's deadline: its default timeout, capped by the client's deadline.
@@ -110,6 +122,10 @@ fn streams(request: &RangeRequest) -> Result<(), Status> {
             "RangeStream does not support revision filters",
         )),
     }
+}
+
+fn is_linearizable(request: &RangeRequest) -> bool {
+    request.revision <= 0 && !request.serializable
 }
 
 fn piece(response: RangeResponse) -> RangeStreamResponse {
@@ -152,6 +168,7 @@ struct RangeStreamReader {
     count: u64,
     /// The revision in the header.
     current: Revision,
+    is_linearizable: bool,
     until: Option<Instant>,
 }
 
@@ -187,6 +204,7 @@ impl RangeStreamReader {
             sent: 0,
             count: 0,
             current: moment.current,
+            is_linearizable: is_linearizable(request),
             until,
         }
     }
@@ -197,6 +215,9 @@ impl RangeStreamReader {
             self.read_page().await?;
         }
         let kvs = self.take_piece();
+        if self.is_linearizable {
+            self.etcd.check_holders(&kvs, self.until).await?;
+        }
         self.sent += kvs.len() as u64;
         if self.has_more || !self.items.is_empty() {
             return Ok(RangeResponse {

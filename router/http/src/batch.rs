@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use caucus_api::limits::BATCH_OPERATIONS_MAX;
 use caucus_ring::Revision;
-use caucus_router::{Op, OpAnswer};
+use caucus_router::{Error, Op, OpAnswer};
 use http::StatusCode;
 use serde_json::value::RawValue;
 use tokio::time::Instant;
@@ -142,10 +142,16 @@ pub(crate) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
             context
         }));
     }
-    let mut answers = frontend
-        .batch(ops, Instant::now() + timeout)
-        .await
-        .into_iter();
+    let deadline = Instant::now() + timeout;
+    let mut answers = frontend.batch(ops, deadline).await;
+    if answers.iter().any(is_leased_read)
+        && let Err(error) = frontend.check_current(deadline).await
+    {
+        for answer in answers.iter_mut().filter(|it| is_leased_read(it)) {
+            *answer = Err(error.clone());
+        }
+    }
+    let mut answers = answers.into_iter();
 
     let mut out = Vec::with_capacity(64 + plan.len() * 96);
     let mut highest = Revision(0);
@@ -165,6 +171,11 @@ pub(crate) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
     object.number("revision", highest.max(frontend.highest()).0);
     object.end();
     Ok(reply::json(StatusCode::OK, out))
+}
+
+/// Whether a result may confirm the holder of a lock.
+fn is_leased_read(answer: &Result<OpAnswer, Error>) -> bool {
+    matches!(answer, Ok(OpAnswer::Read(read)) if read.record.as_ref().is_some_and(|it| it.lease != 0))
 }
 
 fn parse(body: &Bytes) -> Result<Vec<OpBody<'_>>, Problem> {

@@ -3,6 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
+use caucus_api::holders::has_leased_key;
 use caucus_api::limits::{PAGE_KEYS_DEFAULT, PAGE_KEYS_MAX};
 use caucus_api::shard::Item;
 use caucus_ring::Revision;
@@ -84,9 +85,17 @@ pub(super) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
         super::serializable::pin(frontend, &mut listing, deadline).await?;
     }
     let page = frontend.list(&listing, Revision(0), deadline).await?;
+    if has_leased_key(&page.items) && wants_latest(&params) {
+        frontend.check_current(deadline).await?;
+    }
     let mut answer = reply::json(StatusCode::OK, page_json(&page, &listing));
     reply::set_revision(answer.headers_mut(), page.revision);
     Ok(answer)
+}
+
+/// Whether the client expects current keys.
+pub(super) fn wants_latest(params: &Params<'_>) -> bool {
+    params.get("revision").is_none() && !params.wants_serializable()
 }
 
 /// Parses the listing parameters, allowing a `limit` of up to `limit_max`.

@@ -8,6 +8,7 @@ use std::convert::Infallible;
 use axum::body::Body;
 use bytes::Bytes;
 use caucus_access::Frontend;
+use caucus_api::holders::has_leased_key;
 use caucus_api::limits::PAGE_KEYS_MAX;
 use caucus_ring::Revision;
 use caucus_router::{Error, Listing, Page};
@@ -54,6 +55,7 @@ pub(crate) async fn begin(call: HttpCall<'_>) -> Result<Response<Body>, Problem>
         listing,
         left: limit.unwrap_or(usize::MAX),
         sent: 0,
+        wants_latest: listing::wants_latest(&params),
     };
     let first = rest.page(deadline).await?;
     let stream = unfold(ListingStep::Page(first, rest), next);
@@ -72,6 +74,7 @@ struct RemainingListing {
     listing: Listing,
     left: usize,
     sent: usize,
+    wants_latest: bool,
 }
 
 enum ListingStep {
@@ -84,7 +87,11 @@ impl RemainingListing {
     async fn page(&mut self, deadline: Instant) -> Result<Page, Error> {
         self.listing.limit = self.left.min(PAGE_KEYS_MAX);
         let page = self.frontend.list(&self.listing, Revision(0), deadline);
-        page.await
+        let page = page.await?;
+        if self.wants_latest && has_leased_key(&page.items) {
+            self.frontend.check_current(deadline).await?;
+        }
+        Ok(page)
     }
 }
 

@@ -4,6 +4,7 @@
 mod assertion;
 
 use bytes::Bytes;
+use caucus_api::holders::{reads_latest, returns_leased_key};
 use caucus_api::limits::TXN_OPERATIONS_MAX;
 use caucus_api::range::prefix_end;
 use caucus_api::shard::change::By;
@@ -199,6 +200,9 @@ pub(super) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
     let transacted = transacted.or_else(Transacted::branches_only)?;
     if caucus_api::txn::reads_only(&txn) {
         call.frontend.check_comparable(&txn, deadline).await?;
+        if reads_latest(&txn) && returns_leased_key(&transacted.done) {
+            call.frontend.check_current(deadline).await?;
+        }
     }
     if let Some(problem) = &transacted.done.problem {
         return Err(assertion::rejection(&mut txn, *problem).of_write());

@@ -39,6 +39,7 @@ pub mod forks;
 mod full_nodes;
 mod groups;
 pub mod health;
+pub mod holders;
 pub mod holds;
 pub mod interests;
 pub mod latches;

@@ -98,6 +98,7 @@ fn a_deposed_primary_confirms_nothing_and_keeps_its_keys_readable() {
     }
     assert_eq!(api.keys().len(), 1);
     assert_etcd_confirms_nothing(&first, held);
+    assert_only_stale_reads_return(&first, held);
     let delete = Request::Delete(Versioned {
         path: "/absent".to_owned(),
         version: -1,
@@ -109,6 +110,33 @@ fn a_deposed_primary_confirms_nothing_and_keeps_its_keys_readable() {
     });
     // Rollouts and the failback need ready nodes.
     first.client(1).get("/readyz").done();
+}
+
+fn assert_only_stale_reads_return(cluster: &DevCluster, held: &str) {
+    let gets = json!([{"get": {"key": held}}]);
+    let all = json!({"key": "AA==", "range_end": "AA=="});
+    for (target, body) in [
+        ("/v1/batch", json!({"operations": gets})),
+        ("/v1/txn", json!({"then": gets})),
+        ("/v3/kv/txn", json!({"success": [{"request_range": all}]})),
+        ("/v3/kv/range", all),
+    ] {
+        let response = cluster.client(1).post(target, &body).text();
+        assert!(response.contains("replaced"), "{target}: {response}");
+    }
+    for accept in ["application/json", "application/x-ndjson"] {
+        let list = |target: &str| {
+            let response = cluster
+                .client(1)
+                .request("GET", target, &[("accept", accept)], b"");
+            response.expect("a response")
+        };
+        list("/v1/kv").assert_problem(503, "following");
+        let stale = list("/v1/kv?consistency=serializable").text();
+        assert!(stale.contains(held), "{stale}");
+    }
+    assert!(run(cluster, "kv export").succeeds().contains("plain"));
+    run(cluster, "follow lost-writes").succeeds();
 }
 
 fn assert_etcd_confirms_nothing(cluster: &DevCluster, held: &str) {

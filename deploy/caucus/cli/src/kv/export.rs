@@ -39,6 +39,7 @@ pub struct Args {
 pub(super) async fn run(args: Args) -> Result<(), Fatal> {
     let endpoints = args.cluster.connect()?;
     let mut pages = Pages::new(format!("/v1/kv?prefix={}", encoded(&args.prefix)), None);
+    pages.may_fall_back = true;
     let (mut count, mut leased) = (0, 0);
     // The output of a pipeline may appear on the terminal, where a bar would overwrite it.
     let is_file = std::fs::metadata("/dev/stdout").is_ok_and(|output| output.is_file());
@@ -76,6 +77,8 @@ pub(super) struct Pages {
     /// The number of items that the listing may still return; 0 after the last page.
     left: u64,
     cursor: Option<String>,
+    /// Whether serializable reads may continue the listing. A former primary returns leased keys only to those.
+    may_fall_back: bool,
 }
 
 /// The fields of a page that pagination needs. Items and prefixes both count toward the limit.
@@ -95,6 +98,7 @@ impl Pages {
             base,
             left: limit.unwrap_or(u64::MAX),
             cursor: None,
+            may_fall_back: false,
         }
     }
 
@@ -103,9 +107,18 @@ impl Pages {
         if self.left == 0 {
             return Ok(None);
         }
-        let path = Query(format!("{}&limit={}", self.base, self.left.min(PAGE_KEYS)));
-        let path = path.with("cursor", self.cursor.as_ref());
-        let body = endpoints.send(&get(path.0)).await?;
+        let body = loop {
+            let path = Query(format!("{}&limit={}", self.base, self.left.min(PAGE_KEYS)));
+            let path = path.with("cursor", self.cursor.as_ref());
+            match endpoints.send(&get(path.0)).await {
+                Err(error) if self.may_fall_back && error.code() == Some("following") => {
+                    crate::notice!("warning: {error}; the keys may be outdated");
+                    self.base.push_str("&consistency=serializable");
+                    self.may_fall_back = false;
+                }
+                response => break response?,
+            }
+        };
         let page: PageInfo = serde_json::from_slice(&body).map_err(not_a_listing)?;
         let length = (page.items.len() + page.prefixes.len()) as u64;
         self.left = match page.cursor {
