@@ -108,11 +108,8 @@ impl Registration {
                 Err(Error::Refused("no node ID was assigned".to_owned()))
             }
             Ok(PlacementResponseBody::Registered(registered)) => {
-                if !self
-                    .peers
-                    .fence()
-                    .register(registered.node, lineage.as_ref())
-                {
+                let fence = self.peers.fence();
+                if !fence.register(registered.node, &registered.cluster_id, lineage.as_ref()) {
                     return Ok(None);
                 }
                 self.peers.set_cluster_id(registered.cluster_id.clone());

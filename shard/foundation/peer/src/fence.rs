@@ -21,7 +21,7 @@ const PREPARED_MAX: usize = 16;
 /// The state of a fence. It is persisted, so tags must never change.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct FenceRecord {
-    /// The lost nodes, in ascending order. The list only grows, and includes this node once it is fenced.
+    /// The lost nodes, in ascending order. A member's list only grows, and includes this node once it is fenced.
     #[prost(uint32, repeated, tag = "1")]
     pub lost: Vec<u32>,
     /// The generation that this node has entered; absent for generation 0.
@@ -60,6 +60,8 @@ pub struct Fence {
     lost: watch::Sender<BTreeSet<u32>>,
     /// The ID under which this node has registered, or 0.
     member: AtomicU32,
+    /// The ID of the cluster from which an unregistered node has learned its record. It changes under the record's lock.
+    learned_from: Mutex<Vec<u8>>,
     /// The hello of the generation that has fenced this node.
     pub(crate) superseded_by: OnceLock<Hello>,
     links: Mutex<Vec<Weak<Link>>>,
@@ -72,10 +74,11 @@ impl Fence {
     }
 
     /// Accepts the ID from a registration that began in `lineage`. Returns `false` if a new node has entered another
-    /// generation since, because the ID may then come from the lost side.
-    pub fn register(&self, node: u32, lineage: Option<&Lineage>) -> bool {
+    /// generation since, because the ID may then come from the lost side, or if it has used another cluster's record.
+    pub fn register(&self, node: u32, cluster_id: &[u8], lineage: Option<&Lineage>) -> bool {
         self.update(|record| {
-            let is_valid = self.member() != 0 || record.lineage.as_ref() == lineage;
+            let is_valid = self.member() != 0
+                || (self.bind(record, cluster_id) && record.lineage.as_ref() == lineage);
             if is_valid {
                 self.set_member(node);
             }
@@ -83,14 +86,28 @@ impl Fence {
         })
     }
 
+    /// Binds the record of an unregistered node to a cluster. Returns `false` if that discards what another cluster has sent.
+    fn bind(&self, record: &mut FenceRecord, cluster_id: &[u8]) -> bool {
+        let mut source = self.learned_from.lock().expect("the mutex is not poisoned");
+        let is_same = std::mem::replace(&mut *source, cluster_id.to_vec()) == cluster_id;
+        if is_same || std::mem::take(record) == FenceRecord::default() {
+            return true;
+        }
+        tracing::warn!("this node has reached two clusters of the same name; check its seeds");
+        false
+    }
+
     /// Returns the ID under which this node has registered, or 0.
     pub fn member(&self) -> u32 {
         self.member.load(Ordering::Relaxed)
     }
 
-    /// Sets the stored state. Call this before the first link opens.
+    /// Sets the stored state. Call this after [`Fence::set_member`], and before the first link opens. An unregistered node
+    /// ignores the state, which may come from another cluster.
     pub fn load(&self, stored: FenceRecord) {
-        self.update(|record| *record = stored);
+        if self.member() != 0 {
+            self.update(|record| *record = stored);
+        }
     }
 
     /// Adds lost nodes.
@@ -190,6 +207,9 @@ impl Fence {
             let is_foreign = member != 0 && theirs.cluster_id != cluster_id;
             if is_foreign || theirs.member == 0 || record.lost.contains(&member) {
                 return;
+            }
+            if member == 0 {
+                self.bind(record, &theirs.cluster_id);
             }
             let ours = record.lineage.clone().unwrap_or_default();
             match ours.compare(&their_lineage) {
@@ -367,8 +387,8 @@ mod tests {
         recover(&one, &lineage, &[]);
         assert!(reaches(&new, &second).await && reaches(&new, &first).await);
         assert!(!reaches(&new, &second).await && !reaches(&lost, &third).await);
-        assert!(!new.fence().register(3, None));
-        assert!(new.fence().register(3, Some(&lineage)));
+        assert!(!new.fence().register(3, b"", None));
+        assert!(new.fence().register(3, b"", Some(&lineage)));
     }
 
     #[tokio::test]
@@ -389,10 +409,37 @@ mod tests {
     }
 
     #[test]
+    fn new_node_keeps_nothing_of_another_cluster() {
+        let hello = |cluster: &'static str, lineage: Option<Lineage>, lost: u32| Hello {
+            cluster_id: cluster.into(),
+            member: 1,
+            lost_nodes: vec![lost],
+            lineage,
+            ..Hello::default()
+        };
+        for lineage in [None, Some(first_generation(1))] {
+            let [called, registered, restarted] = <[Fence; 3]>::default();
+            let foreign = hello("b", lineage, 2);
+            called.learn(b"", &foreign);
+            restarted.load(called.record());
+            assert_eq!(restarted.record(), FenceRecord::default());
+
+            called.learn(b"", &hello("a", None, 3));
+            assert!(called.register(4, b"a", None));
+            assert_eq!(called.record().lost, [3]);
+
+            registered.learn(b"", &foreign);
+            assert!(!registered.register(4, b"a", None));
+            assert!(registered.register(4, b"a", None));
+            assert_eq!(registered.record(), FenceRecord::default());
+        }
+    }
+
+    #[test]
     fn list_without_a_generation_keeps_the_format_of_level_12() {
         let (stored, fence) = ([0x0a, 2, 1, 2], Fence::default());
-        fence.load(FenceRecord::decode(&stored[..]).unwrap());
         fence.set_member(2);
+        fence.load(FenceRecord::decode(&stored[..]).unwrap());
         assert!(fence.is_fenced());
         assert_eq!(fence.record().encode_to_vec(), stored);
         assert_eq!(fence.stamp(Hello::default()).lineage, None);
