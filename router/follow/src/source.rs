@@ -141,6 +141,11 @@ pub trait Source: Send + Sync {
     /// Asks the source to keep its history from a revision on, or with `None` to release it. A source may ignore this.
     fn retain(&self, follower: u64, revision: Option<u64>) -> SourceResult<'_, ()>;
 
+    /// Waits until this node's stream of changes is open, if [`blockers`](Self::blockers) relies on that.
+    fn until_streaming(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
+
     /// Returns the conditions of the source that prevent a promotion, each with its remedy.
     fn blockers(&self, follower: u64, ignores_clients: bool) -> SourceResult<'_, Vec<String>>;
 

@@ -14,14 +14,14 @@ use caucus_metrics::BackgroundTask;
 use caucus_planted as planted;
 use caucus_ring::Revision;
 use caucus_router::Error;
-use futures::future::join;
+use futures::future::{join, join_all};
 use tokio::time::{sleep, timeout};
 
 use super::requests::RequestTransfer;
 use super::{GroupSession, Work};
 use crate::error::{FollowResult, refused};
 use crate::follower::deadline;
-use crate::{FollowError, FollowState, Phase, SourceError, SourceLease};
+use crate::{FollowError, FollowState, Phase, RivalStore, SourceError, SourceLease};
 
 /// The maximum time for catching up, during which the source still accepts writes.
 const CATCH_UP_MAX: Duration = Duration::from_secs(30);
@@ -65,6 +65,8 @@ impl Work<'_> {
     async fn prepare(self) -> FollowResult {
         self.copy_metadata().await?;
         let (source, id) = (self.source()?, self.follower.id());
+        // The change of phase has closed the stream. Until it reopens, one client's watch would pass for it.
+        source.until_streaming().await;
         let mut blockers = source.blockers(id, self.task.ignores_clients).await?;
         self.reach(self.head().await?.revision).await?;
         blockers.extend(self.blockers().await?);
@@ -245,6 +247,9 @@ impl Work<'_> {
         if matches!(reported, Err(SourceError::Refused(_))) && self.yield_to_source().await? {
             return Ok(());
         }
+        if reported.is_err() {
+            Box::pin(self.hand_over_to_rivals()).await;
+        }
         reported?;
         self.update(|state| {
             state.source = None;
@@ -252,6 +257,28 @@ impl Work<'_> {
             state.set_problem(String::new(), 0);
         })
         .await
+    }
+
+    /// A lost source must not keep the stores that wait behind it from being deposed.
+    async fn hand_over_to_rivals(self) {
+        let mut reports = Vec::new();
+        for rival in &self.task.rivals {
+            reports.push(self.hand_over_to(rival));
+        }
+        let results = join_all(reports).await;
+        for error in results.into_iter().filter_map(Result::err) {
+            BackgroundTask::Follower.retries(error);
+        }
+    }
+
+    async fn hand_over_to(self, rival: &RivalStore) -> FollowResult {
+        let turn = self.task.at_turn_of(rival);
+        let mut ticket = self.follower.ticket(&turn);
+        ticket.accounts = self.follower.account_digests(&turn);
+        let store = self.follower.connect(&rival.options)?;
+        store.hand_over(&ticket).await?;
+        self.update(|state| state.rivals.retain(|it| it != rival))
+            .await
     }
 }
 

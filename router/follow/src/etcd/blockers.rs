@@ -118,7 +118,8 @@ impl ReachedMember<'_> {
     }
 }
 
-/// Returns the numbers of watch streams and keepalive streams, without the follower's own watch.
+/// Returns the numbers of watch streams and keepalive streams, without the follower's own watch. A promotion first waits
+/// until that watch is open, and aborts if it fails. The status cannot know that, because any node serves it.
 fn direct_streams(reached: &BTreeMap<u64, ReachedMember<'_>>) -> (u64, u64) {
     let (mut watches, mut keepalives) = (0u64, 0);
     for metrics in reached

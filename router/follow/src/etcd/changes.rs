@@ -19,6 +19,7 @@ use super::EtcdConnection;
 use super::connection::OpenCall;
 use super::head::read_claim;
 use super::messages::decode;
+use super::own_watches::OwnWatchGuard;
 use super::pages::{UNBOUNDED, record};
 use crate::{ChangeBatch, SourceError, SourceStream};
 
@@ -59,6 +60,7 @@ struct EtcdWatch {
     call: OpenCall,
     assembler: RevisionAssembler,
     is_fragmented: bool,
+    _counted: OwnWatchGuard,
 }
 
 impl EtcdWatch {
@@ -88,6 +90,7 @@ impl EtcdWatch {
             .await?;
         assembler.push(decode(call.first.clone())?)?;
         Ok(EtcdWatch {
+            _counted: connection.watches().register(),
             connection,
             call,
             assembler,

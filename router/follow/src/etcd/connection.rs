@@ -19,6 +19,7 @@ use super::endpoint::{EtcdEndpoint, RpcFailure};
 use super::errors::{is, needs_token};
 use super::head::Barrier;
 use super::messages::{MessageStream, decode};
+use super::own_watches::OwnWatches;
 use crate::{SourceError, SourceOptions};
 
 pub(super) const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
@@ -44,6 +45,7 @@ struct ConnectionState {
     /// The number of revision requests that have begun.
     revision_requests: caucus_sync::Mutex<u64>,
     last_revision: Mutex<Option<SharedRevision>>,
+    watches: OwnWatches,
 }
 
 /// The number of a revision request, and its result.
@@ -100,7 +102,12 @@ impl EtcdConnection {
             login: Mutex::default(),
             revision_requests: caucus_sync::Mutex::default(),
             last_revision: Mutex::default(),
+            watches: OwnWatches::new(),
         })))
+    }
+
+    pub(super) fn watches(&self) -> &OwnWatches {
+        &self.0.watches
     }
 
     /// Forwards a request to a gRPC path such as `/etcdserverpb.KV/Txn`. The request is sent again only if etcd has

@@ -18,6 +18,7 @@ mod fence;
 mod head;
 mod leases;
 mod messages;
+mod own_watches;
 mod pages;
 mod proxy;
 mod ttls;
@@ -108,6 +109,10 @@ impl Source for EtcdSource {
     /// etcd cannot hold its history for a client.
     fn retain(&self, _: u64, _: Option<u64>) -> SourceResult<'_, ()> {
         Box::pin(async { Ok(()) })
+    }
+
+    fn until_streaming(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.connection.watches().until_open())
     }
 
     fn blockers(&self, follower: u64, ignores_clients: bool) -> SourceResult<'_, Vec<String>> {

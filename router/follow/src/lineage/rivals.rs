@@ -66,6 +66,14 @@ impl FollowState {
         }
     }
 
+    /// Returns the state in which a rival receives the hand-over.
+    pub(crate) fn at_turn_of(&self, rival: &RivalStore) -> FollowState {
+        let mut state = self.clone();
+        (state.source, state.rivals) = (None, vec![rival.clone()]);
+        state.resume_hand_over();
+        state
+    }
+
     /// Stops this primary for a standby's planned promotion.
     pub(crate) fn begin_demotion(&mut self, ticket: &Ticket) {
         self.enter(Phase::Demoting);
@@ -92,5 +100,22 @@ impl FollowState {
             true => shared.max(self.skips_to),
             false => shared,
         };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rival_behind_a_lost_source_gets_its_own_ticket() {
+        let mut state = FollowState::default();
+        state.add_rival(SourceOptions::default(), "live".to_owned(), 7);
+        state.add_rival(SourceOptions::default(), "lost".to_owned(), 0);
+        state.resume_hand_over();
+        let turn = state.at_turn_of(&state.rivals[0]);
+        assert_eq!(state.known_source_id(), "lost");
+        assert_eq!(turn.known_source_id(), "live");
+        assert_eq!(turn.diverged_at, 7);
     }
 }
