@@ -125,7 +125,7 @@ impl Follower {
         let had_source = before.source.is_some();
         let stopped = self.update(|state| {
             match state.phase() {
-                _ if had_source && state.source.is_none() => {}
+                _ if had_source && !state.has_hand_over() => {}
                 Phase::Copying if state.may_have_keys => {
                     state.cancel_start("following was stopped")
                 }
@@ -197,6 +197,9 @@ impl Follower {
     pub async fn promote(&self, options: PromotionOptions) -> Result<FollowState, FollowError> {
         let before = self.current_state().await?.attempt;
         let requested = self.update(|state| {
+            if state.is_detaching() {
+                return refused("this cluster is being detached, which does not fence its source");
+            }
             // A repetition must not start a second attempt after the first has ended.
             let is_joined =
                 state.attempt > before && !(options.is_forced && state.phase().replicates());

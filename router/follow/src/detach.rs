@@ -34,6 +34,13 @@ impl Follower {
     }
 }
 
+impl FollowState {
+    /// Whether a follower is becoming a primary without a store to fence. A former primary has a successor instead.
+    pub(crate) fn is_detaching(&self) -> bool {
+        self.phase() == Phase::Forcing && !self.has_hand_over() && self.successor.is_none()
+    }
+}
+
 fn request_detach(state: &mut FollowState, own: OwnHistory) -> FollowResult {
     match state.phase() {
         Phase::Primary if state.source.is_some() => refused(
@@ -85,6 +92,7 @@ mod tests {
                 "{phase:?}"
             );
             assert_eq!(state.source.is_none(), is_allowed);
+            assert_eq!(state.is_detaching(), is_allowed);
             if is_allowed {
                 assert_eq!(request_detach(&mut state, own), Ok(()));
                 assert_eq!((state.phase(), state.attempt), (Phase::Forcing, 1));
