@@ -18,7 +18,7 @@ const REFRESH_SLOW = 5_000;
 /** The style and explanation of each health status. @type {Record<string, ['good' | 'warn' | 'bad', string]>} */
 const STATES = {
   healthy: ['good', 'No problems detected.'],
-  degraded: ['warn', 'All requests are served, but the cluster needs attention.'],
+  degraded: ['warn', 'The cluster needs attention.'],
   unavailable: ['bad', 'Some requests fail.'],
 };
 /** @type {['warn', string]} */

@@ -36,7 +36,7 @@ use crate::placement::HealthSummary;
 pub enum Status {
     /// The cluster has no problem.
     Healthy,
-    /// All requests are served, but the cluster needs attention.
+    /// The cluster needs attention. It serves all requests, unless it is a stopped or copying follower.
     Degraded,
     /// Some requests fail.
     Unavailable,
