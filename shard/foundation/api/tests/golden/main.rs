@@ -3,6 +3,7 @@
 //! The constants were generated from `proto/shard.proto` by an independent encoder. A failure here means that stored
 //! data is no longer readable: change the code, never a constant.
 
+mod failover;
 mod ingest;
 mod steps;
 mod znodes;
