@@ -26,6 +26,7 @@ mod primary;
 mod primary_head;
 mod request_export;
 mod secrets;
+mod sequence_gap;
 mod skipped;
 mod source;
 pub mod standby;

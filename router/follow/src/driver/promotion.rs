@@ -168,10 +168,12 @@ impl Work<'_> {
             sleep(pause).await;
         }
         let now_ms = self.follower.now_ms();
+        let least = self.task.forced_revision(frontier, now_ms);
+        let least = self.follower.cover_sequences(known, least).await;
         self.update(|state| {
             if state.skips_to == 0 {
                 state.diverged_at = frontier;
-                let above = state.forced_revision(frontier, now_ms);
+                let above = state.forced_revision(frontier, now_ms).max(least);
                 state.skips_to =
                     planted::unless(planted::PROMOTION_REPEATS_REVISIONS, above, frontier);
             }
