@@ -67,6 +67,7 @@ pub struct Host {
     places: Arc<Places>,
     marks: Arc<Marks>,
     quarantined: Arc<Quarantine>,
+    kept_sizes: set_aside::KeptSizes,
     writer: LogWriterHandle,
     waits: Arc<NodeWaits>,
     leader_checks: Arc<LeaderChecks>,
@@ -110,6 +111,7 @@ impl Host {
             options: parts.options,
             places,
             quarantined: Arc::new(Quarantine::open(&marks)),
+            kept_sizes: set_aside::KeptSizes::default(),
             marks: Arc::new(marks),
             writer,
             groups: Mutex::new(BTreeMap::new()),
@@ -399,9 +401,9 @@ impl Host {
             let groups = self.groups();
             self.announce_restarts();
             if measuring.as_ref().is_none_or(JoinHandle::is_finished) {
-                let mut copies = self.set_aside_copies().into_iter();
-                let next = copies.find(|copy| copy.bytes.is_none());
-                measuring = next.map(|copy| tokio::spawn(self.clone().measure(copy.storage)));
+                let next = self.next_unmeasured();
+                measuring =
+                    next.map(|(storage, id)| tokio::spawn(self.clone().measure(storage, id)));
             }
             self.write_marks(groups).await;
         }

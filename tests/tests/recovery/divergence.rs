@@ -151,7 +151,7 @@ fn a_mistaken_rebuild_keeps_the_correct_replica(site: &mut Site) {
     wait_until("the rebuild", 2 * LIMIT, || {
         site.run("group rebuild 1 --node 1 --wait").code == Some(0)
     });
-    await_problem(site, "node 1 has set aside 1 MiB of group 1");
+    await_problem(site, "node 1 has set aside 1 MiB, including group 1");
     site.stop(1);
     let (mut runbook, backup) = (Runbook::section("Data set aside"), site.path("lost"));
     runbook.replace("/var/lib/caucus", &site.data_dir(1).display().to_string());

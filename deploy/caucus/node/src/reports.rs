@@ -159,10 +159,16 @@ impl Reporter {
             is_certificate_expired: (self.context.hooks.is_certificate_expired)(),
             reached_connection_limits: self.reached_connection_limits(),
             set_aside_groups: self.set_aside_groups(),
-            set_aside_bytes: self.context.host.set_aside_bytes(),
+            set_aside_bytes: self.set_aside_bytes(),
         };
         self.add_corrupt_replicas(&mut about);
         about
+    }
+
+    fn set_aside_bytes(&self) -> u64 {
+        let map = self.serving.router.map();
+        let map = map.filter(|map| map.pending().supports(FormatLevel::Release0_5));
+        map.map_or(0, |_| self.context.host.set_aside_bytes())
     }
 
     fn set_aside_groups(&self) -> Vec<u32> {

@@ -160,6 +160,9 @@ fn a_rejoin_sets_the_data_aside_and_resumes_after_a_crash() {
         let aside = set_aside::find(dir).unwrap();
         assert_eq!(read(&aside).unwrap(), Some(old));
         assert!(aside.join("store/data").exists() && aside.join(MARKS).exists());
+        let size = |name: &str| fs::metadata(aside.join(name)).unwrap().len();
+        let total = size(IDENTITY) + size(MARKS) + size("store/data");
+        assert_eq!(set_aside::total_bytes(dir), total);
 
         new.remember(seven(), &[1]).unwrap();
         drop(new);

@@ -1,14 +1,30 @@
 //! Protects replicas that may be the best copy of their group, and manages the data that they leave behind.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, MutexGuard};
 
 use caucus_engine::{Direction, Error, Space, keys};
 use caucus_metrics::BackgroundTask;
+use caucus_sync::Mutex;
+use caucus_sync::atomic::{AtomicU64, Ordering};
 
 use super::Host;
 use crate::log::synced;
 use crate::state::ReplicaStorage;
 use crate::{ProtectionCause, SetAsideCopy, run_blocking};
+
+/// The sizes of the kept data that is not a [`SetAsideCopy`]. Each run measures them again.
+#[derive(Default)]
+pub(super) struct KeptSizes {
+    contradicted: Mutex<BTreeMap<(u32, u64), u64>>,
+    earlier_stores: Arc<AtomicU64>,
+}
+
+impl KeptSizes {
+    fn contradicted(&self) -> MutexGuard<'_, BTreeMap<(u32, u64), u64>> {
+        self.contradicted.lock().expect("the mutex is not poisoned")
+    }
+}
 
 impl Host {
     /// Durably adds or removes a cause for which a replica's data is set aside instead of deleted. `id` is the group and the
@@ -50,12 +66,18 @@ impl Host {
         self.places.retention().copies.clone()
     }
 
-    /// Returns the total size of the measured [`Host::set_aside_copies`].
+    /// Returns the measured size of [`Host::set_aside_copies`], the contradicted replicas and the node's earlier stores.
     pub fn set_aside_bytes(&self) -> u64 {
-        self.set_aside_copies()
-            .iter()
-            .filter_map(|it| it.bytes)
-            .sum()
+        let copies = self.set_aside_copies();
+        let copies: u64 = copies.iter().filter_map(|it| it.bytes).sum();
+        let contradicted: u64 = self.kept_sizes.contradicted().values().sum();
+        copies + contradicted + self.kept_sizes.earlier_stores.load(Ordering::Relaxed)
+    }
+
+    /// Returns a function that records the size of the stores that rejoins have set aside.
+    pub fn earlier_stores_hook(&self) -> impl Fn(u64) + Send + use<> {
+        let size = self.kept_sizes.earlier_stores.clone();
+        move |bytes| size.store(bytes, Ordering::Relaxed)
     }
 
     /// Durably deletes the copies that are set aside.
@@ -77,8 +99,24 @@ impl Host {
         Ok(is_kept)
     }
 
-    /// Records the size of a copy. The engine's estimates omit blob files, so the records are read once.
-    pub(super) async fn measure(self: Arc<Self>, storage: ReplicaStorage) {
+    /// Returns kept data of unknown size, with the replica's ID if it is a contradicted one.
+    pub(super) fn next_unmeasured(&self) -> Option<(ReplicaStorage, Option<(u32, u64)>)> {
+        let copies = self.set_aside_copies();
+        if let Some(copy) = copies.iter().find(|it| it.bytes.is_none()) {
+            return Some((copy.storage, None));
+        }
+        self.contradicted_replicas()
+            .into_iter()
+            .filter(|id| !self.kept_sizes.contradicted().contains_key(id))
+            .find_map(|id| Some((self.places.storage(id)?, Some(id))))
+    }
+
+    /// Records the size of kept data. The engine's estimates omit blob files, so the records are read once.
+    pub(super) async fn measure(
+        self: Arc<Self>,
+        storage: ReplicaStorage,
+        contradicted: Option<(u32, u64)>,
+    ) {
         let host = self.clone();
         let work = move || {
             let mut bytes = 0;
@@ -88,6 +126,10 @@ impl Host {
                     Err(error) if error.is_corruption() => {}
                     counted => counted?,
                 }
+            }
+            if let Some(id) = contradicted {
+                host.kept_sizes.contradicted().insert(id, bytes);
+                return Ok(());
             }
             host.places.record_size(storage, bytes)
         };

@@ -192,6 +192,8 @@ async fn contradicted_replica_stays_stopped_and_is_never_deleted() {
     let host = cluster.open_host(NODE, engine.clone()).unwrap().0;
     assert_eq!(host.contradicted_replicas(), [(GROUP, TO.replica)]);
     assert!(!host.wipe(GROUP, TO.replica).await.unwrap());
+    until("the measurement", || host.set_aside_bytes() > 0).await;
+    host.discard_set_aside().await.unwrap();
     assert_eq!(host.stored(), [(GROUP, TO.replica)]);
     host.shutdown().await;
     match cluster.start(NODE, engine).await {

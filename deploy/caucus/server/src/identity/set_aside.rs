@@ -60,6 +60,23 @@ pub(crate) fn find(dir: &Path) -> Option<PathBuf> {
     found.map(|entry| entry.path())
 }
 
+/// Returns the total size of the directories that were set aside.
+pub(crate) fn total_bytes(dir: &Path) -> u64 {
+    size_of_entries(dir, PREFIX)
+}
+
+/// Follows no links. An unreadable entry counts as empty, because an operator may be deleting it.
+fn size_of_entries(dir: &Path, prefix: &str) -> u64 {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    entries
+        .filter(|entry| entry.file_name().to_string_lossy().starts_with(prefix))
+        .map(|entry| match entry.metadata() {
+            Ok(found) if found.is_dir() => size_of_entries(&entry.path(), ""),
+            found => found.map_or(0, |file| file.len()),
+        })
+        .sum()
+}
+
 /// Carries out a request of [`request_rejoin`]. The caller holds the lock.
 pub(super) fn rejoin_if_requested(dir: &Path, config: &ValidatedConfig) -> Result<(), Error> {
     let request = dir.join(REJOIN);

@@ -12,7 +12,7 @@ use caucus_process::fatal::Fatal;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::{Engine, ValidatedConfig};
-use crate::identity::DataDir;
+use crate::identity::{DataDir, set_aside};
 use crate::logging;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -45,8 +45,14 @@ impl DataDirProbe {
         })
     }
 
-    /// Probes until `end` is cancelled. `set_waiting` brackets each access to the disk.
-    pub(super) fn run(&self, set_waiting: impl Fn(bool), end: &CancellationToken) {
+    /// Probes until `end` is cancelled. `set_waiting` brackets each access to the disk, and `set_kept` receives the size of
+    /// the stores that are set aside.
+    pub(super) fn run(
+        &self,
+        set_waiting: impl Fn(bool),
+        set_kept: impl Fn(u64),
+        end: &CancellationToken,
+    ) {
         for round in (1..=SYNC_ROUNDS).cycle() {
             std::thread::sleep(INTERVAL);
             set_waiting(true);
@@ -64,6 +70,7 @@ impl DataDirProbe {
             }
             if round == SYNC_ROUNDS {
                 self.sync();
+                set_kept(self.locks[0].0.parent().map_or(0, set_aside::total_bytes));
             }
             set_waiting(false);
         }

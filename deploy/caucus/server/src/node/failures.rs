@@ -42,9 +42,9 @@ pub(super) fn watch(
     let system = |error: io::Error| NodeError::System(error.to_string());
     if let Some(probe) = DataDirProbe::open(config, data_dir).map_err(system)? {
         let thread = std::thread::Builder::new().name("disk-probe".to_owned());
-        let hook = host.disk_probe_hook();
+        let (hook, set_kept) = (host.disk_probe_hook(), host.earlier_stores_hook());
         thread
-            .spawn(move || probe.run(hook, &end))
+            .spawn(move || probe.run(hook, set_kept, &end))
             .map_err(system)?;
     }
     let storage_failure = move || {

@@ -91,7 +91,7 @@ impl<'a> View<'a> {
             (!about.set_aside_groups.is_empty()).then(|| HealthWarning {
                 kind: "data_set_aside",
                 problem: format!(
-                    "node {node} has set aside {} MiB of {}, which may hold writes that the cluster lacks",
+                    "node {node} has set aside {} MiB, including {}, which may hold writes that the cluster lacks",
                     about.set_aside_bytes.div_ceil(1 << 20),
                     listed("group", about.set_aside_groups.iter().copied())
                 ),
@@ -171,11 +171,15 @@ impl<'a> View<'a> {
     pub(super) fn lost_writes(&self) -> impl Iterator<Item = HealthProblem> {
         self.map.nodes().iter().filter_map(|node| {
             let (node, groups) = (node.id, self.contradicted_groups(node.id));
+            let size = match self.about(node).map_or(0, |about| about.set_aside_bytes) {
+                0 => String::new(),
+                bytes => format!(", and keeps {} MiB", bytes.div_ceil(1 << 20)),
+            };
             (!groups.is_empty()).then(|| HealthProblem {
                 status: Status::Degraded,
                 kind: Kind::WritesLost,
                 problem: format!(
-                    "node {node} has committed writes that the other replicas have lost ({})",
+                    "node {node} has committed writes that the other replicas have lost ({}){size}",
                     listed("group", groups.iter().copied())
                 ),
                 advice: save_writes(node),

@@ -100,6 +100,10 @@ impl Places {
         self.retention.load_full()
     }
 
+    pub(crate) fn storage(&self, id: (u32, u64)) -> Option<ReplicaStorage> {
+        self.lock().places.get(&id).copied()
+    }
+
     pub(crate) fn is_disputed(&self, id: (u32, u64)) -> bool {
         self.retention().has_cause(id, ProtectionCause::Dispute)
     }

@@ -128,6 +128,16 @@ fn a_replica_of_a_disputed_group_is_not_rebuilt_automatically() {
 }
 
 #[test]
+fn lost_writes_are_reported_with_the_size_of_the_kept_data() {
+    let (map, mut reports) = (upgraded(3), quarantined(3));
+    reports.about(3).contradicted_groups = vec![GROUP.0];
+    reports.about(3).set_aside_bytes = 3 << 20;
+    let problems = View::new(&map, Some(&reports.0)).problems();
+    let text = "have lost (group 1), and keeps 3 MiB";
+    assert!(problems.iter().any(|it| it.problem.ends_with(text)));
+}
+
+#[test]
 fn data_that_is_set_aside_is_a_warning_with_its_size() {
     let (map, mut reports) = (upgraded(3), Reports::healthy(3));
     reports.about(2).set_aside_groups = vec![GROUP.0];
@@ -135,5 +145,5 @@ fn data_that_is_set_aside_is_a_warning_with_its_size() {
     let view = View::new(&map, Some(&reports.0));
     assert!(view.problems().is_empty());
     let warning = view.warnings().pop().expect("a warning").problem;
-    assert!(warning.starts_with("node 2 has set aside 3 MiB of group 1"));
+    assert!(warning.starts_with("node 2 has set aside 3 MiB, including group 1"));
 }
