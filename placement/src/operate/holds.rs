@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use caucus_api::holds::{HoldRefusal, HoldRequest};
 use caucus_api::placement::OperationResult;
-use caucus_api::relations::FollowerPosition;
+use caucus_api::recovery::FollowerPosition;
 use caucus_ring::FormatLevel;
 use prost::Message;
 

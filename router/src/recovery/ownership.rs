@@ -4,8 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use caucus_api::recovery::DataSurvey;
-use caucus_api::relations::FollowerPosition;
+use caucus_api::recovery::{DataSurvey, FollowerPosition};
 use caucus_ring::{GroupId, Rules, VnodeRanges};
 
 use super::RecoveryError;

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use caucus_api::holds::HistoryHolds;
-use caucus_api::recovery::{DataSurvey, PartnerCommits};
-use caucus_api::relations::{FollowerPosition, GroupRelations};
+use caucus_api::recovery::{DataSurvey, FollowerPosition, PartnerCommits};
+use caucus_api::relations::GroupRelations;
 use caucus_ring::{ClusterMap, GroupId, Rules, VnodeRanges};
 
 use super::SharedState;

@@ -1,7 +1,6 @@
 //! Describes the applied state of a data replica for a group recovery.
 
-use caucus_api::recovery::DataSurvey;
-use caucus_api::relations::FollowerPosition;
+use caucus_api::recovery::{DataSurvey, FollowerPosition};
 use caucus_ring::wire;
 use caucus_state::{COPY_LOCK, PublishedState, ReplicaView};
 

@@ -4,10 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use caucus_api::recovery::{
-    DoubtfulReplica, ForcedReplica, GroupMember, NodeSurvey, RecoveryRequest, RecoveryResponse,
-    RecoveryStep, ReplicaSurvey, VoterSet,
+    DoubtfulReplica, FollowerPosition, ForcedReplica, GroupMember, NodeSurvey, RecoveryRequest,
+    RecoveryResponse, RecoveryStep, ReplicaSurvey, VoterSet,
 };
-use caucus_api::relations::FollowerPosition;
 use caucus_peer::{Frame, Link};
 use caucus_planted as planted;
 use caucus_raft::{Group, ProtectionCause};

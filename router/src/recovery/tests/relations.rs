@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use caucus_api::holds::{HistoryHold, HistoryHolds};
-use caucus_api::relations::{FollowerPosition, GroupRelations};
+use caucus_api::recovery::FollowerPosition;
+use caucus_api::relations::GroupRelations;
 use caucus_ring::{ClusterMap, GroupId, Rule, RuleEntry, Rules, wire};
 
 use super::{ClusterSurvey, assert_refused, content, data_of, owned, report, survey_of};

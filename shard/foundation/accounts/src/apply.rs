@@ -1,7 +1,7 @@
 //! Applies changes: the only way to modify users, roles and quotas.
 
 mod atomic;
-pub(crate) mod identity;
+mod identity;
 
 use std::sync::Arc;
 

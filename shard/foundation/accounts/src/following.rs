@@ -1,6 +1,7 @@
 //! The record of a cluster that follows another store (protocols.md §21). It is stored with the accounts, because it holds
 //! the source's credentials, and every node consults it before a write.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use bytes::Bytes;
@@ -108,6 +109,27 @@ impl Following {
 impl fmt::Debug for Following {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "serial {}, active: {}", self.serial, self.is_active)
+    }
+}
+
+/// The inputs of request IDs that differ between clusters.
+#[derive(Clone, PartialEq, Eq, Message)]
+#[prost(skip_debug)]
+pub struct RequestIdentity {
+    /// The version of the accounts, which no incarnation has exceeded.
+    #[prost(uint64, tag = "1")]
+    pub version: u64,
+    /// The key that names and encrypts recorded responses. It does not reveal the token secret.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub seal_key: Bytes,
+    /// The incarnations by user name.
+    #[prost(btree_map = "string, uint64", tag = "3")]
+    pub incarnations: BTreeMap<String, u64>,
+}
+
+impl fmt::Debug for RequestIdentity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "version {}", self.version)
     }
 }
 

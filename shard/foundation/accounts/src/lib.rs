@@ -41,13 +41,12 @@ mod state;
 mod tests;
 
 pub use alarms::{ALARMS_MAX, Alarm, AlarmKind};
-pub use apply::identity::RequestIdentity;
 pub use apply::{NAME_BYTES_MAX, PERMISSIONS_MAX, ROLES_MAX, RoleFormat, USERS_MAX};
 pub use change::{
     AccountChanges, AtomicChanges, Change, ChangeEnvelope, ChangeOptions, FollowCommand,
     FollowEnvelope, NewRole, NewUser, PermissionRevocation, RoleBinding, UserSpec,
 };
-pub use following::{EventGap, FollowerFacts, Following};
+pub use following::{EventGap, FollowerFacts, Following, RequestIdentity};
 pub use permissions::EffectivePermissions;
 pub use quotas::{LEGACY_QUOTAS_MAX, QUOTAS_MAX};
 pub use refusal::AccountRefusal;

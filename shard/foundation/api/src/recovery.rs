@@ -5,8 +5,6 @@ use bytes::Bytes;
 pub use caucus_lineage::{ForkKind, Lineage};
 use prost::{Message, Oneof};
 
-use crate::relations::FollowerPosition;
-
 /// One step of a recovery, for one node. Every step is safe to repeat.
 #[derive(Clone, PartialEq, Message)]
 pub struct RecoveryRequest {
@@ -315,4 +313,28 @@ pub struct PartnerCommits {
     /// The commit revisions, by attempt.
     #[prost(btree_map = "uint64, uint64", tag = "3")]
     pub commits: std::collections::BTreeMap<u64, u64>,
+}
+
+/// Follower mode, according to the catalog or to a group.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct FollowerPosition {
+    /// Whether the cluster follows another store.
+    #[prost(bool, tag = "1")]
+    pub is_active: bool,
+    /// The number of the last driver.
+    #[prost(uint64, tag = "2")]
+    pub driver: u64,
+    /// The serial number of the catalog's record, or the number of the driver's last step in a group.
+    #[prost(uint64, tag = "3")]
+    pub serial: u64,
+}
+
+impl From<&caucus_accounts::Following> for FollowerPosition {
+    fn from(record: &caucus_accounts::Following) -> FollowerPosition {
+        FollowerPosition {
+            is_active: record.is_active,
+            driver: record.driver,
+            serial: record.serial,
+        }
+    }
 }

@@ -1,36 +1,11 @@
 //! The values that a new primary takes from the former one, so that a retry has the same ID on both (protocols.md §21).
 
-use std::collections::BTreeMap;
-use std::fmt;
-
 use bytes::Bytes;
-use prost::Message;
 
-use crate::Accounts;
+use crate::{Accounts, RequestIdentity};
 
 /// The highest version that another cluster can set, which prevents an overflow.
 const ADOPTED_VERSION_MAX: u64 = 1 << 48;
-
-/// The inputs of request IDs that differ between clusters.
-#[derive(Clone, PartialEq, Eq, Message)]
-#[prost(skip_debug)]
-pub struct RequestIdentity {
-    /// The version of the accounts, which no incarnation has exceeded.
-    #[prost(uint64, tag = "1")]
-    pub version: u64,
-    /// The key that names and encrypts recorded responses. It does not reveal the token secret.
-    #[prost(bytes = "bytes", tag = "2")]
-    pub seal_key: Bytes,
-    /// The incarnations by user name.
-    #[prost(btree_map = "string, uint64", tag = "3")]
-    pub incarnations: BTreeMap<String, u64>,
-}
-
-impl fmt::Debug for RequestIdentity {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "version {}", self.version)
-    }
-}
 
 impl Accounts {
     /// Returns the identity for a successor.
