@@ -16,7 +16,7 @@ impl Catalog {
 
 pub(super) fn apply(cluster: &mut CatalogCluster, command: &HoldCommand) -> HandlerResult {
     level::needs(cluster, FormatLevel::HoldsAndFollowing)?;
-    if command.needs_level_13() {
+    if command.needs_release_0_5() {
         level::needs(cluster, FormatLevel::Release0_5)?;
     }
     let change = match cluster.holds.apply(command).map_err(Refusal::Hold)? {

@@ -23,7 +23,7 @@ pub(super) fn next(catalog: &Catalog, health: &Health, limits: PlannerLimits) ->
             is_automatic: true,
         }))
     });
-    // A command that is rejected at every step would block the other rebuilds and all rebalancing.
+    // The caller receives one command, so a rejected one would hide the other rebuilds.
     commands.find(|command| catalog.refusal(command).is_none())
 }
 

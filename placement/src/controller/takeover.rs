@@ -53,7 +53,7 @@ fn step(catalog: &Catalog, takeover: &Takeover) -> Option<Command> {
         Stage::Returned => NodeChange::Reinstate,
     };
     let command = Command::ChangeNode(takeover.old, change);
-    // The new node may lack a role. A command that is rejected at every step would block all repairs.
+    // The new node may lack a role. `next` returns one command, so a rejected one would hide the other replacements.
     let is_accepted = catalog.refusal(&command).is_none();
     is_accepted.then_some(command)
 }

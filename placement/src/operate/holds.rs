@@ -21,7 +21,7 @@ impl Placement {
             let command = decoded.and_then(|it| it.command);
             let command = command.ok_or_else(|| invalid("unknown change to the holds"))?;
             self.require(FormatLevel::HoldsAndFollowing)?;
-            if command.needs_level_13() {
+            if command.needs_release_0_5() {
                 self.require(FormatLevel::Release0_5)?;
             }
             // The leader is confirmed, so a command without an effect needs no log entry.

@@ -155,7 +155,7 @@ pub enum HoldCommand {
 
 impl HoldCommand {
     /// Whether the command requires format level 13.
-    pub fn needs_level_13(&self) -> bool {
+    pub fn needs_release_0_5(&self) -> bool {
         matches!(self, HoldCommand::Skip(_) | HoldCommand::Restore(_))
     }
 }
