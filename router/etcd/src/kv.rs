@@ -103,7 +103,12 @@ impl Kv for EtcdServices {
 /// Whether a response may confirm the holder of a lock.
 #[inline]
 fn confirms_holder(request: &RangeRequest, response: &RangeResponse) -> bool {
-    response.kvs.iter().any(|it| it.lease != 0) && request.revision <= 0 && !request.serializable
+    response.kvs.iter().any(|it| it.lease != 0) && is_linearizable(request)
+}
+
+#[inline]
+pub(super) fn is_linearizable(request: &RangeRequest) -> bool {
+    request.revision <= 0 && !request.serializable
 }
 
 impl EtcdServices {
@@ -118,7 +123,7 @@ impl EtcdServices {
         {
             return Ok(response);
         }
-        if request.range_end.is_empty() && request.revision <= 0 && !request.serializable {
+        if request.range_end.is_empty() && is_linearizable(&request) {
             let read = range::latest(&self.frontend, &request, call_deadlines.next());
             let response = self.range_response(read.await?);
             if confirms_holder(&request, &response) {

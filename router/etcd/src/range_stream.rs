@@ -23,6 +23,7 @@ use tokio::time::Instant;
 use tonic::codegen::BoxStream;
 use tonic::{Request, Status};
 
+use super::kv::is_linearizable;
 use super::moment::ReadPoint;
 use super::reply::{key_value, refused};
 use super::{EtcdServices, RpcResult, client_timeout, range, tree};
@@ -122,10 +123,6 @@ fn streams(request: &RangeRequest) -> Result<(), Status> {
             "RangeStream does not support revision filters",
         )),
     }
-}
-
-fn is_linearizable(request: &RangeRequest) -> bool {
-    request.revision <= 0 && !request.serializable
 }
 
 fn piece(response: RangeResponse) -> RangeStreamResponse {

@@ -8,12 +8,10 @@ use futures::StreamExt as _;
 
 use super::Work;
 use crate::error::FollowResult;
+use crate::losses::quoted;
 use crate::state::RESTORED_SOURCE;
 use crate::verify::successor;
 use crate::{FollowError, Phase, SkippedKeys, SourceError};
-
-/// The number of leading bytes that name a key in the reason for a stop.
-const NAME_BYTES: usize = 64;
 
 impl Work<'_> {
     /// Starts a new copy because the stream cannot continue, unless the source has lost a write of this copy.
@@ -47,8 +45,8 @@ impl Work<'_> {
         }
         if let Some(key) = reverted {
             let why = format!(
-                "{RESTORED_SOURCE}: it lacks this cluster's last change of the key \"{}\"",
-                key[..key.len().min(NAME_BYTES)].escape_ascii()
+                "{RESTORED_SOURCE}: it lacks this cluster's last change of the key {}",
+                quoted(&key)
             );
             self.update(|state| state.rival_revision = state.rival_revision.max(head.revision))
                 .await?;
