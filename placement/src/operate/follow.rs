@@ -1,7 +1,7 @@
 //! Proposes the commands of a cluster that follows another store.
 
 use bytes::Bytes;
-use caucus_accounts::FollowEnvelope;
+use caucus_accounts::{FollowCommand, FollowEnvelope};
 use caucus_api::placement::OperationResult;
 use caucus_ring::FormatLevel;
 use prost::Message;
@@ -24,6 +24,9 @@ impl Placement {
         let envelope = FollowEnvelope::decode(request.clone()).ok();
         let envelope = envelope.filter(|envelope| envelope.command.is_some());
         let envelope = envelope.ok_or_else(|| invalid("unknown command of a follower"))?;
+        if matches!(envelope.command, Some(FollowCommand::AdoptIdentity(_))) {
+            self.require(FormatLevel::Release0_5)?;
+        }
         self.require(FormatLevel::HoldsAndFollowing)?;
         let output = self.try_propose(&Command::Follow(envelope)).await??;
         // The oracle records the time of a new frontier when it reads it.

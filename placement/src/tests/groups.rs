@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use caucus_accounts::{Change, ChangeEnvelope, FollowCommand, FollowEnvelope};
 use caucus_api::placement::error::Code;
 use caucus_api::placement::operate::Operation;
 use caucus_api::placement::{
@@ -11,10 +12,12 @@ use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_client::{PlacementClient, PlacementError};
 use caucus_engine::memory::MemoryEngine;
 use caucus_ring::{GroupId, GroupState};
+use prost::Message as _;
 
 use super::cluster::{
     LIMIT, PlacementTestNode, call_placement, client, leader, map_at, peers, register, start,
 };
+use crate::catalog::Refusal;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_node_becomes_a_cluster() {
@@ -202,5 +205,33 @@ async fn replica_is_not_moved_to_a_new_node_at_the_address_of_another() {
             assert!(result.detail.contains("replace node 4"), "{result:?}");
         }
         other => panic!("{other:?}"),
+    }
+}
+
+/// In this cluster of level 1, the catalog's own refusal would name a lower level than 13.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn commands_of_level_13_are_refused_before_their_proposal() {
+    let members = start(&[MemoryEngine::new()], 1).await;
+    register(&client(&members), &members, 1).await;
+    let restore = ChangeEnvelope {
+        change: Some(Change::RestoreRun(Default::default())),
+    };
+    let adopt = FollowEnvelope {
+        driver: 0,
+        command: Some(FollowCommand::AdoptIdentity(Default::default())),
+    };
+    for operation in [
+        Some(Operation::ChangeAccounts(restore.encode_to_vec().into())),
+        Some(Operation::Follow(adopt.encode_to_vec().into())),
+    ] {
+        let response = members[&1].placement.operate(Operate { operation }).await;
+        let Ok(PlacementResponseBody::OperationResult(result)) = &response else {
+            panic!("{response:?}");
+        };
+        let refusal = Refusal::Level {
+            needed: 13,
+            level: result.level,
+        };
+        assert_eq!(result.detail, refusal.to_string());
     }
 }
