@@ -112,6 +112,18 @@ impl PeerDialer {
         read_head(&mut socket).await.map(drop)
     }
 
+    /// Acts on the first frame from a called node, if that frame is a hello with a generation.
+    pub(crate) fn learn_generation(&self, frame: &Frame) {
+        if frame.service == Service::Hello as u8
+            && let Ok(theirs) = Hello::decode(frame.body.clone())
+        {
+            let ours = self.hello();
+            if theirs.lineage.is_some() && ours.refusal(&theirs).is_none() {
+                self.fence.learn(&ours.cluster_id, &theirs);
+            }
+        }
+    }
+
     async fn request(
         &self,
         socket: &mut Box<dyn Socket>,
@@ -124,7 +136,12 @@ impl PeerDialer {
         let frame = Frame::new(Service::Relay, 0, request.encode_to_vec().into());
         write_frame(socket, frame).await?;
         let head = read_head(socket).await?;
-        let reason = read_rest(socket, head).await?.body;
+        let response = read_rest(socket, head).await?;
+        if response.service == Service::Hello as u8 {
+            self.learn_generation(&response);
+            return Ok(Err("a group recovery has separated the nodes".to_owned()));
+        }
+        let reason = response.body;
         Ok(match reason.is_empty() {
             true => Ok(()),
             false => Err(String::from_utf8_lossy(&reason).into_owned()),

@@ -263,6 +263,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
+    use crate::dialer::Probed;
     use crate::{Frame, Handler, Peers, PeersOptions, ServerOptions, Service, TcpNet, serve};
 
     struct Echo(Arc<Peers>);
@@ -352,6 +353,52 @@ mod tests {
         five.spread_fence(&[first, sixth], Duration::from_secs(30))
             .await;
         assert!(six.fence().is_fenced() && !one.fence().is_fenced());
+    }
+
+    async fn probe(from: &Peers, relay: Option<&str>, target: &str) -> Probed {
+        let limit = Duration::from_secs(30);
+        from.dialer.probe(relay, target, limit).await
+    }
+
+    #[tokio::test]
+    async fn probe_fences_in_both_directions() {
+        let ((one, first), (two, _), (three, third)) =
+            (node(1).await, node(2).await, node(3).await);
+        recover(&one, &first_generation(1), &[]);
+        assert_eq!(probe(&two, None, &first).await, Probed::NoTarget);
+        probe(&one, None, &third).await;
+        assert!(two.fence().is_fenced() && three.fence().is_fenced());
+        assert!(!one.fence().is_fenced());
+    }
+
+    #[tokio::test]
+    async fn relay_request_fences_its_caller() {
+        let ((one, first), (two, second)) = (node(1).await, node(2).await);
+        recover(&one, &first_generation(1), &[]);
+        assert!(two.dialer.dial(Some(&first), &second).await.is_err());
+        assert!(two.fence().is_fenced() && !one.fence().is_fenced());
+    }
+
+    #[tokio::test]
+    async fn rejection_fences_the_relay_that_carries_it() {
+        let ((one, first), (relay, second), (three, _)) =
+            (node(1).await, node(2).await, node(3).await);
+        relay.set_topology(crate::Topology {
+            nodes: vec![first.clone()],
+            ..Default::default()
+        });
+        recover(&one, &first_generation(1), &[]);
+        assert_eq!(probe(&three, Some(&second), &first).await, Probed::NoTarget);
+        assert!(relay.fence().is_fenced() && three.fence().is_fenced());
+    }
+
+    #[tokio::test]
+    async fn probe_gets_a_hello_only_after_a_generation_has_started() {
+        let ((one, first), (two, _)) = (node(1).await, node(2).await);
+        one.fence().add([2]);
+        assert_eq!(probe(&two, None, &first).await, Probed::Reached);
+        recover(&one, &first_generation(1), &[]);
+        assert_eq!(probe(&two, None, &first).await, Probed::NoTarget);
     }
 
     #[tokio::test]

@@ -55,7 +55,7 @@ pub enum FormatLevel {
     /// - ZooKeeper: batches carry the `mtime` for puts of znodes, and `setData` clears the content type. A session's
     ///   secret depends on its tree. A sequential create with the path `/` waits for locks on the new child.
     ///   Large ACLs count toward the byte limit of a transaction.
-    /// - Fencing: a group recovery starts a generation, which handshakes compare. Registered nodes greet each other.
+    /// - Fencing: a group recovery starts a generation, which handshakes and probes compare. Registered nodes greet each other.
     /// - Replicas: a node sets aside the data that a group recovery or a mismatch would delete, and reports its size.
     ///   Snapshots and confirmations of removals carry a mismatch, which also aborts automatic moves.
     /// - Lineage: followers store and exchange their lineage, and store a divergence and their rivals. Backups have the lineage.
