@@ -37,9 +37,21 @@ struct Inner {
     /// The highest epoch that a caller has requested with `refresh`.
     wanted: AtomicU64,
     wake: Notify,
+    /// The last map of the node's previous process.
+    stored: Option<Arc<ClusterMap>>,
 }
 
 impl Maps {
+    /// Starts without a map, and uses `stored` in place of an older one from a replica. The epoch therefore does not decrease
+    /// across a restart either.
+    pub fn after_restart(stored: Option<Arc<ClusterMap>>) -> Maps {
+        let shared = Arc::new(Inner {
+            stored,
+            ..Inner::default()
+        });
+        Maps { shared }
+    }
+
     /// Returns the latest map, if any.
     pub fn current(&self) -> Option<Arc<ClusterMap>> {
         self.shared.map.borrow().clone()
@@ -147,6 +159,8 @@ impl Maps {
                 return false;
             }
         };
+        let stored = self.shared.stored.clone();
+        let map = stored.filter(|it| it.epoch() > map.epoch()).unwrap_or(map);
         let replicas = map.placement().replicas.iter();
         let nodes = replicas.filter_map(|replica| map.node(replica.node));
         placement.learn(nodes.map(|node| node.peer_address.as_str()));

@@ -236,3 +236,18 @@ async fn map_epoch_never_decreases() {
 
     running.abort();
 }
+
+#[tokio::test]
+async fn map_epoch_does_not_decrease_across_a_restart() {
+    for (received, expected) in [(3, 5), (6, 6)] {
+        let mut replica = Server::start().await;
+        let maps = Maps::after_restart(Some(Arc::new(map(5))));
+        let running = tokio::spawn(maps.clone().follow(client(&[&replica])));
+        let (link, question) = replica.next().await;
+        assert!(maps.current().is_none());
+        answer(&link, &question, map_response(received));
+        maps.reach(Epoch(received)).await;
+        assert_eq!(maps.epoch(), Epoch(expected));
+        running.abort();
+    }
+}

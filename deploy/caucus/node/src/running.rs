@@ -131,7 +131,7 @@ impl RunningNode {
     ///
     /// The system provides no random bytes.
     pub fn serve(&self, node: NodeId) -> Result<Serving, Error> {
-        let (context, maps) = (&self.context, Maps::default());
+        let (context, maps) = (&self.context, Maps::after_restart(self.stored_map()));
         let (proxy, last_known) = (context.proxy.clone(), context.last_known.clone());
         let auth_cache = placement::auth_cache(node, proxy, last_known, maps.clone());
         self.connect_last_known(node, &maps, &auth_cache);

@@ -46,11 +46,7 @@ impl RunningNode {
     pub async fn join(&self) -> Result<(NodeId, Bytes), Error> {
         let cluster_id = self.context.peers.cluster_id();
         let node = self.context.settings.node.map(|node| NodeId(node.get()));
-        let map = self.context.last_known.map();
-        let map = map.filter(|map| map.cluster_id().0[..] == cluster_id[..]);
-        // Below this level, an earlier release may have run since, without updating the stored map and accounts.
-        let map = map.filter(|map| map.pending().supports(FormatLevel::Recovery));
-        let Some((node, map)) = node.zip(map) else {
+        let Some((node, map)) = node.zip(self.stored_map()) else {
             return self.register().await;
         };
         if let Ok(registered) = timeout(REGISTRATION_GRACE, self.register()).await {
@@ -62,6 +58,15 @@ impl RunningNode {
         );
         self.provisional.map.get_or_init(|| map);
         Ok((node, cluster_id))
+    }
+
+    /// Returns the stored map, if the node may act on it.
+    pub(super) fn stored_map(&self) -> Option<Arc<ClusterMap>> {
+        let cluster_id = self.context.peers.cluster_id();
+        let map = self.context.last_known.map();
+        let map = map.filter(|map| map.cluster_id().0[..] == cluster_id[..]);
+        // Below this level, an earlier release may have run since, without updating the stored map and accounts.
+        map.filter(|map| map.pending().supports(FormatLevel::Recovery))
     }
 
     /// Returns the error if the cluster has refused this node after it began to serve.
