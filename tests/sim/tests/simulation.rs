@@ -114,6 +114,15 @@ fn a_recovery_keeps_the_best_copy_and_leaves_one_cluster() {
     assert!(holds && output.contains("recovery-completed"), "{output}");
 }
 
+/// The command reaches a removed seed (1381), or a node that has restarted with a stale placement replica (2001).
+#[test]
+fn a_recovery_through_a_stale_node_finds_the_new_member() {
+    for seed in ["1381", "2001"] {
+        let (holds, output) = sim(&["--recovery", "--seed", seed]);
+        assert!(holds, "{output}");
+    }
+}
+
 /// A run of this length also fails if it misses a rare path, or if most recoveries are refused.
 #[test]
 fn simulated_seeds_pass_with_a_recovery_from_stale_survivors() {

@@ -58,6 +58,8 @@ impl Announcement {
 struct AddressEntry {
     /// The address in the last map, or else in the configuration.
     mapped: String,
+    /// Whether the last map has the node. Otherwise every address that the node names counts as an announcement.
+    is_listed: bool,
     announced: Option<Announcement>,
 }
 
@@ -84,10 +86,18 @@ impl AddressTable {
     /// Takes the addresses of a map. It drops the announcements that they confirm, so that later maps take precedence.
     fn update(&self, addresses: impl Iterator<Item = (u32, String)>) {
         let mut entries = self.0.write().expect("the lock is not poisoned");
+        for entry in entries.values_mut() {
+            entry.is_listed = false;
+        }
         for (node, mapped) in addresses {
             let announced = entries.remove(&node).and_then(|it| it.announced);
             let announced = announced.filter(|it| it.peer_addr != mapped);
-            entries.insert(node, AddressEntry { mapped, announced });
+            let entry = AddressEntry {
+                mapped,
+                is_listed: true,
+                announced,
+            };
+            entries.insert(node, entry);
         }
     }
 
@@ -96,7 +106,8 @@ impl AddressTable {
         let mut entries = self.0.write().expect("the lock is not poisoned");
         let entry = entries.get_mut(&node)?;
         let before = entry.current().clone();
-        entry.announced = (peer_addr != entry.mapped).then_some(Announcement { peer_addr, link });
+        let is_unmapped = !entry.is_listed || peer_addr != entry.mapped;
+        entry.announced = is_unmapped.then_some(Announcement { peer_addr, link });
         Some(before)
     }
 }
@@ -197,7 +208,7 @@ impl AddressBook {
         joined.chain(moved).collect()
     }
 
-    /// Records the address that a member has announced on `link`; returns whether that address is new.
+    /// Records the address that a member has announced on `link`; returns whether it has changed, or the map lacks it.
     pub(crate) fn announce(&self, node: u32, peer_addr: String, link: &Arc<Link>) -> bool {
         let link = Arc::downgrade(link);
         let Some(before) = self
@@ -221,7 +232,7 @@ impl AddressBook {
                 "node announced a new peer address"
             );
         }
-        has_changed
+        has_changed || self.announced().contains_key(&node)
     }
 
     /// Updates and persists the addresses from each new cluster map.
@@ -281,6 +292,16 @@ mod tests {
     use std::iter::once;
 
     use super::*;
+
+    #[test]
+    fn a_known_address_is_announced_if_the_last_map_lacks_its_node() {
+        let table = AddressTable::default();
+        for (listed, expected) in [(5, false), (1, true), (5, false)] {
+            table.update(once((listed, format!("host{listed}"))));
+            table.announce(5, "host5".to_owned(), Weak::new());
+            assert_eq!(table.read()[&5].announced.is_some(), expected);
+        }
+    }
 
     #[test]
     fn a_concurrent_map_confirms_an_announcement() {

@@ -9,8 +9,8 @@
 //! its previous one, so a copy of a data directory cannot displace the running original. A copy that keeps the address finds
 //! another process there, and stops.
 //!
-//! From format level 13, a registered node also greets each other node until that node's map lists it. A node that was down
-//! during a join therefore knows the new member when a group recovery surveys it.
+//! From format level 13, a registered node also greets each other node and each seed until that node's map lists it. A node
+//! that was down during a join therefore knows the new member when a group recovery surveys it.
 //!
 //! A greeting travels as a placement request that consists of field 71. Earlier releases reject it as an unknown request.
 
@@ -73,6 +73,39 @@ impl Greeting {
 struct GreetingEnvelope {
     #[prost(message, optional, tag = "71")]
     greeting: Option<Greeting>,
+}
+
+/// A member or a seed whose map may lack this node. A seed counts even after its removal, which it may have missed.
+struct Introduction {
+    /// The member's ID; `None` for a seed that is not a member.
+    node: Option<u32>,
+    seed: Option<String>,
+    /// The link of the last greeting. An announcement lasts as long as its link.
+    link: Option<DropGuard>,
+}
+
+impl Introduction {
+    /// Returns one entry for each member except `own`, and for each seed that is not a member's address.
+    fn all(own: u32, members: Vec<(u32, String)>, seeds: &[String]) -> VecDeque<Introduction> {
+        let entry = |node, seed| Introduction {
+            node,
+            seed,
+            link: None,
+        };
+        let mut seeds = BTreeSet::from_iter(seeds.iter().cloned());
+        let members = members.into_iter();
+        let mut all =
+            VecDeque::from_iter(members.map(|(id, addr)| entry(Some(id), seeds.take(&addr))));
+        all.retain(|it| it.node != Some(own));
+        all.extend(seeds.into_iter().map(|seed| entry(None, Some(seed))));
+        all
+    }
+
+    /// Forgets the ID of a removed member. Returns whether an address remains to be greeted.
+    fn update(&mut self, members: &BTreeMap<u32, String>) -> bool {
+        self.node = self.node.filter(|node| members.contains_key(node));
+        self.node.is_some() || self.seed.is_some()
+    }
 }
 
 /// Sends and answers greetings, and verifies address changes.
@@ -175,42 +208,32 @@ impl Greeter {
         while !has_level() || self.context.book.known_nodes().is_empty() {
             sleep(ROUND_INTERVAL).await;
         }
-        let known = || BTreeMap::from_iter(self.context.book.known_nodes());
-        let own = self.context.registration.node();
-        // An announcement lasts as long as its link, so each entry keeps the last link open.
-        let mut pending: VecDeque<(u32, Option<DropGuard>)> = known()
-            .into_keys()
-            .filter(|node| *node != own)
-            .map(|node| (node, None))
-            .collect();
+        let (book, own) = (&self.context.book, self.context.registration.node());
+        let mut pending = Introduction::all(own, book.known_nodes(), &self.context.settings.seeds);
         while !pending.is_empty() {
             let round = Vec::from_iter(pending.drain(..pending.len().min(INTRODUCTIONS_MAX)));
-            let greetings = round
-                .into_iter()
-                .map(|(node, link)| self.introduce_to(node, link));
+            let greetings = round.into_iter().map(|it| self.introduce_to(it));
             let unconfirmed = futures::future::join_all(greetings).await;
             pending.extend(unconfirmed.into_iter().flatten());
             sleep(ROUND_INTERVAL).await;
-            let members = known();
-            pending.retain(|(node, _)| members.contains_key(node));
+            let members = BTreeMap::from_iter(book.known_nodes());
+            pending.retain_mut(|it| it.update(&members));
         }
     }
 
-    /// Greets a node. Returns it with the link to keep, unless its map has this node's address.
-    async fn introduce_to(
-        &self,
-        node: u32,
-        link: Option<DropGuard>,
-    ) -> Option<(u32, Option<DropGuard>)> {
-        let addr = self.context.book.current(node)?;
+    /// Greets a node. Returns its entry, unless its map has this node's address.
+    async fn introduce_to(&self, mut target: Introduction) -> Option<Introduction> {
+        let addr = match target.node {
+            Some(node) => self.context.book.current(node)?,
+            None => target.seed.clone()?,
+        };
         match self.call_on_new_link(&addr, self.own_greeting()).await {
-            Some((response, link)) if response.node == node => {
-                let is_unlisted = response
-                    .announced
-                    .contains(&self.context.settings.peer_addr);
-                is_unlisted.then_some((node, Some(link)))
+            Some((response, link)) if target.node.is_none_or(|node| node == response.node) => {
+                drop(target.link.replace(link));
+                let own = &self.context.settings.peer_addr;
+                response.announced.contains(own).then_some(target)
             }
-            Some(_) | None => Some((node, link)),
+            Some(_) | None => Some(target),
         }
     }
 
@@ -355,4 +378,23 @@ async fn send(lane: &Lane, request: Greeting) -> Option<Greeting> {
 fn encode(greeting: Greeting) -> Bytes {
     let greeting = Some(greeting);
     GreetingEnvelope { greeting }.encode_to_vec().into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn seeds_are_greeted_even_after_their_removal() {
+        let members = [1, 2, 3, 5].map(|node| (node, format!("host{node}")));
+        let seeds = ["host1", "host2", "host4", "host5"].map(str::to_owned);
+        let mut pending = Introduction::all(5, members.to_vec(), &seeds);
+        assert_eq!(pending.len(), 4);
+        let remaining = BTreeMap::from([members[0].clone(), members[3].clone()]);
+        pending.retain_mut(|it| it.update(&remaining));
+        let targets = pending
+            .iter()
+            .map(|it| (it.node, it.seed.as_deref().unwrap()));
+        assert!(targets.eq([(Some(1), "host1"), (None, "host2"), (None, "host4")]));
+    }
 }
