@@ -214,6 +214,7 @@ fn data_replica_survives_with_an_unapplied_log() {
     (replica.applied, replica.data) = (0, None);
     let planned = report(&survey, &[]).unwrap();
     assert_eq!(planned.groups[1].complete_revision, Some(0));
+    assert_eq!(planned.consistent_revision, Some(0));
     replica_of(&mut survey, 1, 3).applied = 10;
     assert_refused(&survey, &[], "group 1 has no surviving replica");
 }
@@ -239,6 +240,9 @@ fn transactions_that_a_survivor_lacks_are_reported() {
         vec![shared(1, &[(80, 81), (101, 102), (103, 104), (105, 106)])];
     let own = data_of(&mut survey, 1, 3);
     (own.partners, own.attempts) = (vec![shared(3, &[(101, 102)])], vec![103]);
+    // Attempt 103 is certain to complete only while its coordinator stores the decision.
+    assert_eq!(report(&survey, &[]).unwrap().consistent_revision, Some(103));
+    data_of(&mut survey, 3, 5).attempts = vec![103];
     let found = report(&survey, &[]).unwrap();
     assert_eq!(
         (found.partial_transactions, found.consistent_revision),
@@ -246,6 +250,18 @@ fn transactions_that_a_survivor_lacks_are_reported() {
     );
     data_of(&mut survey, 3, 5).partners[0].known_above = 101;
     assert_eq!(report(&survey, &[]).unwrap().consistent_revision, Some(100));
+}
+
+#[test]
+fn unapplied_log_of_a_partner_may_hide_partial_transactions() {
+    let consistent = |it: &ClusterSurvey| report(it, &[]).unwrap().consistent_revision;
+    let mut survey = survey_of(content(), &[3, 4, 5]);
+    let leader = replica_of(&mut survey, 3, 5);
+    (leader.leader, leader.last_index) = (5, 11);
+    assert_eq!(consistent(&survey), None);
+    data_of(&mut survey, 1, 3).resolved = 90;
+    replica_of(&mut survey, 2, 4).applied = 5;
+    assert_eq!(consistent(&survey), Some(90));
 }
 
 #[test]

@@ -167,6 +167,10 @@ pub(crate) fn recovery_notes(report: &Value) -> Vec<String> {
         ));
     }
     lines.push(match report["consistent_revision"].as_u64() {
+        // A survivor may have applied nothing yet, so this revision is no target for an undo.
+        Some(0) if report["recovered"] != true => {
+            "  Any cross-group transaction may be partly applied. The final report can narrow this down.".to_owned()
+        }
         Some(revision) => format!(
             "  Cross-group transactions after revision {revision} may be partly applied. To return related keys to a \
              consistent state, run `caucus kv undo --prefix PREFIX --to-revision {revision}`."
@@ -205,6 +209,12 @@ mod tests {
         assert!(warns(json!({ "groups": [{ "complete_revision": 5 }] })));
         assert!(warns(json!({ "disagreements": [{ "state": "leases" }] })));
         assert!(!warns(json!({ "groups": [{ "group": 0 }] })));
+    }
+
+    #[test]
+    fn a_plan_advises_no_undo_to_revision_zero() {
+        let plan = text(&json!({ "groups": [{ "group": 1 }], "consistent_revision": 0 }));
+        assert!(plan.contains("may be partly applied") && !plan.contains("undo"));
     }
 
     #[test]
