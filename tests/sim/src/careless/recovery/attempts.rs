@@ -165,7 +165,7 @@ impl RecoveryAttempts {
         );
         let planning = cluster.spawn(async move { router.plan_recovery(&named).await });
         let begun = cluster.world.now;
-        let planned = await_result(cluster, &planning)?;
+        let planned = await_result(cluster, &planning, |_| ())?;
         self.survey_time = cluster.world.now - begun;
         let surveyed = ReplicaLogs::of_all(cluster);
         surveyed.print(cluster);
@@ -183,7 +183,8 @@ impl RecoveryAttempts {
             }
         }
         let mut maps = Vec::from_iter(self.newest_map(cluster));
-        let result = self.execute(cluster, &plan, &surveyed)?;
+        let mut unsealed = ReplicaLogs::of_all(cluster);
+        let result = self.execute(cluster, &plan, &surveyed, &mut unsealed)?;
         cluster.note(format!("report: {result:?}"));
         self.has_resumed_data |= ReplicaLogs::of_all(cluster).has_resumed_data(&surveyed);
         let statement = match &result {
@@ -192,7 +193,9 @@ impl RecoveryAttempts {
             Err(RecoveryError::Interrupted(_)) => &plan,
             Err(_) => return Ok(result),
         };
-        before.check_choice(statement, &surveyed)?;
+        if let Ok(report) = &result {
+            before.check_choice(report, &unsealed)?;
+        }
         self.lost_nodes.extend(&statement.lost_nodes);
         maps.extend(self.newest_map(cluster));
         for map in maps {
@@ -219,6 +222,7 @@ impl RecoveryAttempts {
         cluster: &mut OperatedCluster,
         plan: &RecoveryReport,
         surveyed: &ReplicaLogs,
+        unsealed: &mut ReplicaLogs,
     ) -> RuleResult<RecoveryResult> {
         let groups = BTreeSet::from_iter(plan.groups.iter().map(|it| it.group));
         let (router, lost) = (cluster.router.clone(), plan.lost_nodes.clone());
@@ -231,12 +235,13 @@ impl RecoveryAttempts {
             result.unwrap_or_else(|| interrupted("the request was cancelled"))
         });
         if self.interruptions_left == 0 {
-            return await_result(cluster, &running);
+            return await_result(cluster, &running, |it| unsealed.advance(it));
         }
         // The survey takes seconds, and each later step only a few round trips. The first ones have no visible effect.
         let limit = pick(&mut cluster.random, &[self.survey_time, RESPONSE_BOUND]);
         let (had_fence, mut result) = (cluster.has_fence(), None);
         cluster.wait_until(limit, |it| {
+            unsealed.advance(it);
             result = poll(&running);
             result.is_some()
                 || (!had_fence && it.has_fence())
@@ -245,7 +250,8 @@ impl RecoveryAttempts {
         if result.is_none() {
             let delay_max: u64 = pick(&mut cluster.random, &[50, 300, 1500]);
             let delay = cluster.random.u64(..delay_max);
-            cluster.wait_until(delay, |_| {
+            cluster.wait_until(delay, |it| {
+                unsealed.advance(it);
                 result = poll(&running);
                 result.is_some()
             })?;
@@ -255,7 +261,7 @@ impl RecoveryAttempts {
         }
         self.has_resumed_data |= ReplicaLogs::of_all(cluster).has_resumed_data(surveyed);
         self.interrupt(cluster, &disconnection)?;
-        await_result(cluster, &running)
+        await_result(cluster, &running, |it| unsealed.advance(it))
     }
 
     /// Cancels the request, or restarts the endpoint or another survivor.
@@ -299,9 +305,11 @@ fn poll(request: &Receiver<RecoveryResult>) -> Option<RecoveryResult> {
 fn await_result(
     cluster: &mut OperatedCluster,
     request: &Receiver<RecoveryResult>,
+    mut observe: impl FnMut(&OperatedCluster),
 ) -> RuleResult<RecoveryResult> {
     let mut result = None;
-    cluster.wait_until(RESPONSE_BOUND, |_| {
+    cluster.wait_until(RESPONSE_BOUND, |it| {
+        observe(it);
         result = poll(request);
         result.is_some()
     })?;

@@ -34,6 +34,17 @@ impl ReplicaLogs {
         ReplicaLogs::of(cluster, &cluster.running())
     }
 
+    /// Follows each log up to its next forced entry. A leader without a quorum can still replicate until then.
+    pub(super) fn advance(&mut self, cluster: &OperatedCluster) {
+        for (id, end) in ReplicaLogs::of_all(cluster).0 {
+            if let Some(known) = self.0.get_mut(&id)
+                && end.last.term < known.last.term + FORCED_TERM_MIN
+            {
+                *known = end;
+            }
+        }
+    }
+
     pub(super) fn print(&self, cluster: &OperatedCluster) {
         for ((group, node, replica), end) in &self.0 {
             cluster.note(format!(
@@ -83,7 +94,7 @@ impl ReplicaLogs {
         Ok(())
     }
 
-    /// Checks that none of these logs is newer than the chosen one. `later` has the logs after the survey.
+    /// Checks that none of these logs is newer than the chosen one. `later` has the logs at the time of the choice.
     pub(super) fn check_choice(&self, report: &RecoveryReport, later: &ReplicaLogs) -> RuleResult {
         for it in &report.groups {
             let chosen = later.0.get(&(it.group, it.node, it.replica));
