@@ -96,6 +96,17 @@ fn is_quorum(survey: &ClusterSurvey, group: &Group, counts: impl Fn(u64, u32) ->
     }
 }
 
+/// Whether a new group has lost its first candidate after the vote. The other replicas know no membership, so they cannot
+/// campaign, and their votes prevent them from initializing the group.
+fn lacks_candidate(survey: &ClusterSurvey, group: &Group) -> bool {
+    let running = || survey.replicas(group.id);
+    let runs = |replica: u64| running().any(|it| it.member.replica == replica);
+    let mut assigned = group.replicas.iter();
+    !group.state.can_serve()
+        && running().all(|it| it.voters.is_empty() && it.term > 0)
+        && assigned.all(|it| runs(it.id.0) || !survey.nodes.contains_key(&it.node.0))
+}
+
 /// Whether a group has a leader, or can elect one.
 fn has_quorum(survey: &ClusterSurvey, group: &Group) -> bool {
     let runs = |replica, _| {
@@ -106,7 +117,7 @@ fn has_quorum(survey: &ClusterSurvey, group: &Group) -> bool {
     let responds = |_, node| survey.nodes.contains_key(&node);
     // A leader needs a moment to notice that its followers are gone.
     let is_led = survey.leader(group.id).is_some() && is_quorum(survey, group, responds);
-    is_led || is_quorum(survey, group, runs)
+    is_led || (is_quorum(survey, group, runs) && !lacks_candidate(survey, group))
 }
 
 /// Selects the groups to recover. Data groups are recovered together, because a transaction that is incomplete in one
@@ -154,7 +165,7 @@ fn survivor<'a>(
     // Only nodes are fenced. Stopped replicas on running nodes could start again and elect a second leader.
     let may_return =
         |replica, node| replica != best.member.replica && survey.nodes.contains_key(&node);
-    if is_quorum(survey, group, may_return) {
+    if is_quorum(survey, group, may_return) && !lacks_candidate(survey, group) {
         return Err(RecoveryError::Refused(format!(
             "group {id} has a quorum of stopped replicas on running nodes: repair them, or stop those nodes to declare them lost"
         )));

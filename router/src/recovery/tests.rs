@@ -220,6 +220,27 @@ fn data_replica_survives_with_an_unapplied_log() {
 }
 
 #[test]
+fn new_group_that_has_lost_its_only_candidate_is_recovered() {
+    let mut content = content();
+    content.groups[2].state = GroupState::Bootstrapping;
+    for owner in content.owners.iter_mut().filter(|it| it.0 == 3) {
+        *owner = GroupId(1);
+    }
+    let mut survey = survey_of(content, &[1, 2, 4, 5]);
+    for node in [4, 5] {
+        *replica_of(&mut survey, 3, node) = ReplicaSurvey {
+            member: member(3, node),
+            term: 1,
+            ..ReplicaSurvey::default()
+        };
+    }
+    assert_eq!(report(&survey, &[]).unwrap().groups[0].group, 3);
+    // A replica that has not voted initializes the group itself.
+    replica_of(&mut survey, 3, 4).term = 0;
+    assert_refused(&survey, &[], "every group has a quorum");
+}
+
+#[test]
 fn later_term_beats_a_longer_log() {
     let mut survey = survey_of(content(), &[3, 4, 5]);
     replica_of(&mut survey, 3, 3).last_index = 99;

@@ -114,10 +114,11 @@ fn a_recovery_keeps_the_best_copy_and_leaves_one_cluster() {
     assert!(holds && output.contains("recovery-completed"), "{output}");
 }
 
-/// The command reaches a removed seed (1381), or a node that has restarted with a stale placement replica (2001).
+/// The command reaches a removed seed (1381), or a node that has restarted with a stale placement replica (2001). A replica
+/// catches up after the plan (2193). A new group loses its first candidate (2569).
 #[test]
-fn a_recovery_through_a_stale_node_finds_the_new_member() {
-    for seed in ["1381", "2001"] {
+fn recoveries_pass_their_regression_seeds() {
+    for seed in ["1381", "2001", "2193", "2569"] {
         let (holds, output) = sim(&["--recovery", "--seed", seed]);
         assert!(holds, "{output}");
     }
