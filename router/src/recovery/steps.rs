@@ -108,8 +108,15 @@ impl Router {
     pub(super) async fn first_survey(&self) -> Result<ClusterSurvey, RecoveryError> {
         // The second survey sees the survivors after the wait for the lost nodes, and not before it.
         let first = self.survey(None, &BTreeSet::new(), LOST_AFTER).await?;
-        self.survey(Some(&first), &first.lost_nodes(), LOST_AFTER)
-            .await
+        let skipped = first.lost_nodes();
+        let second = self.survey(Some(&first), &skipped, LOST_AFTER).await?;
+        // A restart or an earlier fence drops the announcements, and the members repeat them during the wait.
+        let late = second.announced_since(&first);
+        if late.is_empty() {
+            return Ok(second);
+        }
+        let skipped = &second.lost_nodes() - &late;
+        self.survey(Some(&second), &skipped, LOST_AFTER).await
     }
 
     /// Inspects the nodes that are not lost, all of which must respond.

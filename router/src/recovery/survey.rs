@@ -56,6 +56,20 @@ impl ClusterSurvey {
             .collect()
     }
 
+    /// Returns the nodes that have not responded, but have an announced or mapped address that `earlier` lacks.
+    pub(super) fn announced_since(&self, earlier: &ClusterSurvey) -> BTreeSet<u32> {
+        let (now, before) = (self.candidates(), earlier.candidates());
+        let nodes = now.difference(&before).map(|(node, _)| *node);
+        nodes.filter(|it| !self.nodes.contains_key(it)).collect()
+    }
+
+    fn candidates(&self) -> BTreeSet<(u32, String)> {
+        let announced = self.nodes.values().flat_map(|it| it.addresses.clone());
+        let listed = self.map.nodes().iter();
+        let mapped = listed.map(|it| (it.id.0, it.peer_address.clone()));
+        announced.chain(mapped).collect()
+    }
+
     /// Returns the generation that a recovery starts, if the cluster is known to have reached format level 13. It continues the
     /// highest prepared one, which an interrupted recovery may have started on a node that is now lost.
     pub(super) fn next_generation(&self) -> Option<Lineage> {

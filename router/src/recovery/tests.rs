@@ -394,6 +394,17 @@ fn survey_follows_announcements_beyond_a_stale_map() {
 }
 
 #[test]
+fn address_that_is_announced_during_the_wait_gets_another_survey() {
+    let first = survey_of(content(), &[3, 4]);
+    let mut second = first.clone();
+    let announced = [(1, "host1:1"), (4, "other:1"), (5, "moved:1")];
+    second.nodes.get_mut(&3).unwrap().addresses =
+        announced.map(|it| (it.0, it.1.to_owned())).into();
+    assert_eq!(second.announced_since(&first), BTreeSet::from([5]));
+    assert!(second.announced_since(&second).is_empty());
+}
+
+#[test]
 fn generations_start_at_level_13_and_continue_despite_a_stale_map() {
     let (mut stale, mut current) = (survey_of(content(), &[3, 4]), content());
     assert_eq!(stale.next_generation(), None);
