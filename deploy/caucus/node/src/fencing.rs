@@ -28,8 +28,8 @@ pub(crate) struct StoredFence {
     peers: Arc<Peers>,
     /// The record that is synced.
     durable: watch::Sender<FenceRecord>,
-    /// Cancelled once this node is fenced, and has tried to record that.
-    fenced: CancellationToken,
+    /// Cancelled once [`StoredFence::finish`] has completed.
+    finished: CancellationToken,
 }
 
 impl StoredFence {
@@ -50,7 +50,7 @@ impl StoredFence {
             engine,
             peers,
             durable: watch::Sender::new(record),
-            fenced: CancellationToken::new(),
+            finished: CancellationToken::new(),
         };
         match this.peers.fence().is_fenced() {
             true => Err(this.refusal()),
@@ -85,10 +85,21 @@ impl StoredFence {
         _ = self.durable.subscribe().wait_for(is_stored).await;
     }
 
-    /// Completes with the reason to stop once this node has been declared lost.
+    /// Completes with the reason to stop as soon as this node has been declared lost. It waits for neither the disk nor the
+    /// network, because a sole voter serves clients without any link.
     pub(crate) async fn fenced(&self) -> Error {
-        self.fenced.cancelled().await;
+        let fence = self.peers.fence();
+        let is_fenced = |record: &FenceRecord| record.lost.contains(&fence.member());
+        // The wait cannot fail, because `peers` holds the sender.
+        _ = fence.records().wait_for(is_fenced).await;
         self.refusal()
+    }
+
+    /// If this node is fenced, waits until it has tried to store the fence and to pass it on.
+    pub(crate) async fn finished(&self) {
+        if self.peers.fence().is_fenced() {
+            self.finished.cancelled().await;
+        }
     }
 
     fn refusal(&self) -> Error {
@@ -98,23 +109,44 @@ impl StoredFence {
         ))
     }
 
-    /// Stores each change of the fence. Runs until the future is dropped.
-    pub(crate) async fn run(self: Arc<Self>, book: Arc<AddressBook>, client: PlacementClient) {
+    /// Stores each change of the fence until this node is fenced or shuts down. The task must outlive `shutdown`.
+    pub(crate) async fn run(
+        self: Arc<Self>,
+        book: Arc<AddressBook>,
+        client: PlacementClient,
+        shutdown: CancellationToken,
+    ) {
+        tokio::select! {
+            biased;
+            _ = self.fenced() => {}
+            () = shutdown.cancelled() => {}
+            () = self.store_changes(&book, &client) => {}
+        }
+        let addrs = Vec::from_iter(book.known_nodes().into_iter().map(|(_, addr)| addr));
+        self.finish(&addrs).await;
+    }
+
+    /// If this node is fenced, stores the fence and passes it on to `addrs`.
+    async fn finish(&self, addrs: &[String]) {
+        if self.peers.fence().is_fenced() {
+            if let Err(error) = self.store(self.peers.fence().record()).await {
+                BackgroundTask::NodeState.failed(format_args!("lost nodes: {error}"));
+            }
+            self.peers.spread_fence(addrs, SPREAD_TIMEOUT).await;
+        }
+        self.finished.cancel();
+    }
+
+    async fn store_changes(&self, book: &AddressBook, client: &PlacementClient) {
         let mut changes = self.peers.fence().records();
         loop {
             let record = changes.borrow_and_update().clone();
-            book.teach(&client);
-            let is_fenced = record.lost.contains(&self.peers.fence().member());
+            book.teach(client);
             let is_stored = record == *self.durable.borrow();
             let stored = match is_stored {
                 true => Ok(()),
                 false => self.store(record).await,
             };
-            if is_fenced && !self.fenced.is_cancelled() {
-                let addrs = Vec::from_iter(book.known_nodes().into_iter().map(|(_, addr)| addr));
-                self.peers.spread_fence(&addrs, SPREAD_TIMEOUT).await;
-                self.fenced.cancel();
-            }
             match stored {
                 // The wait cannot fail, because `peers` holds the sender.
                 Ok(()) => _ = changes.changed().await,
@@ -142,5 +174,38 @@ impl StoredFence {
             tracing::warn!(nodes = ?record.lost, generation, "fenced the nodes that a group recovery declared lost");
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use caucus_engine::memory::MemoryEngine;
+    use caucus_peer::{Hello, PeersOptions, TcpNet};
+    use futures::FutureExt as _;
+
+    use super::*;
+
+    fn open(engine: Arc<dyn Engine>) -> Result<Arc<StoredFence>, Error> {
+        let net = Arc::new(TcpNet::default());
+        let peers = Peers::new(net, Hello::new("test", 1), PeersOptions::default());
+        StoredFence::open(engine, peers, Some(1))
+    }
+
+    #[tokio::test]
+    async fn a_fenced_node_stops_serving_before_it_stores_and_spreads_the_fence() {
+        let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::new());
+        let stored = open(engine.clone()).unwrap();
+        let mut stop = std::pin::pin!(stored.fenced());
+        stored.peers.fence().add([2]);
+        assert!(stop.as_mut().now_or_never().is_none());
+        assert!(stored.finished().now_or_never().is_some());
+
+        stored.peers.fence().add([1]);
+        assert!(stop.now_or_never().is_some());
+        assert!(stored.finished().now_or_never().is_none());
+
+        stored.finish(&[]).await;
+        assert!(stored.finished().now_or_never().is_some());
+        assert!(matches!(open(engine), Err(Error::Refused(_))));
     }
 }

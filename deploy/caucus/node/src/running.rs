@@ -70,12 +70,9 @@ impl RunningNode {
         let (dispatch, shutdown) = (self.dispatch.clone(), context.shutdown.clone());
         let server = caucus_peer::serve(listener, options, dispatch, shutdown);
         context.tasks.spawn(server);
-        context.spawn(
-            context
-                .fence
-                .clone()
-                .run(context.book.clone(), context.client.clone()),
-        );
+        let (book, client) = (context.book.clone(), context.client.clone());
+        let (fence, shutdown) = (context.fence.clone(), context.shutdown.clone());
+        context.tasks.spawn(fence.run(book, client, shutdown));
         context.spawn(context.peers.clone().monitor());
     }
 
@@ -92,11 +89,14 @@ impl RunningNode {
             self.context.fence.synced().await;
             registered
         };
-        tokio::select! {
+        let result = tokio::select! {
             biased;
             refusal = self.fenced() => Err(refusal),
             registered = registering => registered,
-        }
+        };
+        // After a refusal, the caller may exit without a call of `stop`.
+        self.context.fence.finished().await;
+        result
     }
 
     /// Subscribes to the nodes that group recoveries have declared lost.
