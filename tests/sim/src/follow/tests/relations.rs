@@ -14,8 +14,8 @@ use caucus_api::txn::{TxnBuilder, lease_step};
 use caucus_api::{IngestStep, LeaseStepKind, ReplyBody, RequestBody, WriteAction};
 use caucus_ring::{GroupId, Revision};
 use caucus_router::{Retention, Router, SharedState};
+use caucus_sync::watch;
 use prost::Message;
-use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::FollowCase;
