@@ -42,6 +42,9 @@ struct ConnectionState {
     current: watch::Sender<usize>,
     credentials: Option<AuthenticateRequest>,
     login: Mutex<Option<EtcdLogin>>,
+    /// The last failure of the endpoint in use, which expires earlier tokens. A token can name a Raft index, and a
+    /// restored etcd waits for that index instead of rejecting the token.
+    failed_at: caucus_sync::Mutex<Option<Instant>>,
     /// The number of revision requests that have begun.
     revision_requests: caucus_sync::Mutex<u64>,
     last_revision: Mutex<Option<SharedRevision>>,
@@ -100,6 +103,7 @@ impl EtcdConnection {
             current: watch::Sender::new(0),
             credentials,
             login: Mutex::default(),
+            failed_at: caucus_sync::Mutex::default(),
             revision_requests: caucus_sync::Mutex::default(),
             last_revision: Mutex::default(),
             watches: OwnWatches::new(),
@@ -217,8 +221,15 @@ impl EtcdConnection {
             .is_some_and(|it| matches!(it.token, Ok(Some(_))))
     }
 
-    /// Fails over to the next endpoint, unless another request has already done so.
+    fn failed_at(&self) -> std::sync::MutexGuard<'_, Option<Instant>> {
+        self.0.failed_at.lock().expect("the mutex is not poisoned")
+    }
+
+    /// Expires the token and fails over to the next endpoint, unless another request has already done so.
     fn leave(&self, index: usize) {
+        if *self.0.current.borrow() == index {
+            *self.failed_at() = Some(Instant::now());
+        }
         let next = (index + 1) % self.0.endpoints.len();
         self.0.current.send_if_modified(|current| {
             let is_changed = *current == index && next != index;
@@ -317,7 +328,8 @@ impl EtcdConnection {
         })
     }
 
-    /// Returns the current login, unless it dates from the time `expired`. Concurrent callers authenticate once.
+    /// Returns the current login, unless it dates from the time `expired` or precedes a failure. Concurrent callers
+    /// authenticate once.
     async fn login(
         &self,
         index: usize,
@@ -325,8 +337,10 @@ impl EtcdConnection {
         expired: Option<Instant>,
     ) -> Result<EtcdLogin, RpcFailure> {
         let mut current = self.0.login.lock().await;
-        let is_valid = |login: &&EtcdLogin| {
-            Some(login.at) != expired && (login.token.is_ok() || login.at.elapsed() < REJECTED_FOR)
+        let is_valid = |login: &&EtcdLogin| match login.token {
+            _ if Some(login.at) == expired => false,
+            Ok(_) => Some(login.at) > *self.failed_at(),
+            Err(_) => login.at.elapsed() < REJECTED_FOR,
         };
         if let Some(login) = current.as_ref().filter(is_valid) {
             return Ok(login.clone());

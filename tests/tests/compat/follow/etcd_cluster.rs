@@ -82,8 +82,10 @@ impl EtcdCluster {
             wait_until("etcd to serve", LIMIT, || {
                 let process = self.members[member].as_mut().expect("it was started");
                 assert!(process.ended().is_none(), "{}", process.stderr());
-                TcpStream::connect(self.address(member)).is_ok()
-                    && self.etcdctl(member, "get ready").code == Some(0)
+                TcpStream::connect(self.address(member)).is_ok() && {
+                    let read = self.etcdctl(member, "get ready");
+                    read.code == Some(0) || read.stderr.contains("user name is empty")
+                }
             });
         }
     }

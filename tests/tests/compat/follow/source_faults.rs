@@ -4,7 +4,7 @@ use std::process::Command;
 
 use caucus_tests::DevCluster;
 use caucus_tests::process::{self, finish};
-use caucus_tests::wait::{LIMIT, wait_for};
+use caucus_tests::wait::{LIMIT, wait_for, wait_until};
 
 use super::etcd_cluster::plain_etcd;
 use super::store::{EtcdApi, delete_op};
@@ -152,6 +152,38 @@ fn the_deletion_of_an_unknown_key_reveals_a_restored_source() {
     etcd.api(0).txn([delete_op(&key(0, "lock"))]);
     follow(&cluster, &etcd, "").succeeds();
     assert_stops(&cluster, "has been restored");
+}
+
+#[test]
+fn a_token_from_after_the_snapshot_does_not_hide_a_restore() {
+    let Some(mut etcd) = plain_etcd(1) else {
+        return;
+    };
+    let cluster = follower_of(&etcd, 1);
+    run(&cluster, "follow stop").succeeds();
+    etcd.etcdctl(0, "user add root:secret").succeeds();
+    etcd.etcdctl(0, "auth enable").succeeds();
+    let (data, saved) = (etcd.data_dir(0), etcd.path("saved"));
+    etcd.kill_all();
+    finish(Command::new("cp").args(["-a", &data, &saved])).succeeds();
+    etcd.start_stopped();
+    for _ in 0..5 {
+        etcd.etcdctl(0, "--user root:secret put /a lost").succeeds();
+    }
+    follow(&cluster, &etcd, "--from-user root:secret").succeeds();
+    let await_output = |command: &str, text: &str| {
+        let command = format!("{command} --user root:secret");
+        wait_until(text, LIMIT, || {
+            run(&cluster, &command).stdout.contains(text)
+        });
+    };
+    await_output("kv get /a", "lost");
+
+    etcd.kill_all();
+    std::fs::remove_dir_all(&data).expect("the data directory exists");
+    std::fs::rename(&saved, &data).expect("the saved directory exists");
+    etcd.start_stopped();
+    await_output("follow status -o json", "has been restored");
 }
 
 fn assert_stops(cluster: &DevCluster, cause: &str) {
