@@ -228,6 +228,11 @@ impl Follower {
 pub(crate) fn check_revisions(frontier: u64, head: &SourceHead) -> FollowResult {
     match frontier <= head.revision {
         true => Ok(()),
+        false if head.standing.phase().replicates() => refused(format!(
+            "this cluster is at revision {frontier}, and the source is a follower that is only at {}: revisions cannot \
+             decrease, so repeat the command after the source has caught up, or follow it with a new cluster",
+            head.revision
+        )),
         false => refused(format!(
             "this cluster has reserved the revisions up to {frontier} for earlier writes or rebalancing, and the source \
              is only at {}: revisions cannot decrease, so follow the source with a new cluster, created at its final size",

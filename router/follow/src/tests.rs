@@ -27,6 +27,16 @@ fn head(id: &str) -> SourceHead {
 }
 
 #[test]
+fn the_refusal_of_a_lagging_follower_advises_a_retry() {
+    for (phase, may_catch_up) in [(Phase::Following, true), (Phase::Primary, false)] {
+        let mut source = head("a");
+        source.standing.set_phase(phase);
+        let refusal = check_revisions(6, &source).unwrap_err().to_string();
+        assert_eq!(refusal.contains("repeat the command"), may_catch_up);
+    }
+}
+
+#[test]
 fn a_source_must_have_passed_the_revisions_of_its_follower() {
     assert_eq!(check_revisions(5, &head("a")), Ok(()));
     assert!(check_revisions(6, &head("a")).is_err());
