@@ -1,15 +1,21 @@
 """The operations that keep the primary."""
 
+import re
+
 from failover.checker import Contents, require
 from failover.clients import DIRECTORIES, LEASES
 from failover.stores import DATA, Caucus, Store, eventually, prefix_range
-from failover.world import World
+from failover.world import TRANSIENT, World
+
+# A source that is itself a follower can be behind a cluster that still receives the primary's changes.
+LAGGING = re.compile(f"{TRANSIENT.pattern}|revisions cannot decrease")
 
 
 def attach(world: World, cluster: Caucus, source: Store) -> None:
     """Starts or resumes following. Only an outdated cluster may discard its data."""
     with world.clients.writing([world.primary]):
-        world.command(cluster, *world.follow_arguments(source), *["--discard"] * (cluster.role == "outdated"))
+        world.command(cluster, *world.follow_arguments(source), *["--discard"] * (cluster.role == "outdated"),
+                      transient=TRANSIENT if source is world.primary else LAGGING)
         cluster.role, cluster.source = "following", source
         if world.chance(world.fault_rate):
             world.disturb(cluster, source)
@@ -113,13 +119,15 @@ def rebalance(world: World, primary: Store) -> None:
 
 def compact(world: World, primary: Store) -> None:
     """Compacts changes that the followers lack. A follower of etcd must copy again by itself."""
-    copying = world.direct_followers() if primary.kind == "etcd" else []
+    copies = {follower: follower.copies() for follower in world.direct_followers() if primary.kind == "etcd"}
     world.inject("partition", primary)
     for _ in range(3):
         world.clients.write(primary)
     primary.v3("kv/compaction", "compacted", revision=primary.revision())
     world.heal(primary)
     world.outdate_followers(primary)
-    for follower in copying:
+    eventually(lambda: all(follower.copies() > before for follower, before in copies.items()), "no-progress",
+               "a follower of the compacted etcd starts no new copy")
+    for follower in copies:
         follower.role, follower.source = "following", primary
         world.event("automatic copy", follower)

@@ -47,7 +47,7 @@ def replace_primary(world: World, backup: Backup) -> None:
         copy_directory(backup.path, primary.data)
         primary.start()
         world.ledger.rewind()
-        if world.chance(0.35):
+        if world.chance(0.45):
             # The effect of `etcdutl snapshot restore --bump-revision --mark-compacted`, which etcd 3.4 lacks.
             pass_revision(world, revision + 10)
             primary.v3("kv/compaction", "compacted", revision=primary.revision())
@@ -94,11 +94,11 @@ def restore(world: World, cluster: Caucus) -> None:
     if world.chance(0.3):
         world.attempt(cluster, "follow", "stop")
     resume_carelessly(world, cluster)
-    if (choice := world.random.random()) < 0.2:
+    if (choice := world.random.random()) < 0.3:
         world.event("detached copy", cluster)
         detach_with(world, cluster, copy)
         return
-    if choice < 0.5:
+    if choice < 0.6:
         world.event("discarded copy", cluster)
         follow(world, cluster)
         return

@@ -18,6 +18,11 @@ class Operation:
     run: Callable[[World, Any], None]
     # The stores to which the operation applies.
     targets: Callable[[World], Sequence[Store]]
+    # The weight while etcd has a follower. The first promotion ends that state, so its paths need more weight.
+    etcd_weight: int | None = None
+
+    def weight_in(self, world: World) -> int:
+        return self.etcd_weight if self.etcd_weight and world.primary.kind == "etcd" and world.followers() else self.weight
 
 
 @dataclasses.dataclass
@@ -48,21 +53,21 @@ def standbys(world: World) -> list[Caucus]:
 OPERATIONS = {
     "follow": Operation(8, following.follow, lambda it: having(it, "empty", "outdated")),
     "chain": Operation(20, following.chain, lambda it: having(it, "empty", "outdated") if it.followers() else []),
-    "stop": Operation(2, following.stop, World.followers),
-    "resume": Operation(10, following.resume, lambda it: [one for one in having(it, "stopped") if it.is_current(one.source)]),
-    "switch": Operation(3, following.switch, distant_clusters),
+    "stop": Operation(3, following.stop, World.followers),
+    "resume": Operation(25, following.resume, lambda it: [one for one in having(it, "stopped") if it.is_current(one.source)]),
+    "switch": Operation(5, following.switch, distant_clusters),
     "detach": Operation(1, following.detach, lambda it: having(it, "following", "stopped")),
     "promote": Operation(6, promotions.promote, World.direct_followers),
     "round-trip": Operation(3, promotions.round_trip, standbys),
     "force": Operation(5, promotions.force, lambda it: having(it, "following", "stopped") + 2 * it.direct_followers()),
-    "contest": Operation(6, promotions.contest, lambda it: standbys(it) if len(standbys(it)) == 2 else []),
+    "contest": Operation(10, promotions.contest, lambda it: standbys(it) if len(standbys(it)) == 2 else []),
     "reclaim": Operation(2, promotions.reclaim, standbys),
     "fail-back": Operation(4, promotions.fail_back, lambda it: having(it, "outdated")),
     "backup": Operation(1, restores.back_up, primary),
-    "restore": Operation(3, restores.restore, World.direct_followers),
+    "restore": Operation(3, restores.restore, World.direct_followers, etcd_weight=7),
     "accounts": Operation(3, following.change_accounts, primary),
     "rebalance": Operation(3, following.rebalance, lambda it: having(it, "primary")),
-    "compact": Operation(1, following.compact, primary),
+    "compact": Operation(1, following.compact, primary, etcd_weight=4),
     "acquire": Operation(2, following.lock, primary),
     "outage": Operation(2, following.outage, lambda it: [store for store in it.stores if store.role != "empty"]),
 }
@@ -97,7 +102,7 @@ def run_steps(world: World, options: argparse.Namespace) -> None:
     for step in range(1, options.steps + 1):
         if not (names := [name for name in options.operations if OPERATIONS[name].targets(world)]):
             break
-        [name] = world.random.choices(names, [OPERATIONS[name].weight for name in names])
+        [name] = world.random.choices(names, [OPERATIONS[name].weight_in(world) for name in names])
         target = world.random.choice(OPERATIONS[name].targets(world))
         roles = ", ".join(f"{store} {store.role} {store.source or ''}".strip() for store in world.stores)
         world.log(f"STEP {step}: {name} {target} ({roles})")

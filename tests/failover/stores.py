@@ -225,6 +225,10 @@ class Caucus(Store):
                 return phase
         raise Violation(rule, f"{self} is {phase}, not {' or '.join(phases)}")
 
+    def copies(self) -> int:
+        """Counts the started copies in the log, because a poll can miss the phase."""
+        return (self.cluster.directory / "n1.log").read_bytes().count(b"copying the source")
+
     def settings(self) -> dict[str, object]:
         fields = {"users": "users", "roles": "roles", "auth": "enabled", "holds": "enabled", "rebalance": "paused"}
         quotas = {it["prefix"]: it["keys"] for it in self.call("GET", "/v1/quotas")["quotas"]}

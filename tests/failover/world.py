@@ -137,12 +137,12 @@ class World:
         self.log(f"exit {process.returncode}: {' '.join(errors.split())} {' '.join(output.split())[:1000]}")
         return subprocess.CompletedProcess(process.args, process.returncode, output, errors)
 
-    def command(self, cluster: Caucus, *arguments: object) -> str:
+    def command(self, cluster: Caucus, *arguments: object, transient: re.Pattern[str] = TRANSIENT) -> str:
         """Runs a repeatable command that must succeed."""
         for _ in attempts():
             if not (done := self.attempt(cluster, *arguments)).returncode:
                 return done.stdout
-            if not TRANSIENT.search(done.stderr):
+            if not transient.search(done.stderr):
                 break
         raise Violation("unjustified-failure", f"`{' '.join(map(str, arguments))}` on {cluster}: {done.stderr.strip()}")
 
