@@ -15,15 +15,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use caucus_api::shard::MemberFound;
-use caucus_api::{Failure, ReplyBody};
+use caucus_api::shard::{FindMember, MemberFound};
+use caucus_api::{Failure, ReplyBody, RequestBody};
 use caucus_metrics::BackgroundTask;
 use caucus_planted as planted;
 use caucus_raft::{Group, Members, TRANSFER_TIMEOUT};
-use caucus_ring::{ClusterMap, GroupId, ReplicaChange};
+use caucus_ring::{ClusterMap, GroupId, ReplicaChange, ReplicaId};
 use caucus_sync::watch;
+use futures::future::join_all;
+use tokio::time::Instant;
 
 use super::begin::members;
+use super::shard::ShardParts;
 use crate::PlacementReporter;
 use crate::replica::await_change;
 
@@ -31,6 +34,8 @@ use crate::replica::await_change;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A learner is promoted after it has kept up for this many consecutive checks.
 const CAUGHT_UP_CHECKS: u32 = 4;
+/// The timeout for checking whether a replica is still a member of its group.
+const FIND_MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A membership change of this group, according to the map.
 struct MembershipTarget {
@@ -165,8 +170,44 @@ async fn next(
     set.map_err(|error| error.to_string())
 }
 
+/// Returns the stored data replicas that the map omits, and whether the removal of each is confirmed.
+///
+/// The checks run concurrently: each group without a leader takes the whole timeout, and the node starts no replica meanwhile.
+pub(super) async fn departed_replicas(
+    parts: &ShardParts,
+    map: &ClusterMap,
+) -> Vec<((u32, u64), bool)> {
+    let mut checks = Vec::new();
+    for (group, replica) in parts.host.stored() {
+        let leaves_too_soon = removes_replica_early(map, GroupId(group), replica);
+        let is_lost = map.has_lost(GroupId(group), ReplicaId(replica)) || leaves_too_soon;
+        if group == GroupId::PLACEMENT.0 || !is_lost {
+            continue;
+        }
+        checks.push(async move {
+            let is_confirmed = leaves_too_soon
+                || map.is_gone(GroupId(group))
+                || has_left(parts, group, replica).await;
+            ((group, replica), is_confirmed)
+        });
+    }
+    join_all(checks).await
+}
+
+/// Whether the group confirms that a replica is no longer a member. Protects it if the group is disputed.
+async fn has_left(parts: &ShardParts, group: u32, replica: u64) -> bool {
+    let body = RequestBody::FindMember(FindMember { replica });
+    let deadline = Instant::now() + FIND_MEMBER_TIMEOUT;
+    let body = parts.others.call_leader(group, body, deadline).await;
+    let body = body.inspect_err(|error| BackgroundTask::Membership.retries(error));
+    let Some(ReplyBody::MemberFound(it)) = body.ok().and_then(|reply| reply.body) else {
+        return false;
+    };
+    !it.is_member && (!it.is_disputed || parts.host.protect_removed((group, replica)).await)
+}
+
 /// Planted bug: treats a replica that the map schedules for removal as already removed.
-pub(crate) fn removes_replica_early(map: &ClusterMap, group: GroupId, replica: u64) -> bool {
+fn removes_replica_early(map: &ClusterMap, group: GroupId, replica: u64) -> bool {
     let change = map.pending().replicas.get(&group);
     let leaves = change.and_then(|change| change.leaves);
     planted::is(planted::WIPED_BY_OLD_MAP) && leaves.map(|leaves| leaves.0) == Some(replica)

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use caucus_api::latches::LatchTable;
-use caucus_api::shard::{FindMember, ReadMode, Request, SessionProgress};
+use caucus_api::shard::{ReadMode, Request, SessionProgress};
 use caucus_api::{Failure, Groups, ReplyBody, ReplyTo, RequestBody, ScanGuard};
 use caucus_metrics::BackgroundTask;
 use caucus_planted as planted;
 use caucus_raft::{Group, Host};
-use caucus_ring::{ClusterMap, GroupId, NodeId, ReplicaId};
+use caucus_ring::{ClusterMap, GroupId, NodeId};
 use caucus_state::paging::Pages;
 use caucus_state::{GroupState, NodeReadCache, PublishedState};
 use caucus_sync::atomic::AtomicU64;
@@ -31,7 +31,7 @@ use crate::moves::{MoveReceiver, Mover};
 use crate::node::begin::{RETRY_AFTER, begin, bootstrap, members};
 use crate::node::handle::ReplicaHandle;
 use crate::node::lead;
-use crate::node::replicas::{find_member, follow_changes, removes_replica_early};
+use crate::node::replicas::{departed_replicas, find_member, follow_changes};
 use crate::node::samples::SizeSamples;
 use crate::other_groups::OtherGroups;
 use crate::read::{self, LocalReads, Reads};
@@ -48,9 +48,6 @@ use crate::watch::{FollowJob, WatchServer};
 use crate::write::job::WriteJob;
 use crate::write::revisions::Revisions;
 use crate::{Options, RevisionSource, compaction, conversion, ingest};
-
-/// The timeout for checking whether a replica is still a member of its group.
-const FIND_MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The dependencies of a [`Shard`].
 pub struct ShardParts {
@@ -206,16 +203,7 @@ impl Shard {
     /// alone may be stale. Returns `false` if a retry is needed.
     async fn remove_departed_replicas(&self, map: &ClusterMap) -> bool {
         let mut complete = true;
-        for (group, replica) in self.inner.parts.host.stored() {
-            let is_data = group != GroupId::PLACEMENT.0;
-            let leaves_too_soon = removes_replica_early(map, GroupId(group), replica);
-            let is_lost = map.has_lost(GroupId(group), ReplicaId(replica)) || leaves_too_soon;
-            if !is_data || !is_lost {
-                continue;
-            }
-            let has_left = leaves_too_soon
-                || map.is_gone(GroupId(group))
-                || self.has_left(group, replica).await;
+        for ((group, replica), has_left) in departed_replicas(&self.inner.parts, map).await {
             if !has_left {
                 complete = false;
                 continue;
@@ -245,18 +233,6 @@ impl Shard {
         {
             drop(self.start_replica(map, record, replica).await);
         }
-    }
-
-    /// Whether the group confirms that a replica is no longer a member. Protects it if the group is disputed.
-    async fn has_left(&self, group: u32, replica: u64) -> bool {
-        let body = RequestBody::FindMember(FindMember { replica });
-        let (parts, deadline) = (&self.inner.parts, Instant::now() + FIND_MEMBER_TIMEOUT);
-        let body = parts.others.call_leader(group, body, deadline).await;
-        let body = body.inspect_err(|error| BackgroundTask::Membership.retries(error));
-        let Some(ReplyBody::MemberFound(it)) = body.ok().and_then(|reply| reply.body) else {
-            return false;
-        };
-        !it.is_member && (!it.is_disputed || parts.host.protect_removed((group, replica)).await)
     }
 
     /// Starts the replicas that the map assigns to this node and that are not running. Returns `false` if any failed to

@@ -116,9 +116,10 @@ fn a_recovery_keeps_the_best_copy_and_leaves_one_cluster() {
 
 /// The command reaches a removed seed (1381), or a node that has restarted with a stale placement replica (2001). A replica
 /// catches up after the plan (2193). A new group loses its first candidate (2569). An announcement is late (2748).
+/// A node must start a learner while no leader can confirm the removal of its old replicas (2928).
 #[test]
 fn recoveries_pass_their_regression_seeds() {
-    for seed in ["1381", "2001", "2193", "2569", "2748"] {
+    for seed in ["1381", "2001", "2193", "2569", "2748", "2928"] {
         let (holds, output) = sim(&["--recovery", "--seed", seed]);
         assert!(holds, "{output}");
     }
