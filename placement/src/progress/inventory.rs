@@ -149,19 +149,27 @@ impl WorkInventory<'_> {
         let id = group.id;
         let can_discard =
             self.pending.supports(FormatLevel::Release0_5) && !self.catalog.owners().contains(&id);
-        let obstacle = self.lost_quorum(group).map(|it| match can_discard {
+        let or_discard = |it: WorkObstacle| match can_discard {
             true => self.or_run(
                 it,
                 Command::EmptyGroup(id, true),
                 &format!("group remove {id}"),
             ),
             false => it,
-        });
-        Some(item(
-            format!("the start of group {id}"),
-            obstacle,
-            WorkState::Due,
-        ))
+        };
+        let what = format!("the start of group {id}");
+        let obstacle = self.lost_quorum(group).map(or_discard);
+        let down = self.down_nodes(group);
+        if obstacle.is_some() || down.is_empty() {
+            return Some(item(what, obstacle, WorkState::Due));
+        }
+        // Replicas with a vote and an empty log cannot campaign. Only the delay reveals that state, so the work stays due.
+        let why = "its only candidate for leader may be down".to_owned();
+        let (why, mut remedy) = or_discard((why, format!("start {down}")));
+        if !can_discard && self.pending.supports(FormatLevel::Recovery) {
+            remedy.push_str("; after a permanent loss, run `caucus group recover --all`");
+        }
+        Some((WorkState::Due, Blocker { what, why, remedy }))
     }
 
     fn running_change(&self, group: &Group) -> Option<WorkItem> {
@@ -273,12 +281,14 @@ impl WorkInventory<'_> {
         if self.health.has_quorum(group) {
             return None;
         }
-        let down = group
-            .replicas
-            .iter()
-            .filter(|it| !self.health.is_live(it.node));
-        let down = Vec::from_iter(down.map(|it| format!("node {}", it.node))).join(", ");
+        let down = self.down_nodes(group);
         Some((Hold::NoQuorum(group.id).why(), format!("start {down}")))
+    }
+
+    fn down_nodes(&self, group: &Group) -> String {
+        let replicas = group.replicas.iter();
+        let down = replicas.filter(|it| !self.health.is_live(it.node));
+        Vec::from_iter(down.map(|it| format!("node {}", it.node))).join(", ")
     }
 
     /// Adds a command to a remedy, if the catalog accepts the command.

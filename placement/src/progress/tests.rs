@@ -263,6 +263,26 @@ fn a_group_that_cannot_start_is_discarded_from_level_13() {
 }
 
 #[test]
+fn a_new_group_that_has_lost_its_candidate_has_a_remedy() {
+    let group = GroupId(2);
+    for (level, command) in [
+        (Release0_5, "`caucus group remove 2`"),
+        (HoldsAndFollowing, "`caucus group recover --all`"),
+    ] {
+        let mut cluster = OperatedCatalog::new(5, level);
+        cluster.apply(new_groups(&cluster.catalog, &cluster.health, 1).unwrap());
+        cluster.kill(4);
+        assert!(cluster.blocked().is_empty());
+        let remedy = cluster.tracked(60).blocked()[0].remedy.clone();
+        assert!(remedy.starts_with("start node 4"), "{remedy}");
+        assert!(remedy.ends_with(command), "{remedy}");
+        cluster.apply(Command::EmptyGroup(group, true));
+        cluster.settle();
+        assert_eq!(cluster.catalog.group(group).is_none(), level == Release0_5);
+    }
+}
+
+#[test]
 fn the_controller_sees_work_that_starts_without_a_new_epoch() {
     let (mut cluster, view) = (OperatedCatalog::new(4, Release0_5), CatalogView::new());
     for (index, change) in [(1, NodeChange::Drain), (2, NodeChange::DrainAndRemove)] {

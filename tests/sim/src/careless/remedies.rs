@@ -154,6 +154,8 @@ pub(super) fn recommended(advice: &str, factor: Option<u32>) -> RuleResult<Vec<O
             ("rebalance resume", []) => Some(Operation::Pause(false)),
             // These commands change nothing.
             ("cluster status" | "hold list" | "rebalance explain", []) => None,
+            // The operator starts the node instead, as the same advice offers.
+            ("group recover --all", []) => None,
             // No disk is lost in this scenario, and history is not what fills one.
             ("rejoin --data-dir DIR" | "compact", []) => None,
             _ => {
