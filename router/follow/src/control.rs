@@ -20,6 +20,11 @@ const INCOMPLETE: &str = "the copy of the source is incomplete: follow the sourc
 /// The commands that resolve a divergence.
 const RESOLUTION: &str = "add `--discard` to replace this cluster's copy, or keep it with `caucus follow detach`, or with \
      `caucus follow promote --force`, which fences the source";
+/// The refusal of a promotion that a detach has overtaken.
+const DETACHED: &str = "a detach makes this cluster a primary, and does not fence its source";
+/// The remedies for outdated credentials of a hand-over. A request to follow a store is no consent to fencing it.
+const HAND_OVER_REMEDY: &str = "a primary cannot change the URLs or credentials of its former source: make that store \
+     accept them again, or shut it down and run `caucus follow stop`";
 
 /// The options of a promotion.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -45,9 +50,15 @@ impl Follower {
         }
         self.sign_in.check_administrator(&accounts)?;
         let known = self.current_accounts().await?;
-        let was_primary = self.current_state().await?.phase().accepts_writes();
+        let before = self.current_state().await?;
+        let was_primary = before.phase().accepts_writes();
         if was_primary {
-            self.check_empty().await?;
+            match self.check_empty().await {
+                Err(FollowError::Refused(why)) if before.has_hand_over() => {
+                    return refused(format!("{why}; {HAND_OVER_REMEDY}"));
+                }
+                checked => checked?,
+            }
             if known.accounts().is_on() && !accounts.auth_enabled {
                 return refused(
                     "the source's accounts would disable this cluster's authentication: disable it first",
@@ -122,35 +133,7 @@ impl Follower {
     /// attempts to reach the former one or, after those, the adoption of its layout.
     pub async fn stop(&self) -> Result<(), FollowError> {
         let before = self.current_state().await?;
-        let had_source = before.source.is_some();
-        let stopped = self.update(|state| {
-            match state.phase() {
-                _ if had_source && !state.has_hand_over() => {}
-                Phase::Copying if state.may_have_keys => {
-                    state.cancel_start("following was stopped")
-                }
-                Phase::Copying | Phase::Following => state.enter(Phase::Stopped),
-                Phase::Stopped => {}
-                Phase::Primary if state.source.is_some() => {
-                    state.enter(Phase::Primary);
-                    state.source = None;
-                    state.rivals.clear();
-                }
-                Phase::Primary if before.layout.is_some() => {
-                    state.enter(Phase::Primary);
-                    state.layout = None;
-                }
-                Phase::Primary | Phase::Deposed => return refused("this cluster follows no store"),
-                phase @ (Phase::Promoting
-                | Phase::Aborting
-                | Phase::Forcing
-                | Phase::Opening
-                | Phase::Demoting
-                | Phase::Demoted) => return in_progress(phase),
-            }
-            Ok(())
-        });
-        let state = stopped.await?;
+        let state = self.update(|state| request_stop(state, &before)).await?;
         self.leave(&state).await;
         Ok(())
     }
@@ -196,18 +179,7 @@ impl Follower {
     /// Makes this cluster the primary, and returns the resulting state. A repeated request joins the running promotion.
     pub async fn promote(&self, options: PromotionOptions) -> Result<FollowState, FollowError> {
         let before = self.current_state().await?.attempt;
-        let requested = self.update(|state| {
-            if state.is_detaching() {
-                return refused("this cluster is being detached, which does not fence its source");
-            }
-            // A repetition must not start a second attempt after the first has ended.
-            let is_joined =
-                state.attempt > before && !(options.is_forced && state.phase().replicates());
-            match is_joined {
-                true => Ok(()),
-                false => request_promotion(state, options),
-            }
-        });
+        let requested = self.update(|state| start_or_join_promotion(state, before, options));
         let requested = requested.await?;
         let is_over = |state: &FollowState| {
             let is_running = matches!(
@@ -218,6 +190,7 @@ impl Follower {
         };
         let state = self.wait_within(PROMOTION_WAIT, is_over).await?;
         match state.phase() {
+            Phase::Primary if state.is_detached => refused(DETACHED),
             Phase::Primary => Ok(FollowState::clone(&state)),
             _ => Err(FollowError::Aborted(state.abort_reason.clone())),
         }
@@ -278,6 +251,50 @@ pub(crate) fn phase_for(
         | Phase::Opening
         | Phase::Demoting
         | Phase::Demoted) => in_progress(phase),
+    }
+}
+
+/// `before` is the state at the arrival of the request.
+pub(crate) fn request_stop(state: &mut FollowState, before: &FollowState) -> FollowResult {
+    match state.phase() {
+        _ if before.source.is_some() && !state.has_hand_over() => {}
+        Phase::Copying if state.may_have_keys => state.cancel_start("following was stopped"),
+        Phase::Copying | Phase::Following => state.enter(Phase::Stopped),
+        Phase::Stopped => {}
+        Phase::Primary if state.source.is_some() => {
+            state.enter(Phase::Primary);
+            state.source = None;
+            state.rivals.clear();
+        }
+        Phase::Primary if before.layout.is_some() => {
+            state.enter(Phase::Primary);
+            state.layout = None;
+        }
+        Phase::Primary | Phase::Deposed => return refused("this cluster follows no store"),
+        phase @ (Phase::Promoting
+        | Phase::Aborting
+        | Phase::Forcing
+        | Phase::Opening
+        | Phase::Demoting
+        | Phase::Demoted) => return in_progress(phase),
+    }
+    Ok(())
+}
+
+/// `before` is the last attempt at the arrival of the request.
+pub(crate) fn start_or_join_promotion(
+    state: &mut FollowState,
+    before: u64,
+    options: PromotionOptions,
+) -> FollowResult {
+    let is_overtaken = state.attempt > before;
+    if state.results_from_detach() && (is_overtaken || state.phase() != Phase::Primary) {
+        return refused(DETACHED);
+    }
+    // A repetition must not start a second attempt after the first has ended.
+    match is_overtaken && !(options.is_forced && state.phase().replicates()) {
+        true => Ok(()),
+        false => request_promotion(state, options),
     }
 }
 

@@ -16,13 +16,12 @@ impl Follower {
     /// Makes this cluster an independent primary with its copy. The source continues to accept writes.
     pub async fn detach(&self) -> Result<(), FollowError> {
         let before = self.current_state().await?;
-        let requested =
-            self.update(
-                |state| match state.attempt > before.attempt && !state.has_hand_over() {
-                    true => Ok(()),
-                    false => request_detach(state, self.own_history()),
-                },
-            );
+        let requested = self.update(|state| {
+            match state.is_detached_since(before.attempt, self.has_level_13(state)) {
+                true => Ok(()),
+                false => request_detach(state, self.own_history()),
+            }
+        });
         requested.await?;
         if timeout(LEAVE_WAIT, self.leave(&before)).await.is_err() {
             tracing::warn!(
@@ -35,9 +34,16 @@ impl Follower {
 }
 
 impl FollowState {
-    /// Whether a follower is becoming a primary without a store to fence. A former primary has a successor instead.
-    pub(crate) fn is_detaching(&self) -> bool {
-        self.phase() == Phase::Forcing && !self.has_hand_over() && self.successor.is_none()
+    /// Whether a detach has caused this phase. Below format level 13, only the phase Forcing shows that: a promotion has
+    /// a source or a successor there.
+    pub(crate) fn results_from_detach(&self) -> bool {
+        let is_alone = !self.has_hand_over() && self.successor.is_none();
+        self.is_detached || (self.phase() == Phase::Forcing && is_alone)
+    }
+
+    /// Whether a detach has followed an attempt. Below format level 13, a completed promotion looks the same.
+    fn is_detached_since(&self, attempt: u64, has_level_13: bool) -> bool {
+        self.attempt > attempt && !self.has_hand_over() && (self.is_detached || !has_level_13)
     }
 }
 
@@ -60,7 +66,7 @@ fn request_detach(state: &mut FollowState, own: OwnHistory) -> FollowResult {
                 ..PromotionOptions::default()
             };
             request_promotion(state, forced)?;
-            state.source = None;
+            (state.source, state.successor, state.is_detached) = (None, None, true);
             state.leave_lineage(own);
             Ok(())
         }
@@ -70,7 +76,66 @@ fn request_detach(state: &mut FollowState, own: OwnHistory) -> FollowResult {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::SourceOptions;
+    use crate::control::start_or_join_promotion;
+    use crate::{SourceOptions, Ticket};
+
+    const FORCED: PromotionOptions = PromotionOptions {
+        is_forced: true,
+        ignores_clients: false,
+    };
+
+    fn complete_copy(phase: Phase) -> FollowState {
+        FollowState {
+            phase: phase.into(),
+            source: (phase == Phase::Following).then(SourceOptions::default),
+            successor: (phase == Phase::Deposed).then(Ticket::default),
+            is_complete: true,
+            ..FollowState::default()
+        }
+    }
+
+    fn assert_refuses_promotions(state: &FollowState) {
+        for before in [0, 1] {
+            for options in [PromotionOptions::default(), FORCED] {
+                let joined = start_or_join_promotion(&mut state.clone(), before, options);
+                assert!(joined.is_err(), "{:?}", state.phase());
+            }
+        }
+    }
+
+    #[test]
+    fn a_promotion_joins_no_phase_of_a_detach() {
+        for origin in [Phase::Following, Phase::Deposed] {
+            let mut state = complete_copy(origin);
+            request_detach(&mut state, OwnHistory::default()).unwrap();
+            assert_refuses_promotions(&state);
+
+            let mut at_level_12 = state.clone();
+            at_level_12.drop_level_13_fields();
+            assert!(!at_level_12.is_detached && at_level_12.is_detached_since(0, false));
+            assert_refuses_promotions(&at_level_12);
+
+            for phase in [Phase::Opening, Phase::Primary] {
+                state.enter(phase);
+                assert_refuses_promotions(&state);
+                assert!(state.is_detached_since(0, true));
+            }
+            state.begin_demotion(&Ticket::default());
+            assert_eq!(start_or_join_promotion(&mut state, 1, FORCED), Ok(()));
+        }
+    }
+
+    #[test]
+    fn a_forced_former_primary_does_not_pass_for_a_detached_one() {
+        let mut state = complete_copy(Phase::Deposed);
+        request_promotion(&mut state, FORCED).unwrap();
+        for phase in [Phase::Forcing, Phase::Opening, Phase::Primary] {
+            state.enter(phase);
+            assert_eq!(start_or_join_promotion(&mut state, 0, FORCED), Ok(()));
+            assert!(!state.is_detached_since(0, true));
+            state.successor = None;
+        }
+    }
 
     #[test]
     fn only_a_complete_copy_outside_a_promotion_is_detached() {
@@ -92,7 +157,7 @@ mod tests {
                 "{phase:?}"
             );
             assert_eq!(state.source.is_none(), is_allowed);
-            assert_eq!(state.is_detaching(), is_allowed);
+            assert_eq!(state.results_from_detach(), is_allowed);
             if is_allowed {
                 assert_eq!(request_detach(&mut state, own), Ok(()));
                 assert_eq!((state.phase(), state.attempt), (Phase::Forcing, 1));

@@ -254,6 +254,9 @@ pub struct FollowState {
     /// The stores that get a hand-over after `source` once this cluster is a primary, newest first.
     #[prost(message, repeated, tag = "25")]
     pub rivals: Vec<RivalStore>,
+    /// Whether a detach is making or has made this cluster a primary. Any other role ends that.
+    #[prost(bool, tag = "26")]
+    pub is_detached: bool,
     /// The number of times that a password or a private key has left the state. Nodes decode it by its tag.
     #[prost(uint64, tag = "30")]
     pub retired_secrets: u64,
@@ -334,6 +337,7 @@ impl FollowState {
         }
         self.gaps.clear();
         self.retired_secrets = 0;
+        self.is_detached = false;
         self.rivals.clear();
         self.current_at_ms = 0;
         self.previous_source_id.clear();
@@ -370,6 +374,7 @@ impl FollowState {
         self.set_phase(phase);
         self.set_problem(String::new(), 0);
         self.is_complete &= phase != Phase::Copying;
+        self.is_detached &= phase.accepts_writes();
         if phase == Phase::Copying {
             self.rivals.clear();
         }

@@ -3,7 +3,7 @@
 use caucus_accounts::Following;
 use prost::Message;
 
-use crate::control::{check_revisions, phase_for, request_promotion};
+use crate::control::{check_revisions, phase_for, request_promotion, request_stop};
 use crate::{
     FollowState, Phase, PrimaryLayout, PromotionOptions, SkippedKey, SkippedKeys, SourceHead,
     SourceKind, SourceOptions, Ticket,
@@ -104,6 +104,19 @@ fn a_promotion_starts_one_attempt_and_needs_a_complete_copy() {
         assert_eq!(found, expected, "{phase:?}");
     }
     assert_eq!(promoted(state(Phase::Stopped, false), true), None);
+}
+
+#[test]
+fn a_stop_fails_if_a_demotion_has_kept_its_source_as_a_rival() {
+    let mut before = state(Phase::Primary, true);
+    before.source = Some(SourceOptions::default());
+    let (mut demoted, mut stopped) = (before.clone(), before.clone());
+    demoted.begin_demotion(&Ticket::default());
+    assert!(request_stop(&mut demoted, &before).is_err());
+    for _ in 0..2 {
+        assert_eq!(request_stop(&mut stopped, &before), Ok(()));
+        assert!(!stopped.has_hand_over());
+    }
 }
 
 #[test]
