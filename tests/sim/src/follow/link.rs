@@ -13,6 +13,7 @@ use caucus_follow::{
     ChangeBatch, Connector, Source, SourceError, SourceHead, SourceLease, SourceOptions,
     SourceResult, SourceStream, Ticket,
 };
+use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -26,6 +27,8 @@ const POLL_EVERY: Duration = Duration::from_millis(20);
 pub(super) const LATE_MS: Range<u64> = 1000..4000;
 /// The share of the requests for claims and fences that suffer a fault, in thousandths.
 const FENCE_RISK: u32 = 150;
+/// The address of another store, which never responds.
+pub(super) const LOST_ADDRESS: &str = "lost";
 
 type Delivery = Box<dyn FnOnce(&mut EtcdModel) + Send>;
 
@@ -36,6 +39,10 @@ pub(super) struct SourceSide {
     pub(super) is_unreachable: bool,
     /// Whether single requests suffer faults.
     pub(super) has_faults: bool,
+    /// Whether one client watches the store.
+    pub(super) has_client: bool,
+    /// Whether the store's count of watches lacks the follower's, so that the client's passes for it.
+    pub(super) is_watch_opening: bool,
     /// The share of the ordinary requests that suffer a fault, in thousandths.
     risk: u32,
     /// The maximum one-way delay, in ms.
@@ -88,6 +95,8 @@ impl SimSource {
             store,
             is_unreachable: false,
             has_faults: true,
+            has_client: false,
+            is_watch_opening: false,
             risk: [0, 2, 8][random.usize(0..3)],
             delay_max: random.u64(1..=40),
             random,
@@ -143,7 +152,12 @@ impl SimSource {
 }
 
 impl Connector for SimSource {
-    fn connect(&self, _: &SourceOptions) -> Result<Arc<dyn Source>, SourceError> {
+    fn connect(&self, options: &SourceOptions) -> Result<Arc<dyn Source>, SourceError> {
+        if options.endpoints == [LOST_ADDRESS] {
+            let lost = SimSource::new(EtcdModel::new(), fastrand::Rng::with_seed(0));
+            lost.lock().is_unreachable = true;
+            return Ok(Arc::new(lost));
+        }
         Ok(Arc::new(self.clone()))
     }
 }
@@ -196,8 +210,19 @@ impl Source for SimSource {
         ready(Ok(())).boxed()
     }
 
+    fn until_streaming(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            while self.lock().is_watch_opening {
+                sleep(POLL_EVERY).await;
+            }
+        })
+    }
+
     fn blockers(&self, _: u64, _: bool) -> SourceResult<'_, Vec<String>> {
-        self.call(|_| Vec::new())
+        let side = self.lock();
+        let sees_client = side.has_client && !side.is_watch_opening;
+        drop(side);
+        self.call(move |_| Vec::from_iter(sees_client.then(|| "a client watches".to_owned())))
     }
 
     fn fence<'a>(&'a self, ticket: &'a Ticket) -> SourceResult<'a, u64> {

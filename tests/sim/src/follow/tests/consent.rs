@@ -1,14 +1,19 @@
 //! A follower destroys neither its newer copy nor its source unless an operator asks for that.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use caucus_accounts::{FollowCommand, FollowEnvelope};
 use caucus_api::placement::operate::Operation;
 use caucus_engine::{Direction, Reader as _, Space};
-use caucus_follow::{FollowState, Phase, SourceOptions};
+use caucus_follow::{FollowError, FollowState, Phase, PromotionOptions, RivalStore, SourceOptions};
 use caucus_ring::Revision;
+use futures::future::join;
 use prost::Message as _;
+use tokio::time::sleep;
 
 use super::{EtcdModel, FollowCase, follower};
+use crate::follow::link::LOST_ADDRESS;
 use crate::scene::deadline;
 
 const KEY: &str = "/a/key";
@@ -76,8 +81,13 @@ fn the_newer_copy_survives_a_restore_and_detaches_without_a_fence() {
     }
 }
 
-/// Stops a follower, and changes its count of lost nodes so that its copy seems to precede a group recovery.
+/// Returns a stopped follower whose copy seems to precede a group recovery.
 fn after_recovery(copied: EtcdModel) -> FollowCase {
+    stopped_with(copied, |state| state.lost_nodes += 1)
+}
+
+/// Stops a follower, and changes its stored state.
+fn stopped_with(copied: EtcdModel, change: impl FnOnce(&mut FollowState)) -> FollowCase {
     let mut case = FollowCase::new();
     case.source.lock().store = copied;
     assert_eq!(case.start(), Ok(()));
@@ -87,7 +97,7 @@ fn after_recovery(copied: EtcdModel) -> FollowCase {
     let known = case.process().auth_cache.now().clone().unwrap();
     let mut record = known.accounts().following().clone();
     let mut state = FollowState::decode(record.state.clone()).unwrap();
-    state.lost_nodes += 1;
+    change(&mut state);
     record.serial += 1;
     record.state = state.encode_to_vec().into();
     let envelope = FollowEnvelope {
@@ -124,6 +134,67 @@ fn a_recovered_copy_is_replaced_only_if_it_is_older() {
     case.source.lock().store = next;
     assert_eq!(case.start(), Ok(()));
     case.await_copy();
+}
+
+#[test]
+fn a_promotion_counts_clients_only_after_its_own_watch_has_opened() {
+    let mut case = FollowCase::new();
+    case.source.lock().store = store(&[Some("a")]);
+    assert_eq!(case.start(), Ok(()));
+    case.await_copy();
+    let source = case.source.clone();
+    source.lock().has_client = true;
+    source.lock().is_watch_opening = true;
+    let (promoted, ()) = case.call(|follower| async move {
+        let opening = async {
+            sleep(Duration::from_secs(3)).await;
+            source.lock().is_watch_opening = false;
+        };
+        join(follower.promote(PromotionOptions::default()), opening).await
+    });
+    let blocked = FollowError::Aborted("a client watches".to_owned());
+    assert_eq!(promoted, Err(blocked));
+    assert!(!case.source.lock().store.is_fenced());
+}
+
+/// Returns a forced primary whose source is lost, and whose rival is the model.
+fn forced_without_source() -> FollowCase {
+    let mut case = stopped_with(store(&[Some("a")]), |state| {
+        let lost = SourceOptions {
+            endpoints: vec![LOST_ADDRESS.to_owned()],
+            ..SourceOptions::default()
+        };
+        state.rivals = vec![RivalStore {
+            options: state.source.replace(lost).unwrap(),
+            id: state.source_id.clone(),
+            diverged_at: 0,
+        }];
+    });
+    let options = PromotionOptions {
+        is_forced: true,
+        ignores_clients: false,
+    };
+    case.call(|follower| async move { follower.promote(options).await.unwrap() });
+    case
+}
+
+#[test]
+fn a_rival_is_fenced_although_the_source_is_lost() {
+    let mut case = forced_without_source();
+    let primary = follower(&case.process(), &case.source);
+    case.until(|_| primary.state().rivals.is_empty().then_some(()));
+    assert!(case.source.lock().store.is_fenced());
+    assert!(primary.state().source.is_some());
+}
+
+#[test]
+fn a_start_during_a_hand_over_names_the_command_that_ends_it() {
+    let mut case = forced_without_source();
+    let refusal = case.start().unwrap_err().to_string();
+    assert!(refusal.contains("caucus follow stop"), "{refusal}");
+    case.call(|follower| async move { follower.stop().await.unwrap() });
+    let refusal = case.start().unwrap_err().to_string();
+    assert!(!refusal.contains("caucus follow stop"), "{refusal}");
 }
 
 fn stores(case: &FollowCase, secret: &str) -> bool {
