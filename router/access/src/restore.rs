@@ -19,6 +19,7 @@ use caucus_accounts::{
     Access, AccountRefusal, Accounts, Change, ChangeOptions, ClusterPrivilege, ROOT,
 };
 use caucus_api::backup::{ClusterMetadata, Lease};
+use caucus_api::forks::REVISIONS_SKIPPED;
 use caucus_api::placement::SetRoute;
 use caucus_api::placement::operate::Operation;
 use caucus_api::range::{RESPONSES, prefix_end};
@@ -76,6 +77,15 @@ fn invalid(why: String) -> AccountChangeError {
 
 fn unavailable(why: String) -> Error {
     crate::unavailable(why, Outcome::Unknown)
+}
+
+/// Returns the sequence offset after a restore. A request for 0 leaves no gap.
+fn restored_offset(saved: u64, requested: u64) -> u64 {
+    match (1..saved).contains(&requested) {
+        // The CLI of an earlier release considers only the revisions. The remainder separates its restores.
+        true => saved.saturating_add(2 * REVISIONS_SKIPPED + requested % REVISIONS_SKIPPED),
+        false => saved.max(requested),
+    }
 }
 
 /// Groups changes into entries of the catalog.
@@ -266,7 +276,7 @@ impl Frontend {
     ) -> Result<RestoredMetadata, AccountChangeError> {
         self.allow_full_restore(deadline).await?;
         let (known, map) = (self.newest_accounts(deadline).await?, self.known_map()?);
-        let sequence_offset = sequence_offset.max(metadata.sequence_offset);
+        let sequence_offset = restored_offset(metadata.sequence_offset, sequence_offset);
         let saved_splits = metadata.splits.take();
         let is_legacy = !self.supports(FormatLevel::Release0_5);
         let mut plan = MetadataPlan::new(metadata, known.accounts(), map.rules(), is_legacy)?;
@@ -440,6 +450,13 @@ mod tests {
                 MetadataPlan::new(metadata, &Accounts::default(), &Rules::default(), is_legacy);
             assert_eq!(plan.is_ok(), fits);
         }
+    }
+
+    #[test]
+    fn a_request_below_the_saved_offset_still_advances_sequences() {
+        assert_eq!([0, 9, 10].map(|it| restored_offset(9, it)), [9, 9, 10]);
+        assert!(restored_offset(9, 7) > 9 + REVISIONS_SKIPPED);
+        assert!(restored_offset(9, 8) > restored_offset(9, 7));
     }
 
     #[test]

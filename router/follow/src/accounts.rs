@@ -7,6 +7,7 @@ use caucus_accounts::{
     AccountChanges, Accounts, Change, ChangeEnvelope, FollowCommand, Quota, UserSpec,
 };
 use caucus_api::backup::ClusterMetadata;
+use caucus_api::forks::REVISIONS_SKIPPED;
 use caucus_ring::FormatLevel;
 
 use crate::error::{FollowResult, refused};
@@ -117,6 +118,18 @@ fn differences(
     Ok(changes)
 }
 
+/// Returns the sequence offset of a forced promotion: `skips_to`, plus as many full skips as put it one above `current`.
+/// The clock is no bound for the lost numbers, because one allocation can take 2^32 of them.
+pub(crate) fn forced_offset(current: u64, skips_to: u64) -> u64 {
+    // A retry recognizes its own result by the remainder.
+    if current >= skips_to && current % REVISIONS_SKIPPED == skips_to % REVISIONS_SKIPPED {
+        return current;
+    }
+    let least = current.saturating_add(REVISIONS_SKIPPED);
+    let skips = least.saturating_sub(skips_to).div_ceil(REVISIONS_SKIPPED);
+    skips_to.saturating_add(skips.saturating_mul(REVISIONS_SKIPPED))
+}
+
 /// Omits a password that the user already has, because a new one would invalidate the user's tokens.
 fn with_changed_password(known: &Accounts, user: &UserSpec) -> UserSpec {
     let password = user.password.clone().unwrap_or_default();
@@ -135,6 +148,23 @@ mod tests {
     use caucus_ring::Rules;
 
     use super::*;
+
+    #[test]
+    fn each_forced_promotion_skips_sequences_fully_and_once() {
+        let first = caucus_api::forks::clock_revision(1_900_000_000_000);
+        let mut current = forced_offset(0, first);
+        assert_eq!(current, first);
+        assert_eq!(forced_offset(current, first), first);
+        for minutes in 1..10 {
+            let skips_to = first + minutes * 60_000_000;
+            let offset = forced_offset(current, skips_to);
+            assert_eq!(offset, current + REVISIONS_SKIPPED + 60_000_000);
+            assert_eq!(forced_offset(offset, skips_to), offset);
+            // A second standby, or the deposed primary, is promoted later.
+            assert_eq!(forced_offset(current, skips_to + 1000), offset + 1000);
+            current = offset;
+        }
+    }
 
     fn accounts(name: &str, is_on: bool) -> Accounts {
         let user = |name: &str| {

@@ -26,7 +26,6 @@ mod primary;
 mod primary_head;
 mod request_export;
 mod secrets;
-mod sequence_gap;
 mod skipped;
 mod source;
 pub mod standby;

@@ -41,6 +41,12 @@ impl BackupAge {
         clock_revision(self.now_ms).max(ahead.saturating_add(2 * REVISIONS_SKIPPED))
     }
 
+    /// Returns the sequence offset of a restore whose revisions exceed `floor`. After a forced promotion, the backup's
+    /// offset `saved` can be ahead of both its revisions and the clock.
+    pub fn sequence_offset(self, saved: u64, floor: u64) -> u64 {
+        floor.max(self.revision_floor(saved, self.backup_ms))
+    }
+
     /// Returns the amount by which the counters of sequential znodes advance.
     pub fn znode_gap(self) -> u32 {
         let gap = ZNODE_GAP_MIN + self.elapsed_ms() / 1000 * ZNODE_GAP_PER_S;
@@ -115,6 +121,20 @@ mod tests {
             let first = after(seconds).revision_floor(known, after(seconds - 9).now_ms);
             assert!(first > known && floor(seconds + 1, 7) >= first + 500_000);
             known = first + 1000;
+        }
+    }
+
+    #[test]
+    fn sequences_advance_from_an_offset_that_is_ahead_of_the_clock() {
+        let known = clock_revision(BACKUP_MS - 60_000);
+        let offset = |seconds, saved| after(seconds).sequence_offset(saved, floor(seconds, known));
+        let ahead = known + REVISIONS_SKIPPED;
+        for seconds in [0, 60, 86_400, 2_000_000, 100_000_000] {
+            assert!(offset(seconds, ahead) > ahead + 2 * REVISIONS_SKIPPED);
+            assert!(offset(seconds + 1, ahead) >= offset(seconds, ahead) + 500_000);
+            for saved in [0, known] {
+                assert_eq!(offset(seconds, saved), floor(seconds, known));
+            }
         }
     }
 

@@ -19,6 +19,7 @@ use tokio::time::{sleep, timeout};
 
 use super::requests::RequestTransfer;
 use super::{GroupSession, Work};
+use crate::accounts::forced_offset;
 use crate::error::{FollowResult, refused};
 use crate::follower::deadline;
 use crate::{FollowError, FollowState, Phase, RivalStore, SourceError, SourceLease};
@@ -169,7 +170,6 @@ impl Work<'_> {
         }
         let now_ms = self.follower.now_ms();
         let least = self.task.forced_revision(frontier, now_ms);
-        let least = self.follower.cover_sequences(known, least).await;
         self.update(|state| {
             if state.skips_to == 0 {
                 state.diverged_at = frontier;
@@ -180,7 +180,9 @@ impl Work<'_> {
         })
         .await?;
         let skips_to = self.follower.current_state().await?.skips_to;
-        let change = Some(Change::RaiseSequenceOffset(skips_to));
+        let current = self.follower.current_accounts().await?;
+        let offset = forced_offset(current.accounts().sequence_offset(), skips_to);
+        let change = Some(Change::RaiseSequenceOffset(offset));
         let changes = AccountChanges {
             changes: vec![ChangeEnvelope { change }],
         };

@@ -186,7 +186,8 @@ impl Restoration<'_> {
         let mut wanted = self.wanted.clone();
         if let Some(metadata) = metadata {
             wanted.znode_gap = age.map_or(0, BackupAge::znode_gap);
-            progress.token = metadata.apply(&endpoints, age.map_or(0, |_| floor)).await?;
+            let offset = age.map_or(0, |age| age.sequence_offset(metadata.saved_offset(), floor));
+            progress.token = metadata.apply(&endpoints, offset).await?;
         }
         if let Some(token) = &progress.token {
             endpoints = with_token(endpoints, token)?;
