@@ -54,6 +54,16 @@ impl BackupAge {
     }
 }
 
+/// Returns the offset that a sequence includes, if the key records one.
+pub(crate) fn applied_offset(key: &[u8], value: &[u8]) -> Option<u64> {
+    if !key.starts_with(b"/@counter/") || !key.ends_with(b"/offset") {
+        return None;
+    }
+    // A malformed or excessive value must not fail the restore.
+    let offset: u64 = std::str::from_utf8(value).ok()?.parse().ok()?;
+    (offset < (1 << 52)).then_some(offset)
+}
+
 /// Advances a znode's count of created children by `gap`, or by half of the remaining positive numbers if that is less.
 pub(crate) fn advance_znode_counter(created: u32, gap: u32) -> u32 {
     match created {
@@ -136,6 +146,16 @@ mod tests {
                 assert_eq!(offset(seconds, saved), floor(seconds, known));
             }
         }
+    }
+
+    #[test]
+    fn the_keys_of_a_sequence_show_its_offset() {
+        let key = b"/@counter/ids/offset";
+        assert_eq!(applied_offset(key, b"12"), Some(12));
+        assert_eq!(applied_offset(key, b"x"), None);
+        assert_eq!(applied_offset(key, b"9007199254740992"), None);
+        assert_eq!(applied_offset(b"/@counter/ids/value", b"12"), None);
+        assert_eq!(applied_offset(b"/app/offset", b"12"), None);
     }
 
     #[test]

@@ -15,7 +15,7 @@ use futures::future::BoxFuture;
 use futures::{Stream, TryStreamExt as _};
 
 use self::saved_leases::SavedLeases;
-use crate::gaps::advance_znode_counter;
+use crate::gaps::{advance_znode_counter, applied_offset};
 use crate::pipeline::{Batch, Pipeline};
 use crate::{Chain, Destination, Error, Keyring, verify};
 
@@ -84,6 +84,8 @@ pub struct Restored {
     pub metadata: Option<ClusterMetadata>,
     /// Whether the users and roles come from an earlier backup of the chain, and may have changed since.
     pub has_outdated_users: bool,
+    /// The source's sequence offset. Without metadata, it is the highest offset that any sequence includes.
+    pub sequence_offset: u64,
 }
 
 /// Restores the state at the end of a chain. Corruption may be detected only after part of the data is written, so call
@@ -136,6 +138,7 @@ pub async fn write(
         reader: MetadataReader::default(),
         metadata: None,
         users_version: 0,
+        applied_offset: 0,
         leased: HashMap::new(),
         oversized: BTreeMap::new(),
         round: BTreeMap::new(),
@@ -148,7 +151,9 @@ pub async fn write(
     let mut leases = writing.last().await?;
     let count = leases.len() as u64;
     leases.retain(|lease| !writing.saved_leases.is_certain(lease.id));
+    let saved_offset = writing.metadata.as_ref().map(|it| it.sequence_offset);
     Ok(Restored {
+        sequence_offset: saved_offset.unwrap_or(writing.applied_offset),
         entries: writing.entries,
         leases: count,
         uncertain_leases: leases,
@@ -168,6 +173,7 @@ struct Writing<'a> {
     metadata: Option<ClusterMetadata>,
     /// The accounts version of the users and roles in `metadata`.
     users_version: u64,
+    applied_offset: u64,
     saved_leases: SavedLeases,
     /// The keys with a lease. Creation order determines the position in a lock queue, so these keys are written last
     /// and sequentially.
@@ -281,6 +287,9 @@ impl Writing<'_> {
             directory.created = advance_znode_counter(directory.created, self.wanted.znode_gap);
         }
         let record = item.record.as_ref();
+        if let Some(offset) = record.and_then(|r| applied_offset(&item.key, &r.value)) {
+            self.applied_offset = self.applied_offset.max(offset);
+        }
         let (lease, value_bytes) = record.map_or((0, 0), |r| (r.lease, r.value.len()));
         if let Some(why) = exceeded_limit(&item.key, value_bytes) {
             self.oversized

@@ -104,11 +104,6 @@ impl MetadataRestore {
         self.is_supported
     }
 
-    /// The sequence offset of the source.
-    pub(super) fn saved_offset(&self) -> u64 {
-        self.metadata.sequence_offset
-    }
-
     /// Adds the numbers of restored items to a summary.
     pub(super) fn describe(&self, summary: &mut Value) {
         summary["users"] = self.metadata.users.len().into();

@@ -80,7 +80,7 @@ impl Restoration<'_> {
             "entries": planned.entries,
             "leases": planned.leases,
         });
-        let prefix = self.prefix();
+        let (prefix, saved_offset) = (self.prefix(), planned.sequence_offset);
         // Check the target before the metadata, whose warnings would otherwise precede this error.
         let floor = self.known.map_or(0, revision_floor);
         let checked = check_target(&endpoints, floor, &prefix).await;
@@ -104,7 +104,7 @@ impl Restoration<'_> {
             next_step: &self.next_step(summary["auth_enabled"] == true),
         };
         let written = recorded.run(async |progress| {
-            let gaps = (floor, age.filter(|_| !self.keep_sequences));
+            let gaps = (floor, saved_offset, age.filter(|_| !self.keep_sequences));
             let (endpoints, wanted) = self.prepare(endpoints, metadata, gaps, progress).await?;
             let mut remote = Remote::new(endpoints);
             remote.is_full = is_full;
@@ -180,13 +180,13 @@ impl Restoration<'_> {
         &self,
         mut endpoints: Endpoints,
         metadata: Option<MetadataRestore>,
-        (floor, age): (u64, Option<BackupAge>),
+        (floor, saved_offset, age): (u64, u64, Option<BackupAge>),
         progress: &mut RestoreProgress,
     ) -> Result<(Endpoints, KeySelection), Fatal> {
         let mut wanted = self.wanted.clone();
         if let Some(metadata) = metadata {
             wanted.znode_gap = age.map_or(0, BackupAge::znode_gap);
-            let offset = age.map_or(0, |age| age.sequence_offset(metadata.saved_offset(), floor));
+            let offset = age.map_or(0, |age| age.sequence_offset(saved_offset, floor));
             progress.token = metadata.apply(&endpoints, offset).await?;
         }
         if let Some(token) = &progress.token {
