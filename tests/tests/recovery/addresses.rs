@@ -122,7 +122,13 @@ fn two_nodes_swap_addresses_and_copies_of_a_running_node_are_refused() {
     }
     // A clone advertises the address of its original.
     let advertised = format!("listen.advertise_peer = {:?}\n", site.peer_address(5));
-    edit(&site, 7, |text| advertised + &text);
+    edit(&site, 7, |text| {
+        let lines = text.lines().map(|line| match line.starts_with("listen.") {
+            true => line.to_owned(),
+            false => swap(&site, line.to_owned(), (7, 5)),
+        });
+        advertised + &Vec::from_iter(lines).join("\n")
+    });
     site.spawn(7);
     assert_eq!(site.process(7).wait(LIMIT), Some(2));
     assert!(site.log_output(7).contains("this node is already running"));
