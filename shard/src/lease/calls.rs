@@ -234,7 +234,7 @@ impl Lessor {
         }
         let this = self.clone();
         let ending = tokio::spawn(async move {
-            let ended = this.end(term, &[(id, grant)], deadline).await;
+            let ended = this.end(term, &[(id, grant)], true, deadline).await;
             this.with(term, |expiry| expiry.release(id, grant));
             this.settle();
             ended.map_err(|failure| revocation_failure(failure, this.lease(id, grant).as_ref()))

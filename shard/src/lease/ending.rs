@@ -24,9 +24,9 @@ use caucus_api::{Failure, LeaseStepKind, ProblemKind, ReplyBody, RequestBody, Tx
 use caucus_planted as planted;
 use caucus_state::leases;
 use futures::future::try_join_all;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
-use super::{Lessor, all, over, step};
+use super::{Lessor, RETRY_DELAY, STEP_WAIT, all, over, step};
 use crate::failure::engine_failure;
 
 /// The maximum number of keys that one transaction removes.
@@ -49,11 +49,13 @@ impl Lessor {
     /// transaction can remove, some leases remain afterwards.
     ///
     /// For a single lease, returns the revision that deleted its last keys, or that removed a lease without keys. `None`
-    /// means that an earlier attempt had begun to end the lease, and has left no keys.
+    /// means that an earlier attempt had begun to end the lease, and has left no keys. A revocation therefore sets
+    /// `awaits_copies`, so that a move does not interrupt it.
     pub(super) async fn end(
         &self,
         term: u64,
         leases: &[LeaseToEnd],
+        awaits_copies: bool,
         deadline: Instant,
     ) -> Result<Option<u64>, Failure> {
         let (mut by_steps, mut first_step) = (false, None::<u64>);
@@ -69,7 +71,9 @@ impl Lessor {
                 }
             }
             if first.is_empty() {
-                let later = self.end_begun(term, &begun, deadline).await?;
+                let later = self
+                    .end_begun(term, &begun, awaits_copies, deadline)
+                    .await?;
                 let last_step = first_step.map(|first| first.max(later.end));
                 return Ok(later.removal.or(last_step));
             }
@@ -123,6 +127,7 @@ impl Lessor {
         &self,
         term: u64,
         leases: &[(u64, Lease)],
+        awaits_copies: bool,
         deadline: Instant,
     ) -> Result<LaterSteps, Failure> {
         self.close(leases, deadline).await?;
@@ -148,17 +153,37 @@ impl Lessor {
                 steps.removal = Some(done.revision);
             }
             if whole > 0 {
-                let ended = leases[..whole]
-                    .iter()
-                    .map(|(id, lease)| step(LeaseStepKind::End, *id, lease.grant));
-                let done = txns.run_local_txn(all(ended.collect()), term, deadline);
-                let done = done.await?;
-                did(&done)?;
-                steps.end = done.revision;
+                let ended = self.log_end(term, &leases[..whole], awaits_copies, deadline);
+                steps.end = ended.await?;
                 break;
             }
         }
         Ok(steps)
+    }
+
+    /// Logs END and returns its revision. The group rejects END while it stores a move's copy of an attached key, even if
+    /// the key's owner has deleted the key. With `awaits_copies`, the step is repeated for up to [`STEP_WAIT`].
+    async fn log_end(
+        &self,
+        term: u64,
+        leases: &[(u64, Lease)],
+        awaits_copies: bool,
+        deadline: Instant,
+    ) -> Result<u64, Failure> {
+        let until = deadline.min(Instant::now() + STEP_WAIT);
+        loop {
+            let mut ends = Vec::new();
+            for (id, lease) in leases {
+                ends.push(step(LeaseStepKind::End, *id, lease.grant));
+            }
+            let done = self.txns.run_local_txn(all(ends), term, deadline).await?;
+            let problem = done.problem.map(|problem| problem.kind());
+            let can_wait = awaits_copies && Instant::now() + RETRY_DELAY < until;
+            if !can_wait || problem != Some(ProblemKind::LeaseHasKeys) {
+                return did(&done).map(|()| done.revision);
+            }
+            sleep(RETRY_DELAY).await;
+        }
     }
 
     /// Closes the leases in all registered groups, so that no more keys can be attached there.

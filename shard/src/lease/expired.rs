@@ -79,7 +79,7 @@ impl Lessor {
                 return;
             }
             let deadline = Instant::now() + BATCH_TIMEOUT;
-            if let Err(failure) = self.end(term, &some, deadline).await {
+            if let Err(failure) = self.end(term, &some, false, deadline).await {
                 let group = self.replica.group.id();
                 BackgroundTask::LeaseExpiry.retries(format_args!("group {group}: {failure}"));
             }
@@ -105,7 +105,7 @@ impl Lessor {
                 Err(_) => return,
             };
             let leases = [lease];
-            let mut ending = pin!(self.end(term, &leases, Instant::now() + limit));
+            let mut ending = pin!(self.end(term, &leases, false, Instant::now() + limit));
             let early = timeout(BATCH_TIMEOUT, &mut ending).await;
             // A slow attempt keeps its locks and its places. It frees the permit, so that it does not block other
             // leases. If an outage is the cause, the probes hold back further attempts.
