@@ -449,6 +449,8 @@ mod tests {
             let ((one, first), (other, second)) = (node(1).await, node(id).await);
             one.set_cluster_id("a".into());
             other.set_cluster_id(cluster.into());
+            // An unregistered node keeps only a record that it has learned from this cluster.
+            *other.fence().learned_from.lock().unwrap() = cluster.as_bytes().to_vec();
             recover(&other, &first_generation(1), &[1]);
             assert!(!reaches(&other, &first).await && !reaches(&one, &second).await);
             assert_eq!(one.fence().is_fenced(), fences, "{id} of {cluster:?}");
