@@ -104,7 +104,20 @@ impl Frontend {
         if is_cached && let Some(caller) = peer.seen.caller(shown, version) {
             return Some(self.for_caller(caller));
         }
-        let mut principal = Box::pin(self.identify(headers, peer)).await;
+        // Boxed, so that the future of a known client stays small.
+        let cached_as = is_cached.then_some(shown);
+        Some(Box::pin(self.admit_unknown(headers, peer, version, cached_as)).await)
+    }
+
+    /// Checks a client's credentials. The connection remembers a user under the header `cached_as`, if that is given.
+    async fn admit_unknown(
+        &self,
+        headers: &HeaderMap,
+        peer: &Peer,
+        version: u64,
+        cached_as: Option<Option<&HeaderValue>>,
+    ) -> Frontend {
+        let mut principal = self.identify(headers, peer).await;
         if let Principal::User {
             name, permissions, ..
         } = &mut principal
@@ -114,13 +127,13 @@ impl Frontend {
             *permissions = found.map(|found| (version, found));
         }
         let is_user = matches!(principal, Principal::User { .. });
-        let admitted = self.acting_as(principal, from);
+        let admitted = self.acting_as(principal, Some(peer.address));
         // `version` may be older than the one checked against, which only causes another check.
-        if is_cached && is_user {
+        if is_user && let Some(shown) = cached_as {
             peer.seen
                 .remember(shown.cloned(), version, admitted.caller.clone());
         }
-        Some(admitted)
+        admitted
     }
 
     async fn identify(&self, headers: &HeaderMap, peer: &Peer) -> Principal {

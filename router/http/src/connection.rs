@@ -30,6 +30,9 @@ use super::idle::{ConnectionActivity, TrackedBody};
 /// at up to 256 bytes a frame. With this size the 1 MiB window of a stream throttles a burst of lease keepalives first.
 const CONNECTION_WINDOW_BYTES: u32 = 64 << 20;
 
+/// The time that an idle connection without any request has to close. An incomplete head would keep it open.
+const UNUSED_GRACE: Duration = Duration::from_millis(250);
+
 /// The protocol in log lines. The etcd API shares these connections.
 const PROTOCOL: &str = "http";
 
@@ -86,10 +89,8 @@ impl Server {
 
 fn builder(options: &ServerOptions) -> Builder<TokioExecutor> {
     let mut builder = Builder::new(TokioExecutor::new());
-    builder
-        .http1()
-        .timer(TokioTimer::new())
-        .header_read_timeout(options.header_read_timeout);
+    // The idle timeout also covers an incomplete head, and needs no timer for each request.
+    builder.http1().header_read_timeout(None);
     builder
         .http2()
         .timer(TokioTimer::new())
@@ -124,11 +125,14 @@ async fn serve_connection(
         // HTTP/1 serves one request at a time, so the limits of a request also bound its connection.
         let budget = (!is_old).then(|| budget.clone());
         async move {
+            let is_provisional = peer.slot.is_provisional();
             peer.slot.set_busy(true);
             // Boxed because HTTP/2 moves the enclosing future several times before it is polled.
             let answering = Box::pin(dispatcher.answer(request, &peer, budget.as_ref()));
             let (mut answer, charge) = answering.await;
-            peer.slot.set_busy(false);
+            if is_provisional {
+                peer.slot.set_busy(false);
+            }
             if is_old {
                 log_unread_body(peer.address, &answer);
             }
@@ -145,22 +149,21 @@ async fn serve_connection(
         }
     });
     let mut connection = pin!(builder.serve_connection(stream, service));
-    let closing = async {
-        shutdown.cancelled().await;
-        if !calls.has_received_request() {
-            grace_ended.cancelled().await;
-        }
-    };
+    let closing = until_closing(&calls, options, (&shutdown, &grace_ended));
     let is_idle = tokio::select! {
         biased;
         ended = connection.as_mut() => return log_end(from, ended),
-        () = closing => false,
-        () = calls.idle(options.header_read_timeout) => true,
+        is_idle = calls.when_woken(closing) => is_idle,
     };
     log_routine_disconnect(PROTOCOL, from, if is_idle { "idle" } else { "shutdown" });
     connection.as_mut().graceful_shutdown();
-    // A large response may still be in transit to a slow client, so let it finish.
-    if is_idle && calls.has_received_request() {
+    if is_idle {
+        if let Ok(ended) = timeout(UNUSED_GRACE, connection.as_mut()).await {
+            return log_end(from, ended);
+        } else if !calls.has_received_request() {
+            return;
+        }
+        // A large response may still be in transit to a slow client, so let it finish.
         tokio::select! {
             biased;
             ended = connection.as_mut() => return log_end(from, ended),
@@ -171,6 +174,25 @@ async fn serve_connection(
     if is_late && !is_idle {
         let reason = "the node is shutting down, and the grace period has ended";
         log_disconnect(PROTOCOL, from, reason);
+    }
+}
+
+/// Waits for a reason to close a connection, and returns whether that reason is the idle timeout.
+async fn until_closing(
+    calls: &ConnectionActivity,
+    options: &ServerOptions,
+    (shutdown, grace_ended): (&CancellationToken, &CancellationToken),
+) -> bool {
+    let closing = async {
+        shutdown.cancelled().await;
+        if !calls.has_received_request() {
+            grace_ended.cancelled().await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = closing => false,
+        () = calls.idle(options.header_read_timeout) => true,
     }
 }
 
@@ -201,11 +223,10 @@ fn explain(first: &(dyn Error + 'static)) -> (String, bool) {
     (reason, causes.into_iter().any(is_routine))
 }
 
-/// Whether an error means that the client has left, or that it was idle.
+/// Whether an error means that the client has left.
 fn is_routine(error: &(dyn Error + 'static)) -> bool {
     if let Some(error) = error.downcast_ref::<hyper::Error>() {
-        // The timeout of an HTTP/2 ping has a source, unlike that of an idle HTTP/1 connection.
-        return error.is_incomplete_message() || (error.is_timeout() && error.source().is_none());
+        return error.is_incomplete_message();
     }
     let error = error.downcast_ref::<io::Error>();
     error.is_some_and(is_closed_by_client)
@@ -239,7 +260,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_unanswered_ping_is_a_failure_and_an_idle_timeout_is_not() {
+    async fn an_unanswered_ping_is_a_failure() {
         let preface: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
         let settings: &[u8] = b"\0\0\0\x04\0\0\0\0\0";
         // `GET http://a/` on stream 1.
@@ -247,7 +268,5 @@ mod tests {
         let (reason, is_routine) = end_after(&[preface, settings, headers].concat()).await;
         assert!(reason.contains("keep-alive timed out"), "{reason}");
         assert!(!is_routine);
-        let (reason, is_routine) = end_after(b"GET / HTTP/1.1\r\nho").await;
-        assert!(is_routine, "{reason}");
     }
 }

@@ -111,7 +111,9 @@ impl Dispatcher {
             }
         };
         let client_frontend = match self.frontend.identifies_clients() {
-            true => Box::pin(self.frontend.admit(&parts.headers, peer))
+            true => self
+                .frontend
+                .admit(&parts.headers, peer)
                 .await
                 .map(Frontend::for_request),
             false => None,

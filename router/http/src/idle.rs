@@ -1,8 +1,9 @@
 //! Detects idle connections: those that have had no request in flight for some time.
 
-use std::pin::Pin;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
 use std::sync::{Arc, MutexGuard};
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Wake, Waker, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,6 +24,8 @@ struct ConnectionRequests {
     has_any: bool,
     /// The time at which the last request ended, or else the connection began.
     ended: Instant,
+    /// The connection's task, while the future of [`ConnectionActivity::when_woken`] needs no poll.
+    task: Option<Waker>,
 }
 
 impl ConnectionActivity {
@@ -31,6 +34,7 @@ impl ConnectionActivity {
             open: 0,
             has_any: false,
             ended: Instant::now(),
+            task: None,
         })))
     }
 
@@ -64,6 +68,31 @@ impl ConnectionActivity {
                 return;
             }
             sleep(left).await;
+        }
+    }
+
+    /// Polls `rare` only after its own wake-ups, and not for each request. A connection has one such future.
+    pub(super) async fn when_woken<T>(self: &Arc<Self>, rare: impl Future<Output = T>) -> T {
+        let (mut rare, waker) = (pin!(rare), Waker::from(self.clone()));
+        poll_fn(|context| {
+            let mut requests = self.requests();
+            if let Some(task) = &mut requests.task {
+                task.clone_from(context.waker());
+                return Poll::Pending;
+            }
+            requests.task = Some(context.waker().clone());
+            drop(requests);
+            rare.as_mut().poll(&mut Context::from_waker(&waker))
+        })
+        .await
+    }
+}
+
+impl Wake for ConnectionActivity {
+    fn wake(self: Arc<Self>) {
+        let task = self.requests().task.take();
+        if let Some(task) = task {
+            task.wake();
         }
     }
 }

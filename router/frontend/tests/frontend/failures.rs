@@ -316,7 +316,8 @@ async fn connections_are_bounded_and_idle_ones_are_closed() {
     };
     let server = FrontendServer::without_map(RouterOptions::default(), http).await;
     // A client that sends nothing, or an incomplete request, is disconnected and frees its slot.
-    for beginning in [&b""[..], b"P", b"GET / HTTP/1.1\r\nho"] {
+    let second = b"GET /healthz HTTP/1.1\r\nhost: a\r\n\r\nGET / HTTP/1.1\r\nho";
+    for beginning in [&b""[..], b"P", b"GET / HTTP/1.1\r\nho", second] {
         let mut silent = TcpStream::connect(server.addr()).await.unwrap();
         tokio::io::AsyncWriteExt::write_all(&mut silent, beginning)
             .await
