@@ -158,10 +158,12 @@ async fn serve_connection(
     log_routine_disconnect(PROTOCOL, from, if is_idle { "idle" } else { "shutdown" });
     connection.as_mut().graceful_shutdown();
     if is_idle {
-        if let Ok(ended) = timeout(UNUSED_GRACE, connection.as_mut()).await {
-            return log_end(from, ended);
-        } else if !calls.has_received_request() {
+        let ended = timeout(UNUSED_GRACE, connection.as_mut()).await;
+        // hyper reports the shutdown of a silent connection as an error.
+        if !calls.has_received_request() {
             return;
+        } else if let Ok(ended) = ended {
+            return log_end(from, ended);
         }
         // A large response may still be in transit to a slow client, so let it finish.
         tokio::select! {

@@ -324,6 +324,7 @@ async fn connections_are_bounded_and_idle_ones_are_closed() {
             .unwrap();
         let mut rest = Vec::new();
         let _ = silent.read_to_end(&mut rest).await;
+        assert_eq!(rest.starts_with(b"HTTP/1.1 200"), beginning == second);
     }
     assert_eq!(server.client().await.get("/healthz").await.status, 200);
     server.close().await;
