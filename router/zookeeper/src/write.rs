@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use caucus_access::Upkeep;
-use caucus_api::limits::KEY_BYTES_MAX;
 use caucus_api::shard::{ZnodeDone, ZnodeStep, Znodes, ZnodesDone};
 use caucus_api::{ZnodeKind, ZnodeRefusal, ZnodeStepKind, znode};
 use caucus_ring::FormatLevel;
@@ -220,15 +219,10 @@ impl Client {
     }
 
     fn is_path(&self, path: &str) -> Result<(), Code> {
-        match path::is_valid(path, false) && self.fits(path) {
+        match path::is_valid(path, false) && path.len() <= znode::path_bytes_max(&self.tree.root) {
             true => Ok(()),
             false => Err(Code::BadArguments),
         }
-    }
-
-    /// Whether the znode's longest key, with a sequence suffix, fits the key size limit.
-    fn fits(&self, path: &str) -> bool {
-        znode::due(&self.tree.root, path.as_bytes()).len() + 10 <= KEY_BYTES_MAX
     }
 
     fn create(&self, create_request: &Create, ttl_ms: i64) -> Result<ZnodeStep, Code> {
@@ -243,7 +237,9 @@ impl Client {
             flags::SEQUENTIAL | flags::EPHEMERAL_SEQUENTIAL | flags::TTL_SEQUENTIAL
         );
         let path = &create_request.path;
-        let is_sound = path.starts_with('/') && !path.contains('\0') && self.fits(path);
+        let is_sound = path.starts_with('/')
+            && !path.contains('\0')
+            && path.len() <= znode::new_path_bytes_max(&self.tree.root);
         if !is_sound || (node == ZnodeKind::Ttl) != (ttl_ms > 0) {
             return Err(Code::BadArguments);
         }

@@ -16,7 +16,7 @@ use std::net::IpAddr;
 
 use bytes::Bytes;
 
-use crate::limits::{VALUE_BYTES_MAX, ZNODE_BYTES_MAX};
+use crate::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX, ZNODE_BYTES_MAX};
 use crate::shard::{Directory, Item, Record, Znode, ZnodeAcl, ZnodeId, ZnodeStep};
 use crate::{ZnodeKind, ZnodeStepKind};
 
@@ -114,6 +114,16 @@ pub const fn data_bytes_max(supports_large_znodes: bool) -> usize {
         true => ZNODE_BYTES_MAX,
         false => VALUE_BYTES_MAX,
     }
+}
+
+/// Returns the length of the longest path whose keys, including its index key, are within the key size limit.
+pub const fn path_bytes_max(root: &[u8]) -> usize {
+    KEY_BYTES_MAX.saturating_sub(root.len() + DUE.len())
+}
+
+/// Returns the length of the longest path in a `create` request, which leaves room for a sequence number.
+pub const fn new_path_bytes_max(root: &[u8]) -> usize {
+    path_bytes_max(root).saturating_sub(10)
 }
 
 /// Returns the key of the znode that a step targets, or of the record that it imports.

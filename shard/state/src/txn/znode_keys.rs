@@ -66,19 +66,28 @@ pub(super) fn touch_above(removed: Option<&Span>, set: &mut ReadWriteSet) {
 
 /// Whether the steps may enter a log.
 pub(super) fn is_valid(request: &Znodes, is_key: impl Fn(&[u8]) -> bool) -> bool {
+    let root = &request.root;
+    let fits = |path: &[u8], bytes_max: usize| path.starts_with(b"/") && path.len() <= bytes_max;
     let is_step = |step: &ZnodeStep| {
         let is_path = match step.kind() {
-            ZnodeStepKind::Found => return true,
-            ZnodeStepKind::Import => true,
-            ZnodeStepKind::None => return true,
-            _ => step.path.starts_with(b"/"),
+            ZnodeStepKind::Found | ZnodeStepKind::None => return true,
+            // An import names a record, which may be an index key.
+            ZnodeStepKind::Import => {
+                let key = znode::key_of_step(root, step);
+                let path = znode::path(root, &key);
+                is_key(&key) && path.is_none_or(|path| fits(&path, znode::path_bytes_max(root)))
+            }
+            ZnodeStepKind::Create => fits(&step.path, znode::new_path_bytes_max(root)),
+            ZnodeStepKind::Delete
+            | ZnodeStepKind::Set
+            | ZnodeStepKind::SetAcl
+            | ZnodeStepKind::Check
+            | ZnodeStepKind::Expire => fits(&step.path, znode::path_bytes_max(root)),
         };
-        // Check the path with the longest key prefix and a sequence suffix.
-        let longest = [&znode::due(&request.root, &step.path)[..], &[b'0'; 10]].concat();
         let imported = step.record.as_ref().map_or(0, |record| record.value.len());
-        is_path && is_key(&longest) && step.data.len().max(imported) <= ZNODE_BYTES_MAX
+        is_path && step.data.len().max(imported) <= ZNODE_BYTES_MAX
     };
-    znode::is_root(&request.root) && request.steps.iter().all(is_step)
+    znode::is_root(root) && request.steps.iter().all(is_step)
 }
 
 /// Whether the sessions of a transaction's znode operations are still attached to the connections that sent them.
@@ -94,5 +103,67 @@ pub fn has_current_sessions(txn: &Txn, table: &LeaseTable) -> bool {
 /// Whether any step needs disk space.
 pub(super) fn grows(request: &Znodes) -> bool {
     let mut steps = request.steps.iter();
-    steps.any(|step| !matches!(step.kind(), ZnodeStepKind::Delete | ZnodeStepKind::Expire))
+    steps.any(|step| {
+        !matches!(
+            step.kind(),
+            ZnodeStepKind::Delete | ZnodeStepKind::Expire | ZnodeStepKind::Check
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use caucus_api::limits::is_valid_key;
+
+    use super::*;
+
+    fn request(kinds: &[ZnodeStepKind], path: &[u8]) -> Znodes {
+        let steps = kinds.iter().map(|kind| ZnodeStep {
+            kind: *kind as i32,
+            path: Bytes::copy_from_slice(path),
+            ..ZnodeStep::default()
+        });
+        Znodes {
+            root: znode::root("t"),
+            steps: steps.collect(),
+            ..Znodes::default()
+        }
+    }
+
+    #[test]
+    fn the_longest_created_znode_can_be_changed_deleted_and_restored() {
+        let accepts =
+            |kind: ZnodeStepKind, path: &[u8]| is_valid(&request(&[kind], path), is_valid_key);
+        let root = znode::root("t");
+        let mut path = b"/".to_vec();
+        path.resize(znode::new_path_bytes_max(&root), b'a');
+        assert!(accepts(ZnodeStepKind::Create, &path));
+        path.extend_from_slice(b"0000000000");
+        assert!(!accepts(ZnodeStepKind::Create, &path));
+        for expected in [true, false] {
+            for kind in [
+                ZnodeStepKind::Set,
+                ZnodeStepKind::Delete,
+                ZnodeStepKind::Expire,
+            ] {
+                assert_eq!(accepts(kind, &path), expected, "{kind:?}");
+            }
+            for key in [
+                znode::key(&root, &path),
+                znode::directory(&root, &path),
+                znode::due(&root, &path),
+            ] {
+                assert_eq!(accepts(ZnodeStepKind::Import, &key[root.len()..]), expected);
+            }
+            path.push(b'a');
+        }
+    }
+
+    #[test]
+    fn a_check_does_not_make_a_deletion_need_space() {
+        let checked = |kind| grows(&request(&[ZnodeStepKind::Check, kind], b"/a"));
+        assert!(!checked(ZnodeStepKind::Delete));
+        assert!(checked(ZnodeStepKind::Set));
+    }
 }

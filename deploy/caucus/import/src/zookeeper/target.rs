@@ -4,7 +4,6 @@ use std::collections::HashMap;
 
 use bytes::{Bytes, BytesMut};
 use caucus_api::backup::{Deleted, Entry, Kind};
-use caucus_api::limits::KEY_BYTES_MAX;
 use caucus_api::shard::{Directory, Item, Record, Znode, ZnodeAcl};
 use caucus_api::znode;
 use caucus_backup::{RestoreTarget as _, revision_floor};
@@ -19,8 +18,6 @@ use super::source::{CONFIG_PATH, SourceTree, SourceZnode, parent, shown};
 
 /// The maximum size of a write batch, unless it contains a single znode.
 const BODY_BYTES_MAX: usize = 1 << 20;
-/// The length of the suffix of a sequential znode, for which every path must leave room.
-const SEQUENCE_BYTES: usize = 10;
 
 /// The tree in the cluster.
 pub(super) struct TargetTree {
@@ -220,7 +217,7 @@ fn unsigned(number: i64) -> u64 {
 
 /// Describes the limit that a znode exceeds, if any.
 fn exceeded_limit(root: &[u8], node: &SourceZnode, is_level_10: bool) -> Option<String> {
-    let path_bytes_max = KEY_BYTES_MAX.saturating_sub(znode::all_due(root).len() + SEQUENCE_BYTES);
+    let path_bytes_max = znode::new_path_bytes_max(root);
     let data_bytes = node.data.as_ref().map_or(0, Bytes::len);
     let data_bytes_max = znode::data_bytes_max(is_level_10);
     let (what, bytes, limit) = match node.path.len() {
