@@ -127,6 +127,8 @@ fn may_transact(effective_permissions: &EffectivePermissions, txn: &Txn) -> bool
                             &[&requested.root[..], name].concat(),
                         );
                     }
+                    // The placeholder of an invalid step has no key, and the group refuses it.
+                    ZnodeStepKind::None => return true,
                     ZnodeStepKind::Check => Access::Read,
                     _ => Access::Write,
                 };

@@ -44,12 +44,9 @@ impl Emitter<'_> {
         let Ok(text) = std::str::from_utf8(path) else {
             return;
         };
-        let key = match what {
-            EventType::NodeChildrenChanged => znode::directory(self.root, path),
-            _ => znode::key(self.root, path),
-        };
         (self.deliver)(&ZnodeChange {
-            key: &key,
+            key: &znode::key(self.root, path),
+            directory: &znode::directory(self.root, path),
             path: text.into(),
             what,
             revision: self.revision,

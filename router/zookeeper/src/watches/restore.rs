@@ -111,7 +111,7 @@ impl Client {
         started.map_err(|error| ZkFailure::Store(error.to_string()))?;
         // The missed events precede those that arrive from now on.
         self.reader.events.hold();
-        let seen = set.seen;
+        let seen = set.seen.max(0);
         let all = [
             (WatchedState::Data, set.data),
             (WatchedState::Absence, set.exist),
@@ -135,7 +135,10 @@ impl Client {
 
     /// Restores the persistent watches.
     fn restore_persistent(&self, set: &SetWatches2) -> Result<(), ZkFailure> {
-        let (reader, seen) = (self.reader.restoring(), set.once.seen.cast_unsigned());
+        let (reader, seen) = (
+            self.reader.restoring(),
+            set.once.seen.max(0).cast_unsigned(),
+        );
         for (paths, kind) in [
             (&set.persistent, ZkWatchKind::Persistent),
             (&set.recursive, ZkWatchKind::Recursive),
@@ -160,7 +163,12 @@ impl Client {
         let watch = lane.table().add_pending(&system.reader, &path, of.kind());
         let watch = watch.map_err(|error| self.over_limit(&error))?;
         let (mut at, mut shown) = (seen.cast_unsigned(), 0);
-        let key = znode::key(&self.tree.root, path.as_bytes());
+        let key = match of {
+            WatchedState::Data | WatchedState::Absence => {
+                znode::key(&self.tree.root, path.as_bytes())
+            }
+            WatchedState::Children => znode::directory(&self.tree.root, path.as_bytes()),
+        };
         let allowed = self
             .frontend
             .allow(AuthAction::Key(Access::Read, &key), deadline);

@@ -121,8 +121,14 @@ impl WatchSubscriber {
             what: happened.what,
             path: happened.path.clone(),
         };
+        let is_about_children =
+            watch.kind == ZkWatchKind::Child || happened.what == EventType::NodeChildrenChanged;
+        let key = match is_about_children {
+            true => happened.directory,
+            false => happened.key,
+        };
         // A one-time watch is consumed even if the client lacks permission to see the event.
-        let may_see = self.may_see(happened.key, happened.acl);
+        let may_see = self.may_see(key, happened.acl);
         if !may_see && self.principal.is_revoked() {
             self.events
                 .fail("the user has changed, so the client must authenticate again");
@@ -173,6 +179,8 @@ struct ConnectionWatches {
 /// A change to a znode.
 pub(super) struct ZnodeChange<'a> {
     pub(super) key: &'a [u8],
+    /// The key whose read permission covers the znode's children, and thus every event of a child watch.
+    pub(super) directory: &'a [u8],
     pub(super) path: Arc<str>,
     pub(super) what: EventType,
     pub(super) revision: u64,

@@ -66,6 +66,7 @@ impl ZkWatchFixture {
     fn change(&mut self, path: &str, revision: u64) {
         self.table.deliver(&ZnodeChange {
             key: path.as_bytes(),
+            directory: &[],
             path: path.into(),
             what: EventType::NodeDataChanged,
             revision,

@@ -5,7 +5,7 @@ use caucus_tests::{DevCluster, Options};
 use caucus_zookeeper::client::Client;
 use caucus_zookeeper::{Acl, Code, Path, Request, SetAcl, SetWatches, ZkResponse};
 
-use crate::zookeeper::calls::{call, create, read, set, show};
+use crate::zookeeper::calls::{call, create, create_for, delete, read, set, show};
 use crate::zookeeper::{SESSION_MS, address, run};
 
 #[test]
@@ -17,6 +17,8 @@ fn client_has_the_permissions_of_its_user() {
         "auth enable",
         "--user root:secret role set app --readwrite /@zk/main/app",
         "--user root:secret user set ann --roles app --new-password secret",
+        "--user root:secret role set below --read /@zk/main/app/",
+        "--user root:secret user set bob --roles below --new-password secret",
     ] {
         run_at(&endpoints, args).succeeds();
     }
@@ -37,8 +39,36 @@ fn client_has_the_permissions_of_its_user() {
         assert_eq!(call(client, create("/other", 0)).await, Err(Code::NoAuth));
         let path = "/app".to_owned();
         call(client, Request::Sync(Path { path })).await.unwrap();
+        let invalid = create_for("/app/a", 0, ("world", "ann"));
+        assert_eq!(call(client, invalid).await, Err(Code::InvalidAcl));
+        let reader = &mut Client::open(&here, SESSION_MS).await.expect("a session");
+        call(reader, show("bob:secret")).await.unwrap();
+        child_watches_need_permission_only_on_the_children(client, reader).await;
         assert_eq!(call(client, Request::Close).await, Ok(ZkResponse::Empty));
     });
+}
+
+async fn child_watches_need_permission_only_on_the_children(
+    writer: &mut Client,
+    reader: &mut Client,
+) {
+    // A negative zxid counts as 0, so the reader has missed a change in both cases.
+    for seen in [0, -1] {
+        let watches = SetWatches {
+            seen,
+            child: vec!["/app".to_owned()],
+            ..SetWatches::default()
+        };
+        call(reader, Request::SetWatches(watches)).await.unwrap();
+        assert_eq!(reader.take_events().len(), 1, "{seen}");
+    }
+    let mut watched = read("/app");
+    watched.watch = true;
+    call(reader, Request::GetChildren(watched)).await.unwrap();
+    call(writer, delete("/app")).await.unwrap();
+    let path = "/app".to_owned();
+    call(reader, Request::Sync(Path { path })).await.unwrap();
+    assert_eq!(reader.take_events().len(), 1);
 }
 
 fn set_acl(path: &str, permissions: u8) -> Request {
