@@ -220,6 +220,16 @@ fn the_index_of_checks_changes_with_its_instance_and_is_reconciled() {
     client.delete("/v1/services/b/one").done();
     assert_eq!(client.get(&entry("b")).status, 404);
 
+    // A new registration does not wait for the interval of the previous one.
+    let rare = json!({"tcp": port, "interval": 3600});
+    let rare = json!({"address": "127.0.0.1", "port": port, "check": rare});
+    for _ in 0..2 {
+        client.put("/v1/services/e/one", &rare).done();
+        wait_until("the registration to be checked", LIMIT, || {
+            client.get("/v1/services/e/one").done()["status"] == "passing"
+        });
+    }
+
     // An earlier release could leave an entry missing or stale.
     client.delete(&entry("a")).done();
     client.put(&entry("b"), &json!(1)).done();

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use caucus_access::Frontend;
 use caucus_metrics::BackgroundTask;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::sync::Notify;
 use tokio::time::{Instant, interval_at, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -26,6 +27,8 @@ use crate::{Mirror, directory};
 
 /// The TTL of the checker's lease, in seconds.
 const LEASE_S: u64 = 10;
+/// The minimum time between two probes of an instance, however often it registers.
+const PROBE_GAP_MIN: Duration = Duration::from_secs(1);
 /// The retry delay after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The read limit for the status line of a response.
@@ -73,6 +76,13 @@ async fn turn(frontend: &Frontend, allowed: &Arc<[Network]>) -> Result<(), elect
     Ok(led?)
 }
 
+/// The task that checks one instance.
+struct RunningCheck {
+    task: AbortOnDropHandle<()>,
+    /// Signals a new registration, which resets the health and can change the interval and the TTL.
+    registered: Arc<Notify>,
+}
+
 /// Runs the checks until the index is empty or the lease is lost.
 async fn lead(
     frontend: &Frontend,
@@ -82,10 +92,10 @@ async fn lead(
 ) -> Result<(), caucus_router::Error> {
     let every = Duration::from_secs(LEASE_S) / 3;
     let mut turns = interval_at(Instant::now() + every, every);
-    let mut running: BTreeMap<(String, String), AbortOnDropHandle<()>> = BTreeMap::new();
+    let mut running: BTreeMap<(String, String), RunningCheck> = BTreeMap::new();
     loop {
         // Finished checks are restarted below if they are still in the index.
-        running.retain(|_, check| !check.is_finished());
+        running.retain(|_, check| !check.task.is_finished());
         let named = index.keys().keys().filter_map(|key| parse_index_key(key));
         let named: BTreeSet<_> = named.collect();
         if running.is_empty() && named.is_empty() {
@@ -94,13 +104,26 @@ async fn lead(
         running.retain(|name, _| named.contains(name));
         for name in named {
             running.entry(name).or_insert_with_key(|name| {
-                let check = check_periodically(frontend.clone(), allowed.clone(), name.clone());
-                AbortOnDropHandle::new(tokio::spawn(check))
+                let registered = Arc::new(Notify::new());
+                let check = check_periodically(
+                    frontend.clone(),
+                    allowed.clone(),
+                    name.clone(),
+                    registered.clone(),
+                );
+                let task = AbortOnDropHandle::new(tokio::spawn(check));
+                RunningCheck { task, registered }
             });
         }
         tokio::select! {
             changed = index.next() => {
-                changed?;
+                // Every registration rewrites its entry.
+                for (event, _) in changed? {
+                    let name = parse_index_key(&event.key);
+                    if let Some(check) = name.and_then(|name| running.get(&name)) {
+                        check.registered.notify_one();
+                    }
+                }
             }
             _ = turns.tick() => {
                 let deadline = Instant::now() + every;
@@ -115,7 +138,12 @@ async fn lead(
 }
 
 /// Checks an instance periodically until it is removed or no longer has a check.
-async fn check_periodically(frontend: Frontend, allowed: Arc<[Network]>, name: (String, String)) {
+async fn check_periodically(
+    frontend: Frontend,
+    allowed: Arc<[Network]>,
+    name: (String, String),
+    registered: Arc<Notify>,
+) {
     let (service, id) = &name;
     loop {
         let deadline = Instant::now() + frontend.options().timeout;
@@ -149,7 +177,13 @@ async fn check_periodically(frontend: Frontend, allowed: Arc<[Network]>, name: (
             Err(Error::NotFound) => continue,
             Err(error) => BackgroundTask::HealthCheck.retries(error),
         }
-        sleep(Duration::from_secs(check.interval)).await;
+        sleep(PROBE_GAP_MIN).await;
+        let rest = Duration::from_secs(check.interval).saturating_sub(PROBE_GAP_MIN);
+        tokio::select! {
+            biased;
+            () = registered.notified() => {}
+            () = sleep(rest) => {}
+        }
     }
 }
 
