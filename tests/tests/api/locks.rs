@@ -33,6 +33,7 @@ fn locks_of_all_kinds() {
         a_semaphore(&mut client),
         a_lock_ends_with_its_lease(&cluster, &mut client),
         a_token_is_checked(&mut client),
+        the_token_zero_releases_nothing(&mut client),
         an_operator_forces_a_release(&mut client),
         the_callers_lease(&mut client),
         readers_stay_readers(&mut client),
@@ -120,6 +121,22 @@ fn readers_and_writers(cluster: &DevCluster, client: &mut Client) {
     let other = acquire(client, "rw", &json!({"ttl": 30}));
     assert_eq!(other.problem_code(), "other_kind");
     release(client, "rw", &writing).done();
+}
+
+fn the_token_zero_releases_nothing(client: &mut Client) {
+    client
+        .post("/v1/leases", &json!({"ttl": 600, "lease": "70"}))
+        .done();
+    for (route, directory) in [
+        ("locks/z/release", "/@lock/z"),
+        ("elections/z/resign", "/@election/z"),
+        ("barriers/z/leave", "/@barrier/z/in"),
+    ] {
+        let body = json!({"key": format!("{directory}/0000000000000070"), "token": 0});
+        let refused = client.post(&format!("/v1/{route}"), &body);
+        assert!((400..500).contains(&refused.status), "{route}");
+        client.get("/v1/leases/70").done();
+    }
 }
 
 fn a_semaphore(client: &mut Client) {

@@ -25,7 +25,7 @@ use caucus_router::{Completion, IdempotencyKey, LeaseError, Transacted};
 use tokio::time::{Instant, interval_at, timeout_at};
 
 use super::mirror::Mirror;
-use super::queue::{HeldEntry, remove_entry, remove_lost};
+use super::queue::{HeldEntry, if_entry, remove_entry, remove_lost};
 use super::{after_write, directory, key_in};
 
 /// The `kind` segment of the recipe's directory.
@@ -417,13 +417,10 @@ async fn remove_party(
         u64::from_str_radix(party, 16).ok()
     });
     let lease = lease.ok_or(Error::NotIn)?;
-    let steps = TxnBuilder::new()
-        .if_created(key, token)
-        .remove(key)
-        .drop(lease);
+    let steps = if_entry(key, token).remove(key).drop(lease);
     let mut done = frontend.execute(steps, None, deadline).await?;
     if let Some(ProblemKind::LeaseHasKeys) = done.problem.map(|problem| problem.kind()) {
-        let steps = TxnBuilder::new().if_created(key, token).remove(key);
+        let steps = if_entry(key, token).remove(key);
         done = frontend.execute(steps, None, deadline).await?;
         if done.held {
             frontend.revoke_released(lease, deadline).await?;

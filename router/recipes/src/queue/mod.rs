@@ -32,7 +32,7 @@ use tokio::time::Instant;
 pub use self::attempt::{AttemptFailure, HeldEntry, QueueAttempt, QueueEntry};
 use self::follow::{Command, QueueFollower};
 pub(crate) use self::line::QueueOrder;
-pub(crate) use self::withdraw::{release_entry, remove_entry, remove_lost};
+pub(crate) use self::withdraw::{if_entry, release_entry, remove_entry, remove_lost};
 
 /// The sharing mode of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

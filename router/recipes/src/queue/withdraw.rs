@@ -128,6 +128,11 @@ fn created(item: &Item) -> u64 {
     record.map_or(0, |record| record.create_revision)
 }
 
+/// Requires that the entry with this token exists. No entry has the token 0, which would match a missing key.
+pub(crate) fn if_entry(key: &Bytes, token: u64) -> TxnBuilder {
+    TxnBuilder::new().if_created(key, if token == 0 { u64::MAX } else { token })
+}
+
 /// Releases a held entry or leaves the queue. Returns `None` if the entry does not exist. A lease that was granted with
 /// the entry is revoked, which deletes any other keys attached to it.
 pub(crate) async fn release_entry(
@@ -138,7 +143,7 @@ pub(crate) async fn release_entry(
     name: Option<IdempotencyKey>,
     deadline: Instant,
 ) -> Result<Option<Revision>, Error> {
-    let guard = TxnBuilder::new().if_created(key, created);
+    let guard = if_entry(key, created);
     remove_entry(frontend, guard, (key, own_lease), name, deadline).await
 }
 

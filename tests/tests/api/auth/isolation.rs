@@ -110,7 +110,7 @@ fn leases_have_owners(node: &AuthNode) -> String {
     let lease = lease_of(&node.allowed(ANN, "POST /v1/leases", &json!({ "ttl": 600 })));
     let renew = format!("POST /v1/leases/{lease}/keepalive");
     node.cannot_use(EVE, &lease);
-    // A lock's key names its lease, and token 0 matches a key that does not exist.
+    // A lock's key names its lease.
     let forged = json!({ "key": format!("/@lock/x/{lease}"), "token": 0 });
     assert!(node.send(BOB, "POST /v1/locks/x/release", &forged).status >= 400);
     node.allowed(ANN, &renew, null);
