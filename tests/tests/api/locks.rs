@@ -139,6 +139,33 @@ fn the_token_zero_releases_nothing(client: &mut Client) {
     }
 }
 
+#[test]
+fn a_full_semaphore_with_more_holders_than_compares_refuses() {
+    let cluster = DevCluster::start(Options::nodes(1));
+    let body = json!({"ttl": 600, "kind": "semaphore", "permits": 2048});
+    // Direct writes are faster, because each acquisition reads the queue.
+    std::thread::scope(|scope| {
+        for writer in 0..16 {
+            let (mut client, body) = (cluster.client(1), &body);
+            scope.spawn(move || {
+                for n in 0..128 {
+                    client
+                        .put(&format!("/v1/kv//@lock/s/{writer}-{n}"), body)
+                        .done();
+                }
+            });
+        }
+    });
+    let mut client = cluster.client(1);
+    assert_eq!(
+        acquire(&mut client, "s", &body).problem_code(),
+        "not_acquired"
+    );
+    let shown = show(&mut client, "s");
+    assert_eq!(count(&shown["holders"]), 2048);
+    assert_eq!(count(&shown["waiters"]), 0);
+}
+
 fn a_semaphore(client: &mut Client) {
     let body = json!({"ttl": 30, "kind": "semaphore", "permits": 3});
     let three: Vec<Value> = (0..3).map(|_| acquire(client, "s", &body).done()).collect();

@@ -34,7 +34,8 @@ pub async fn show(
 ) -> Result<(Vec<LockAttempt>, Revision), Error> {
     let queue = entry::queue(lock);
     let (items, revision) = read_in_order(frontend, &queue.prefix, 0, deadline).await?;
-    let line = QueueOrder::of(queue.share, &items);
+    // The holders are a prefix of the queue.
+    let last_holder = QueueOrder::of(queue.share, &items).holders().last();
     let attempts = items.into_iter().filter_map(|item| {
         let record = item.record?;
         let entry = QueueEntry::read(&record);
@@ -44,7 +45,7 @@ pub async fn show(
             lease: record.lease,
             kind: entry.as_ref().map(|entry| entry.kind),
             owner: entry.map(|entry| entry.owner).unwrap_or_default(),
-            holds: line.holds(record.create_revision),
+            holds: Some(record.create_revision) <= last_holder,
         })
     });
     Ok((attempts.collect(), revision))

@@ -4,7 +4,8 @@ use std::collections::HashSet;
 
 use bytes::Bytes;
 use caucus_access::Frontend;
-use caucus_api::shard::{Item, RangeRead};
+use caucus_api::limits::TXN_OPERATIONS_MAX;
+use caucus_api::shard::{Item, RangeRead, Record};
 use caucus_api::txn::{TxnBuilder, below};
 use caucus_ring::Revision;
 use caucus_router::{Completion, Error, IdempotencyKey, Outcome, Reason};
@@ -12,6 +13,9 @@ use tokio::time::Instant;
 
 use super::line::SearchFrom;
 use super::{QueueOrder, QueueSnapshot, WaitQueue};
+
+/// The maximum number of entries that one removal can compare, beside its own compare and its two operations.
+const BLOCKERS_MAX: usize = 2 * TXN_OPERATIONS_MAX - 3;
 
 /// A request's claim on a queue entry. Several requests can wait on one entry, because they share a lease or an
 /// idempotency key. Only the request that wrote the entry last may remove it.
@@ -69,6 +73,10 @@ impl EntryClaim {
             }
             let ahead = items.iter().filter(|item| created(item) < self.created);
             let ahead = ahead.count();
+            if blockers.len() > BLOCKERS_MAX && !self.found {
+                self.remove_then_verify(mine, deadline).await?;
+                return Ok(Withdrawal::Left { ahead });
+            }
             let mut guard = self.if_unchanged();
             for item in items.iter().filter(|it| blockers.contains(&created(it))) {
                 guard = guard.if_created(&item.key, created(item));
@@ -79,6 +87,22 @@ impl EntryClaim {
             // Holders leave from the front of a busy queue, and waiters that time out leave from anywhere.
             from = from.opposite();
         }
+    }
+
+    /// Withdraws from a semaphore with too many holders to compare. Earlier entries only leave, so an entry that they
+    /// still block after its removal was never a holder.
+    async fn remove_then_verify(&self, mine: &Record, deadline: Instant) -> Result<(), Error> {
+        self.remove(self.if_unchanged(), deadline).await?;
+        let after = self.read_queue(deadline).await?;
+        let mut line = QueueOrder::of(self.queue.share, &after.items);
+        line.set(&self.key, Some(mine));
+        if line.holds(self.created) {
+            return Err(Error {
+                reason: Reason::Busy("a permit was released as the wait ended".to_owned()),
+                outcome: Outcome::Unknown,
+            });
+        }
+        Ok(())
     }
 
     /// Removes the entry of a request that no longer wants it, even if it is a holder. An entry that another request
