@@ -55,6 +55,9 @@ fn retention_overtakes_readers(cluster: &DevCluster, client: &mut Client) {
         client.get(&format!("{one}/messages")).done()["skipped"],
         260
     );
+    let listed = client.get("/v1/topics/r/consumers").done();
+    let position = json!({"acked": 260, "lag": 10, "skipped": 260});
+    assert_fields(&listed["consumers"][0], &position);
     for (base, last, from) in [(one, None, 0), ("/v1/topics/r", Some(4), 5)] {
         let target = format!("{base}/subscribe");
         let mut stream = NdjsonMessages::open_after(&cluster.address(1), &target, last);

@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::turns::{ConsumerChange, modify};
-use super::view::{TopicGeneration, TopicView, is_tombstone};
-use super::{Error, StartOffset, delete, inside, retain};
+use super::view::{TopicGeneration, TopicView};
+use super::{Error, StartOffset, delete, inside};
 use crate::stored::{decode, encode};
 
 /// A durable consumer.
@@ -189,25 +189,25 @@ pub async fn consumers(
     deadline: Instant,
 ) -> Result<(Vec<(String, Consumer)>, u64), Error> {
     let prefix = inside(topic, "c/");
-    let steps = TxnBuilder::new()
-        .read(&inside(topic, "n"))
-        .range(RangeRead {
-            span: Some(below(&prefix)),
-            ..RangeRead::default()
-        });
+    let steps = TopicView::reads(topic).range(RangeRead {
+        span: Some(below(&prefix)),
+        ..RangeRead::default()
+    });
     let mut done = frontend.execute(steps, None, deadline).await?;
-    let counter = done.record(0);
-    if is_tombstone(counter.as_ref()) {
+    let view = TopicView::of(frontend, topic, &mut done, deadline).await?;
+    if view.has_tombstone {
         return Ok((Vec::new(), 0));
     }
-    let next = retain::number(counter.as_ref())?;
-    let items = done.ranged(1).items.into_iter();
+    let items = done.ranged(2).items.into_iter();
     let consumers = items.filter_map(|item| {
         let name = item.key.strip_prefix(&prefix[..])?;
         let name = String::from_utf8(name.to_vec()).ok()?;
-        Some(Consumer::read(item.record.as_ref()).map(|consumer| (name, consumer)))
+        Some(Consumer::read(item.record.as_ref()).map(|mut consumer| {
+            consumer.skip_to(view.retention.first);
+            (name, consumer)
+        }))
     });
-    Ok((consumers.collect::<Result<_, _>>()?, next))
+    Ok((consumers.collect::<Result<_, _>>()?, view.next))
 }
 
 /// Removes a consumer.
