@@ -6,7 +6,7 @@ use caucus_ring::{FormatLevel, Group, GroupId, NodeId, Roles};
 
 use super::tests::{all, catalog};
 use super::{PlannerLimits, even, initial};
-use crate::catalog::{Catalog, ChangeId, ChangeReplicas, Command};
+use crate::catalog::{Catalog, ChangeId, ChangeReplicas, Command, NodeChange};
 use crate::scheduler::{Health, repair, shrink};
 
 fn apply(catalog: &mut Catalog, command: Command) {
@@ -119,4 +119,32 @@ fn a_lower_factor_removes_the_replicas_of_dead_nodes_first() {
     apply(&mut catalog, Command::SetReplication(3));
     converge(&mut catalog, &[1, 3]);
     assert_eq!(zones(&catalog), ["abb"; 4]);
+}
+
+#[test]
+fn a_drain_waits_for_its_zone_or_its_replacement_but_a_repair_does_not() {
+    for (zones, change) in [
+        (["a", "b", "c", "c", "a"], NodeChange::Drain),
+        ([""; 5], NodeChange::Replace(NodeId(4))),
+    ] {
+        let mut catalog = catalog(64, 2, &zones.map(|zone| (Roles::ALL, zone)));
+        let level = FormatLevel::LATEST.number();
+        apply(&mut catalog, Command::RaiseLevel(level));
+        let plan = initial(&catalog, &[1, 2, 3].map(NodeId).into()).unwrap();
+        apply(&mut catalog, Command::CreateGroups(plan));
+        (1..=2).for_each(|group| apply(&mut catalog, Command::ActivateGroup(GroupId(group))));
+        converge(&mut catalog, &[4, 5]);
+        apply(&mut catalog, Command::ChangeNode(NodeId(3), change));
+        let mut health = Health {
+            usable: all(&catalog),
+            ..Health::default()
+        };
+        let limits = PlannerLimits::default();
+        let first = repair(&catalog, &health, limits).unwrap();
+        assert!(matches!(first, Command::ChangeReplicas(it) if it.to == Some(NodeId(4))));
+        catalog.apply(first).answer.unwrap();
+        assert_eq!(repair(&catalog, &health, limits), None);
+        health.silent.insert(NodeId(3));
+        assert!(repair(&catalog, &health, limits).is_some());
+    }
 }

@@ -96,16 +96,17 @@ pub(crate) fn repairs(catalog: &Catalog, health: &Health, limits: PlannerLimits)
     for replica in catalog.groups().flat_map(|group| &group.replicas) {
         *loads.entry(replica.node).or_default() += 1;
     }
-    for RepairCandidate { group, from, .. } in lacking {
+    for candidate in lacking {
+        let (group, from) = (candidate.group, candidate.from);
+        // A healthy group waits for its designated replacement or its zone.
+        let can_wait = from.is_some() && candidate.live == group.replicas.len();
         let heir = from.and_then(|from| pending.heirs.get(&from).copied());
-        let spare = health
-            .spare_nodes(catalog, &pending, group, from)
-            .into_iter();
-        let free = spare.filter(|(node, hold)| hold.is_none() && !busy.contains(node));
-        let free =
-            BTreeMap::from_iter(free.map(|(it, _)| (it, loads.get(&it).copied().unwrap_or(0))));
-        let (to, group) = (place(catalog, group, from, heir, &free), group.id);
-        if to.is_some() {
+        let mut spare = health.spare_nodes(catalog, &pending, group, from);
+        spare.retain(|(node, hold)| hold.is_none() && (can_wait || !busy.contains(node)));
+        let load = |it: NodeId| (busy.contains(&it), loads.get(&it).copied().unwrap_or(0));
+        let spare = BTreeMap::from_iter(spare.into_iter().map(|(it, _)| (it, load(it))));
+        let (to, group) = (place(catalog, group, from, heir, &spare), group.id);
+        if to.is_some_and(|node| !busy.contains(&node)) {
             commands.push(Command::ChangeReplicas(ChangeReplicas { group, to, from }));
         }
     }
@@ -136,14 +137,14 @@ fn rollback(
 }
 
 /// Returns the best node for a new replica of `group` that replaces the one on `from`. The order of preference is the
-/// designated replacement of `from`, the zone with the fewest replicas of the group, and the node with the fewest replicas.
-/// `loads` holds the available nodes, with their numbers of replicas.
+/// designated replacement of `from`, the zone with the fewest replicas of the group, and the node with the lowest load.
+/// `loads` tells for each available node whether it is receiving a replica, and how many it has.
 fn place(
     catalog: &Catalog,
     group: &Group,
     from: Option<NodeId>,
     heir: Option<NodeId>,
-    loads: &BTreeMap<NodeId, usize>,
+    loads: &BTreeMap<NodeId, (bool, usize)>,
 ) -> Option<NodeId> {
     let replicas = group.replicas.iter();
     let stays = replicas.filter(|replica| Some(replica.node) != from);
