@@ -281,11 +281,9 @@ impl PlacementClient {
         search: &mut LeaderSearch,
     ) -> Result<PlacementResponseBody, PlacementError> {
         let mut limit = ATTEMPT_TIMEOUT;
-        if let Some(PlacementRequestBody::Operate(operate)) = &request.body
-            && matches!(operate.operation, Some(Operation::ChangeAccounts(_)))
-        {
-            // The leader may wait for a dead node before it responds. A probe finds the leader first, so that the
-            // longer timeout is not spent on a stalled replica.
+        if let Some(Operation::ChangeAccounts(_) | Operation::AddGroups(_)) = operation(request) {
+            // A change of accounts may wait for a dead node, and an addition of groups has only one attempt. A probe finds
+            // the leader first, so that the longer timeout is not spent on a stalled replica.
             let body = Some(PlacementRequestBody::LastGranted(LastGranted::default()));
             self.search(&Request { body }, limit, search).await?;
             limit += ACCOUNTS_ACK_TIMEOUT;
@@ -301,6 +299,7 @@ impl PlacementClient {
         search: &mut LeaderSearch,
     ) -> Result<PlacementResponseBody, PlacementError> {
         let request_body = Bytes::from(request.encode_to_vec());
+        let is_repeatable = !matches!(operation(request), Some(Operation::AddGroups(_)));
         loop {
             let (addrs, mut named, first) = {
                 let known = self.known();
@@ -326,7 +325,11 @@ impl PlacementClient {
                             detours -= 1;
                         }
                     }
-                    PlacementAttempt::Retry(reason) => search.last = reason,
+                    PlacementAttempt::Retry(reason) if is_repeatable => search.last = reason,
+                    // The attempt may have taken effect.
+                    PlacementAttempt::Retry(last) => {
+                        return Err(PlacementError::Unavailable { last });
+                    }
                     PlacementAttempt::ForeignCluster(reason) => {
                         foreign.insert(addr.clone());
                         search.last = reason;
@@ -400,4 +403,11 @@ impl PlacementClient {
     fn known(&self) -> MutexGuard<'_, KnownReplicas> {
         self.shared.known.lock().expect("the mutex is not poisoned")
     }
+}
+
+fn operation(request: &Request) -> Option<&Operation> {
+    let Some(PlacementRequestBody::Operate(operate)) = &request.body else {
+        return None;
+    };
+    operate.operation.as_ref()
 }

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use caucus_api::placement::error::Code;
+use caucus_api::placement::operate::Operation;
 use caucus_api::placement::{
-    Error, FollowMap, LastGranted, LastGrantedRevision, Map, Request, Response,
+    Error, FollowMap, LastGranted, LastGrantedRevision, Map, Operate, Request, Response,
 };
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_client::{Leading, Maps, PlacementClient, PlacementError};
@@ -250,4 +251,21 @@ async fn map_epoch_does_not_decrease_across_a_restart() {
         assert_eq!(maps.epoch(), Epoch(expected));
         running.abort();
     }
+}
+
+#[tokio::test]
+async fn an_addition_of_groups_is_not_repeated_after_an_unknown_outcome() {
+    let mut server = Server::start().await;
+    let client = client(&[&server]);
+    let operation = Some(Operation::AddGroups(1));
+    let request = PlacementRequestBody::Operate(Operate { operation });
+    let pending = tokio::spawn(async move { client.call(request, soon()).await });
+    // The first response answers the probe.
+    for response in [last_granted(1), error(Code::Unavailable, "")] {
+        let (link, question) = server.next().await;
+        answer(&link, &question, response);
+    }
+    let last = format!("{}: because", server.addr);
+    let expected = Err(PlacementError::Unavailable { last });
+    assert_eq!(pending.await.unwrap(), expected);
 }
