@@ -253,7 +253,7 @@ fn failure_of(cluster: &CatalogCluster, step: ChangeReplicas) -> Option<PlanStat
     }
 }
 
-/// Whether a membership change is complete. A drain does not wait for a plan, and may choose another destination.
+/// Whether a membership change is complete. A drain or a repair does not wait for a plan, and may choose another destination.
 pub(super) fn is_in_effect(cluster: &CatalogCluster, step: &ChangeReplicas) -> bool {
     let Some(group) = cluster.group(step.group) else {
         return false;
@@ -261,9 +261,10 @@ pub(super) fn is_in_effect(cluster: &CatalogCluster, step: &ChangeReplicas) -> b
     let has_replica = |node: NodeId| group.replica_on(node).is_some();
     let is_drained =
         |node: NodeId| cluster.pending.draining.contains(&node) || cluster.removed.contains(&node);
+    let has_enough = group.replicas.len() >= cluster.replicas_wanted(step.group);
     !cluster.pending.replicas.contains_key(&step.group)
         && !step.from.is_some_and(has_replica)
-        && (step.to.is_none_or(has_replica) || step.from.is_some_and(is_drained))
+        && (step.to.is_none_or(has_replica) || step.from.map_or(has_enough, is_drained))
 }
 
 /// Whether a vnode has its new owner. The removal of a group does not wait for a plan, and may choose another destination.

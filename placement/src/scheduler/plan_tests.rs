@@ -332,3 +332,24 @@ fn the_upgrade_to_level_13_adopts_the_queued_moves() {
     run(&mut catalog, false);
     assert_eq!(state(&catalog, id), Completed);
 }
+
+#[test]
+fn a_plan_adds_no_replica_that_a_repair_has_placed_elsewhere() {
+    let mut catalog = cluster();
+    (4..=5).for_each(|id| join(&mut catalog, id, id));
+    apply(&mut catalog, Command::SetReplication(4));
+    let addition = |node| ChangeReplicas {
+        group: GroupId(1),
+        to: Some(NodeId(node)),
+        from: None,
+    };
+    let steps = PlanSteps {
+        replicas: vec![addition(4)],
+        ..PlanSteps::default()
+    };
+    let id = start(&mut catalog, steps);
+    apply(&mut catalog, Command::ChangeReplicas(addition(5)));
+    run(&mut catalog, false);
+    assert_eq!(state(&catalog, id), Completed);
+    assert_eq!(catalog.group(GroupId(1)).unwrap().replicas.len(), 4);
+}
