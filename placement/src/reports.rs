@@ -112,7 +112,7 @@ impl Reports {
             },
             load: report.asks_load.then(|| work.recorded_load()),
             accounts: self.view.accounts().version(),
-            hand_over: advice.filter(|_| self.limits.is_auto),
+            hand_over: advice,
             health: self.summary(&catalog, liveness, work.progress.blocked(), now),
             blocked: match report.asks_all {
                 true => work.progress.blocked().to_vec(),
@@ -263,11 +263,8 @@ impl Reports {
         health.without_quorum = planner::unready_groups(catalog, &health.live());
         let was_stalled = |id: &NodeId| known.get(id).is_some_and(|about| about.was_stalled);
         health.can_lead = able.into_iter().filter(|id| !was_stalled(id)).collect();
-        // Without `balance.auto`, the zone must not restrict the balancing of leaders either.
-        if self.limits.is_auto {
-            let (zone, able) = (&self.leader_zone, &health.can_lead);
-            health.preferred_leaders = planner::preferred_nodes(catalog, zone, able, &known);
-        }
+        let (zone, able) = (&self.leader_zone, &health.can_lead);
+        health.preferred_leaders = planner::preferred_nodes(catalog, zone, able, &known);
         health.leaders = liveness.leaders().map(|(id, it)| (id, it.node)).collect();
         if let Some(map) = self.view.map() {
             work.add_load(&mut health, (catalog, &map), self.limits, now);

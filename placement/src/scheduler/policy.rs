@@ -172,7 +172,7 @@ impl Policy {
             // A new leader first needs every node's report. The delay also limits the disruption if nodes disagree on the zone.
             Policy::OracleZone => (PauseOrSetting, &[], 5, 0),
             // Leaders settle by themselves after a restart, and an operator may want a temporary imbalance.
-            Policy::Leaders => (Pause, &[ReplicaChange, Move], 300, 60),
+            Policy::Leaders => (PauseOrSetting, &[ReplicaChange, Move], 300, 60),
         };
         PolicyRules {
             stopped_by,

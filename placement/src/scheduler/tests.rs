@@ -280,3 +280,17 @@ fn a_dispute_holds_and_aborts_all_key_moves_except_direct_ones() {
     catalog.apply(direct).answer.unwrap();
     assert_eq!(abort_disputed_move(&catalog, &health), None);
 }
+
+#[test]
+fn no_leader_moves_without_automatic_balancing() {
+    let catalog = serving(64, 4);
+    let health = healthy(&catalog, &Weights::default());
+    let limits = PlannerLimits {
+        is_auto: false,
+        ..PlannerLimits::default()
+    };
+    let constraints = Constraints::new(&catalog, &health, limits);
+    let policies = [Policy::OracleZone, Policy::LeaderZone, Policy::Leaders];
+    let found = holds(policies, &Command::Pause(false), &constraints);
+    assert_eq!(found, [Some(Hold::AutoDisabled); 3]);
+}
