@@ -32,8 +32,8 @@ pub enum Error {
         /// The operation that failed.
         context: String,
     },
-    /// A sync failed earlier, so it is unknown which unsynced data reached the disk; or writes did not resume after a
-    /// full disk. Reads continue, but no write or sync succeeds until the engine is opened again.
+    /// A sync failed earlier, so it is unknown which unsynced data reached the disk; or writes cannot resume after an
+    /// I/O error or a full disk. Reads continue, but no write or sync succeeds until the engine is opened again.
     #[error("storage has failed and must be reopened: {0}")]
     Poisoned(Box<Error>),
     /// The engine is closed, or crashed in a simulation.

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use crate::HostError;
 use crate::types::TypeConfig;
 
-/// The time for which a replica stays stopped after a panic, which limits the rate of restarts if the panic recurs.
+/// The time for which a replica stays stopped after a panic or an I/O error, which limits the rate of restarts.
 const RESTART_DELAY: Duration = Duration::from_secs(3);
 
 /// Whether one replica has stopped, and why.
@@ -77,10 +77,14 @@ impl Stop {
         self.stopped_at.get().is_some()
     }
 
-    /// Whether the replica may start again after a panic, which leaves no cause.
-    pub(crate) fn is_due_after_panic(&self) -> bool {
+    /// Whether the replica may start again after an I/O error, or after a panic, which leaves no cause.
+    pub(crate) fn is_restart_due(&self) -> bool {
+        let may_be_transient = matches!(
+            self.cause.get(),
+            None | Some(Cause::Storage(Error::Io { .. }))
+        );
         let is_due = |at: &Instant| at.elapsed() >= RESTART_DELAY;
-        self.cause.get().is_none() && self.stopped_at.get().is_some_and(is_due)
+        may_be_transient && self.stopped_at.get().is_some_and(is_due)
     }
 
     /// Whether free disk space is all that the replica needs to run again.
@@ -140,6 +144,25 @@ impl Stop {
         match self.cause.get()? {
             Cause::Storage(error) => Some(error),
             Cause::Contradicted(_) | Cause::Other(_) => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_io_error_allows_a_restart_unless_the_engine_is_poisoned() {
+        let context = "too many open files".to_owned();
+        let failed = Error::Io { context };
+        let poisoned = Error::Poisoned(Box::new(failed.clone()));
+        for (error, restarts) in [(failed, true), (poisoned, false)] {
+            let stop = Stop::default();
+            stop.note_storage(&error);
+            assert!(stop.finish().is_some() && !stop.is_restart_due());
+            tokio::time::sleep(RESTART_DELAY).await;
+            assert_eq!(stop.is_restart_due(), restarts);
         }
     }
 }

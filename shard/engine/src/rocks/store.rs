@@ -180,7 +180,11 @@ impl RocksStore {
         } else {
             stall::write(&self.db, options, || self.encode(batch))
         };
-        written.map_err(|error| self.write_failed(error))
+        written.map_err(|error| match self.write_failed(error) {
+            // RocksDB resumes only after a lack of space. Any other I/O error fails all writes until the next open.
+            error @ Error::Io { .. } if !self.is_blocked() => self.poison(error),
+            error => error,
+        })
     }
 
     /// Converts an error of RocksDB, and records it if it is corruption.
@@ -451,6 +455,22 @@ impl RocksStore {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_write_after_a_failed_flush_poisons_the_store() {
+        let directory = tempfile::tempdir().expect("directory");
+        let store = RocksStore::open(directory.path(), &Options::default()).expect("open");
+        let mut batch = WriteBatch::new();
+        batch.put(Space::State, vec![1], vec![1]);
+        store.write(&batch).expect("write");
+        for number in 1..100 {
+            let table = store.directory.join(format!("{number:06}.sst"));
+            std::fs::create_dir(table).expect("a directory in place of the table");
+        }
+        store.flush(Space::State).expect_err("flush");
+        let error = store.write(&batch).expect_err("write");
+        assert!(error.needs_reopen() && store.is_poisoned(), "{error}");
+    }
 
     #[test]
     fn a_lack_of_space_frees_the_purged_log() {

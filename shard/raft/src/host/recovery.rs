@@ -1,8 +1,9 @@
-//! Replicas that have stopped: their restart after a full disk or a panic, and the failures that need a new process.
+//! Replicas that have stopped: their restart, and the failures that need a new process.
 //!
 //! A write that fails for lack of space stops its replica, because later writes would follow a hole. Nothing of the failed
 //! write is in the engine, so the stored replica is what a crash at that moment would have left. The replica is therefore
-//! restarted from the engine, as after a crash, once the engine accepts writes again. The same holds after a panic:
+//! restarted from the engine, as after a crash, once the engine accepts writes again. The same holds after a panic
+//! or an I/O error:
 //!
 //! ```text
 //!   stopped ─▶ the engine has room ─▶ restart_due ─▶ release: no more writes, sync ─▶ the owner calls start
@@ -27,7 +28,7 @@ pub(super) struct Recovery {
 }
 
 impl Host {
-    /// The replicas, by group and id, that stopped for lack of disk space or at a panic, and can run again.
+    /// The replicas, by group and id, that stopped for lack of disk space or at a panic or an I/O error, and can run again.
     pub fn restartable(&self) -> Vec<(u32, u64)> {
         let groups = self.lock();
         let stopped = groups.iter().filter(|(_, it)| self.awaits_restart(it));
@@ -37,7 +38,7 @@ impl Host {
 
     fn awaits_restart(&self, group: &Group) -> bool {
         let is_quarantined = || self.quarantined.contains(group.id(), group.replica());
-        group.log.stop.awaits_space() || (group.log.stop.is_due_after_panic() && !is_quarantined())
+        group.log.stop.awaits_space() || (group.log.stop.is_restart_due() && !is_quarantined())
     }
 
     /// Completes within a second while [`Host::restartable`] is not empty.
