@@ -32,7 +32,6 @@ const LINK: u8 = 130;
 struct Hole<'a> {
     log: &'a Path,
     at: usize,
-    has_later_data: bool,
 }
 
 /// Repairs the WAL before RocksDB opens: truncates the newest file at its first gap, and fails on a gap in an older
@@ -50,28 +49,26 @@ pub(super) fn repair(database: &Path) -> Result<()> {
         File::create(&empty).at(&empty)?;
         return Ok(());
     }
-    let mut first: Option<Hole<'_>> = None;
+    let mut holes: Vec<Hole<'_>> = Vec::new();
     for (_, log) in &logs {
         let bytes = fs::read(log).at(log)?;
         let zeros = zeros(&bytes);
         // The last write may have ended within a header.
         let rest = zeros.map_or(link(&bytes), |at| at + HEADER_BYTES);
         let has_later_data = bytes[rest..].iter().any(|byte| *byte != 0);
-        if let Some(hole) = first.as_ref().filter(|_| has_later_data) {
+        if let Some(hole) = holes.first().filter(|_| has_later_data) {
             return Err(Error::Corruption {
                 context: format!("{}: zero-filled gap in the WAL", hole.log.display()),
             });
         }
-        first = first.or(zeros.map(|at| Hole {
-            log,
-            at,
-            has_later_data,
-        }));
+        holes.extend(zeros.map(|at| Hole { log, at }));
     }
-    match first {
-        Some(hole) if hole.has_later_data => Ok(cut(&hole).at(hole.log)?),
-        _ => Ok(()),
+    // Trailing zeros are removed too. RocksDB writes to a new file before it deletes these, so a crash in between would
+    // leave a gap in an older file.
+    for hole in &holes {
+        cut(hole).at(hole.log)?;
     }
+    Ok(())
 }
 
 fn cut(hole: &Hole<'_>) -> io::Result<()> {
@@ -172,16 +169,20 @@ mod tests {
     }
 
     #[test]
-    fn trailing_zeros_are_accepted() {
+    fn trailing_zeros_do_not_become_a_gap_in_an_older_file() {
         let two = [record(100), record(200)].concat();
         let torn = [&two[..], &[0; 600]].concat();
         // The zeros begin in the middle of a header.
         let half = [&two[..], &[9, 9], &[0; 500]].concat();
-        for log in [&[][..], &two, &torn, &half, &[0; 600]] {
-            assert!(stays(&[log]));
+        for log in [&two[..], &torn, &half] {
+            assert_eq!(repaired(&[log]), Some(vec![two.clone()]));
         }
+        assert!(stays(&[&[]]) && stays(&[&two, &two]));
         assert!(stays(&[&two[..250]]), "a torn record is left to RocksDB");
-        assert!(stays(&[&two, &torn]) && stays(&[&torn, &[]]) && stays(&[&torn, &[0; 100]]));
+        assert_eq!(repaired(&[&two, &torn]), Some(vec![two.clone(); 2]));
+        for newer in [&[][..], &[0; 100]] {
+            assert_eq!(repaired(&[&torn, newer]), Some(vec![two.clone(), vec![]]));
+        }
     }
 
     /// A power loss can leave a gap in the file being written. The node starts with the data before the gap.
