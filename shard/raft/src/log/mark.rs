@@ -77,7 +77,12 @@ impl Mark {
             return Some("it has committed writes that the other replicas have lost".to_owned());
         }
         match last {
-            Some(last) if last.term > marked.term || last.index >= marked.index => None,
+            Some(last) if last >= marked => None,
+            // The lost writes include a truncation, so the replaced entries have returned.
+            Some(last) if last.index >= marked.index => Some(format!(
+                "its log was synced up to term {} but now ends in term {}",
+                marked.term, last.term
+            )),
             Some(last) => Some(format!(
                 "its log was synced up to {} but now ends at {}",
                 marked.index, last.index
@@ -242,6 +247,7 @@ mod tests {
             "overwritten by a leader of term 4"
         );
         assert!(mark.missing(vote(3), at(3, 9)).is_some());
+        assert!(mark.missing(vote(3), at(2, 20)).is_some());
         assert!(mark.missing(vote(3), None).is_some());
         assert!(mark.missing(vote(2), at(3, 10)).is_some());
         assert!(mark.missing(None, at(3, 10)).is_some());
