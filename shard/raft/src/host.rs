@@ -335,12 +335,13 @@ impl Host {
             return Ok(false);
         }
         let is_kept = self.set_aside(group, replica).await?;
-        // Remove the mark first, because a mark without its log would quarantine the replica.
+        self.places.wipe(group, replica)?;
+        // The mark keeps a quarantined replica stopped until the tombstone is durable.
+        synced(self.engine.as_ref()).await?;
         self.marks.forget(group, replica);
         self.quarantined.forget(group, replica);
         self.failed_starts().remove(&(group, replica));
         self.write_marks(Vec::new()).await;
-        self.places.wipe(group, replica)?;
         Ok(!is_kept)
     }
 

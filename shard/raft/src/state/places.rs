@@ -154,13 +154,15 @@ impl Places {
     /// Removes a replica and all its data. A tombstone remains, because a replica that has voted must not be recreated
     /// without its votes.
     pub(crate) fn wipe(&self, group: u32, replica: u64) -> Result<(), Error> {
-        let Some(place) = self.lock().places.remove(&(group, replica)) else {
+        let Some(place) = self.storage((group, replica)) else {
             return Ok(());
         };
         let mut batch = removal(group, replica);
         batch.delete_range(Space::Log, keys::prefix_range(place.log));
         batch.delete_range(Space::State, keys::prefix_range(place.state));
-        self.engine.write(batch.essential())
+        self.engine.write(batch.essential())?;
+        self.lock().places.remove(&(group, replica));
+        Ok(())
     }
 
     /// Returns all replicas that have storage on this node.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use caucus_engine::memory::MemoryEngine;
 use caucus_engine::{Direction, Engine, Error, Reader as _, Space, WriteBatch, keys};
 
 use super::support::{Tape, until, within};
@@ -171,6 +172,25 @@ async fn leader_that_detects_state_corruption_is_replaced() {
     cluster.stop(leader).await;
     let next = cluster.leader().await;
     assert_eq!(cluster.propose(next, commands("c", 1, 10)).await, [22]);
+    cluster.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn quarantine_lasts_until_the_wipe_is_durable() {
+    let (mut cluster, engine) = (RaftTestCluster::new(), MemoryEngine::new());
+    cluster.start(1, Arc::new(engine.clone())).await.unwrap();
+    let (node, id) = (&cluster.nodes[&1], replica(1));
+    node.host.quarantine_diverged(&node.group, 0).await;
+    let context = "simulated".to_owned();
+    engine.fail_next_write(Error::NoSpace { context });
+    assert!(node.host.wipe(GROUP, id).await.is_err());
+    assert_eq!(node.host.stored(), [(GROUP, id)]);
+    let started = node.host.start(GROUP, id, Box::new(Tape::new().0)).await;
+    assert!(matches!(started, Err(HostError::Quarantined { .. })));
+
+    assert!(node.host.wipe(GROUP, id).await.unwrap());
+    let places = Places::open(Arc::new(engine.crash())).unwrap();
+    assert!(places.was_wiped(GROUP, id).unwrap());
     cluster.end().await;
 }
 
