@@ -90,7 +90,7 @@ impl Reads {
                 when,
                 routing: scope.routing.as_ref(),
             };
-            list::list(range, list, known, budget)
+            list::list(range, list, known, &view.key_counts, budget)
         };
         let mut listed = self.pages.list((scope, storage), list, scan)?;
         if let Some(vnode) = requested_vnodes

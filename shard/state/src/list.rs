@@ -10,14 +10,17 @@ use caucus_api::shard::{Item, List, Listed};
 use caucus_api::znode;
 
 use super::budget::{Budget, Interrupted};
+use crate::key_counts::KeyCounts;
 use crate::range_scan::{FirstKeys, KeyRange, RangeScan};
 use crate::values::StoredRecord;
 
 /// Lists a range. `known` must be valid for the start of the range, and is valid for the start of the page on return.
+/// `counts` must be empty, or belong to the state that the range reads.
 pub fn list(
     range: KeyRange<'_>,
     list: &List,
     known: &mut FirstKeys,
+    counts: &KeyCounts,
     budget: &mut Budget,
 ) -> Result<Listed, Interrupted> {
     let mut listed = Listed::default();
@@ -33,9 +36,15 @@ pub fn list(
     let (page, uncounted) = select(&mut scan, (list, limit), &mut listed, budget)?;
     *known = scan.into_first_keys();
     if let Some(start) = &uncounted {
-        let rest = KeyRange { start, ..range };
-        listed.count += rest.count(known, &mut |bytes| budget.spend(bytes))?.keys;
+        if list.delimiter.is_empty() {
+            listed.count = range.count_keys((listed.count, &start[..]), known, counts, budget)?;
+        } else {
+            // A folded prefix of the page counts once.
+            let rest = KeyRange { start, ..range };
+            listed.count += rest.count_keys((0, rest.start), known, counts, budget)?;
+        }
     }
+    listed.items.reserve_exact(page.len());
     for (key, stored) in page {
         let record = match stored {
             Some(mut stored) if list.keys_only => {

@@ -37,7 +37,13 @@ fn unbounded(
         routing: None,
     };
     let mut budget = Budget::until(deadline);
-    list(range, request, &mut FirstKeys::new(), &mut budget)
+    list(
+        range,
+        request,
+        &mut FirstKeys::new(),
+        &KeyCounts::default(),
+        &mut budget,
+    )
 }
 
 /// User keys, each with its vnode and value length.

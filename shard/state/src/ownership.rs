@@ -14,6 +14,7 @@ use caucus_ring::{Vnode, VnodeRanges, VnodeSet};
 use foldhash::HashMap;
 use prost::Message;
 
+use super::key_counts::KeyCounts;
 use super::range_states::{MoveState, RangeStates};
 use super::record::{CLOSED, FROZEN, JournalRecord, OWNED, VnodeChange, VnodeRecord, corrupt};
 
@@ -25,6 +26,7 @@ const JOURNAL_RECORDS_MAX: usize = 512;
 pub(super) struct Ownership {
     vnodes: HashMap<Vnode, VnodeState>,
     ranges: RangeStates,
+    key_counts: KeyCounts,
     /// The keys whose state is `OWNED`.
     owned: VnodeRanges,
     /// The vnodes that changed in this round.
@@ -62,6 +64,9 @@ impl Ownership {
             this.vnodes.insert(vnode, VnodeState::read(record)?);
         }
         this.load_journal(view)?;
+        for vnode in this.occupied().iter() {
+            this.key_counts.set(vnode, this.vnodes[&vnode].keys);
+        }
         this.ranges = RangeStates::load(view)?;
         this.owned = this.select(|(state, _)| state == OWNED);
         let hashes = this.vnodes.values().map(|held| held.hash);
@@ -107,6 +112,10 @@ impl Ownership {
     pub(super) fn occupied(&self) -> VnodeSet {
         let occupied = self.vnodes.iter().filter(|(_, held)| held.keys > 0);
         occupied.map(|(vnode, _)| *vnode).collect()
+    }
+
+    pub(super) fn key_counts(&self) -> KeyCounts {
+        self.key_counts.clone()
     }
 
     pub(super) fn has_keys(&self, vnode: Vnode) -> bool {
@@ -217,6 +226,9 @@ impl Ownership {
         let held = self.vnodes.entry(vnode).or_default();
         let was_empty = held.keys == 0;
         held.keys = held.keys.saturating_add_signed(keys);
+        if keys != 0 {
+            self.key_counts.set(vnode, held.keys);
+        }
         held.hash = held.hash.wrapping_sub(old).wrapping_add(new);
         self.total = self.total.wrapping_sub(old).wrapping_add(new);
         self.changed.insert(vnode);

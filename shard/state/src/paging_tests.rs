@@ -88,7 +88,13 @@ impl CountingStore {
             when: ReadAt::Revision(REVISION),
             routing: None,
         };
-        crate::list::list(range, list, &mut FirstKeys::new(), &mut budget)
+        crate::list::list(
+            range,
+            list,
+            &mut FirstKeys::new(),
+            &crate::KeyCounts::default(),
+            &mut budget,
+        )
     }
 
     fn page(&self, pages: &Pages<()>, scope: &Arc<()>, list: &List) -> Listed {

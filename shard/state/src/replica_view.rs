@@ -9,6 +9,7 @@ use caucus_ring::{VnodeRanges, VnodeSet};
 
 use crate::engine_view::EngineView;
 use crate::idempotency_keys::IdempotencyKeys;
+use crate::key_counts::KeyCounts;
 use crate::read_cache::{CachedRecords, ReadCache};
 use crate::scope::Scope;
 use crate::txn::ReadBlockers;
@@ -25,6 +26,8 @@ pub struct ReplicaView {
     pub scope: Arc<Scope>,
     /// A superset of the vnodes that hold keys or uncompacted history.
     pub occupied: Arc<VnodeSet>,
+    /// The number of keys in each large vnode.
+    pub key_counts: KeyCounts,
     /// The last applied entry, and the hash of the state after it.
     pub applied: Hashed,
     /// The highest applied revision.
@@ -82,6 +85,7 @@ impl ReplicaView {
             storage: 0,
             scope: Arc::default(),
             occupied: Arc::default(),
+            key_counts: KeyCounts::default(),
             applied: Hashed::default(),
             highest: 0,
             resolved: 0,

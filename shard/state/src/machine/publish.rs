@@ -73,6 +73,7 @@ impl GroupState {
             storage: self.storage,
             scope,
             occupied: self.occupied.clone(),
+            key_counts: self.vnodes.key_counts(),
             applied: Hashed {
                 index: at.index,
                 term: at.term,

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use bytes::Bytes;
-use caucus_engine::keys::{self, state_kind};
+use caucus_engine::keys;
 use caucus_engine::{Direction, Error, Scan, Space};
 use caucus_ring::Vnode;
 
@@ -24,7 +24,7 @@ const FREE_STEPS: usize = 32;
 /// The number of changes that take about as long to read as one walk step.
 const CHANGES_PER_STEP: usize = 4;
 /// The index search is abandoned if it yields more bytes of keys than this.
-const KEY_BYTES_MAX: usize = 8 << 20;
+pub(super) const KEY_BYTES_MAX: usize = 8 << 20;
 
 /// A scan of the history of one range at one revision.
 pub(super) struct HistoryScan<'a> {
@@ -210,19 +210,11 @@ impl<'a> HistoryScan<'a> {
     }
 
     fn open_index(&self) -> Result<Index<'a>, Error> {
-        let KeyRange {
-            reader, storage, ..
-        } = self.range;
-        if self.range.routing.is_none()
-            || changes::removed_through(reader, storage)? > self.revision
-        {
+        let Some(scan) = self.range.open_changes(self.revision)? else {
             return Ok(Index::Unusable);
-        }
-        let first = changes::record_start(reader, storage, self.revision.saturating_add(1))?;
-        let start = keys::changes(storage, first.max(1));
-        let end = keys::kind_range(storage, state_kind::CHANGES).end;
+        };
         Ok(Index::Reading(IndexSearch {
-            scan: reader.scan(Space::State, &start, &end, Direction::Forward)?,
+            scan,
             keys: BTreeSet::new(),
             key_bytes: 0,
             changes_read: 0,

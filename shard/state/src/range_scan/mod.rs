@@ -1,5 +1,6 @@
 //! Scans and counts of a key range in a set of vnodes. Both read only heads, never separately stored values.
 
+pub(crate) mod derived_count;
 mod history;
 
 use std::cmp::Reverse;
@@ -13,6 +14,7 @@ use caucus_engine::{Direction, Error, Reader, Scan, Space};
 use caucus_ring::{Vnode, VnodeRanges};
 
 use self::history::HistoryScan;
+use crate::changes;
 use crate::record::corrupt;
 use crate::scope::Routing;
 use crate::values::{self, StoredRecord};
@@ -220,6 +222,20 @@ impl<'a> KeyRange<'a> {
         let [first, last] =
             [first, last].map(|(vnode, start, end)| between(self.storage, vnode.0, start, end));
         (first.start, last.end)
+    }
+
+    /// Opens the change index at the first record that may have a change after a revision. Returns `None` if the index
+    /// may lack such a change.
+    fn open_changes(&self, revision: u64) -> Result<Option<Box<dyn Scan + Send + 'a>>, Error> {
+        let (reader, storage) = (self.reader, self.storage);
+        if self.routing.is_none() || changes::removed_through(reader, storage)? > revision {
+            return Ok(None);
+        }
+        let first = changes::record_start(reader, storage, revision.saturating_add(1))?;
+        let start = keys::changes(storage, first.max(1));
+        let end = keys::kind_range(storage, keys::state_kind::CHANGES).end;
+        let scan = reader.scan(Space::State, &start, &end, Direction::Forward)?;
+        Ok(Some(scan))
     }
 
     /// Opens one scan for all vnodes, because opening a scan costs more than seeking. The scan ends with the range,

@@ -8,6 +8,7 @@ mod check;
 mod conversion;
 mod copies;
 mod counting;
+mod counts;
 mod event_order;
 mod faults;
 mod generators;

@@ -143,6 +143,7 @@ impl PodStore {
             published.view().scope.clone(),
             published.view().occupied.clone(),
         );
+        let counts = published.view().key_counts.clone();
         let mut budget = Budget::until(Instant::now() + Duration::from_secs(3600));
         let scan = |request: &List, known: &mut FirstKeys| {
             let range = KeyRange {
@@ -157,7 +158,7 @@ impl PodStore {
                 },
                 routing: scope.routing.as_ref(),
             };
-            list(range, request, known, &mut budget)
+            list(range, request, known, &counts, &mut budget)
         };
         self.pages.list((&self.scope, 1), request, scan).unwrap()
     }

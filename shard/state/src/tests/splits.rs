@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use caucus_api::shard::{Adopt, Content, Freeze, Outcome, RequestId, Take, Write};
+use caucus_api::shard::{Adopt, Content, Delete, Freeze, Outcome, RequestId, Take, Write};
 use caucus_api::{CommandBody, LeaseStepKind, WriteAction};
 use caucus_planted::NameProfile;
 use caucus_ring::{SPLIT_KEY_BYTES_MAX, Vnode, VnodeRanges, VnodeSet};
@@ -14,7 +14,8 @@ use super::super::departure::Departure;
 use super::super::range_scan::{FirstKeys, KeyRange};
 use super::super::versions::ReadAt;
 use super::super::{MoveStep, WriteRejection, WriteVerdict};
-use super::moves::{MoveGroup, VNODES, lease, put, vnode};
+use super::counts::{check_derived, whole};
+use super::moves::{self, MoveGroup, VNODES, lease, put, vnode};
 
 const KEYS: usize = 8;
 const DIRECTORY: &[u8] = b"/a/b/";
@@ -42,6 +43,8 @@ struct SplitGroups {
     /// The executed writes, by revision.
     writes: BTreeMap<u64, (usize, Write, Outcome)>,
     revision: u64,
+    /// Examines a group in the middle of a move.
+    inspect: fn(&MoveGroup),
 }
 
 impl SplitGroups {
@@ -60,6 +63,7 @@ impl SplitGroups {
             owners: [0; KEYS],
             writes: BTreeMap::new(),
             revision: 1,
+            inspect: |_| {},
         }
     }
 
@@ -81,6 +85,18 @@ impl SplitGroups {
             }
         }
         assert!(self.writes.contains_key(&revision));
+    }
+
+    /// Writes or deletes any key in the group that owns it, without a record in `writes`.
+    fn change(&mut self, key: &Bytes, is_delete: bool) {
+        let revision = self.next();
+        let mut write = put(revision, key, "value", 0);
+        if is_delete {
+            write.action = Some(WriteAction::Delete(Delete {}));
+        }
+        for group in &mut self.groups {
+            group.write(revision, &write);
+        }
     }
 
     /// Copies the keys from `first` to `last` that have the owner of `first`, and then completes or aborts the move.
@@ -122,6 +138,8 @@ impl SplitGroups {
             };
             assert_eq!(target.moves(CommandBody::Content(content)), MoveStep::Done);
         }
+        (self.inspect)(source);
+        (self.inspect)(target);
         if is_aborted {
             // The next Adopt of the target discards its copy.
             return assert_eq!(source.moves(CommandBody::Thaw(number)), MoveStep::Done);
@@ -174,6 +192,31 @@ impl SplitGroups {
     }
 }
 
+/// Compares a group's derived counts with scans, now and at every revision. Returns the number of derived counts.
+fn check_counts(group: &MoveGroup) -> usize {
+    let view = group.rig.published.view();
+    let (snapshot, owned) = (
+        view.engine.snapshot(),
+        view.scope.owned.within(&view.occupied),
+    );
+    let (all, mut derived) = (whole(&view, snapshot.as_ref(), &owned), 0);
+    for when in (1..=view.highest)
+        .map(ReadAt::Revision)
+        .chain([ReadAt::Now])
+    {
+        for (start, end) in &[(Bytes::new(), Bytes::new()), (key(2), key(KEYS - 2))] {
+            let range = KeyRange {
+                start,
+                end,
+                when,
+                ..all
+            };
+            derived += usize::from(check_derived(range, &view.key_counts));
+        }
+    }
+    derived
+}
+
 #[test]
 fn idempotency_keys_that_come_with_a_range_count_as_copies() {
     let mut all = SplitGroups::new();
@@ -198,6 +241,29 @@ proptest! {
         failure_persistence: None,
         ..ProptestConfig::with_cases(60)
     })]
+
+    #[test]
+    fn derived_counts_equal_scans_at_every_revision_and_during_moves(
+        steps in prop::collection::vec((0..10, 0..KEYS, 0..KEYS, 0..3_usize), 1..30),
+    ) {
+        let mut all = SplitGroups::new();
+        all.inspect = |group| _ = check_counts(group);
+        (1..KEYS).for_each(|number| all.put(number));
+        prop_assert!(check_counts(&all.groups[0]) > KEYS);
+        for (kind, one, other, group) in steps {
+            match kind {
+                0..5 => all.change(&key(one), kind < 2),
+                5 => {
+                    // Another directory, in the same vnode or in the next one.
+                    let nearby = (home().0 + one as u16 % 2) % VNODES as u16;
+                    all.change(&moves::key(nearby, other % 2), group == 0);
+                }
+                6..9 => all.move_keys((one.min(other), one.max(other)), group, kind == 8),
+                _ => all.groups = all.groups.map(MoveGroup::restart),
+            }
+        }
+        all.groups.iter().for_each(all.inspect);
+    }
 
     #[test]
     fn ranges_move_with_their_history_and_requests_but_without_leases(

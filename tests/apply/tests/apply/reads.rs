@@ -97,6 +97,12 @@ fn page(reader: &dyn Reader, view: &ReplicaView, request: &List, when: ReadAt) {
         when,
         routing: view.scope.routing.as_ref(),
     };
-    let listed = list::list(range, request, &mut FirstKeys::new(), &mut Budget::inline());
+    let listed = list::list(
+        range,
+        request,
+        &mut FirstKeys::new(),
+        &view.key_counts,
+        &mut Budget::inline(),
+    );
     assert!(!matches!(listed, Err(Interrupted::Engine(_))), "{listed:?}");
 }
