@@ -22,6 +22,9 @@ use crate::{Error, Outcome, ReadAhead, Router};
 
 /// The minimum byte budget for one group's part of a page.
 const GROUP_BYTES_MIN: usize = 64 << 10;
+/// The byte budget of a page that the caller combines with others. It leaves room for the encoding within the 4 MiB that
+/// a link reserves for a frame, because the link copies a frame that outgrows that buffer.
+const COMBINED_PAGE_BYTES: usize = PAGE_BYTES_MAX / 8 * 7;
 
 /// The parameters of a listing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -57,7 +60,7 @@ pub struct Listing {
     pub mode: ReadMode,
     /// A buffer for paginating at a fixed revision, without a delimiter, hash or extra key.
     pub read_ahead: Option<ReadAhead>,
-    /// Whether a busy node may end the page early, because the caller combines the pages of one revision.
+    /// Whether the page may end early, because the caller combines the pages of one revision.
     pub may_shorten: bool,
     /// Whether `revision` may be below the history floor. Only backups and an administrator's undo may set it.
     pub below_floor: bool,
@@ -217,6 +220,10 @@ impl PageQuery<'_> {
         // All pages name the group's whole part of a split vnode, because its page cache compares the sets.
         let split = table.map().splits().vnodes().intersection(vnodes.vnodes());
         vnodes.union_with(&table.map().owned_in(group, split));
+        let page_bytes = match listing.may_shorten {
+            true => COMBINED_PAGE_BYTES,
+            false => PAGE_BYTES_MAX,
+        };
         let body = RequestBody::List(shard::List {
             start: listing.start.clone(),
             end: listing.end.clone(),
@@ -226,7 +233,7 @@ impl PageQuery<'_> {
             keys_only: listing.keys_only,
             delimiter: listing.delimiter.clone(),
             prefix_length: listing.prefix_length as u32,
-            bytes_max: (PAGE_BYTES_MAX / parts).max(GROUP_BYTES_MIN) as u32,
+            bytes_max: (page_bytes / parts).max(GROUP_BYTES_MIN) as u32,
             revision: match planted::is(planted::LISTING_NOT_AT_REVISION) {
                 true => 0,
                 false => listing.revision.map_or(0, |revision| revision.0),
