@@ -27,13 +27,13 @@ use caucus_api::placement::move_report::Step;
 use caucus_api::placement::move_status::State;
 use caucus_api::{CommandBody, Failure};
 use caucus_metrics::BackgroundTask;
-use caucus_ring::{ClusterMap, GroupId, VnodeMove, VnodeSet};
+use caucus_ring::{ClusterMap, FormatLevel, GroupId, VnodeMove, VnodeSet};
 use caucus_state::MoveStep;
 use caucus_sync::atomic::{AtomicU64, Ordering};
 use caucus_sync::{Mutex, watch};
 use tokio::time::{Instant, sleep};
 
-use self::pace::PAUSE_MAX;
+use self::pace::{PAUSE_MAX, purge_command};
 pub(crate) use self::receive::{MoveReceiver, stepped};
 use self::send::Sender;
 use crate::PlacementReporter;
@@ -117,12 +117,14 @@ impl Mover {
         self.caught_up.store(term, Ordering::Relaxed);
         let here = self.replica.published.view().moves.clone();
         for number in here.frozen.keys().copied().filter(is_unknown) {
-            self.clean_up(term, number, CommandBody::Thaw(number))
-                .await?;
+            if self.has_ended(number).await? {
+                self.settle(term, CommandBody::Thaw(number)).await?;
+            }
         }
         for number in here.arriving.iter().copied().filter(is_unknown) {
-            self.clean_up(term, number, CommandBody::LetGo(number))
-                .await?;
+            if self.has_ended(number).await? {
+                self.purge(term, number, false).await?;
+            }
         }
         for (number, known) in ours {
             if known.from == group {
@@ -157,34 +159,45 @@ impl Mover {
         }
     }
 
-    /// Cleans up a move that is missing from the map, after the placement group confirms that the move has ended.
-    async fn clean_up(&self, term: u64, number: u64, end: CommandBody) -> Result<(), Failure> {
-        match self.placement.step_move(number, Step::None).await {
-            Some(State::Over) => self.settle(term, end).await.map(drop),
-            Some(_) => Ok(()),
-            None => Err(no_placement()),
-        }
+    /// Whether the placement group confirms the end of a move that is missing from the map.
+    async fn has_ended(&self, number: u64) -> Result<bool, Failure> {
+        let state = self.placement.step_move(number, Step::None).await;
+        Ok(state.ok_or_else(no_placement)? == State::Over)
     }
 
     /// Proposes a step repeatedly until it is complete.
     async fn settle(&self, term: u64, step: CommandBody) -> Result<(), Failure> {
+        while !self.advance(term, step.clone()).await? {
+            sleep(STEP_PAUSE).await;
+        }
+        Ok(())
+    }
+
+    /// Deletes this group's copy of the keys of a move, as background work. `was_busy` reports writes during the move,
+    /// which the throttle no longer sees if another node now leads them.
+    async fn purge(&self, term: u64, number: u64, was_busy: bool) -> Result<(), Failure> {
+        let throttle = &self.replica.throttle;
+        let supports_limit = self.txns.supports(FormatLevel::Release0_5);
         loop {
-            let begun = Instant::now();
-            let reply = self.replica.propose(term, step.clone()).await?;
-            // No client waits for the deletion of moved keys.
-            let pause = match step {
-                CommandBody::LetGo(_) => {
-                    let throttle = &self.replica.throttle;
-                    let pause = throttle.pause_after(begun.elapsed(), Urgency::Low);
-                    pause.clamp(STEP_PAUSE, PAUSE_MAX)
-                }
-                _ => STEP_PAUSE,
-            };
-            match reply.take() {
-                Some(MoveStep::Done) => return Ok(()),
-                Some(MoveStep::More) => sleep(pause).await,
-                Some(MoveStep::Refused) | None => return Err(Failure::Conflict),
+            let is_busy = was_busy || throttle.share(Urgency::Low).is_some();
+            let (step, begun) = (
+                purge_command(number, supports_limit, is_busy),
+                Instant::now(),
+            );
+            if self.advance(term, step).await? {
+                return Ok(());
             }
+            let pause = throttle.pause_after(begun.elapsed(), Urgency::Low);
+            sleep(pause.clamp(STEP_PAUSE, PAUSE_MAX)).await;
+        }
+    }
+
+    /// Proposes a step once, and returns whether it is complete.
+    async fn advance(&self, term: u64, step: CommandBody) -> Result<bool, Failure> {
+        match self.replica.propose(term, step).await?.take() {
+            Some(MoveStep::Done) => Ok(true),
+            Some(MoveStep::More) => Ok(false),
+            Some(MoveStep::Refused) | None => Err(Failure::Conflict),
         }
     }
 

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use caucus_api::CommandBody;
+use caucus_api::shard::Purge;
 use tokio::time::{Instant, sleep_until};
 
 /// The pass before the freeze should take no longer than this, or than this multiple of the fastest part.
@@ -13,6 +15,23 @@ const WRITES_RECENT_FOR: Duration = Duration::from_millis(100);
 pub(super) const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// A pass that outlasts both this time and half of the pass before it is not catching up with the writes.
 const BEHIND_AFTER: Duration = Duration::from_secs(1);
+/// The number of moved records that one entry deletes on a busy node. Requests wait while a replica applies the entry.
+const BUSY_PURGE_RECORDS: u32 = 250;
+
+/// Returns the entry that deletes the next moved records.
+pub(super) fn purge_command(number: u64, supports_limit: bool, is_busy: bool) -> CommandBody {
+    match supports_limit {
+        true => CommandBody::Purge(Purge {
+            r#move: number,
+            records_max: if is_busy {
+                BUSY_PURGE_RECORDS
+            } else {
+                u32::MAX
+            },
+        }),
+        false => CommandBody::LetGo(number),
+    }
+}
 
 /// Paces a copy while the vnodes are served. Within a pass, each part is followed by the pause that the throttles of the
 /// source and the destination request.
@@ -99,7 +118,11 @@ impl CopyPace {
 
     /// Waits until the next part may be sent, and reserves at least `least` for it.
     pub(super) async fn wait(&mut self, least: Duration) {
-        sleep_until(self.next.max(self.pause_end)).await;
+        let start = self.next.max(self.pause_end);
+        // A timer rounds even a past deadline up to the next millisecond.
+        if start > Instant::now() {
+            sleep_until(start).await;
+        }
         self.next = Instant::now() + least;
     }
 }
@@ -118,6 +141,16 @@ mod tests {
         pace.note(took, 3 * took);
         pace.wait(Duration::ZERO).await;
         begun.elapsed()
+    }
+
+    #[test]
+    fn purge_limit_requires_the_format_level() {
+        assert_eq!(purge_command(7, false, true), CommandBody::LetGo(7));
+        let purge = Purge {
+            r#move: 7,
+            records_max: BUSY_PURGE_RECORDS,
+        };
+        assert_eq!(purge_command(7, true, true), CommandBody::Purge(purge));
     }
 
     #[tokio::test(start_paused = true)]

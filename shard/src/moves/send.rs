@@ -249,8 +249,9 @@ impl<'a> Sender<'a> {
         // An outdated map repeats these steps for a move that has ended. Its vnodes must not count again.
         let here = self.mover.replica.published.view().moves.clone();
         let is_first = here.frozen.contains_key(&self.number);
-        let gone = CommandBody::LetGo(self.number);
-        self.mover.settle(self.term, gone).await?;
+        self.mover
+            .purge(self.term, self.number, self.is_busy)
+            .await?;
         planted::at(planted::MOVE_DROPPED);
         if is_first {
             let moved = self.known.vnodes.homes().len() as u64;

@@ -14,7 +14,7 @@
 //! kept, so that a watch may start there. Earlier releases remove those too, along with the record at revision 0, so a
 //! missing record implies that they are gone.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -164,6 +164,9 @@ pub(super) fn import<'a>(
     txn: &mut Txn,
     changes: impl Iterator<Item = &'a MovedChange>,
 ) -> Result<usize, Error> {
+    let changes: Vec<&MovedChange> = changes.collect();
+    let revisions = changes.iter().map(|change| change.revision).collect();
+    let mut starts = spanning_records(txn, &revisions)?;
     let (mut open, mut written) = (None::<OpenRecord>, 0);
     for change in changes {
         if let Some(record) = open.take_if(|record| !record.spans(change.revision)) {
@@ -171,11 +174,36 @@ pub(super) fn import<'a>(
         }
         let record = match &mut open {
             Some(record) => record,
-            None => open.insert(OpenRecord::read(txn, change.revision)?),
+            None => open.insert(OpenRecord::read(txn, &mut starts, change.revision)?),
         };
         record.add(change);
     }
     Ok(written + open.map_or(0, |record| record.write(txn)))
+}
+
+/// Maps each revision that a record spans to that record's first revision. One scan serves all revisions, and reads
+/// at most one record for each: opening a scan costs far more than importing a change.
+fn spanning_records(txn: &Txn, revisions: &BTreeSet<u64>) -> Result<BTreeMap<u64, u64>, Error> {
+    let (storage, mut starts) = (txn.storage(), BTreeMap::new());
+    let Some(highest) = revisions.last() else {
+        return Ok(starts);
+    };
+    let start = keys::kind_range(storage, keys::state_kind::CHANGES).start;
+    let end = keys::changes(storage, highest.saturating_add(1));
+    let mut scan = txn.scan(Space::State, &start, &end, Direction::Reverse)?;
+    let mut remaining = revisions.iter().rev().copied().peekable();
+    while let Some((key, stored)) = scan.next()? {
+        let first = first_revision(storage, &key)?;
+        let last = changed(stored)?.changes.last().map(|it| first + it.offset);
+        while let Some(revision) = remaining.next_if(|revision| *revision >= first) {
+            if last >= Some(revision) {
+                starts.insert(revision, first);
+            }
+        }
+        let Some(next) = remaining.peek() else { break };
+        scan.seek(&keys::changes(storage, *next));
+    }
+    Ok(starts)
 }
 
 /// A record that an import is extending.
@@ -188,16 +216,18 @@ struct OpenRecord {
 }
 
 impl OpenRecord {
-    /// Loads the record that spans a revision, or starts a new one.
-    fn read(txn: &Txn, revision: u64) -> Result<OpenRecord, Error> {
-        let first = record_start(txn, txn.storage(), revision)?;
-        let stored = txn.get(&keys::changes(txn.storage(), first))?;
-        let stored = stored.map(changed).transpose()?.unwrap_or_default();
-        let last = stored.changes.last().map(|last| first + last.offset);
-        let (first, record) = match last >= Some(revision) {
-            true => (first, stored),
-            false => (revision, ChangesRecord::default()),
+    /// Loads the record that spans a revision, or starts a new one and adds it to `starts`.
+    fn read(
+        txn: &Txn,
+        starts: &mut BTreeMap<u64, u64>,
+        revision: u64,
+    ) -> Result<OpenRecord, Error> {
+        let stored = match starts.get(&revision) {
+            Some(first) => txn.get(&keys::changes(txn.storage(), *first))?,
+            None => None,
         };
+        let first = *starts.entry(revision).or_insert(revision);
+        let record = stored.map(changed).transpose()?.unwrap_or_default();
         let known = record.changes.iter();
         Ok(OpenRecord {
             first,
@@ -392,6 +422,36 @@ mod tests {
     use caucus_raft::StateView;
 
     use super::*;
+
+    #[test]
+    fn import_extends_spanning_records_and_fills_gaps_in_any_order() {
+        let mut txn = Txn::new(StateView::new(Arc::new(MemoryEngine::new()), 1));
+        let own = |offset| ChangedKey {
+            offset,
+            ..ChangedKey::default()
+        };
+        for first in [10, 20, 30] {
+            let record = ChangesRecord {
+                changes: vec![own(0), own(3)],
+                commits: Vec::new(),
+            };
+            txn.put(keys::changes(1, first), record.encode_to_vec());
+        }
+        let change = |(number, revision): (usize, u64)| MovedChange {
+            revision,
+            key: format!("/key/{number}").into(),
+            ..MovedChange::default()
+        };
+        let revisions = [5, 10, 14, 33, 34, 14, 12].into_iter();
+        let changes: Vec<MovedChange> = revisions.enumerate().map(change).collect();
+        import(&mut txn, changes.iter()).unwrap();
+        let size = |first: u64| {
+            let stored = txn.get(&keys::changes(1, first)).unwrap()?;
+            Some((first, changed(stored).unwrap().changes.len()))
+        };
+        let sizes: Vec<(u64, usize)> = (0..40).filter_map(size).collect();
+        assert_eq!(sizes, [(5, 1), (10, 4), (14, 2), (20, 2), (30, 3), (34, 1)]);
+    }
 
     #[test]
     fn import_writes_each_record_once_regardless_of_transaction_size() {

@@ -25,6 +25,23 @@ use super::values::{self, StoredRecord};
 use super::write_cache::{CachedRecord, RecordHead, WriteCache};
 use crate::feed::FeedChange;
 
+/// Derives the head of a record from its stored form.
+fn with_head(
+    vnode: Vnode,
+    key: &[u8],
+    stored: Bytes,
+) -> Result<CachedRecord, caucus_engine::Error> {
+    let decoded = StoredRecord::decode(vnode, stored.clone())?;
+    let hash = match decoded.is_separate() {
+        true => decoded.hash(key),
+        false => record::hash(key, &stored),
+    };
+    Ok(CachedRecord {
+        head: head(&decoded.record, hash, decoded.packed_bytes()),
+        stored: Some(stored),
+    })
+}
+
 /// The state that a write changes.
 pub(super) struct Effects<'a> {
     pub(super) txn: &'a mut Txn,
@@ -314,19 +331,36 @@ impl Effects<'_> {
         stored: &Bytes,
         packed: &Bytes,
     ) -> Result<(), caucus_engine::Error> {
-        let storage = self.txn.storage();
-        let at = keys::current(storage, vnode.0, key);
+        let at = keys::current(self.txn.storage(), vnode.0, key);
         let old = self.old(vnode, key, &at)?.map(|old| old.head);
-        if let Some(old) = old.filter(|old| old.packed_bytes > 0) {
-            let value = keys::value(storage, vnode.0, key, old.mod_revision);
-            self.txn.delete(value);
-            self.txn.frees(old.packed_bytes.into());
-        }
+        self.delete_value(vnode, key, old);
         let new = (!stored.is_empty()).then(|| self.adopt((vnode, key), stored, packed));
         if old.is_some() || new.is_some() {
             self.set_current((vnode, key, at), old, new.transpose()?);
         }
         Ok(())
+    }
+
+    /// Removes a current record that the caller has read, without history or events.
+    pub(super) fn purge(
+        &mut self,
+        (vnode, key, at): (Vnode, &[u8], Bytes),
+        stored: Bytes,
+    ) -> Result<(), caucus_engine::Error> {
+        self.txn.frees((at.len() + stored.len()) as u64);
+        let old = Some(with_head(vnode, key, stored)?.head);
+        self.delete_value(vnode, key, old);
+        self.set_current((vnode, key, at), old, None);
+        Ok(())
+    }
+
+    /// Deletes the separately stored value of a record, if it has one.
+    fn delete_value(&mut self, vnode: Vnode, key: &[u8], old: Option<RecordHead>) {
+        if let Some(old) = old.filter(|old| old.packed_bytes > 0) {
+            let value = keys::value(self.txn.storage(), vnode.0, key, old.mod_revision);
+            self.txn.delete(value);
+            self.txn.frees(old.packed_bytes.into());
+        }
     }
 
     /// Like [`import`](Self::import), for a record that was replaced at `until`.
@@ -423,20 +457,10 @@ impl Effects<'_> {
         if let Some(known) = self.cache.get(key) {
             return Ok(known);
         }
-        let found = match self.txn.get(at)? {
-            Some(stored) => {
-                let decoded = StoredRecord::decode(vnode, stored.clone())?;
-                let hash = match decoded.is_separate() {
-                    true => decoded.hash(key),
-                    false => record::hash(key, &stored),
-                };
-                Some(CachedRecord {
-                    head: head(&decoded.record, hash, decoded.packed_bytes()),
-                    stored: Some(stored),
-                })
-            }
-            None => None,
-        };
+        let found = self.txn.get(at)?;
+        let found = found
+            .map(|stored| with_head(vnode, key, stored))
+            .transpose()?;
         self.cache.set(key, found.clone());
         Ok(found)
     }

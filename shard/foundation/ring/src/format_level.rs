@@ -41,6 +41,7 @@ pub enum FormatLevel {
     ///   conditional account change, or aborts rebalancing. Roles have cost and connection limits.
     /// - Membership: a group of seven has room for a replica's successor. The catalog rolls back the removal of a voter,
     ///   retires a group that has not started, and ends a rebuild on a failed node. Nodes report an exhausted disk reserve.
+    /// - Moves: the leader chooses how many moved records one entry deletes.
     /// - Requests: routers record responses. The outcome of a transaction holds its branches and small results. The
     ///   duplicate check precedes a participant's refusal and the refusal for a moved lease. The byte limit ignores
     ///   unused values, and JSON comparisons ignore whitespace.

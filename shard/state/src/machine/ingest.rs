@@ -267,14 +267,14 @@ impl GroupState {
         self.ingest.has_changed = true;
         self.update_ingest_lock();
         let owned = self.vnodes.owned().clone();
-        self.ingest.record.is_cleared = self.clear(txn, &owned)?;
+        self.ingest.record.is_cleared = self.clear(txn, &owned, None)?;
         Ok(())
     }
 
     /// Makes the history unreadable up to a revision, including the changes of that revision itself.
     fn discard_history(&mut self, txn: &mut Txn, revision: u64) -> Result<(), Error> {
         self.raise_compacted(revision, revision);
-        self.compacts = true;
+        self.is_urgent = true;
         changes::import_removed(
             txn,
             self.published.removal_gate(),

@@ -79,8 +79,8 @@ pub struct GroupState {
     compacted: u64,
     /// The revision below which clients cannot read; at least `compacted`.
     history_floor: u64,
-    /// Whether `compacted` or the floor has increased since it was last written.
-    compacts: bool,
+    /// Whether this round has raised `compacted` or the floor, or has advanced a move.
+    is_urgent: bool,
     /// Whether the scope must be published with the next position.
     rescoped: bool,
     /// The index of the last command of this round.
@@ -148,7 +148,7 @@ impl GroupState {
             highest: 0,
             compacted: 0,
             history_floor: 0,
-            compacts: false,
+            is_urgent: false,
             rescoped: false,
             round_end: 0,
             dedup_items_max: ITEMS_MAX,
@@ -482,7 +482,7 @@ impl StateMachine for GroupState {
                     compact.revision
                 };
                 self.raise_compacted(removed, compact.revision);
-                self.compacts = true;
+                self.is_urgent = true;
                 Ok(Reply::none())
             }
             Some(CommandBody::Adopt(adopt)) => Ok(Reply::new(self.adopt(txn, &adopt)?)),
@@ -490,7 +490,11 @@ impl StateMachine for GroupState {
             Some(CommandBody::Freeze(freeze)) => Ok(Reply::new(self.freeze(&freeze))),
             Some(CommandBody::Thaw(number)) => Ok(Reply::new(self.thaw(number))),
             Some(CommandBody::LetGo(number)) => {
-                Ok(Reply::new(self.drop_moved_vnodes(txn, number)?))
+                Ok(Reply::new(self.drop_moved_vnodes(txn, number, None)?))
+            }
+            Some(CommandBody::Purge(purge)) => {
+                let step = self.drop_moved_vnodes(txn, purge.r#move, Some(purge.records_max))?;
+                Ok(Reply::new(step))
             }
             Some(CommandBody::Close(close)) => Ok(Reply::new(self.close(&close))),
             Some(CommandBody::Rules(rules)) => Ok(Reply::new(self.set_rules(txn, &rules)?)),
@@ -501,13 +505,13 @@ impl StateMachine for GroupState {
     }
 
     /// Whether followers must apply this round promptly. Each replica removes compacted records independently, so its
-    /// state must record the compaction first.
+    /// state must record the compaction first. A step of a move would otherwise delay the next entry.
     fn is_followed(&self) -> bool {
-        self.compacts || self.rescoped
+        self.is_urgent || self.rescoped
     }
 
     fn finish(&mut self, txn: &mut Txn) -> Result<(), caucus_engine::Error> {
-        self.compacts = false;
+        self.is_urgent = false;
         self.vnodes.write(txn, self.round_end);
         let position = PositionRecord {
             highest: self.highest,

@@ -36,7 +36,7 @@ use crate::verdict::{WriteRejection, WriteVerdict};
 
 /// The maximum number of records that one entry removes.
 const CLEARED_MAX: usize = 2000;
-/// The same limit for key ranges, whose entries delay other writes less. Earlier releases fix the limit for vnodes.
+/// The limit for key ranges, if the entry names none.
 const RANGE_CLEARED_MAX: usize = 200;
 /// The value of the next part number while the vnodes are still being cleared and no content is accepted.
 const NO_ROOM: u64 = u64::MAX;
@@ -61,7 +61,7 @@ impl GroupState {
     fn store_arrivals(&mut self, txn: &mut Txn) {
         let key = keys::meta(txn.storage(), META_ARRIVALS);
         txn.put(key, self.arrivals.encode_to_vec());
-        self.rescoped = true;
+        self.is_urgent = true;
     }
 
     /// Returns the moves that this group takes part in.
@@ -118,7 +118,7 @@ impl GroupState {
         self.assert_not_served(&gone, "Adopt");
         self.vnodes.set(&gone, LEFT, adopt.r#move);
         self.vnodes.set(&vnodes, ARRIVING, adopt.r#move);
-        let is_clear = self.clear(txn, &gone)?;
+        let is_clear = self.clear(txn, &gone, None)?;
         let vnodes = match is_clear {
             true => adopt.vnodes.clone(),
             false => gone.to_packed().into(),
@@ -133,6 +133,7 @@ impl GroupState {
             ..Arrival::default()
         });
         self.store_arrivals(txn);
+        self.rescoped = true;
         Ok(if is_clear {
             MoveStep::Done
         } else {
@@ -296,6 +297,7 @@ impl GroupState {
         self.arrivals.taken = number;
         self.store_arrivals(txn);
         self.vnodes.set(&vnodes, OWNED, number);
+        self.rescoped = true;
         if !planted::is(planted::TAKE_WITHOUT_NEW_REVISION) {
             self.highest = revision;
         }
@@ -371,16 +373,20 @@ impl GroupState {
         &mut self,
         txn: &mut Txn,
         number: u64,
+        records_max: Option<u32>,
     ) -> Result<MoveStep, Error> {
         let vnodes = self.vnodes.of_move(number);
         self.assert_not_served(&vnodes, "LetGo");
+        // A new scope discards the caches of readers, so only the first entry of the deletion publishes one.
+        self.rescoped |= !self.vnodes.are(&vnodes, LEFT, number)
+            || self.arrivals.arrivals.iter().any(|it| it.number == number);
         self.arrivals
             .arrivals
             .retain(|arrival| arrival.number != number);
         self.arrivals.left = self.arrivals.left.max(number);
         self.store_arrivals(txn);
         self.vnodes.set(&vnodes, LEFT, number);
-        Ok(match self.clear(txn, &vnodes)? {
+        Ok(match self.clear(txn, &vnodes, records_max)? {
             true => MoveStep::Done,
             false => MoveStep::More,
         })
@@ -388,14 +394,20 @@ impl GroupState {
 
     /// Removes the contents of vnodes, up to the limit of one entry, and returns whether they are empty. History stays
     /// until compaction: it is valid wherever the vnodes are, and each replica removes it independently.
-    pub(super) fn clear(&mut self, txn: &mut Txn, vnodes: &VnodeRanges) -> Result<bool, Error> {
+    pub(super) fn clear(
+        &mut self,
+        txn: &mut Txn,
+        vnodes: &VnodeRanges,
+        records_max: Option<u32>,
+    ) -> Result<bool, Error> {
         let Some(routing) = self.routing.clone() else {
             return Ok(true);
         };
         let storage = txn.storage();
-        let mut room = match vnodes.homes().is_empty() {
-            true => RANGE_CLEARED_MAX,
-            false => CLEARED_MAX,
+        let mut room = match records_max {
+            Some(max) => (max as usize).clamp(1, CLEARED_MAX),
+            None if vnodes.homes().is_empty() => RANGE_CLEARED_MAX,
+            None => CLEARED_MAX,
         };
         // The order is part of the replicated behavior: each vnode loses its keys and then its leases.
         for vnode in vnodes.vnodes().iter() {
@@ -443,8 +455,7 @@ impl GroupState {
         for (at, stored) in &found {
             let key = keys::parse_current(storage, at);
             let (_, key) = key.ok_or_else(|| corrupt("the key of a record"))?;
-            effects.import(vnode, &at.slice_ref(key), &Bytes::new(), &Bytes::new())?;
-            effects.txn.frees((at.len() + stored.len()) as u64);
+            effects.purge((vnode, key, at.clone()), stored.clone())?;
         }
         if let Some((at, _)) = found.last() {
             self.cleared = Some((all.clone(), at.clone()));
@@ -484,7 +495,12 @@ pub(super) fn some(
 pub(super) fn skips_unknown(command: &Command, is_leader: bool) -> bool {
     let is_new = matches!(
         command.command,
-        Some(CommandBody::Adopt(_) | CommandBody::Content(_) | CommandBody::LetGo(_))
+        Some(
+            CommandBody::Adopt(_)
+                | CommandBody::Content(_)
+                | CommandBody::LetGo(_)
+                | CommandBody::Purge(_)
+        )
     );
     planted::is(planted::UNKNOWN_ENTRY_SKIPPED) && is_new && !is_leader
 }

@@ -1,13 +1,16 @@
 //! Step-by-step tests of vnode moves between groups.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use caucus_api::shard::{
-    Adopt, Batch, Bootstrap, Command, Compact, Content, Freeze, LeaseStep, Outcome, Put, Record,
-    RequestId, Take, Write,
+    Adopt, Batch, Bootstrap, Command, Compact, Content, Freeze, LeaseStep, Outcome, Purge, Put,
+    Record, RequestId, Take, Write,
 };
 use caucus_api::txn::{TxnBuilder, lease_step};
 use caucus_api::{CommandBody, LeaseStepKind, WriteAction};
 use caucus_engine::keys::state_kind;
+use caucus_engine::memory::MemoryEngine;
 use caucus_ring::{Ring, Rules, Vnode, VnodeSet, wire};
 use prost::Message;
 
@@ -16,6 +19,7 @@ use super::super::compaction::RemovalStep;
 use super::super::departure::Departure;
 use super::super::versions::{self, ReadAt};
 use super::super::{AppliedBatch, MoveStep, WriteRejection, WriteVerdict, layout};
+use super::counting::{Counter, Counting};
 use super::harness::{StateHarness, TestLogEntry};
 
 pub(super) const VNODES: u32 = 16;
@@ -489,4 +493,57 @@ fn a_removal_step_keeps_the_marker_of_a_concurrent_take() {
     assert_eq!(to.write(40, &take()), WriteVerdict::Stepped);
     assert_eq!(step.write(engine, &to.rig.published), Ok((1, None)));
     assert_eq!(changes::removed_through(engine, storage), Ok(9));
+}
+
+fn counted_group(group: u32, owned: std::ops::Range<u16>) -> (MoveGroup, Counter) {
+    let counter = Counter::default();
+    let engine = Counting(Arc::new(MemoryEngine::new()), counter.clone());
+    let rig = StateHarness::open(Arc::new(engine), 1, 1000, 0);
+    (MoveGroup::on(rig, group, owned), counter)
+}
+
+#[test]
+fn an_import_keeps_the_scope_and_needs_no_read_per_change() {
+    let (mut from, (mut to, counter)) = (MoveGroup::new(1, 0..8), counted_group(2, 8..16));
+    let (moved, key) = (VnodeSet::single(Vnode(3)), key(3, 0));
+    for revision in 1..=100 {
+        from.done(revision, &put(revision, &key, "value", 0));
+    }
+    assert_eq!(to.moves(adopt(&moved, 1)), MoveStep::Done);
+    let scope = to.rig.published.view().scope.clone();
+    counter.take();
+    send_pass(&mut begin(&from, &moved), &mut to, 1, 0);
+    let work = counter.take();
+    assert!(work.reads < 10, "{work:?}");
+    assert!(Arc::ptr_eq(&scope, &to.rig.published.view().scope));
+}
+
+#[test]
+fn a_purge_obeys_its_limit_and_reads_each_record_once() {
+    let (mut from, counter) = counted_group(1, 0..8);
+    let moved = VnodeSet::single(Vnode(3));
+    let (prefix, empty) = (key(3, 0), from.rig.published.view().applied.hash);
+    for number in 1..=50_u8 {
+        let key = Bytes::from([&prefix[..], number.to_string().as_bytes()].concat());
+        from.done(number.into(), &put(number.into(), &key, "value", 0));
+    }
+    assert_eq!(from.moves(freeze(&moved)), MoveStep::Done);
+    // The restart empties the write cache.
+    let mut from = from.restart();
+    let purge = CommandBody::Purge(Purge {
+        r#move: MOVE,
+        records_max: 20,
+    });
+    assert_eq!(from.moves(purge.clone()), MoveStep::More);
+    assert!(from.rig.published.view().moves.frozen.is_empty());
+    let scope = from.rig.published.view().scope.clone();
+    counter.take();
+    assert_eq!(from.moves(purge.clone()), MoveStep::More);
+    let work = counter.take();
+    assert!(work.reads < 30, "{work:?}");
+    assert_eq!(from.rig.records().len(), 10);
+    assert_eq!(from.moves(purge), MoveStep::Done);
+    let view = from.rig.published.view();
+    assert_eq!(view.applied.hash, empty);
+    assert!(Arc::ptr_eq(&scope, &view.scope));
 }

@@ -26,7 +26,7 @@ variants! { CommandBody, d:
     2 Thaw(d.id(1)),
     1 Close(Close { version: d.id(2), vnodes: VnodeSet::full(1).to_packed().into() }),
     1 Rules(rules(d.id(2), d));
-    except Adopt, Content, LetGo
+    except Adopt, Content, LetGo, Purge
 }
 
 // `FuzzedGroup::coordinate` assigns the attempts and their revisions.

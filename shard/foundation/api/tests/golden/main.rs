@@ -17,7 +17,7 @@ use caucus_api::shard::{
     Abort, Adopt, Batch, Bootstrap, Change, Close, Command, Commit, Compact, Compare, Compared,
     Condition, Content, Decide, Delete, Error, Filter, Forget, Found, Freeze, Get, Hash, Hashed,
     Item, Lease, LeaseStep, List, Listed, Operation, Outcome, Part, Participant, Place, Prepare,
-    Put, RangeRead, Record, Remove, Replies, Reply, Request, RequestId, Requests, Revisions,
+    Purge, Put, RangeRead, Record, Remove, Replies, Reply, Request, RequestId, Requests, Revisions,
     SessionProgress, Settle, Span, Txn, Unit, Write,
 };
 use caucus_api::{
@@ -192,12 +192,17 @@ fn vnode_move_commands() {
         vnodes: vnodes.clone(),
     };
     let freeze = Freeze { r#move: 7, vnodes };
+    let purge = Purge {
+        r#move: 7,
+        records_max: 3,
+    };
     for (command, hex) in [
         (CommandBody::Adopt(adopt), "3a09080712030200811803"),
         (CommandBody::Content(content), "42080807100318016801"),
         (CommandBody::Freeze(freeze), "4a0708071203020081"),
         (CommandBody::Thaw(7), "5007"),
         (CommandBody::LetGo(7), "5807"),
+        (CommandBody::Purge(purge), "92010408071003"),
         (CommandBody::Rules(vec![8, 1].into()), "72020801"),
         (CommandBody::Close(close), "7a0708051203020081"),
     ] {
