@@ -1,5 +1,9 @@
 """Measures the effect of rebalancing on clients. The cluster has three nodes, and stores MIB MiB of values.
 
+The part addition adds a group to three, while an open loop updates small keys at half their peak rate. It compares the p99 with
+that of a control run just before. With --baseline, the two binaries take turns at the baseline's rate, each on a new cluster.
+The exit code is 1 if the median round more than doubles the p99, a write fails, or the moves are slower than the baseline's.
+
 The part growth adds eight groups to four, while an open loop updates small keys at half the peak rate of a second cluster that
 was created with twelve groups. The p99 covers all writes from a second before the command until a second after the last move.
 The exit code is 1 if that p99 exceeds 250 ms, if a write fails, or if the moves do not end within --limit.
@@ -10,8 +14,10 @@ For each operation, it reports the duration, the data that moved, the clients' r
 
 import argparse
 import collections
+import dataclasses
 import json
 import pathlib
+import shutil
 import statistics
 import threading
 import time
@@ -24,7 +30,7 @@ from bench.pods import Store, latency_ms
 from harness import cli, machine, report
 from harness.cluster import Cluster, dev_settings, quantile_bound
 from harness.machine import MEBIBYTE, Measurement, note
-from harness.system import NODES
+from harness.system import NODES, Failed
 
 CLIENTS = 64
 VALUE_BYTES = 16 << 10
@@ -35,12 +41,14 @@ FREEZE_SECONDS = "caucus_shard_move_still_seconds"
 GROUPS_BEFORE = 4
 GROUPS_AFTER = 12
 P99_BOUND_MS = "≤ 250"
-# The small keys of the part growth, in directories of 100.
+# The small keys of the parts addition and growth, in directories of 100.
 SMALL_PREFIX = "/small"
 SMALL_KEYS = 20_000
 SMALL_VALUE_BYTES = 256
 PEAK_S = 4
 CONTROL_S = 2
+ADJACENT_CONTROL_S = 5
+MOVES_POLL_S = 0.1
 
 
 def operate(cluster: Cluster, *words: object) -> Any:
@@ -128,8 +136,9 @@ def peak(cluster: Cluster) -> float:
     return float(puts(cluster, "--duration", f"{QUIET_S}s", "--skip-preload")["requests_per_s"])
 
 
-def new_cluster(options: argparse.Namespace, directory: pathlib.Path, name: str, groups: int) -> Cluster:
-    return Cluster(name, directory, options.caucus, [*dev_settings(), f"cluster.groups={groups}", *options.set])
+def new_cluster(options: argparse.Namespace, directory: pathlib.Path, name: str, groups: int,
+                binary: pathlib.Path | None = None) -> Cluster:
+    return Cluster(name, directory, binary or options.caucus, [*dev_settings(), f"cluster.groups={groups}", *options.set])
 
 
 def store_values(cluster: Cluster, mib: int) -> None:
@@ -145,15 +154,75 @@ def store_small_keys(cluster: Cluster) -> Store:
     return store
 
 
-def add_groups(cluster: Cluster, limit_s: int) -> float | None:
+def add_groups(cluster: Cluster, count: int, limit_s: int) -> float | None:
     """Returns the seconds until the last move has ended, or None if that takes longer than the limit."""
     begin = time.monotonic()
-    operate(cluster, "group", "add", "--count", GROUPS_AFTER - GROUPS_BEFORE)
+    operate(cluster, "group", "add", "--count", count)
+    # The node's map may lack the new groups at first.
+    time.sleep(1)
     while time.monotonic() < begin + limit_s:
-        time.sleep(1)
+        time.sleep(MOVES_POLL_S)
         if not has_moves(cluster):
             return time.monotonic() - begin
     return None
+
+
+def addition_turn(options: argparse.Namespace, directory: pathlib.Path, binary: pathlib.Path, rate: int) -> dict[str, float]:
+    """Adds a group to a new cluster. The binary under test generates the load in every turn."""
+    with new_cluster(options, directory, "addition", NODES, binary) as cluster:
+        store_values(cluster, options.mib)
+        store = dataclasses.replace(store_small_keys(cluster), binary=options.caucus)
+        machine.settle(cluster, 3)
+        before = store.run("update", rate=rate, warmup=1, duration=ADJACENT_CONTROL_S)
+        with store.background("update", rate=rate) as writes:
+            seconds = add_groups(cluster, 1, options.limit)
+        if seconds is None:
+            raise Failed(f"the moves of {binary} did not end within {options.limit} s")
+        after = store.run("update", rate=rate, duration=ADJACENT_CONTROL_S)
+        megabytes = cluster.metric(MOVED_BYTES) / 1e6
+        freeze_s = cluster.metric(f"{FREEZE_SECONDS}_sum") / max(1, cluster.metric(f"{FREEZE_SECONDS}_count"))
+    shutil.rmtree(cluster.directory)
+    turn = {"before": latency_ms(before, "p99"), "during": latency_ms(writes, "p99"), "after": latency_ms(after, "p99"),
+            "slowest": latency_ms(writes, "max"), "freeze": 1000 * freeze_s, "errors": writes["errors"],
+            "seconds": seconds, "mb_per_s": megabytes / seconds}
+    note(f"{binary}: {', '.join(f'{name} {value:.1f}' for name, value in turn.items())}")
+    return turn | {"rise": turn["during"] / turn["before"]}
+
+
+def half_load(options: argparse.Namespace, directory: pathlib.Path) -> int:
+    """A separate cluster receives the peak load, because moves would also copy its history."""
+    with new_cluster(options, directory, "peak", NODES, options.baseline) as cluster:
+        measured = store_small_keys(cluster).run("update", clients=CLIENTS, warmup=1, duration=PEAK_S)
+    return max(1, int(measured["requests"] / measured["duration_s"] / 2))
+
+
+def addition(options: argparse.Namespace, directory: pathlib.Path) -> int:
+    rate = options.rate or half_load(options, directory)
+    own: list[dict[str, float]] = []
+    baseline: list[dict[str, float]] = []
+    order = [(options.caucus, own), *([(options.baseline, baseline)] if options.baseline else [])]
+    for _ in range(options.rounds):
+        for binary, turns in order:
+            turns.append(addition_turn(options, directory, binary, rate))
+        order.reverse()
+
+    def figure(what: str, unit: str, name: str, bound: str = "", is_ratio: bool = False) -> Figure:
+        value, other = (statistics.median(turn[name] for turn in turns) if turns else None for turns in (own, baseline))
+        return Figure(what, unit, value, bound, is_ratio, other)
+
+    figures = [
+        Figure("writes", "/s", rate),
+        figure("p99 before the moves", "ms", "before"),
+        figure("p99 during the moves", "ms", "during"),
+        figure("p99 after the moves", "ms", "after"),
+        figure("p99 during the moves, relative to before", "×", "rise", "≤ 2"),
+        figure("slowest write", "ms", "slowest"),
+        figure("mean freeze", "ms", "freeze"),
+        figure("duration of the moves", "s", "seconds", is_ratio=True),
+        figure("throughput of the moves", "MB/s", "mb_per_s", "≥ 1" if baseline else "", is_ratio=True),
+        Figure("failed writes", "", sum(turn["errors"] for turn in own), "≤ 0")]
+    print(report.plain(figure_table(figures)), end="\n\n", flush=True)
+    return int(any(one.is_unmet() for one in figures))
 
 
 def growth(options: argparse.Namespace, directory: pathlib.Path) -> int:
@@ -167,7 +236,7 @@ def growth(options: argparse.Namespace, directory: pathlib.Path) -> int:
         machine.settle(cluster, 5)
         control = store.run("update", rate=rate, warmup=1, duration=CONTROL_S)
         with store.background("update", rate=rate) as writes:
-            seconds = add_groups(cluster, options.limit)
+            seconds = add_groups(cluster, GROUPS_AFTER - GROUPS_BEFORE, options.limit)
         moved = cluster.metric(MOVED_BYTES) / MEBIBYTE
     figures = [
         Figure("writes", "/s", rate),
@@ -204,16 +273,21 @@ def operations(options: argparse.Namespace, directory: pathlib.Path) -> int:
     return 0
 
 
-PARTS = {"growth": growth, "operations": operations}
+PARTS = {"addition": addition, "growth": growth, "operations": operations}
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("mib", type=cli.positive, nargs="?", default=64, metavar="MIB", help="the MiB of values [64]")
     cli.add_selection(parser, "--parts", PARTS, ["growth"])
-    parser.add_argument("--limit", type=cli.positive, default=90, help="seconds that the part growth waits for moves [90]")
+    parser.add_argument("--limit", type=cli.positive, default=90, help="seconds that addition and growth wait for moves [90]")
+    parser.add_argument("--baseline", type=cli.executable, metavar="OLD", help="a second binary for the part addition")
+    parser.add_argument("--rounds", type=cli.positive, default=2, help="the rounds of the part addition [2]")
+    parser.add_argument("--rate", type=cli.positive, help="the writes per second of the part addition [half the peak]")
     cli.add_settings(parser, "all nodes")
 
 
 def run(options: argparse.Namespace) -> int:
+    if (options.baseline or options.rate) and "addition" not in options.parts:
+        raise cli.UsageError("--baseline and --rate apply only to the part addition")
     with cli.scratch(options) as directory:
         return max(PARTS[part](options, directory) for part in options.parts)

@@ -28,7 +28,11 @@ class ProbeWrite:
 
 
 class Probes:
-    """One writer for each key, and one watch of the whole directory that is never reopened."""
+    """One writer for each key, and one watch of the whole directory that is never reopened.
+
+    The keys must end in `-probe`. The node merges all events of the directory, but sends only those of the probes, so that
+    the lag does not include this process's parsing of the other writes.
+    """
 
     def __init__(self, cluster: Cluster, keys: list[str]) -> None:
         self.writes: list[ProbeWrite] = []
@@ -36,7 +40,7 @@ class Probes:
         self.arrivals: dict[int, float] = {}
         self.watch_end: str | None = None
         self.stopping = threading.Event()
-        url = f"http://{cluster.endpoints[0]}/v1/watch?prefix={DIRECTORY}&keys_only"
+        url = f"http://{cluster.endpoints[0]}/v1/watch?prefix={DIRECTORY}&glob={DIRECTORY}*-probe&keys_only"
         request = urllib.request.Request(url, headers={"accept": "application/x-ndjson"})
         stream = urllib.request.urlopen(request, timeout=REQUEST_TIMEOUT_S)
         threading.Thread(target=self.watch, args=(stream,), daemon=True).start()
