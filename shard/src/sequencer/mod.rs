@@ -38,7 +38,7 @@ use caucus_api::{CommandBody, Failure, znode};
 use caucus_engine::SpaceState;
 use caucus_peer::Batching;
 use caucus_ring::FormatLevel;
-use caucus_state::packing::pack_write;
+use caucus_state::packing::pack_batch;
 use caucus_state::txn::ReadWriteSet;
 use caucus_state::{NO_REVISION, WriteKeys};
 use caucus_sync::Mutex;
@@ -187,6 +187,8 @@ impl Sequencer {
         loop {
             self.batching.collect().await;
             self.locks.release(gathered.ready);
+            let queued = self.queue.len().min(self.options.batch_writes_max);
+            gathered.jobs.reserve(queued);
             while !gathered.is_full(&self.options)
                 && let Some(job) =
                     (gathered.ready.pop_front()).or_else(|| self.queue.try_recv().ok())
@@ -276,11 +278,6 @@ impl Sequencer {
             SpaceState::Ok => 0,
             SpaceState::Low | SpaceState::Full => replace_max_at_low_space(jobs),
         };
-        let separates_values = self.replica.published.view().separates_values;
-        let logged = |job: &WriteJob| match separates_values {
-            true => pack_write(&job.encoded),
-            false => job.encoded.clone(),
-        };
         let level = self.txns.batch_level();
         Batch {
             level,
@@ -290,7 +287,7 @@ impl Sequencer {
             },
             replace_max,
             first_revision,
-            writes: jobs.iter().map(logged).collect(),
+            writes: jobs.iter().map(|job| job.encoded.clone()).collect(),
             progress: self.sessions.of(&sessions),
             time_ms,
             forget_before_ms,
@@ -313,17 +310,16 @@ impl Sequencer {
             "a step must be proposed only in its own term (protocols.md §6, §8)"
         );
         let batch = self.batch_of(term, &jobs, first_revision);
-        let command = Command {
-            command: Some(CommandBody::Batch(batch)),
+        let command = if self.replica.published.view().separates_values {
+            pack_batch(batch)
+        } else {
+            let command = Some(CommandBody::Batch(batch));
+            Command { command }.encode_to_vec().into()
         };
         self.replica.meters.batch_writes.record(jobs.len() as f64);
         ticket.propose_in(term);
         let proposed = Instant::now();
-        let answer = self
-            .replica
-            .group
-            .propose(term, command.encode_to_vec().into())
-            .await;
+        let answer = self.replica.group.propose(term, command).await;
         let txns = self.txns.clone();
         let meters = self.replica.meters.clone();
         match answer {

@@ -10,11 +10,12 @@
 use bytes::{BufMut, Bytes};
 use caucus_api::buffers::pins_too_much;
 use caucus_api::limits::ZNODE_BYTES_MAX;
-use caucus_api::shard::{Put, Write};
+use caucus_api::shard::{Batch, Command, Put, Write};
 use caucus_api::txn::for_each_operation;
-use caucus_api::{TxnOp, WriteAction};
+use caucus_api::{CommandBody, TxnOp, WriteAction};
 use lz4_flex::block;
 use prost::Message;
+use prost::encoding::{self, DecodeContext, WireType};
 
 /// Values of at least this size are packed and stored separately. A smaller one costs less to copy than to look up.
 pub(crate) const SEPARATE_BYTES_MIN: usize = 1024;
@@ -22,6 +23,12 @@ pub(crate) const SEPARATE_BYTES_MIN: usize = 1024;
 const RAW: u8 = 0;
 const LZ4: u8 = 1;
 const HEADER_BYTES: usize = 1 + 4;
+
+/// The field numbers of `Command.batch`, `Batch.writes`, `Write.prepare` and `Write.settle`.
+const BATCH_TAG: u32 = 2;
+const WRITES_TAG: u32 = 2;
+const PREPARE_TAG: u32 = 16;
+const SETTLE_TAG: u32 = 23;
 
 /// Packs a value. The result is at most one header longer than the value.
 pub(crate) fn pack(value: &[u8]) -> Bytes {
@@ -61,12 +68,45 @@ fn decompress(data: &[u8], bytes: usize) -> Option<Vec<u8>> {
 
 /// Returns an encoded write in its log form, with each large value packed.
 pub fn pack_write(encoded: &Bytes) -> Bytes {
-    if encoded.len() < SEPARATE_BYTES_MIN {
-        return encoded.clone();
+    with_packed_values(encoded).map_or_else(|| encoded.clone(), |it| it.encode_to_vec().into())
+}
+
+/// Encodes the command of a batch, with each write as [`pack_write`] returns it. A packed value is copied only once.
+pub fn pack_batch(mut batch: Batch) -> Bytes {
+    if batch.writes.iter().all(|it| it.len() < SEPARATE_BYTES_MIN) {
+        let command = Some(CommandBody::Batch(batch));
+        return Command { command }.encode_to_vec().into();
     }
-    let Ok(mut write) = Write::decode(encoded.clone()) else {
-        return encoded.clone();
-    };
+    let writes = std::mem::take(&mut batch.writes);
+    let packed: Vec<Option<Write>> = writes.iter().map(with_packed_values).collect();
+    let sizes = writes
+        .iter()
+        .zip(&packed)
+        .map(|(plain, packed)| match packed {
+            Some(write) => encoding::message::encoded_len(WRITES_TAG, write),
+            None => encoding::bytes::encoded_len(WRITES_TAG, plain),
+        });
+    let bytes = batch.encoded_len() + sizes.sum::<usize>();
+    let prefix_bytes = encoding::key_len(BATCH_TAG) + prost::length_delimiter_len(bytes);
+    let mut command: Vec<u8> = Vec::with_capacity(prefix_bytes + bytes);
+    encoding::encode_key(BATCH_TAG, WireType::LengthDelimited, &mut command);
+    encoding::encode_varint(bytes as u64, &mut command);
+    batch.encode_raw(&mut command);
+    for (plain, packed) in writes.iter().zip(&packed) {
+        match packed {
+            Some(write) => encoding::message::encode(WRITES_TAG, write, &mut command),
+            None => encoding::bytes::encode(WRITES_TAG, plain, &mut command),
+        }
+    }
+    command.into()
+}
+
+/// Decodes a write and packs its large values. Returns `None` if it has none.
+fn with_packed_values(encoded: &Bytes) -> Option<Write> {
+    if encoded.len() < SEPARATE_BYTES_MIN {
+        return None;
+    }
+    let mut write = Write::decode(encoded.clone()).ok()?;
     let mut has_packed = false;
     for_each_put(&mut write, &mut |put| {
         if put.value.len() >= SEPARATE_BYTES_MIN {
@@ -74,10 +114,20 @@ pub fn pack_write(encoded: &Bytes) -> Bytes {
             has_packed = true;
         }
     });
-    match has_packed {
-        true => write.encode_to_vec().into(),
-        false => encoded.clone(),
+    has_packed.then_some(write)
+}
+
+/// Whether an encoded write is a Prepare or a Settle. The test decodes no field.
+fn is_retained(mut encoded: &[u8]) -> bool {
+    while !encoded.is_empty()
+        && let Ok((tag, wire_type)) = encoding::decode_key(&mut encoded)
+        && encoding::skip_field(wire_type, tag, &mut encoded, DecodeContext::default()).is_ok()
+    {
+        if matches!(tag, PREPARE_TAG | SETTLE_TAG) {
+            return true;
+        }
     }
+    false
 }
 
 /// The values of the write that is being applied, each with the packed form that it had in the log.
@@ -109,14 +159,9 @@ impl PackedValues {
     /// Like [`decode`](Self::decode). The state retains parts of a Prepare or a Settle until the transaction ends, so a
     /// small one is copied out of its entry.
     pub(super) fn decode_unpinned(&mut self, encoded: &Bytes, entry_bytes: usize) -> Option<Write> {
-        let write = self.decode(encoded)?;
-        let is_retained = matches!(
-            write.action,
-            Some(WriteAction::Prepare(_) | WriteAction::Settle(_))
-        );
-        match is_retained && pins_too_much(encoded.len(), entry_bytes) {
+        match pins_too_much(encoded.len(), entry_bytes) && is_retained(encoded) {
             true => self.decode(&Bytes::copy_from_slice(encoded)),
-            false => Some(write),
+            false => self.decode(encoded),
         }
     }
 
@@ -170,6 +215,8 @@ fn for_each_put(write: &mut Write, visit: &mut dyn FnMut(&mut Put)) {
 
 #[cfg(test)]
 mod tests {
+    use caucus_api::shard::{Participant, Prepare, Settle};
+    use caucus_fuzz::allocated_bytes;
     use xxhash_rust::xxh3::xxh3_64;
 
     use super::*;
@@ -222,5 +269,59 @@ mod tests {
         let corpus = [pack(b"short"), pack(&b"compressible ".repeat(20))];
         caucus_fuzz::Fuzzer::new(corpus)
             .run(|bytes| unpack(&Bytes::copy_from_slice(bytes)).is_some());
+    }
+
+    fn encoded(action: WriteAction) -> Bytes {
+        let write = Write {
+            key: Bytes::from_static(b"key"),
+            action: Some(action),
+            ..Write::default()
+        };
+        write.encode_to_vec().into()
+    }
+
+    #[test]
+    fn a_packed_batch_holds_the_packed_writes_in_order() {
+        let writes = [1, 4000, 1020, 70_000, 0].map(|bytes| {
+            encoded(WriteAction::Put(Put {
+                value: vec![7; bytes].into(),
+                ..Put::default()
+            }))
+        });
+        for count in 0..=writes.len() {
+            let mut batch = Batch {
+                first_revision: 5,
+                writes: writes[..count].to_vec(),
+                level: 13,
+                ..Batch::default()
+            };
+            let logged = Command::decode(pack_batch(batch.clone())).unwrap();
+            batch.writes = batch.writes.iter().map(pack_write).collect();
+            assert_eq!(logged.command, Some(CommandBody::Batch(batch)));
+        }
+    }
+
+    #[test]
+    fn only_retained_writes_are_copied_and_each_is_decoded_once() {
+        let prepare = Prepare {
+            participants: vec![Participant::default(); 100],
+            ..Prepare::default()
+        };
+        let settle = Settle {
+            prepare: Some(prepare.clone()),
+            parts: Vec::new(),
+        };
+        for (action, is_shared) in [
+            (WriteAction::Prepare(prepare), false),
+            (WriteAction::Settle(settle), false),
+            (WriteAction::Put(Put::default()), true),
+        ] {
+            let (logged, mut values) = (encoded(action), PackedValues::default());
+            let key = values.decode_unpinned(&logged, 1 << 20).unwrap().key;
+            assert_eq!(logged.as_ptr_range().contains(&key.as_ptr()), is_shared);
+            let once = allocated_bytes(|| _ = values.decode(&logged));
+            let unpinned = allocated_bytes(|| _ = values.decode_unpinned(&logged, 1 << 20));
+            assert!(unpinned < once + 1000, "{unpinned} against {once}");
+        }
     }
 }

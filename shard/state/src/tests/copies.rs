@@ -9,7 +9,7 @@ use prost::Message;
 use super::pods::{PodStore, VALUE_BYTES, key, put, value};
 use crate::AppliedBatch;
 use crate::feed::Since;
-use crate::packing::pack_write;
+use crate::packing::{pack_batch, pack_write};
 
 const LARGE_BYTES: usize = 256 << 10;
 
@@ -46,8 +46,11 @@ fn apply(pods: &mut PodStore, revision: u64) -> (usize, usize) {
 
 #[test]
 fn the_leader_compresses_a_value_into_one_buffer_and_copies_it_once() {
-    let write = large_put(1);
-    assert_eq!(allocated_bytes(|| _ = pack_write(&write)) / LARGE_BYTES, 2);
+    let batch = Batch {
+        writes: vec![large_put(1)],
+        ..Batch::default()
+    };
+    assert_eq!(allocated_bytes(|| _ = pack_batch(batch)) / LARGE_BYTES, 2);
 }
 
 #[test]
