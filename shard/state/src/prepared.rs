@@ -14,6 +14,7 @@ use caucus_engine::keys;
 use caucus_planted as planted;
 use caucus_raft::{StateView, Txn};
 use caucus_sync::{Mutex, watch};
+use foldhash::HashMap;
 use prost::Message;
 
 use super::record::corrupt;
@@ -34,6 +35,8 @@ pub enum WriteKeys {
 pub(super) struct TxnTable {
     all: BTreeMap<u64, Arc<PreparedTxn>>,
     locks: Locks,
+    /// The attempts that await [`flush`](Self::flush), each with its locks if it was prepared here.
+    unflushed: HashMap<u64, Option<Arc<ReadWriteSet>>>,
     /// Ended attempts, to be reported after the next view.
     ended: Vec<(u64, Option<Arc<PreparedTxn>>)>,
     /// The transactions that the current entry has committed, for the change index.
@@ -125,25 +128,18 @@ impl TxnTable {
         self.locks.conflicting_holder_of_key(key)
     }
 
-    /// Prepares an attempt and takes its locks, which the leader's tasks see immediately.
-    pub(super) fn prepare(
-        &mut self,
-        txn: &mut Txn,
-        attempt: PreparedTxn,
-        set: ReadWriteSet,
-        prepared: &PreparedTxns,
-    ) {
+    /// Prepares an attempt and takes its locks.
+    pub(super) fn prepare(&mut self, txn: &mut Txn, attempt: PreparedTxn, set: ReadWriteSet) {
         caucus_sync::invariant!(
             !self.all.contains_key(&attempt.attempt),
             "a Prepare must not replace the record of an attempt (protocols.md §6)"
         );
-        let key = keys::attempt(txn.storage(), attempt.attempt);
-        txn.create(key, attempt.encode_to_vec());
+        txn.holds(attempt.encoded_len());
         let attempt = Arc::new(attempt);
         // The attempt may have ended in this round and been prepared again by a delayed duplicate.
         self.ended.retain(|(ended, _)| *ended != attempt.attempt);
         let set = Arc::new(set);
-        prepared.add(&attempt, set.clone());
+        self.unflushed.insert(attempt.attempt, Some(set.clone()));
         self.lock(&attempt, set);
         self.all.insert(attempt.attempt, attempt);
     }
@@ -168,11 +164,14 @@ impl TxnTable {
             "a decision must record its commit revision (protocols.md §6)"
         );
         let attempt = decided.attempt;
-        let key = keys::attempt(txn.storage(), attempt);
         let decided = Arc::new(decided);
-        match self.all.insert(attempt, decided.clone()) {
-            Some(_) => txn.put(key, decided.encode_to_vec()),
-            None => txn.create(key, decided.encode_to_vec()),
+        let is_new = self.all.insert(attempt, decided.clone()).is_none();
+        if is_new || self.unflushed.contains_key(&attempt) {
+            txn.holds(decided.encoded_len());
+            self.unflushed.entry(attempt).or_default();
+        } else {
+            let key = keys::attempt(txn.storage(), attempt);
+            txn.put(key, decided.encode_to_vec());
         }
         self.ended.push((attempt, Some(decided)));
     }
@@ -180,9 +179,28 @@ impl TxnTable {
     /// Removes an attempt and releases its locks.
     pub(super) fn remove(&mut self, txn: &mut Txn, attempt: u64) {
         if self.all.remove(&attempt).is_some() {
-            txn.delete(keys::attempt(txn.storage(), attempt));
+            if self.unflushed.remove(&attempt).is_none() {
+                txn.delete(keys::attempt(txn.storage(), attempt));
+            }
             self.locks.unlock(attempt);
             self.ended.push((attempt, None));
+        }
+    }
+
+    /// Writes the records of the new attempts, and shows their locks to the leader's tasks. Each round calls this before
+    /// its view is published. An attempt that has ended within its round, as is common on a follower, needs neither step.
+    pub(super) fn flush(&mut self, txn: &mut Txn, prepared: &PreparedTxns) {
+        if self.unflushed.is_empty() {
+            return;
+        }
+        let mut locked = Vec::with_capacity(self.unflushed.len());
+        for (attempt, set) in self.unflushed.drain() {
+            let (key, record) = (keys::attempt(txn.storage(), attempt), &self.all[&attempt]);
+            txn.create(key, record.encode_to_vec());
+            locked.extend(set.map(|set| (record.clone(), set)));
+        }
+        if !locked.is_empty() {
+            prepared.add(locked);
         }
     }
 
@@ -250,12 +268,14 @@ impl PreparedTxns {
         self.notify();
     }
 
-    fn add(&self, attempt: &Arc<PreparedTxn>, set: Arc<ReadWriteSet>) {
+    fn add(&self, attempts: Vec<(Arc<PreparedTxn>, Arc<ReadWriteSet>)>) {
         let mut table = self.lock();
-        table
-            .locks
-            .lock(attempt.attempt, attempt.priority, attempt.floor, set);
-        table.all.insert(attempt.attempt, attempt.clone());
+        for (attempt, set) in attempts {
+            table
+                .locks
+                .lock(attempt.attempt, attempt.priority, attempt.floor, set);
+            table.all.insert(attempt.attempt, attempt);
+        }
         drop(table);
         self.notify();
     }
@@ -273,7 +293,7 @@ impl PreparedTxns {
         self.notify();
     }
 
-    /// Returns all prepared or decided attempts.
+    /// Returns all prepared or decided attempts, in ascending order.
     pub fn all(&self) -> Vec<Arc<PreparedTxn>> {
         self.lock().all.values().cloned().collect()
     }
@@ -324,5 +344,39 @@ impl PreparedTxns {
         if is_ending {
             self.notify();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use caucus_engine::memory::MemoryEngine;
+
+    use super::*;
+
+    #[test]
+    fn a_round_encodes_only_its_remaining_attempts_and_notifies_once() {
+        const KEY_BYTES: usize = 1 << 20;
+        let mut txn = Txn::new(StateView::new(Arc::new(MemoryEngine::new()), 1));
+        let (mut table, prepared) = (TxnTable::default(), PreparedTxns::default());
+        let key = Bytes::from(vec![7_u8; KEY_BYTES]);
+        let record = |attempt, revision| PreparedTxn {
+            key: key.clone(),
+            attempt,
+            revision,
+            ..PreparedTxn::default()
+        };
+        let bytes = caucus_fuzz::allocated_bytes(|| {
+            for attempt in 1..=3 {
+                table.prepare(&mut txn, record(attempt, 0), ReadWriteSet::default());
+            }
+            table.record(&mut txn, record(4, 9));
+            table.remove(&mut txn, 2);
+            table.remove(&mut txn, 4);
+            table.flush(&mut txn, &prepared);
+        });
+        assert_eq!((bytes / KEY_BYTES, txn.into_batch().len()), (2, 2));
+        assert!(prepared.all().iter().map(|it| it.attempt).eq([1, 3]));
+        let mut notifications = prepared.watch();
+        assert_eq!(*notifications.borrow_and_update(), 1);
     }
 }

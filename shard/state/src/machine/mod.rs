@@ -513,6 +513,7 @@ impl StateMachine for GroupState {
     fn finish(&mut self, txn: &mut Txn) -> Result<(), caucus_engine::Error> {
         self.is_urgent = false;
         self.vnodes.write(txn, self.round_end);
+        self.attempts.flush(txn, self.published.prepared());
         let position = PositionRecord {
             highest: self.highest,
             floor: self.dedup.floor(),

@@ -359,8 +359,7 @@ impl GroupState {
                 path: Vec::new(),
                 fingerprint: write.fingerprint,
             };
-            let prepared = self.published.prepared();
-            self.attempts.prepare(txn, record, set, prepared);
+            self.attempts.prepare(txn, record, set);
             self.highest = self.highest.max(revision);
         }
         Ok(WriteVerdict::Prepared {
@@ -454,6 +453,8 @@ impl GroupState {
             self.remember(txn, &id, attempt.fingerprint, did);
         }
         let path = decide.path.clone();
+        // The leader's tasks must see the attempt as undecided until the decision is published.
+        self.attempts.flush(txn, self.published.prepared());
         self.attempts
             .decide(txn, decide.attempt, revision, path.clone());
         self.published.prepared().recent().skip_to(revision);
