@@ -47,14 +47,17 @@ impl ClaimedKeys {
 /// Moves the steps that release locks to the start of a batch, and its Prepares to the end, in the order of the lock
 /// queue. Returns the keys that the batch locks, and removes the Prepares that would conflict with an earlier one.
 pub(super) fn arrange(jobs: &mut Vec<WriteJob>) -> (ClaimedKeys, Vec<WriteJob>) {
-    let mut prepares: Vec<WriteJob> = jobs.extract_if(.., |job| job.is_prepare()).collect();
-    if jobs.iter().any(WriteJob::is_cleanup) {
-        jobs.sort_by_key(|job| !job.is_cleanup());
+    if jobs.iter().any(|job| job.is_prepare() || job.is_cleanup()) {
+        // Jobs are large, and this stable sort swaps each into its place once.
+        jobs.sort_by_cached_key(|job| {
+            let place = job.queue_place.map_or(u64::MAX, |place| place.number);
+            (!job.is_cleanup(), job.is_prepare().then_some(place))
+        });
     }
-    prepares.sort_by_key(|job| job.queue_place.map_or(u64::MAX, |place| place.number));
     let mut claimed = ClaimedKeys::default();
-    jobs.extend(prepares.extract_if(.., |job| claimed.claim(job)));
-    (claimed, prepares)
+    let conflicts = |job: &mut WriteJob| job.is_prepare() && !claimed.claim(job);
+    let later = jobs.extract_if(.., conflicts).collect();
+    (claimed, later)
 }
 
 /// Removes the steps of an arranged batch that need no revision, except Prepares that would lock out a remaining write.

@@ -85,7 +85,8 @@ impl LockQueue {
         self.remove_finished_entries();
         self.apply_freeze_gate(jobs);
         if !self.in_flight.is_empty() || !self.replica.published.prepared().is_empty() {
-            for job in std::mem::take(jobs) {
+            let admitted = Vec::with_capacity(jobs.len());
+            for job in std::mem::replace(jobs, admitted) {
                 // A write that has been released precedes the remaining waiters.
                 match self.decide(&job, job.queue_place.is_none()) {
                     LockDecision::Proceed => jobs.push(job),

@@ -3,18 +3,20 @@
 use std::time::Duration;
 
 use caucus_api::shard::{
-    Answer, Commit, EarlyGrant, Forget, Part, Prepare, Problem, RequestId, Txn, TxnDone, Write,
+    Answer, Commit, EarlyGrant, Forget, Part, Prepare, Problem, Reply, Request, RequestId, Txn,
+    TxnDone, Write,
 };
 use caucus_api::{Failure, ReplyBody, RequestBody, WriteAction};
 use caucus_metrics::BackgroundTask;
 use caucus_planted as planted;
-use caucus_state::txn;
+use caucus_state::{WriteKeys, txn};
 use futures::future::join_all;
 use prost::Message;
 use tokio::time::Instant;
 
 use super::TxnCoordinator;
 use crate::caller::Caller;
+use crate::write::job::{Step, WriteJob};
 
 /// The part of a request's time that is reserved for the steps after the last Prepare.
 const DECIDE_RESERVE: Duration = Duration::from_millis(500);
@@ -234,8 +236,7 @@ impl TxnCoordinator {
             .all(|(reply, group)| matches!(reply, Ok(ReplyBody::Txn(_))) || self.is_gone(group));
         if confirmed || planted::is(planted::DECISION_FORGOTTEN_EARLY) {
             planted::at(planted::TXN_ALL_COMMITTED);
-            // The client may be waiting for the responses, but not for this step.
-            tokio::spawn(self.clone().forget(attempt));
+            self.forget(attempt);
         }
         let answers = replies.into_iter().map(|reply| match reply {
             Ok(ReplyBody::Txn(done)) if !done.forgotten => Some(done.answers),
@@ -244,8 +245,8 @@ impl TxnCoordinator {
         answers.collect()
     }
 
-    /// Deletes the record of a decision. If that fails, recovery contacts the participants again.
-    pub(super) async fn forget(self, attempt: u64) {
+    /// Queues the deletion of a decision's record. If that fails, recovery contacts the participants again.
+    pub(super) fn forget(&self, attempt: u64) {
         let forget = Write {
             id: Some(RequestId::default()),
             action: Some(WriteAction::Forget(Forget {
@@ -254,9 +255,37 @@ impl TxnCoordinator {
             })),
             ..Write::default()
         };
-        if let Err(failure) = self.propose_step(forget, Instant::now() + END_WAIT).await {
-            BackgroundTask::TxnRecovery.retries(failure);
-        }
+        let report = |reply: Reply| {
+            if let Err(failure) = super::body(Some(reply)) {
+                BackgroundTask::TxnRecovery.retries(failure);
+            }
+        };
+        self.send_step(WriteJob {
+            caller: Caller::new(&Request::default(), Box::new(report)),
+            keys: WriteKeys::Nothing,
+            step: Some(Step::Forget),
+            session: 0,
+            term: None,
+            encoded: forget.encode_to_vec().into(),
+            revisions: 1,
+            deadline: Instant::now() + END_WAIT,
+            queue_place: None,
+            early_grant: None,
+        });
+    }
+
+    /// Queues a step that finishes work in the state. Only a full queue needs a task, which waits for space.
+    fn send_step(&self, job: WriteJob) {
+        let Err(full) = self.parts.writes.try_send(job) else {
+            return;
+        };
+        let (job, writes) = (full.into_inner(), self.parts.writes.clone());
+        tokio::spawn(async move {
+            match tokio::time::timeout_at(job.deadline, writes.reserve_owned()).await {
+                Ok(Ok(place)) => _ = place.send(job),
+                Ok(Err(_)) | Err(_) => job.caller.fail(Failure::Deadline { unknown: false }),
+            }
+        });
     }
 }
 

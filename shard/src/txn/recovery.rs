@@ -37,7 +37,8 @@ impl TxnCoordinator {
                 true => self.parts.replica.published.prepared().all(),
                 false => Vec::new(),
             };
-            first_seen.retain(|name, _| prepared.iter().any(|attempt| attempt.attempt == *name));
+            first_seen
+                .retain(|name, _| prepared.binary_search_by_key(name, |it| it.attempt).is_ok());
             let now = Instant::now();
             for attempt in prepared {
                 let since = *first_seen.entry(attempt.attempt).or_insert(now);
@@ -53,7 +54,7 @@ impl TxnCoordinator {
                     tokio::spawn(async move { this.end(&attempt, live).await });
                 }
             }
-            // Poll only while attempts exist, so that idle groups cost nothing.
+            // Only a leader with attempts polls, so that idle groups and followers cost nothing.
             let next = async {
                 match first_seen.is_empty() {
                     true => _ = changed.changed().await,
@@ -64,7 +65,7 @@ impl TxnCoordinator {
                 led = leadership.changed() => if led.is_err() {
                     return;
                 },
-                () = next => {}
+                () = next, if leads => {}
             }
         }
     }
@@ -123,7 +124,7 @@ impl TxnCoordinator {
     async fn end_own(&self, attempt: &PreparedTxn, write: &Write, prepare: &Prepare) {
         let name = attempt.attempt;
         if attempt.revision > 0 && planted::is(planted::DECISION_DROPPED_IN_RECOVERY) {
-            self.clone().forget(name).await;
+            self.forget(name);
         } else if attempt.revision > 0 {
             let (revision, path) = (attempt.revision, &attempt.path);
             self.commit_others(write, prepare, name, revision, path)

@@ -38,6 +38,8 @@ pub fn first_problem<'p>(
     path: &[bool],
     problems: impl IntoIterator<Item = &'p Problem>,
 ) -> Option<Problem> {
+    let mut problems = problems.into_iter().peekable();
+    problems.peek()?;
     let chosen = tree::chosen(txn, path);
     let place = |problem: &Problem| {
         let at = chosen
@@ -49,8 +51,7 @@ pub fn first_problem<'p>(
             at,
         ))
     };
-    let placed = problems.into_iter();
-    let placed = placed.filter_map(|problem| Some((place(problem)?, *problem)));
+    let placed = problems.filter_map(|problem| Some((place(problem)?, *problem)));
     placed
         .min_by_key(|(place, _)| *place)
         .map(|(_, problem)| problem)

@@ -163,9 +163,35 @@ impl ReadWriteSet {
 pub(crate) struct Locks {
     held: BTreeMap<u64, HeldLocks>,
     /// The attempts that lock each key. Most operations access only unlocked keys.
-    keys: HashMap<Bytes, Vec<u64>>,
+    keys: HashMap<Bytes, KeyHolders>,
     /// The number of attempts that lock ranges.
     ranged: usize,
+}
+
+/// The attempts that lock one key, in no order. A single attempt needs no allocation.
+#[derive(Debug, Clone, Default)]
+struct KeyHolders {
+    first: Option<u64>,
+    others: Vec<u64>,
+}
+
+impl KeyHolders {
+    fn push(&mut self, attempt: u64) {
+        self.others.extend(self.first.replace(attempt));
+    }
+
+    fn remove(&mut self, attempt: u64) {
+        self.first = self.first.filter(|holder| *holder != attempt);
+        self.others.retain(|holder| *holder != attempt);
+    }
+
+    fn iter(&self) -> impl Iterator<Item = &u64> {
+        self.first.iter().chain(&self.others)
+    }
+
+    fn is_empty(&self) -> bool {
+        self.first.is_none() && self.others.is_empty()
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -234,7 +260,7 @@ impl Locks {
         self.ranged -= usize::from(!held.set.ranges.is_empty());
         for key in held.set.keys.keys() {
             if let Some(attempts) = self.keys.get_mut(key) {
-                attempts.retain(|holder| *holder != attempt);
+                attempts.remove(attempt);
                 if attempts.is_empty() {
                     self.keys.remove(key);
                 }
@@ -277,9 +303,9 @@ impl Locks {
     /// Returns the lowest matching attempt, regardless of locking order: every replica must report the same one, also
     /// after a restart.
     fn first_on_key(&self, key: &[u8], counts: impl Fn(&HeldLocks) -> bool) -> Option<u64> {
-        let by_key = self.keys.get(key).into_iter().flatten();
+        let by_key = self.keys.get(key).into_iter().flat_map(KeyHolders::iter);
         let by_key = by_key.filter(|attempt| self.held.get(attempt).is_some_and(&counts));
-        let mut held = self.held.iter().filter(|_| self.ranged > 0);
+        let mut held = self.held.iter().take_while(|_| self.ranged > 0);
         let by_range = held
             .find(|(_, held)| counts(held) && held.set.ranges.iter().any(|range| range.holds(key)));
         by_key

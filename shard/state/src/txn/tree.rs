@@ -306,16 +306,19 @@ pub(crate) fn attaching(txn: &Txn) -> impl Iterator<Item = &Put> {
 
 /// Like [`attaching`], with the key that routes each put.
 pub(crate) fn attaching_keys(txn: &Txn) -> impl Iterator<Item = (&[u8], &Put)> {
-    let puts = steps(txn)
-        .into_iter()
-        .filter_map(|step| match &step.operation.operation {
-            Some(TxnOp::Place(place)) if !place.keep_lease => {
-                Some((&place.key[..], place.put.as_ref()?))
-            }
-            Some(TxnOp::Sequence(it)) => Some((&it.counter[..], it.put.as_ref()?)),
-            _ => None,
-        });
-    puts.filter(|(_, put)| put.lease != 0)
+    let mut puts = Vec::new();
+    visit(txn, &mut 0, &mut |node| {
+        let TxnTreeItem::Op(step) = node else { return };
+        let (key, put) = match &step.operation.operation {
+            Some(TxnOp::Place(place)) if !place.keep_lease => (&place.key, &place.put),
+            Some(TxnOp::Sequence(it)) => (&it.counter, &it.put),
+            _ => return,
+        };
+        if let Some(put) = put.as_ref().filter(|put| put.lease != 0) {
+            puts.push((&key[..], put));
+        }
+    });
+    puts.into_iter()
 }
 
 const BAD_SEQUENCE: &str =

@@ -49,8 +49,7 @@ struct Trial {
 }
 
 impl Trial {
-    /// Tries a transaction. `unsure` holds the keys that may or may not have been written so far, including by this
-    /// transaction on return.
+    /// Tries a transaction. `unsure` holds the keys that may or may not have been written so far.
     fn all(
         &mut self,
         txn: &Txn,
@@ -76,10 +75,6 @@ impl Trial {
                 None => self.refuse(operations),
             }
         }
-        if has_way {
-            unsure.extend(&tree::read_write_set(txn));
-            self.is_view_partial |= !reads_only(txn);
-        }
         Ok(())
     }
 
@@ -92,6 +87,10 @@ impl Trial {
         for operation in operations {
             if let Some(TxnOp::Txn(inner)) = &operation.operation {
                 self.all(inner, view, unsure)?;
+                if !inner.compares.is_empty() {
+                    unsure.extend(&tree::read_write_set(inner));
+                    self.is_view_partial |= !reads_only(inner);
+                }
                 continue;
             }
             let number = self.number;
