@@ -62,19 +62,33 @@ pub(crate) struct WireEntry {
 
 /// The field number of [`WireEntry::command`].
 const COMMAND_TAG: u32 = 2;
+/// The field number of [`AppendRequest::entries`].
+const ENTRIES_TAG: u32 = 5;
+/// The capacity for the bytes that precede a command.
+const ENTRY_PREFIX_BYTES: usize = 40;
+/// The mean size from which the commands of an append cost less to share than to copy.
+const SHARED_COMMAND_BYTES_MIN: usize = 4 << 10;
 
 /// Frames an entry as a log record, and returns it with its chain value. The command is copied only once, to the
 /// end of the record.
 pub(crate) fn log_record(entry: &types::Entry, prev_chain: u64) -> (Bytes, u64) {
-    let mut entry = WireEntry::from(entry);
-    // An entry with a command has no membership, so the command is its last field.
-    let command = entry.command.take();
-    let mut prefix = entry.encode_to_vec();
-    if let Some(command) = &command {
-        encode_key(COMMAND_TAG, WireType::LengthDelimited, &mut prefix);
-        encode_varint(command.len() as u64, &mut prefix);
+    let mut prefix = Vec::with_capacity(ENTRY_PREFIX_BYTES);
+    let command = WireEntry::from(entry).encode_prefix(&mut prefix);
+    encode_record(prev_chain, &[&prefix, &command])
+}
+
+impl WireEntry {
+    /// Encodes the entry up to the bytes of its command, and returns those.
+    fn encode_prefix(mut self, prefix: &mut Vec<u8>) -> Bytes {
+        // An entry with a command has no membership, so the command is its last field.
+        let command = self.command.take();
+        self.encode_raw(prefix);
+        if let Some(command) = &command {
+            encode_key(COMMAND_TAG, WireType::LengthDelimited, prefix);
+            encode_varint(command.len() as u64, prefix);
+        }
+        command.unwrap_or_default()
     }
-    encode_record(prev_chain, &[&prefix, &command.unwrap_or_default()])
 }
 
 /// The applied position of a state, which is stored with that state.
@@ -143,6 +157,25 @@ pub(crate) struct AppendRequest {
     pub(crate) entries: Vec<WireEntry>,
     #[prost(message, optional, tag = "6")]
     pub(crate) commit: Option<LogId>,
+}
+
+impl AppendRequest {
+    /// Encodes the request as a first piece and further ones, which share the buffers of large commands.
+    pub(crate) fn into_pieces(mut self) -> (Bytes, Vec<Bytes>) {
+        let commands = self.entries.iter().filter_map(|it| it.command.as_ref());
+        let bytes: usize = commands.map(Bytes::len).sum();
+        let mut tail = Vec::new();
+        if bytes >= SHARED_COMMAND_BYTES_MIN * self.entries.len() {
+            for entry in std::mem::take(&mut self.entries) {
+                let mut prefix: Vec<u8> = Vec::with_capacity(ENTRY_PREFIX_BYTES);
+                encode_key(ENTRIES_TAG, WireType::LengthDelimited, &mut prefix);
+                encode_varint(entry.encoded_len() as u64, &mut prefix);
+                let command = entry.encode_prefix(&mut prefix);
+                tail.extend([Bytes::from(prefix), command]);
+            }
+        }
+        (self.encode_to_vec().into(), tail)
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -475,5 +508,29 @@ mod tests {
         };
         let bytes = caucus_fuzz::allocated_bytes(|| _ = log_record(&entry, 7));
         assert_eq!(bytes / COMMAND_BYTES, 1);
+    }
+
+    #[test]
+    fn an_append_shares_its_large_commands() {
+        for (bytes, copies_shared) in [(10, 0), (100_000, 2)] {
+            let command = Bytes::from(vec![7_u8; bytes]);
+            let entry = |index: u64| WireEntry {
+                log_id: LogId { term: 2, index },
+                command: (index != 2).then(|| command.clone()),
+                membership: (index == 2).then(Membership::default),
+            };
+            let request = AppendRequest {
+                entries: (1..=3).map(entry).collect(),
+                commit: Some(LogId { term: 2, index: 1 }),
+                ..AppendRequest::default()
+            };
+            let (body, tail) = request.clone().into_pieces();
+            let shared = tail.iter().filter(|it| it.as_ptr() == command.as_ptr());
+            assert_eq!(shared.count(), copies_shared);
+            let mut joined = body.to_vec();
+            tail.iter()
+                .for_each(|piece| joined.extend_from_slice(piece));
+            assert_eq!(AppendRequest::decode(&joined[..]).unwrap(), request);
+        }
     }
 }

@@ -86,6 +86,8 @@ pub struct Frame {
     pub id: u64,
     /// The message.
     pub body: Bytes,
+    /// Further pieces of an outgoing message. The receiver finds them at the end of `body`.
+    pub(crate) tail: Vec<Bytes>,
 }
 
 impl Frame {
@@ -95,6 +97,7 @@ impl Frame {
             service: service as u8,
             id,
             body,
+            tail: Vec::new(),
         }
     }
 
@@ -104,6 +107,7 @@ impl Frame {
             service: self.service | REPLY,
             id: self.id,
             body,
+            tail: Vec::new(),
         }
     }
 
@@ -114,13 +118,21 @@ impl Frame {
 
     /// Appends the frame to `out`.
     pub fn encode(&self, out: &mut BytesMut) {
-        out.reserve(HEADER_BYTES + self.body.len());
+        out.reserve(HEADER_BYTES + self.message_bytes());
         self.encode_header(out);
-        out.put_slice(&self.body);
+        self.pieces().for_each(|piece| out.put_slice(piece));
+    }
+
+    pub(crate) fn pieces(&self) -> impl Iterator<Item = &Bytes> {
+        std::iter::once(&self.body).chain(&self.tail)
+    }
+
+    fn message_bytes(&self) -> usize {
+        self.pieces().map(Bytes::len).sum()
     }
 
     pub(crate) fn encode_header(&self, out: &mut BytesMut) {
-        out.put_u32_le((1 + 8 + self.body.len()) as u32);
+        out.put_u32_le((1 + 8 + self.message_bytes()) as u32);
         out.put_u8(self.service);
         out.put_u64_le(self.id);
     }
@@ -161,6 +173,7 @@ impl Frame {
             service,
             id,
             body: frame,
+            tail: Vec::new(),
         }))
     }
 }

@@ -59,12 +59,24 @@ impl Lane {
         service: Service,
         body: Bytes,
     ) -> Result<impl Future<Output = Result<Bytes, CallError>> + Send + use<>, CallError> {
+        self.request_pieces(service, body, Vec::new())
+    }
+
+    /// Like [`request`](Self::request), for a message that continues in `tail`. Its large pieces are not copied.
+    pub fn request_pieces(
+        &self,
+        service: Service,
+        body: Bytes,
+        tail: Vec<Bytes>,
+    ) -> Result<impl Future<Output = Result<Bytes, CallError>> + Send + use<>, CallError> {
         let id = self.calls.next.fetch_add(1, Ordering::Relaxed) + 1;
         let (sender, answer) = oneshot::channel();
         self.calls.lock().insert(id, sender);
         let call = OpenCall(self.clone(), id);
+        let mut frame = Frame::new(service, id, body);
+        frame.tail = tail;
         // `end` may have run concurrently with the insertion, in which case no response would ever arrive.
-        if self.link.send_now(Frame::new(service, id, body)).is_err() || self.link.is_gone() {
+        if self.link.send_now(frame).is_err() || self.link.is_gone() {
             return Err(self.broken());
         }
         Ok(async move {

@@ -213,14 +213,16 @@ async fn write_batch(
     out: &mut BytesMut,
 ) -> std::io::Result<()> {
     for frame in frames.drain(..) {
-        if frame.body.len() < UNBUFFERED_BYTES_MIN {
-            frame.encode(out);
-            continue;
-        }
         frame.encode_header(out);
-        let mut both = Buf::chain(&out[..], frame.body);
-        socket.write_all_buf(&mut both).await?;
-        out.clear();
+        for piece in frame.pieces() {
+            if piece.len() < UNBUFFERED_BYTES_MIN {
+                out.extend_from_slice(piece);
+                continue;
+            }
+            let mut both = Buf::chain(&out[..], &piece[..]);
+            socket.write_all_buf(&mut both).await?;
+            out.clear();
+        }
     }
     socket.write_all(out).await?;
     out.clear();
@@ -316,6 +318,9 @@ mod tests {
         let mut frames = Vec::from([10, 1 << 20, UNBUFFERED_BYTES_MIN, 0, 20].map(frame));
         let (mut expected, mut out, mut socket) = (BytesMut::new(), BytesMut::new(), Vec::new());
         frames.iter().for_each(|frame| frame.encode(&mut expected));
+        let mut large = frames[1].body.split_off(5);
+        let end = large.split_off(large.len() - 5);
+        frames[1].tail = vec![large, end];
         let written = write_batch(&mut socket, &mut frames, &mut out).await;
         assert!(written.is_ok() && socket == expected);
         assert!(out.is_empty() && out.capacity() < 1024);

@@ -234,13 +234,13 @@ type Appended<'s> = BoxStream<'s, Result<AppendResult<TypeConfig>, RPCError<Type
 fn request_repeatedly(
     (peer, lane): (&Arc<Peer>, &Lane),
     service: Service,
-    body: Bytes,
+    (body, tail): (Bytes, Vec<Bytes>),
     interval: Option<Duration>,
 ) -> Result<impl Future<Output = Result<Bytes, CallError>> + Send + use<>, CallError> {
-    let first = lane.request(service, body.clone())?;
-    let repeated = interval.map(|interval| (interval, peer.clone(), lane.clone(), body));
+    let first = lane.request_pieces(service, body.clone(), tail.clone())?;
+    let repeated = interval.map(|interval| (interval, peer.clone(), lane.clone(), body, tail));
     Ok(async move {
-        let Some((interval, peer, lane, body)) = repeated else {
+        let Some((interval, peer, lane, body, tail)) = repeated else {
             return first.await;
         };
         let mut pending = FuturesUnordered::from_iter([first]);
@@ -248,7 +248,7 @@ fn request_repeatedly(
             match tokio::time::timeout(interval, pending.select_next_some()).await {
                 Ok(response) => return response,
                 Err(_) if peer.is_silent() => {}
-                Err(_) => pending.push(lane.request(service, body.clone())?),
+                Err(_) => pending.push(lane.request_pieces(service, body.clone(), tail.clone())?),
             }
         }
     })
@@ -303,7 +303,7 @@ impl NetStreamAppend<TypeConfig> for Dialer {
                 let allowed = check_space(&space, to, service).and(check_retained(&needed, &rpc));
                 let allowed = allowed.map_err(RPCError::Unreachable);
                 let pending = allowed.and_then(|()| {
-                    let body = Bytes::from(encode_append(to, stream, rpc).encode_to_vec());
+                    let body = encode_append(to, stream, rpc).into_pieces();
                     request_repeatedly((&peer, &lane), service, body, interval).map_err(rpc_error)
                 });
                 let (peer, acked, space) = (peer.clone(), acked.clone(), space.clone());
