@@ -6,8 +6,7 @@
 //!                           └▶ last granted revision R ─────────┴▶ otherwise: read at or above R
 //! ```
 //!
-//! Each step takes one round trip if the node has a replica of the key's group. A replica that has resolved R needs no
-//! leadership confirmation, so the replicas resolve a revision that stays the last one for many reads.
+//! Each step takes one round trip if the node has a replica of the key's group.
 
 use std::pin::pin;
 
@@ -15,7 +14,7 @@ use bytes::Bytes;
 use caucus_api::RequestBody;
 use caucus_api::shard::{Get, ReadMode};
 use caucus_planted as planted;
-use caucus_ring::{FormatLevel, Revision};
+use caucus_ring::Revision;
 use caucus_sync::atomic::Ordering;
 use futures::future::join;
 use tokio::time::Instant;
@@ -38,7 +37,11 @@ impl Router {
             ..Get::default()
         });
         let read_at_least = async |revision| {
-            let mode = self.global_read_mode(&key, revision);
+            // A follower on another node would be no closer than the leader.
+            let mode = match self.table().is_some_and(|it| it.has_local_replica(&key)) {
+                true => ReadMode::Local,
+                false => ReadMode::Leader,
+            };
             let reply = self.send_get(&key, &body, mode, revision, deadline);
             crate::get::read(reply.await?)
         };
@@ -58,28 +61,6 @@ impl Router {
             }
         };
         read_at_least(last.revision).await
-    }
-
-    /// Returns the cheapest mode of a read at or above `revision`. A sequential read suffices, because the oracle proves
-    /// that this revision covers all acknowledged writes.
-    fn global_read_mode(&self, key: &[u8], revision: Revision) -> ReadMode {
-        let Some(table) = self.table() else {
-            return ReadMode::Leader;
-        };
-        let (granted, is_local) = (&self.shared.granted, table.has_local_replica(key));
-        // In follower mode, a copy replaces keys without a new revision.
-        let is_stable = revision.0 > 0
-            && revision.0 == granted.stable.load(Ordering::Relaxed)
-            && table.map().pending().supports(FormatLevel::Release0_5)
-            && self.shared.following.load().is_none();
-        // A follower on another node is no closer than the leader, but lets the reads of several groups share a frame.
-        if is_stable && (is_local || granted.is_busy.load(Ordering::Relaxed)) {
-            ReadMode::Sequential
-        } else if is_local {
-            ReadMode::Local
-        } else {
-            ReadMode::Leader
-        }
     }
 
     /// Returns a granted revision that the oracle's next response is likely to prove current. A wrong prediction costs

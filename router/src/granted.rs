@@ -74,28 +74,18 @@ impl Router {
     }
 
     async fn serve_waiters(self) {
-        let granted = &self.shared.granted;
         loop {
-            let batching = self.queue().batching;
-            granted.is_busy.store(batching.is_busy(), Ordering::Relaxed);
-            // The first read of a burst starts this task, and would otherwise get a request of its own.
-            batching.collect().await;
             let waiting = {
                 let mut queue = self.queue();
                 let waiting = std::mem::take(&mut queue.waiting);
-                if waiting.is_empty() {
-                    queue.in_flight = false;
-                    return;
-                }
-                queue.batching.record(waiting.len());
+                queue.in_flight = !waiting.is_empty();
                 waiting
             };
+            if waiting.is_empty() {
+                return;
+            }
             let deadline = Instant::now() + self.options().timeout;
             let answer = self.call_oracle(deadline).await;
-            if let Ok(last) = &answer {
-                let stable = self.queue().streak.record(last.revision.0, waiting.len());
-                granted.stable.store(stable.unwrap_or(0), Ordering::Relaxed);
-            }
             for waits in waiting {
                 // A dropped receiver has passed its deadline.
                 let _ = waits.send(answer.clone());

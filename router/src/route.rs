@@ -7,7 +7,6 @@ use caucus_client::{NodeHandle, NodeLinks};
 use caucus_ring::{ClusterMap, Epoch, Group, GroupId, NodeId};
 use caucus_sync::ArcSwapOption;
 use caucus_sync::atomic::{AtomicU32, AtomicU64, Ordering};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::failure_streak::{FailureStreak, TrackedKind};
 use crate::passed_probe::PassedProbe;
@@ -20,8 +19,6 @@ pub(crate) struct RoutingTable {
     /// Nodes with replicas, sorted by id.
     nodes: Vec<(NodeId, NodeHandle)>,
     local: Option<NodeId>,
-    /// A random number that differs between routers.
-    seed: u64,
 }
 
 /// The router's view of one group.
@@ -83,7 +80,6 @@ impl RoutingTable {
             groups,
             nodes,
             local: links.local(),
-            seed: links.progress().session(),
         }
     }
 
@@ -158,14 +154,15 @@ impl RoutingTable {
         })
     }
 
-    /// Returns the replica for a read that any replica may serve: the local one, or else this second's preferred one.
+    /// Returns the replica for a read that any replica may serve: the local one, or else each in turn for a second.
     /// Returns `None` if such a read has recently got no response.
     pub(crate) fn reader(&self, group: &GroupRoute, now_ms: u64) -> Option<(NodeId, &NodeHandle)> {
         if !group.can_serve || now_ms < group.leader_only_until_ms.load(Ordering::Relaxed) {
             return None;
         }
         let local = self.local.filter(|node| group.replicas.contains(node));
-        self.node(local.or_else(|| preferred(&group.replicas, self.seed, now_ms / 1000))?)
+        let turn = ((now_ms / 1000) as usize).checked_rem(group.replicas.len())?;
+        self.node(local.unwrap_or(group.replicas[turn]))
     }
 
     /// Whether this node has a voter of the group that owns a key.
@@ -182,15 +179,6 @@ impl RoutingTable {
         let found = self.nodes.binary_search_by_key(&id, |(node, _)| *node);
         found.ok().map(|index| (id, &self.nodes[index].1))
     }
-}
-
-/// Selects a replica by rendezvous hashing. A node has the same rank in all groups, so a router's reads share the frames
-/// of few links. The ranks differ between routers and seconds, which spreads the load.
-fn preferred(replicas: &[NodeId], seed: u64, second: u64) -> Option<NodeId> {
-    replicas.iter().copied().max_by_key(|node| {
-        let input = (second << 32) | u64::from(node.0);
-        xxh3_64_with_seed(&input.to_le_bytes(), seed)
-    })
 }
 
 fn voters(group: &Group) -> Vec<NodeId> {
@@ -279,30 +267,5 @@ impl GroupRoute {
     /// Sets the leader hint from a redirect.
     pub(crate) fn named(&self, node: NodeId) {
         self.leader.store(node.0, Ordering::Relaxed);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
-
-    use super::*;
-
-    #[test]
-    fn remote_reads_use_few_nodes_at_a_time_and_all_nodes_evenly() {
-        let (mut links, mut reads) = (0, [0; 12]);
-        for second in 0..1000 {
-            let mut used = BTreeSet::new();
-            for group in 0..12 {
-                let replicas = [0, 1, 2].map(|at| NodeId((group + at) % 12));
-                let node = preferred(&replicas, 7, second).unwrap();
-                reads[node.0 as usize] += 1;
-                used.insert(node);
-            }
-            links += used.len();
-        }
-        // The leaders of these groups are on twelve nodes.
-        assert!(links < 6500, "{links}");
-        assert!(reads.iter().all(|it| (800..1200).contains(it)), "{reads:?}");
     }
 }

@@ -132,9 +132,6 @@ impl ReplicaHandle {
             return;
         };
         if is_sequential && self.local_reads.has_reached(job.caller.at_least) {
-            if !leadership.here {
-                self.local_reads.report(&job.what);
-            }
             return self.reading.serve_local_state(job);
         }
         match leadership.here {

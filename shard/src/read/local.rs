@@ -8,18 +8,15 @@
 //! One message serves all waiting reads, and no data crosses the network. A follower that cannot keep up rejects its
 //! reads for a while, and the router sends them to the leader.
 //!
-//! A *sequential* read skips the round if the replica has reached the last revision that the reader has seen. For a
-//! global read, that is the last granted revision.
+//! A *sequential* read skips the round if the replica has reached the last revision that the reader has seen.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use caucus_api::shard::{Outcome, ReadIndex, Span};
 use caucus_api::{Failure, ReplyBody, RequestBody};
 use caucus_planted as planted;
 use caucus_raft::Backing;
-use caucus_sync::Mutex;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, timeout_at};
 
@@ -36,27 +33,6 @@ const CATCH_UP_MAX: Duration = Duration::from_millis(100);
 const BACKOFF: Duration = Duration::from_secs(1);
 /// A round with more bytes of keys waits for all in-flight writes instead of naming its keys.
 const KEY_BYTES_MAX: usize = 256 << 10;
-/// The memory of unreported keys from which a follower sends them to the leader.
-const REPORT_BYTES: usize = 16 << 10;
-/// The maximum number of reports in flight. Further ones are dropped.
-const REPORTS_MAX: usize = 16;
-
-/// The keys that a follower has read without a round, and that the leader has not counted.
-#[derive(Default)]
-struct UnreportedReads {
-    keys: Vec<Bytes>,
-    bytes: usize,
-}
-
-impl UnreportedReads {
-    /// Adds a key, and returns all keys once they fill a report.
-    fn push(&mut self, key: &[u8]) -> Option<Vec<Bytes>> {
-        // A shared key would pin the buffer of its request.
-        self.keys.push(Bytes::copy_from_slice(key));
-        self.bytes += key.len() + size_of::<Bytes>();
-        (self.bytes >= REPORT_BYTES).then(|| std::mem::take(self).keys)
-    }
-}
 
 /// The entry point of a follower's reads.
 pub(crate) struct LocalReads {
@@ -65,8 +41,6 @@ pub(crate) struct LocalReads {
     reads: Arc<Reads>,
     /// Admits one task that resolves a revision for sequential reads.
     resolving: Arc<Semaphore>,
-    unreported: Mutex<UnreportedReads>,
-    reporting: Arc<Semaphore>,
 }
 
 impl LocalReads {
@@ -80,8 +54,6 @@ impl LocalReads {
             queue,
             reads: reads.clone(),
             resolving: Arc::new(Semaphore::new(1)),
-            unreported: Mutex::default(),
-            reporting: Arc::new(Semaphore::new(REPORTS_MAX)),
         };
         (local_reads, reads.clone().run_rounds(jobs))
     }
@@ -101,28 +73,6 @@ impl LocalReads {
             });
         }
         false
-    }
-
-    /// Passes the key of a get without a round to the leader, whose counts drive rebalancing and show the hot keys.
-    pub(crate) fn report(&self, read: &ReadRequest) {
-        let ReadRequest::Get(get) = read else { return };
-        let mut unreported = self.unreported.lock().expect("the mutex is not poisoned");
-        let Some(keys) = unreported.push(&get.key) else {
-            return;
-        };
-        drop(unreported);
-        if let Ok(permit) = self.reporting.clone().try_acquire_owned() {
-            let reads = self.reads.clone();
-            let request = ReadIndex {
-                keys,
-                ..reads.read_index_request(&[])
-            };
-            tokio::spawn(async move {
-                // A lost report only lowers the estimate of the load.
-                _ = reads.catch_up(request).await;
-                drop(permit);
-            });
-        }
     }
 }
 

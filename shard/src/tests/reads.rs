@@ -1,13 +1,10 @@
-//! Tests that reads wait for in-flight writes to their keys, and for no others, and that resolved reads need no round.
+//! Tests that reads wait for in-flight writes to their keys, and for no others.
 
 use bytes::Bytes;
-use caucus_api::shard::ReadMode;
-use caucus_api::{Failure, RequestBody};
+use caucus_api::Failure;
 
 use super::oracle::OracleMode;
-use super::support::{
-    TestShardCluster, failure, keys, outcome, until, value, within, without_oracle_timeout,
-};
+use super::support::{TestShardCluster, failure, keys, outcome, value, within};
 
 #[tokio::test]
 async fn a_read_waits_for_the_writes_of_its_keys() {
@@ -71,7 +68,7 @@ async fn read_waits_for_a_proposed_write() {
     let engine = cluster.nodes[&1].engine.clone();
     engine.hold_syncs();
     let write = cluster.send(1, cluster.put(&key, "x"));
-    until("a sync", || engine.held_syncs() > 0).await;
+    super::support::until("a sync", || engine.held_syncs() > 0).await;
     let mut read = cluster.send(1, cluster.get(&key));
     let other = cluster.key(1, 1);
     let beside = cluster.send(1, cluster.get(&other)).reply().await;
@@ -90,7 +87,7 @@ async fn read_blocked_by_a_lost_write_is_redirected() {
     let engine = cluster.nodes[&1].engine.clone();
     engine.hold_syncs();
     let write = cluster.send(1, cluster.put(&key, "x"));
-    until("a sync", || engine.held_syncs() > 0).await;
+    super::support::until("a sync", || engine.held_syncs() > 0).await;
     let mut read = cluster.send(1, cluster.get(&key));
     value(cluster.send(1, cluster.get(&other)).reply().await);
     assert!(read.is_open());
@@ -139,35 +136,5 @@ async fn listings_reflect_puts_and_deletes() {
     assert_eq!(keys(cluster.call(cluster.list(b"", b"")).await), all);
     let empty = cluster.call(cluster.list(b"z", b"a")).await;
     assert!(keys(empty).is_empty());
-    cluster.end().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_serves_a_resolved_revision_alone_and_reports_the_keys_in_batches() {
-    let cluster = TestShardCluster::start(3, without_oracle_timeout()).await;
-    let key = cluster.key(1, 0);
-    let revision = outcome(cluster.call(cluster.put(&key, "x")).await).revision;
-    let follower = cluster.leader(1).await % 3 + 1;
-    let published = cluster.nodes[&follower].shard.published(1);
-    until("the write", || published.view().resolved >= revision).await;
-    let (sender, mut reports) = tokio::sync::mpsc::unbounded_channel();
-    cluster.reach.gate(move |_, body| {
-        if let RequestBody::ReadIndex(request) = body {
-            _ = sender.send(request.keys.len());
-        }
-        false
-    });
-    let mut get = cluster.get(&key);
-    get.set_read_mode(ReadMode::Sequential);
-    get.at_least = revision;
-    for _ in 0..512 {
-        let read = cluster.send(follower, get.clone()).reply().await;
-        assert_eq!(value(read).as_deref(), Some(&b"x"[..]));
-    }
-    let reported = within("a report", reports.recv()).await.unwrap();
-    assert!(reported > 200, "{reported}");
-    get.at_least = revision + 1;
-    let unresolved = cluster.send(follower, get).reply().await;
-    assert_eq!(failure(unresolved), Failure::NotLeader { leader: None });
     cluster.end().await;
 }

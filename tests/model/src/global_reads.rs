@@ -3,7 +3,6 @@
 //! Two writes take revisions 1 and 2, from either of two oracle terms, and one of them changes the key. The response must
 //! have a revision at or above all that were granted before the read arrived, and must reflect the key's write if its
 //! revision is covered. The read of the group is one step, which waits for the write if that is in flight (models B and U).
-//! A replica that has resolved the prediction may instead read its own state, which can lag by any amount.
 
 use crate::case::Expected::{Fails, Holds};
 use crate::case::{ModelCase, cases};
@@ -24,10 +23,6 @@ struct GlobalReads {
     checks_revision: bool,
     /// Whether the response reports the predicted revision, rather than the oracle's.
     reports_prediction: bool,
-    /// Whether a read without a confirmation needs a replica that has resolved the prediction.
-    checks_resolved: bool,
-    /// Whether a replica applies the leader's index before it raises its resolved revision.
-    resolves_after_apply: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, Hash)]
@@ -45,10 +40,6 @@ struct GlobalReadState {
     response: Option<(u8, bool)>,
     /// Whether the overlapped read has seen the write.
     read: Option<bool>,
-    /// Whether the replica has applied the write to the key.
-    is_applied: bool,
-    /// The replica's resolved revision.
-    resolved: u8,
 }
 
 impl TransitionSystem for GlobalReads {
@@ -83,16 +74,6 @@ impl TransitionSystem for GlobalReads {
         });
         step(has_arrived && s.read.is_none(), "read", &|it| {
             it.read = Some(s.written_at.is_some());
-        });
-        let lags = s.written_at.is_some() && !s.is_applied;
-        step(lags, "apply", &|it| it.is_applied = true);
-        let can_resolve = s.resolved < s.granted && !(lags && self.resolves_after_apply);
-        step(can_resolve, "resolve", &|it| it.resolved += 1);
-        let is_resolved = s
-            .arrived
-            .is_some_and(|(_, predicted)| predicted <= s.resolved || !self.checks_resolved);
-        step(is_resolved && s.read.is_none(), "read locally", &|it| {
-            it.read = Some(s.is_applied);
         });
     }
 
@@ -133,8 +114,6 @@ pub(crate) fn cases() -> Vec<ModelCase> {
         checks_term: true,
         checks_revision: true,
         reports_prediction: true,
-        checks_resolved: true,
-        resolves_after_apply: true,
     };
     cases! {
         "V correct: the router predicts the revision": Holds, correct;
@@ -142,7 +121,5 @@ pub(crate) fn cases() -> Vec<ModelCase> {
         "V wrong: the prediction is not checked": Fails(OLD), correct, checks_revision = false;
         "V wrong: the local oracle's term is not checked": Fails(OLD), correct, is_on_oracle = true, checks_term = false;
         "V wrong: an overlapped read reports the oracle's revision": Fails(MISSED), correct, checks_revision = false, reports_prediction = false;
-        "V wrong: a replica skips the confirmation of an unresolved revision": Fails(MISSED), correct, checks_resolved = false;
-        "V wrong: a replica resolves a revision before it has applied it": Fails(MISSED), correct, resolves_after_apply = false;
     }
 }

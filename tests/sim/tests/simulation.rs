@@ -397,27 +397,6 @@ fn a_single_put_sends_only_the_frames_that_the_protocol_needs() {
     }
 }
 
-/// At a stable revision, only the oracle confirms its leadership. On three nodes, the `shard` frames only report the load.
-#[test]
-fn concurrent_gets_share_their_frames_and_need_no_confirmation_of_a_data_group() {
-    for (nodes, shard_frames_max) in [(3_u32, 0.02), (12, 0.7)] {
-        let mut phases = census(&nodes.to_string(), "puts,concurrent-gets", "200");
-        let phase = phases["concurrent-gets"].take();
-        let gets_per_second = phase["operations"].as_f64().expect("a count") * 5.0;
-        assert!(gets_per_second > 0.0 && phase["errors"] == 0, "{phase}");
-        for (kind, frames_max) in [
-            ("shard", shard_frames_max),
-            ("placement_last_granted", 0.15),
-            ("raft_read_index", 0.1),
-        ] {
-            let sent = |hosts: &str| phase[hosts][kind]["frames_sent"].as_f64().unwrap_or(0.0);
-            let all = sent("oracle") + f64::from(nodes - 1) * sent("others_mean");
-            let frames = all / gets_per_second;
-            assert!(frames <= frames_max, "{frames} {kind} frames: {phase}");
-        }
-    }
-}
-
 /// For each number of round trips, the result counts the pairs of a node and a group. The protocols page has the means.
 #[test]
 fn operations_take_the_documented_round_trips() {

@@ -28,14 +28,9 @@ impl Default for Batching {
 }
 
 impl Batching {
-    /// Whether recent batches held several items. A new queue counts as busy.
-    pub fn is_busy(self) -> bool {
-        self.credit > 0
-    }
-
     /// Whether the next batch should wait for other runnable tasks.
     pub fn should_yield(self) -> bool {
-        self.is_busy() || self.batches.is_multiple_of(PROBE_EVERY)
+        self.credit > 0 || self.batches.is_multiple_of(PROBE_EVERY)
     }
 
     /// Yields if [`Batching::should_yield`].
