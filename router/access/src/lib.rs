@@ -247,15 +247,29 @@ impl Frontend {
         deadline: Instant,
     ) -> Result<StepCharge, Error> {
         if !self.is_plainly_allowed(&auth_action) {
-            Box::pin(self.allow(auth_action, deadline)).await?;
-            if let AuthAction::Key(Access::Read, _) | AuthAction::Range(Access::Read, ..) =
-                auth_action
-            {
-                self.check_readable()?;
-            }
+            Box::pin(self.allow_step(auth_action, deadline)).await?;
         }
-        self.admit_step(demand, auth_action.is_write(), deadline)
-            .await
+        let charge = self
+            .admit_step(demand, auth_action.is_write(), deadline)
+            .await?;
+        // A revocation does not wait for the steps in the cost queues.
+        if charge.has_waited {
+            Box::pin(self.allow_step(auth_action, deadline)).await?;
+        }
+        Ok(charge)
+    }
+
+    async fn allow_step(
+        &self,
+        auth_action: AuthAction<'_>,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        self.allow(auth_action, deadline).await?;
+        if let AuthAction::Key(Access::Read, _) | AuthAction::Range(Access::Read, ..) = auth_action
+        {
+            self.check_readable()?;
+        }
+        Ok(())
     }
 
     /// Whether the cached accounts allow an action, and hide no keys.

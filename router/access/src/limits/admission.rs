@@ -80,6 +80,8 @@ pub struct StepCharge {
     started: Option<Instant>,
     /// Whether the groups may continue the step without its caller.
     pub(super) may_continue: bool,
+    /// Whether the step has been queued, which outdates its permission check.
+    pub(crate) has_waited: bool,
 }
 
 impl StepCharge {
@@ -100,6 +102,7 @@ impl StepCharge {
             result: None,
             started: None,
             may_continue: false,
+            has_waited: false,
         };
         charge.pass_open_queues(state);
         charge
@@ -146,6 +149,7 @@ impl StepCharge {
         let until = deadline - left / MARGIN_DIVISOR;
         while let Some((queue, usage)) = self.queue.zip(self.usage.clone()) {
             let _entry = self.enqueue(&usage, queue)?;
+            self.has_waited = true;
             let passed = timeout_at(until, self.pass_in_turn(&usage, queue)).await;
             passed.map_err(|_| queue.refuse(&usage, &mut usage.state(), self.cost.is_write))?;
         }
@@ -235,7 +239,10 @@ impl StepCharge {
             }
         }
         state.bytes.correct(self.prepaid.0, returned);
-        state.scanned.correct(self.prepaid.1, scanned);
+        // Cheap steps skip the scan queue, so their debt could grow without a bound and block all scans.
+        if is_expensive {
+            state.scanned.correct(self.prepaid.1, scanned);
+        }
         state.expensive -= u32::from(is_expensive && self.queue != Some(CostQueue::Scans));
         if self.queue.is_none() {
             let bytes = self.cost.bytes + returned;

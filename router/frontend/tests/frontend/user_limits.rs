@@ -95,6 +95,23 @@ async fn a_listing_delays_the_next_scan_but_no_get() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn single_key_transactions_delay_no_listing() {
+    let (_node, user) = start(r#""scanned_bytes_per_s": 1"#).await;
+    for _ in 0..40 {
+        let txn = TxnBuilder::new().put(&"/a".into(), Put::default());
+        user.execute(txn, None, deadline()).await.unwrap();
+    }
+    let listing = Listing {
+        start: "/a".into(),
+        end: "/b".into(),
+        limit: 10,
+        ..Listing::default()
+    };
+    user.list(&listing, Revision(0), deadline()).await.unwrap();
+    assert_eq!(user.user_counters()[0].1.waits, 0);
+}
+
+#[tokio::test(start_paused = true)]
 async fn watch_events_keep_the_byte_limit() {
     let (node, user) = start(r#""bytes_per_s": 1000"#).await;
     let (mut watches, started) = (user.watches(), Instant::now());

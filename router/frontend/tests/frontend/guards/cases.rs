@@ -99,3 +99,19 @@ async fn a_violation_quotes_only_a_readable_schema() {
         assert_eq!(text.contains("SECRET"), may_read, "{text}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_revocation_applies_to_a_queued_write() {
+    let node = GuardedNode::start().await;
+    let permissions = json!([{ "prefix": "/a", "access": "readwrite" }]);
+    let role = json!({ "permissions": permissions, "limits": { "bytes_per_s": 1000 } });
+    node.add_user("ann", &role).await;
+    let user = node.handle("ann").await;
+    user.charge_bytes(|| 20_000);
+    let txn = TxnBuilder::new().put(&"/a".into(), Default::default());
+    let mut write = Box::pin(user.execute(txn, None, deadline()));
+    assert!(write.as_mut().now_or_never().is_none());
+    node.run("DELETE /v1/users/ann").await.unwrap();
+    let error = write.await.unwrap_err();
+    assert!(matches!(error.reason, Reason::Denied(_)), "{error:?}");
+}
