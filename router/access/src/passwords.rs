@@ -41,7 +41,7 @@ pub(crate) struct Passwords {
     waiting: Arc<Semaphore>,
     /// Verified passwords, as an HMAC under the cluster's secret, with their password version. The cache saves a hash
     /// per request for clients that always send a password.
-    verified: Mutex<HashMap<[u8; 32], u64>>,
+    verified: Arc<Mutex<HashMap<[u8; 32], u64>>>,
 }
 
 impl Default for Passwords {
@@ -49,7 +49,7 @@ impl Default for Passwords {
         Passwords {
             turns: Arc::new(Semaphore::new(CONCURRENCY_MAX)),
             waiting: Arc::new(Semaphore::new(WAITING_MAX)),
-            verified: Mutex::default(),
+            verified: Arc::default(),
         }
     }
 }
@@ -83,18 +83,23 @@ impl Passwords {
         }
         let hash = user.map_or(DUMMY_HASH, |user| &user.password).to_owned();
         let password = password.to_owned();
-        let is_correct = self.compute(move || verify(&hash, &password));
-        if !is_correct.await? {
-            return Ok(None);
-        }
-        if let Some(since) = since {
-            let mut verified = self.verified();
+        let cache = self.verified.clone();
+        // The cache is used within the turn, so queued requests share a hash, and a retry finds an abandoned result.
+        self.compute(move || {
+            let lock = || cache.lock().expect("the mutex is not poisoned");
+            if since.is_some() && lock().get(&mark) == since.as_ref() {
+                return since;
+            }
+            let is_correct = verify(&hash, &password);
+            let since = since.filter(|_| is_correct)?;
+            let mut verified = lock();
             if verified.len() >= REMEMBERED_MAX {
                 verified.clear();
             }
             verified.insert(mark, since);
-        }
-        Ok(since)
+            Some(since)
+        })
+        .await
     }
 
     /// Runs a fast credential check in the hash queue. A failure costs one hash, so guessing is as slow as with `check`.
@@ -212,6 +217,10 @@ mod tests {
         accounts
             .apply(Change::AddUser(bare))
             .expect("the user is new");
+        // An abandoned check still fills the cache.
+        _ = futures::FutureExt::now_or_never(passwords.check(&accounts, "a", "pass word"));
+        drop(passwords.turns.acquire_many(CONCURRENCY_MAX as u32).await);
+        assert_eq!(passwords.verified().drain().count(), 1);
         // The second iteration hits the cache.
         for _ in 0..2 {
             let check = |name, password| passwords.check(&accounts, name, password);

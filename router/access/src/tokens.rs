@@ -38,9 +38,12 @@ fn known(accounts: &Accounts, token: &str, now_s: u64) -> Option<Principal> {
     let (since, rest) = signed.split_first_chunk()?;
     let (until, name) = rest.split_first_chunk()?;
     let name = std::str::from_utf8(name).ok()?;
-    (now_s < u64::from_be_bytes(*until)).then(|| Principal::User {
+    let since = u64::from_be_bytes(*since);
+    // A revoked token must not use the connections and the budgets of its former user.
+    let is_current = accounts.user(name)?.since == since;
+    (is_current && now_s < u64::from_be_bytes(*until)).then(|| Principal::User {
         name: name.into(),
-        since: Some(u64::from_be_bytes(*since)),
+        since: Some(since),
         permissions: None,
     })
 }
@@ -100,12 +103,25 @@ mod tests {
     fn fuzz_tokens() {
         let accounts = accounts("a");
         let (token, _) = issue(&accounts, ROOT, 1000).expect("the user exists");
-        let content = [&[0x7f; NUMBERS][..], ROOT.as_bytes()].concat();
+        let content = [&1_u64.to_be_bytes()[..], &[0x7f; 8][..], ROOT.as_bytes()].concat();
         caucus_fuzz::Fuzzer::new([token.as_bytes(), &content[..]]).run(|bytes| {
             let is_valid = known(&accounts, &String::from_utf8_lossy(bytes), 1000).is_some();
             assert_eq!(is_valid, bytes == token.as_bytes());
             let signed = [bytes, hmac::sign(&key(&accounts), bytes).as_ref()].concat();
             known(&accounts, &BASE64_URL_SAFE_NO_PAD.encode(signed), 1000).is_some()
         });
+    }
+
+    #[test]
+    fn a_password_change_makes_a_token_anonymous() {
+        let mut accounts = accounts("a");
+        let (token, _) = issue(&accounts, ROOT, 1000).expect("the user exists");
+        let (name, password) = (ROOT.to_owned(), "other".to_owned());
+        let change = Change::SetPassword(NewUser { name, password });
+        accounts.apply(change).expect("the user exists");
+        assert_eq!(
+            read(&accounts, &token, 1000),
+            Principal::Anonymous(Denial::BadToken)
+        );
     }
 }
