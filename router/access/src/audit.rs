@@ -161,7 +161,12 @@ impl AuditResult for AccountChangeError {
 
 impl AuditResult for PlacementError {
     fn audit_result(&self) -> &'static str {
-        "failed"
+        match self {
+            PlacementError::Unavailable { .. } => "unknown",
+            PlacementError::Refused(_)
+            | PlacementError::NotSent(_)
+            | PlacementError::Invalid(_) => "failed",
+        }
     }
 }
 
@@ -332,5 +337,14 @@ mod tests {
             json!({ "did": "delete", "result": "done" }),
         ];
         assert_eq!(lines.map(Result::unwrap).collect::<Vec<_>>(), expected);
+    }
+
+    #[test]
+    fn an_unanswered_operator_request_may_have_been_applied() {
+        let last = String::new();
+        assert_eq!(
+            PlacementError::Unavailable { last }.audit_result(),
+            "unknown"
+        );
     }
 }
