@@ -255,6 +255,9 @@ impl EtcdServices {
         if self.frontend.supports(FormatLevel::HoldsAndFollowing) {
             tree::order_events(&mut txn, &mut 0);
         }
+        if self.frontend.supports(FormatLevel::Release0_5) {
+            tree::use_signed_leases(&mut txn);
+        }
         let may_confirm = reads_only(&txn) && reads_latest(&txn);
         let transacted = self
             .frontend

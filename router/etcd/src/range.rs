@@ -17,7 +17,7 @@ use super::{CallDeadlines, tree};
 
 /// The maximum size of the keys and values in one response message. etcd has no such limit, but its clients accept at
 /// most 2 GiB.
-const ANSWER_BYTES_MAX: usize = 256 << 20;
+pub(super) const ANSWER_BYTES_MAX: usize = 256 << 20;
 
 /// Reads a key or a range, and returns it with the revision for the header.
 pub(super) async fn read(
@@ -163,7 +163,7 @@ fn cut(range_read: &RangeRead, mut items: Vec<Item>, count: u64, in_order: bool)
     Ranged { items, count, more }
 }
 
-fn size(item: &Item) -> usize {
+pub(super) fn size(item: &Item) -> usize {
     let value = item.record.as_ref().map_or(0, |record| record.value.len());
     item.key.len() + value
 }

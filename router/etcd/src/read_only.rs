@@ -1,6 +1,7 @@
 //! Transactions that contain only `serializable` ranges. As in etcd, they need no quorum. All comparisons and reads use
 //! one revision.
 
+use caucus_api::limits::TXN_BYTES_MAX;
 use caucus_api::shard::compare::{Relation, Target};
 use caucus_api::shard::{Compare, Item, Record, Span};
 use caucus_etcd::OpRequest;
@@ -66,25 +67,25 @@ impl EtcdServices {
                 range_end: compare.range_end.clone(),
                 ..RangeRequest::default()
             };
-            // An undefined comparison evaluates to true.
-            if let Some(compare) = tree::compare(compare) {
-                let found = self
-                    .read_one(&range_request, moment, call_deadlines)
-                    .await?;
-                succeeded &= holds(&compare, &found.items);
-            }
+            let found = self
+                .read_one(&range_request, moment, call_deadlines)
+                .await?;
+            succeeded &= holds(&tree::compare(compare), &found.items);
         }
         let operations = match succeeded {
             true => &request.success,
             false => &request.failure,
         };
+        let groups = self.frontend.map().map_or(1, |map| map.groups().len());
+        let mut bytes = 0;
         let mut responses = Vec::with_capacity(operations.len());
         for operation in operations {
             let Some(OpRequest::RequestRange(range_request)) = &operation.request else {
                 return Err(reply::unexpected_response());
             };
-            let mut response =
-                reply::range(self.read_one(range_request, moment, call_deadlines).await?);
+            let ranged = self.read_one(range_request, moment, call_deadlines).await?;
+            add_result(&mut bytes, &ranged.items, groups)?;
+            let mut response = reply::range(ranged);
             response.header = Some(ResponseHeader {
                 revision: moment.current.0 as i64,
                 ..ResponseHeader::default()
@@ -110,6 +111,17 @@ impl EtcdServices {
         let read = range::read(&self.frontend, range_request, moment, call_deadlines);
         Ok(read.await?.0)
     }
+}
+
+/// Adds a result to the size of the response, which may reach that of one range or of a transaction in all groups.
+fn add_result(bytes: &mut usize, items: &[Item], groups: usize) -> Result<(), Status> {
+    *bytes += items.iter().map(range::size).sum::<usize>();
+    let bytes_max = range::ANSWER_BYTES_MAX.max(groups * TXN_BYTES_MAX);
+    if *bytes > bytes_max {
+        let why = format!("caucus: the results exceed {bytes_max} bytes; set limits");
+        return Err(Status::resource_exhausted(why));
+    }
+    Ok(())
 }
 
 fn spans(request: &TxnRequest) -> Vec<Span> {
@@ -140,7 +152,7 @@ fn holds_of(compare: &Compare, record: &Record) -> bool {
         Some(Target::Version(version)) => number(record.version, version),
         Some(Target::CreateRevision(revision)) => number(record.create_revision, revision),
         Some(Target::ModRevision(revision)) => number(record.mod_revision, revision),
-        Some(Target::Lease(lease)) => number(record.lease, lease),
+        Some(Target::Lease(lease) | Target::SignedLease(lease)) => number(record.lease, lease),
         Some(Target::Value(value)) => record.value.cmp(value),
         // etcd has no other comparison targets.
         Some(Target::Count(_) | Target::Number(_) | Target::Json(_)) | None => return false,
@@ -150,5 +162,47 @@ fn holds_of(compare: &Compare, record: &Record) -> bool {
         Relation::NotEqual => ordering.is_ne(),
         Relation::Greater => ordering.is_gt(),
         Relation::Less => ordering.is_lt(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_ranges_of_a_transaction_share_one_size_limit() {
+        let items = [Item {
+            key: vec![0_u8; 1 << 20].into(),
+            record: None,
+        }];
+        for (groups, expected) in [(1, 256), (5, 320)] {
+            let mut bytes = 0;
+            let accepted = (0..400).filter(|_| add_result(&mut bytes, &items, groups).is_ok());
+            assert_eq!(accepted.count(), expected);
+        }
+    }
+
+    #[test]
+    fn undefined_comparisons_have_the_results_of_etcd() {
+        let existing = [Item {
+            key: "k".into(),
+            record: Some(Record {
+                version: 1,
+                ..Record::default()
+            }),
+        }];
+        for (result, target, expected) in [
+            (0, 9, [true, true]),
+            (3, 9, [false, false]),
+            (9, 0, [true, true]),
+            (9, 3, [false, true]),
+        ] {
+            let compare = tree::compare(&caucus_etcd::etcdserverpb::Compare {
+                result,
+                target,
+                ..Default::default()
+            });
+            assert_eq!([holds(&compare, &[]), holds(&compare, &existing)], expected);
+        }
     }
 }

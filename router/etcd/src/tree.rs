@@ -13,7 +13,7 @@ use caucus_etcd::etcdserverpb::{self as etcd, RangeRequest, RequestOp, TxnReques
 /// Converts a transaction, including nested ones.
 pub(super) fn txn(request: &TxnRequest) -> Txn {
     Txn {
-        compares: request.compare.iter().filter_map(compare).collect(),
+        compares: request.compare.iter().map(compare).collect(),
         then: request.success.iter().map(operation).collect(),
         otherwise: request.failure.iter().map(operation).collect(),
     }
@@ -81,16 +81,31 @@ fn maximum(number: i64) -> u64 {
     u64::try_from(number).unwrap_or(1)
 }
 
-/// Converts a comparison. Returns `None` for an undefined one, which etcd evaluates to true.
-pub(super) fn compare(compare: &etcd::Compare) -> Option<Compare> {
-    let relation = match CompareResult::try_from(compare.result).ok()? {
+/// Converts a comparison. As in etcd, an undefined target equals every operand, and an undefined relation holds unless it
+/// needs the value of a missing key.
+pub(super) fn compare(compare: &etcd::Compare) -> Compare {
+    let relation = CompareResult::try_from(compare.result).map(|result| match result {
         CompareResult::Equal => Relation::Equal,
         CompareResult::Greater => Relation::Greater,
         CompareResult::Less => Relation::Less,
         CompareResult::NotEqual => Relation::NotEqual,
+    });
+    // A version is never negative, and is 0 only for a missing key.
+    let (relation, target) = match (relation, CompareTarget::try_from(compare.target)) {
+        (Ok(relation), Ok(target)) => (relation, operand(target, compare)),
+        (Err(_), Ok(CompareTarget::Value)) => (Relation::Greater, Target::Version(0)),
+        (Err(_), _) | (Ok(Relation::Equal), Err(_)) => (Relation::Greater, Target::Version(-1)),
+        (Ok(_), Err(_)) => (Relation::Less, Target::Version(0)),
     };
-    let target = CompareTarget::try_from(compare.target).ok()?;
-    let target = match (target, &compare.target_union) {
+    Compare {
+        span: Some(span(&compare.key, &compare.range_end)),
+        relation: relation.into(),
+        target: Some(target),
+    }
+}
+
+fn operand(target: CompareTarget, compare: &etcd::Compare) -> Target {
+    match (target, &compare.target_union) {
         (CompareTarget::Version, Some(TargetUnion::Version(it))) => Target::Version(*it),
         (CompareTarget::Create, Some(TargetUnion::CreateRevision(it))) => {
             Target::CreateRevision(*it)
@@ -104,12 +119,21 @@ pub(super) fn compare(compare: &etcd::Compare) -> Option<Compare> {
         (CompareTarget::Mod, _) => Target::ModRevision(0),
         (CompareTarget::Lease, _) => Target::Lease(0),
         (CompareTarget::Value, _) => Target::Value(Bytes::new()),
-    };
-    Some(Compare {
-        span: Some(span(&compare.key, &compare.range_end)),
-        relation: relation.into(),
-        target: Some(target),
-    })
+    }
+}
+
+/// Makes the comparisons of a transaction distinguish negative lease IDs. Requires format level 13.
+pub(super) fn use_signed_leases(txn: &mut Txn) {
+    for compare in &mut txn.compares {
+        if let Some(Target::Lease(lease)) = compare.target {
+            compare.target = Some(Target::SignedLease(lease));
+        }
+    }
+    for step in txn.then.iter_mut().chain(&mut txn.otherwise) {
+        if let Some(TxnOp::Txn(inner)) = &mut step.operation {
+            use_signed_leases(inner);
+        }
+    }
 }
 
 fn operation(op: &RequestOp) -> Operation {
@@ -177,16 +201,34 @@ mod tests {
             target_union: Some(TargetUnion::ModRevision(7)),
             ..etcd::Compare::default()
         };
-        let target =
-            |comparison: &etcd::Compare| compare(comparison).and_then(|compare| compare.target);
+        let target = |comparison: &etcd::Compare| compare(comparison).target;
         assert_eq!(target(&comparison), Some(Target::Version(0)));
         comparison.target_union = Some(TargetUnion::Version(7));
         assert_eq!(target(&comparison), Some(Target::Version(7)));
-        comparison.target = 17;
-        assert_eq!(
-            target(&comparison),
-            None,
-            "etcd evaluates an undefined comparison to true"
-        );
+    }
+
+    #[test]
+    fn nested_lease_comparisons_become_signed_only_on_request() {
+        let nested = |target| {
+            let compares = vec![Compare {
+                target: Some(target),
+                ..Compare::default()
+            }];
+            let operation = Some(TxnOp::Txn(Txn {
+                compares,
+                ..Txn::default()
+            }));
+            Txn {
+                otherwise: vec![Operation {
+                    operation,
+                    event_order: 0,
+                }],
+                ..Txn::default()
+            }
+        };
+        let mut converted = nested(operand(CompareTarget::Lease, &etcd::Compare::default()));
+        assert_eq!(converted, nested(Target::Lease(0)));
+        use_signed_leases(&mut converted);
+        assert_eq!(converted, nested(Target::SignedLease(0)));
     }
 }

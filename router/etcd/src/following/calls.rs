@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use caucus_access::ForwardedAction;
-use caucus_api::shard::{Compare, Put, RangeRead, Txn};
+use caucus_api::shard::{Put, RangeRead};
 use caucus_api::txn::{TxnBuilder, below};
 use caucus_etcd::OpRequest;
 use caucus_etcd::etcdserverpb::{self as pb, RequestOp, ResponseHeader, TxnRequest};
@@ -115,7 +115,7 @@ forwarded_calls! {
     pb::RangeRequest: |it| read(it.serializable, it.revision), single("get", OpRequest::RequestRange(it.clone()));
     pb::PutRequest: |it| CallClass::Write, single("put", OpRequest::RequestPut(it.clone()));
     pb::DeleteRangeRequest: |it| CallClass::Write, single("delete", OpRequest::RequestDeleteRange(it.clone()));
-    pb::TxnRequest: |it| class_of_txn(it), ForwardedAction::Keys("txn", accesses(it));
+    pb::TxnRequest: |it| class_of_txn(it), ForwardedAction::Keys("txn", tree::txn(it));
     pb::CompactionRequest: |it| CallClass::Write, ForwardedAction::Compact(Revision(it.revision as u64));
     pb::LeaseGrantRequest: |_| CallClass::Write, ForwardedAction::Grant;
     pb::LeaseRevokeRequest: |it| CallClass::Write, ForwardedAction::Revoke(it.id as u64);
@@ -152,30 +152,6 @@ fn highest_read(request: &TxnRequest) -> Option<i64> {
         OpRequest::RequestTxn(inner) => Some(highest.max(highest_read(inner)?)),
         OpRequest::RequestPut(_) | OpRequest::RequestDeleteRange(_) => None,
     })
-}
-
-/// Converts a transaction for its authorization. The conversion omits undefined comparisons, but in etcd their result can
-/// reveal whether a key exists.
-fn accesses(request: &TxnRequest) -> Txn {
-    let mut txn = tree::txn(request);
-    add_undefined(request, &mut txn.compares);
-    txn
-}
-
-fn add_undefined(request: &TxnRequest, compares: &mut Vec<Compare>) {
-    for compare in &request.compare {
-        if tree::compare(compare).is_none() {
-            compares.push(Compare {
-                span: Some(tree::span(&compare.key, &compare.range_end)),
-                ..Compare::default()
-            });
-        }
-    }
-    for op in request.success.iter().chain(&request.failure) {
-        if let Some(OpRequest::RequestTxn(inner)) = &op.request {
-            add_undefined(inner, compares);
-        }
-    }
 }
 
 fn transaction(request: OpRequest) -> TxnRequest {
@@ -237,7 +213,7 @@ mod tests {
 
     #[test]
     fn an_undefined_comparison_requires_permission_for_its_key() {
-        let inner = TxnRequest {
+        let request = TxnRequest {
             compare: vec![pb::Compare {
                 key: "hidden".into(),
                 result: 9,
@@ -245,7 +221,7 @@ mod tests {
             }],
             ..TxnRequest::default()
         };
-        let txn = accesses(&transaction(OpRequest::RequestTxn(inner)));
+        let txn = tree::txn(&request);
         assert_eq!(txn.compares[0].span.as_ref().unwrap().start, "hidden");
     }
 

@@ -64,6 +64,7 @@ pub enum FormatLevel {
     /// - Secrets: a follower counts its obsolete secrets, and nodes erase them.
     /// - Clients of followers: groups list and copy idempotency records, and the catalog adopts the inputs of their IDs.
     ///   A follower stores and sends the gaps in its events, and stores whether a copy replaces one of the same source.
+    /// - Comparisons: a transaction compares lease IDs as signed numbers.
     /// - Lag: a follower stores the time at which its copy was current.
     /// - Connections: nodes report the limits that they have reached.
     /// - Activity: nodes exchange the usage of their users.

@@ -92,6 +92,9 @@ fn holds_of(compare: &Compare, record: &Record) -> bool {
         Some(Target::CreateRevision(revision)) => of(record.create_revision, *revision),
         Some(Target::ModRevision(revision)) => of(record.mod_revision, *revision),
         Some(Target::Lease(lease)) => of(record.lease, *lease),
+        Some(Target::SignedLease(lease)) => {
+            related(compare.relation(), (record.lease as i64).cmp(lease))
+        }
         Some(Target::Value(value)) => related(compare.relation(), record.value.cmp(value)),
         Some(Target::Json(json)) => {
             related(compare.relation(), json_text::compare(&record.value, json))
@@ -110,5 +113,30 @@ fn related(relation: Relation, ordering: Ordering) -> bool {
         Relation::Greater => ordering.is_gt(),
         Relation::Less => ordering.is_lt(),
         Relation::NotEqual => ordering.is_ne(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_signed_target_matches_a_negative_lease_id() {
+        let record = Record {
+            lease: u64::MAX,
+            ..Record::default()
+        };
+        let equals = |target| {
+            let compare = Compare {
+                target: Some(target),
+                ..Compare::default()
+            };
+            holds_of(&compare, &record)
+        };
+        assert!(equals(Target::SignedLease(-1)) && !equals(Target::SignedLease(i64::MAX)));
+        assert!(
+            !equals(Target::Lease(-1)),
+            "older entries keep their result"
+        );
     }
 }

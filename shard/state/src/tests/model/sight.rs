@@ -252,6 +252,7 @@ fn fits(compare: &Compare, record: &Record) -> bool {
         Some(Target::CreateRevision(revision)) => of(record.create_revision, revision),
         Some(Target::ModRevision(revision)) => of(record.mod_revision, revision),
         Some(Target::Lease(lease)) => of(record.lease, lease),
+        Some(Target::SignedLease(lease)) => (record.lease as i64).cmp(lease),
         Some(Target::Value(value)) => record.value.cmp(value),
         Some(Target::Json(json)) => crate::txn::json_text::compare(&record.value, json),
         Some(Target::Number(number)) => match number_of(&record.value) {
