@@ -155,7 +155,7 @@ answers! {
     });
     user_change_password(AuthUserChangePasswordRequest) -> AuthUserChangePasswordResponse:
         |etcd, req, deadline| Box::pin(async move {
-            let password = etcd.hashed(&req.password, &req.hashed_password, deadline).await?;
+            let password = etcd.hashed(&changed_password(&req)?, &req.hashed_password, deadline).await?;
             let change = Change::SetPassword(NewUser { name: req.name, password });
             let header = etcd.change(change, deadline).await?;
             Ok(pb::AuthUserChangePasswordResponse { header })
@@ -215,6 +215,18 @@ answers! {
         });
 }
 
+/// Returns the new password of a user. As in etcd, no password is valid after a request without one. The password is then
+/// random, because an empty hash marks a certificate-only user, who cannot get a password again.
+fn changed_password(request: &pb::AuthUserChangePasswordRequest) -> Result<String, Status> {
+    if !request.password.is_empty() || !request.hashed_password.is_empty() {
+        return Ok(request.password.clone());
+    }
+    let mut random = [0_u8; 16];
+    let filled = aws_lc_rs::rand::fill(&mut random);
+    filled.map_err(|_| Status::internal("caucus: cannot generate random bytes"))?;
+    Ok(u128::from_be_bytes(random).to_string())
+}
+
 fn named(name: String, empty: Refusal) -> Result<String, Status> {
     match name.is_empty() {
         true => Err(empty.into()),
@@ -236,5 +248,19 @@ fn everything() -> pb::Permission {
         perm_type: pb::permission::Type::Readwrite.into(),
         key: bytes::Bytes::new(),
         range_end: bytes::Bytes::from_static(&[0]),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_without_a_password_sets_an_unknown_one() {
+        let mut request = pb::AuthUserChangePasswordRequest::default();
+        let first = changed_password(&request).unwrap();
+        assert_ne!(changed_password(&request).unwrap(), first);
+        request.password.push_str("new");
+        assert_eq!(changed_password(&request).unwrap(), "new");
     }
 }
