@@ -22,10 +22,11 @@ use tonic::Status;
 use super::oracle::OracleLoss;
 
 /// The streaming calls that stay open until the client disconnects.
-const STREAMS: [&str; 3] = [
+const STREAMS: [&str; 4] = [
     "/etcdserverpb.Lease/LeaseKeepAlive",
     "/v3electionpb.Election/Observe",
     "/v3/election/observe",
+    "/v3/lease/keepalive",
 ];
 
 /// Whether a call requires a leader, over gRPC or through the gateway.
@@ -100,8 +101,11 @@ mod tests {
         };
         let grpc = leader.bound("/etcdserverpb.Lease/LeaseKeepAlive", endless());
         let json = leader.bound("/v3/election/observe", endless());
+        let mut renewals = leader.bound("/v3/lease/keepalive", endless()).into_body();
         assert!(leader.check().is_ok());
         sender.send_replace(true);
+        let frame = renewals.frame().await.unwrap().unwrap();
+        assert_eq!(frame.data_ref(), last(false).data_ref());
         let ended = grpc.into_body().collect().await.unwrap();
         let trailers = ended.trailers().unwrap();
         assert_eq!(trailers["grpc-status"], "14");

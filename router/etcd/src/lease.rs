@@ -29,8 +29,11 @@ use crate::metrics::EtcdCall;
 /// for a long time.
 const KEEPALIVES_MAX: usize = 1024;
 
-/// The maximum number of in-flight keepalives per lease. A client that gets no response keeps retrying.
+/// The maximum number of in-flight keepalives per stalled lease. A client that gets no response keeps retrying.
 const KEEPALIVES_OF_LEASE_MAX: u32 = 4;
+
+/// The time without a response after which a lease counts as stalled. Until then, all pipelined keepalives run.
+const STALLED_AFTER: Duration = Duration::from_secs(1);
 
 /// The time for which a stream still serves its other leases after a refusal. Go's client repeats the refused keepalive on
 /// each new stream until that lease's TTL has passed, so an immediate end could withhold all other responses.
@@ -78,7 +81,8 @@ struct KeepaliveTracker(Mutex<Leases>);
 
 #[derive(Default)]
 struct Leases {
-    in_flight: HashMap<i64, u32>,
+    /// The number of keepalives by lease, and the time since which they have had no response.
+    in_flight: HashMap<i64, (u32, Instant)>,
     /// The first lease seen on the stream. `has_others` records whether any other lease followed.
     first: Option<i64>,
     has_others: bool,
@@ -95,8 +99,9 @@ impl KeepaliveTracker {
     fn begin(&self, id: i64) -> bool {
         let mut leases = self.lock();
         leases.has_others |= *leases.first.get_or_insert(id) != id;
-        let in_flight = leases.in_flight.entry(id).or_default();
-        let begins = *in_flight < KEEPALIVES_OF_LEASE_MAX;
+        let now = Instant::now();
+        let (in_flight, since) = leases.in_flight.entry(id).or_insert((0, now));
+        let begins = *in_flight < KEEPALIVES_OF_LEASE_MAX || now < *since + STALLED_AFTER;
         *in_flight += u32::from(begins);
         begins
     }
@@ -107,7 +112,7 @@ impl KeepaliveTracker {
         id: i64,
         answer: Result<T, KeepaliveFailure>,
     ) -> Result<Option<T>, Status> {
-        let is_shared = self.release(id);
+        let is_shared = self.release(id, answer.is_ok());
         match answer {
             Ok(answer) => Ok(Some(answer)),
             Err(KeepaliveFailure::Transient(status)) if is_shared => {
@@ -131,9 +136,12 @@ impl KeepaliveTracker {
     }
 
     /// Deregisters a keepalive, and returns whether several leases share the stream.
-    fn release(&self, id: i64) -> bool {
+    fn release(&self, id: i64, has_response: bool) -> bool {
         let mut leases = self.lock();
-        if let Some(in_flight) = leases.in_flight.get_mut(&id) {
+        if let Some((in_flight, since)) = leases.in_flight.get_mut(&id) {
+            if has_response {
+                *since = Instant::now();
+            }
             *in_flight -= 1;
             if *in_flight == 0 {
                 leases.in_flight.remove(&id);
@@ -395,5 +403,15 @@ mod tests {
         let status = stream.next().await.unwrap().unwrap_err();
         assert_eq!(status.message(), "etcdserver: server stopped");
         assert!(stream.next().await.is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_stalled_lease_drops_pipelined_keepalives() {
+        let tracker = KeepaliveTracker::default();
+        assert!((0..10).all(|_| tracker.begin(1)));
+        sleep(STALLED_AFTER).await;
+        assert!(!tracker.begin(1));
+        assert_eq!(tracker.end(1, Ok(())).await.unwrap(), Some(()));
+        assert!(tracker.begin(1));
     }
 }

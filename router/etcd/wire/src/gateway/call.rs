@@ -171,13 +171,13 @@ async fn message<I: DeserializeOwned + Default>(
     Ok(tonic::Request::from_parts(metadata, extensions, message))
 }
 
-/// Converts headers to gRPC metadata. Like other gateways, this forwards `Authorization` and the headers prefixed with
-/// `grpc-metadata-`.
+/// Converts headers to gRPC metadata. Like other gateways, this forwards `Authorization`, `Grpc-Timeout` and the headers
+/// prefixed with `grpc-metadata-`.
 fn metadata(headers: &HeaderMap) -> MetadataMap {
     const PREFIX: &str = "grpc-metadata-";
     let mut passed = HeaderMap::new();
     for (name, value) in headers {
-        if name == AUTHORIZATION {
+        if name == AUTHORIZATION || name.as_str() == "grpc-timeout" {
             passed.append(name.clone(), value.clone());
         } else if let Some(name) = name.as_str().strip_prefix(PREFIX)
             && let Ok(name) = name.parse::<http::HeaderName>()
@@ -186,4 +186,16 @@ fn metadata(headers: &HeaderMap) -> MetadataMap {
         }
     }
     MetadataMap::from_headers(passed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_timeout_header_reaches_the_service() {
+        let mut headers = HeaderMap::new();
+        headers.insert("grpc-timeout", http::HeaderValue::from_static("3S"));
+        assert_eq!(metadata(&headers).into_headers(), headers);
+    }
 }
