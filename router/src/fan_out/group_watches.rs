@@ -13,6 +13,9 @@ use super::event::{End, Event, WatchUpdate};
 use super::pacing::PollIntervals;
 use super::sender::{Offered, WatchSender};
 
+/// The size of the keys after which a follow request takes no further span. Watched keys can be far larger than stored ones.
+const UPDATE_BYTES_MAX: usize = 4 << 20;
+
 /// The id of a group watch, which a follower never reuses.
 pub(crate) type GroupWatchId = u64;
 
@@ -134,6 +137,10 @@ pub(crate) struct SpanUpdates {
 impl GroupWatches {
     pub(crate) fn is_empty(&self) -> bool {
         self.all.is_empty()
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.all.len()
     }
 
     pub(crate) fn has_unsent(&self) -> bool {
@@ -274,13 +281,18 @@ impl GroupWatches {
     /// Takes up to `max` pending updates, to be sent in request `turn`.
     pub(crate) fn take_unsent(&mut self, max: usize, turn: u64) -> SpanUpdates {
         let mut changes = SpanUpdates::default();
+        let mut bytes = 0;
         for span in self.unsent.extract_if(|_| true).take(max) {
+            bytes += span.start.len() + span.end.len();
             match self.interests.get_mut(&span) {
                 Some(watched) => {
                     watched.since_turn = turn;
                     changes.add.push(watched.interest());
                 }
                 None => changes.remove.push(span),
+            }
+            if bytes >= UPDATE_BYTES_MAX {
+                break;
             }
         }
         changes
@@ -537,5 +549,18 @@ mod tests {
         let changes = group_watches.take_unsent(10, 3);
         assert_eq!((changes.add.len(), changes.remove.len()), (0, 1));
         assert!(group_watches.is_empty());
+    }
+
+    #[test]
+    fn large_spans_are_divided_among_requests() {
+        let (messages, _queue) = mpsc::unbounded_channel();
+        let mut group_watches = GroupWatches::default();
+        for id in 0..3_u8 {
+            let mut large = spec(WatchSender::new((1, 1), 2, messages.clone()), 0);
+            large.span.start = vec![id; UPDATE_BYTES_MAX / 2].into();
+            group_watches.add(id.into(), large);
+        }
+        let sent = [1, 2].map(|turn| group_watches.take_unsent(10, turn).add.len());
+        assert_eq!(sent, [2, 1]);
     }
 }

@@ -79,6 +79,8 @@ pub(crate) struct WatchSender {
     group: u32,
     messages: mpsc::UnboundedSender<WatchMessage>,
     credits: Arc<Semaphore>,
+    /// A semaphore without permits, which is closed with the watch.
+    open: Arc<Semaphore>,
     /// The maximum time to wait for a stalled consumer.
     stall_max: Duration,
 }
@@ -107,6 +109,7 @@ impl WatchSender {
             group,
             messages,
             credits: Arc::new(Semaphore::new(CREDITS as usize)),
+            open: Arc::new(Semaphore::new(0)),
             stall_max: STALL_MAX,
         }
     }
@@ -149,9 +152,18 @@ impl WatchSender {
         self.pass(update, cost)
     }
 
-    /// Waits until the consumer is gone.
+    /// Records that the consumer has closed this watch, although its other watches may continue.
+    pub(crate) fn close(&self) {
+        self.open.close();
+    }
+
+    /// Waits until the consumer is gone or has closed the watch.
     pub(crate) async fn closed(&self) {
-        self.messages.closed().await;
+        tokio::select! {
+            biased;
+            () = self.messages.closed() => {}
+            _ = self.open.acquire() => {}
+        }
     }
 
     fn pass(&self, update: WatchUpdate, cost: u32) -> Offered {

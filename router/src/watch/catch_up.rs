@@ -31,7 +31,7 @@ impl CatchUp {
             let caught_up = tokio::select! {
                 biased;
                 caught_up = self.run(marks) => caught_up,
-                // The consumer is gone, and the group may be unavailable for a long time.
+                // The watch is closed, and the group may be unavailable for a long time.
                 () = self.spec.sender.closed() => Err(lagging(self.spec.after)),
             };
             if let Err(end) = caught_up {

@@ -20,6 +20,8 @@ use crate::router::WeakRouter;
 
 /// The maximum number of span updates in one follow request.
 const SPAN_UPDATES_MAX: usize = 10_000;
+/// The maximum mean number of pending progress requests per group watch.
+const PROGRESS_REQUESTS_MAX: usize = 16;
 /// The delay between attempts to find the leader.
 const PAUSE: Duration = Duration::from_millis(50);
 /// The first delay while keys are moving, which grows up to [`PAUSE`]. It holds up all watches of the group.
@@ -186,10 +188,17 @@ impl GroupFollower {
                 });
             }
             Command::Reach(group_watch, revision) => {
-                _ = self.reaching.insert((revision, group_watch))
+                self.reaching.insert((revision, group_watch));
+                if self.reaching.len() > PROGRESS_REQUESTS_MAX * self.group_watches.len() {
+                    self.reaching
+                        .retain(|(_, id)| self.group_watches.spec(*id).is_some());
+                    self.reaching = first_and_last(&self.reaching);
+                }
             }
             Command::Remove(group_watch) => {
-                self.group_watches.remove(group_watch);
+                if let Some(spec) = self.group_watches.remove(group_watch) {
+                    spec.sender.close();
+                }
                 self.promoting
                     .retain(|other| other.group_watch != group_watch);
             }
@@ -485,6 +494,14 @@ impl GroupFollower {
     }
 }
 
+/// Returns two progress requests of each group watch. The last covers the others, and the first prevents starvation.
+fn first_and_last(requests: &BTreeSet<(u64, GroupWatchId)>) -> BTreeSet<(u64, GroupWatchId)> {
+    let (mut has_first, mut has_last) = (BTreeSet::new(), BTreeSet::new());
+    let first = requests.iter().filter(|(_, id)| has_first.insert(*id));
+    let last = requests.iter().rev().filter(|(_, id)| has_last.insert(*id));
+    first.chain(last).copied().collect()
+}
+
 /// Notifies synced group watches that their keys have moved. Unsynced ones detect the move themselves.
 fn end_moved(gone: Vec<(GroupWatchSpec, bool)>, position: u64) {
     for (spec, _) in gone.into_iter().filter(|(_, is_synced)| *is_synced) {
@@ -510,5 +527,17 @@ async fn next(
             error = router.failure(second) => Err(error),
         },
         _ => std::future::pending().await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn merged_progress_requests_keep_both_ends_of_each_watch() {
+        let requests = BTreeSet::from([(5, 1), (6, 1), (6, 2), (7, 1), (8, 1)]);
+        let expected = BTreeSet::from([(5, 1), (6, 2), (8, 1)]);
+        assert_eq!(first_and_last(&requests), expected);
     }
 }

@@ -40,6 +40,8 @@ struct MockLeaderState {
     refuses_next: bool,
     /// The `reach` of the last request.
     reach: u64,
+    /// If present, the requests that get no response.
+    unanswered: Option<Vec<ReplyTo>>,
 }
 
 fn answer(call: u64, reply: ReplyTo, body: ReplyBody) {
@@ -78,6 +80,10 @@ impl MockLeaderState {
 impl Groups for MockLeader {
     fn submit(&self, request: Request, reply: ReplyTo) {
         let mut played = self.0.lock().unwrap();
+        if let Some(unanswered) = &mut played.unanswered {
+            unanswered.push(reply);
+            return;
+        }
         let body = match request.body.expect("a question") {
             RequestBody::Follow(follow) => {
                 played.questions += 1;
@@ -248,4 +254,20 @@ async fn a_refused_request_does_not_wait_for_the_open_one() {
         "the refused request, and a new session"
     );
     assert_eq!(played.reach, 12, "the new session requests the revision");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_closed_watch_stops_waiting_for_an_unavailable_group() {
+    let (mut watches, leader) = play(past());
+    open(&mut watches, 1, 5, true).await;
+    assert_eq!(next(&mut watches).await, Ok(vec![5, 9]));
+    leader.0.lock().unwrap().unanswered = Some(Vec::new());
+    open(&mut watches, 2, 5, true).await;
+    tokio::time::sleep(Duration::from_millis(10)).await;
+    let runtime = tokio::runtime::Handle::current().metrics();
+    let tasks = runtime.num_alive_tasks();
+    watches.close(2);
+    tokio::time::sleep(Duration::from_millis(10)).await;
+    assert!(runtime.num_alive_tasks() < tasks);
+    assert!(watches.try_next().is_none());
 }
