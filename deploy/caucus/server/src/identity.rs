@@ -130,8 +130,9 @@ impl DataDir {
         let path = config.node.data_dir.clone();
         make(&path).map_err(system(&path))?;
         let lock = lock(&path)?;
-        set_aside::rejoin_if_requested(&path, config)?;
+        let is_rejoining = set_aside::rejoin_if_requested(&path, config)?;
         let identity = match read(&path)? {
+            Some(created) if is_rejoining => created,
             Some(found)
                 if found.engine == Engine::RocksDb || config.storage.engine != found.engine =>
             {

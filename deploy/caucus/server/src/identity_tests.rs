@@ -198,3 +198,17 @@ fn only_a_directory_that_never_registered_is_discarded() {
     let joining = DataDir::open(&config(unused.path(), &JOINING)).unwrap();
     assert_eq!(joining.node(), None);
 }
+
+#[test]
+fn a_rejoin_survives_a_refused_start_with_either_engine() {
+    for engine in ["storage.engine=rocksdb", "storage.engine=memory"] {
+        let dir = tempfile::tempdir().unwrap();
+        let (dir, seeds) = (dir.path(), ["h:1".to_owned()]);
+        set_aside::request_rejoin(dir, &seeds).unwrap();
+        drop(DataDir::open(&config(dir, &[engine, "cluster.name=typo"])).unwrap());
+        set_aside::discard_unregistered(dir).unwrap();
+        let next = DataDir::open(&config(dir, &[engine])).unwrap();
+        assert_eq!((next.node(), next.seeds()), (None, &seeds[..]), "{engine}");
+        assert_eq!(set_aside::find(dir), None);
+    }
+}

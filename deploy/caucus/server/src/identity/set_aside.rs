@@ -77,12 +77,12 @@ fn size_of_entries(dir: &Path, prefix: &str) -> u64 {
         .sum()
 }
 
-/// Carries out a request of [`request_rejoin`]. The caller holds the lock.
-pub(super) fn rejoin_if_requested(dir: &Path, config: &ValidatedConfig) -> Result<(), Error> {
+/// Carries out a request of [`request_rejoin`], and returns whether there was one. The caller holds the lock.
+pub(super) fn rejoin_if_requested(dir: &Path, config: &ValidatedConfig) -> Result<bool, Error> {
     let request = dir.join(REJOIN);
     let seeds: Vec<String> = match fs::read_to_string(&request).at(&request) {
         Ok(text) => text.lines().map(str::to_owned).collect(),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         Err(cause) => return Err(system(dir)(cause)),
     };
     let (own, configured) = (config.advertise_peer(), config.placement_addresses());
@@ -101,7 +101,7 @@ pub(super) fn rejoin_if_requested(dir: &Path, config: &ValidatedConfig) -> Resul
     let done = fs::remove_file(&request)
         .at(&request)
         .and_then(|()| sync(dir));
-    done.map_err(system(dir))
+    done.map(|()| true).map_err(system(dir))
 }
 
 fn move_aside(dir: &Path) -> io::Result<PathBuf> {
@@ -121,11 +121,15 @@ fn move_aside(dir: &Path) -> io::Result<PathBuf> {
 }
 
 /// Deletes the files that a refused start has created, unless the node has ever registered. The caller has verified that
-/// the store holds no replica.
+/// the store holds no replica. A request to rejoin stays in effect.
 pub(crate) fn discard_unregistered(dir: &Path) -> Result<(), Error> {
     let _lock = lock(dir)?;
-    if read(dir)?.is_none_or(|identity| identity.cluster_id.is_some()) {
+    let Some(refused) = read(dir)?.filter(|identity| identity.cluster_id.is_none()) else {
         return Ok(());
+    };
+    // Without the request, the next start would use the configured ID, and a sole initial member would create a new cluster.
+    if let Some(rejoin) = refused.rejoin {
+        request_rejoin(dir, &rejoin.seeds)?;
     }
     let [unused, store, marks, identity] = [UNUSED, STORE, MARKS, IDENTITY].map(|it| dir.join(it));
     let attempt = || {
