@@ -12,6 +12,7 @@ use x509_parser::oid_registry::OID_X509_EXT_ISSUER;
 use x509_parser::prelude::{CertificateRevocationList, FromDer as _, X509Certificate};
 
 use crate::Error;
+use crate::certificate::names_issuer;
 use crate::files::{all, from_disk};
 
 /// The revoked serial numbers by issuer name, both in DER.
@@ -45,6 +46,25 @@ impl Revoked {
             }
         }
         Ok(revoked)
+    }
+
+    /// Removes the listed certificates of a CA file, and those whose issuers in that file are all removed. Verification ends at
+    /// the first trust anchor, so it would never reach a revoked CA above that anchor.
+    pub(crate) fn filter_anchors(
+        &self,
+        certs: Vec<CertificateDer<'static>>,
+    ) -> Vec<CertificateDer<'static>> {
+        let (mut removed, mut kept): (Vec<_>, Vec<_>) =
+            certs.into_iter().partition(|cert| self.contains(cert));
+        while !removed.is_empty() {
+            let is_orphan = |cert: &CertificateDer<'static>| {
+                removed.iter().any(|ca| names_issuer(cert, ca))
+                    && !kept.iter().any(|ca| names_issuer(cert, ca))
+            };
+            let next: (Vec<_>, Vec<_>) = kept.iter().cloned().partition(is_orphan);
+            (removed, kept) = next;
+        }
+        kept
     }
 
     /// Whether a certificate is listed. With any list loaded, a certificate that cannot be parsed counts as listed.

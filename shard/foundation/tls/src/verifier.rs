@@ -45,10 +45,7 @@ impl Trust {
             Ok::<_, Error>(Arc::new(roots))
         };
         let mut roots = store(&all)?;
-        let anchors: Vec<_> = all
-            .into_iter()
-            .filter(|cert| !revoked.contains(cert))
-            .collect();
+        let anchors = revoked.filter_anchors(all);
         // rustls needs at least one anchor. If all are revoked, `check_revocation` refuses every certificate.
         if !anchors.is_empty() {
             roots = store(&anchors)?;

@@ -23,10 +23,10 @@ impl TestCa {
         }
     }
 
-    /// An intermediate CA whose serial number is that of the name "middle".
-    fn intermediate(&self) -> TestCa {
-        let mut params = ca_params("middle");
-        params.serial_number = Some(SerialNumber::from("middle".len() as u64));
+    /// An intermediate CA whose serial number is the length of its name.
+    fn intermediate(&self, name: &str) -> TestCa {
+        let mut params = ca_params(name);
+        params.serial_number = Some(SerialNumber::from(name.len() as u64));
         let (key, dir) = (KeyPair::generate().unwrap(), tempfile::tempdir().unwrap());
         let cert = params.signed_by(&key, &self.issuer).unwrap();
         fs::write(dir.path().join("ca"), cert.pem()).unwrap();
@@ -69,7 +69,7 @@ async fn verdict(server: ServerFiles, client: ClientFiles) -> String {
 #[tokio::test]
 async fn a_revoked_intermediate_revokes_its_certificates() {
     let root = TestCa::new();
-    let middle = root.intermediate();
+    let middle = root.intermediate("middle");
     let (chain, leaf) = (middle.sign("ann", 2100), middle.sign("carol", 2100));
     append(&chain.cert, &middle.path("ca"));
     let client = |identity: &Identity| root.client(Some(identity.clone()));
@@ -98,6 +98,24 @@ async fn a_revoked_intermediate_revokes_its_certificates() {
             verdict(server(Some(crl.clone())), client(&leaf)).await,
             "fine"
         );
+    }
+}
+
+#[tokio::test]
+async fn a_revoked_ca_revokes_its_subordinate_cas_in_the_ca_file() {
+    let root = TestCa::new();
+    let (middle, other) = (root.intermediate("middle"), root.intermediate("other"));
+    let regional = middle.intermediate("regional");
+    let issuing = regional.intermediate("issuing");
+    for ca in [&issuing, &regional, &middle, &other] {
+        append(&root.path("ca"), &ca.path("ca"));
+    }
+    let crl = root.revoke(&["middle"]);
+    for (ca, is_accepted) in [(&issuing, false), (&other, true)] {
+        let client = root.client(Some(ca.sign("ann", 2100)));
+        assert_eq!(verdict(root.mutual(None), client.clone()).await, "fine");
+        let found = verdict(root.mutual(Some(crl.clone())), client).await;
+        assert_eq!(found == "fine", is_accepted, "{found}");
     }
 }
 
