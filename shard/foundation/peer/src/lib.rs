@@ -58,6 +58,7 @@ mod path_state;
 mod paths;
 mod peers;
 mod relay;
+mod resolver;
 mod server;
 
 pub use batching::Batching;

@@ -7,7 +7,9 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpSocket, TcpStream, lookup_host};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+
+use crate::resolver::PeerResolver;
 
 /// A connected byte stream.
 pub trait Socket: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
@@ -24,21 +26,28 @@ pub trait Net: Send + Sync + 'static {
 pub struct TcpNet {
     /// The local address of outgoing sockets (with an ephemeral port), so that firewall rules can distinguish nodes on
     /// one machine.
-    pub bind: Option<IpAddr>,
+    bind: Option<IpAddr>,
+    resolver: PeerResolver,
 }
 
 impl TcpNet {
-    async fn dial(bind: Option<IpAddr>, addr: String) -> io::Result<TcpStream> {
+    /// Creates a network whose outgoing sockets have this local address, if one is given.
+    pub fn new(bind: Option<IpAddr>) -> TcpNet {
+        let resolver = PeerResolver::default();
+        TcpNet { bind, resolver }
+    }
+
+    async fn dial(&self, addr: String) -> io::Result<TcpStream> {
         let mut last = io::Error::new(
             io::ErrorKind::NotFound,
             format!("`{addr}` resolves to no address"),
         );
-        for target in lookup_host(&addr).await? {
+        for target in self.resolver.resolve(&addr).await? {
             let socket = match target {
                 SocketAddr::V4(_) => TcpSocket::new_v4()?,
                 SocketAddr::V6(_) => TcpSocket::new_v6()?,
             };
-            if let Some(ip) = bind.filter(|ip| ip.is_ipv4() == target.is_ipv4()) {
+            if let Some(ip) = self.bind.filter(|ip| ip.is_ipv4() == target.is_ipv4()) {
                 socket.bind(SocketAddr::new(ip, 0))?;
             }
             match socket.connect(target).await {
@@ -55,9 +64,9 @@ impl TcpNet {
 
 impl Net for TcpNet {
     fn connect(&self, addr: String) -> BoxFuture<'static, io::Result<Box<dyn Socket>>> {
-        let bind = self.bind;
+        let net = self.clone();
         Box::pin(async move {
-            let stream = TcpNet::dial(bind, addr).await?;
+            let stream = net.dial(addr).await?;
             Ok(Box::new(stream) as Box<dyn Socket>)
         })
     }

@@ -194,7 +194,7 @@ pub(crate) async fn run(
 /// Outgoing peer connections use the listen address as their source.
 fn peer_net(config: &ValidatedConfig) -> TcpNet {
     let bind = Some(config.listen.peer.ip()).filter(|ip| !ip.is_unspecified());
-    TcpNet { bind }
+    TcpNet::new(bind)
 }
 
 /// A failure that caused the stop takes precedence over a stop that hangs.
