@@ -198,7 +198,8 @@ fn write(
 
 /// Writes a file atomically, because nodes may be reading it.
 fn write_atomically(file: &Path, text: &str, is_secret: bool) -> Result<(), Fatal> {
-    let new = file.with_extension("new");
+    // A leftover file keeps its mode, so keys and certificates must not share a temporary name.
+    let new = file.with_extension(if is_secret { "key.new" } else { "new" });
     let mode = if is_secret { 0o600 } else { 0o644 };
     let mut options = fs::OpenOptions::new();
     let options = options.write(true).create(true).truncate(true).mode(mode);
@@ -219,6 +220,18 @@ mod tests {
 
     fn generate(dir: &Path) -> Result<(), String> {
         make(dir, &[], "client", Duration::DAY).map_err(|fatal| fatal.message)
+    }
+
+    #[test]
+    fn a_key_is_private_after_an_interrupted_run() {
+        use std::os::unix::fs::PermissionsExt as _;
+        let dir = tempfile::tempdir().unwrap();
+        let leftover = dir.path().join("node.new");
+        fs::write(&leftover, "").unwrap();
+        fs::set_permissions(&leftover, fs::Permissions::from_mode(0o644)).unwrap();
+        generate(dir.path()).unwrap();
+        let key = fs::metadata(dir.path().join("node.key")).unwrap();
+        assert_eq!(key.permissions().mode() & 0o077, 0);
     }
 
     #[test]
