@@ -10,7 +10,7 @@ use caucus_api::{Failure, WriteAction};
 use caucus_frontend::http::HttpOptions;
 use caucus_router::{Op, OpAnswer, Router, RouterOptions};
 use support::FrontendServer;
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
@@ -375,4 +375,22 @@ async fn a_fresh_router_retries_an_expired_id_with_a_newer_one() {
         "{answers:?}"
     );
     assert_fresh_id(&server.groups.ids());
+}
+
+#[tokio::test]
+async fn a_write_with_an_incomplete_body_does_not_run() {
+    let http = HttpOptions {
+        body_timeout: Duration::from_millis(10),
+        ..HttpOptions::default()
+    };
+    let server = FrontendServer::without_map(RouterOptions::default(), http).await;
+    server.maps.publish(support::map(1));
+    // The handler of this route reads no body.
+    let request =
+        b"DELETE /v1/counters/c HTTP/1.1\r\nhost: a\r\ncontent-length: 16\r\n\r\n{\"dry_run\":true";
+    let mut socket = TcpStream::connect(server.addr()).await.unwrap();
+    socket.write_all(request).await.unwrap();
+    let mut status = [0; 12];
+    socket.read_exact(&mut status).await.unwrap();
+    assert_eq!(&status, b"HTTP/1.1 408");
 }

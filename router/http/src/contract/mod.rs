@@ -7,6 +7,7 @@ mod detached;
 mod fields;
 mod replay;
 
+use bytes::Bytes;
 use caucus_api::ConditionKind;
 use http::header::HeaderName;
 use http::request::Parts;
@@ -17,7 +18,7 @@ pub(crate) use self::fields::BodyShapes;
 pub(crate) use self::replay::ResponseRecorder;
 use crate::call::has_param;
 use crate::payload::Payload;
-use crate::problem::{Problem, invalid};
+use crate::problem::{Code, Problem, invalid};
 use crate::{condition, idempotency};
 
 const IGNORED: HeaderName = HeaderName::from_static("caucus-ignored");
@@ -85,10 +86,13 @@ impl WriteContract {
             payload.set_bytes_max(most);
         }
         let mut ignored = Vec::new();
-        // The handler reports a body that cannot be read.
-        if let Some(shapes) = &self.body
-            && let Ok(body) = payload.peek().await
-        {
+        if let Some(shapes) = &self.body {
+            let body = match payload.peek().await {
+                // A handler that reads the body reports its size. The others accept any size, as in release 0.4.0.
+                Err(problem) if problem.code == Code::BodyTooLarge => Bytes::new(),
+                // The missing part of a body may restrict the write.
+                read => read?,
+            };
             ignored = shapes.unknown_fields(&body, preconditions != PreconditionUse::ReadOnly)?;
         }
         if key_use == IdempotencyUse::Atomic || !parts.headers.contains_key(idempotency::HEADER) {
