@@ -319,14 +319,19 @@ impl Dispatcher {
             .admit(parts, payload)
             .await
             .map_err(Problem::of_write)?;
-        let mut answer = match key_use {
-            None => self.handle(context, parts, payload).await?,
+        let handled = match key_use {
+            None => self.handle(context, parts, payload).await,
             // This rare path is boxed to keep the common future small.
             Some(key_use) => {
-                Box::pin(self.handle_detached(context, parts, payload, key_use, &mut ignored))
-                    .await?
+                Box::pin(self.handle_detached(context, parts, payload, key_use, &mut ignored)).await
             }
         };
+        let mut answer = handled.map_err(|problem| {
+            match matches!(context.route.service, Service::Operator | Service::Plain) {
+                true => contract.with_outcome(problem),
+                false => problem,
+            }
+        })?;
         set_ignored(answer.headers_mut(), &ignored);
         Ok(answer)
     }

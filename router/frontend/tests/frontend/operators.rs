@@ -93,3 +93,13 @@ async fn root_path_lists_described_routes() {
         assert!(is_exempt || document["paths"][path].is_object(), "{path}");
     }
 }
+
+#[tokio::test]
+async fn an_unanswered_operation_has_an_unknown_outcome() {
+    let server = FrontendServer::open().await;
+    let mut client = server.client().await;
+    let answer = client
+        .send("POST", "/v1/groups?timeout=0.05", &[], "")
+        .await;
+    assert_eq!(answer.is_problem(503, "unavailable")["outcome"], "unknown");
+}

@@ -9,6 +9,7 @@ mod replay;
 
 use bytes::Bytes;
 use caucus_api::ConditionKind;
+use caucus_router::Outcome;
 use http::header::HeaderName;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue};
@@ -69,6 +70,18 @@ pub(crate) struct WriteContract {
 }
 
 impl WriteContract {
+    /// Gives an outcome to an administrative write that was interrupted. Its handler may have failed while it waited for the
+    /// placement group, or in a read after the change.
+    pub(crate) fn with_outcome(&self, mut problem: Problem) -> Problem {
+        if self.preconditions != PreconditionUse::ReadOnly
+            && matches!(problem.code, Code::Unavailable | Code::Deadline)
+            && matches!(problem.outcome, None | Some(Outcome::Read))
+        {
+            problem.outcome = Some(Outcome::Unknown);
+        }
+        problem
+    }
+
     /// Refuses the instructions that the write would violate. Returns the use of the request's idempotency key if the
     /// dispatcher must act on it, and the names of the ignored fields.
     pub(crate) async fn admit(
