@@ -13,9 +13,9 @@ use caucus_access::{
 };
 use caucus_http_wire::{CoalescingStream, HEADERS_BYTES_MAX};
 use caucus_tls::Stream;
-use http::header::CONNECTION;
-use http::{HeaderValue, Request, Response, Version};
-use hyper::body::Incoming;
+use http::header::{CONNECTION, CONTENT_LENGTH};
+use http::{HeaderValue, Method, Request, Response, Version};
+use hyper::body::{Body as _, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
@@ -25,6 +25,7 @@ use tokio_util::sync::CancellationToken;
 use super::Hooks;
 use super::dispatcher::Dispatcher;
 use super::idle::{ConnectionActivity, TrackedBody};
+use super::reply::{Body, whole};
 
 /// The HTTP/2 connection window. h2 closes a connection whose unread small DATA frames exceed a budget of half this window,
 /// at up to 256 bytes a frame. With this size the 1 MiB window of a stream throttles a burst of lease keepalives first.
@@ -122,6 +123,7 @@ async fn serve_connection(
     let service = service_fn(|request: Request<Incoming>| {
         let (dispatcher, peer, call) = (dispatcher.clone(), peer.clone(), calls.begin());
         let is_old = request.version() < Version::HTTP_2;
+        let is_head = request.method() == Method::HEAD;
         // HTTP/1 serves one request at a time, so the limits of a request also bound its connection.
         let budget = (!is_old).then(|| budget.clone());
         async move {
@@ -133,13 +135,11 @@ async fn serve_connection(
             if is_provisional {
                 peer.slot.set_busy(false);
             }
-            if is_old {
-                log_unread_body(peer.address, &answer);
+            if is_head {
+                answer = without_body(answer);
             }
-            if is_old && dispatcher.is_leaving() {
-                // Announce the close in advance, so that no request is in flight when the connection closes.
-                let headers = answer.headers_mut();
-                headers.insert(CONNECTION, HeaderValue::from_static("close"));
+            if is_old {
+                announce_close(peer.address, &mut answer, dispatcher.is_leaving());
             }
             Ok::<_, Infallible>(answer.map(|body| TrackedBody {
                 body,
@@ -198,12 +198,25 @@ async fn until_closing(
     }
 }
 
-/// Logs a failure that closes an HTTP/1 connection.
-fn log_unread_body<B>(from: SocketAddr, answer: &Response<B>) {
+/// Returns the response to `HEAD`. Over HTTP/2, hyper would send the body, which clients treat as a protocol error.
+fn without_body(mut answer: Response<Body>) -> Response<Body> {
+    if let Some(length @ 1..) = answer.body().size_hint().exact() {
+        answer.headers_mut().insert(CONTENT_LENGTH, length.into());
+    }
+    whole(answer.map(|_| Default::default()))
+}
+
+/// Logs a failure that closes an HTTP/1 connection, and tells the client if the node is leaving.
+fn announce_close<B>(from: SocketAddr, answer: &mut Response<B>, is_leaving: bool) {
     let status = answer.status();
     if !status.is_success() && answer.headers().contains_key(CONNECTION) {
         let reason = format!("a request failed with {status}, and its body is unread");
         log_disconnect(PROTOCOL, from, &reason);
+    }
+    if is_leaving {
+        // Announce the close in advance, so that no request is in flight when the connection closes.
+        let headers = answer.headers_mut();
+        headers.insert(CONNECTION, HeaderValue::from_static("close"));
     }
 }
 

@@ -8,10 +8,10 @@ use caucus_access::{AuthAction, ConnectionBudget, Frontend, Peer, RequestCharge}
 use caucus_accounts::ClusterPrivilege;
 use caucus_router::{Outcome, Trace};
 use futures::future::{BoxFuture, FutureExt};
-use http::header::{CONNECTION, CONTENT_LENGTH, ORIGIN};
+use http::header::{CONNECTION, ORIGIN};
 use http::request::Parts;
 use http::{HeaderValue, Method, Request, Response, Version};
-use hyper::body::{Body as _, Incoming};
+use hyper::body::Incoming;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -457,14 +457,7 @@ impl Dispatcher {
                 Err(problem)
             }
         };
-        let mut answer = answered.unwrap_or_else(|problem| whole(problem.into_response()));
-        // Over HTTP/2, hyper sends the body even in response to `HEAD`.
-        if parts.method == Method::HEAD {
-            let length = answer.body().size_hint().lower();
-            answer.headers_mut().insert(CONTENT_LENGTH, length.into());
-            answer = whole(answer.map(|_| Default::default()));
-        }
-        answer
+        answered.unwrap_or_else(|problem| whole(problem.into_response()))
     }
 
     /// Authorizes an action, unless the route is public.
