@@ -173,6 +173,37 @@ mod tests {
 
     use super::*;
 
+    #[test]
+    fn a_rare_future_is_polled_only_after_its_own_wake_ups() {
+        #[derive(Default)]
+        struct WakeFlag(AtomicBool);
+        impl Wake for WakeFlag {
+            fn wake(self: Arc<Self>) {
+                self.0.store(true, Ordering::Relaxed);
+            }
+        }
+        let (polls, saved) = (Cell::new(0), Cell::new(None::<Waker>));
+        let rare = poll_fn(|context| {
+            match polls.replace(polls.get() + 1) {
+                0 => saved.set(Some(context.waker().clone())),
+                1 => context.waker().wake_by_ref(),
+                _ => return Poll::Ready(()),
+            }
+            Poll::Pending
+        });
+        let (calls, flag) = (ConnectionActivity::new(), Arc::new(WakeFlag::default()));
+        let task = Waker::from(flag.clone());
+        let mut waiting = pin!(calls.when_woken(rare));
+        let mut poll = |waker: &Waker| waiting.as_mut().poll(&mut Context::from_waker(waker));
+        assert!(poll(Waker::noop()).is_pending() && poll(&task).is_pending());
+        assert_eq!(polls.get(), 1);
+        saved.take().unwrap().wake();
+        assert!(flag.0.swap(false, Ordering::Relaxed), "the latest waker");
+        assert!(poll(&task).is_pending());
+        assert!(flag.0.load(Ordering::Relaxed), "a wake-up during the poll");
+        assert!(poll(&task).is_ready());
+    }
+
     #[tokio::test]
     async fn a_request_that_ends_during_the_check_restarts_the_idle_time() {
         thread_local! {

@@ -10,24 +10,30 @@
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use caucus_access::ConnectionBudget;
 use caucus_client::Batching;
 use caucus_tls::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::{Sleep, sleep};
 
 use super::repair::RepairingReader;
 
 /// The buffer size. Larger writes bypass the buffer.
 const BUFFER_BYTES: usize = 32 << 10;
 
+/// The time for which a socket may stay full. The kernel reports room only after the client has read a large part of the
+/// send buffer, which takes a slow client many minutes.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(3600);
+
 /// The stream of an HTTP server's connection. It coalesces writes, and repairs the HTTP/2 headers that it reads.
 pub struct CoalescingStream {
     stream: Stream,
     reader: RepairingReader,
     budget: ConnectionBudget,
-    /// Whether the last write or flush found the socket full.
-    is_full: bool,
+    /// Set while the socket is full, so that other writes need no timer.
+    write_deadline: Option<Pin<Box<Sleep>>>,
     buffer: Vec<u8>,
     /// The number of buffered bytes that are already written.
     written: usize,
@@ -43,7 +49,7 @@ impl CoalescingStream {
             stream,
             reader: RepairingReader::default(),
             budget,
-            is_full: false,
+            write_deadline: None,
             buffer: Vec::new(),
             written: 0,
             yielded_at: None,
@@ -51,17 +57,29 @@ impl CoalescingStream {
         }
     }
 
-    /// Records whether a write found the socket full, and resumes paused reads.
-    fn track<T>(&mut self, written: Poll<T>, context: &Context<'_>) -> Poll<T> {
+    /// Records whether a write found the socket full, and resumes paused reads. Fails if the socket stays full.
+    fn track<T>(
+        &mut self,
+        written: Poll<io::Result<T>>,
+        context: &mut Context<'_>,
+    ) -> Poll<io::Result<T>> {
         if self.is_paused() && written.is_ready() {
             context.waker().wake_by_ref();
         }
-        self.is_full = written.is_pending();
-        written
+        if written.is_ready() {
+            self.write_deadline = None;
+            return written;
+        }
+        let deadline = self
+            .write_deadline
+            .get_or_insert_with(|| Box::pin(sleep(WRITE_TIMEOUT)));
+        ready!(deadline.as_mut().poll(context));
+        let why = "the client has stopped reading";
+        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, why)))
     }
 
     fn is_paused(&self) -> bool {
-        self.is_full && self.reader.is_http2() && !self.budget.is_trusted()
+        self.write_deadline.is_some() && self.reader.is_http2() && !self.budget.is_trusted()
     }
 
     fn drain(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -140,6 +158,26 @@ mod tests {
     use super::*;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::{TcpListener, TcpStream};
+    use tokio::time::timeout;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_write_fails_if_the_client_never_reads() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let stream = TcpStream::connect(listener.local_addr().unwrap())
+            .await
+            .unwrap();
+        let _client = listener.accept().await.unwrap();
+        let mut stream = CoalescingStream::new(Stream::Plain(stream), Default::default());
+        let bytes = vec![0; BUFFER_BYTES];
+        let error = loop {
+            let written = timeout(2 * WRITE_TIMEOUT, stream.write(&bytes)).await;
+            match written.expect("the write has a deadline") {
+                Ok(count) => assert!(count > 0 && stream.write_deadline.is_none()),
+                Err(error) => break error,
+            }
+        };
+        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
+    }
 
     #[tokio::test]
     async fn everything_arrives_in_order() {
