@@ -5,7 +5,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
 use caucus_router::watch::Event;
-use globset::{GlobBuilder, GlobMatcher};
+use globset::{GlobBuilder, GlobMatcher, GlobSet};
 
 use super::write::ChangeFields;
 use crate::params::impossible;
@@ -79,7 +79,8 @@ pub(super) fn glob(pattern: &[u8]) -> Result<GlobMatcher, Problem> {
         .literal_separator(true)
         .backslash_escape(true)
         .build();
-    match glob {
+    // `compile_matcher` panics beyond the limits of the regex engine, whereas a set returns an error.
+    match glob.and_then(|glob| GlobSet::new([&glob]).and(Ok(glob))) {
         Ok(glob) => Ok(glob.compile_matcher()),
         Err(error) => Err(wrong(&error.kind().to_string())),
     }
@@ -179,6 +180,8 @@ mod tests {
         assert!(matches("/{a,b}/?", b"/b/x"));
         assert!(!matches("/a", b"/a/b"));
         assert!(glob(b"[").is_err());
+        let nested = ["{a,b".repeat(99), "}".repeat(99)].concat();
+        assert!(glob(nested.as_bytes()).is_err());
         assert!(glob(b"\xff").is_err());
     }
 }
