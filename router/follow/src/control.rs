@@ -323,6 +323,7 @@ pub(crate) fn request_promotion(
     };
     state.enter(phase);
     state.attempt += 1;
+    state.precedes_fence = phase == Phase::Promoting;
     (state.ignores_clients, state.abort_reason) = (options.ignores_clients, String::new());
     (state.diverged_at, state.skips_to) = (0, 0);
     Ok(())

@@ -123,7 +123,7 @@ mod tests {
             ..FollowState::default()
         };
         let mut new = old.clone();
-        (new.omissions, new.fenced_attempt) = (vec![String::new()], 1);
+        (new.omissions, new.fenced_attempt, new.precedes_fence) = (vec![String::new()], 1, true);
         new.successor.as_mut().unwrap().accounts = Some(AccountDigests::default());
         new.drop_level_13_fields();
         assert_eq!(new, old);

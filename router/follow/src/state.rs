@@ -272,6 +272,9 @@ pub struct FollowState {
     /// The last attempt that has begun to fence the source.
     #[prost(uint64, tag = "62")]
     pub fenced_attempt: u64,
+    /// Whether the last attempt has certainly not begun that. One that has started below format level 13 leaves no record.
+    #[prost(bool, tag = "63")]
+    pub precedes_fence: bool,
     /// A Unix time in milliseconds at which the source had no change that the copy lacks, or 0.
     #[prost(uint64, tag = "57")]
     pub current_at_ms: u64,
@@ -331,7 +334,7 @@ impl FollowState {
 
     /// Removes the fields that require format level 13.
     pub(crate) fn drop_level_13_fields(&mut self) {
-        (self.omissions, self.fenced_attempt) = (Vec::new(), 0);
+        (self.omissions, self.fenced_attempt, self.precedes_fence) = (Vec::new(), 0, false);
         if let Some(successor) = &mut self.successor {
             successor.accounts = None;
         }

@@ -76,6 +76,8 @@ struct Candidate {
     attempts: usize,
     frontier: u8,
     progress: DriverProgress,
+    /// The catalog's record that the running attempt may have sent its claim or its fence.
+    may_have_fenced: bool,
     /// The attempt whose command to take over is on its way to the catalog.
     proposed: Option<usize>,
 }
@@ -106,6 +108,7 @@ impl PromotionWorld {
     fn enter(&mut self, follower: usize, phase: CatalogPhase) {
         let it = &mut self.followers[follower];
         (it.phase, it.progress) = (phase, DriverProgress::Idle);
+        it.may_have_fenced &= phase == CatalogPhase::Aborting;
     }
 }
 
@@ -156,6 +159,7 @@ impl PromotionRules {
                 (it.phase, it.attempts) = (CatalogPhase::Promoting, it.attempts + 1);
             }
             (CatalogPhase::Promoting, DriverProgress::Idle) => {
+                it.may_have_fenced = true;
                 s.send(follower, SourceRequest::Claim);
             }
             (CatalogPhase::Promoting, DriverProgress::Claimed) => {
@@ -165,6 +169,9 @@ impl PromotionRules {
                 if it.frontier >= last || !self.drains =>
             {
                 (it.proposed, it.progress) = (Some(it.attempts), DriverProgress::Proposed);
+            }
+            (CatalogPhase::Aborting, _) if !it.may_have_fenced => {
+                s.enter(follower, CatalogPhase::Following);
             }
             (CatalogPhase::Aborting, DriverProgress::Idle) => s.send(follower, SourceRequest::Lift),
             (CatalogPhase::Forced, _) => s.is_deposed = self.deposes,

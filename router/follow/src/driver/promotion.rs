@@ -78,7 +78,9 @@ impl Work<'_> {
     async fn admit_fence(self) -> FollowResult {
         if self.follower.current_state().await?.fenced_attempt != self.task.attempt {
             return self
-                .update(|state| state.fenced_attempt = state.attempt)
+                .update(|state| {
+                    (state.fenced_attempt, state.precedes_fence) = (state.attempt, false)
+                })
                 .await;
         }
         let (source, ticket) = (self.source()?, self.current_ticket()?);
@@ -132,9 +134,11 @@ impl Work<'_> {
             self.task.phase() == Phase::Aborting,
             "a fence must be lifted only after the abort is recorded (protocols.md §21)"
         );
-        self.source()?
-            .unfence(&self.follower.ticket(self.task))
-            .await?;
+        // A recovery may have lost the catalog's record of the fence.
+        if !self.task.precedes_fence || self.has_recovered() {
+            let ticket = self.follower.ticket(self.task);
+            self.source()?.unfence(&ticket).await?;
+        }
         let now_ms = self.follower.now_ms();
         self.update(|state| state.end_abort(now_ms)).await
     }

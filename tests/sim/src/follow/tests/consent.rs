@@ -157,6 +157,24 @@ fn a_promotion_counts_clients_only_after_its_own_watch_has_opened() {
     assert!(!case.source.lock().store.is_fenced());
 }
 
+#[test]
+fn an_abort_waits_for_a_lost_source_only_after_the_fence() {
+    for (is_fenced, expected) in [(false, Phase::Following), (true, Phase::Aborting)] {
+        let mut case = FollowCase::new();
+        assert_eq!(case.start(), Ok(()));
+        case.await_copy();
+        let operator = follower(&case.process(), &case.source);
+        case.world.hosts[0].spawn(async move { _ = operator.promote(Default::default()).await });
+        case.until(|case| (case.source.lock().store.is_fenced() == is_fenced).then_some(()));
+        case.source.lock().is_unreachable = true;
+        case.run_for(15_000);
+        let state = follower(&case.process(), &case.source).state();
+        assert_eq!((state.attempt, state.phase()), (1, expected));
+        let stopped = case.call(|follower| async move { follower.stop().await });
+        assert_eq!(stopped.is_err(), is_fenced);
+    }
+}
+
 /// Returns a forced primary whose source is lost, and whose rival is the model.
 fn forced_without_source() -> FollowCase {
     let mut case = stopped_with(store(&[Some("a")]), |state| {
