@@ -363,6 +363,7 @@ impl FollowState {
     pub(crate) fn has_task_of(&self, other: &FollowState) -> bool {
         (self.phase, self.attempt, &self.source, &self.successor)
             == (other.phase, other.attempt, &other.source, &other.successor)
+            && self.needs_driver() == other.needs_driver()
     }
 
     /// Changes the phase, which ends the problem of the previous one.

@@ -119,6 +119,16 @@ fn a_stop_fails_if_a_demotion_has_kept_its_source_as_a_rival() {
     }
 }
 
+/// No driver would clear the problem that a late failure records.
+#[test]
+fn a_stop_supersedes_the_adoption_of_a_layout() {
+    let mut task = state(Phase::Primary, true);
+    task.layout = Some(PrimaryLayout::default());
+    let mut stopped = task.clone();
+    assert_eq!(request_stop(&mut stopped, &task), Ok(()));
+    assert!(!stopped.has_task_of(&task));
+}
+
 #[test]
 fn incomplete_and_abandoned_copies_are_hidden() {
     let record = |phase, kind: SourceKind| {

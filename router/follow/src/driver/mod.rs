@@ -167,7 +167,12 @@ impl Follower {
             Phase::Primary => work.finish_promotion().await,
             Phase::Demoting => work.update(|state| state.enter(Phase::Demoted)).await,
             Phase::Stopped => work.lift_late_fences().await,
-            Phase::Demoted | Phase::Deposed => pending().await,
+            Phase::Demoted | Phase::Deposed => {
+                // The groups have responded, which ends the problem of an earlier attempt.
+                work.update(|state| state.set_problem(String::new(), 0))
+                    .await?;
+                pending().await
+            }
         }
     }
 

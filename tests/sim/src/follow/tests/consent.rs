@@ -175,6 +175,20 @@ fn an_abort_waits_for_a_lost_source_only_after_the_fence() {
     }
 }
 
+#[test]
+fn a_deposed_cluster_clears_a_problem_that_has_ended() {
+    let mut case = stopped_with(store(&[]), |state| {
+        state.set_phase(Phase::Deposed);
+        (state.source, state.problem) = (None, "group 1: no leader".to_owned());
+    });
+    case.run_for(3000);
+    let state = follower(&case.process(), &case.source).state();
+    assert_eq!(
+        (state.phase(), state.problem.as_str()),
+        (Phase::Deposed, "")
+    );
+}
+
 /// Returns a forced primary whose source is lost, and whose rival is the model.
 fn forced_without_source() -> FollowCase {
     let mut case = stopped_with(store(&[Some("a")]), |state| {
