@@ -143,7 +143,7 @@ impl Reports {
             let accounts = self.view.accounts();
             let view = View::new(&map, Some(&nodes)).with_alarms(accounts.alarms());
             let view = view.with_unfinished_restores(accounts.restores().unfinished.len());
-            let view = view.with_follower(FollowerHealth::of(&accounts.following().state));
+            let view = view.with_follower(FollowerHealth::of(accounts.following()));
             let view = view.with_overridden_holds(self.view.holds().is_overridden);
             *last = Some((now, view.with_blocked_work(blocked).summary()));
         }

@@ -34,7 +34,7 @@ impl Frontend {
     pub fn follower_health(&self) -> FollowerHealth {
         let known = self.shared.auth_cache.now();
         let record = known.as_ref().map(|known| known.accounts().following());
-        record.map_or_else(FollowerHealth::default, |it| FollowerHealth::of(&it.state))
+        record.map_or_else(FollowerHealth::default, FollowerHealth::of)
     }
 
     /// Waits until the node knows whether it follows a store, or until the deadline. With `accepts_stored`, the record on

@@ -1,14 +1,14 @@
 //! The follower's state in the health model (`caucus_api::health`).
 
+use caucus_accounts::Following;
 use caucus_api::health::FollowerHealth;
-use prost::Message as _;
 
 use crate::FollowState;
 
 impl FollowState {
     /// Returns the kind and the remedy of the problem or the warning that `caucus cluster status` shows for this state.
     pub fn diagnosis(&self) -> Option<(&'static str, String)> {
-        let health = FollowerHealth::of(&self.encode_to_vec());
+        let health = FollowerHealth::of(&self.record(&Following::default()));
         let problem = health.problem().map(|it| (it.kind.name(), it.advice));
         problem.or_else(|| health.warning().map(|it| (it.kind, it.advice)))
     }
@@ -16,9 +16,9 @@ impl FollowState {
 
 #[cfg(test)]
 mod tests {
+    use caucus_accounts::Following;
     use caucus_api::health::FollowerHealth;
     use caucus_api::standby::{RESTORED_SOURCE, SOURCE_RESTORES, STALE_SOURCE};
-    use prost::Message as _;
 
     use crate::{FollowState, Phase};
 
@@ -79,7 +79,7 @@ mod tests {
     fn a_stored_divergence_shows_its_cause_without_key_names() {
         let mut known = state(Phase::Following, "");
         known.diverge("the key \"/secret\" is older", 1);
-        let found = FollowerHealth::of(&known.encode_to_vec())
+        let found = FollowerHealth::of(&known.record(&Following::default()))
             .problem()
             .unwrap();
         assert_eq!(found.kind.name(), "follower_diverged");

@@ -9,83 +9,12 @@
 use std::fmt;
 
 use bytes::Bytes;
+pub use caucus_accounts::Phase;
 use caucus_accounts::{EventGap, Following};
 pub(crate) use caucus_api::standby::{OTHER_SOURCE, RESTORED_SOURCE};
 use prost::{Enumeration, Message};
 
 use crate::{AccountDigests, DataLineage, PrimaryLayout, RivalStore, SkippedKeys};
-
-/// The role of a cluster, or its step between two roles.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
-#[repr(i32)]
-pub enum Phase {
-    /// The cluster assigns its own revisions.
-    Primary = 0,
-    /// The cluster replaces its keys with a snapshot of the source.
-    Copying = 1,
-    /// The cluster applies the source's changes.
-    Following = 2,
-    /// The cluster fences the source and applies its last changes.
-    Promoting = 3,
-    /// A promotion has failed, and the cluster lifts the fence.
-    Aborting = 4,
-    /// The cluster takes over without the source.
-    Forcing = 5,
-    /// The cluster assigns its own revisions, and restarts the TTLs of the leases.
-    Opening = 6,
-    /// The cluster has stopped following, on request or because the source has diverged.
-    Stopped = 7,
-    /// A standby is being promoted, and this primary completes its last writes.
-    Demoting = 8,
-    /// This former primary awaits the outcome of its standby's promotion.
-    Demoted = 9,
-    /// A standby has taken over by force, and lacks this cluster's last writes.
-    Deposed = 10,
-}
-
-impl Phase {
-    /// All phases.
-    pub const ALL: [Phase; 11] = [
-        Phase::Primary,
-        Phase::Copying,
-        Phase::Following,
-        Phase::Promoting,
-        Phase::Aborting,
-        Phase::Forcing,
-        Phase::Opening,
-        Phase::Stopped,
-        Phase::Demoting,
-        Phase::Demoted,
-        Phase::Deposed,
-    ];
-
-    /// Returns the name in the API and in metrics.
-    pub fn name(self) -> &'static str {
-        match self {
-            Phase::Primary => "primary",
-            Phase::Copying => "copying",
-            Phase::Following => "following",
-            Phase::Promoting => "promoting",
-            Phase::Aborting => "aborting",
-            Phase::Forcing => "forcing",
-            Phase::Opening => "opening",
-            Phase::Stopped => "stopped",
-            Phase::Demoting => "demoting",
-            Phase::Demoted => "demoted",
-            Phase::Deposed => "deposed",
-        }
-    }
-
-    /// Whether the cluster assigns its own revisions.
-    pub fn accepts_writes(self) -> bool {
-        matches!(self, Phase::Primary | Phase::Opening)
-    }
-
-    /// Whether the cluster applies the source's changes, or resumes that shortly.
-    pub fn replicates(self) -> bool {
-        matches!(self, Phase::Following | Phase::Promoting | Phase::Aborting)
-    }
-}
 
 /// The kind of store that a cluster follows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]

@@ -5,7 +5,79 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use bytes::Bytes;
-use prost::Message;
+use prost::{Enumeration, Message};
+
+/// The role of a cluster, or its step between two roles.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+#[repr(i32)]
+pub enum Phase {
+    /// The cluster assigns its own revisions.
+    Primary = 0,
+    /// The cluster replaces its keys with a snapshot of the source.
+    Copying = 1,
+    /// The cluster applies the source's changes.
+    Following = 2,
+    /// The cluster fences the source and applies its last changes.
+    Promoting = 3,
+    /// A promotion has failed, and the cluster lifts the fence.
+    Aborting = 4,
+    /// The cluster takes over without the source.
+    Forcing = 5,
+    /// The cluster assigns its own revisions, and restarts the TTLs of the leases.
+    Opening = 6,
+    /// The cluster has stopped following, on request or because the source has diverged.
+    Stopped = 7,
+    /// A standby is being promoted, and this primary completes its last writes.
+    Demoting = 8,
+    /// This former primary awaits the outcome of its standby's promotion.
+    Demoted = 9,
+    /// A standby has taken over by force, and lacks this cluster's last writes.
+    Deposed = 10,
+}
+
+impl Phase {
+    /// All phases.
+    pub const ALL: [Phase; 11] = [
+        Phase::Primary,
+        Phase::Copying,
+        Phase::Following,
+        Phase::Promoting,
+        Phase::Aborting,
+        Phase::Forcing,
+        Phase::Opening,
+        Phase::Stopped,
+        Phase::Demoting,
+        Phase::Demoted,
+        Phase::Deposed,
+    ];
+
+    /// Returns the name in the API and in metrics.
+    pub fn name(self) -> &'static str {
+        match self {
+            Phase::Primary => "primary",
+            Phase::Copying => "copying",
+            Phase::Following => "following",
+            Phase::Promoting => "promoting",
+            Phase::Aborting => "aborting",
+            Phase::Forcing => "forcing",
+            Phase::Opening => "opening",
+            Phase::Stopped => "stopped",
+            Phase::Demoting => "demoting",
+            Phase::Demoted => "demoted",
+            Phase::Deposed => "deposed",
+        }
+    }
+
+    /// Whether the cluster assigns its own revisions.
+    pub fn accepts_writes(self) -> bool {
+        matches!(self, Phase::Primary | Phase::Opening)
+    }
+
+    /// Whether the cluster applies the source's changes, or resumes that shortly.
+    pub fn replicates(self) -> bool {
+        matches!(self, Phase::Following | Phase::Promoting | Phase::Aborting)
+    }
+}
 
 /// The part of a follower's state that the catalog and the access layer enforce.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -38,15 +110,25 @@ pub struct Following {
 /// The fields of a follower's state that other crates need, under the same tags. Records of release 0.4.0 have the phase too.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct FollowerFacts {
-    #[prost(int32, tag = "1")]
-    phase: i32,
+    /// The [`Phase`].
+    #[prost(enumeration = "Phase", tag = "1")]
+    pub phase: i32,
     #[prost(message, optional, tag = "2")]
     source: Option<()>,
+    /// Whether the keys are a state that the source had.
+    #[prost(bool, tag = "4")]
+    pub is_complete: bool,
     #[prost(uint64, tag = "6")]
     attempt: u64,
+    /// The current problem of the driver, or the reason why following has stopped.
+    #[prost(string, tag = "9")]
+    pub problem: String,
     /// The encoded lineage, if the cluster has stored one.
     #[prost(bytes = "bytes", optional, tag = "21")]
     pub lineage: Option<Bytes>,
+    /// The reason why the source does not continue the copy, from format level 13.
+    #[prost(string, tag = "23")]
+    pub divergence_reason: String,
     #[prost(uint64, tag = "30")]
     retired_secrets: u64,
     /// The changes of the source that the history lacks.
@@ -55,12 +137,9 @@ pub struct FollowerFacts {
 }
 
 impl FollowerFacts {
-    const DEMOTED: i32 = 9;
-    const DEPOSED: i32 = 10;
-
     /// Whether the cluster is a former primary that gets no more changes until an operator intervenes.
     pub fn is_abandoned(&self) -> bool {
-        self.phase == Self::DEPOSED
+        self.phase() == Phase::Deposed
     }
 
     /// Returns a number that changes when a secret of the source becomes obsolete, or 0 if none has.
@@ -74,7 +153,7 @@ impl FollowerFacts {
 
     /// Whether a successor may accept writes that do not reach this cluster.
     pub fn is_outdated(&self) -> bool {
-        self.is_abandoned() || self.phase == Self::DEMOTED
+        self.is_abandoned() || self.phase() == Phase::Demoted
     }
 }
 

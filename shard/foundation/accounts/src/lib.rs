@@ -46,7 +46,7 @@ pub use change::{
     AccountChanges, AtomicChanges, Change, ChangeEnvelope, ChangeOptions, FollowCommand,
     FollowEnvelope, NewRole, NewUser, PermissionRevocation, RoleBinding, UserSpec,
 };
-pub use following::{EventGap, FollowerFacts, Following, RequestIdentity};
+pub use following::{EventGap, FollowerFacts, Following, Phase, RequestIdentity};
 pub use permissions::EffectivePermissions;
 pub use quotas::{LEGACY_QUOTAS_MAX, QUOTAS_MAX};
 pub use refusal::AccountRefusal;

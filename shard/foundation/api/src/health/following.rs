@@ -1,42 +1,26 @@
 //! The problems of follower mode (protocols.md §21), which follow from its stored state alone.
 
-use prost::Message;
+use caucus_accounts::{FollowerFacts, Following, Phase};
 
 use super::{HealthProblem, HealthWarning, Kind, Status, View};
 use crate::standby::{OTHER_SOURCE, RESTORED_SOURCE, SOURCE_RESTORES, STALE_SOURCE};
-
-// The numbers of the phases.
-const PRIMARY: i32 = 0;
-const COPYING: i32 = 1;
-const FOLLOWING: i32 = 2;
-const ABORTING: i32 = 4;
-const STOPPED: i32 = 7;
-const DEMOTING: i32 = 8;
-const DEMOTED: i32 = 9;
-const DEPOSED: i32 = 10;
 
 const RETRIES: &str = "the cluster retries: check the source, the network and this cluster's disks; to change URLs or \
      credentials, repeat the command that started following; only if the source is permanently lost, run `caucus follow \
      promote --force`";
 
-/// The fields of a follower's state that decide its health, under the same tags.
-#[derive(Clone, PartialEq, Eq, Message)]
+/// A follower's state as an input of the health model.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FollowerHealth {
-    #[prost(int32, tag = "1")]
-    phase: i32,
-    #[prost(bool, tag = "4")]
-    is_complete: bool,
-    #[prost(string, tag = "9")]
-    cause: String,
-    #[prost(string, tag = "23")]
-    divergence: String,
+    facts: FollowerFacts,
 }
 
 impl FollowerHealth {
-    /// Decodes a follower's state.
-    pub fn of(state: &[u8]) -> FollowerHealth {
-        // Only the follower writes the state, and protobuf ignores its other fields.
-        FollowerHealth::decode(state).unwrap_or_default()
+    /// Reads the state in the catalog's record.
+    pub fn of(record: &Following) -> FollowerHealth {
+        FollowerHealth {
+            facts: record.facts(),
+        }
     }
 
     /// Returns the problem, unless the cluster is a primary or makes progress as a follower.
@@ -56,7 +40,7 @@ impl FollowerHealth {
     /// Returns the remaining work of a new primary. It is no problem, because the source of a forced promotion is usually
     /// lost, and a failover script may wait for a healthy cluster.
     pub fn warning(&self) -> Option<HealthWarning> {
-        (self.phase == PRIMARY && !self.cause.is_empty()).then(|| HealthWarning {
+        (self.facts.phase() == Phase::Primary && !self.facts.problem.is_empty()).then(|| HealthWarning {
             kind: "promotion_unfinished",
             problem: self.with_cause("this primary has yet to stop its former source, or to adopt its layout"),
             advice: "keep clients away from the former source; the cluster retries, and `caucus follow stop` ends that if \
@@ -68,11 +52,11 @@ impl FollowerHealth {
     /// Returns the kind, the subject and the remedy for a cluster that neither accepts nor copies writes.
     fn outdated(&self) -> Option<(Kind, &'static str, &'static str)> {
         // Below format level 13, only the reason for the stop records a divergence.
-        let has_diverged = !self.divergence.is_empty()
-            || self.cause.starts_with(OTHER_SOURCE)
-            || self.cause.starts_with(RESTORED_SOURCE);
-        Some(match self.phase {
-            STOPPED if !self.is_complete => (
+        let has_diverged = !self.facts.divergence_reason.is_empty()
+            || self.facts.problem.starts_with(OTHER_SOURCE)
+            || self.facts.problem.starts_with(RESTORED_SOURCE);
+        Some(match self.facts.phase() {
+            Phase::Stopped if !self.facts.is_complete => (
                 match has_diverged {
                     true => Kind::FollowerDiverged,
                     false => Kind::FollowerStopped,
@@ -81,17 +65,17 @@ impl FollowerHealth {
                 "repeat the command that started following with `--discard`; if the source is lost or has a lower \
                  revision, create a new cluster",
             ),
-            STOPPED if has_diverged => (
+            Phase::Stopped if has_diverged => (
                 Kind::FollowerDiverged,
                 "this cluster has diverged from its source, and may hold the only copy of some writes",
                 "to keep this copy, run `caucus follow detach`, or `caucus follow promote --force`, which also fences the \
                  source; to replace it, repeat the command that started following with `--discard`, or use a new cluster \
                  if the source has a lower revision",
             ),
-            STOPPED => (
+            Phase::Stopped => (
                 Kind::FollowerStopped,
                 "this cluster has stopped following its source",
-                match self.cause.is_empty() {
+                match self.facts.problem.is_empty() {
                     true => {
                         "to resume, repeat the command that started following; `caucus follow detach` makes the copy \
                          independent"
@@ -102,13 +86,13 @@ impl FollowerHealth {
                     }
                 },
             ),
-            DEMOTING | DEMOTED => (
+            Phase::Demoting | Phase::Demoted => (
                 Kind::PrimaryDemoted,
                 "this primary rejects writes until its standby completes or aborts a promotion",
                 "if this lasts, start the standby and check the network from it; only if the standby is permanently lost, \
                  run `caucus follow promote --force` here, which discards the history",
             ),
-            DEPOSED => (
+            Phase::Deposed => (
                 Kind::PrimaryDeposed,
                 "a standby has replaced this primary, which rejects writes and serves outdated keys",
                 "move the clients to the new primary, save the output of `caucus follow lost-writes`, and run `caucus \
@@ -120,31 +104,33 @@ impl FollowerHealth {
 
     /// Like [`outdated`](Self::outdated), for work that the cluster continues by itself.
     fn delayed(&self) -> Option<(Kind, &'static str, &'static str)> {
-        let remedy = if self.cause.starts_with(SOURCE_RESTORES) {
+        let remedy = if self.facts.problem.starts_with(SOURCE_RESTORES) {
             "wait for that command; if it was interrupted, repeat it, or run `caucus restore --abandon` on the source"
-        } else if self.cause.starts_with(STALE_SOURCE) {
+        } else if self.facts.problem.starts_with(STALE_SOURCE) {
             "repair the source, or follow the cluster that accepts writes now"
-        } else if self.phase == FOLLOWING && !self.is_complete {
+        } else if self.facts.phase() == Phase::Following && !self.facts.is_complete {
             "wait for the new copy; if the source is lost, run `caucus follow stop` and then `caucus follow detach`"
-        } else if self.phase == COPYING {
+        } else if self.facts.phase() == Phase::Copying {
             "wait for the copy; if it keeps failing, check the source, or repeat the command that started following with \
              other URLs or credentials; if the source is lost, create a new cluster"
         } else {
             RETRIES
         };
-        Some(match self.phase {
-            COPYING => (
+        Some(match self.facts.phase() {
+            Phase::Copying => (
                 Kind::FollowerCopying,
                 "this cluster is copying its source, and cannot be promoted yet",
                 remedy,
             ),
-            _ if self.phase == PRIMARY || self.cause.is_empty() => return None,
-            FOLLOWING => (
+            _ if self.facts.phase() == Phase::Primary || self.facts.problem.is_empty() => {
+                return None;
+            }
+            Phase::Following => (
                 Kind::FollowerStalled,
                 "this cluster may lack recent changes",
                 remedy,
             ),
-            ABORTING => (
+            Phase::Aborting => (
                 Kind::FollowerStalled,
                 "a promotion has failed, and the source may reject writes until this cluster reaches it",
                 "restore the connection; only if the source is permanently lost, run `caucus follow promote --force`",
@@ -159,9 +145,9 @@ impl FollowerHealth {
 
     /// The `status` privilege does not include the names of keys.
     fn with_cause(&self, subject: &str) -> String {
-        match self.cause.is_empty() {
+        match self.facts.problem.is_empty() {
             true => subject.to_owned(),
-            false => format!("{subject}: {}", without_names(&self.cause)),
+            false => format!("{subject}: {}", without_names(&self.facts.problem)),
         }
     }
 }
