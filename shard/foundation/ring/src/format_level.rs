@@ -60,7 +60,8 @@ pub enum FormatLevel {
     /// - Replicas: a node sets aside the data that a group recovery or a mismatch would delete, and reports its size.
     ///   Snapshots and confirmations of removals carry a mismatch, which also aborts automatic moves.
     /// - Lineage: followers store and exchange their lineage, and store a divergence and their rivals. Backups have the lineage.
-    /// - Promotions: a follower stores omitted accounts and the attempt that has fenced. A hand-over has account digests.
+    /// - Promotions: a follower stores omitted accounts, whether an attempt has begun to fence, and whether a detach has
+    ///   made it a primary. A hand-over has account digests.
     /// - Secrets: a follower counts its obsolete secrets, and nodes erase them.
     /// - Clients of followers: groups list and copy idempotency records, and the catalog adopts the inputs of their IDs.
     ///   A follower stores and sends the gaps in its events, and stores whether a copy replaces one of the same source.
