@@ -319,9 +319,7 @@ async fn connections_are_bounded_and_idle_ones_are_closed() {
     let second = b"GET /healthz HTTP/1.1\r\nhost: a\r\n\r\nGET / HTTP/1.1\r\nho";
     for beginning in [&b""[..], b"P", b"GET / HTTP/1.1\r\nho", second] {
         let mut silent = TcpStream::connect(server.addr()).await.unwrap();
-        tokio::io::AsyncWriteExt::write_all(&mut silent, beginning)
-            .await
-            .unwrap();
+        silent.write_all(beginning).await.unwrap();
         let mut rest = Vec::new();
         let _ = silent.read_to_end(&mut rest).await;
         assert_eq!(rest.starts_with(b"HTTP/1.1 200"), beginning == second);
