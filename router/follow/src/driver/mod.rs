@@ -85,7 +85,8 @@ impl Follower {
             self.router
                 .set_following(is_active.then(|| shown.refusal()));
             self.router.set_deposed(shown.phase() == Phase::Deposed);
-            if shown.source.is_none() {
+            // The client caches etcd's accounts by their revision, which a restored etcd assigns again.
+            if shown.source.is_none() || shown.phase() == Phase::Stopped {
                 self.disconnect();
             }
             shown = self.wait_for(|state| *state != *shown).await;

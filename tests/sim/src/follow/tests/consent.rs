@@ -1,5 +1,6 @@
 //! A follower destroys neither its newer copy nor its source unless an operator asks for that.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -7,7 +8,7 @@ use caucus_accounts::{FollowCommand, FollowEnvelope};
 use caucus_api::placement::operate::Operation;
 use caucus_engine::{Direction, Reader as _, Space};
 use caucus_follow::{FollowError, FollowState, Phase, PromotionOptions, RivalStore, SourceOptions};
-use caucus_ring::Revision;
+use caucus_ring::{NodeId, Revision};
 use futures::future::join;
 use prost::Message as _;
 use tokio::time::sleep;
@@ -187,6 +188,23 @@ fn a_deposed_cluster_clears_a_problem_that_has_ended() {
         (state.phase(), state.problem.as_str()),
         (Phase::Deposed, "")
     );
+}
+
+#[test]
+fn every_node_discards_its_client_of_a_restored_source() {
+    let mut case = FollowCase::new();
+    case.source.lock().store = store(&[Some("a"), Some("b")]);
+    assert_eq!(case.start(), Ok(()));
+    case.await_copy();
+    let other = case.call(|follower| async move {
+        tokio::spawn(follower.clone().drive(NodeId(99)));
+        follower
+    });
+    let client = || other.source(&other.state()).unwrap();
+    let before = client();
+    case.source.lock().store = store(&[Some("a")]);
+    case.until(|_| (!Arc::ptr_eq(&before, &client())).then_some(()));
+    assert!(case.problem().contains("has been restored"));
 }
 
 /// Returns a forced primary whose source is lost, and whose rival is the model.
