@@ -1,7 +1,7 @@
 //! Reads the contents of departing vnodes in parts of bounded size.
 //!
 //! ```text
-//!   first pass    current records, history, changes, requests    from a snapshot
+//!   first pass    current records, changes, history, requests    from a snapshot
 //!   later passes  changes since the previous pass, from the change index
 //!   last pass     the same, plus sessions and leases             the vnodes are frozen
 //! ```
@@ -113,9 +113,11 @@ impl Departure {
             let ranges = vnodes.iter();
             ranges.map(move |(vnode, start, end)| between(storage, vnode.0, start, end))
         };
-        let ranges = of(keys::current_between).chain(of(keys::history_between));
-        let ranges = ranges.chain([
-            keys::changes(storage, 1)..keys::kind_range(storage, state_kind::CHANGES).end,
+        // Compaction finds history only through the change index, so the index must arrive first: the move may be
+        // aborted, or the destination may compact, between any two parts.
+        let index = keys::changes(storage, 1)..keys::kind_range(storage, state_kind::CHANGES).end;
+        let ranges = of(keys::current_between).chain(std::iter::once(index));
+        let ranges = ranges.chain(of(keys::history_between)).chain([
             keys::kind_range(storage, state_kind::DEDUP),
             keys::kind_range(storage, state_kind::IDEMPOTENT),
         ]);

@@ -54,6 +54,9 @@ pub struct LeaseChanges {
     /// The new state of each changed lease; `None` if it was removed.
     pub(super) home: BTreeMap<u64, Option<Lease>>,
     pub(super) open: BTreeMap<u64, Option<u64>>,
+    /// Whether a put that names an OPEN record may attach to an ending lease. A Commit needs this if the lease has moved
+    /// here since the Prepare. The end of the lease waits for the transaction's lock, and then removes the key.
+    pub(super) keeps_prepared_attaches: bool,
 }
 
 /// Copies the secret of a lease, which would pin a scan buffer or a log entry for the lifetime of the lease.
@@ -147,6 +150,16 @@ impl LeaseTable {
         }
     }
 
+    /// Removes the leases whose home has left, which a restarted replica would not load.
+    pub(super) fn evict(&self, has_left: impl Fn(u64) -> bool) {
+        let mut ids: Vec<u64> = self.lock().home.keys().copied().collect();
+        ids.retain(|id| has_left(*id));
+        ids.sort_unstable();
+        for id in ids {
+            self.set(id, None);
+        }
+    }
+
     pub(super) fn set_open(&self, id: u64, open: Option<u64>) {
         let mut table = self.lock();
         match open {
@@ -225,7 +238,8 @@ impl LeaseChanges {
             false => Err(ProblemKind::LeaseNotFound),
         };
         if let Some(lease) = self.lease(table, put.lease) {
-            return match lease.ends {
+            let is_prepared = self.keeps_prepared_attaches && put.lease_open != 0;
+            return match lease.ends && !is_prepared {
                 true => Err(ProblemKind::LeaseNotFound),
                 false => checked(lease.grant),
             };

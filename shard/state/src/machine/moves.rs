@@ -377,9 +377,17 @@ impl GroupState {
     ) -> Result<MoveStep, Error> {
         let vnodes = self.vnodes.of_move(number);
         self.assert_not_served(&vnodes, "LetGo");
+        let is_first = !self.vnodes.are(&vnodes, LEFT, number);
+        // Only Purge has a limit. LetGo keeps the behavior of the format levels below 13.
+        if is_first
+            && records_max.is_some()
+            && let Some(routing) = &self.routing
+        {
+            let has_left = |id: u64| vnodes.has_leases(routing.ring.lease_vnode(id));
+            self.published.leases().evict(has_left);
+        }
         // A new scope discards the caches of readers, so only the first entry of the deletion publishes one.
-        self.rescoped |= !self.vnodes.are(&vnodes, LEFT, number)
-            || self.arrivals.arrivals.iter().any(|it| it.number == number);
+        self.rescoped |= is_first || self.arrivals.arrivals.iter().any(|it| it.number == number);
         self.arrivals
             .arrivals
             .retain(|arrival| arrival.number != number);
@@ -421,7 +429,7 @@ impl GroupState {
             for (key, stored) in found {
                 let id = keys::parse_lease(storage, &key);
                 let (_, id) = id.ok_or_else(|| corrupt("the key of a lease"))?;
-                // A lease that this group never owned is not in memory.
+                // A lease that this group does not own may not be in memory.
                 let lease = Lease::decode(stored).map_err(|_| corrupt("a lease"))?;
                 self.published.leases().set(id, Some(lease));
                 gone.home.insert(id, None);

@@ -533,6 +533,8 @@ impl GroupState {
         let occupied = self.occupied.clone();
         let store = self.store(txn, &routing, &vnodes, &occupied);
         let mut view = View::decided(store, revision);
+        view.leases.keeps_prepared_attaches =
+            self.arrivals.taken > 0 && self.applies(FormatLevel::Release0_5);
         let answers = txn::answer_decided(tree, path, &mut view)?;
         let (written, event_orders, leases) = (view.written, view.event_orders, view.leases);
         self.scanned_bytes = view.scanned_bytes.get();

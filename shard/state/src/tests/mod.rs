@@ -20,6 +20,7 @@ mod ingest;
 mod journal;
 mod malformed;
 mod model;
+mod move_overlaps;
 mod moves;
 mod pods;
 mod prepared;

@@ -23,7 +23,7 @@ use super::counting::{Counter, Counting};
 use super::harness::{StateHarness, TestLogEntry};
 
 pub(super) const VNODES: u32 = 16;
-const MOVE: u64 = 7;
+pub(super) const MOVE: u64 = 7;
 
 /// A group with one replica.
 pub(super) struct MoveGroup {
@@ -153,7 +153,12 @@ pub(super) fn lease(id: u64, kind: LeaseStepKind) -> Write {
 }
 
 /// Sends one pass to the destination, starting at `part`. Returns the next part number.
-fn send_pass(reading: &mut Departure, to: &mut MoveGroup, sender: u64, mut part: u64) -> u64 {
+pub(super) fn send_pass(
+    reading: &mut Departure,
+    to: &mut MoveGroup,
+    sender: u64,
+    mut part: u64,
+) -> u64 {
     while let Some(content) = reading.read(false).unwrap() {
         assert_eq!(send(to, sender, part, content), MoveStep::Done);
         part += 1;
@@ -161,7 +166,7 @@ fn send_pass(reading: &mut Departure, to: &mut MoveGroup, sender: u64, mut part:
     part
 }
 
-fn send(to: &mut MoveGroup, sender: u64, number: u64, content: Content) -> MoveStep {
+pub(super) fn send(to: &mut MoveGroup, sender: u64, number: u64, content: Content) -> MoveStep {
     to.moves(CommandBody::Content(Content {
         r#move: MOVE,
         sender,
@@ -170,7 +175,7 @@ fn send(to: &mut MoveGroup, sender: u64, number: u64, content: Content) -> MoveS
     }))
 }
 
-fn adopt(moved: &VnodeSet, sender: u64) -> CommandBody {
+pub(super) fn adopt(moved: &VnodeSet, sender: u64) -> CommandBody {
     CommandBody::Adopt(Adopt {
         r#move: MOVE,
         vnodes: moved.to_packed().into(),
@@ -178,7 +183,7 @@ fn adopt(moved: &VnodeSet, sender: u64) -> CommandBody {
     })
 }
 
-fn take() -> Write {
+pub(super) fn take() -> Write {
     Write {
         id: Some(RequestId::default()),
         action: Some(WriteAction::Take(Take { r#move: MOVE })),
@@ -186,13 +191,13 @@ fn take() -> Write {
     }
 }
 
-fn begin(from: &MoveGroup, moved: &VnodeSet) -> Departure {
+pub(super) fn begin(from: &MoveGroup, moved: &VnodeSet) -> Departure {
     let routing = from.rig.published.view().scope.routing.clone().unwrap();
     let view = from.rig.published.view();
     Departure::new(moved.clone().into(), routing, (from.group, 2), &view)
 }
 
-fn freeze(moved: &VnodeSet) -> CommandBody {
+pub(super) fn freeze(moved: &VnodeSet) -> CommandBody {
     CommandBody::Freeze(Freeze {
         r#move: MOVE,
         vnodes: moved.to_packed().into(),
