@@ -217,6 +217,10 @@ impl Fence {
                 Kinship::Same => record.add(theirs.lost_nodes.iter().copied()),
                 _ if ours.rank() > their_lineage.rank() => {}
                 _ if member == 0 || record.prepared.contains(&their_lineage) => {
+                    if member == 0 {
+                        // The list may come from the other side, and name the survivors of this one.
+                        record.lost.clear();
+                    }
                     record.enter(&their_lineage, &theirs.lost_nodes);
                 }
                 kinship => {
@@ -481,6 +485,28 @@ mod tests {
             assert!(!registered.register(4, b"a", None));
             assert!(registered.register(4, b"a", None));
             assert_eq!(registered.record(), FenceRecord::default());
+        }
+    }
+
+    #[test]
+    fn new_node_keeps_no_list_of_a_lower_generation() {
+        let hello = |member: u32, lineage: Option<Lineage>, lost: u32| Hello {
+            member,
+            lost_nodes: vec![lost],
+            lineage,
+            ..Hello::default()
+        };
+        let higher = first_generation(2);
+        for lower in [None, Some(first_generation(1))] {
+            let [survivor, new] = <[Fence; 2]>::default();
+            survivor.set_member(1);
+            assert!(survivor.prepare(&higher) && survivor.enter(&higher, &[2]));
+            new.learn(b"", &hello(2, lower, 1));
+            new.learn(b"", &hello(4, Some(higher.clone()), 2));
+            assert!(new.register(5, b"", Some(&higher)));
+            survivor.learn(b"", &new.stamp(Hello::default()));
+            assert!(!survivor.is_fenced());
+            assert_eq!(new.record(), survivor.record());
         }
     }
 
