@@ -192,6 +192,20 @@ impl RecoveryPlan<'_> {
         groups.all(|group| is_chosen(group.id) || has_quorum(self.survey, group))
     }
 
+    /// Fails if a survivor has stopped by a `later` survey. That replica is not protected, and the next best is not sealed.
+    pub(super) fn check_survivors_run(&self, later: &ClusterSurvey) -> Result<(), RecoveryError> {
+        for member in self.members() {
+            let mut running = later.replicas(GroupId(member.group));
+            if !running.any(|it| it.member == member) {
+                return Err(RecoveryError::Interrupted(format!(
+                    "the replica of group {} on node {} has stopped",
+                    member.group, member.node
+                )));
+            }
+        }
+        Ok(())
+    }
+
     pub(super) fn members(&self) -> Vec<GroupMember> {
         self.survivors.iter().map(|it| it.member).collect()
     }

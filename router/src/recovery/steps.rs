@@ -163,6 +163,7 @@ impl Router {
         self.force_data_groups(&fenced, RecoveryStep::Seal).await?;
         let survey = self.survey_survivors(&survey, lost).await?;
         let sealed = plan(&survey, &named).map_err(after_fence)?;
+        fenced.check_survivors_run(&survey)?;
         self.update_catalog(&sealed, lost).await?;
         // Transactions that waited for the oracle have ended by now, and the recovered data groups are still unchanged.
         let waited = self.granted(Instant::now() + STEP_TIMEOUT).await;

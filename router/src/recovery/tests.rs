@@ -241,6 +241,23 @@ fn new_group_that_has_lost_its_only_candidate_is_recovered() {
 }
 
 #[test]
+fn survivor_that_stops_after_its_choice_interrupts_the_recovery() {
+    for group in [0, 1] {
+        let mut survey = survey_of(content(), &[3, 4, 5]);
+        let mut learner = replica_of(&mut survey, group, 3).clone();
+        (learner.member, learner.last_index, learner.applied) = (member(group, 5), 9, 9);
+        survey.nodes.get_mut(&5).unwrap().replicas.push(learner);
+        let (fenced, mut later) = (plan(&survey, &BTreeSet::new()).unwrap(), survey.clone());
+        assert_eq!(fenced.check_survivors_run(&later), Ok(()));
+        let replicas = &mut later.nodes.get_mut(&3).unwrap().replicas;
+        replicas.retain(|it| it.member.group != group);
+        assert_eq!(report(&later, &[]).unwrap().groups[group as usize].node, 5);
+        let checked = fenced.check_survivors_run(&later);
+        assert!(matches!(checked, Err(RecoveryError::Interrupted(_))));
+    }
+}
+
+#[test]
 fn later_term_beats_a_longer_log() {
     let mut survey = survey_of(content(), &[3, 4, 5]);
     replica_of(&mut survey, 3, 3).last_index = 99;
