@@ -12,6 +12,8 @@ use crate::{Error, Key};
 pub(crate) const BYTES: usize = 8 << 20;
 /// The maximum uncompressed size of a part, which ends with the entry that reaches the target size.
 const BYTES_MAX: u64 = (BYTES + backup::ENTRY_BYTES_MAX + 16) as u64;
+/// The limit for reading. In the scheduled backups of releases up to 0.4.0, a part ends only after a whole revision.
+const READ_BYTES_MAX: u64 = 1 << 30;
 /// The zstd level. It is fast and compresses configuration and Kubernetes values to about a fifth.
 const LEVEL: i32 = 1;
 /// Starts the plaintext of an encrypted part and states that the manifest has a MAC, so that removing the MAC is detected. It is
@@ -73,8 +75,9 @@ pub(crate) fn unpack(
     }
     let mut entries = Vec::new();
     let unpacking = zstd::stream::Decoder::new(&bytes[..]).map_err(Error::internal)?;
-    let read = unpacking.take(BYTES_MAX + 1).read_to_end(&mut entries);
-    if read.is_err() || entries.len() as u64 > BYTES_MAX {
+    let bytes_max = of.bytes.clamp(BYTES_MAX, READ_BYTES_MAX);
+    let read = unpacking.take(bytes_max + 1).read_to_end(&mut entries);
+    if read.is_err() || entries.len() as u64 > bytes_max {
         return Err(corrupt("cannot be decompressed"));
     }
     let mut rest = BytesMut::from(bytes::Bytes::from(entries));

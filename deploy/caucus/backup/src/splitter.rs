@@ -88,9 +88,8 @@ impl PartSplitter {
     /// Returns the next part to write.
     pub(crate) async fn next(&mut self) -> Result<Option<File>, Error> {
         loop {
-            if !self.has_ended && self.entries.len() < part::BYTES {
+            if !self.has_ended {
                 self.fill().await?;
-                continue;
             }
             let next = match self.entries.is_empty() {
                 true => None,
@@ -139,15 +138,18 @@ impl PartSplitter {
         })
     }
 
-    /// Receives the next chunk and buffers its complete entries.
+    /// Buffers entries until the part is full or the stream ends. One chunk can fill several parts.
     async fn fill(&mut self) -> Result<(), Error> {
         let cut =
             || Error::Cluster("the backup stream from the cluster ended prematurely".to_owned());
-        let arrived = self.contents.entries.next().await.ok_or_else(cut)?;
-        self.arrived
-            .extend_from_slice(&arrived.map_err(Error::Cluster)?);
         let bad = |error: backup::BadEntry| Error::Cluster(error.to_string());
-        while let Some(length) = backup::first(&self.arrived).map_err(bad)? {
+        while self.entries.len() < part::BYTES {
+            let Some(length) = backup::first(&self.arrived).map_err(bad)? else {
+                let arrived = self.contents.entries.next().await.ok_or_else(cut)?;
+                self.arrived
+                    .extend_from_slice(&arrived.map_err(Error::Cluster)?);
+                continue;
+            };
             let whole = self.arrived.split_to(length).freeze();
             match Entry::read(whole.clone()).map_err(bad)?.kind {
                 Some(EntryKind::End(end)) if end.revision == self.begun.manifest.revision => {

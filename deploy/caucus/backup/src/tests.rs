@@ -6,6 +6,7 @@ mod generations;
 mod keys;
 mod leases;
 mod metadata;
+mod parts;
 mod pruning;
 mod releases;
 mod selection;
