@@ -83,6 +83,33 @@ mod tests {
     }
 
     #[test]
+    fn a_zeroed_or_misplaced_page_is_an_error() {
+        use std::io::Write as _;
+
+        let (keys, mut intact) = (entries(300, 10), Vec::<u8>::new());
+        BoltLayout::new(vec![("key", &keys)])
+            .write(&mut intact)
+            .unwrap();
+        let first_leaf = &intact[3 * PAGE_BYTES..4 * PAGE_BYTES];
+        for page in 4..intact.len() / PAGE_BYTES {
+            for content in [&[0_u8; PAGE_BYTES][..], first_leaf] {
+                let mut bytes = intact.clone();
+                bytes[page * PAGE_BYTES..][..PAGE_BYTES].copy_from_slice(content);
+                let mut file = tempfile::tempfile().unwrap();
+                file.write_all(&bytes).unwrap();
+                let database = Database::open(file).unwrap();
+                let read = database.bucket("key").and_then(|bucket| {
+                    bucket
+                        .into_iter()
+                        .flatten()
+                        .try_for_each(|entry| entry.map(drop))
+                });
+                assert!(matches!(read, Err(BoltError::Page(_))), "page {page}");
+            }
+        }
+    }
+
+    #[test]
     fn non_database_file_is_rejected() {
         use std::io::Write as _;
 

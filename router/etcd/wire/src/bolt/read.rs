@@ -116,7 +116,13 @@ impl Database {
         }
         let mut bytes = vec![0; length as usize];
         self.file.read_exact_at(&mut bytes, at)?;
-        Ok(BoltNode { page, bytes })
+        // A member's database has no checksum, and a zeroed page would pass for an empty node.
+        let node = BoltNode { page, bytes };
+        let is_node = node.flags() == LEAF || (node.flags() == BRANCH && node.count() > 0);
+        if !is_node || long(&header, 0) != Some(page) {
+            return Err(BoltError::Page(page));
+        }
+        Ok(node)
     }
 }
 
@@ -133,16 +139,20 @@ enum Element {
 }
 
 impl BoltNode {
+    fn flags(&self) -> u16 {
+        let flags = self.bytes.get(8..10).unwrap_or_default();
+        flags.try_into().map_or(0, u16::from_le_bytes)
+    }
+
     fn count(&self) -> usize {
         let count = self.bytes.get(10..12).unwrap_or_default();
         count.try_into().map_or(0, u16::from_le_bytes).into()
     }
 
     fn element(&self, number: usize) -> Option<Element> {
-        let flags = self.bytes.get(8..10)?.try_into().ok()?;
         let at = HEADER_BYTES * (number + 1);
         let word = |place: usize| word(&self.bytes, at + 4 * place).map(|word| word as usize);
-        match u16::from_le_bytes(flags) {
+        match self.flags() {
             BRANCH => Some(Element::Branch(long(&self.bytes, at + 8)?)),
             LEAF => {
                 let key = at + word(1)?;
