@@ -29,6 +29,10 @@ use tonic::{Code, Request, Status};
 const RESPONSE_BYTES_MAX: usize = i32::MAX as usize;
 /// The maximum wait for the list of users, or for the next chunk of a snapshot.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The silence after which a connection with an open request is pinged. By default, etcd rejects pings within 5 s.
+const PING_AFTER: Duration = Duration::from_secs(10);
+/// The maximum wait for a new connection, or for the response to a ping.
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(20);
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
@@ -73,7 +77,11 @@ impl EtcdStore {
             let endpoint = endpoint.map_err(|error| Fatal::setup(format!("{url}: {error}")))?;
             let tls = tls.clone().filter(|_| url.starts_with("https://"));
             let dialer = tower::service_fn(move |uri: Uri| dial(tls.clone(), uri));
-            Ok(endpoint.connect_with_connector_lazy(dialer))
+            Ok(endpoint
+                .connect_timeout(CONNECTION_TIMEOUT)
+                .http2_keep_alive_interval(PING_AFTER)
+                .keep_alive_timeout(CONNECTION_TIMEOUT)
+                .connect_with_connector_lazy(dialer))
         };
         Ok(EtcdStore {
             channels: urls.iter().map(channel).collect::<Result<_, Fatal>>()?,
@@ -249,4 +257,27 @@ async fn dial(tls: Option<Arc<Connector>>, uri: Uri) -> io::Result<TokioIo<Strea
     let authority = format!("{host}:{}", uri.port_u16().unwrap_or(default_port));
     let stream = Connector::dial(tls.as_deref(), &authority).await?;
     Ok(TokioIo::new(stream))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_silent_server_causes_a_retryable_error() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let urls = [listener.local_addr().unwrap().to_string()];
+        let store = EtcdStore::new(&urls, ClientFiles::default()).unwrap();
+        let request = RangeRequest::default();
+        let read = tokio::time::timeout(10 * CONNECTION_TIMEOUT, store.range(&request));
+        let accept = async {
+            let (connection, _) = listener.accept().await.unwrap();
+            connection.readable().await.unwrap();
+            tokio::time::pause();
+            connection
+        };
+        let (read, _connection) = tokio::join!(read, accept);
+        let status = read.expect("the request ends").unwrap_err();
+        assert!(is_retryable(&status), "{status}");
+    }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use caucus_cli::fatal::Fatal;
 use caucus_zookeeper::client::Client;
@@ -12,6 +12,8 @@ use super::source::{SourceTree, SourceZnode, shown};
 use super::{Args, PAUSE};
 
 const SESSION_MS: i32 = 30_000;
+/// The maximum wait for a server. The session has expired by then.
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(SESSION_MS as u64);
 /// The number of znodes whose reads are pipelined.
 const BATCH_SIZE: usize = 64;
 
@@ -28,13 +30,18 @@ impl From<io::Error> for EnsembleError {
     }
 }
 
+async fn with_timeout<T>(step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    let done = tokio::time::timeout(RESPONSE_TIMEOUT, step).await;
+    done.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+}
+
 /// Opens a session on any server of the ensemble.
 pub(super) async fn connect(args: &Args) -> Result<Client, Fatal> {
     let begun = Instant::now();
     let mut why = String::new();
     while begun.elapsed().as_secs() <= args.patience {
         for address in &args.from {
-            match Client::open(address, SESSION_MS).await {
+            match with_timeout(Client::open(address, SESSION_MS)).await {
                 Ok(mut client) => {
                     if let Some(auth) = &args.auth {
                         let auth = Request::Auth(Auth {
@@ -42,7 +49,9 @@ pub(super) async fn connect(args: &Args) -> Result<Client, Fatal> {
                             scheme: "digest".to_owned(),
                             proof: Some(auth.clone().into()),
                         });
-                        client.call(auth).await.map_err(Fatal::failed)?;
+                        with_timeout(client.call(auth))
+                            .await
+                            .map_err(Fatal::failed)?;
                     }
                     return Ok(client);
                 }
@@ -57,7 +66,9 @@ pub(super) async fn connect(args: &Args) -> Result<Client, Fatal> {
 /// Returns the latest zxid of the ensemble.
 pub(super) async fn latest_zxid(source: &mut Client) -> io::Result<i64> {
     let path = "/".to_owned();
-    Ok(source.call(Request::Sync(Path { path })).await?.zxid)
+    Ok(with_timeout(source.call(Request::Sync(Path { path })))
+        .await?
+        .zxid)
 }
 
 /// Reads all znodes breadth-first.
@@ -75,7 +86,7 @@ pub(super) async fn read_tree(source: &mut Client) -> Result<SourceTree, Ensembl
             source.enqueue(Request::GetChildren2(read()));
             source.enqueue(Request::GetData(read()));
         }
-        source.flush().await?;
+        with_timeout(source.flush()).await?;
         for path in paths {
             match receive(source, path).await? {
                 None => {}
@@ -97,7 +108,7 @@ async fn receive(
     source: &mut Client,
     path: String,
 ) -> Result<Option<(SourceZnode, Vec<String>)>, EnsembleError> {
-    let mut next = async || match source.answer().await {
+    let mut next = async || match with_timeout(source.answer()).await {
         Ok(reply) => Ok(reply.answer),
         Err(error) if error.kind() == io::ErrorKind::FileTooLarge => {
             let why = format!("the znode {} is too large: {error}", shown(&path));
@@ -126,5 +137,30 @@ async fn receive(
         _ => Err(EnsembleError::Permanent(format!(
             "{path} cannot be read: use --auth with a user who has read permission on it"
         ))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::AsyncWriteExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_silent_server_causes_a_retryable_error() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let accept = async {
+            let (mut connection, _) = listener.accept().await.unwrap();
+            // The response to the handshake has an empty password.
+            connection.write_u32(20).await.unwrap();
+            connection.write_all(&[0; 20]).await.unwrap();
+            connection
+        };
+        let (client, _connection) = tokio::join!(Client::open(&address, SESSION_MS), accept);
+        let mut client = client.unwrap();
+        tokio::time::pause();
+        let read = tokio::time::timeout(10 * RESPONSE_TIMEOUT, read_tree(&mut client)).await;
+        assert!(matches!(read, Ok(Err(EnsembleError::Retryable(_)))));
     }
 }

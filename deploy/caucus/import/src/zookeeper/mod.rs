@@ -218,17 +218,20 @@ async fn copy_ensemble(args: &Args) -> Result<(), Fatal> {
 }
 
 async fn read_source(args: &Args, source: &mut Client) -> Result<SourceTree, Fatal> {
-    let begun = Instant::now();
+    // A pass over a large tree can take longer than the retry period.
+    let mut first_failure = None::<Instant>;
     loop {
         match ensemble::read_tree(source).await {
             Ok(tree) => return Ok(tree),
-            Err(EnsembleError::Retryable(error)) if begun.elapsed().as_secs() < args.patience => {
+            Err(EnsembleError::Retryable(error)) => {
+                let since = first_failure.get_or_insert_with(Instant::now);
+                if since.elapsed().as_secs() >= args.patience {
+                    return Err(Fatal::failed(error));
+                }
                 args.report_progress(&format!("{error}; trying another server"));
                 *source = ensemble::connect(args).await?;
             }
-            Err(EnsembleError::Retryable(error) | EnsembleError::Permanent(error)) => {
-                return Err(Fatal::failed(error));
-            }
+            Err(EnsembleError::Permanent(error)) => return Err(Fatal::failed(error)),
         }
     }
 }
