@@ -124,6 +124,8 @@ pub(super) fn install(
     caucus_tls::on_reload_failure(|| BackgroundTask::CertificateReload.count_failure());
     gauge!(BUILD, "version" => env!("CARGO_PKG_VERSION"), "commit" => commit).set(1.0);
     tokio::spawn(keep_up(recorder.clone()));
+    // A scrape of the probe port runs on another runtime.
+    let runtime = tokio::runtime::Handle::current();
     Ok(Arc::new(move || {
         for (port, acceptor) in PORTS.iter().zip(&acceptors) {
             if let Some(acceptor) = acceptor {
@@ -145,7 +147,7 @@ pub(super) fn install(
         recorder.run_upkeep();
         let counted = recorder.render();
         let mut page = MetricsPage(aliases::of(&counted));
-        page.process(started_at);
+        page.process(started_at, runtime.metrics().num_alive_tasks());
         if let Some((node, (stats, reported))) = node.get().zip(observed) {
             page.node(node, &stats, &counted);
             ring::add_led(&mut page, node.id, &node.host.led_groups(), &reported.usage);

@@ -46,6 +46,8 @@ caucus_metrics::table! {
     CLOCK = describe_gauge "caucus_node_time_seconds" in Seconds;
     /// Log lines that standard error did not accept
     DROPPED_LINES = describe_counter "caucus_node_dropped_log_lines_total" in Count;
+    /// Live asynchronous tasks
+    TASKS = describe_gauge "caucus_node_tasks" in Count;
     /// Total CPU time on all cores
     CPU = describe_counter "process_cpu_seconds_total" in Seconds;
     /// Start time of the process, in seconds of Unix time
@@ -111,9 +113,10 @@ impl MetricsPage {
     }
 
     /// Appends the standard Prometheus process metrics. Values that the system does not provide are omitted.
-    pub(super) fn process(&mut self, started_at: f64) {
+    pub(super) fn process(&mut self, started_at: f64, tasks: usize) {
         self.add(CLOCK, unix_ms() as f64 / 1000.0);
         self.add(DROPPED_LINES, STDERR.dropped());
+        self.add(TASKS, tasks);
         let cpu = clock_gettime(ClockId::ProcessCPUTime);
         self.add(CPU, cpu.tv_sec as f64 + cpu.tv_nsec as f64 / 1e9);
         self.add(STARTED, started_at);
@@ -230,8 +233,9 @@ mod tests {
     #[test]
     fn process_metrics_are_exported() {
         let mut page = MetricsPage::default();
-        page.process(1.5);
+        page.process(1.5, 7);
         for name in [
+            "caucus_node_tasks",
             "caucus_node_time_seconds",
             "process_cpu_seconds_total",
             "process_start_time_seconds",
