@@ -410,11 +410,12 @@ impl Host {
         }
     }
 
-    /// Purges logs in a separate task from the other maintenance, because a flush can take long on a slow disk.
+    /// Purges logs and unused states in a separate task, because a flush can take long on a slow disk.
     async fn trim_logs(self: Arc<Self>) {
         let (max, kept) = (self.options.log_bytes_max, self.options.log_bytes_kept);
         let mut tick = tokio::time::interval(HOUSEKEEPING_EVERY);
         while let Some(_tick) = self.shutdown.run_until_cancelled(tick.tick()).await {
+            self.places.unused.retry();
             for group in self.groups() {
                 group.trim_log(max, kept).await;
             }

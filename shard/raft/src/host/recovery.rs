@@ -54,7 +54,6 @@ impl Host {
         // Any error here is the one that stopped the replica.
         let _ = stopped.raft().shutdown().await;
         stopped.log.give_up().await;
-        stopped.log.wake_waiters();
         // Opening a log assumes that everything in the engine is durable.
         if synced(self.engine.as_ref()).await.is_err() {
             return false;

@@ -299,6 +299,7 @@ impl Log {
         if let Ok(refused) = self.queue(WriteBatch::new()).await {
             let _ = refused.await;
         }
+        self.wake_waiters();
     }
 
     /// Rejects all further writes to this log. The next append stops the replica.
@@ -309,7 +310,7 @@ impl Log {
     }
 
     /// Wakes a state machine that waits for a write which has failed, so that it ends. The log must be broken.
-    pub(crate) fn wake_waiters(&self) {
+    fn wake_waiters(&self) {
         caucus_sync::invariant!(
             self.broken().is_some(),
             "an entry must be written before it is applied (protocols.md §9)"

@@ -48,7 +48,7 @@ impl Staging {
         places: &Places,
     ) -> Result<Staging, caucus_engine::Error> {
         Ok(Staging {
-            staged: Some(Staged::new(engine.clone(), places)?),
+            staged: Some(Staged::new(places)?),
             engine,
             sequence: 0,
             pairs: 0,

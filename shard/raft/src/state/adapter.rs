@@ -293,7 +293,7 @@ impl Adapter {
             self.places
                 .protect((group, replica), ProtectionCause::Dispute, true)?;
         }
-        let storage = staged.keep();
+        let storage = staged.storage();
         let old = self.view.storage();
         let place = ReplicaStorage {
             log: self.log.place.storage,
@@ -305,8 +305,10 @@ impl Adapter {
             applied::flush(&engine).await?;
         }
         planted::at(planted::SNAPSHOT_INSTALLING);
-        self.log
-            .unless_wiped(|| self.places.replace_state((group, replica), old, place))?;
+        self.log.unless_wiped(|| {
+            staged.keep();
+            self.places.replace_state((group, replica), old, place)
+        })?;
         self.view.swap(storage);
         synced(engine.as_ref()).await?;
         self.log.clone().unless_wiped(|| {
@@ -316,7 +318,7 @@ impl Adapter {
             Ok(())
         })?;
         // Readers use the old state until the new one is published. After a failure, the node's next start removes it.
-        self.places.release_state(old)?;
+        self.places.release_state(old);
         planted::at(planted::SNAPSHOT_INSTALLED);
         Ok(())
     }

@@ -4,6 +4,7 @@
 //! received under a new id and installed with one pointer write. Unreferenced ids are removed when the node starts.
 
 mod retention;
+mod unused;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use prost::Message;
 
 pub(crate) use self::retention::RetentionRecord;
 pub use self::retention::{ProtectionCause, SetAsideCopy};
+pub(crate) use self::unused::UnusedStates;
 
 /// The [`keys::node`] record of the next storage id.
 const NEXT_STORAGE: u8 = keys::NodeRecordId::NextStorage as u8;
@@ -52,6 +54,7 @@ pub(crate) struct Places {
     inner: Mutex<Inner>,
     /// Replaced only while `inner` is locked.
     retention: ArcSwap<RetentionRecord>,
+    pub(crate) unused: Arc<UnusedStates>,
 }
 
 struct Inner {
@@ -70,6 +73,7 @@ impl Places {
         let places = ReplicaStorage::list(engine.as_ref(), corrupt)?;
         let this = Places {
             retention: ArcSwap::from_pointee(RetentionRecord::load(engine.as_ref())?),
+            unused: Arc::new(UnusedStates::new(engine.clone())),
             engine,
             inner: Mutex::new(Inner {
                 next,

@@ -2,26 +2,26 @@
 
 use std::sync::Arc;
 
-use caucus_engine::{Engine, Error, Space, WriteBatch, keys};
+use caucus_engine::{Error, keys};
 
-use super::Places;
+use super::places::{Places, UnusedStates};
 
 /// A storage id that no replica points to yet. Dropping it before installation, as after an interrupted transfer or a
 /// snapshot that openraft rejected, deletes its data.
 pub(crate) struct Staged {
     /// Whether the state comes from a disputed replica.
     pub(crate) is_disputed: bool,
-    engine: Arc<dyn Engine>,
+    unused: Arc<UnusedStates>,
     storage: keys::StorageId,
     kept: bool,
 }
 
 impl Staged {
-    pub(crate) fn new(engine: Arc<dyn Engine>, places: &Places) -> Result<Staged, Error> {
+    pub(crate) fn new(places: &Places) -> Result<Staged, Error> {
         Ok(Staged {
             is_disputed: false,
             storage: places.allocate()?,
-            engine,
+            unused: places.unused.clone(),
             kept: false,
         })
     }
@@ -39,14 +39,8 @@ impl Staged {
 
 impl Drop for Staged {
     fn drop(&mut self) {
-        if self.kept {
-            return;
-        }
-        let mut batch = WriteBatch::new();
-        batch.delete_range(Space::State, keys::prefix_range(self.storage));
-        if let Err(error) = self.engine.write(batch.essential()) {
-            // The sweep at the next start removes it.
-            tracing::warn!(%error, "failed to remove an unfinished snapshot");
+        if !self.kept {
+            self.unused.delete(self.storage);
         }
     }
 }

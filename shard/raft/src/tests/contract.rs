@@ -58,7 +58,7 @@ struct Ungated {
 
 impl Ungated {
     fn copy(&self, source: &SnapshotSource) -> Result<Staged, caucus_engine::Error> {
-        let staged = Staged::new(self.engine.clone(), &self.places)?;
+        let staged = Staged::new(&self.places)?;
         let range = keys::prefix_range(source.storage);
         let prefix = keys::prefix_range(staged.storage()).start;
         let mut batch = WriteBatch::new();

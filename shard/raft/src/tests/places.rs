@@ -3,11 +3,14 @@
 use std::sync::Arc;
 
 use caucus_engine::memory::MemoryEngine;
-use caucus_engine::{Direction, Engine, Reader, Space, WriteBatch, keys};
+use caucus_engine::{Direction, Engine, Error, Reader, Space, WriteBatch, keys};
+use futures::FutureExt;
+use openraft::storage::RaftStateMachine;
 
+use super::support::{LogFixture, Tape};
 use crate::ProtectionCause::{Dispute, Recovery};
 use crate::StoredReplica;
-use crate::state::{Places, Staged};
+use crate::state::{Adapter, Places, Staged, StateSnapshot, StateView};
 
 fn fill_state(engine: &MemoryEngine, storage: keys::StorageId) {
     let mut batch = WriteBatch::new();
@@ -106,18 +109,52 @@ fn ids_reallocated_after_a_crash_hold_no_data() {
 fn staged_state_is_removed_unless_kept() {
     let engine = MemoryEngine::new();
     let places = open(&engine);
-    let shared: Arc<dyn Engine> = Arc::new(engine.clone());
-    let staged = Staged::new(shared.clone(), &places).unwrap();
+    let staged = Staged::new(&places).unwrap();
     let storage = staged.storage();
     fill(&engine, storage);
     assert_eq!(staged.keep(), storage);
     assert_eq!(keys_of(&engine, storage), 3);
-    let staged = Staged::new(shared, &places).unwrap();
+    let staged = Staged::new(&places).unwrap();
     let storage = staged.storage();
     let mut batch = WriteBatch::new();
     batch.put(Space::State, keys::meta(storage, 1), vec![1]);
     engine.write(batch).unwrap();
     drop(staged);
+    assert_eq!(keys_of(&engine, storage), 0);
+}
+
+#[test]
+fn a_snapshot_that_filled_the_disk_is_removed_without_a_restart() {
+    let engine = MemoryEngine::new();
+    let places = open(&engine);
+    let staged = Staged::new(&places).unwrap();
+    let storage = staged.storage();
+    fill_state(&engine, storage);
+    let context = "simulated".to_owned();
+    engine.fail_next_write(Error::NoSpace { context });
+    drop(staged);
+    assert_eq!(keys_of(&engine, storage), 2);
+    places.unused.retry();
+    assert_eq!(keys_of(&engine, storage), 0);
+}
+
+#[tokio::test]
+async fn a_wipe_ends_a_pending_apply_and_removes_a_pending_snapshot() {
+    let engine = MemoryEngine::new();
+    let rig = LogFixture::memory(&engine);
+    let log = rig.log(1).0;
+    let view = StateView::new(rig.engine.clone(), rig.places.of(1, 1).unwrap().state);
+    let tape = Box::new(Tape::new().0);
+    let mut adapter = Adapter::open(tape, view, log.clone(), rig.places.clone()).unwrap();
+    let staged = Staged::new(&rig.places).unwrap();
+    let storage = staged.storage();
+    fill_state(&engine, storage);
+
+    log.give_up().await;
+    assert!(log.wait_written(1).now_or_never().is_some());
+    let meta = crate::wire::Applied::default().meta();
+    let installed = adapter.install_snapshot(&meta, StateSnapshot::Staged(staged));
+    assert!(installed.await.is_err());
     assert_eq!(keys_of(&engine, storage), 0);
 }
 
@@ -173,7 +210,7 @@ fn the_first_snapshot_sets_the_state_of_a_disputed_replica_aside() {
         let old = std::mem::replace(&mut place.state, places.allocate().unwrap());
         fill_state(&engine, old);
         places.replace_state((1, 1), old, place).unwrap();
-        places.release_state(old).unwrap();
+        places.release_state(old);
         drop(open(&engine));
         keys_of(&engine, old)
     };

@@ -184,13 +184,11 @@ impl Places {
     }
 
     /// Deletes a replaced state that has no readers any more, unless it is set aside.
-    pub(crate) fn release_state(&self, old: keys::StorageId) -> Result<(), Error> {
-        if self.lock().still_read.remove(&old) {
-            return Ok(());
+    pub(crate) fn release_state(&self, old: keys::StorageId) {
+        let is_set_aside = self.lock().still_read.remove(&old);
+        if !is_set_aside {
+            self.unused.delete(old);
         }
-        let mut batch = WriteBatch::new();
-        batch.delete_range(Space::State, keys::prefix_range(old));
-        self.engine.write(batch.essential())
     }
 
     pub(crate) fn record_size(&self, storage: ReplicaStorage, bytes: u64) -> Result<(), Error> {
