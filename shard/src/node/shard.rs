@@ -189,7 +189,7 @@ impl Shard {
         }
     }
 
-    /// Releases the replicas that a full disk or a panic has stopped, so that `start_assigned_replicas` starts them again.
+    /// Releases the replicas that a transient fault has stopped, so that `start_assigned_replicas` starts them again.
     async fn release_restartable(&self) {
         let host = &self.inner.parts.host;
         for (group, replica) in host.restartable() {

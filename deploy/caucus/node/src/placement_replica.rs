@@ -72,7 +72,7 @@ impl PlacementLifecycle {
         }
     }
 
-    /// Releases the replica if a full disk or a panic has stopped it, so that `start_assigned` starts it again.
+    /// Releases the replica if a transient fault has stopped it, so that `start_assigned` starts it again.
     async fn release_restartable(&self, end: &CancellationToken) {
         let Some(own) = self.context.own.now().clone() else {
             return;
