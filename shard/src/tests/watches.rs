@@ -358,6 +358,37 @@ async fn changes_evicted_from_memory_are_read_from_the_index() {
     cluster.end().await;
 }
 
+#[tokio::test]
+async fn new_interests_do_not_interrupt_a_history_read() {
+    let mut cluster = TestShardCluster::one().await;
+    let (key, idle) = (cluster.key(1, 0), cluster.key(1, 1));
+    let put = outcome(cluster.call(cluster.put(&key, "one")).await).revision;
+    let engine = cluster.stop_node(1).await;
+    cluster.start_node(1, engine).await;
+    cluster.leader(1).await;
+    cluster.call(cluster.get(&key)).await;
+    let mut watcher = MockWatchRouter::new();
+    for (watched, events) in [(&key, 1), (&idle, 0)] {
+        let begin = watcher.next(Follow {
+            reset: true,
+            after: put - 1,
+            add: vec![key_interest(watched)],
+            ..Follow::default()
+        });
+        let add = watcher.next(Follow {
+            partial: true,
+            add: vec![key_interest(&cluster.key(1, 2))],
+            ..Follow::default()
+        });
+        let [first, second] = [begin, add].map(|body| cluster.send(1, cluster.request(body)));
+        let response = followed(first.reply().await);
+        assert_eq!(response.events.len(), events);
+        assert!(response.position >= put);
+        assert!(followed(second.reply().await).position >= put);
+    }
+    cluster.end().await;
+}
+
 /// Compacts group 1's change index on the only node like an earlier release, which also removed the changes of the
 /// compacted revision and the compaction marker.
 fn remove_as_before(cluster: &TestShardCluster, upto: u64) {

@@ -17,5 +17,5 @@ mod session;
 
 pub(crate) use past::past;
 pub(crate) use resolve::resolve_up_to;
-pub(crate) use server::{FollowJob, WatchServer};
-pub(crate) use session::{interests, wants};
+pub(crate) use server::WatchServer;
+pub(crate) use session::{FollowJob, interests, wants};

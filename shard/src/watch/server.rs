@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use caucus_api::Failure;
-use caucus_api::shard::{Event, Follow, Followed};
+use caucus_api::shard::{Event, Followed};
 use caucus_planted as planted;
 use caucus_state::Scope;
 use tokio::sync::mpsc;
@@ -14,8 +14,7 @@ use tokio::time::Instant;
 
 use super::past::past;
 use super::resolve::resolve_up_to;
-use super::session::{PendingPoll, Unserved, WatcherSession, interests, wants};
-use crate::caller::Caller;
+use super::session::{FollowJob, PendingPoll, Unserved, WatcherSession, interests, wants};
 use crate::replica::LocalReplica;
 use crate::scans::Scans;
 
@@ -27,13 +26,6 @@ const INTERESTS_MAX: usize = 1 << 20;
 const FORGET_AFTER: Duration = Duration::from_secs(30);
 /// The maximum duration of a long poll.
 const WAIT_MAX: Duration = Duration::from_secs(10);
-
-/// A router's poll request.
-pub(crate) struct FollowJob {
-    pub(crate) caller: Caller,
-    pub(crate) rules_version: u64,
-    pub(crate) follow: Follow,
-}
 
 /// The result of a background task.
 enum WatchTaskResult {
@@ -97,6 +89,15 @@ impl WatchServer {
 
     fn take(&mut self, job: FollowJob) {
         let follow = &job.follow;
+        // A history read uses the interests of its poll. If the next poll interrupted it, watch churn would starve it.
+        if let Some(session) = self.sessions.get_mut(&follow.watcher)
+            && session.reading.is_some()
+            && !follow.reset
+            && follow.turn == session.turn.wrapping_add(1)
+        {
+            session.deferred = Some(job);
+            return;
+        }
         let now = Instant::now();
         let waiting = PendingPoll {
             caller: job.caller,
@@ -231,7 +232,7 @@ impl WatchServer {
                 let Some(session) = self.sessions.get_mut(&watcher) else {
                     return;
                 };
-                // Discard the result if the session has restarted or changed its interests since the read began.
+                // Discard the result if the session has restarted since the read began.
                 if session.reading.take_if(|it| *it == number).is_none() {
                     return;
                 }
@@ -239,9 +240,10 @@ impl WatchServer {
                     Ok((.., scope)) if !session.is_here(&scope) => self.lose(watcher),
                     Ok((events, position, _)) => {
                         session.at = position;
-                        match events.is_empty() {
-                            true => self.serve(watcher, Instant::now()),
-                            false => session.respond(&self.replica, events),
+                        // An empty page is reported too, because the router restarts a silent session.
+                        session.respond(&self.replica, events);
+                        if let Some(job) = session.deferred.take() {
+                            self.take(job);
                         }
                     }
                     Err(failure) => session.fail(failure),

@@ -17,6 +17,13 @@ use crate::replica::LocalReplica;
 /// The size limit of the events in one response. A revision is never split.
 pub(super) const ANSWER_BYTES_MAX: usize = 1 << 20;
 
+/// A router's poll request.
+pub(crate) struct FollowJob {
+    pub(crate) caller: Caller,
+    pub(crate) rules_version: u64,
+    pub(crate) follow: Follow,
+}
+
 /// A pending poll.
 pub(super) struct PendingPoll {
     pub(super) caller: Caller,
@@ -63,6 +70,8 @@ pub(super) struct WatcherSession {
     pub(super) waiting: Option<PendingPoll>,
     /// The sequence number of the history read in progress, if any.
     pub(super) reading: Option<u64>,
+    /// The next poll, while it waits for the history read.
+    pub(super) deferred: Option<FollowJob>,
     /// The time of the last poll.
     pub(super) last_poll: Instant,
 }
@@ -82,6 +91,7 @@ impl WatcherSession {
             at: if follow.now { position } else { after },
             waiting: None,
             reading: None,
+            deferred: None,
             last_poll: now,
         }
     }
@@ -98,8 +108,6 @@ impl WatcherSession {
         for (span, watched) in add.iter() {
             interests.insert(&span, watched.clone());
         }
-        // A history read in progress uses the old interests, so discard it.
-        self.reading = None;
     }
 
     /// Whether all watched keys are in the scope of the view from which changes were read.
@@ -214,7 +222,10 @@ impl WatcherSession {
 
     pub(super) fn fail(&mut self, failure: Failure) {
         if let Some(waiting) = self.waiting.take() {
-            waiting.caller.fail(failure);
+            waiting.caller.fail(failure.clone());
+        }
+        if let Some(job) = self.deferred.take() {
+            job.caller.fail(failure);
         }
     }
 }
