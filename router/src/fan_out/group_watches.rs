@@ -9,7 +9,7 @@ use caucus_api::interests::Interests;
 use caucus_api::shard::{Interest, Span};
 use caucus_ring::{Vnode, VnodeRanges};
 
-use super::event::{End, Event, WatchUpdate};
+use super::event::{Event, WatchUpdate};
 use super::pacing::PollIntervals;
 use super::sender::{Offered, WatchSender};
 
@@ -226,21 +226,21 @@ impl GroupWatches {
                 gone.extend(watched.group_watches.iter().filter(of).copied());
             }
         }
-        self.take_matching(|id, _| gone.contains(&id))
+        self.take_matching(|id| gone.contains(&id))
     }
 
     /// Removes and returns all group watches, each with whether it was synced.
     pub(crate) fn take_all(&mut self) -> Vec<(GroupWatchSpec, bool)> {
-        self.take_matching(|_, _| true)
+        self.take_matching(|_| true)
     }
 
-    /// Removes and returns the group watches that match by their id and by whether they are synced.
+    /// Removes and returns the group watches whose ids match, each with whether it was synced.
     fn take_matching(
         &mut self,
-        matches: impl Fn(GroupWatchId, bool) -> bool,
+        matches: impl Fn(GroupWatchId) -> bool,
     ) -> Vec<(GroupWatchSpec, bool)> {
         let all = self.all.iter().map(|(id, it)| (*id, it.synced));
-        let matching = Vec::from_iter(all.filter(|(id, is_synced)| matches(*id, *is_synced)));
+        let matching = Vec::from_iter(all.filter(|(id, _)| matches(*id)));
         let remove = |(id, is_synced)| Some((self.remove(id)?, is_synced));
         matching.into_iter().filter_map(remove).collect()
     }
@@ -380,13 +380,6 @@ impl GroupWatches {
             synced.is_some_and(|it| it.offer(Vec::new(), through) == Offered::Full)
         };
         group_watches.iter().copied().filter(is_full).collect()
-    }
-
-    /// Ends the synced group watches, which have missed events that are now compacted.
-    pub(crate) fn end_synced(&mut self, end: &End) {
-        for (spec, _) in self.take_matching(|_, is_synced| is_synced) {
-            spec.sender.end(end.clone());
-        }
     }
 }
 

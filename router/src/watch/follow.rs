@@ -41,8 +41,8 @@ pub(super) struct PendingFollow {
 
 /// The failure of a follow request.
 pub(super) enum WatchError {
-    /// The next events of the session are compacted. Holds the lowest valid start revision.
-    Compacted(u64),
+    /// The next events of the session are compacted.
+    Compacted,
     /// Some watched keys have moved to another group.
     Moved,
     /// A transient failure: retry after a pause, on the given node or any other.
@@ -115,8 +115,8 @@ impl Router {
         let failed = |error: &AttemptError| self.watch_error(group, Some(&pending.sent), error);
         let reply = match self.judge(&pending.sent, answer, pending.sent_at) {
             Ok(reply) => reply,
-            Err(AttemptError::Failure(Failure::Compacted { revision })) => {
-                return Err(WatchError::Compacted(revision));
+            Err(AttemptError::Failure(Failure::Compacted { .. })) => {
+                return Err(WatchError::Compacted);
             }
             Err(AttemptError::Failure(Failure::Moved { .. })) => return Err(WatchError::Moved),
             Err(error) => return Err(failed(&error)),

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep_until};
 use super::catch_up::CatchUp;
 use super::follow::{FollowResponse, PendingFollow, WatchError};
 use crate::Router;
-use crate::fan_out::event::{End, GroupWatchEnd};
+use crate::fan_out::event::GroupWatchEnd;
 use crate::fan_out::group_watches::{GroupWatchId, GroupWatchSpec, GroupWatches};
 use crate::fan_out::sender::CREDIT_BYTES;
 use crate::fan_out::{Command, GroupFollowers, Promoted};
@@ -454,11 +454,10 @@ impl GroupFollower {
         self.in_session = false;
         self.not_before = Instant::now() + PAUSE;
         match error {
-            WatchError::Compacted(revision) => {
-                let next = self.position.map_or(0, |position| position + 1);
-                let revision = revision.max(next + 1);
-                self.group_watches.end_synced(&End::Compacted { revision });
-                self.position = None;
+            WatchError::Compacted => {
+                // A watch may start above the compaction, so each one restarts and checks its own history.
+                let position = self.position.take().unwrap_or(0);
+                end_moved(self.group_watches.take_all(), position);
             }
             WatchError::Moved => {
                 if self.end_moved_watches() {

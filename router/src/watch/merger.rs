@@ -43,6 +43,9 @@ pub(super) struct Merger {
     delivered: u64,
     /// The revisions for which a progress notification is requested, even if they are already reached.
     wanted: BTreeSet<u64>,
+    /// The lowest position of an input whose keys have moved. The other groups reach it before the watch resumes,
+    /// because the last delivery of an idle watch may be compacted.
+    moved_at: Option<u64>,
     /// The revision that the last round has requested.
     requested: u64,
     /// The minimum time between the starts of two rounds.
@@ -67,6 +70,7 @@ impl Merger {
             pending: MergeBuffer::default(),
             delivered: after,
             wanted: BTreeSet::new(),
+            moved_at: None,
             requested: 0,
             interval,
             next_round_at: Instant::now(),
@@ -116,6 +120,9 @@ impl Merger {
             if let Err(ending) = self.deliver_ready().await {
                 return self.sender.end(ending);
             }
+            if self.moved_at.is_some_and(|at| at <= self.delivered) {
+                return self.sender.end(GroupWatchEnd::moved(self.delivered + 1));
+            }
             self.request_progress();
         }
     }
@@ -123,13 +130,14 @@ impl Merger {
     fn take(&mut self, message: WatchMessage) -> Result<(), GroupWatchEnd> {
         let (events, through) = match message.update {
             WatchUpdate::Events { events, through } => (events, through),
-            // This group may be ahead of the merged stream, so the watch resumes from the merged position.
-            WatchUpdate::Ended(End::Lagging { .. }) => {
-                return Err(GroupWatchEnd {
-                    has_moved: message.has_moved,
-                    ..self.lagging()
-                });
+            WatchUpdate::Ended(End::Lagging { resume }) if message.has_moved => {
+                let through = resume.saturating_sub(1);
+                self.moved_at = Some(self.moved_at.map_or(through, |at| at.min(through)));
+                self.next_round_at = Instant::now();
+                (Vec::new(), through)
             }
+            // This group may be ahead of the merged stream, so the watch resumes from the merged position.
+            WatchUpdate::Ended(End::Lagging { .. }) => return Err(self.lagging()),
             WatchUpdate::Ended(end) => return Err(end.into()),
         };
         if !events.is_empty() && message.credit.as_ref().is_some_and(Credit::is_scarce) {
@@ -181,6 +189,7 @@ impl Merger {
         let later = self.wanted.split_off(&through.saturating_add(1));
         let reached = std::mem::replace(&mut self.wanted, later);
         if events.is_empty() && reached.is_empty() {
+            self.delivered = self.delivered.max(through);
             return Ok(());
         }
         match self
@@ -200,7 +209,7 @@ impl Merger {
     fn next_round(&self) -> Option<u64> {
         let (slowest, _) = *self.positions.first()?;
         let newest = self.pending.events.keys().next_back();
-        let wanted = *newest.max(self.wanted.last())?;
+        let wanted = self.moved_at.or(newest.max(self.wanted.last()).copied())?;
         (self.requested <= slowest && slowest < wanted).then_some(wanted)
     }
 
@@ -358,6 +367,23 @@ mod tests {
         assert_eq!(during_a_round, (vec![], vec![]));
         rig.send(2, 12);
         assert_eq!(rig.after(MOMENT).await, (vec![(2, 13)], vec![11, 12]));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_idle_watch_resumes_at_the_position_of_the_move() {
+        for (other_moves, resume) in [(false, 91), (true, 81)] {
+            let mut rig = MergerRig::start();
+            rig.inputs[0].end(GroupWatchEnd::moved(91));
+            assert_eq!(rig.after(MOMENT).await, (vec![(2, 90)], vec![]));
+            match other_moves {
+                true => rig.inputs[1].end(GroupWatchEnd::moved(81)),
+                false => rig.send(2, 95),
+            }
+            let message = rig.merged.recv().await.unwrap();
+            assert!(message.has_moved);
+            let expected = End::Lagging { resume };
+            assert!(matches!(message.update, WatchUpdate::Ended(end) if end == expected));
+        }
     }
 
     #[tokio::test(start_paused = true)]

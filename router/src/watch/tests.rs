@@ -271,3 +271,22 @@ async fn a_closed_watch_stops_waiting_for_an_unavailable_group() {
     assert!(runtime.num_alive_tasks() < tasks);
     assert!(watches.try_next().is_none());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_compacted_session_ends_only_the_watches_that_miss_events() {
+    let (mut watches, leader) = play(past());
+    open(&mut watches, 1, 10, false).await;
+    open(&mut watches, 2, 30, false).await;
+    tokio::time::sleep(Duration::from_millis(10)).await;
+    let (call, reply) = {
+        let mut played = leader.0.lock().unwrap();
+        (played.position, played.compacted, played.is_earlier) = (30, 20, true);
+        played.changes.push(30);
+        played.open.take().unwrap()
+    };
+    let failure = Failure::Compacted { revision: 20 };
+    answer(call, reply, ReplyBody::Error(failure.into()));
+    let updates = [next(&mut watches).await, next(&mut watches).await];
+    assert!(updates.contains(&Ok(vec![30])));
+    assert!(updates.contains(&Err(End::Compacted { revision: 20 })));
+}
