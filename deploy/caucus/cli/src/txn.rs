@@ -130,10 +130,7 @@ fn compare(text: &str) -> Result<RawJson, String> {
     let wrong = || format!("--if expects FIELD(KEY) = VALUE with one of = != < >, not `{text}`");
     let (field, rest) = text.split_once('(').ok_or_else(wrong)?;
     let (key, rest) = key_and_rest(rest).ok_or_else(wrong)?;
-    let is = ["!=", "=", "<", ">"]
-        .into_iter()
-        .find(|is| rest.starts_with(is));
-    let is = is.ok_or_else(wrong)?;
+    let (is, operand) = operator_and_operand(rest).ok_or_else(wrong)?;
     let field = field.trim();
     if !FIELDS.contains(&field) {
         return Err(format!(
@@ -141,8 +138,7 @@ fn compare(text: &str) -> Result<RawJson, String> {
             FIELDS.join(", ")
         ));
     }
-    let text = &rest[is.len()..];
-    let text = text.strip_prefix(' ').unwrap_or(text);
+    let text = operand.strip_prefix(' ').unwrap_or(operand);
     let compare = span(key).with("is", is);
     if field == "value" {
         return Ok(compare.with(field, &value_of(text)).end());
@@ -152,6 +148,24 @@ fn compare(text: &str) -> Result<RawJson, String> {
         .parse()
         .map_err(|_| format!("--if: {field} must be an integer, not `{text}`"))?;
     Ok(compare.with(field, &number).end())
+}
+
+/// Splits off the longest operator. The rest of an operator must not become a part of a text value.
+fn operator_and_operand(text: &str) -> Option<(&'static str, &str)> {
+    const SPELLINGS: [(&str, Option<&str>); 10] = [
+        ("===", Some("=")),
+        ("!==", Some("!=")),
+        ("==", Some("=")),
+        ("!=", Some("!=")),
+        ("<>", Some("!=")),
+        ("<=", None),
+        (">=", None),
+        ("=", Some("=")),
+        ("<", Some("<")),
+        (">", Some(">")),
+    ];
+    let (spelling, operator) = SPELLINGS.into_iter().find(|it| text.starts_with(it.0))?;
+    Some((operator?, &text[spelling.len()..]))
 }
 
 /// Splits the key from the text after its closing parenthesis. Keys and values may contain parentheses, so the closing
@@ -282,5 +296,16 @@ mod tests {
         ];
         caucus_fuzz::Fuzzer::new(corpus)
             .run_text(|text| compare(text).is_ok() | operation(text).is_ok());
+    }
+
+    #[test]
+    fn an_operator_never_leaks_into_the_value() {
+        let parsed = |rest: &str| compare(&format!("value(/a) {rest}")).map(|it| it.to_string());
+        assert_eq!(parsed("== x"), parsed("= x"));
+        assert_eq!(parsed("<> x"), parsed("!= x"));
+        assert_eq!(parsed("!== x"), parsed("!= x"));
+        assert!(parsed(">= x").is_err() && parsed("<=x").is_err());
+        assert!(parsed("= =x").unwrap().contains(r#""value":"=x""#));
+        assert!(parsed("=<p>").unwrap().contains(r#""value":"<p>""#));
     }
 }
