@@ -12,6 +12,9 @@ type FieldSlice<'a> = [(String, &'a RawValue)];
 /// The columns that a later release has added to a table. They come last, so that the other columns keep their positions.
 const ADDED_COLUMNS: [&str; 2] = ["build_commit", "set_aside_bytes"];
 
+/// The largest width that `format!` accepts. A longer cell overflows its own row instead of widening all rows.
+const WIDTH_MAX: usize = 65_535;
+
 /// Formats a response: first the plain fields, one per line, and then each list of objects as a named table.
 pub(super) fn text(response: &RawValue) -> String {
     match JsonShape::of(response) {
@@ -75,7 +78,10 @@ fn rows_of(rows: &[&RawValue]) -> String {
 
 fn aligned(lines: &[Vec<String>]) -> String {
     let columns = lines.first().map_or(0, Vec::len);
-    let width = |column: usize| lines.iter().map(|line| line[column].chars().count()).max();
+    let width = |column: usize| {
+        let lengths = lines.iter().map(|line| line[column].chars().count());
+        lengths.filter(|length| *length <= WIDTH_MAX).max()
+    };
     let widths: Vec<usize> = (0..columns)
         .map(|column| width(column).unwrap_or(0))
         .collect();
@@ -154,5 +160,12 @@ mod tests {
         ] {
             assert_eq!(cell(&json::value_of(value)), shown);
         }
+    }
+
+    #[test]
+    fn a_huge_cell_overflows_only_its_row() {
+        let huge = "x".repeat(WIDTH_MAX + 1);
+        let response = format!(r#"[{{"a":"{huge}","b":1}},{{"a":"y","b":2}}]"#);
+        assert_eq!(table(&response), format!("a  b\n{huge}  1\ny  2\n"));
     }
 }
