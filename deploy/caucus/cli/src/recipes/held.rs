@@ -107,13 +107,39 @@ pub(super) async fn finish(
     match end {
         Ok(HoldEnd::Lost) => Err(Fatal::failed(if_lost)),
         Ok(HoldEnd::Done(code)) => {
-            release.await?;
+            match release.await {
+                // The command ended within the lease, so an outage after it must not replace its exit code.
+                Err(error) if error.is_retryable() => {
+                    crate::notice!(
+                        "warning: the release failed, so the lease must expire: {error}"
+                    );
+                }
+                released => released?,
+            }
             (code == 0).then_some(()).ok_or(Fatal::silent(code))
         }
         // The resource would otherwise stay held until its TTL expires.
         Err(error) => {
             _ = release.await;
             Err(error)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_outage_during_the_release_keeps_the_exit_code() {
+        for (code, retryable, expected) in [(0, true, 0), (7, true, 7), (0, false, 1)] {
+            let error = Error::Refused(caucus_sdk::Problem {
+                retryable,
+                ..caucus_sdk::Problem::default()
+            });
+            let release = std::future::ready(Err(error));
+            let end = finish(Ok(HoldEnd::Done(code)), "lost", release).await;
+            assert_eq!(end.err().map_or(0, |fatal| fatal.code), expected);
         }
     }
 }
