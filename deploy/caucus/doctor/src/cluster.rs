@@ -21,14 +21,7 @@ pub(super) async fn examine(cluster: &Cluster, watch: Duration) -> Result<Vec<Fi
     let endpoints = cluster.connect()?;
     let seen = match get(&endpoints, "/v1/cluster").await {
         Ok(seen) => seen,
-        Err(error) => {
-            let remedy = "check that the nodes are running and read their logs; specify them with --endpoints";
-            return Ok(vec![Finding::critical(
-                "cluster",
-                error.to_string(),
-                remedy,
-            )]);
-        }
+        Err(error) => return Ok(vec![unexamined(&error)]),
     };
     let mut found = health(&seen);
     found.extend(warnings(&seen));
@@ -49,6 +42,17 @@ pub(super) async fn examine(cluster: &Cluster, watch: Duration) -> Result<Vec<Fi
     let is_whole = !any_node(&seen, |node| node["suspect"] == true);
     found.extend(watchdog::examine(&nodes, is_whole));
     Ok(found)
+}
+
+/// Reports why the cluster's state cannot be read.
+fn unexamined(error: &Error) -> Finding {
+    let remedy = match error.code() {
+        Some("not_signed_in" | "permission_denied") => {
+            "specify a user with the `status` privilege: --user NAME:PASSWORD"
+        }
+        _ => "check that the nodes are running and read their logs; specify them with --endpoints",
+    };
+    Finding::critical("cluster", error.to_string(), remedy)
 }
 
 async fn get(endpoints: &Endpoints, path: &str) -> Result<Value, Error> {
@@ -260,5 +264,12 @@ mod tests {
         uneven["nodes"][2]["state"] = json!("draining");
         assert_eq!(balance(&uneven, false)[0].severity, Severity::Ok);
         assert_eq!(balance(&uneven, true)[0].severity, Severity::Warning);
+    }
+
+    #[test]
+    fn a_refusal_asks_for_credentials() {
+        let problem = serde_json::from_value(json!({"code": "not_signed_in"})).unwrap();
+        let remedy = unexamined(&Error::Refused(problem)).remedy.unwrap();
+        assert!(remedy.contains("--user"));
     }
 }

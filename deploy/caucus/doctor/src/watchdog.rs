@@ -2,6 +2,7 @@
 
 use super::finding::{Finding, Severity};
 use super::nodes::{NodeMetrics, ScrapedNode};
+use super::samples::ScrapePair;
 
 /// The maximum acceptable clock skew between nodes.
 const CLOCKS_APART_S: f64 = 1.0;
@@ -206,27 +207,62 @@ fn certificates(metrics: &NodeMetrics) -> Option<CheckProblem> {
     (days < EXPIRES_SOON_DAYS).then_some((Severity::Warning, why, remedy))
 }
 
-fn requests(metrics: &NodeMetrics) -> Option<CheckProblem> {
-    const ALL: &str = "caucus_http_requests_total";
-    // Readiness probes fail by design.
-    let is_request = |labels: &str| !labels.contains("route=\"/readyz\"");
-    // Other requests, such as locks and watches, block by design.
-    let of_keys = |labels: &str| {
-        let routes = ["/v1/kv", "/v1/batch", "/v1/txn"];
-        routes.iter().any(|route| labels.contains(route))
-    };
-    let has_failed = |labels: &str| {
-        let is_abandoned = of_keys(labels) && labels.contains("code=\"499");
+fn has_any(labels: &str, parts: &[&str]) -> bool {
+    parts.iter().any(|part| labels.contains(part))
+}
+
+/// Selects the HTTP routes of keys. Other requests, such as locks and watches, block by design.
+fn is_key_route(labels: &str) -> bool {
+    has_any(labels, &["/v1/kv", "/v1/batch", "/v1/txn"])
+}
+
+/// Selects the etcd calls that do not block by design.
+fn is_short_call(labels: &str) -> bool {
+    !has_any(
+        labels,
+        &["Lock", "Campaign", "Compact", "Defragment", "Hash"],
+    )
+}
+
+/// Returns the numbers of failed requests and of all requests, over all protocols.
+fn failed_requests(span: &ScrapePair) -> (f64, f64) {
+    const HTTP: &str = "caucus_http_requests_total";
+    const ETCD: &str = "caucus_etcd_requests_total";
+    // Readiness probes fail by design, and etcd's calls have their own metric.
+    let is_request = |labels: &str| !has_any(labels, &["\"/readyz\"", "\"grpc\"", "\"/v3\""]);
+    let http = span.rise(HTTP, |labels| {
+        let is_abandoned = is_key_route(labels) && labels.contains("code=\"499");
         is_abandoned || (is_request(labels) && labels.contains("code=\"5"))
-    };
-    let failed = metrics.span.rise(ALL, has_failed);
-    if let Some((failed, all)) = many((failed, metrics.span.rise(ALL, is_request))) {
+    });
+    let etcd = span.rise(ETCD, |labels| {
+        let is_abandoned =
+            is_short_call(labels) && has_any(labels, &["Cancelled", "DeadlineExceeded"]);
+        is_abandoned
+            || has_any(
+                labels,
+                &["Unavailable", "Internal", "DataLoss", "ResourceExhausted"],
+            )
+    });
+    let zookeeper = span.rise("caucus_zookeeper_server_errors_total", |_| true);
+    let all = span.rise(HTTP, is_request)
+        + span.rise(ETCD, |_| true)
+        + span.rise("caucus_zookeeper_requests_total", |_| true)
+        + zookeeper;
+    (http + etcd + zookeeper, all)
+}
+
+fn requests(metrics: &NodeMetrics) -> Option<CheckProblem> {
+    if let Some((failed, all)) = many(failed_requests(&metrics.span)) {
         let why = format!("{failed} of {all} requests failed");
-        let remedy = "see the other findings, and the node's caucus_http_requests_total by code";
+        let remedy = "see the other findings, and the errors of each protocol in `caucus top`";
         return Some((Severity::Critical, why, remedy));
     }
-    let seconds = "caucus_http_request_duration_seconds";
-    let (slow, all) = many(metrics.span.above(seconds, REQUEST_S, of_keys))?;
+    let slow_in = |histogram: &str, is_wanted: fn(&str) -> bool| {
+        many(metrics.span.above(histogram, REQUEST_S, is_wanted))
+    };
+    let (slow, all) = slow_in("caucus_http_request_duration_seconds", is_key_route)
+        .or_else(|| slow_in("caucus_etcd_request_duration_seconds", is_short_call))
+        .or_else(|| slow_in("caucus_zookeeper_request_duration_seconds", |_| true))?;
     let why = format!("{slow} of {all} reads and writes took longer than {REQUEST_S} s");
     let remedy = "check for hot spots (`caucus top`) and slow disks";
     Some((Severity::Warning, why, remedy))
@@ -252,13 +288,13 @@ fn network(metrics: &NodeMetrics) -> Option<CheckProblem> {
         .span
         .rise("caucus_peer_connect_seconds_count", has_failed);
     let why = format!("{failed} attempts to reach other nodes failed during the check");
-    let remedy = "check that no firewall blocks the peer addresses, which `caucus node list` shows";
+    let remedy = "check that no firewall blocks the peer addresses, which `caucus node show` lists";
     (failed > 0.0).then_some((Severity::Warning, why, remedy))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::samples::{Samples, ScrapePair};
+    use super::super::samples::Samples;
     use super::*;
 
     fn metrics(before: &str, now: &str) -> NodeMetrics {
@@ -374,5 +410,26 @@ mod tests {
             room(0.0, 1.0).expect("a full disk is reported").0,
             Severity::Critical
         );
+    }
+
+    #[test]
+    fn the_requests_of_all_protocols_are_checked() {
+        for (sample, is_problem) in [
+            (
+                r#"etcd_requests_total{call="Put",code="Unavailable"}"#,
+                true,
+            ),
+            (
+                r#"etcd_requests_total{call="Lock",code="Cancelled"}"#,
+                false,
+            ),
+            (r#"etcd_request_duration_seconds_count{call="Put"}"#, true),
+            (r#"etcd_request_duration_seconds_count{call="Lock"}"#, false),
+            ("zookeeper_server_errors_total", true),
+            ("zookeeper_request_duration_seconds_count", true),
+        ] {
+            let problem = requests(&metrics("", &format!("caucus_{sample} 9")));
+            assert_eq!(problem.is_some(), is_problem, "{sample}");
+        }
     }
 }
