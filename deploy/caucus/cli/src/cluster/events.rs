@@ -107,6 +107,13 @@ fn missing_nodes(page: &Value) -> Vec<String> {
 }
 
 pub(crate) async fn run(args: EventsArgs) -> Result<(), Fatal> {
+    match (args.follow, print_events(args).await) {
+        (true, printed) => crate::stdout::has_reader(printed).map(drop),
+        (false, printed) => printed,
+    }
+}
+
+async fn print_events(args: EventsArgs) -> Result<(), Fatal> {
     let (endpoints, output) = (args.target.cluster.connect()?, args.target.output);
     let since_ms = args.since.unwrap_or(0);
     let page = first_page(&endpoints, &args.request(since_ms)).await?;

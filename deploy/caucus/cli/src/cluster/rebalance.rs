@@ -118,9 +118,13 @@ fn read(file: &Path) -> Result<Value, Fatal> {
 
 fn parse(text: &str) -> Result<Value, String> {
     let plan: Value = serde_json::from_str(text).map_err(|error| error.to_string())?;
-    match plan["steps"].is_array() {
-        true => Ok(plan),
-        false => Err("the list `steps` is missing".to_owned()),
+    match plan["steps"]
+        .as_array()
+        .map(|steps| steps.iter().all(Value::is_object))
+    {
+        Some(true) => Ok(plan),
+        Some(false) => Err("each step must be an object".to_owned()),
+        None => Err("the list `steps` is missing".to_owned()),
     }
 }
 
@@ -153,6 +157,7 @@ mod tests {
             refusal("{\"steps\": [],\n}"),
             "trailing comma at line 2 column 1"
         );
+        assert_eq!(refusal(r#"{"steps": [1]}"#), "each step must be an object");
         assert_eq!(refusal("[]"), "the list `steps` is missing");
     }
 

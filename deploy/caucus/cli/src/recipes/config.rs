@@ -43,9 +43,9 @@ Examples:
         /// verbatim.
         #[arg(long, conflicts_with = "value")]
         file: Option<PathBuf>,
-        /// The media type of --file.
-        #[arg(long, requires = "file", default_value = "text/plain")]
-        content_type: String,
+        /// The media type of --file [default: text/plain].
+        #[arg(long, requires = "file")]
+        content_type: Option<String>,
         /// The author, comment and precondition.
         #[command(flatten)]
         by: ChangeAuthorArgs,
@@ -182,7 +182,7 @@ pub(crate) async fn run(command: Command, target: &RecipeArgs) -> Result<(), Fat
             content_type,
             by,
         } => {
-            let request = put_value(by.add(at(&path)), value, file, &content_type)?;
+            let request = put_value(by.add(at(&path)), value, file, content_type.as_deref())?;
             return target.change(request).await;
         }
         Command::Delete { path, by } => return target.change(delete(by.add(at(&path)).0)).await,
@@ -206,8 +206,9 @@ pub(super) fn put_value(
     path: Query,
     typed: Option<String>,
     file: Option<PathBuf>,
-    content_type: &str,
+    declared_type: Option<&str>,
 ) -> Result<Ask, Fatal> {
+    let content_type = declared_type.unwrap_or("text/plain");
     let (value, content_type) = match file {
         Some(file) if text::is_kept_as_text(content_type) => {
             (text::read(&file)?.into_bytes(), content_type)
@@ -215,6 +216,11 @@ pub(super) fn put_value(
         Some(file) => (text::read_bytes(&file)?, content_type),
         None => as_typed(&typed.unwrap_or_default()),
     };
+    if declared_type.is_some_and(|declared| declared != content_type) {
+        crate::notice!(
+            "warning: --content-type applies only to --file; the value is {content_type}"
+        );
+    }
     crate::request::check_size("the value", value.len())?;
     let request = Ask::new(Method::PUT, path.0).body(value);
     Ok(request.header(CONTENT_TYPE, content_type)?)

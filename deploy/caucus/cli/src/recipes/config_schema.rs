@@ -59,9 +59,9 @@ Examples:
         /// A file with the value, or `-` for standard input.
         #[arg(long, conflicts_with = "value")]
         file: Option<PathBuf>,
-        /// The media type of --file.
-        #[arg(long, requires = "file", default_value = "text/plain")]
-        content_type: String,
+        /// The media type of --file [default: text/plain].
+        #[arg(long, requires = "file")]
+        content_type: Option<String>,
     },
 }
 
@@ -93,7 +93,7 @@ pub(super) async fn run(command: Command, target: &RecipeArgs) -> Result<(), Fat
             content_type,
         } => {
             let query = at(&path).flag("validate", true);
-            let request = put_value(query, value, file, &content_type)?;
+            let request = put_value(query, value, file, content_type.as_deref())?;
             target.change(request).await
         }
     }

@@ -127,7 +127,18 @@ fn of(service: &str, id: &str) -> String {
 
 pub(super) async fn run(command: Command, target: &RecipeArgs) -> Result<(), Fatal> {
     let request = match command {
-        Command::List { service: None, .. } => get("/v1/services"),
+        Command::List {
+            service: None,
+            healthy,
+            tag,
+        } => {
+            if healthy || tag.is_some() {
+                crate::notice!(
+                    "warning: --healthy and --tag have no effect without a service name"
+                );
+            }
+            get("/v1/services")
+        }
         Command::List {
             service: Some(service),
             healthy,

@@ -42,7 +42,7 @@ pub(super) const VIEWS: &[(&str, Renderer)] = &[
     }),
     ("topic consumer", consumers),
     ("topic fetch", |v| {
-        if v.has("skipped") {
+        if v.response["skipped"].is_u64() {
             v.say_as(
                 Tone::Warning,
                 "Retention has removed {skipped} of the unacknowledged messages.",

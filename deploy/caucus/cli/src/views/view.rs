@@ -169,3 +169,19 @@ impl<'a> CommandView<'a> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_fetch_reports_the_messages_that_retention_has_removed() {
+        let mut view = CommandView {
+            screen: Screen::of_width(100),
+            response: &serde_json::json!({"messages": [], "skipped": 3}),
+            arguments: &ArgMatches::default(),
+        };
+        find("topic fetch").unwrap()(&mut view);
+        assert!(view.screen.text().contains("Retention has removed 3"));
+    }
+}

@@ -52,8 +52,8 @@ impl Sender {
         while let Some(mut lines) = waiting.pop() {
             match self.write(&mut lines, &mut retries, &mut outcome).await {
                 Ok(()) => {}
-                // The SDK has stopped retrying.
-                Err(error) if error.is_retryable() => {
+                // The SDK has stopped retrying, or no line can succeed.
+                Err(error) if error.is_retryable() || error.code() == Some("not_signed_in") => {
                     let left = waiting.iter().flatten().chain(&lines);
                     outcome
                         .failed

@@ -56,7 +56,8 @@ impl Fake {
             .map(|op| op["put"]["key"].as_str().unwrap())
             .collect();
         if keys.iter().any(|key| key.contains("poison")) {
-            let problem = json!({"code": "malformed_json", "detail": "no", "retryable": false});
+            let code = keys[0].strip_prefix("poison:").unwrap_or("malformed_json");
+            let problem = json!({"code": code, "detail": "no", "retryable": false});
             let response = Response::builder()
                 .status(StatusCode::BAD_REQUEST)
                 .header("content-type", "application/problem+json");
@@ -160,4 +161,12 @@ async fn import_gives_up_after_the_retry_timeout() {
     let done = import(closed, &text, Duration::ZERO).await;
     assert_eq!(done.written, 0);
     assert!(done.failed >= 4 && done.fatal_error.is_some());
+}
+
+#[tokio::test]
+async fn missing_credentials_end_the_import() {
+    let url = Arc::new(Fake::default()).start().await;
+    let text = lines((0..40).map(|_| "poison:not_signed_in".to_owned()));
+    let done = import(vec![url], &text, RETRY_TIMEOUT).await;
+    assert!(done.failed == 1 && done.fatal_error.is_some());
 }
