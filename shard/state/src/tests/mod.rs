@@ -25,6 +25,7 @@ mod moves;
 mod pods;
 mod prepared;
 mod random;
+mod random_moves;
 mod results;
 mod rules;
 mod series;

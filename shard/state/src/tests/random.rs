@@ -20,7 +20,7 @@ const CASES_MAX: &str = "CAUCUS_PROPERTY_CASES_MAX";
 const CASES: u32 = 2_000;
 
 /// Checks a property on many random values, and shrinks a counterexample.
-fn property<S: Strategy>(
+pub(super) fn property<S: Strategy>(
     name: &str,
     cases: u32,
     strategy: &S,

@@ -1,5 +1,6 @@
 //! Validates and sequences commands as the leader of a data group does, and applies them to two replicas.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -7,8 +8,8 @@ use caucus_api::limits::{is_valid_key, is_valid_put};
 use caucus_api::shard::change::By;
 use caucus_api::shard::compare::Target;
 use caucus_api::shard::{
-    Batch, Command, Convert, LeaseStep, Place, Put, Remove, Span, Txn, TxnDone, Unit, Write,
-    ZnodeStep, Znodes,
+    Batch, Command, Convert, Freeze, LeaseStep, Place, Purge, Put, Remove, Span, Txn, TxnDone,
+    Unit, Write, ZnodeStep, Znodes,
 };
 use caucus_api::txn::{TxnBuilder, below};
 use caucus_api::{
@@ -63,6 +64,7 @@ pub(crate) fn execute(steps: &[StepBytes], executed: &mut KindSet) -> u64 {
         group.step(next);
     }
     group.compare_replicas();
+    group.start_purge();
     group.accepted
 }
 
@@ -140,18 +142,34 @@ impl<'a> FuzzedGroup<'a> {
         }
     }
 
+    /// Compares the replicas after the first entry of a purge of all vnodes.
+    fn start_purge(&mut self) {
+        let vnodes = self.leader.published.view().scope.owned.to_packed().into();
+        self.apply(CommandBody::Freeze(Freeze { r#move: 1, vnodes }));
+        self.apply(CommandBody::Purge(Purge {
+            r#move: 1,
+            records_max: 1,
+        }));
+        self.compare_after_restart();
+    }
+
     fn compare_replicas(&mut self) {
+        self.compare_after_restart();
+        reads::everything(&*self.leader.engine, &self.leader.published.view());
+    }
+
+    fn compare_after_restart(&mut self) {
         self.follower.restart();
         let [leader, follower] = [&self.leader, &self.follower].map(|it| {
             let view = it.published.view();
             (
                 view.applied,
                 view.highest,
+                BTreeMap::from_iter(it.published.leases().all()),
                 reads::replicated(&*it.engine, &view),
             )
         });
         assert_eq!(leader, follower, "the replicas must agree");
-        reads::everything(&*self.leader.engine, &self.leader.published.view());
     }
 
     fn step(&mut self, d: &mut StepChoices<'_>) {

@@ -59,7 +59,7 @@ variants! { By, d: 1 Add(d.i64()), 1 Min(d.i64()), 1 Max(d.i64()), 1 Append(d.va
 
 variants! { Target, d:
     1 Version(d.i64()), 1 CreateRevision(d.i64()), 1 ModRevision(d.i64()), 1 Lease(d.i64()),
-    1 Value(d.value()), 1 Number(d.i64()), 1 Count(d.u64()), 1 Json(d.value())
+    1 Value(d.value()), 1 Number(d.i64()), 1 Count(d.u64()), 1 Json(d.value()), 1 SignedLease(d.i64())
 }
 
 variants! { ConditionKind, d:
