@@ -351,6 +351,8 @@ impl Effects<'_> {
         let old = Some(with_head(vnode, key, stored)?.head);
         self.delete_value(vnode, key, old);
         self.set_current((vnode, key, at), old, None);
+        // The record may predate the routing rules, under which the key can exist in another vnode.
+        self.cache.forget(key);
         Ok(())
     }
 

@@ -148,6 +148,12 @@ impl WriteCache {
         self.insert(key, known);
     }
 
+    /// Drops the cached state of a key, so that its next access reads the engine.
+    pub(super) fn forget(&mut self, key: &[u8]) {
+        self.young.remove(key);
+        self.old.remove(key);
+    }
+
     fn insert(&mut self, key: Box<[u8]>, mut known: Option<CachedRecord>) {
         if self.young.keys.len() >= GENERATION_KEYS_MAX {
             self.old = std::mem::take(&mut self.young);

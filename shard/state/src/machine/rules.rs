@@ -17,6 +17,7 @@ use super::GroupState;
 use super::moves::MoveStep;
 use crate::record::{CLOSED, GroupRecord, META_GROUP, OWNED, corrupt};
 use crate::scope::Routing;
+use crate::write_cache::WriteCache;
 
 /// The maximum number of keys to scan, because the vnodes are frozen during the scan.
 const SCANNED_MAX: usize = 100_000;
@@ -56,6 +57,8 @@ impl GroupState {
             ..record
         };
         txn.put(place, record.encode_to_vec());
+        // The cache ignores vnodes, and may hold a record that an unfinished purge has left in the key's former vnode.
+        self.cache = WriteCache::default();
         let closed = self.vnodes.closed(version);
         self.vnodes.set(&closed, OWNED, version);
         self.rescoped = true;

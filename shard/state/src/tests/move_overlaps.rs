@@ -1,10 +1,10 @@
-//! Moves that overlap a restart, a prepared transaction or a compaction.
+//! Moves that overlap a restart, a prepared transaction, a compaction or a change of the routing rules.
 
 use caucus_api::shard::{Batch, Commit, Compact, Participant, Prepare, Purge, Put, Write};
 use caucus_api::txn::TxnBuilder;
 use caucus_api::{CommandBody, LeaseStepKind, WriteAction};
 use caucus_engine::keys::state_kind;
-use caucus_ring::{FormatLevel, Vnode, VnodeSet};
+use caucus_ring::{FormatLevel, Rule, RuleEntry, Rules, Vnode, VnodeSet, wire};
 use prost::Message;
 
 use super::moves::{MOVE, MoveGroup, adopt, begin, freeze, key, lease, put, send, send_pass, take};
@@ -127,4 +127,41 @@ fn compaction_removes_the_history_of_a_move_that_is_aborted_after_any_part() {
         compaction::remove(&**view.engine(), &to.rig.published, view.storage(), 1..300).unwrap();
         assert_eq!(to.rig.pairs_of(state_kind::HISTORY), 0, "{count} parts");
     }
+}
+
+#[test]
+fn an_unpurged_record_does_not_affect_its_key_under_new_routing_rules() {
+    let (mut group, moved) = (MoveGroup::new(1, 0..16), VnodeSet::single(Vnode(3)));
+    let keys: Vec<_> = (0..8).map(|number| key(3, number)).collect();
+    for (key, revision) in keys.iter().zip(1_u64..) {
+        group.done(revision, &put(revision, key, "old", 0));
+    }
+    assert_eq!(group.moves(freeze(&moved)), MoveStep::Done);
+    let purge = |records_max| {
+        CommandBody::Purge(Purge {
+            r#move: MOVE,
+            records_max,
+        })
+    };
+    assert_eq!(group.moves(purge(1)), MoveStep::More);
+    let entry = RuleEntry {
+        prefix: b"/dir/".to_vec(),
+        rule: Rule::WholeKey,
+    };
+    let rules = wire::Rules::from(&Rules::new(1, vec![entry]).unwrap()).encode_to_vec();
+    assert_eq!(
+        group.moves(CommandBody::Rules(rules.into())),
+        MoveStep::Done
+    );
+
+    let routing = group.rig.published.view().scope.routing.clone().unwrap();
+    let relocated = keys.iter().filter(|key| routing.vnode(key) != Vnode(3));
+    let key = relocated.max().unwrap();
+    let write = |sequence| Write {
+        rules_version: 1,
+        ..put(sequence, key, "new", 0)
+    };
+    assert_eq!(group.done(20, &write(20)).version, 1);
+    assert_eq!(group.moves(purge(100)), MoveStep::Done);
+    assert_eq!(group.done(21, &write(21)).version, 2);
 }
