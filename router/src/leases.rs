@@ -247,6 +247,8 @@ impl Router {
         let table = self.serving_table(deadline).await?;
         let home = home(&table, lease.id);
         let others = lease.groups.iter().map(|group| GroupId(*group));
+        // A registration outlives its group, whose keys have moved to other registered groups.
+        let others = others.filter(|group| !table.map().is_gone(*group));
         let groups = others.filter(|group| *group != home).chain([home]);
         let requests = groups.map(|group| self.keys_in(group, lease.id, deadline));
         let mut keys = try_join_all(requests).await?.concat();

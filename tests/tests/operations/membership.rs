@@ -214,13 +214,7 @@ fn groups_are_added_and_removed_under_load() {
     load.await_progress(20, LIMIT);
 
     at(&cluster, "rebalance pause").succeeds();
-    at(&cluster, "group remove 1").succeeds();
-    let here = shown(&cluster, "vnode list --group 2")[0]["vnode"].clone();
-    let back = format!("vnode move {here} --to 1");
-    at(&cluster, &back).fails(1, &["--undo"]);
-    at(&cluster, "group remove 1 --wait").succeeds();
-    at(&cluster, &back).fails(1, &["group_not_found"]);
-    at(&cluster, "group remove 1").succeeds();
+    a_lease_outlives_a_group_of_its_keys(&cluster, &mut client);
     at(&cluster, "rebalance resume").succeeds();
     at(&cluster, "vnode move 70000 --to 2").fails(1, &["vnode_not_found"]);
     wait_until("three groups to be balanced", LIMIT, || have(&cluster, 3));
@@ -239,6 +233,31 @@ fn groups_are_added_and_removed_under_load() {
     }
     let shown = client.get("/v1/locks/trip").done();
     assert_eq!(shown["holders"][0]["token"], held["token"]);
+}
+
+/// Removes group 1, which is registered with a lease of group 2.
+fn a_lease_outlives_a_group_of_its_keys(cluster: &DevCluster, client: &mut Client) {
+    const KEYS: usize = 32;
+    // A lease's home is its ID modulo the number of vnodes, and 0 is not an ID.
+    let here = shown(cluster, "vnode list --group 2")[1]["vnode"].clone();
+    let id = format!("{:x}", here.as_u64().expect("a vnode"));
+    client
+        .post("/v1/leases", &json!({"ttl": 3600, "lease": id}))
+        .done();
+    for number in 0..KEYS {
+        let path = kv::path(&format!("/leased/{number}/key"));
+        client.put(&format!("{path}?lease={id}"), &json!(0)).done();
+    }
+    at(cluster, "group remove 1").succeeds();
+    let back = format!("vnode move {here} --to 1");
+    at(cluster, &back).fails(1, &["--undo"]);
+    at(cluster, "group remove 1 --wait").succeeds();
+    at(cluster, &back).fails(1, &["group_not_found"]);
+    at(cluster, "group remove 1").succeeds();
+    wait_until("the keys of the lease", LIMIT, || {
+        let lease = client.get(&format!("/v1/leases/{id}?keys")).json();
+        lease["keys"].as_array().map(Vec::len) == Some(KEYS)
+    });
 }
 
 /// Applies and undoes rebalance plans. Expects the balanced groups 2, 3 and 4.
