@@ -43,6 +43,8 @@ use crate::txn::TxnCoordinator;
 
 /// The delay before a retry.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// The interval at which a leader checks for a copy that its map does not list.
+const STRAY_COPY_INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 100 } else { 5000 });
 /// The pause between the entries of a multi-entry step, which lets other writes through.
 const STEP_PAUSE: Duration = Duration::from_millis(2);
 /// The timeout of a request to another group.
@@ -58,7 +60,8 @@ pub(crate) struct Mover {
     pub(crate) bytes_per_second: u64,
     /// The number of times this replica has started to send.
     pub(crate) begun: AtomicU64,
-    /// The last term in which this replica, as leader, had applied all entries of earlier leaders.
+    /// The last term in which this replica, as leader, had applied all entries of earlier leaders and completed their
+    /// deletions. A failed cleanup resets it.
     pub(crate) caught_up: AtomicU64,
     /// The last move whose copy this replica has started.
     pub(crate) last_copied: AtomicU64,
@@ -74,11 +77,11 @@ impl Mover {
         let mut leadership = self.replica.group.watch_leadership();
         loop {
             let leads = leadership.borrow_and_update().here;
-            let map = self.maps.borrow_and_update().clone();
-            let done = match map.filter(|_| leads) {
+            let map = self.maps.borrow_and_update().clone().filter(|_| leads);
+            let done = match &map {
                 Some(map) => {
-                    let followed = self.follow_rules(&map).await;
-                    self.look(&map).await.and(followed)
+                    let followed = self.follow_rules(map).await;
+                    self.look(map).await.and(followed)
                 }
                 None => Ok(()),
             };
@@ -90,8 +93,12 @@ impl Mover {
                     RETRY_DELAY
                 }
             };
-            if !await_change(&mut self.maps, &mut leadership, pause).await {
-                return;
+            tokio::select! {
+                biased;
+                is_open = await_change(&mut self.maps, &mut leadership, pause) => if !is_open {
+                    return;
+                },
+                () = await_stray_copy(&self.replica, map.as_deref()) => {}
             }
         }
     }
@@ -114,18 +121,25 @@ impl Mover {
             return Ok(());
         }
         let term = self.replica.confirm().await?;
-        self.caught_up.store(term, Ordering::Relaxed);
+        let resumes = self.caught_up.load(Ordering::Relaxed) != term;
+        self.caught_up.store(0, Ordering::Relaxed);
         let here = self.replica.published.view().moves.clone();
         for number in here.frozen.keys().copied().filter(is_unknown) {
             if self.has_ended(number).await? {
                 self.settle(term, CommandBody::Thaw(number)).await?;
             }
         }
-        for number in here.arriving.iter().copied().filter(is_unknown) {
+        let mut copies = Vec::from_iter(here.arriving.iter().copied().filter(is_unknown));
+        if resumes {
+            // The first entry of a deletion removes the arrival, and no map lists an aborted move.
+            copies.extend_from_slice(&here.dropped);
+        }
+        for number in copies {
             if self.has_ended(number).await? {
                 self.purge(term, number, false).await?;
             }
         }
+        self.caught_up.store(term, Ordering::Relaxed);
         for (number, known) in ours {
             if known.from == group {
                 Sender::new(self, map, term, *number, known).run().await?;
@@ -159,7 +173,7 @@ impl Mover {
         }
     }
 
-    /// Whether the placement group confirms the end of a move that is missing from the map.
+    /// Whether the placement group confirms the end of a move.
     async fn has_ended(&self, number: u64) -> Result<bool, Failure> {
         let state = self.placement.step_move(number, Step::None).await;
         Ok(state.ok_or_else(no_placement)? == State::Over)
@@ -205,6 +219,20 @@ impl Mover {
     fn next_sender(&self, term: u64) -> u64 {
         let begun = self.begun.fetch_add(1, Ordering::Relaxed);
         (term << 20) | (begun & 0xf_ffff)
+    }
+}
+
+/// Completes when a leader has a copy that its map does not list. An Adopt can arrive after the map that aborts its move.
+async fn await_stray_copy(replica: &LocalReplica, map: Option<&ClusterMap>) {
+    let Some(map) = map else {
+        return std::future::pending().await;
+    };
+    loop {
+        sleep(STRAY_COPY_INTERVAL).await;
+        let (here, known) = (replica.published.view().moves.clone(), &map.pending().moves);
+        if here.arriving.iter().any(|it| !known.contains_key(it)) {
+            return;
+        }
     }
 }
 

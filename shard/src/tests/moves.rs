@@ -2,12 +2,15 @@
 
 use bytes::Bytes;
 use caucus_api::shard::lease_call::Call;
-use caucus_api::shard::{LeaseCall, LeaseIds, Put, Remove};
+use caucus_api::shard::{Adopt, Command, Freeze, LeaseCall, LeaseIds, Purge, Put, Remove};
 use caucus_api::txn::{TxnBuilder, lease_step, only};
-use caucus_api::{Failure, LeaseStepKind, ReplyBody, RequestBody, TxnOp, WriteAction};
+use caucus_api::{CommandBody, Failure, LeaseStepKind, ReplyBody, RequestBody, TxnOp, WriteAction};
+use caucus_ring::VnodeSet;
+use caucus_state::MoveStep;
+use prost::Message;
 
 use super::lock_queue::assert_prepared;
-use super::support::{TestShardCluster, failure, outcome, until, within};
+use super::support::{ENDED_MOVE, TestShardCluster, failure, outcome, until, within};
 use super::transactions::text;
 
 #[tokio::test]
@@ -120,5 +123,60 @@ async fn a_flipped_move_repeats_its_copy_despite_a_lost_lease() {
         .await;
     cluster.publish_move(1, &key, true);
     until("the move", || target.view().taken == 1).await;
+    cluster.end().await;
+}
+
+/// Applies a step of a move in group 1.
+async fn apply_step(cluster: &TestShardCluster, step: CommandBody) -> Option<MoveStep> {
+    let (group, command) = (cluster.group(1, 1), Some(step));
+    let entry = Command { command }.encode_to_vec().into();
+    let proposed = group.propose(group.leadership().term, entry).await;
+    proposed.ok()?.await.ok()?.take()
+}
+
+#[tokio::test]
+async fn a_copy_that_arrives_after_its_abort_is_deleted() {
+    let cluster = TestShardCluster::one().await;
+    outcome(cluster.call(cluster.put(&cluster.key(1, 0), "v")).await);
+    let vnode = cluster.map().locate(&cluster.key(2, 0)).0;
+    let adopt = CommandBody::Adopt(Adopt {
+        r#move: ENDED_MOVE,
+        vnodes: VnodeSet::single(vnode).to_packed().into(),
+        sender: 1,
+    });
+    assert_eq!(apply_step(&cluster, adopt).await, Some(MoveStep::Done));
+    let target = cluster.nodes[&1].shard.published(1);
+    until("the deletion", || target.view().moves.arriving.is_empty()).await;
+    cluster.end().await;
+}
+
+#[tokio::test]
+async fn a_new_leader_completes_the_deletion_of_an_ended_move() {
+    let mut cluster = TestShardCluster::one().await;
+    let key = cluster.key(1, 0);
+    let empty = cluster.nodes[&1].shard.published(1).view().applied.hash;
+    let sibling = Bytes::from([&key[..], b"-sibling"].concat());
+    outcome(cluster.call(cluster.put(&key, "v")).await);
+    let last = outcome(cluster.call(cluster.put(&sibling, "v")).await).revision;
+    let vnode = cluster.map().locate(&key).0;
+    let freeze = CommandBody::Freeze(Freeze {
+        r#move: ENDED_MOVE,
+        vnodes: VnodeSet::single(vnode).to_packed().into(),
+    });
+    let purge = CommandBody::Purge(Purge {
+        r#move: ENDED_MOVE,
+        records_max: 1,
+    });
+    assert_eq!(apply_step(&cluster, freeze).await, Some(MoveStep::Done));
+    assert_eq!(apply_step(&cluster, purge).await, Some(MoveStep::More));
+    let engine = cluster.stop_node(1).await;
+    cluster.start_node(1, engine).await;
+    until("the replica", || cluster.nodes[&1].shard.led().len() == 2).await;
+    let published = cluster.nodes[&1].shard.published(1);
+    until("the deletion", || {
+        let view = published.view();
+        view.highest >= last && view.applied.hash == empty
+    })
+    .await;
     cluster.end().await;
 }

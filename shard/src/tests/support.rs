@@ -137,6 +137,9 @@ impl Handler for ShardFrameHandler {
 /// Forwards group activations to the test.
 struct ActivationRecorder(mpsc::UnboundedSender<u32>);
 
+/// The only move whose end the mock placement group confirms.
+pub(super) const ENDED_MOVE: u64 = 99;
+
 impl PlacementReporter for ActivationRecorder {
     fn activate(&self, group: u32) -> BoxFuture<'static, bool> {
         let is_sent = self.0.send(group).is_ok();
@@ -155,9 +158,9 @@ impl PlacementReporter for ActivationRecorder {
         Box::pin(async { false })
     }
 
-    fn step_move(&self, _: u64, step: Step) -> BoxFuture<'static, Option<State>> {
+    fn step_move(&self, number: u64, step: Step) -> BoxFuture<'static, Option<State>> {
         let state = match step {
-            Step::None => None,
+            Step::None if number != ENDED_MOVE => None,
             Step::Flip => Some(State::Flipped),
             _ => Some(State::Over),
         };

@@ -16,7 +16,9 @@ use prost::Message;
 
 use super::key_counts::KeyCounts;
 use super::range_states::{MoveState, RangeStates};
-use super::record::{CLOSED, FROZEN, JournalRecord, OWNED, VnodeChange, VnodeRecord, corrupt};
+use super::record::{
+    CLOSED, FROZEN, JournalRecord, LEFT, OWNED, VnodeChange, VnodeRecord, corrupt,
+};
 
 /// The number of journal records after which the vnode records are written.
 const JOURNAL_RECORDS_MAX: usize = 512;
@@ -168,6 +170,19 @@ impl Ownership {
     /// Returns the keys that belong to a move.
     pub(super) fn of_move(&self, number: u64) -> VnodeRanges {
         self.select(|(state, move_id)| move_id == number && !matches!(state, OWNED | CLOSED))
+    }
+
+    /// Returns the moves that have dropped a part of a vnode which still has keys.
+    pub(super) fn dropped(&self) -> Vec<u64> {
+        let mut moves = Vec::new();
+        self.each_range(|vnode, _, (state, move_id)| {
+            if state == LEFT && self.has_keys(vnode) {
+                moves.push(move_id);
+            }
+        });
+        moves.sort_unstable();
+        moves.dedup();
+        moves
     }
 
     /// Returns the frozen keys by move.

@@ -60,6 +60,8 @@ pub struct ReplicaView {
 pub struct LocalMoves {
     /// The incoming moves.
     pub arriving: Vec<u64>,
+    /// The moves whose deletion has begun and may be incomplete. Replicas can differ in the completed ones that they list.
+    pub dropped: Vec<u64>,
     /// The frozen vnodes, by move.
     pub frozen: BTreeMap<u64, VnodeRanges>,
     /// The vnodes that are closed for a change of the routing rules.

@@ -69,6 +69,7 @@ impl GroupState {
         let arrivals = self.arrivals.arrivals.iter();
         crate::LocalMoves {
             arriving: arrivals.map(|arrival| arrival.number).collect(),
+            dropped: self.vnodes.dropped(),
             frozen: self.vnodes.frozen(),
             closed: self.vnodes.closed(u64::MAX),
         }
