@@ -251,7 +251,7 @@ impl Drop for Party {
         if !self.stays {
             let (frontend, lease) = (self.frontend.as_system(), self.lease);
             let barrier = std::mem::take(&mut self.barrier);
-            tokio::spawn(async move {
+            drop(Completion::new(async move {
                 let deadline = Instant::now() + frontend.options().timeout;
                 // If this fails, the lease expires.
                 _ = frontend.revoke(lease, deadline).await;
@@ -259,7 +259,7 @@ impl Drop for Party {
                 if let Err(error) = reset_if_empty(&frontend, &barrier, deadline).await {
                     BackgroundTask::Cleanup.retries(error);
                 }
-            });
+            }));
         }
     }
 }
