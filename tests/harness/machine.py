@@ -118,12 +118,16 @@ def process_figure(pid: int, file: str, name: str) -> int:
 
 def disk_bytes(system: System) -> int:
     """Returns the average allocated disk space per node."""
+    return directory_bytes(system.directory) // NODES
+
+
+def directory_bytes(directory: pathlib.Path) -> int:
     total = 0
-    for folder, _, files in os.walk(system.directory):
+    for folder, _, files in os.walk(directory):
         for file in files:
             with contextlib.suppress(FileNotFoundError):
                 total += 512 * os.stat(os.path.join(folder, file)).st_blocks
-    return total // NODES
+    return total
 
 
 def cpu_seconds(pid: int) -> float:
