@@ -22,7 +22,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
 use crate::log::Log;
-use crate::net::{LeaderChecks, Tally, majorities};
+use crate::net::{HedgedRounds, LeaderChecks, Tally, majorities};
 use crate::state::{Raft, StateView, membership};
 use crate::wire::{LeaderCheck, To};
 use crate::{ConfirmError, Leadership, metrics};
@@ -56,6 +56,7 @@ pub(crate) struct Confirmer {
     pub(crate) log: Arc<Log>,
     pub(crate) view: StateView,
     pub(crate) leader_checks: Arc<LeaderChecks>,
+    pub(crate) rounds: HedgedRounds,
     pub(crate) leadership: watch::Receiver<Leadership>,
     pub(crate) meters: Arc<metrics::GroupMeters>,
     /// The highest term of which an entry is known to be applied here.
@@ -166,9 +167,7 @@ impl Confirmer {
         let membership = membership(&self.raft);
         let mut configs: Vec<BTreeSet<u64>> = membership.membership().get_joint_config().clone();
         configs.extend(next);
-        let voters: BTreeSet<u64> = configs.iter().flatten().copied().collect();
-        let (tally, result) = Tally::open(configs, self.replica);
-        for voter in voters.into_iter().filter(|voter| *voter != self.replica) {
+        let send = |voter: u64, tally: Arc<Tally>| {
             let check = LeaderCheck {
                 to: To {
                     group: self.group,
@@ -179,14 +178,10 @@ impl Confirmer {
             };
             // A voter is a member, so its node is known.
             if let Some(member) = membership.membership().get_node(&voter) {
-                self.leader_checks
-                    .enqueue(member.node, check, tally.clone());
+                self.leader_checks.enqueue(member.node, check, tally);
             }
-        }
-        // Every check completes or times out. Dropping this reference also ends the wait if a voter's node is unknown
-        // and the voter is never counted.
-        drop(tally);
-        result.await.unwrap_or(Err(ConfirmError::NoQuorum))
+        };
+        self.rounds.run(configs, self.replica, send).await
     }
 
     /// Waits until an entry of `term` is applied, which happens soon after a leader's election.

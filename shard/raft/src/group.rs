@@ -76,6 +76,7 @@ impl Group {
             id,
             replica,
             confirmer: Arc::new(Confirmer {
+                rounds: Default::default(),
                 group: id,
                 replica,
                 raft: raft.clone(),

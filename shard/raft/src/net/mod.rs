@@ -6,6 +6,7 @@ mod append_in;
 mod ballot;
 mod blank;
 mod commit_pace;
+mod hedge;
 mod read_index;
 mod receive;
 mod send;
@@ -17,6 +18,7 @@ mod snapshot_tests;
 
 pub(crate) use acked::Acked;
 pub(crate) use blank::nothing_committed;
+pub(crate) use hedge::HedgedRounds;
 pub(crate) use read_index::{LeaderChecks, Tally, majorities};
 #[cfg(test)]
 pub(crate) use receive::CALLS_PENDING_MAX;

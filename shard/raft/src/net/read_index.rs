@@ -196,6 +196,9 @@ pub(crate) enum VoterAnswer {
     Silent,
 }
 
+/// The quorum that supports the leader, or the reason why there is none.
+type TallyResult = Result<BTreeSet<u64>, ConfirmError>;
+
 /// Counts the responses of one confirmation round.
 pub(crate) struct Tally {
     open: Mutex<Option<OpenTally>>,
@@ -208,7 +211,7 @@ struct OpenTally {
     /// The number of voters not yet counted.
     left: usize,
     outvoted: bool,
-    done: oneshot::Sender<Result<(), ConfirmError>>,
+    done: oneshot::Sender<TallyResult>,
 }
 
 impl Tally {
@@ -216,7 +219,7 @@ impl Tally {
     pub(crate) fn open(
         configs: Vec<BTreeSet<u64>>,
         leader: u64,
-    ) -> (Arc<Tally>, oneshot::Receiver<Result<(), ConfirmError>>) {
+    ) -> (Arc<Tally>, oneshot::Receiver<TallyResult>) {
         let (done, result) = oneshot::channel();
         let voters: BTreeSet<u64> = configs.iter().flatten().copied().collect();
         let open = OpenTally {
@@ -247,7 +250,7 @@ impl Tally {
             VoterAnswer::Silent => {}
         }
         let result = match (majorities(&open.configs, &open.supported), open.left) {
-            (true, _) => Ok(()),
+            (true, _) => Ok(std::mem::take(&mut open.supported)),
             (false, 0) if open.outvoted => Err(ConfirmError::NotLeader { leader: None }),
             (false, 0) => Err(ConfirmError::NoQuorum),
             (false, _) => return,
@@ -283,7 +286,7 @@ mod tests {
         for (voter, answer) in answers {
             tally.count(*voter, *answer);
         }
-        result.try_recv().ok()
+        result.try_recv().ok().map(|result| result.map(drop))
     }
 
     /// Confirms a term after `delay_ms`, and returns the result and its latency in ms. The only other voter takes as
