@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use caucus_metrics::BackgroundTask;
 use caucus_metrics::GaugeGuard;
+use caucus_peer::Batching;
 use caucus_planted as planted;
 use caucus_raft::{ConfirmError, Confirmed, Group};
 use caucus_ring::Revision;
@@ -242,6 +243,7 @@ impl Rounds {
 
     async fn serve(&mut self) {
         let mut leadership = self.group.watch_leadership();
+        let mut batching = Batching::default();
         loop {
             // While requests wait for a raise, new ones stay in the bounded queue.
             let open = self.waiting.is_empty();
@@ -250,6 +252,11 @@ impl Rounds {
                     if taken == 0 {
                         return;
                     }
+                    // The first request wakes this task before the other links have been read.
+                    batching.collect().await;
+                    let queued = std::iter::from_fn(|| self.queue.try_recv().ok());
+                    self.arrived.extend(queued.take(QUEUE_MAX - taken));
+                    batching.record(self.arrived.len());
                 }
                 (raise, applied) = ended(&mut self.raising) => {
                     self.raise_ended(raise, applied);

@@ -75,15 +75,19 @@ impl Router {
 
     async fn serve_waiters(self) {
         loop {
+            let batching = self.queue().batching;
+            // The first read of a burst starts this task, and would otherwise get a request of its own.
+            batching.collect().await;
             let waiting = {
                 let mut queue = self.queue();
                 let waiting = std::mem::take(&mut queue.waiting);
-                queue.in_flight = !waiting.is_empty();
+                if waiting.is_empty() {
+                    queue.in_flight = false;
+                    return;
+                }
+                queue.batching.record(waiting.len());
                 waiting
             };
-            if waiting.is_empty() {
-                return;
-            }
             let deadline = Instant::now() + self.options().timeout;
             let answer = self.call_oracle(deadline).await;
             for waits in waiting {
@@ -94,10 +98,12 @@ impl Router {
     }
 
     async fn call_oracle(&self, deadline: Instant) -> Result<OracleRevision, Error> {
-        let seen = self.highest().0;
+        let (seen, begun) = (self.highest().0, Instant::now());
         let last = self.last_granted(deadline).await?;
         let (node, term) = (last.leader, last.term);
         self.shared.placement.observe(Leading { node, term });
+        let waves = &self.shared.granted.waves;
+        waves.record_round_trip(term, begun.elapsed());
         let applied = &self.shared.granted.applied;
         applied.fetch_max(last.applied_index, Ordering::Relaxed);
         let was_news = &self.shared.granted.was_news;

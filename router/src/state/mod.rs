@@ -3,6 +3,7 @@
 mod near;
 mod opened;
 mod oracle;
+mod waves;
 
 pub(crate) use near::{BEHIND_MAX, Near, RoundResult};
 pub(crate) use opened::{AttachRevisions, Opened};

@@ -1,10 +1,14 @@
 //! The callers that wait for the last granted revision, and the oracle's earlier responses.
 
+use std::sync::Arc;
+
+use caucus_client::Batching;
 use caucus_ring::Revision;
 use caucus_sync::Mutex;
 use caucus_sync::atomic::{AtomicBool, AtomicU64};
 use tokio::sync::oneshot;
 
+use super::waves::ReadWaves;
 use crate::Error;
 use crate::timeline::Timeline;
 
@@ -26,6 +30,7 @@ pub(crate) struct OracleBatcher {
     pub(crate) was_news: AtomicBool,
     /// Samples of the last granted revision over time.
     pub(crate) timeline: Timeline,
+    pub(crate) waves: Arc<ReadWaves>,
 }
 
 #[derive(Default)]
@@ -33,4 +38,5 @@ pub(crate) struct OracleWaiters {
     /// Whether a task has a request in flight. That task serves the queued callers next.
     pub(crate) in_flight: bool,
     pub(crate) waiting: Vec<RevisionWaiter>,
+    pub(crate) batching: Batching,
 }
