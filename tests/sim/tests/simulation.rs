@@ -364,6 +364,25 @@ fn traffic_per_node_stays_flat_from_4_to_12_nodes() {
     assert_growth(&censuses, "idle", "total", 2.0);
     assert_growth(&censuses, "puts", "placement_grant", 1.0);
     assert_growth(&censuses, "gets", "placement_last_granted", 1.0);
+    // Rounds that check both followers would need 3.5 frames.
+    assert_frames_per_get(&censuses[1]["gets"], 1.0, "raft_read_index", 2.5);
+}
+
+/// Checks the frames of one kind that 12 nodes send for each get of a phase.
+fn assert_frames_per_get(phase: &Value, seconds: f64, kind: &str, frames_max: f64) {
+    let gets = phase["operations"].as_f64().expect("a count");
+    let sent = |nodes: &str| phase[nodes][kind]["frames_sent"].as_f64().expect("a rate");
+    let frames = (sent("oracle") + 11.0 * sent("others_mean")) * seconds / gets;
+    assert!(frames <= frames_max, "{frames} {kind} frames: {phase}");
+}
+
+#[test]
+fn concurrent_gets_share_their_frames() {
+    let phase = census("12", "concurrent-gets", "200")["concurrent-gets"].take();
+    assert_eq!(phase["errors"], 0, "{phase}");
+    assert_frames_per_get(&phase, 0.2, "shard", 1.5);
+    assert_frames_per_get(&phase, 0.2, "placement_last_granted", 0.3);
+    assert_frames_per_get(&phase, 0.2, "raft_read_index", 0.45);
 }
 
 /// Every node watches all groups. In a smaller cluster, the round trips limit the polls before the pacing does.

@@ -19,6 +19,8 @@ use crate::scene::deadline;
 
 /// The number of closed-loop clients on each node's router.
 pub(super) const CLIENTS_PER_NODE: usize = 2;
+/// The same number in [`CensusPhase::ConcurrentGets`].
+const CONCURRENT_CLIENTS_PER_NODE: usize = 32;
 const PREFIX: &str = "/census/";
 /// The number of directories in each group. A directory has one key.
 const DIRECTORIES_PER_GROUP: usize = 8;
@@ -41,6 +43,8 @@ pub(crate) enum CensusPhase {
     SinglePuts,
     /// Strictly serializable gets, as in etcd's API
     Gets,
+    /// The same gets from 32 clients per node
+    ConcurrentGets,
     /// Puts, and one watch over all groups on every node
     Watch,
 }
@@ -78,7 +82,11 @@ impl PhaseLoad {
             return;
         }
         let router = host.alive().expect("every node is serving").router;
-        for _ in 0..CLIENTS_PER_NODE {
+        let clients = match self.phase == CensusPhase::ConcurrentGets {
+            true => CONCURRENT_CLIENTS_PER_NODE,
+            false => CLIENTS_PER_NODE,
+        };
+        for _ in 0..clients {
             let client = self.clone().run_client(router.clone(), random.u64(..));
             self.spawn(host, client);
         }
@@ -112,7 +120,8 @@ impl PhaseLoad {
         let mut random = fastrand::Rng::with_seed(seed);
         loop {
             let key = self.keys[random.usize(..self.keys.len())].clone();
-            let is_ok = match self.phase == CensusPhase::Gets {
+            let is_ok = match matches!(self.phase, CensusPhase::Gets | CensusPhase::ConcurrentGets)
+            {
                 true => get(&router, key).await,
                 false => put(&router, key).await,
             };
