@@ -4,13 +4,18 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 
+import { command } from '../../router/console/src/assets/api.js';
 import { field, percent, shown, textOf, toBase64, utf8 } from '../../router/console/src/assets/bytes.js';
 import { linePath } from '../../router/console/src/assets/chart.js';
-import { diff } from '../../router/console/src/assets/diff.js';
+import { diff, unifiedLines } from '../../router/console/src/assets/diff.js';
 import { escaped, escapedParts } from '../../router/console/src/assets/escapes.js';
 import { RawJson, pretty, read } from '../../router/console/src/assets/exact.js';
+import { KeyView } from '../../router/console/src/assets/key.js';
+import { release } from '../../router/console/src/assets/locks.js';
 import { ALL_KEYS, Permissions, recipeDirectory } from '../../router/console/src/assets/permissions.js';
+import { checkUnchanged } from '../../router/console/src/assets/quotas.js';
 import { age, latency, rate } from '../../router/console/src/assets/units.js';
+import { ConfigView } from '../../router/console/src/assets/version.js';
 
 /** Returns a seeded generator of integers, which keeps a test deterministic. @param {number} seed */
 function generator(seed) {
@@ -147,4 +152,57 @@ test('a follower offers no edits', () => {
   const permissions = new Permissions('admin', ALL_KEYS, true);
   const key = utf8('/a');
   assert.deepEqual([permissions.canRead(key), permissions.canEdit(key), permissions.canAdminister()], [true, false, false]);
+});
+
+test('a name never becomes an option or a second command', () => {
+  assert.equal(command`caucus backup list ${'/a b;c'} ${2}`, "caucus backup list '/a b;c' 2");
+  for (const name of ['--prefix', utf8('-x'), 'a\0', Uint8Array.of(255)]) assert.equal(command`caucus kv del ${name}`, null);
+});
+
+test('a changed line is never a header of its diff', () => {
+  const kinds = unifiedLines('@@ -1 +1 @@\n---verbose\n+++count\n').map(({ kind }) => kind);
+  assert.deepEqual(kinds, ['…', '-', '+']);
+});
+
+const { signal } = new AbortController();
+
+/** @param {import('node:test').TestContext} context @param {(path: string, init: any) => unknown} respond */
+function serve(context, respond) {
+  context.mock.method(globalThis, 'fetch', async (/** @type {string} */ path, /** @type {any} */ init) =>
+    Response.json(respond(path, init)),
+  );
+}
+
+test('a draft depends on the version of its value', async (context) => {
+  serve(context, (path) => (path.includes('history') ? { versions: [{ version: 2 }] } : { value: 'old', version: 1 }));
+  const view = new ConfigView('app/a', 'app/', signal, () => {});
+  await view.load();
+  assert.equal(view.version(), 1);
+});
+
+test('an edit keeps the lease of its revision', async (context) => {
+  serve(context, () => ({ revision: 8 }));
+  const view = Object.assign(new KeyView(utf8('/a'), signal, () => {}), { record: { revision: 7, lease: 'a' } });
+  const { revision, lease } = await view.readForEdit();
+  assert.deepEqual([revision, lease], ['8', '']);
+});
+
+test('a page of history is added once', async (context) => {
+  serve(context, () => ({ changes: [{ revision: 3 }] }));
+  const view = Object.assign(new KeyView(utf8('/a'), signal, () => {}), { below: 4 });
+  await Promise.all([view.older(), view.older()]);
+  assert.equal(view.changes.length, 1);
+});
+
+test('a forced release names the displayed token', async (context) => {
+  serve(context, (_, { body }) => JSON.parse(body));
+  assert.deepEqual(await release('a', { key: 'k', token: 7, lease: 'a' }), { key: 'k', token: 7 });
+});
+
+test('a form does not overwrite a changed quota', async (context) => {
+  serve(context, () => ({ quotas: [{ prefix: '/a/', keys: 5 }] }));
+  await checkUnchanged(utf8('/a/'), { keys: 5 });
+  await checkUnchanged(utf8('/b/'));
+  await assert.rejects(checkUnchanged(utf8('/a/'), { keys: 4 }), /has changed/);
+  await assert.rejects(checkUnchanged(utf8('/a/')), /already has/);
 });

@@ -145,7 +145,7 @@ export function configPath(path) {
 }
 
 /** Quotes a word for a shell. @param {string} word */
-export function quoted(word) {
+function quoted(word) {
   // A copy of the displayed escapes would name another key.
   if (escaped(word) !== word) {
     const spelled = (/** @type {string} */ run) => Array.from(utf8(run), (byte) => `\\x${byte.toString(16).padStart(2, '0')}`);
@@ -159,10 +159,20 @@ export function curl(path, options) {
   return `curl ${options ? `${options} ` : ''}${quoted(location.origin + path)}`;
 }
 
-/** Returns a key as a shell argument, or `null` if it is not UTF-8 or contains NUL. @param {Uint8Array} key */
-export function keyWord(key) {
-  const text = textOf(key);
-  return text === null || key.includes(0) ? null : quoted(text);
+/**
+ * A template tag for a command, which quotes each value. Returns `null` if a value cannot be an argument, or if the command
+ * would read it as an option.
+ * @param {TemplateStringsArray} parts
+ * @param {...(string | number | Uint8Array)} values
+ */
+export function command(parts, ...values) {
+  let line = parts[0];
+  for (const [at, value] of values.entries()) {
+    const text = value instanceof Uint8Array ? textOf(value) : String(value);
+    if (text === null || text.startsWith('-') || text.includes('\0')) return null;
+    line += quoted(text) + parts[at + 1];
+  }
+  return line;
 }
 
 /** Returns the query parameters of a range that contains only this key. @param {Uint8Array} key */

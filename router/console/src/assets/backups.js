@@ -1,7 +1,7 @@
 // @ts-check
 /** The page of scheduled backups. */
 
-import { curl, get } from './api.js';
+import { command, curl, get } from './api.js';
 import { every } from './page.js';
 import { badge, moment, cliHint, size, table } from './ui.js';
 import { h, patch } from './view.js';
@@ -52,6 +52,6 @@ function draw({ place, every_minutes: minutes, backups, cluster, failure }) {
       (backup) => backup.backup,
       'No backups yet.',
     ),
-    cliHint(`caucus backup list ${place}`, curl('/v1/backups')),
+    cliHint(command`caucus backup list ${place}`, curl('/v1/backups')),
   ];
 }

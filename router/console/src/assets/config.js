@@ -1,7 +1,7 @@
 // @ts-check
 /** The configuration page: browses entries by path. */
 
-import { configPath, curl, getExact, quoted } from './api.js';
+import { command, configPath, curl, getExact } from './api.js';
 import { enter } from './editor.js';
 import { listNames } from './listing.js';
 import { recipeDirectory } from './permissions.js';
@@ -54,7 +54,7 @@ export async function show(page) {
             view.drawn(),
           ),
       ),
-      cliHint(`caucus config list ${quoted(below ?? 'app/')}`, curl(below === null ? '/v1/config' : configPath(below))),
+      cliHint(command`caucus config list ${below ?? 'app/'}`, curl(below === null ? '/v1/config' : configPath(below))),
     );
   };
   const view = path || isNew ? new ConfigView(path, below ?? '', signal, draw) : null;

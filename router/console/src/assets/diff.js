@@ -102,10 +102,15 @@ export function compared(from, to) {
 
 /** Renders a unified diff that the server computed. @param {string} text */
 export function unified(text) {
-  if (!text) return h('p', { class: 'quiet' }, 'No difference.');
-  const isHead = (/** @type {string} */ line) => /^(---|\+\+\+|@@)/.test(line);
+  return text ? drawn(unifiedLines(text)) : h('p', { class: 'quiet' }, 'No difference.');
+}
+
+/** The server sends no file header, so `---` and `+++` start changed lines. @param {string} text */
+export function unifiedLines(text) {
   const lines = text.replace(/\n$/, '').split('\n');
-  return drawn(lines.map((line) => (isHead(line) ? { kind: '…', text: line } : { kind: line[0] ?? ' ', text: line.slice(1) })));
+  return lines.map((line) =>
+    line.startsWith('@@') ? { kind: '…', text: line } : { kind: line[0] ?? ' ', text: line.slice(1) },
+  );
 }
 
 /** @param {{kind: string, text: string}[]} lines */

@@ -1,7 +1,7 @@
 // @ts-check
 /** The elections page: leaders and waiting candidates. */
 
-import { change, curl, getExact, quoted, segment } from './api.js';
+import { change, command, curl, getExact, segment } from './api.js';
 import { field, shown } from './bytes.js';
 import { to } from './page.js';
 import { roster } from './roster.js';
@@ -51,7 +51,7 @@ function detail(name, { candidates }, reload, canEdit) {
       (candidate) => candidate.token,
       'No leader.',
     ),
-    cliHint(`caucus elect ${quoted(name)} --leader`, curl(`/v1/elections/${encodeURIComponent(name)}`)),
+    cliHint(command`caucus elect ${name} --leader`, curl(`/v1/elections/${encodeURIComponent(name)}`)),
   ];
 }
 

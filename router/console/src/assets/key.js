@@ -1,7 +1,7 @@
 // @ts-check
 /** The detail view of a key: its value, history and actions. */
 
-import { Problem, request, curl, getExact, keyPath, keyWord } from './api.js';
+import { Problem, request, command, curl, get, getExact, keyPath } from './api.js';
 import { percent, shown } from './bytes.js';
 import { compared } from './diff.js';
 import { Editor, enter } from './editor.js';
@@ -57,9 +57,20 @@ export class KeyView {
     if (isNew) Object.assign(this, { changes, below });
   }
 
+  /** Reads the unformatted value. The revision comes with the lease and before the value, so it guards both. */
+  async readForEdit() {
+    const { revision, lease = '' } = await get(keyPath(this.key), this.signal);
+    const response = await request(keyPath(this.key, 'raw'), { signal: this.signal });
+    const bytes = new Uint8Array(await response.arrayBuffer());
+    return { bytes, type: response.headers.get('content-type') ?? '', revision: String(revision), lease };
+  }
+
   async older() {
-    const path = keyPath(this.key, `history&limit=${CHANGES}&below=${this.below}`);
+    const start = this.below;
+    const path = keyPath(this.key, `history&limit=${CHANGES}&below=${start}`);
     const { changes, below } = await getExact(path, ['value'], this.signal);
+    // A reload or a second click may have moved the end of the list.
+    if (start !== this.below) return;
     this.changes.push(...changes);
     this.below = below;
     this.draw();
@@ -69,13 +80,13 @@ export class KeyView {
   drawn(reload) {
     if (this.editor) return this.editor.drawn();
     const { record, key } = this;
-    const word = keyWord(key);
+    const read = command`caucus kv get ${key}`;
     return [
       h('h2', { class: 'path' }, shown(key)),
       record
         ? [full(valueOf(record)), this.facts(), this.buttons(reload)]
         : h('p', { role: 'status' }, 'The key does not exist.'),
-      cliHint(...(word ? [`caucus kv get ${word}`] : []), curl(word ? `/v1/kv/${percent(key)}` : keyPath(key))),
+      cliHint(read, curl(read ? `/v1/kv/${percent(key)}` : keyPath(key))),
       this.history(),
     ];
   }
@@ -96,14 +107,7 @@ export class KeyView {
   buttons(reload) {
     const edit = () =>
       act(null, async () => {
-        // Fetch the raw bytes, because the displayed value has been formatted.
-        const response = await request(keyPath(this.key, 'raw'), { signal: this.signal });
-        const found = {
-          bytes: new Uint8Array(await response.arrayBuffer()),
-          type: response.headers.get('content-type') ?? '',
-          revision: (response.headers.get('etag') ?? '').replaceAll('"', ''),
-          lease: this.record?.lease ?? '',
-        };
+        const found = await this.readForEdit();
         const done = () => {
           this.editor = null;
           reload();
@@ -127,7 +131,6 @@ export class KeyView {
   /** @param {() => void} reload */
   async remove(reload) {
     const { revision } = this.record;
-    const word = keyWord(this.key);
     const text = [
       h(
         'p',
@@ -136,7 +139,7 @@ export class KeyView {
         h('code', null, shown(this.key)),
         ` will be deleted if it is still at revision ${revision}. Its history remains until it is compacted.`,
       ),
-      cliHint(...(word ? [`caucus kv del ${word}`] : []), curl(keyPath(this.key), `-X DELETE -H 'if-match: "${revision}"'`)),
+      cliHint(command`caucus kv del ${this.key}`, curl(keyPath(this.key), `-X DELETE -H 'if-match: "${revision}"'`)),
     ];
     const isDone = await act({ title: 'Delete this key?', text, yes: 'Delete', isDanger: true }, async () => {
       await request(keyPath(this.key), { method: 'DELETE', headers: { 'if-match': `"${revision}"` } });
@@ -198,7 +201,7 @@ export class KeyView {
             null,
             before
               ? `From revision ${before.revision} to ${after.revision}`
-              : `Revision ${after.revision}; no earlier history is retained`,
+              : `Revision ${after.revision}; no earlier history is ${this.below === undefined ? 'retained' : 'loaded'}`,
           ),
           compared(before ? lines(valueOf(before)) : '', lines(valueOf(after))),
         ),

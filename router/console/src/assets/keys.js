@@ -1,7 +1,7 @@
 // @ts-check
 /** The key browser: lists keys by directory and shows the selected key. */
 
-import { curl, quoted } from './api.js';
+import { command, curl } from './api.js';
 import { percent, shown, textOf, utf8, field } from './bytes.js';
 import { Editor, enter } from './editor.js';
 import { KeyView } from './key.js';
@@ -100,7 +100,7 @@ class Browser {
       ),
       permissions.canReadAll(this.dir) &&
         cliHint(
-          `caucus kv list${this.dir.length ? ` ${quoted(shown(this.dir))}` : ''}`,
+          this.dir.length ? command`caucus kv list ${this.dir}` : 'caucus kv list',
           curl(`/v1/kv?prefix=${percent(this.dir)}&keys_only`),
         ),
     );

@@ -1,7 +1,7 @@
 // @ts-check
 /** The locks page: holders and waiters. */
 
-import { change, curl, get, quoted, segment } from './api.js';
+import { change, command, curl, get, segment } from './api.js';
 import { to } from './page.js';
 import { roster } from './roster.js';
 import { act, cliHint, table } from './ui.js';
@@ -60,8 +60,13 @@ function detail(name, { holders, waiters }, reload, canEdit) {
   return [
     table('Holders', [...columns, canEdit && take], holders, (attempt) => attempt.token, 'No holders.'),
     table('Waiters, in queue order', columns, waiters.slice(0, 200), (attempt) => attempt.token, 'No waiters.'),
-    cliHint(`caucus lock ${quoted(name)} --show`, curl(`/v1/locks/${encodeURIComponent(name)}`)),
+    cliHint(command`caucus lock ${name} --show`, curl(`/v1/locks/${encodeURIComponent(name)}`)),
   ];
+}
+
+/** Releases the displayed acquisition. Its lease may have acquired the lock again. @param {string} name @param {any} holder */
+export function release(name, { key, token }) {
+  return change('POST', `/v1/locks/${segment(name)}/release`, { key, token });
 }
 
 /** @param {string} name @param {any} holder @param {() => void} reload */
@@ -72,10 +77,10 @@ async function force(name, holder, reload) {
       null,
       `${ownerLabel(holder)} loses the lock ${name} without its consent. The next waiter acquires it with a higher fencing token.`,
     ),
-    cliHint(`caucus lock ${quoted(name)} --force ${holder.lease}`),
+    cliHint(command`caucus lock ${name} --force ${holder.lease}`),
   ];
   await act({ title: 'Force-release the lock?', text, yes: 'Force release', isDanger: true }, async () => {
-    await change('DELETE', `/v1/locks/${segment(name)}/holders/${holder.lease}`);
+    await release(name, holder);
     return `The lock ${name} held by ${ownerLabel(holder)} was released.`;
   });
   reload();

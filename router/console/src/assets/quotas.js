@@ -31,12 +31,12 @@ export function show(page) {
   let quotas = [];
   const draw = () => {
     const [rows, controls] = pager.of(quotas, 'a prefix');
-    const create = () => edit(quotas, reload);
+    const create = () => edit(reload);
     const actions = (/** @type {any} */ quota) =>
       !quota.prefix_hidden &&
       rowActions(
         nameOf(quota),
-        () => edit(quotas, reload, quota),
+        () => edit(reload, quota),
         () => remove(quota, reload),
       );
     patch(
@@ -80,8 +80,8 @@ function usage(used, limit, format) {
   return [meter, ` ${format(used)} of ${format(limit)} `, used >= limit && badge('full', 'bad')];
 }
 
-/** @param {any[]} quotas @param {Reload} reload @param {any} [quota] */
-function edit(quotas, reload, quota) {
+/** @param {Reload} reload @param {any} [quota] */
+function edit(reload, quota) {
   const power = quota?.bytes ? UNITS.findLastIndex((_, at) => quota.bytes % 1024 ** at === 0) : UNITS.indexOf('MiB');
   const number = { type: 'number', min: 1, placeholder: 'no limit' };
   const fields = [
@@ -96,14 +96,25 @@ function edit(quotas, reload, quota) {
   ];
   return formDialog(quota ? `Edit the quota on ${nameOf(quota)}` : 'New quota', fields, async (values) => {
     const prefix = quota ? field(quota, 'prefix') : utf8(String(values.get('prefix')));
-    if (!quota && quotas.map(nameOf).includes(shown(prefix))) {
-      throw new Problem({ title: 'not saved', detail: `${shown(prefix)} already has a quota` });
-    }
+    await checkUnchanged(prefix, quota);
     const bytes = Number(values.get('size')) * 1024 ** Number(values.get('power'));
     await change('PUT', quotaPath(prefix), { keys: Number(values.get('keys')), bytes });
     await reload();
     return `The quota on ${shown(prefix)} was saved.`;
   });
+}
+
+/**
+ * Fails if a quota has changed since the page listed it. The check is not atomic with the write that follows.
+ * @param {Uint8Array} prefix
+ * @param {any} [original] `undefined` for a new quota
+ */
+export async function checkUnchanged(prefix, original) {
+  const { quotas } = await get(QUOTAS);
+  const current = quotas.find((/** @type {any} */ quota) => toBase64(field(quota, 'prefix')) === toBase64(prefix));
+  if (current?.keys === original?.keys && current?.bytes === original?.bytes) return;
+  const detail = original ? 'another client has changed the quota; reload the page' : `${shown(prefix)} already has a quota`;
+  throw new Problem({ title: 'not saved', detail });
 }
 
 /** @param {any} quota @param {Reload} reload */

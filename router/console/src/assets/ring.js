@@ -1,7 +1,7 @@
 // @ts-check
 /** The ring page: ownership by group, moves, split directories, and key lookup. */
 
-import { curl, get, quoted } from './api.js';
+import { command, curl, get } from './api.js';
 import { swatch } from './cluster.js';
 import { field, percent, shown, utf8 } from './bytes.js';
 import { every } from './page.js';
@@ -146,6 +146,6 @@ function place(home) {
       ` on nodes ${nodes}${leader}.`,
       home.split_mode && [' Its range starts at ', keyOf(home, 'range_start'), ` (${home.split_mode}).`],
     ),
-    cliHint(`caucus ring show --key ${quoted(home.key ?? '')}`),
+    cliHint(command`caucus ring show --key ${home.key ?? ''}`),
   );
 }

@@ -2,7 +2,7 @@
 /** The roles page: key permissions, cluster privileges and limits. */
 
 import { Accounts, ROOT } from './accounts.js';
-import { change, curl, quoted, segment } from './api.js';
+import { change, command, curl, segment } from './api.js';
 import { field, shown, textOf, toBase64 } from './bytes.js';
 import { escaped } from './escapes.js';
 import { checkbox, formDialog, input, select } from './form.js';
@@ -170,7 +170,7 @@ function edit(accounts, role) {
 /** @param {string} name @param {number} members */
 function remove(name, members) {
   const effect = `${count(members)} ${members === 1 ? 'user loses' : 'users lose'} the role’s permissions immediately.`;
-  const text = [h('p', null, effect), cliHint(`caucus role delete ${quoted(name)}`)];
+  const text = [h('p', null, effect), cliHint(command`caucus role delete ${name}`)];
   return act({ title: `Delete the role ${name}?`, text, yes: 'Delete', isDanger: true }, async () => {
     await change('DELETE', `/v1/roles/${segment(name)}`);
     return `The role ${name} was deleted.`;

@@ -1,7 +1,7 @@
 // @ts-check
 /** The services page: instances and their health. */
 
-import { change, curl, getExact, quoted, segment } from './api.js';
+import { change, command, curl, getExact, segment } from './api.js';
 import { filter } from './reports.js';
 import { roster } from './roster.js';
 import { act, badge, cliHint, table } from './ui.js';
@@ -117,7 +117,7 @@ function detail(name, matching, total, reload, canEdit) {
       (instance) => instance.id,
       total > 0 ? 'No instance matches the filters.' : 'No instances.',
     ),
-    cliHint(`caucus service list ${quoted(name)}`, curl(`/v1/services/${encodeURIComponent(name)}`)),
+    cliHint(command`caucus service list ${name}`, curl(`/v1/services/${encodeURIComponent(name)}`)),
   ];
 }
 
@@ -125,7 +125,7 @@ function detail(name, matching, total, reload, canEdit) {
 async function remove(name, id, reload) {
   const text = [
     h('p', null, `Clients of ${name} will no longer discover ${id}. The instance may register again.`),
-    cliHint(`caucus service deregister ${quoted(name)} ${quoted(id)}`),
+    cliHint(command`caucus service deregister ${name} ${id}`),
   ];
   await act({ title: `Remove the instance ${id}?`, text, yes: 'Remove', isDanger: true }, async () => {
     await change('DELETE', `/v1/services/${segment(name)}/${segment(id)}`);

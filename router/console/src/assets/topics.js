@@ -1,7 +1,7 @@
 // @ts-check
 /** The topics page: retention, consumer lag and the latest messages. */
 
-import { request, change, curl, get, getExact, quoted, segment } from './api.js';
+import { request, change, command, curl, get, getExact, segment } from './api.js';
 import { field, shown } from './bytes.js';
 import { roster } from './roster.js';
 import { act, badge, labelled, moment, cliHint, formValues, size, table } from './ui.js';
@@ -111,7 +111,7 @@ function detail(name, { topic, consumers, messages }, reload, canEdit) {
         h('button', null, 'Publish'),
         h('button', { type: 'button', class: 'danger', onclick: () => void remove(name, reload) }, 'Delete the topic'),
       ),
-    cliHint(`caucus topic subscribe ${quoted(name)} --from first`, curl(`/v1/topics/${encodeURIComponent(name)}`)),
+    cliHint(command`caucus topic subscribe ${name} --from first`, curl(`/v1/topics/${encodeURIComponent(name)}`)),
   ];
 }
 
@@ -147,7 +147,7 @@ async function drop(name, { consumer }, reload) {
 async function remove(name, reload) {
   const text = [
     h('p', null, 'All messages and consumers of the topic will be deleted.'),
-    cliHint(`caucus topic delete ${quoted(name)}`),
+    cliHint(command`caucus topic delete ${name}`),
   ];
   await act({ title: `Delete the topic ${name}?`, text, yes: 'Delete', isDanger: true }, async () => {
     await change('DELETE', `/v1/topics/${segment(name)}`);

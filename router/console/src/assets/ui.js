@@ -90,8 +90,10 @@ export async function act(question, work) {
   }
 }
 
-/** Renders the equivalent terminal commands. @param {...string} commands */
-export function cliHint(...commands) {
+/** Renders the equivalent terminal commands. @param {...(string | null)} candidates */
+export function cliHint(...candidates) {
+  const commands = candidates.filter(Boolean);
+  if (commands.length === 0) return null;
   return h(
     'p',
     { class: 'same' },

@@ -2,7 +2,7 @@
 /** The users page: users, their roles and passwords, and the authentication switch. */
 
 import { Accounts, ROOT } from './accounts.js';
-import { Problem, change, curl, quoted, segment } from './api.js';
+import { Problem, change, command, curl, segment } from './api.js';
 import { checkbox, formDialog, input } from './form.js';
 import { permissions } from './session.js';
 import { Pager, act, badge, button, cliHint, labelled, rowActions, table } from './ui.js';
@@ -113,7 +113,7 @@ function credentials(values, hadSasl) {
 
 /** @param {string} name */
 function remove(name) {
-  const text = [h('p', null, 'The user’s sessions and tokens end immediately.'), cliHint(`caucus user delete ${quoted(name)}`)];
+  const text = [h('p', null, 'The user’s sessions and tokens end immediately.'), cliHint(command`caucus user delete ${name}`)];
   return act({ title: `Delete the user ${name}?`, text, yes: 'Delete', isDanger: true }, async () => {
     await change('DELETE', `/v1/users/${segment(name)}`);
     return `The user ${name} was deleted.`;

@@ -1,7 +1,7 @@
 // @ts-check
 /** The detail view of a configuration entry: versions, diffs, rollback and publishing. */
 
-import { Problem, request, change, configPath, curl, get, getExact, quoted } from './api.js';
+import { Problem, request, change, command, configPath, curl, get, getExact } from './api.js';
 import { utf8 } from './bytes.js';
 import { unified } from './diff.js';
 import { enter, fields, form } from './editor.js';
@@ -64,7 +64,7 @@ export class ConfigView {
     if (this.edit) return this.editor(this.edit);
     const { entry, path } = this;
     const begin = () => {
-      const value = entry && valueOf(entry);
+      const value = this.entry && valueOf(this.entry);
       this.violations = [];
       this.edit = {
         form: form(value?.bytes ?? utf8(value?.text ?? '')),
@@ -87,7 +87,7 @@ export class ConfigView {
       this.history(),
       this.diff && differences(this.diff),
       schemaSection(path ?? '', this.schema, this.canEditSchema, () => this.again()),
-      cliHint(`caucus config get ${quoted(path ?? '')}`, curl(configPath(path ?? ''))),
+      cliHint(command`caucus config get ${path ?? ''}`, curl(configPath(path ?? ''))),
     ];
   }
 
@@ -151,15 +151,15 @@ export class ConfigView {
   /** @param {number} version */
   async rollback(version) {
     const path = this.path ?? '';
-    const newest = this.versions[0].version;
     const expected = this.version();
+    const newest = expected || this.versions[0].version;
     const difference = await getExact(`${configPath(path)}?diff=${newest}..${version}`, ['from', 'to'], this.signal).catch(
       () => null,
     );
     const text = [
       h('p', null, `The value of version ${version} is published again, as version ${newest + 1}.`),
       difference && differences(difference),
-      cliHint(`caucus config rollback ${quoted(path)} ${version}`),
+      cliHint(command`caucus config rollback ${path} ${version}`),
     ];
     const isDone = await act({ title: `Roll ${path} back to version ${version}?`, text, yes: 'Roll back' }, async () => {
       const comment = encodeURIComponent(`rollback to version ${version}`);
@@ -174,7 +174,7 @@ export class ConfigView {
     const expected = this.version();
     const text = [
       h('p', null, 'Earlier versions are kept and can be restored.'),
-      cliHint(`caucus config delete ${quoted(path)}`),
+      cliHint(command`caucus config delete ${path}`),
     ];
     const isDone = await act({ title: `Delete ${path}?`, text, yes: 'Delete', isDanger: true }, async () => {
       await change('DELETE', `${configPath(path)}?if_version=${expected}`);
@@ -185,7 +185,8 @@ export class ConfigView {
 
   /** Returns the version for `if_version` conditions: 0 if the entry does not exist. */
   version() {
-    return this.entry ? (this.versions[0]?.version ?? 0) : 0;
+    // The history comes from another request, and can be newer than the value. A directly written value has no version.
+    return this.entry ? (this.entry.version ?? this.versions[0]?.version ?? 0) : 0;
   }
 
   async again() {

@@ -1,7 +1,7 @@
 // @ts-check
 /** The page of live changes. */
 
-import { curl, quoted } from './api.js';
+import { command, curl } from './api.js';
 import { field, percent, shown, utf8 } from './bytes.js';
 import { read } from './exact.js';
 import { bytesOf, to, withBytes } from './page.js';
@@ -41,7 +41,7 @@ function describe({ kind, start, end }) {
   return {
     what: `${kind === 'key' ? 'the key' : 'keys with the prefix'} ${shown(start)}`,
     query: `?${kind}=${percent(start)}`,
-    commands: [`caucus watch ${kind === 'key' ? '' : '--prefix '}${quoted(shown(start))}`],
+    commands: [kind === 'key' ? command`caucus watch ${start}` : command`caucus watch --prefix ${start}`],
     href: to('watch', withBytes(kind, start)),
   };
 }
