@@ -85,6 +85,21 @@ def test_an_instance_registers_again_after_its_removal(client: Client) -> None:
         eventually(lambda: [instance.port for instance in client.services.instances("again")] == [80])
 
 
+def test_a_refused_status_does_not_stop_the_heartbeats(client: Client) -> None:
+    with client.services.register("refused", "one", "127.0.0.1", 80, ttl=2) as registration:
+        with pytest.raises(caucus.ServerError, match="note"):
+            registration.set_status("warning", "x" * 5000)
+        client.services.register("refused", "one", "127.0.0.1", 81).close()
+        eventually(lambda: [instance.port for instance in client.services.instances("refused")] == [80])
+
+
+def test_a_modified_list_hides_no_change(client: Client) -> None:
+    with client.services.register("modified", "one", "127.0.0.1", 80) as one, client.services.watch("modified") as watch:
+        watch.next(TIMEOUT).pop()
+        one.close()
+        assert watch.next(TIMEOUT) == []
+
+
 def test_the_cluster_runs_a_health_check(client: Client, node: Cluster) -> None:
     port = int(node.endpoints[0].rpartition(":")[2])
     with client.services.register("checked", "one", "127.0.0.1", port, check=caucus.HealthCheck(http="/healthz", interval=1)):

@@ -11,7 +11,7 @@ from caucus._encoding import Fields, present, segment
 from caucus._request import Request
 from caucus._tasks import cancel
 from caucus._transport import TIMEOUT_DEFAULT, Api, Transport, backoff, log
-from caucus.errors import NotFoundError
+from caucus.errors import NotFoundError, ServerError
 from caucus.resources import AsyncResource, opens
 from caucus.streams import AsyncStream, StateSource, open_stream
 
@@ -62,10 +62,15 @@ class AsyncRegistration(AsyncResource):
         self._tasks = [] if "check" in body else [transport.spawn_keepalive(self._send_heartbeats(body["ttl"], sent))]
 
     async def set_status(self, status: Status, note: str = "") -> None:
-        """Reports a status immediately, and in all later heartbeats."""
+        """Reports a status immediately, and in all later heartbeats. An invalid status or note changes nothing."""
         async with self._sending:
-            self._health = {"status": status, "note": note}
-            await self._transport.send(self._heartbeat())
+            previous, self._health = self._health, {"status": status, "note": note}
+            try:
+                await self._transport.send(self._heartbeat())
+            except (ServerError, UnicodeError) as error:
+                if isinstance(error, UnicodeError) or error.status in (400, 413):
+                    self._health = previous
+                raise
 
     async def close(self) -> None:
         """Deregisters the instance."""

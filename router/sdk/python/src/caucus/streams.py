@@ -85,13 +85,15 @@ class StateSource(Source[T]):
         super().__init__(request)
         self._events = events
         self._read = read
-        self._previous: list[T] = []
+        # The application can modify a delivered state, and `1 == True`, so the comparison uses text.
+        self._previous = ""
 
     def decode(self, message: Fields) -> list[T]:
-        if message.get("event") not in self._events or (state := [self._read(message)]) == self._previous:
+        if message.get("event") not in self._events:
             return []
-        self._previous = state
-        return state
+        state = self._read(message)
+        previous, self._previous = self._previous, repr(state)
+        return [] if previous == self._previous else [state]
 
 
 class AsyncStream(AsyncResource, Generic[T]):
