@@ -31,7 +31,9 @@ impl Address {
         let (user, host) = rest.rsplit_once('@').unwrap_or(("", rest));
         let base = format!("{scheme}://{}", host.trim_end_matches('/'));
         let uri: Option<Uri> = base.parse().ok();
-        let uri = uri.filter(|uri| uri.host().is_some() && uri.path() == "/");
+        // A query or a fragment would swallow the path of each request.
+        let uri = uri.filter(|uri| uri.path() == "/" && !base.contains(['?', '#']));
+        let uri = uri.filter(has_valid_authority);
         if !matches!(
             uri.as_ref().and_then(Uri::scheme_str),
             Some("http" | "https")
@@ -53,6 +55,14 @@ impl Address {
     }
 }
 
+/// The HTTP library replaces an invalid port with the default port of the scheme.
+fn has_valid_authority(uri: &Uri) -> bool {
+    uri.authority().is_some_and(|authority| {
+        authority.port_u16().is_some()
+            || authority.as_str().trim_end_matches(':') == authority.host()
+    })
+}
+
 impl UrlCredentials {
     fn parse(text: &str) -> Option<UrlCredentials> {
         // Each of these ends the host of a URL, so the `@` may be part of a path.
@@ -72,6 +82,16 @@ impl UrlCredentials {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn no_part_of_an_endpoint_is_ignored() {
+        for given in ["a:74000", "a:74o0", "a:7400?b", "a:7400/#keys"] {
+            assert!(Address::parse(given).is_err(), "{given}");
+        }
+        for given in ["a", "a:7400/", "https://[::1]", "[::1]:7400"] {
+            assert!(Address::parse(given).is_ok(), "{given}");
+        }
+    }
 
     #[test]
     fn fuzz_endpoint_urls() {
