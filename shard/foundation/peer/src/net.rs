@@ -5,9 +5,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use futures::stream::{FuturesUnordered, StreamExt as _};
 use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::time::timeout;
 
 use crate::resolver::PeerResolver;
 
@@ -37,28 +39,36 @@ impl TcpNet {
         TcpNet { bind, resolver }
     }
 
-    async fn dial(&self, addr: String) -> io::Result<TcpStream> {
-        let mut last = io::Error::new(
-            io::ErrorKind::NotFound,
-            format!("`{addr}` resolves to no address"),
-        );
-        for target in self.resolver.resolve(&addr).await? {
-            let socket = match target {
-                SocketAddr::V4(_) => TcpSocket::new_v4()?,
-                SocketAddr::V6(_) => TcpSocket::new_v6()?,
-            };
-            if let Some(ip) = self.bind.filter(|ip| ip.is_ipv4() == target.is_ipv4()) {
-                socket.bind(SocketAddr::new(ip, 0))?;
-            }
-            match socket.connect(target).await {
-                Ok(stream) => {
-                    set_up(&stream)?;
-                    return Ok(stream);
-                }
-                Err(error) => last = error,
-            }
+    async fn dial(bind: Option<IpAddr>, target: SocketAddr) -> io::Result<TcpStream> {
+        let socket = match target {
+            SocketAddr::V4(_) => TcpSocket::new_v4()?,
+            SocketAddr::V6(_) => TcpSocket::new_v6()?,
+        };
+        if let Some(ip) = bind.filter(|ip| ip.is_ipv4() == target.is_ipv4()) {
+            socket.bind(SocketAddr::new(ip, 0))?;
         }
-        Err(last)
+        let stream = socket.connect(target).await?;
+        set_up(&stream)?;
+        Ok(stream)
+    }
+}
+
+/// The time after which the next address of a name is tried as well.
+const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(200);
+
+/// Returns the first connection, or the last error. Each attempt starts when an earlier one fails or is slow.
+async fn first_connection<T, F: Future<Output = io::Result<T>>>(attempts: Vec<F>) -> io::Result<T> {
+    let mut last = io::Error::new(io::ErrorKind::NotFound, "the name resolves to no address");
+    let (mut waiting, mut running) = (attempts.into_iter(), FuturesUnordered::<F>::new());
+    loop {
+        running.extend(waiting.next());
+        match timeout(NEXT_ADDRESS_AFTER, running.next()).await {
+            Ok(Some(Ok(connection))) => return Ok(connection),
+            Ok(Some(Err(error))) => last = error,
+            Ok(None) => return Err(last),
+            // The slow attempts continue.
+            Err(_) => {}
+        }
     }
 }
 
@@ -66,7 +76,11 @@ impl Net for TcpNet {
     fn connect(&self, addr: String) -> BoxFuture<'static, io::Result<Box<dyn Socket>>> {
         let net = self.clone();
         Box::pin(async move {
-            let stream = net.dial(addr).await?;
+            let mut attempts = Vec::new();
+            for target in net.resolver.resolve(&addr).await? {
+                attempts.push(TcpNet::dial(net.bind, target));
+            }
+            let stream = first_connection(attempts).await?;
             Ok(Box::new(stream) as Box<dyn Socket>)
         })
     }
@@ -109,5 +123,32 @@ impl Listener for TcpListener {
 impl Listener for Box<dyn Listener> {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn Socket>, String)>> {
         (**self).accept()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Yields its delay in milliseconds after that delay. An attempt without a delay fails.
+    async fn attempt(delay_ms: u64) -> io::Result<u64> {
+        tokio::time::sleep(Duration::from_millis(delay_ms)).await;
+        match delay_ms {
+            0 => Err(io::ErrorKind::Unsupported.into()),
+            _ => Ok(delay_ms),
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_unusable_address_does_not_hide_the_next_one() {
+        for (delays, expected) in [
+            ([60_000, 0, 1], Some(1)),
+            ([100, 1, 1], Some(100)),
+            ([900, 0, 0], Some(900)),
+            ([0, 0, 0], None),
+        ] {
+            let connected = first_connection(Vec::from(delays.map(attempt))).await;
+            assert_eq!(connected.ok(), expected);
+        }
     }
 }
