@@ -10,11 +10,13 @@ use caucus_node::{AutoRejoin, Error as RunError};
 use caucus_process::fatal::Fatal;
 use caucus_process::listed;
 use caucus_process::log_queue::STDERR;
+use caucus_process::secrets::redact;
 use caucus_process::stdout::print_bytes;
 use caucus_raft::HostError;
 use caucus_sync::Mutex;
 use caucus_sync::atomic::{AtomicBool, Ordering};
 
+use crate::config::host_port;
 use crate::identity::{self, set_aside};
 use crate::node::{NodeError, Stop};
 use crate::server::ConfigArgs;
@@ -59,9 +61,8 @@ pub fn run(args: RejoinArgs) -> Result<(), Fatal> {
         )));
     }
     let seeds = listed(&args.seed);
-    let port = |seed: &str| seed.rsplit_once(':')?.1.parse::<u16>().ok();
-    if let Some(seed) = seeds.iter().find(|seed| port(seed).is_none()) {
-        return Err(Fatal::setup(format!("--seed: `{seed}` is not HOST:PORT")));
+    for warning in check_seeds(&seeds)? {
+        caucus_process::stderr::write_line(&format!("warning: {warning}"));
     }
     set_aside::check_unused(&dir)?;
     set_aside::request_rejoin(&dir, &seeds)?;
@@ -75,10 +76,22 @@ pub fn run(args: RejoinArgs) -> Result<(), Fatal> {
     print_bytes(done.as_bytes())
 }
 
+/// Fails if a seed has no port. Any other invalid seed yields only a warning, because the configured addresses may suffice.
+fn check_seeds(seeds: &[String]) -> Result<Vec<String>, Fatal> {
+    let port = |seed: &str| seed.rsplit_once(':')?.1.parse::<u16>().ok();
+    if let Some(seed) = seeds.iter().find(|seed| port(seed).is_none()) {
+        return Err(Fatal::setup(format!("--seed: `{seed}` is not HOST:PORT")));
+    }
+    let faults = seeds.iter().filter_map(|it| host_port("--seed", it).err());
+    Ok(faults.map(|fault| redact(&fault)).collect())
+}
+
 /// The state of one run of a node that determines how its process ends.
 pub(crate) struct Rejoiner {
     dir: PathBuf,
     stop: Stop,
+    /// Whether the configuration or a TLS file came from a pipe, which a restarted process would find empty.
+    has_piped_input: bool,
     /// The engine, while the node runs.
     engine: Mutex<Option<Arc<dyn Engine>>>,
     /// The seeds of an automatic rejoin that has begun. The request is stored only just before the restart, because after
@@ -90,10 +103,11 @@ pub(crate) struct Rejoiner {
 }
 
 impl Rejoiner {
-    pub(crate) fn new(dir: PathBuf, stop: Stop) -> Arc<Rejoiner> {
+    pub(crate) fn new(dir: PathBuf, stop: Stop, has_piped_input: bool) -> Arc<Rejoiner> {
         Arc::new(Rejoiner {
             dir,
             stop,
+            has_piped_input,
             engine: Mutex::default(),
             seeds: OnceLock::new(),
             is_signalled: AtomicBool::new(false),
@@ -157,6 +171,9 @@ impl Rejoiner {
 
 impl AutoRejoin for Rejoiner {
     fn obstacle(&self, stats: &Stats) -> Option<String> {
+        if self.has_piped_input {
+            return Some("the configuration or a TLS file is a pipe".to_owned());
+        }
         // This bounds the rejoins of a node with a bad disk: each needs an operator to delete the previous store.
         if let Some(earlier) = set_aside::find(&self.dir) {
             return Some(format!(
@@ -230,6 +247,15 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_url_as_a_seed_causes_a_warning() {
+        let warnings = |seed: &str| check_seeds(&[seed.to_owned()]).ok().map(|it| it.len());
+        assert_eq!(
+            ["h:1", "http://h:1", "h"].map(warnings),
+            [Some(0), Some(1), None]
+        );
+    }
+
+    #[test]
     fn only_refusals_of_the_node_id_name_the_command() {
         let remedy = |refusal: Refusal| {
             let error = NodeError::RunningNode(RunError::Refused(refusal.to_string()));
@@ -258,9 +284,9 @@ mod tests {
     }
 
     #[test]
-    fn an_automatic_rejoin_needs_room_and_no_earlier_store() {
+    fn an_automatic_rejoin_needs_room_regular_files_and_no_earlier_store() {
         let dir = tempfile::tempdir().unwrap();
-        let rejoiner = Rejoiner::new(dir.path().to_owned(), Stop::default());
+        let rejoiner = Rejoiner::new(dir.path().to_owned(), Stop::default(), false);
         let stats = |free_bytes| Stats {
             disk_bytes: 100,
             free_bytes,
@@ -268,6 +294,8 @@ mod tests {
         };
         assert_eq!(rejoiner.obstacle(&stats(100)), None);
         assert!(rejoiner.obstacle(&stats(99)).unwrap().contains("no room"));
+        let piped = Rejoiner::new(dir.path().to_owned(), Stop::default(), true);
+        assert!(piped.obstacle(&stats(100)).unwrap().contains("pipe"));
         std::fs::create_dir(dir.path().join("set-aside-1")).unwrap();
         assert!(
             rejoiner

@@ -72,6 +72,10 @@ impl ConfigArgs {
         self.config.is_some() || self.data_dir.is_some()
     }
 
+    fn is_piped(&self) -> bool {
+        self.config.as_deref().is_some_and(config::is_pipe)
+    }
+
     /// Returns the configuration without validating it.
     pub(crate) fn read(self) -> Result<Config, config::Error> {
         layers(self)?.read()
@@ -142,7 +146,8 @@ pub fn run(args: Args, commit: &'static str) -> Result<(), Fatal> {
     if let Some(parent) = args.parent {
         exit_with_parent(parent)?;
     }
-    serve(layers(args.config)?, commit)
+    let is_piped = args.config.is_piped();
+    serve(layers(args.config)?, is_piped, commit)
 }
 
 /// Runs a node that discovers the cluster through seed nodes and has its ID assigned.
@@ -151,11 +156,12 @@ pub fn join(args: JoinArgs, commit: &'static str) -> Result<(), Fatal> {
         exit_with_parent(parent)?;
     }
     let seeds = listed(&args.seed).join(",");
+    let is_piped = args.config.is_piped();
     let layers = layers(args.config)?
         .force("node.id", "0", "caucus join")?
         .force("node.roles", "router,shard,placement", "caucus join")?
         .set("cluster.seeds", &seeds, "--seed")?;
-    serve(layers, commit)
+    serve(layers, is_piped, commit)
 }
 
 /// Runs `caucus config reference` or `caucus config check`.
@@ -225,15 +231,19 @@ fn fit_file_limit(config: &mut ValidatedConfig) {
     }
 }
 
-fn serve(layers: Layers, commit: &'static str) -> Result<(), Fatal> {
+fn serve(layers: Layers, is_piped: bool, commit: &'static str) -> Result<(), Fatal> {
     let (config, warnings) = layers.check_with_warnings()?;
     crate::keytab::select(&config)?;
     logging::start(&config.log, &warnings).map_err(Fatal::failed)?;
     crate::assertions::exit_on_failure();
-    logging::finish(run_node(config, commit))
+    logging::finish(run_node(config, is_piped, commit))
 }
 
-fn run_node(mut config: ValidatedConfig, commit: &'static str) -> Result<(), Fatal> {
+fn run_node(
+    mut config: ValidatedConfig,
+    is_piped: bool,
+    commit: &'static str,
+) -> Result<(), Fatal> {
     crate::allow_huge_pages(config.node.huge_pages);
     fit_file_limit(&mut config);
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
@@ -243,7 +253,8 @@ fn run_node(mut config: ValidatedConfig, commit: &'static str) -> Result<(), Fat
     }
     let runtime = runtime.enable_all().build().map_err(Fatal::failed)?;
     let stop = node::Stop::default();
-    let rejoiner = Rejoiner::new(config.node.data_dir.clone(), stop.clone());
+    let has_piped_input = is_piped || !config.tls.pipes().is_empty();
+    let rejoiner = Rejoiner::new(config.node.data_dir.clone(), stop.clone(), has_piped_input);
     let ended = runtime.block_on(async {
         stop_on_signal(stop.clone(), rejoiner.clone()).map_err(Fatal::failed)?;
         tokio::spawn(supervisor::run_watchdog());

@@ -32,7 +32,8 @@ use serde::{Deserialize, Serialize};
 pub(crate) use checked::ValidatedConfig;
 pub(crate) use load::{Error, Layers, file_and_environment};
 pub(crate) use memory::{MemoryPlan, memory_share, number_after};
-pub(crate) use tls::{PeerTls, Tls};
+pub(crate) use tls::{PeerTls, Tls, is_pipe};
+pub(crate) use validate::host_port;
 
 /// The commented reference file.
 pub(crate) const REFERENCE: &str = include_str!("../../../../config/caucus.toml");

@@ -1,5 +1,6 @@
 //! The TLS settings: certificate files and mutual TLS.
 
+use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 
 use caucus_tls::{ClientFiles, Identity, ServerFiles, Version};
@@ -48,13 +49,28 @@ pub(crate) enum PeerTls {
 }
 
 impl Tls {
-    pub(super) fn validate(&self) -> Result<(), String> {
-        let files = [
+    /// Returns the settings that name a file.
+    fn files(&self) -> [(&'static str, &PathBuf); 8] {
+        [
             ("tls.cert", &self.cert),
             ("tls.key", &self.key),
             ("tls.peer_cert", &self.peer_cert),
             ("tls.peer_key", &self.peer_key),
-        ];
+            ("tls.client_ca", &self.client_ca),
+            ("tls.client_crl", &self.client_crl),
+            ("tls.peer_ca", &self.peer_ca),
+            ("tls.peer_crl", &self.peer_crl),
+        ]
+    }
+
+    /// Returns the settings that name a pipe.
+    pub(crate) fn pipes(&self) -> Vec<&'static str> {
+        let pipes = self.files().into_iter().filter(|it| is_pipe(it.1));
+        pipes.map(|it| it.0).collect()
+    }
+
+    pub(super) fn validate(&self) -> Result<(), String> {
+        let [files @ .., _client_ca, _client_crl, _peer_ca, _peer_crl] = self.files();
         let is_inline = |path: &Path| path.to_string_lossy().contains("-----BEGIN");
         if let Some((field, _)) = files.iter().find(|(_, path)| is_inline(path)) {
             return Err(format!(
@@ -139,6 +155,11 @@ impl Tls {
             (server, client)
         })
     }
+}
+
+/// Whether a file can be read only once.
+pub(crate) fn is_pipe(path: &Path) -> bool {
+    path.metadata().is_ok_and(|it| it.file_type().is_fifo())
 }
 
 fn is_given(path: &Path) -> bool {

@@ -437,7 +437,8 @@ pub(super) fn within<T: PartialOrd + std::fmt::Display>(
     }
 }
 
-fn host_port(field: &str, address: &str) -> Result<(), String> {
+/// Validates a peer or client address. The error names the field.
+pub(crate) fn host_port(field: &str, address: &str) -> Result<(), String> {
     if address.contains("://") {
         return Err(format!(
             "{field}: `{address}` is a URL; write host:port without a scheme"

@@ -2,8 +2,11 @@
 //! nodes may run with them.
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
 
-use crate::config::{Config, PeerTls};
+use toml::Table;
+
+use crate::config::{Config, NodeRole, PeerTls};
 
 impl Config {
     /// One line for each suspicious value; the line starts with the field.
@@ -12,6 +15,7 @@ impl Config {
         for (field, path) in [
             ("node.data_dir", &self.node.data_dir),
             ("audit.file", &self.audit.file),
+            ("backup.to", &PathBuf::from(&self.backup.to)),
         ] {
             if path.to_string_lossy().starts_with(['~', '$']) {
                 warnings.push(format!(
@@ -31,10 +35,16 @@ impl Config {
                 ));
             }
         }
-        if self.tls.peers == PeerTls::Off && !self.tls.peer_cert.as_os_str().is_empty() {
-            warnings.push(
-                "tls.peer_cert: unused while tls.peers is \"off\"; traffic between nodes is not encrypted".to_owned(),
-            );
+        warnings.extend(self.unused_settings());
+        warnings.extend(self.tls.pipes().into_iter().map(|field| {
+            format!("{field}: the file is a pipe, so its port reloads neither certificates nor revocation lists")
+        }));
+        let authority = self.traces.endpoint.split('/').nth(2);
+        if authority.is_some_and(|it| it.contains('@')) {
+            warnings.push("traces.endpoint: the credentials in the URL are not sent".to_owned());
+        }
+        if self.log.normalized_filter().is_empty() {
+            warnings.push("log.filter: an empty filter disables the log".to_owned());
         }
         if self.http.body_timeout_ms == 0 {
             warnings.push(
@@ -42,5 +52,117 @@ impl Config {
             );
         }
         warnings
+    }
+
+    /// Returns each disabled feature: the name prefixes of its settings, and the reason.
+    fn disabled_features(&self) -> Vec<(&'static str, &'static str)> {
+        let features = [
+            (
+                !self.node.roles.contains(&NodeRole::Router),
+                "listen.zookeeper listen.dns audit.",
+                "node.roles lacks \"router\"",
+            ),
+            (
+                self.tls.peers == PeerTls::Off,
+                "tls.peer_",
+                "tls.peers is \"off\"; traffic between nodes is not encrypted",
+            ),
+            (
+                !self.tls.is_for_clients(),
+                "tls.version_min",
+                "tls.cert is empty; client traffic is not encrypted",
+            ),
+            (
+                !self.balance.auto,
+                "balance.leader_zone balance.colocate_waiters",
+                "balance.auto is false",
+            ),
+            (
+                self.listen.zookeeper.is_empty(),
+                "zookeeper.",
+                "listen.zookeeper is empty",
+            ),
+            (
+                self.zookeeper.kerberos_keytab.as_os_str().is_empty(),
+                "zookeeper.kerberos_",
+                "zookeeper.kerberos_keytab is empty",
+            ),
+            (self.listen.dns.is_empty(), "dns.", "listen.dns is empty"),
+            (
+                self.traces.endpoint.is_empty(),
+                "traces.",
+                "traces.endpoint is empty",
+            ),
+            (
+                self.backup.to.is_empty(),
+                "backup.",
+                "backup.to is empty; this node schedules no backups",
+            ),
+        ];
+        let disabled = features.into_iter().filter(|it| it.0);
+        disabled.map(|it| (it.1, it.2)).collect()
+    }
+
+    /// Returns a warning for each setting of a disabled feature that differs from its default.
+    fn unused_settings(&self) -> Vec<String> {
+        let table =
+            |config: &Config| Table::try_from(config).expect("every field serializes to TOML");
+        let (own, defaults) = (table(self), table(&Config::default()));
+        let (disabled, mut warnings) = (self.disabled_features(), Vec::new());
+        for (section, fields) in &own {
+            for (name, value) in fields.as_table().into_iter().flatten() {
+                let field = format!("{section}.{name}");
+                let default = defaults.get(section).and_then(|it| it.get(name.as_str()));
+                let feature = disabled
+                    .iter()
+                    .find(|(prefixes, _)| prefixes.split(' ').any(|it| field.starts_with(it)));
+                if let Some((_, reason)) = feature.filter(|_| default != Some(value)) {
+                    warnings.push(format!("{field}: unused while {reason}"));
+                }
+            }
+        }
+        warnings
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::fd::AsRawFd as _;
+
+    use crate::config::Layers;
+
+    fn warned_fields(assignments: &str) -> String {
+        let layers = assignments
+            .split(' ')
+            .try_fold(Layers::reference(), Layers::assignment);
+        let warnings = layers.unwrap().read().unwrap().warnings();
+        let fields = warnings.iter().filter_map(|it| it.split(':').next());
+        Vec::from_iter(fields).join(" ")
+    }
+
+    #[test]
+    fn settings_without_effect_cause_a_warning() {
+        for (setting, correction) in [
+            ("tls.peer_crl=crl", "tls.peers=only"),
+            ("tls.version_min=1.3", "tls.cert=cert"),
+            ("backup.keep_days=30", "backup.to=/backups"),
+            ("backup.to=$HOME/backups", "backup.to=/backups"),
+            ("dns.role=reader", "listen.dns=127.0.0.1:53"),
+            ("zookeeper.tree=a", "listen.zookeeper=127.0.0.1:2181"),
+            ("audit.file=a node.roles=shard", "node.roles=router"),
+            (
+                "balance.leader_zone=a balance.auto=false",
+                "balance.auto=true",
+            ),
+            ("traces.one_in=9", "traces.endpoint=http://h"),
+            ("traces.endpoint=http://a:b@h", "traces.endpoint=http://h/@"),
+            ("log.filter=", "log.filter=off"),
+        ] {
+            assert_eq!(warned_fields(setting), setting.split('=').next().unwrap());
+            assert_eq!(warned_fields(&format!("{setting} {correction}")), "");
+        }
+        let (reader, _writer) = std::io::pipe().unwrap();
+        let piped = format!("tls.key=/dev/fd/{}", reader.as_raw_fd());
+        assert_eq!(warned_fields(&piped), "tls.key");
     }
 }
