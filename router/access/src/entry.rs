@@ -213,10 +213,13 @@ fn shown(headers: &HeaderMap) -> Option<PresentedCredentials> {
     if let Some(token) = TOKEN_HEADERS.iter().find_map(|name| text(name)) {
         return Some(authorized(token.trim()));
     }
-    let pairs = text(COOKIES.as_str())?.split(';');
-    let mut pairs = pairs.filter_map(|pair| pair.trim().split_once('='));
-    let (_, token) = pairs.find(|(name, _)| *name == COOKIE)?;
-    Some(PresentedCredentials::Token(token.to_owned()))
+    // HTTP/2 allows one field per cookie, and the cookies of other applications on the host can contain any bytes.
+    headers.get_all(COOKIES).iter().find_map(|field| {
+        let field = String::from_utf8_lossy(field.as_bytes());
+        let mut pairs = field.split(';').filter_map(|it| it.trim().split_once('='));
+        let (_, token) = pairs.find(|(name, _)| *name == COOKIE)?;
+        Some(PresentedCredentials::Token(token.to_owned()))
+    })
 }
 
 /// Parses `Basic …`, `Bearer …`, or a bare token as etcd clients send it.
@@ -270,6 +273,15 @@ mod tests {
         assert_eq!(parsed("grpc-metadata-token", "abc"), "token abc");
         assert_eq!(parsed("cookie", "a=b; caucus_session=abc"), "token abc");
         assert_eq!(parsed("cookie", "a=b"), "nothing");
+    }
+
+    #[test]
+    fn other_cookies_do_not_hide_the_session() {
+        let mut headers = HeaderMap::new();
+        for field in [&b"a=b"[..], &b"c=\xff; caucus_session=abc"[..]] {
+            headers.append(COOKIES, HeaderValue::from_bytes(field).unwrap());
+        }
+        assert!(matches!(shown(&headers), Some(PresentedCredentials::Token(it)) if it == "abc"));
     }
 
     #[test]
