@@ -13,6 +13,7 @@ mod subjects;
 
 use caucus_accounts::Access;
 use caucus_api::Failure;
+use caucus_api::placement::OperationResult;
 use caucus_api::shard::{Txn, TxnDone};
 use caucus_client::PlacementError;
 use caucus_router::{Error, LeaseError, Outcome, Reason, Transacted};
@@ -116,6 +117,23 @@ pub(super) fn audited_txn(
         line.narrow(&transacted.done);
     }
     audited(Some(line), done)
+}
+
+/// Like [`audited`], for an operator request, whose refusal is a part of the response.
+pub(super) fn audited_operation(
+    line: Option<PendingAuditLine>,
+    done: Result<OperationResult, PlacementError>,
+) -> Result<OperationResult, PlacementError> {
+    if let Some(mut line) = line {
+        line.result = match done.as_ref().map(|it| it.refusal.as_str()) {
+            Ok("") => "done",
+            // An interrupted transfer may have changed the leader.
+            Ok("unavailable") => "unknown",
+            Ok(_) => "failed",
+            Err(error) => error.audit_result(),
+        };
+    }
+    done
 }
 
 /// Maps an error to the `result` field of an audit line.

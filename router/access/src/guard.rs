@@ -430,7 +430,7 @@ impl Frontend {
         let about = || format!("{operation:?}");
         let line = self.admit_to_placement(duty, about, deadline).await?;
         let work = self.shared.router.operate(operation, deadline);
-        audited(line, work.await)
+        audit::audited_operation(line, work.await)
     }
 
     /// Returns the state of a group's consistency checks, which requires the `status` privilege. With `start`, also
