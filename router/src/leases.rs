@@ -86,7 +86,7 @@ impl Router {
         deadline: Instant,
     ) -> Result<Granted, LeaseError> {
         let ttl_s = ttl_s.clamp(1, LEASE_TTL_S_MAX);
-        let chosen = id.or_else(|| name.map(|name| id_of(name).max(1)));
+        let chosen = Router::chosen_lease_id(id, name);
         loop {
             let drawn = chosen.unwrap_or_else(|| self.draw());
             let txn = TxnBuilder::new().lease(LeaseStep {
@@ -109,6 +109,11 @@ impl Router {
                 Some(_) => return Err(LeaseError::Exists),
             }
         }
+    }
+
+    /// Returns the id that every attempt of a grant uses, or `None` if the router generates one.
+    pub fn chosen_lease_id(id: Option<u64>, name: Option<IdempotencyKey>) -> Option<u64> {
+        id.or_else(|| name.map(|name| id_of(name).max(1)))
     }
 
     /// Generates a lease id that is unique with high probability and positive as a signed integer.

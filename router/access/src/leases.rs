@@ -134,7 +134,8 @@ impl Frontend {
     ) -> Result<Granted, LeaseError> {
         self.enter(AuthAction::SignedIn, deadline).await?;
         self.check_effect(|| StoreEffect::Adds)?;
-        let slot = self.reserve_lease(None, deadline).await?;
+        let retried = name.and(caucus_router::Router::chosen_lease_id(id, name));
+        let slot = self.reserve_lease(retried, deadline).await?;
         let draft = self.draft("grant_lease", || id.map(|id| id.to_string()).into());
         let mut line = self.admit_change(draft, deadline).await?;
         let this = self.clone();
