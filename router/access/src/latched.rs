@@ -34,6 +34,8 @@ pub struct LatchedUpdate {
     caller: Frontend,
     /// Set while an attempt repeats a read only because the request had to wait.
     system: Option<Frontend>,
+    /// The version of the accounts when the attempt began.
+    accounts_version: u64,
     progress: watch::Receiver<LatchProgress>,
     _share: Option<LatchShare>,
     /// Whether the latches were held when the attempt began.
@@ -78,6 +80,7 @@ impl Frontend {
         LatchedUpdate {
             caller: self.clone(),
             system: None,
+            accounts_version: 0,
             progress: self.shared.router.latch(&keys, latch_hash, deadline),
             _share: share,
             was_held: false,
@@ -95,7 +98,9 @@ impl LatchedUpdate {
     pub async fn next_attempt(&mut self) -> bool {
         let is_first = self.attempts == 0;
         let is_deferred = std::mem::take(&mut self.is_deferred);
-        self.system = is_deferred.then(|| self.caller.as_system());
+        let version = self.caller.accounts_version();
+        let is_authorized = std::mem::replace(&mut self.accounts_version, version) == version;
+        self.system = (is_deferred && is_authorized).then(|| self.caller.as_system());
         self.attempts += u32::from(!is_deferred);
         if self.attempts > IMMEDIATE_ATTEMPTS {
             sleep(PAUSE).await;
@@ -109,7 +114,7 @@ impl LatchedUpdate {
     }
 
     /// Returns the handle for the read that precedes [`may_write`](Self::may_write), which must cover the same keys in
-    /// every attempt. After a wait, that read is already authorized, and does not count against the rate limit again.
+    /// every attempt. After a wait, that read is authorized and charged again only if the accounts have changed.
     pub fn reader(&self) -> &Frontend {
         self.system.as_ref().unwrap_or(&self.caller)
     }

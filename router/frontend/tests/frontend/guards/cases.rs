@@ -2,6 +2,7 @@
 
 use caucus_access::{CombinedTxn, ForwardedAction};
 use caucus_api::txn::TxnBuilder;
+use caucus_ring::Revision;
 use caucus_router::Reason;
 use futures::FutureExt as _;
 use serde_json::json;
@@ -114,4 +115,43 @@ async fn a_revocation_applies_to_a_queued_write() {
     node.run("DELETE /v1/users/ann").await.unwrap();
     let error = write.await.unwrap_err();
     assert!(matches!(error.reason, Reason::Denied(_)), "{error:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_revocation_applies_to_the_read_after_a_latch_wait() {
+    let node = GuardedNode::start().await;
+    let role = json!({ "permissions": [{ "prefix": "/a", "access": "readwrite" }] });
+    node.add_user("ann", &role).await;
+    let mut holder = node.system().update_of(&"/a".into(), deadline());
+    assert!(holder.next_attempt().await && holder.may_write().await);
+    let mut update = node.handle("ann").await.update_of(&"/a".into(), deadline());
+    assert!(update.next_attempt().await && !update.may_write().await);
+    node.run("DELETE /v1/users/ann").await.unwrap();
+    assert!(update.next_attempt().await);
+    let read = update
+        .reader()
+        .get("/a".into(), false, Revision(0), deadline());
+    let error = read.await.unwrap_err();
+    assert!(matches!(error.reason, Reason::Denied(_)), "{error:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_retry_of_a_grant_succeeds_at_the_lease_limit() {
+    let node = GuardedNode::start().await;
+    let role = json!({ "permissions": [], "limits": { "leases": 1 } });
+    node.add_user("ann", &role).await;
+    let user = node.handle("ann").await;
+    let [first, second] = [b"a", b"b"].map(|name| Some(user.idempotency_key(&[], name, &[])));
+    let granted = user.grant(None, 60, first, deadline()).await.unwrap();
+    let retried = user.grant(None, 60, first, deadline()).await.unwrap();
+    assert_eq!(retried.id, granted.id);
+    assert!(user.grant(None, 60, second, deadline()).await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refused_operator_request_is_audited_as_failed() {
+    let node = GuardedNode::start().await;
+    let result = node.send("root", "DELETE /v1/nodes/1").await;
+    assert!(result.text.contains("node_in_use"), "{}", result.text);
+    assert_eq!(result.lines.last().unwrap()["result"], "failed");
 }
