@@ -125,13 +125,10 @@ impl TxnCoordinator {
         );
         let forgotten = decided.forgotten;
         // The commits continue after the client's deadline.
-        let (this, context) = (
-            self.clone(),
-            (write.clone(), txn::without_tree(prepare), path.clone()),
-        );
+        let (this, id, taken) = (self.clone(), write.id, path.clone());
+        let groups: Vec<u32> = self.others_of(prepare).collect();
         let committing = tokio::spawn(async move {
-            let (write, prepare, path) = context;
-            this.commit_others(&write, &prepare, attempt, revision, &path)
+            this.commit_others(id, &groups, attempt, revision, taken)
                 .await
         });
         let Some(tree) = &prepare.txn else {
@@ -155,8 +152,7 @@ impl TxnCoordinator {
             }
         };
         let all = answers.into_iter().collect();
-        self.merge_response(write, (prepare, tree), (decided, votes), all, deadline)
-            .await
+        Box::pin(self.merge_response(write, (prepare, tree), (decided, votes), all, deadline)).await
     }
 
     /// Builds the response of a committed attempt. `all` has the other participants' results, unless one is missing.
@@ -199,24 +195,26 @@ impl TxnCoordinator {
     /// or were unreachable. Forgets the decision if all have confirmed.
     pub(super) async fn commit_others(
         &self,
-        write: &Write,
-        prepare: &Prepare,
+        id: Option<RequestId>,
+        groups: &[u32],
         attempt: u64,
         revision: u64,
-        path: &[bool],
+        path: Vec<bool>,
     ) -> Vec<Option<Vec<Answer>>> {
         caucus_sync::invariant!(
             revision > 0,
             "only a decided attempt may be committed (protocols.md §6)"
         );
         let deadline = Instant::now() + END_WAIT;
-        let commit = WriteAction::Commit(Commit {
-            attempt,
-            revision,
-            path: path.to_vec(),
-        });
-        let encoded: bytes::Bytes = step(write, commit).encode_to_vec().into();
-        let requests = self.others_of(prepare).map(|group| {
+        let encoded = encode_commit(
+            id,
+            Commit {
+                attempt,
+                revision,
+                path,
+            },
+        );
+        let requests = groups.iter().copied().map(|group| {
             let body = RequestBody::Write(encoded.clone());
             async move {
                 let reply = self.call_group(group, body, deadline).await;
@@ -231,7 +229,7 @@ impl TxnCoordinator {
         });
         let replies = join_all(requests).await;
         // A removed group had already committed.
-        let mut answered = replies.iter().zip(self.others_of(prepare));
+        let mut answered = replies.iter().zip(groups.iter().copied());
         let confirmed = answered
             .all(|(reply, group)| matches!(reply, Ok(ReplyBody::Txn(_))) || self.is_gone(group));
         if confirmed || planted::is(planted::DECISION_FORGOTTEN_EARLY) {
@@ -301,6 +299,16 @@ pub(super) fn step(write: &Write, action: WriteAction) -> Write {
         condition: None,
         ..write.clone()
     }
+}
+
+/// Encodes a Commit without the home key, which the participant has recorded with its Prepare.
+fn encode_commit(id: Option<RequestId>, commit: Commit) -> bytes::Bytes {
+    let write = Write {
+        id,
+        action: Some(WriteAction::Commit(commit)),
+        ..Write::default()
+    };
+    write.encode_to_vec().into()
 }
 
 /// Splits a write into its envelope and its Prepare, if it is a cross-group transaction.

@@ -29,12 +29,25 @@ struct AttemptIdBlock {
     block_size: u32,
 }
 
+impl AttemptIdBlock {
+    fn pop(&mut self) -> Option<u64> {
+        self.left = self.left.checked_sub(1)?;
+        self.next += 1;
+        Some(self.next - 1)
+    }
+}
+
 impl AttemptIds {
     pub(super) fn new(revisions: Revisions) -> AttemptIds {
         AttemptIds {
             revisions,
             stock: Mutex::default(),
         }
+    }
+
+    /// Returns a prefetched id, unless that would require a wait.
+    pub(super) fn try_take(&self) -> Option<u64> {
+        self.stock.try_lock().ok()?.pop()
     }
 
     /// Returns an unused id, or `None` if the oracle grants none before `deadline`, or refuses while `is_hopeless`.
@@ -56,10 +69,7 @@ impl AttemptIds {
                 block_size: count,
             };
         }
-        let name = stock.next;
-        stock.next += 1;
-        stock.left -= 1;
-        Some(name)
+        stock.pop()
     }
 
     /// Requests a block, retrying until it succeeds: the placement group may be briefly without a leader.

@@ -126,8 +126,9 @@ impl TxnCoordinator {
         if attempt.revision > 0 && planted::is(planted::DECISION_DROPPED_IN_RECOVERY) {
             self.forget(name);
         } else if attempt.revision > 0 {
-            let (revision, path) = (attempt.revision, &attempt.path);
-            self.commit_others(write, prepare, name, revision, path)
+            let (revision, path) = (attempt.revision, attempt.path.clone());
+            let groups: Vec<u32> = self.others_of(prepare).collect();
+            self.commit_others(write.id, &groups, name, revision, path)
                 .await;
         } else {
             let abort = step(write, WriteAction::Abort(Abort { attempt: name }));

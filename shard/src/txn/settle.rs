@@ -10,6 +10,8 @@
 //! neither a record nor a driver on this leader is presumed aborted, so a driver releases an attempt only when its
 //! entry is settled or lost. A lost entry suspends that presumption for the rest of its term (protocols.md §6).
 
+use std::pin::{Pin, pin};
+
 use caucus_api::shard::{Abort, Operation, Part, Prepare, Problem, Settle, Txn, Unit, Write};
 use caucus_api::{Failure, ReplyBody, RequestBody, WriteAction};
 use caucus_planted as planted;
@@ -130,10 +132,9 @@ impl TxnCoordinator {
     async fn while_leading<T>(
         &self,
         term: u64,
-        work: impl Future<Output = T>,
+        mut work: Pin<&mut impl Future<Output = T>>,
     ) -> Result<T, Failure> {
         let mut leadership = self.parts.replica.group.watch_leadership();
-        let mut work = std::pin::pin!(work);
         loop {
             let led = *leadership.borrow_and_update();
             if !led.here || led.term != term {
@@ -152,8 +153,13 @@ impl TxnCoordinator {
     /// Claims an unused attempt ID. The oracle of a cluster that follows another store grants none.
     async fn begin_attempt(&self, term: u64, deadline: Instant) -> Result<AttemptGuard, Failure> {
         let is_following = || self.parts.replica.published.view().is_following;
-        let name = self.parts.names.name(deadline, is_following);
-        let name = self.while_leading(term, name).await?;
+        let name = match self.parts.names.try_take() {
+            Some(name) => Some(name),
+            None => {
+                let mut name = Box::pin(self.parts.names.name(deadline, is_following));
+                self.while_leading(term, name.as_mut()).await?
+            }
+        };
         let live = name.and_then(|name| self.take(name));
         live.ok_or_else(|| Failure::Unavailable {
             reason: "failed to get a revision from the placement group".to_owned(),
@@ -182,8 +188,9 @@ impl TxnCoordinator {
             .then(|| self.parts.replica.inflight.recent_reads().mark(term))
             .flatten();
         let mut early_grant = None;
-        let voting = self.prepare_each(write, prepare, deadline);
-        let votes = match self.while_leading(term, voting).await {
+        let veto = self.failure_branch_veto(prepare);
+        let votes = self.prepare_each(write, (prepare, veto), term, deadline);
+        let votes = match votes.await {
             Ok(votes) => votes,
             Err(failure) => {
                 self.abort_others(write, prepare, live.attempt);
@@ -200,7 +207,7 @@ impl TxnCoordinator {
                     self.abort_others(write, prepare, live.attempt);
                     return match no {
                         PrepareFailure::Problem(problem) => {
-                            Some(self.veto(write, prepare, problem, term, deadline).await)
+                            Some(Box::pin(self.veto(write, prepare, problem, term, deadline)).await)
                         }
                         PrepareFailure::Failure(failure) => {
                             Some(AttemptOutcome::Failed(definite(failure)))
@@ -219,10 +226,12 @@ impl TxnCoordinator {
             "a driver must own its attempt until the decision (protocols.md §6)"
         );
         planted::at(planted::TXN_ALL_PREPARED);
-        Some(
-            self.decide(write, prepare, (parts, early_grant), (live, term), deadline)
-                .await,
-        )
+        let (votes, owner) = ((parts, early_grant), (live, term));
+        let decision = self.decide(write, (prepare, veto), votes, owner, deadline);
+        match decision.await {
+            AttemptOutcome::Answer(done) if veto.is_some() && done.problem == veto => None,
+            end => Some(end),
+        }
     }
 
     /// Reports a participant's problem, unless an earlier attempt of the request has committed. Only `apply` knows that,
@@ -273,33 +282,50 @@ impl TxnCoordinator {
         }
     }
 
-    /// Sends each other participant a Prepare with its share.
+    /// Sends each other participant a Prepare with its share, while this node leads in `term`.
     async fn prepare_each(
         &self,
         write: &Write,
-        prepare: &Prepare,
+        (prepare, veto): (&Prepare, Option<Problem>),
+        term: u64,
         deadline: Instant,
-    ) -> Vec<Result<YesVote, PrepareFailure>> {
+    ) -> Result<Vec<Result<YesVote, PrepareFailure>>, Failure> {
         let deadline = deadline - reserve(deadline);
         let requests = self.others_of(prepare).map(|group| async move {
             let part = self
-                .part_of(write, prepare, group)
+                .part_of(write, (prepare, veto), group)
                 .map_err(PrepareFailure::Failure)?;
             let encoded = step(write, WriteAction::Prepare(part)).encode_to_vec();
             self.send_prepare(group, encoded.into(), deadline).await
         });
-        join_all(requests).await
+        let voting = pin!(join_all(requests));
+        self.while_leading(term, voting).await
     }
 
     /// Returns the transaction as one participant needs it. Values must be assigned by the routing rules that selected
     /// the vnodes, which this group may not have yet.
-    fn part_of(&self, write: &Write, prepare: &Prepare, group: u32) -> Result<Prepare, Failure> {
+    fn part_of(
+        &self,
+        write: &Write,
+        (prepare, veto): (&Prepare, Option<Problem>),
+        group: u32,
+    ) -> Result<Prepare, Failure> {
         let scope = self.parts.replica.published.view().scope.clone();
         let routing = match &scope.routing {
             Some(any) if planted::is(planted::PARTS_BY_OTHER_RULES) => any,
             _ => scope.routing(write.rules_version)?,
         };
-        let tree = prepare.txn.as_ref().zip(txn::share(prepare, group));
+        let tree = prepare.txn.as_ref().map(|tree| Txn {
+            compares: tree.compares.clone(),
+            then: tree.then.clone(),
+            otherwise: match veto {
+                None => tree.otherwise.clone(),
+                // The veto names this empty operation.
+                Some(_) if group == self.this_group() => vec![Operation::default()],
+                Some(_) => Vec::new(),
+            },
+        });
+        let tree = tree.zip(txn::share(prepare, group));
         Ok(Prepare {
             txn: tree.map(|(tree, vnodes)| txn::for_owner(tree, &vnodes, routing)),
             ..txn::without_tree(prepare)
@@ -310,13 +336,13 @@ impl TxnCoordinator {
     async fn decide(
         &self,
         write: &Write,
-        prepare: &Prepare,
+        (prepare, veto): (&Prepare, Option<Problem>),
         (parts, early_grant): (Vec<Part>, Option<MarkedGrant>),
         (live, term): (AttemptGuard, u64),
         deadline: Instant,
     ) -> AttemptOutcome {
         let attempt = live.attempt;
-        let own = match self.part_of(write, prepare, self.this_group()) {
+        let own = match self.part_of(write, (prepare, veto), self.this_group()) {
             Ok(own) => own,
             Err(failure) => {
                 self.abort_others(write, prepare, live.attempt);
@@ -326,16 +352,16 @@ impl TxnCoordinator {
         let keys = own.txn.as_ref().map(txn::read_write_set);
         let keys = WriteKeys::Many(keys.unwrap_or_default());
         let priority = prepare.priority;
-        let settled = WriteAction::Settle(Settle {
-            prepare: Some(own),
-            parts: parts.clone(),
-        });
-        let encoded = step(write, settled).encode_to_vec().into();
+        let encoded = encode_settle(write, own, parts.clone(), veto);
         let home = write.key.clone();
         let step = Some(Step::Settle { priority, home });
         let answered = self.propose(encoded, keys, step, Some(term), early_grant, deadline);
         match answered.await {
             Ok(ReplyBody::Txn(done)) if done.problem.is_none() && !done.forgotten => {
+                caucus_sync::invariant!(
+                    veto.is_none() || done.path.first() == Some(&true),
+                    "an attempt must not commit a branch that it has omitted (protocols.md §6)"
+                );
                 self.finish(write, prepare, live.attempt, (done, &parts), deadline)
                     .await
             }
@@ -354,7 +380,7 @@ impl TxnCoordinator {
                     }
                     // Another attempt of the same request committed first.
                     Ok(ReplyBody::Txn(done)) => {
-                        let again = self.read_again(write, prepare, done, deadline);
+                        let again = Box::pin(self.read_again(write, prepare, done, deadline));
                         match again.await {
                             Ok(done) => AttemptOutcome::Answer(done),
                             Err(failure) => AttemptOutcome::Lost(unknown(failure)),
@@ -390,6 +416,21 @@ impl TxnCoordinator {
             tokio::spawn(async move { _ = this.call_group(group, request, deadline).await });
         }
     }
+}
+
+/// Encodes a decision. A veto requires at least one vote.
+fn encode_settle(
+    write: &Write,
+    own: Prepare,
+    mut parts: Vec<Part>,
+    veto: Option<Problem>,
+) -> bytes::Bytes {
+    if let Some(veto) = veto {
+        parts[0].problems.push(veto);
+    }
+    let prepare = Some(own);
+    let settle = WriteAction::Settle(Settle { prepare, parts });
+    step(write, settle).encode_to_vec().into()
 }
 
 /// Whether the entry may still be applied.
