@@ -18,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::index::{KIND, NAME, parse_index_key, reconcile_periodically};
+use super::instance::CHECKER_LEASE_S;
 use super::networks::{Network, connect};
 use super::register::record_health;
 use super::{Error, Health, Instance, InstanceCheck, Probe, Status, instance_key};
@@ -25,8 +26,6 @@ use crate::elections::{self, Candidacy};
 use crate::metrics::SERVICES_CHECK_SECONDS;
 use crate::{Mirror, directory};
 
-/// The TTL of the checker's lease, in seconds.
-const LEASE_S: u64 = 10;
 /// The minimum time between two probes of an instance, however often it registers.
 const PROBE_GAP_MIN: Duration = Duration::from_secs(1);
 /// The retry delay after a failure.
@@ -61,7 +60,7 @@ async fn turn(frontend: &Frontend, allowed: &Arc<[Network]>) -> Result<(), elect
         index.next().await?;
     }
     let candidacy = Candidacy {
-        ttl_s: LEASE_S,
+        ttl_s: CHECKER_LEASE_S,
         wait: None,
         value: Bytes::new(),
         content_type: String::new(),
@@ -90,7 +89,7 @@ async fn lead(
     index: &mut Mirror,
     lease: u64,
 ) -> Result<(), caucus_router::Error> {
-    let every = Duration::from_secs(LEASE_S) / 3;
+    let every = Duration::from_secs(CHECKER_LEASE_S) / 3;
     let mut turns = interval_at(Instant::now() + every, every);
     let mut running: BTreeMap<(String, String), RunningCheck> = BTreeMap::new();
     loop {

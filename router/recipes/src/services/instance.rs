@@ -5,6 +5,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::Written;
 
+/// The TTL of the checker's lease, in seconds.
+pub(super) const CHECKER_LEASE_S: u64 = 10;
+/// The seconds until a failed checker has a successor. An election in the group of its lease can restart that TTL.
+const CHECKER_FAILOVER_S: u64 = 2 * CHECKER_LEASE_S;
+
 /// An instance of a service.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -99,10 +104,20 @@ impl Instance {
     /// Returns the TTL of the instance's lease in seconds, or `None` if it has no lease and stays until it is removed.
     pub(super) fn lease_s(&self) -> Option<u64> {
         match (self.critical_after, &self.check) {
-            (Some(after), _) => Some(self.ttl.saturating_add(after)),
+            (Some(after), _) => Some(self.ttl.saturating_add(after).max(self.health_lease_s())),
             (None, None) => Some(self.ttl),
             (None, Some(_)) => None,
         }
+    }
+
+    /// Returns the TTL of the health's lease in seconds. A failed probe removes the health at once, so the lease of a
+    /// checked instance detects only the absence of a checker, and must outlast a failover.
+    pub(super) fn health_lease_s(&self) -> u64 {
+        let Some(check) = &self.check else {
+            return self.ttl;
+        };
+        let period_s = check.interval.saturating_add(check.timeout);
+        self.ttl.max(period_s.saturating_add(CHECKER_FAILOVER_S))
     }
 
     pub(super) fn read(record: &Record) -> Option<Instance> {
@@ -113,5 +128,36 @@ impl Instance {
 impl Health {
     pub(super) fn read(record: &Record) -> Option<Health> {
         serde_json::from_slice(&record.value).ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn leases_of_a_checked_instance_outlast_a_checker_failover() {
+        for (ttl, interval, critical_after, expected) in [
+            (6, Some(1), None, (22, None)),
+            (6, Some(1), Some(1), (22, Some(22))),
+            (6, Some(1), Some(60), (22, Some(66))),
+            (33, Some(10), Some(0), (33, Some(33))),
+            (6, None, Some(1), (6, Some(7))),
+        ] {
+            let instance = Instance {
+                address: "host".to_owned(),
+                port: 1,
+                tags: Vec::new(),
+                metadata: Written::default(),
+                ttl,
+                critical_after,
+                check: interval.map(|interval| InstanceCheck {
+                    probe: Probe::Tcp(1),
+                    interval,
+                    timeout: 1,
+                }),
+            };
+            assert_eq!((instance.health_lease_s(), instance.lease_s()), expected);
+        }
     }
 }

@@ -94,7 +94,10 @@ pub async fn register(
             continue;
         }
         let is_healthy = health.status != Status::Critical;
-        let ttls = [instance.lease_s(), is_healthy.then_some(instance.ttl)];
+        let ttls = [
+            instance.lease_s(),
+            is_healthy.then_some(instance.health_lease_s()),
+        ];
         let (grants, [lease, alive]) = draw_leases(frontend, &keys, ttls, deadline).await?;
         let write = |steps: TxnBuilder| {
             let steps = steps.if_changed(&keys.instance, found.created());
@@ -277,7 +280,9 @@ pub(super) async fn record_health(
             }
             (Status::Passing | Status::Warning, None) => {
                 let alive = frontend.draw_for_key(&keys.health, None, deadline).await?;
-                steps = steps.remove(&keys.why).grant(alive, instance.ttl);
+                steps = steps
+                    .remove(&keys.why)
+                    .grant(alive, instance.health_lease_s());
                 steps = steps.put(&keys.health, encode(health, alive));
             }
         }
