@@ -187,9 +187,6 @@ pub async fn leave(
     };
     let (created, own) = (record.create_revision, own.then_some(record.lease));
     let given = release_entry(frontend, &key, created, own, name, deadline).await?;
-    if let Some(lease) = given.and(own) {
-        frontend.uncount_lease(lease);
-    }
     given.ok_or(Error::NotFound)
 }
 

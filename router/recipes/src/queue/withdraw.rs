@@ -218,6 +218,9 @@ pub(crate) async fn remove_entry(
             Ok::<_, Error>(done)
         };
         done = Completion::new(steps).await?;
+    } else if let Some(lease) = own_lease.filter(|_| done.held && !done.may_be_replayed) {
+        // A replayed result can describe an earlier entry with the same key and another lease.
+        frontend.uncount_lease(lease);
     }
     Ok(done.held.then_some(done.store))
 }

@@ -169,7 +169,16 @@ fn cost_limits_survive_a_rewrite_and_member_leases_count() {
     let role = request_as(node, "ann:pw", ("GET", "/v1/roles/few"), &Value::Null).done();
     assert_eq!(role["limits"], json!({ "leases": 1, "bytes_per_s": 9000 }));
 
-    let (join, body) = (("POST", "/v1/members/a"), json!({ "ttl": 1000 }));
-    request_as(node, "ann:pw", join, &body).done();
+    let (join, body) = (("POST", "/v1/members/a"), json!({ "id": "m", "ttl": 1000 }));
+    let headers = [
+        ("authorization", "Basic YW5uOnB3"),
+        ("idempotency-key", "leave"),
+    ];
+    // The second removal is a retry, which leaves the new member and its lease in place.
+    for _ in 0..2 {
+        request_as(node, "ann:pw", join, &body).done();
+        let left = node.request("DELETE", "/v1/members/a/m", &headers, b"");
+        left.expect("the node responds").done();
+    }
     request_as(node, "ann:pw", join, &body).assert_problem(429, "limit_reached");
 }
