@@ -18,8 +18,6 @@ use crate::acl::is_super;
 use crate::disconnect::Disconnector;
 use crate::metrics::WATCHES;
 
-/// The maximum number of events buffered for a pending watch. A connection that exceeds it is closed.
-const KEPT_MAX: usize = 1000;
 /// The reason for closing a connection whose watches have no tree watch.
 const ENDED: &str = "the node may have missed events, so the client must restore its watches";
 
@@ -134,11 +132,15 @@ impl WatchSubscriber {
                 .fail("the user has changed, so the client must authenticate again");
         }
         if let Some((_, buffered)) = watch.pending.as_deref_mut() {
-            match buffered.len() < KEPT_MAX {
-                true => buffered.extend(may_see.then_some(notification)),
-                false => self
-                    .events
-                    .fail("too many events arrived while a watch was being set"),
+            // A read reflects whole revisions, so only the first event of a revision can fire the watch.
+            let last = buffered.last().map(|(event, _)| event.revision);
+            if may_see && last != Some(happened.revision) {
+                match self.budget.watch(happened.path.len()) {
+                    Ok(reservation) => buffered.push((notification, reservation)),
+                    Err(_) => self
+                        .events
+                        .fail("too many events arrived while a watch was being set"),
+                }
             }
             return true;
         }
@@ -150,11 +152,14 @@ impl WatchSubscriber {
     }
 }
 
+/// The events of a pending watch. Each counts as a watch against the connection's budget.
+type BufferedZkEvents = Vec<(Notification, BudgetReservation)>;
+
 /// A watch.
 struct ZkWatch {
     kind: ZkWatchKind,
     /// The id of a pending watch and the events buffered since its read began, or `None` if the watch is active.
-    pending: Option<Box<(u64, Vec<Notification>)>>,
+    pending: Option<Box<(u64, BufferedZkEvents)>>,
     /// Events at or below this revision are ignored.
     seen: u64,
     _reservation: BudgetReservation,
@@ -292,7 +297,7 @@ impl ZkWatchTable {
     /// Activates a pending watch whose read reflects revision `seen`. If a newer event is buffered, the watch fires.
     pub(crate) fn settle(&mut self, reader: &WatchSubscriber, watch: PendingZkWatch, seen: u64) {
         let mut buffered = self.take_buffered(reader, &watch).into_iter();
-        if let Some(event) = buffered.find(|event| event.revision > seen) {
+        if let Some((event, _)) = buffered.find(|(event, _)| event.revision > seen) {
             reader.events.push(event, true);
             return;
         }
@@ -363,7 +368,7 @@ impl ZkWatchTable {
         &mut self,
         reader: &WatchSubscriber,
         handle: &PendingZkWatch,
-    ) -> Vec<Notification> {
+    ) -> BufferedZkEvents {
         let is_it = |watch: &ZkWatch| watch.pending.as_ref().is_some_and(|it| it.0 == handle.id);
         let watch = self.remove(reader, &handle.path, is_it);
         let pending = watch.and_then(|watch| watch.pending);

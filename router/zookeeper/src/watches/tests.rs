@@ -168,6 +168,20 @@ fn an_active_and_a_pending_watch_share_an_event() {
 }
 
 #[test]
+fn only_the_memory_limit_bounds_the_events_of_a_pending_watch() {
+    // The fixture has the budget of an unauthenticated connection.
+    for (revisions, expected) in [(3000, "2000 /a@2001"), (9000, "closed")] {
+        let mut it = ZkWatchFixture::new();
+        let watch = it.pending("/a");
+        for revision in (1..=revisions).flat_map(|revision| [revision; 3]) {
+            it.change("/a", revision);
+        }
+        it.table.settle(&it.reader, watch, 2000);
+        assert_eq!(it.finish(&[2000]), expected);
+    }
+}
+
+#[test]
 fn an_event_follows_the_response_to_add_watch() {
     let mut it = ZkWatchFixture::new();
     it.add("/", ZkWatchKind::Recursive);
