@@ -162,6 +162,7 @@ impl ZkConnection {
             // Any response would confirm a session that the new primary has ended.
             let current = self.client.frontend.check_not_abandoned();
             current.map_err(|error| ZkFailure::Disconnect(error.to_string()))?;
+            self.client.check_credentials()?;
             self.take_requests();
             self.fill_output();
             let was_full = !self.has_room();

@@ -123,11 +123,8 @@ async fn session(
 /// Rejects a client that has seen a revision that this cluster never granted, because it comes from another cluster. An
 /// expired session is reported instead of this error, or the client would retry forever.
 async fn is_known(seen: u64, tree: &ZnodeTree) -> Result<(), ZkFailure> {
-    if seen <= tree.frontend.highest().0 {
-        return Ok(());
-    }
     let deadline = tree.deadline(tree.options.session_timeout_min);
-    let newest = tree.frontend.granted(deadline).await?.0;
+    let newest = tree.clamp_zxid(seen, deadline).await?;
     match seen <= newest {
         true => Ok(()),
         false => Err(ZkFailure::Disconnect(format!(

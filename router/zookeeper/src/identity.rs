@@ -4,8 +4,9 @@ use std::net::SocketAddr;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use caucus_access::Frontend;
+use caucus_access::{AuthAction, Frontend};
 use caucus_api::shard::ZnodeId;
+use caucus_router::Denial;
 use caucus_tls::Stream;
 use caucus_zookeeper::{Auth, ClientInfo, Code, Request, ZkResponse};
 use http::header::AUTHORIZATION;
@@ -13,6 +14,7 @@ use http::{HeaderMap, HeaderValue};
 
 use super::acl::{self, DIGEST, IP, SUPER, X509};
 use super::client::{Client, PendingZkReply, ZkBatchResult};
+use super::failure::ZkFailure;
 use super::pipeline::ZkBatch;
 use super::serve::Options;
 
@@ -128,6 +130,21 @@ impl Client {
             },
         });
         ZkResponse::Who(known.collect())
+    }
+
+    /// Fails if the client needs a user, and its credentials were never checked: authentication was disabled, or the
+    /// node was overloaded or starting. A client presents its credentials only once per connection, so it must reconnect.
+    pub(super) fn check_credentials(&self) -> Result<(), ZkFailure> {
+        if self.peer.certificate.is_none() && self.ids.iter().all(|id| id.scheme != DIGEST) {
+            return Ok(());
+        }
+        match self.frontend.judge(&AuthAction::SignedIn) {
+            Some(Err(denial @ (Denial::NotSignedIn | Denial::Crowded))) => {
+                let why = format!("the client must present its credentials again: {denial}");
+                Err(ZkFailure::Disconnect(why))
+            }
+            Some(_) | None => Ok(()),
+        }
     }
 
     /// Whether the client satisfies `zookeeper.required_auth_schemes`.

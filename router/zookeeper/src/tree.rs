@@ -72,6 +72,19 @@ impl ZnodeTree {
         Instant::now() + session_timeout.min(self.frontend.options().timeout_max)
     }
 
+    /// Limits a client's zxid to the granted revisions. A read trusts its minimum revision, which then becomes the
+    /// highest revision of the whole node.
+    pub(super) async fn clamp_zxid(
+        &self,
+        zxid: u64,
+        deadline: Instant,
+    ) -> Result<u64, caucus_router::Error> {
+        if zxid <= self.frontend.highest().0 {
+            return Ok(zxid);
+        }
+        Ok(zxid.min(self.frontend.granted(deadline).await?.0))
+    }
+
     /// Creates the built-in znodes if they are missing, and returns a revision at which they exist.
     pub(super) async fn found(&self, deadline: Instant) -> Result<u64, ZkFailure> {
         if !self.frontend.supports(FormatLevel::ZooKeeper) {

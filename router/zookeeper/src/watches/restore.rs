@@ -68,8 +68,8 @@ impl Client {
         let restored = self
             .restore_watches(once.clone(), request.bytes, deadline)
             .await;
-        let restored = restored.and_then(|missed| {
-            persistent.map_or(Ok(()), |set| self.restore_persistent(set))?;
+        let restored = restored.and_then(|(missed, seen)| {
+            persistent.map_or(Ok(()), |set| self.restore_persistent(set, seen))?;
             Ok(missed)
         });
         let mut ran = ZkBatchResult::default();
@@ -93,13 +93,13 @@ impl Client {
         Code::AuthFailed.into()
     }
 
-    /// Restores the one-time watches, and returns the events to send before the response.
+    /// Restores the one-time watches, and returns the events to send before the response, with the client's clamped zxid.
     async fn restore_watches(
         &self,
         set: SetWatches,
         bytes: usize,
         deadline: Instant,
-    ) -> Result<Vec<Notification>, ZkFailure> {
+    ) -> Result<(Vec<Notification>, u64), ZkFailure> {
         // The request counts once against the rate limit, so its reads run as the system.
         self.frontend
             .wait_for_rate_limit(Some((Upkeep::WatchRestoration, bytes)))
@@ -109,9 +109,12 @@ impl Client {
         system.reader = self.reader.restoring();
         let started = self.tree.lane.ensure_started(deadline).await;
         started.map_err(|error| ZkFailure::Store(error.to_string()))?;
+        let zxid = set.seen.max(0).cast_unsigned();
+        let clamped = self.tree.clamp_zxid(zxid, deadline).await;
+        let zxid = clamped.map_err(|error| ZkFailure::Store(error.to_string()))?;
+        let seen = zxid.cast_signed();
         // The missed events precede those that arrive from now on.
         self.reader.events.hold();
-        let seen = set.seen.max(0);
         let all = [
             (WatchedState::Data, set.data),
             (WatchedState::Absence, set.exist),
@@ -130,15 +133,12 @@ impl Client {
             let missed: Vec<_> = iter(looks).buffered(LOOKS_MAX).try_collect().await?;
             notifications.extend(missed.into_iter().flatten());
         }
-        Ok(notifications)
+        Ok((notifications, zxid))
     }
 
     /// Restores the persistent watches.
-    fn restore_persistent(&self, set: &SetWatches2) -> Result<(), ZkFailure> {
-        let (reader, seen) = (
-            self.reader.restoring(),
-            set.once.seen.max(0).cast_unsigned(),
-        );
+    fn restore_persistent(&self, set: &SetWatches2, seen: u64) -> Result<(), ZkFailure> {
+        let reader = self.reader.restoring();
         for (paths, kind) in [
             (&set.persistent, ZkWatchKind::Persistent),
             (&set.recursive, ZkWatchKind::Recursive),

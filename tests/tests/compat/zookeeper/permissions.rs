@@ -12,18 +12,23 @@ use crate::zookeeper::{SESSION_MS, address, run};
 fn client_has_the_permissions_of_its_user() {
     let cluster = DevCluster::start(Options::nodes(1));
     let endpoints = cluster.endpoints();
-    for args in [
+    let setup = [
         "user set root --roles root --new-password secret",
         "auth enable",
         "--user root:secret role set app --readwrite /@zk/main/app",
         "--user root:secret user set ann --roles app --new-password secret",
         "--user root:secret role set below --read /@zk/main/app/",
         "--user root:secret user set bob --roles below --new-password secret",
-    ] {
-        run_at(&endpoints, args).succeeds();
-    }
+    ];
     run(async {
         let here = address(&cluster, 1);
+        let mut early = Client::open(&here, SESSION_MS).await.expect("a session");
+        call(&mut early, show("ann:secret")).await.unwrap();
+        for args in setup {
+            run_at(&endpoints, args).succeeds();
+        }
+        // The node has not checked these credentials, so the client must reconnect.
+        assert!(early.call(Request::GetData(read("/app"))).await.is_err());
         let mut client = Client::open(&here, SESSION_MS).await.expect("a session");
         let client = &mut client;
         let read = || Request::GetData(read("/app"));
@@ -41,11 +46,24 @@ fn client_has_the_permissions_of_its_user() {
         call(client, Request::Sync(Path { path })).await.unwrap();
         let invalid = create_for("/app/a", 0, ("world", "ann"));
         assert_eq!(call(client, invalid).await, Err(Code::InvalidAcl));
+        a_future_zxid_does_not_advance_the_node(client).await;
         let reader = &mut Client::open(&here, SESSION_MS).await.expect("a session");
         call(reader, show("bob:secret")).await.unwrap();
         child_watches_need_permission_only_on_the_children(client, reader).await;
         assert_eq!(call(client, Request::Close).await, Ok(ZkResponse::Empty));
     });
+}
+
+async fn a_future_zxid_does_not_advance_the_node(client: &mut Client) {
+    let watches = SetWatches {
+        seen: i64::MAX,
+        exist: vec!["/app/missing".to_owned()],
+        ..SetWatches::default()
+    };
+    call(client, Request::SetWatches(watches)).await.unwrap();
+    let path = "/app".to_owned();
+    call(client, Request::Sync(Path { path })).await.unwrap();
+    assert!(client.zxid() < i64::MAX);
 }
 
 async fn child_watches_need_permission_only_on_the_children(
