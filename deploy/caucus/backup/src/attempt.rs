@@ -70,15 +70,7 @@ impl<'a> BackupAttempt<'a> {
         let Some(names) = self.uncontested(&backup.id, is_marker).await? else {
             return Ok(false);
         };
-        for part in &backup.parts {
-            // The listings of some stores lag behind their writes.
-            if !names.contains(&part.file)
-                && self.place.get(&backup.path(&part.file)).await?.is_none()
-            {
-                return Ok(false);
-            }
-        }
-        Ok(true)
+        self.place.has_parts(backup, &names).await
     }
 
     /// Creates the manifest, which completes the backup.

@@ -166,7 +166,7 @@ impl BackupWriter<'_> {
         made.warnings
             .extend(unreadable.map(|one| one.error.to_string()));
         let (mut revision, mut is_full) = (None, false);
-        if let Some(base) = self.base(&mut made.warnings) {
+        if let Some(base) = self.base(&mut made.warnings).await {
             match self.changes(claim, &base).await? {
                 IncrementalOutcome::Made(changes) => {
                     revision = self.report(*changes, &mut made).await?;
@@ -232,7 +232,17 @@ impl BackupWriter<'_> {
     }
 
     /// The cluster's last backup, if an incremental backup that builds on it can be restored with the current key.
-    fn base(&self, warnings: &mut Vec<String>) -> Option<Manifest> {
+    async fn base(&self, warnings: &mut Vec<String>) -> Option<Manifest> {
+        let (last, chain) = self.last_chain(warnings)?;
+        if let Err(error) = self.place.check_chain(chain.links()).await {
+            warnings.push(format!("a full backup is required: {error}"));
+            return None;
+        }
+        Some(last)
+    }
+
+    /// The cluster's last backup and its chain, if their manifests have the current key and generation.
+    fn last_chain(&self, warnings: &mut Vec<String>) -> Option<(Manifest, Chain)> {
         let own = self.inventory.of(&self.cluster);
         let Some(last) = own.last() else {
             if !self.inventory.backups().is_empty() {
@@ -255,7 +265,7 @@ impl BackupWriter<'_> {
         ) {
             (Ok(chain), ..) if chain.links().iter().all(has_same_key) => {
                 if chain.links()[0].is_of(self.generation) {
-                    return Some(last.clone());
+                    return Some((last.clone(), chain));
                 }
                 "precedes a group recovery, restore or import"
             }

@@ -18,7 +18,7 @@ use crate::inventory::{Inventory, Unreadable};
 use crate::manifest::{self, Manifest};
 use crate::{BackupName, Error, folder, part, s3};
 
-/// The maximum number of manifests that are read concurrently.
+/// The maximum number of backups that are read concurrently.
 const READS: usize = 16;
 
 /// A destination. Only folders directly below it that have a backup's name belong to it; all other files are ignored.
@@ -269,6 +269,46 @@ impl Destination {
             names.extend(unless_denied(self.names_below(encoded, below).await).map_err(failed)?);
         }
         Ok(names.into_iter().collect())
+    }
+
+    /// Whether all parts of a backup exist. `names` is the listing of its folder.
+    pub(crate) async fn has_parts(
+        &self,
+        backup: &Manifest,
+        names: &BTreeSet<String>,
+    ) -> Result<bool, Error> {
+        for part in &backup.parts {
+            // The listings of some stores lag behind their writes.
+            if !names.contains(&part.file) && self.get(&backup.path(&part.file)).await?.is_none() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    async fn check_parts(&self, backup: &Manifest) -> Result<(), Error> {
+        let names = self.names(&backup.id).await?;
+        match self.has_parts(backup, &names).await? {
+            true => Ok(()),
+            false => Err(Error::corrupt(
+                &backup.id,
+                manifest::FILE,
+                "lists a missing part",
+            )),
+        }
+    }
+
+    /// Checks that all parts of a chain exist. Only `verify` checks their contents.
+    pub(crate) async fn check_chain(&self, links: &[Manifest]) -> Result<(), Error> {
+        let mut checks = Vec::new();
+        for link in links {
+            checks.push(self.check_parts(link));
+        }
+        let found: Vec<_> = futures::stream::iter(checks)
+            .buffered(READS)
+            .collect()
+            .await;
+        found.into_iter().collect()
     }
 
     /// Reads the manifest in a folder; `None` if the backup is unfinished or deleted.

@@ -124,9 +124,9 @@ async fn a_backup_whose_base_is_deleted_meanwhile_becomes_a_full_one() {
     let (place, mut store) = (slow_destination(), cluster("1"));
     let options = backup_options(false, None);
     let base = advance(&place, &mut store, &options).await;
-    // The first three requests take the claim and find the base.
+    // The first four requests take the claim, and find the base and its parts.
     let next = advance(&place, &mut store, &options);
-    let (made, removed) = overlap(3, next, place.remove(&base.id)).await.unwrap();
+    let (made, removed) = overlap(4, next, place.remove(&base.id)).await.unwrap();
     removed.unwrap();
     assert_eq!(made.kind, Kind::Full);
 }
@@ -140,6 +140,21 @@ async fn a_superseded_run_leaves_the_claim_of_its_successor() {
     first.end().await.unwrap();
     second.abandon(None).await.unwrap_err();
     third.check().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_chain_with_a_missing_part_is_not_extended() {
+    for damaged in 0..2 {
+        let ((_folder, place), mut store) = (temporary(), cluster("1"));
+        let options = backup_options(false, None);
+        let full = advance(&place, &mut store, &options).await;
+        let links = [full, advance(&place, &mut store, &options).await];
+        assert_eq!(links[1].kind, Kind::Changes);
+        let part = links[damaged].path(&links[damaged].parts[0].file);
+        place.delete(&part).await.unwrap();
+        assert_eq!(advance(&place, &mut store, &options).await.kind, Kind::Full);
+        restored(&place, RestorePoint::Latest, None).await.unwrap();
+    }
 }
 
 #[tokio::test]
