@@ -63,7 +63,7 @@ pub(super) async fn connect(args: &Args) -> Result<Client, Fatal> {
     Err(Fatal::failed(why))
 }
 
-/// Returns the latest zxid of the ensemble.
+/// Waits until the server has caught up with its leader, and returns the latest zxid.
 pub(super) async fn latest_zxid(source: &mut Client) -> io::Result<i64> {
     let path = "/".to_owned();
     Ok(with_timeout(source.call(Request::Sync(Path { path })))
@@ -73,6 +73,8 @@ pub(super) async fn latest_zxid(source: &mut Client) -> io::Result<i64> {
 
 /// Reads all znodes breadth-first.
 pub(super) async fn read_tree(source: &mut Client) -> Result<SourceTree, EnsembleError> {
+    // A follower serves reads while it lags, and a pass without changes ends the import.
+    latest_zxid(source).await?;
     let mut tree = SourceTree::default();
     let mut queue = VecDeque::from(["/".to_owned()]);
     while !queue.is_empty() {
@@ -142,12 +144,11 @@ async fn receive(
 
 #[cfg(test)]
 mod tests {
-    use tokio::io::AsyncWriteExt as _;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     use super::*;
 
-    #[tokio::test]
-    async fn a_silent_server_causes_a_retryable_error() {
+    async fn session() -> (Client, tokio::net::TcpStream) {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let accept = async {
@@ -157,8 +158,29 @@ mod tests {
             connection.write_all(&[0; 20]).await.unwrap();
             connection
         };
-        let (client, _connection) = tokio::join!(Client::open(&address, SESSION_MS), accept);
-        let mut client = client.unwrap();
+        let (client, connection) = tokio::join!(Client::open(&address, SESSION_MS), accept);
+        (client.unwrap(), connection)
+    }
+
+    #[tokio::test]
+    async fn a_pass_starts_with_a_sync() {
+        const SYNC: i32 = 9;
+        let (mut client, mut connection) = session().await;
+        let first_operation = async move {
+            // The handshake, the length and the xid precede the operation.
+            let mut skipped = vec![0; connection.read_u32().await.unwrap() as usize + 8];
+            connection.read_exact(&mut skipped).await.unwrap();
+            connection.read_i32().await.unwrap()
+        };
+        tokio::select! {
+            _ = read_tree(&mut client) => panic!("the server has not responded"),
+            operation = first_operation => assert_eq!(operation, SYNC),
+        }
+    }
+
+    #[tokio::test]
+    async fn a_silent_server_causes_a_retryable_error() {
+        let (mut client, _connection) = session().await;
         tokio::time::pause();
         let read = tokio::time::timeout(10 * RESPONSE_TIMEOUT, read_tree(&mut client)).await;
         assert!(matches!(read, Ok(Err(EnsembleError::Retryable(_)))));

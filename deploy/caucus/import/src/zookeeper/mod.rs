@@ -87,7 +87,7 @@ pub struct Args {
     #[arg(long, value_name = "FILE")]
     resume: Option<PathBuf>,
 
-    /// The time for which an unresponsive source or cluster is retried.
+    /// The time for which an unresponsive source is retried.
     #[arg(long, default_value = "1m", value_name = "DURATION", value_parser = caucus_cli::times::seconds)]
     patience: u64,
 
