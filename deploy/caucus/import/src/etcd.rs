@@ -128,7 +128,7 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
     let first = count(&source, &args.prefix, 0).await?;
     let header = first.header.ok_or_else(no_header)?;
     let new = State::new(header.cluster_id, args.prefix.as_bytes(), header.revision);
-    let mut target = EtcdStore::target(&args.cluster)?;
+    let target = EtcdStore::target(&args.cluster)?;
     let state = match &args.resume {
         Some(path) => resume(&args, path, new, (&source, &target)).await?,
         None => new,
@@ -138,7 +138,7 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
         notice!("warning: the source has no keys with the prefix `{prefix}`");
     }
     if args.dry_run {
-        import_accounts(&args, &mut source, &target).await?;
+        import_accounts(&args, &source, &target).await?;
         count(&target, &args.prefix, 0).await?;
         check_limits(&args, &source, state).await?;
         return args.output.print(&json!({
@@ -161,7 +161,7 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
         next_step: "run the command again; with the same --resume file, it continues the copy",
     };
     let copied = recorded.run(async |restore| {
-        restore.token = import_accounts(&args, &mut source, &target).await?;
+        restore.token = import_accounts(&args, &source, &target).await?;
         if let Some(token) = &restore.token {
             target.set_token(token)?;
         }
@@ -274,7 +274,7 @@ fn split_credentials(given: &str) -> Result<(&str, &str), Fatal> {
 /// for further requests, if the import has enabled authentication.
 async fn import_accounts(
     args: &Args,
-    source: &mut EtcdStore,
+    source: &EtcdStore,
     target: &EtcdStore,
 ) -> Result<Option<String>, Fatal> {
     if args.skip_users {
@@ -294,8 +294,6 @@ async fn import_accounts(
     let Some(metadata) = accounts::of_server(source).await? else {
         return Ok(None);
     };
-    // The token may have expired during the download.
-    sign_in(args, source).await?;
     // Copying keys requires only write permission. Listing users, like writing them, requires the `admin` privilege.
     if target.count_accounts().await.is_err_and(is_denied) {
         notice!(

@@ -3,9 +3,9 @@
 use std::error::Error as _;
 use std::fs::File;
 use std::io::{self, Seek as _, Write as _};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_cli::endpoints::{Cluster, listed};
@@ -21,6 +21,7 @@ use caucus_etcd::mvccpb::KeyValue;
 use caucus_tls::{ClientFiles, Connector, Stream, root_cause};
 use http::Uri;
 use hyper_util::rt::TokioIo;
+use tokio::time::Instant;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
@@ -41,7 +42,9 @@ pub(super) struct EtcdStore {
     urls: Vec<String>,
     channels: Vec<Channel>,
     /// The `authorization` header: a password for Caucus, or a token.
-    authorization: Option<AsciiMetadataValue>,
+    authorization: Mutex<Option<AsciiMetadataValue>>,
+    /// The credentials that renew the token.
+    credentials: Option<AuthenticateRequest>,
     /// The index of the channel in use.
     at: AtomicUsize,
 }
@@ -76,9 +79,10 @@ impl EtcdStore {
             let endpoint = Endpoint::from_shared(whole);
             let endpoint = endpoint.map_err(|error| Fatal::setup(format!("{url}: {error}")))?;
             let tls = tls.clone().filter(|_| url.starts_with("https://"));
-            let dialer = tower::service_fn(move |uri: Uri| dial(tls.clone(), uri));
+            let timer = DialTimer::default();
+            let dialer =
+                tower::service_fn(move |uri: Uri| timer.clone().run(dial(tls.clone(), uri)));
             Ok(endpoint
-                .connect_timeout(CONNECTION_TIMEOUT)
                 .http2_keep_alive_interval(PING_AFTER)
                 .keep_alive_timeout(CONNECTION_TIMEOUT)
                 .connect_with_connector_lazy(dialer))
@@ -86,7 +90,8 @@ impl EtcdStore {
         Ok(EtcdStore {
             channels: urls.iter().map(channel).collect::<Result<_, Fatal>>()?,
             urls,
-            authorization: None,
+            authorization: Mutex::default(),
+            credentials: None,
             at: AtomicUsize::new(0),
         })
     }
@@ -98,14 +103,14 @@ impl EtcdStore {
         let header = cluster.credentials(&endpoints)?;
         let header = header.map(|(user, password)| caucus_sdk::authorization(&user, &password));
         Ok(EtcdStore {
-            authorization: header.and_then(|header| header.as_bytes().try_into().ok()),
+            authorization: Mutex::new(header.and_then(|header| header.as_bytes().try_into().ok())),
             ..EtcdStore::new(&urls.collect::<Vec<_>>(), cluster.tls.files())?
         })
     }
 
     fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
-        if let Some(header) = self.authorization.clone() {
+        if let Some(header) = self.authorization().clone() {
             request.metadata_mut().insert("authorization", header);
         }
         request
@@ -115,46 +120,93 @@ impl EtcdStore {
         self.channels[at % self.channels.len()].clone()
     }
 
-    fn client(&self, at: usize) -> KvClient<Channel> {
-        KvClient::new(self.channel(at)).max_decoding_message_size(RESPONSE_BYTES_MAX)
+    fn authorization(&self) -> MutexGuard<'_, Option<AsciiMetadataValue>> {
+        self.authorization
+            .lock()
+            .expect("the mutex is not poisoned")
+    }
+
+    /// Repeats a request after retryable errors, until it has tried each address and the retry period has ended.
+    async fn with_failover<T>(
+        &self,
+        retry_period: Duration,
+        send: &impl AsyncFn(Channel) -> Result<T, Status>,
+    ) -> Result<T, Status> {
+        let (begun, mut pause, mut attempts) = (Instant::now(), PAUSE_MIN, 0);
+        loop {
+            let at = self.at.load(Ordering::Relaxed);
+            let status = match Box::pin(send(self.channel(at))).await {
+                Err(status) if is_retryable(&status) => status,
+                done => return done,
+            };
+            self.leave(at);
+            attempts += 1;
+            if attempts >= self.channels.len() && begun.elapsed() >= retry_period {
+                return Err(status);
+            }
+            tokio::time::sleep(pause).await;
+            pause = (pause * 2).min(PAUSE_MAX);
+        }
+    }
+
+    /// Sends a request with failover, and renews an outdated token once.
+    async fn call<T>(
+        &self,
+        retry_period: Duration,
+        send: impl AsyncFn(Channel) -> Result<T, Status>,
+    ) -> Result<T, Status> {
+        match (
+            self.with_failover(retry_period, &send).await,
+            &self.credentials,
+        ) {
+            (Err(status), Some(credentials)) if is_token_outdated(&status) => {
+                self.authenticate(credentials).await?;
+                self.with_failover(retry_period, &send).await
+            }
+            (done, _) => done,
+        }
+    }
+
+    async fn authenticate(&self, credentials: &AuthenticateRequest) -> Result<(), Status> {
+        let send = async |channel: Channel| {
+            let mut client = AuthClient::new(channel);
+            client.authenticate(credentials.clone()).await
+        };
+        let response = self.with_failover(Duration::ZERO, &send).await?;
+        self.set_token(&response.into_inner().token)
+            .map_err(|fatal| Status::internal(fatal.message))
     }
 
     /// Authenticates with etcd's `Authenticate` call, and uses the token for all further requests.
     pub(super) async fn sign_in(&mut self, name: &str, password: &str) -> Result<(), Fatal> {
-        let request = AuthenticateRequest {
+        let credentials = AuthenticateRequest {
             name: name.to_owned(),
             password: password.to_owned(),
         };
-        let mut last = Status::unavailable("no address is available");
-        for at in 0..self.channels.len() {
-            let mut client = AuthClient::new(self.channel(at));
-            match client.authenticate(request.clone()).await {
-                Ok(response) => return self.set_token(&response.into_inner().token),
-                Err(status) if is_retryable(&status) => last = status,
-                Err(status) => return Err(self.failure(&status)),
-            }
-        }
-        Err(self.failure(&last))
+        let done = self.authenticate(&credentials).await;
+        self.credentials = Some(credentials);
+        done.map_err(|status| self.failure(&status))
     }
 
-    /// Replaces the credentials with a token.
-    pub(super) fn set_token(&mut self, token: &str) -> Result<(), Fatal> {
-        self.authorization = Some(token.try_into().map_err(Fatal::failed)?);
+    /// Uses a token for all further requests.
+    pub(super) fn set_token(&self, token: &str) -> Result<(), Fatal> {
+        let token: AsciiMetadataValue = token.try_into().map_err(Fatal::failed)?;
+        *self.authorization() = Some(token);
         Ok(())
     }
 
     /// The number of users and roles.
     pub(super) async fn count_accounts(&self) -> Result<usize, Status> {
-        let mut client = AuthClient::new(self.channel(self.at.load(Ordering::Relaxed)));
-        let count = async {
+        let count = self.call(Duration::ZERO, async |channel: Channel| {
+            let mut client = AuthClient::new(channel);
             let users = client
                 .user_list(self.request(AuthUserListRequest {}))
                 .await?;
             let roles = client
                 .role_list(self.request(AuthRoleListRequest {}))
                 .await?;
-            Ok(users.into_inner().users.len() + roles.into_inner().roles.len())
-        };
+            Ok::<_, Status>(users.into_inner().users.len() + roles.into_inner().roles.len())
+        });
         let count = tokio::time::timeout(IDLE_TIMEOUT, count).await;
         count.unwrap_or_else(|_| Err(Status::deadline_exceeded("listing the users timed out")))
     }
@@ -178,18 +230,11 @@ impl EtcdStore {
 
     /// Sends a range request, and tries each address until one responds.
     pub(super) async fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Status> {
-        let mut last = Status::unavailable("no address is available");
-        for _ in 0..self.channels.len() {
-            let at = self.at.load(Ordering::Relaxed);
-            let mut client = self.client(at);
-            match client.range(self.request(request.clone())).await {
-                Ok(response) => return Ok(response.into_inner()),
-                Err(status) if is_retryable(&status) => last = status,
-                Err(status) => return Err(status),
-            }
-            self.leave(at);
-        }
-        Err(last)
+        let send = async |channel: Channel| {
+            let mut client = KvClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
+            client.range(self.request(request.clone())).await
+        };
+        Ok(self.call(Duration::ZERO, send).await?.into_inner())
     }
 
     /// Writes a key, and retries until the timeout. An error has the key and the last status.
@@ -198,21 +243,12 @@ impl EtcdStore {
         pair: KeyValue,
         retry_timeout: Duration,
     ) -> Result<(), (Bytes, Status)> {
-        let (begun, mut pause) = (Instant::now(), PAUSE_MIN);
-        loop {
-            let at = self.at.load(Ordering::Relaxed);
-            let mut client = self.client(at);
-            let status = match client.put(self.request(put_request(&pair))).await {
-                Ok(_) => return Ok(()),
-                Err(status) => status,
-            };
-            if !is_retryable(&status) || begun.elapsed() >= retry_timeout {
-                return Err((pair.key, status));
-            }
-            self.leave(at);
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(PAUSE_MAX);
-        }
+        let send = async |channel: Channel| {
+            let mut client = KvClient::new(channel);
+            client.put(self.request(put_request(&pair))).await
+        };
+        let done = self.call(retry_timeout, send).await;
+        done.map(drop).map_err(|status| (pair.key.clone(), status))
     }
 
     /// Fails over to the next address, unless another request has already done so.
@@ -244,10 +280,37 @@ pub(super) fn put_request(pair: &KeyValue) -> PutRequest {
 
 /// Whether the error is retryable, later or at another address.
 pub(super) fn is_retryable(status: &Status) -> bool {
-    matches!(
-        status.code(),
-        Code::Unavailable | Code::DeadlineExceeded | Code::ResourceExhausted | Code::Unknown
-    )
+    // Only a transport error has a source. tonic reports a closed connection as `Cancelled` or `Internal`.
+    status.source().is_some()
+        || matches!(
+            status.code(),
+            Code::Unavailable | Code::DeadlineExceeded | Code::ResourceExhausted | Code::Unknown
+        )
+}
+
+/// etcd's tokens expire after five minutes by default. Any change of users or roles also invalidates a JWT.
+fn is_token_outdated(status: &Status) -> bool {
+    status.code() == Code::Unauthenticated
+        || status.message().ends_with("revision of auth store is old")
+}
+
+/// Limits the connection attempts to one address, and has the time of their last timeout.
+///
+/// tonic fails only one queued request for each failed attempt, so the attempts just after a timeout must fail immediately.
+#[derive(Clone, Default)]
+struct DialTimer(Arc<Mutex<Option<Instant>>>);
+
+impl DialTimer {
+    async fn run<T>(self, attempt: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+        let last = *self.0.lock().expect("the mutex is not poisoned");
+        if last.is_none_or(|last| last.elapsed() >= PAUSE_MAX) {
+            if let Ok(done) = tokio::time::timeout(CONNECTION_TIMEOUT, attempt).await {
+                return done;
+            }
+            *self.0.lock().expect("the mutex is not poisoned") = Some(Instant::now());
+        }
+        Err(io::ErrorKind::TimedOut.into())
+    }
 }
 
 /// Opens a connection, over TLS if a connector is given.
@@ -279,5 +342,39 @@ mod tests {
         let (read, _connection) = tokio::join!(read, accept);
         let status = read.expect("the request ends").unwrap_err();
         assert!(is_retryable(&status), "{status}");
+    }
+
+    #[test]
+    fn a_transport_error_is_retryable_with_any_code() {
+        for mut status in [Status::cancelled(""), Status::internal("")] {
+            assert!(!is_retryable(&status));
+            status.set_source(Arc::new(io::Error::other("the connection is closed")));
+            assert!(is_retryable(&status));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn queued_requests_share_one_connection_timeout() {
+        let timer = DialTimer::default();
+        let silent = std::future::pending::<io::Result<()>>();
+        timer.clone().run(silent).await.unwrap_err();
+        timer.clone().run(async { Ok(()) }).await.unwrap_err();
+        tokio::time::sleep(PAUSE_MAX).await;
+        timer.run(async { Ok(()) }).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn an_expired_token_causes_a_new_authentication() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let urls = [listener.local_addr().unwrap().to_string()];
+        let mut store = EtcdStore::new(&urls, ClientFiles::default()).unwrap();
+        store.credentials = Some(AuthenticateRequest::default());
+        let expired =
+            async |_: Channel| Err::<(), _>(Status::unauthenticated("invalid auth token"));
+        // Only the authentication opens a connection.
+        tokio::select! {
+            done = store.call(Duration::ZERO, expired) => panic!("{done:?}"),
+            accepted = listener.accept() => assert!(accepted.is_ok()),
+        }
     }
 }
