@@ -201,7 +201,11 @@ impl Options {
 
     /// The options that both column families share.
     fn family(&self) -> rocksdb::Options {
-        let mut cf = rocksdb::Options::default();
+        // An insert starts its search at the previous key with the same storage ID and kind. Batches are sorted, and most
+        // kinds grow only at their end.
+        let hint = "memtable_insert_with_hint_prefix_extractor=rocksdb.CappedPrefix.5";
+        let cf = rocksdb::Options::default().get_options_from_string(hint);
+        let mut cf = cf.expect("RocksDB supports this option");
         cf.set_compression_type(DBCompressionType::Lz4);
         cf.set_write_buffer_size(self.write_buffer_bytes);
         cf.set_target_file_size_base(self.table_bytes);
