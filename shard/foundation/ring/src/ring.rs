@@ -15,8 +15,8 @@ pub const VNODES_MIN: u32 = 2;
 /// The maximum number of vnodes, limited by the range of [`Vnode`].
 pub const VNODES_MAX: u32 = 65536;
 
-/// The minimum number of lookup sectors per vnode. At least seven in eight sectors contain no point.
-const SECTORS_PER_VNODE: u32 = 8;
+/// The minimum number of lookup sectors. The points of vnodes 0 and 1 then lie in different sectors.
+const SECTORS_MIN: u32 = 16;
 
 /// An invalid number of vnodes.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -33,12 +33,13 @@ static SHARED: Mutex<Vec<Weak<Ring>>> = Mutex::new(Vec::new());
 /// point, inclusive.
 #[derive(Clone)]
 pub struct Ring {
-    ring: HashRing<Point, FrozenHash>,
     vnodes: u32,
     /// The arc lengths, indexed by vnode. They sum to 2^64.
     arcs: Vec<u64>,
     /// For each sector, the vnode that its first position maps to. The length is a power of two.
     sectors: Vec<Vnode>,
+    /// The vnode of the next point clockwise, indexed by vnode.
+    successors: Vec<Vnode>,
 }
 
 impl Ring {
@@ -48,19 +49,17 @@ impl Ring {
         if !(VNODES_MIN..=VNODES_MAX).contains(&vnodes) {
             return Err(RingError { vnodes });
         }
-        let mut ring = HashRing::with_hasher(FrozenHash);
-        ring.batch_add(numbers(vnodes).map(Point).collect());
-        let mut points: Vec<(u64, Vnode)> = numbers(vnodes).map(|v| (point(v), v)).collect();
-        points.sort_unstable();
+        let clockwise = hash_ring(vnodes).into_iter();
+        let points: Vec<(u64, Vnode)> = clockwise.map(|Point(v)| (point(v), v)).collect();
         Ok(Ring {
-            ring,
             vnodes,
             arcs: arcs(&points),
             sectors: sectors(&points),
+            successors: successors(&points),
         })
     }
 
-    /// Returns a ring that is shared within the process. Each group and the cluster map need one, and at 40 bytes per
+    /// Returns a ring that is shared within the process. Each group and the cluster map need one, and at 12 bytes per
     /// vnode separate copies would fill the CPU caches.
     pub fn shared(vnodes: u32) -> Result<Arc<Ring>, RingError> {
         let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
@@ -86,22 +85,19 @@ impl Ring {
 
     /// Returns the vnode that a routing key maps to.
     pub fn vnode(&self, routing_key: RoutingKey<'_>) -> Vnode {
-        // Each replica does several lookups per write, and a binary search costs about a dozen CPU cache misses. A
-        // sector without a point lies within one arc and needs no search.
-        let count = self.sectors.len();
-        let sector = (position(routing_key.0) >> (u64::BITS - count.ilog2())) as usize;
-        let first = self.sectors[sector];
-        match first == self.sectors[(sector + 1) & (count - 1)] {
-            true => first,
-            false => self.search(routing_key),
+        // Each replica does several lookups per write, so the tables must stay in the CPU cache. A sector has about one
+        // point, whose hash costs less than a cache miss. The walk ends because no sector contains all points.
+        let (position, shift) = (
+            position(routing_key.0),
+            u64::BITS - self.sectors.len().ilog2(),
+        );
+        let sector = position >> shift;
+        let passed = (sector << shift)..position;
+        let mut vnode = self.sectors[sector as usize];
+        while passed.contains(&point(vnode)) {
+            vnode = self.successors[usize::from(vnode.0)];
         }
-    }
-
-    fn search(&self, routing_key: RoutingKey<'_>) -> Vnode {
-        // `new` guarantees that the ring is not empty.
-        self.ring
-            .get(&routing_key)
-            .map_or(Vnode(0), |point| point.0)
+        vnode
     }
 
     /// Returns the length of a vnode's arc, out of 2^64 positions, or `None` if the vnode does not exist.
@@ -126,9 +122,24 @@ fn numbers(vnodes: u32) -> impl Iterator<Item = Vnode> + use<> {
     (0..=u16::MAX).take(vnodes as usize).map(Vnode)
 }
 
+fn hash_ring(vnodes: u32) -> HashRing<Point, FrozenHash> {
+    let mut ring = HashRing::with_hasher(FrozenHash);
+    ring.batch_add(numbers(vnodes).map(Point).collect());
+    ring
+}
+
+/// Builds the successor table from sorted points.
+fn successors(points: &[(u64, Vnode)]) -> Vec<Vnode> {
+    let mut successors = vec![points[0].1; points.len()];
+    for pair in points.windows(2) {
+        successors[usize::from(pair[0].1.0)] = pair[1].1;
+    }
+    successors
+}
+
 /// Builds the sector table from sorted points.
 fn sectors(points: &[(u64, Vnode)]) -> Vec<Vnode> {
-    let count = (points.len() as u32 * SECTORS_PER_VNODE).next_power_of_two();
+    let count = (points.len() as u32).max(SECTORS_MIN).next_power_of_two();
     let begins = (0..u64::from(count)).map(|sector| sector << (u64::BITS - count.ilog2()));
     let mut ahead = points.iter().peekable();
     let firsts = begins.map(|begin| {
@@ -162,16 +173,17 @@ mod tests {
         assert!(Ring::shared(1).is_err());
     }
 
-    /// The smallest ring also shows that no sector contains all points. Such a sector would look like one without
-    /// points.
+    /// The smallest ring also shows that no sector contains all points.
     #[test]
     fn sector_lookup_matches_binary_search() {
         for vnodes in [VNODES_MIN, 3, 5, 64, 1000, VNODES_DEFAULT, VNODES_MAX] {
             let ring = Ring::new(vnodes).expect("a ring");
             assert!(ring.sectors.iter().any(|vnode| *vnode != ring.sectors[0]));
+            let reference = hash_ring(vnodes);
             for number in 0..100_000_u32 {
                 let key = RoutingKey(&number.to_le_bytes());
-                assert_eq!(ring.vnode(key), ring.search(key), "{vnodes} {key}");
+                let expected = reference.get(&key).map(|point| point.0);
+                assert_eq!(Some(ring.vnode(key)), expected, "{vnodes} {key}");
             }
         }
     }
