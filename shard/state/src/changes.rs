@@ -105,43 +105,35 @@ pub(super) fn index(
     txn: &mut Txn,
     block: Range<u64>,
     changes: &[FeedChange],
-    commits: Vec<CrossGroupCommit>,
+    mut commits: Vec<CrossGroupCommit>,
     has_others: bool,
 ) -> Result<(), Error> {
     let of = |revision: u64| match block.contains(&revision) {
         true => block.start,
         false => revision,
     };
-    let mut own = ChangesRecord::default();
-    let mut others: Vec<(u64, ChangesRecord)> = Vec::new();
-    for change in changes {
-        let first = of(change.revision);
-        let changed = ChangedKey {
-            offset: change.revision - first,
-            key: change.key.clone(),
-            replaces: change.previous.is_some(),
-            event_order: change.event_order,
-        };
-        if first == block.start {
-            own.changes.push(changed);
-        } else if let Some((_, record)) = others.iter_mut().find(|(of, _)| *of == first) {
-            record.changes.push(changed);
-        } else {
-            let mut record = ChangesRecord::default();
-            record.changes.push(changed);
-            others.push((first, record));
+    // The sorts are stable, so each record keeps the log order.
+    let mut changes: Vec<&FeedChange> = changes.iter().collect();
+    changes.sort_by_key(|change| of(change.revision));
+    commits.sort_by_key(|commit| of(commit.revision));
+    let mut commits = commits.into_iter().peekable();
+    let mut record = ChangesRecord::default();
+    for changes in changes.chunk_by(|one, next| of(one.revision) == of(next.revision)) {
+        let first = of(changes[0].revision);
+        record.clear();
+        record
+            .changes
+            .extend(changes.iter().map(|change| ChangedKey {
+                offset: change.revision - first,
+                key: change.key.clone(),
+                replaces: change.previous.is_some(),
+                event_order: change.event_order,
+            }));
+        while let Some(commit) = commits.next_if(|commit| of(commit.revision) <= first) {
+            if of(commit.revision) == first {
+                record.commits.push(commit);
+            }
         }
-    }
-    if !own.changes.is_empty() {
-        others.push((block.start, own));
-    }
-    for commit in commits {
-        let mut records = others.iter_mut();
-        if let Some((_, record)) = records.find(|(first, _)| *first == of(commit.revision)) {
-            record.commits.push(commit);
-        }
-    }
-    for (first, mut record) in others {
         let key = keys::changes(txn.storage(), first);
         if has_others && let Some(stored) = txn.get(&key)? {
             let known = changed(stored)?.changes.into_iter();
@@ -477,5 +469,33 @@ mod tests {
                 );
             }
         }
+    }
+
+    #[test]
+    fn interleaved_commits_are_indexed_by_revision() {
+        let mut txn = Txn::new(StateView::new(Arc::new(MemoryEngine::new()), 1));
+        let changes = [10, 7, 11, 3, 3].map(|revision| FeedChange {
+            revision,
+            key: Bytes::new(),
+            vnode: Vnode(0),
+            record: None,
+            previous: None,
+            event_order: 0,
+        });
+        let commits = [7, 5, 11, 3].map(|revision| CrossGroupCommit {
+            revision,
+            ..CrossGroupCommit::default()
+        });
+        index(&mut txn, 10..12, &changes, commits.to_vec(), false).unwrap();
+        for (first, offsets, commit) in [
+            (3, vec![0_u64, 0], 3_u64),
+            (7, vec![0], 7),
+            (10, vec![0, 1], 11),
+        ] {
+            let record = changed(txn.get(&keys::changes(1, first)).unwrap().unwrap()).unwrap();
+            assert!(record.changes.iter().map(|it| it.offset).eq(offsets));
+            assert!(record.commits.iter().map(|it| it.revision).eq([commit]));
+        }
+        assert_eq!(txn.into_batch().len(), 3);
     }
 }

@@ -59,6 +59,8 @@ impl FeedChange {
 const RING_BYTES_MAX: usize = 1 << 20;
 /// The maximum bytes of changes that wait for the resolved revision.
 const HELD_BYTES_MAX: usize = 4 << 20;
+/// The capacity for held changes that a feed retains between rounds.
+const HELD_CAPACITY: usize = 128;
 
 /// The change feed of one replica.
 #[derive(Debug, Default)]
@@ -67,8 +69,8 @@ pub(crate) struct Feed {
     ring_bytes: usize,
     /// The ring holds all changes above this revision, up to the position.
     from: u64,
-    /// The changes above the position, in log order.
-    held: Vec<Arc<FeedChange>>,
+    /// The changes above the position, in log order. They are inline, because each round visits all of them.
+    held: Vec<FeedChange>,
     held_bytes: usize,
     /// Changes up to this revision were dropped. The ring is unusable until the position has passed it.
     lost: Option<u64>,
@@ -119,7 +121,7 @@ impl Feed {
             );
             lacks_values |= change.lacks_values();
             self.held_bytes += change.size();
-            self.held.push(Arc::new(change));
+            self.held.push(change);
         }
         if lacks_values || self.held_bytes > HELD_BYTES_MAX {
             self.lose();
@@ -159,11 +161,10 @@ impl Feed {
             return;
         }
         self.position = to;
-        let held = std::mem::take(&mut self.held);
-        let (mut released, held): (Vec<_>, Vec<_>) =
-            held.into_iter().partition(|change| change.revision <= to);
-        self.held_bytes = held.iter().map(|change| change.size()).sum();
-        self.held = held;
+        let released = self.held.extract_if(.., |change| change.revision <= to);
+        let mut released: Vec<Arc<FeedChange>> = released.map(Arc::new).collect();
+        self.held_bytes -= released.iter().map(|change| change.size()).sum::<usize>();
+        self.held.shrink_to(HELD_CAPACITY.max(4 * self.held.len()));
         match self.lost {
             None => {
                 // The changes are usually sorted already.

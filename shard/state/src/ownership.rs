@@ -23,6 +23,9 @@ use super::record::{
 /// The number of journal records after which the vnode records are written.
 const JOURNAL_RECORDS_MAX: usize = 512;
 
+/// The typical size of one encoded change in a journal record.
+const CHANGE_BYTES: usize = 32;
+
 /// The in-memory vnode records and their dirty sets.
 #[derive(Debug, Default)]
 pub(super) struct Ownership {
@@ -285,31 +288,40 @@ impl Ownership {
         let changed = std::mem::take(&mut self.changed);
         self.journaled.union_with(&changed);
         if self.journal.len() < JOURNAL_RECORDS_MAX {
-            let changes = changed.iter().map(|vnode| VnodeChange {
-                vnode: u32::from(vnode.0),
-                record: self.record(vnode),
-            });
-            let record = JournalRecord {
-                changes: changes.collect(),
+            // Concatenated records form one record with all changes, so a single buffer serves each hash in turn.
+            let mut encoded = Vec::<u8>::with_capacity(changed.len() * CHANGE_BYTES);
+            let mut one = JournalRecord {
+                changes: vec![VnodeChange::default()],
             };
-            txn.put(keys::journal(txn.storage(), index), record.encode_to_vec());
+            for vnode in changed.iter() {
+                let buffer = std::mem::take(&mut one.changes[0].record.hash);
+                one.changes[0] = VnodeChange {
+                    vnode: u32::from(vnode.0),
+                    record: self.record(vnode, buffer),
+                };
+                one.encode_raw(&mut encoded);
+            }
+            txn.put(keys::journal(txn.storage(), index), encoded);
             self.journal.push(index);
             return;
         }
         for vnode in std::mem::take(&mut self.journaled).iter() {
             let key = keys::vnode(txn.storage(), vnode.0);
-            txn.put(key, self.record(vnode).encode_to_vec());
+            txn.put(key, self.record(vnode, Vec::new()).encode_to_vec());
         }
         for index in self.journal.drain(..) {
             txn.delete(keys::journal(txn.storage(), index));
         }
     }
 
-    fn record(&self, vnode: Vnode) -> VnodeRecord {
+    /// Returns the record of a vnode, which reuses the buffer of `hash`.
+    fn record(&self, vnode: Vnode, mut hash: Vec<u8>) -> VnodeRecord {
         let held = self.vnodes.get(&vnode).copied().unwrap_or_default();
+        hash.clear();
+        hash.extend_from_slice(&held.hash.to_le_bytes());
         VnodeRecord {
             keys: held.keys,
-            hash: held.hash.to_le_bytes().to_vec(),
+            hash,
             state: held.state,
             move_id: held.move_id,
             value_bytes: held.value_bytes,

@@ -34,6 +34,8 @@ pub enum WriteKeys {
 #[derive(Default)]
 pub(super) struct TxnTable {
     all: BTreeMap<u64, Arc<PreparedTxn>>,
+    /// The floor of each undecided attempt. Every round needs their minimum, and each record would be a CPU cache miss.
+    floors: HashMap<u64, u64>,
     locks: Locks,
     /// The attempts that await [`flush`](Self::flush), each with its locks if it was prepared here.
     unflushed: HashMap<u64, Option<Arc<ReadWriteSet>>>,
@@ -77,6 +79,7 @@ impl TxnTable {
     }
 
     fn lock(&mut self, attempt: &PreparedTxn, set: Arc<ReadWriteSet>) {
+        self.floors.insert(attempt.attempt, attempt.floor);
         self.locks
             .lock(attempt.attempt, attempt.priority, attempt.floor, set);
     }
@@ -109,9 +112,7 @@ impl TxnTable {
         if planted::is(planted::EVENTS_BEFORE_RESOLVED) {
             return highest;
         }
-        let undecided = self.all.values().filter(|attempt| attempt.revision == 0);
-        let floors = undecided.map(|attempt| attempt.floor);
-        floors.min().map_or(highest, |floor| floor.min(highest))
+        self.floors.values().copied().fold(highest, u64::min)
     }
 
     pub(super) fn conflicting_holder<S: Borrow<ReadWriteSet>>(
@@ -164,6 +165,7 @@ impl TxnTable {
             "a decision must record its commit revision (protocols.md §6)"
         );
         let attempt = decided.attempt;
+        self.floors.remove(&attempt);
         let decided = Arc::new(decided);
         let is_new = self.all.insert(attempt, decided.clone()).is_none();
         if is_new || self.unflushed.contains_key(&attempt) {
@@ -179,6 +181,7 @@ impl TxnTable {
     /// Removes an attempt and releases its locks.
     pub(super) fn remove(&mut self, txn: &mut Txn, attempt: u64) {
         if self.all.remove(&attempt).is_some() {
+            self.floors.remove(&attempt);
             if self.unflushed.remove(&attempt).is_none() {
                 txn.delete(keys::attempt(txn.storage(), attempt));
             }

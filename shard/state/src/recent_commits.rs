@@ -10,6 +10,7 @@ use std::sync::MutexGuard;
 use caucus_api::recovery::PartnerCommits;
 use caucus_api::shard::{Prepare, TxnStatus};
 use caucus_sync::Mutex;
+use smallvec::SmallVec;
 
 /// The number of commits that all queues share.
 const COMMITS_MAX: usize = 4096;
@@ -32,7 +33,7 @@ struct CommitQueue {
     /// The highest revision that was evicted.
     evicted: u64,
     /// The attempt, the revision and the path of each commit.
-    commits: VecDeque<(u64, u64, Vec<bool>)>,
+    commits: VecDeque<(u64, u64, SmallVec<[bool; 8]>)>,
 }
 
 impl RecentCommits {
@@ -56,7 +57,7 @@ impl RecentCommits {
             {
                 queue.evicted = queue.evicted.max(evicted);
             }
-            let commit = (prepare.attempt, revision, path.to_vec());
+            let commit = (prepare.attempt, revision, SmallVec::from_slice(path));
             queue.commits.push_back(commit);
         }
     }
@@ -68,7 +69,7 @@ impl RecentCommits {
         let (_, revision, path) = commits.find(|(known, ..)| *known == attempt)?;
         Some(TxnStatus {
             revision: *revision,
-            path: path.clone(),
+            path: path.to_vec(),
             aborted: false,
         })
     }

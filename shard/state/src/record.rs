@@ -6,6 +6,7 @@ use caucus_api::znode;
 use caucus_engine::{Space, keys};
 use caucus_planted as planted;
 use prost::Message;
+use smallvec::SmallVec;
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 /// The `keys::meta` id of the [`GroupRecord`].
@@ -268,7 +269,12 @@ pub(super) fn attribute_bytes(record: &Record) -> usize {
 pub fn hash(key: &[u8], record: &[u8]) -> u128 {
     // Copying a small record costs less than setting up a streaming hasher.
     if key.len() + record.len() <= COPIED_BYTES_MAX {
-        return xxh3_128(&[&(key.len() as u32).to_le_bytes(), key, record].concat());
+        let mut joined = SmallVec::<[u8; 512]>::new();
+        joined.reserve_exact(size_of::<u32>() + key.len() + record.len());
+        joined.extend_from_slice(&(key.len() as u32).to_le_bytes());
+        joined.extend_from_slice(key);
+        joined.extend_from_slice(record);
+        return xxh3_128(&joined);
     }
     hash_parts(key, &[record])
 }

@@ -15,6 +15,7 @@ use caucus_api::shard::Record;
 use caucus_api::znode;
 use caucus_sync::Mutex;
 use foldhash::HashMap;
+use smallvec::SmallVec;
 
 use super::directories::Directories;
 
@@ -48,16 +49,19 @@ pub(super) struct CachedRecord {
     pub(super) stored: Option<Bytes>,
 }
 
+/// A short key lies in its table entry, which saves a CPU cache miss per lookup.
+type CachedKey = SmallVec<[u8; 23]>;
+
 #[derive(Default)]
 struct Generation {
     /// A `None` value means that the key does not exist.
-    keys: HashMap<Box<[u8]>, Option<CachedRecord>>,
+    keys: HashMap<CachedKey, Option<CachedRecord>>,
     /// The total size of the cached records.
     bytes: usize,
 }
 
 impl Generation {
-    fn remove(&mut self, key: &[u8]) -> Option<(Box<[u8]>, Option<CachedRecord>)> {
+    fn remove(&mut self, key: &[u8]) -> Option<(CachedKey, Option<CachedRecord>)> {
         let (key, known) = self.keys.remove_entry(key)?;
         self.bytes -= size(&known);
         Some((key, known))
@@ -143,7 +147,7 @@ impl WriteCache {
         let key = match self.old.remove(key) {
             Some((key, _)) => key,
             // Copy, because the slice would pin the much larger request buffer.
-            None => key.into(),
+            None => CachedKey::from_slice(key),
         };
         self.insert(key, known);
     }
@@ -154,7 +158,7 @@ impl WriteCache {
         self.old.remove(key);
     }
 
-    fn insert(&mut self, key: Box<[u8]>, mut known: Option<CachedRecord>) {
+    fn insert(&mut self, key: CachedKey, mut known: Option<CachedRecord>) {
         if self.young.keys.len() >= GENERATION_KEYS_MAX {
             self.old = std::mem::take(&mut self.young);
         }

@@ -2,21 +2,25 @@
 
 use std::fmt;
 
+use smallvec::SmallVec;
+
 use crate::{VNODES_MAX, Vnode};
 
 const WORD_BITS: usize = 64;
 const PACKED_BYTES_MAX: usize = VNODES_MAX as usize / 8;
 
+type Words = SmallVec<[u64; 1]>;
+
 /// A set of vnodes.
 ///
 /// The set stores only the bitmap words from the first to the last non-zero one. A set of one vnode, as in nearly every
-/// request, takes one word.
+/// request, takes one word and no allocation.
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
 pub struct VnodeSet {
     /// The offset of `words` in the full bitmap, in words. 0 for the empty set.
     first: usize,
     /// The first and last words are non-zero, so equal sets have equal representations.
-    words: Vec<u64>,
+    words: Words,
 }
 
 /// The bytes are not a valid packed set.
@@ -38,14 +42,14 @@ impl VnodeSet {
         let (word, bit) = place(vnode);
         VnodeSet {
             first: word,
-            words: vec![bit],
+            words: Words::from_buf([bit]),
         }
     }
 
     /// Returns the set of all vnodes of a ring of size `vnodes`.
     pub fn full(vnodes: u32) -> VnodeSet {
         let vnodes = vnodes.min(VNODES_MAX) as usize;
-        let mut words = vec![u64::MAX; vnodes / WORD_BITS];
+        let mut words = Words::from_elem(u64::MAX, vnodes / WORD_BITS);
         if !vnodes.is_multiple_of(WORD_BITS) {
             words.push((1 << (vnodes % WORD_BITS)) - 1);
         }
@@ -139,7 +143,7 @@ impl VnodeSet {
     /// leading or trailing zero bytes. The empty set takes no bytes, and one vnode takes three. Equal sets have equal
     /// encodings. The format must never change.
     pub fn to_packed(&self) -> Vec<u8> {
-        let bytes: Vec<u8> = self
+        let bytes: SmallVec<[u8; 16]> = self
             .words
             .iter()
             .flat_map(|word| word.to_le_bytes())
@@ -153,9 +157,7 @@ impl VnodeSet {
             .map_or(0, |last| last + 1);
         // At most PACKED_BYTES_MAX, so it fits.
         let offset = (self.first * (WORD_BITS / 8) + start) as u16;
-        let mut packed = offset.to_le_bytes().to_vec();
-        packed.extend_from_slice(&bytes[start..end]);
-        packed
+        [&offset.to_le_bytes()[..], &bytes[start..end]].concat()
     }
 
     /// Decodes the output of [`to_packed`](Self::to_packed) and rejects any other input.
@@ -173,7 +175,7 @@ impl VnodeSet {
             return Err(invalid);
         }
         let first = offset / 8;
-        let mut words = vec![0; (offset + bitmap.len()).div_ceil(8) - first];
+        let mut words = Words::from_elem(0, (offset + bitmap.len()).div_ceil(8) - first);
         for (index, byte) in bitmap.iter().enumerate() {
             let at = offset + index;
             words[at / 8 - first] |= u64::from(*byte) << (at % 8 * 8);
@@ -195,7 +197,7 @@ impl VnodeSet {
         }
         if from < self.first {
             let missing = self.first - from;
-            self.words.splice(..0, std::iter::repeat_n(0, missing));
+            self.words.insert_many(0, std::iter::repeat_n(0, missing));
             self.first = from;
         }
         let length = self.words.len().max(to - self.first);

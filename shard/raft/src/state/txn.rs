@@ -30,19 +30,21 @@ struct BufferedChange {
     is_new: bool,
 }
 
-/// A key in bytewise order, with its first eight bytes inline, which decide most comparisons.
+/// A key in bytewise order, with its first 16 bytes inline, which decide most comparisons.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Key {
-    /// The first eight bytes, padded with zeros.
-    first: u64,
+    /// The first 16 bytes, padded with zeros.
+    first: u128,
     bytes: Bytes,
 }
 
 impl From<Bytes> for Key {
     fn from(bytes: Bytes) -> Key {
-        let first = std::array::from_fn(|at| bytes.get(at).copied().unwrap_or(0));
+        let mut first = [0_u8; 16];
+        let length = bytes.len().min(first.len());
+        first[..length].copy_from_slice(&bytes[..length]);
         Key {
-            first: u64::from_be_bytes(first),
+            first: u128::from_be_bytes(first),
             bytes,
         }
     }

@@ -234,8 +234,8 @@ impl GroupState {
         let mut block_end = batch.first_revision;
         let entry_bytes: usize = batch.writes.iter().map(Bytes::len).sum();
         for bytes in &batch.writes {
-            let write = self.packed.decode_unpinned(bytes, entry_bytes);
-            verdicts.push(match &write {
+            let mut write = self.packed.decode_unpinned(bytes, entry_bytes);
+            verdicts.push(match &mut write {
                 Some(write) => {
                     let start = self.write_start(block_end);
                     let verdict = self.write(txn, at, write, block_end)?;
@@ -283,7 +283,7 @@ impl GroupState {
         &mut self,
         txn: &mut Txn,
         at: Position,
-        write: &Write,
+        write: &mut Write,
         revision: u64,
     ) -> Result<WriteVerdict, caucus_engine::Error> {
         let Some(action) = &write.action else {
@@ -306,7 +306,7 @@ impl GroupState {
         match action {
             WriteAction::Txn(tree) => self.transact(txn, write, tree, revision),
             WriteAction::Own(tree) => self.own(txn, write, tree, revision),
-            WriteAction::Prepare(prepare) => self.prepare(txn, write, prepare, revision),
+            WriteAction::Prepare(_) => self.prepare(txn, write, revision),
             WriteAction::Decide(decide) => self.decide(txn, decide, revision),
             WriteAction::Settle(settle) => self.settle(txn, write, settle, revision),
             WriteAction::Commit(commit) => self.commit(txn, commit),

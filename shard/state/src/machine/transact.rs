@@ -10,15 +10,15 @@ use std::borrow::Borrow;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use caucus_api::OutcomeKind;
 use caucus_api::shard::{
     self as api, Answer, Commit, CrossGroupCommit, Decide, Forget, Outcome, Part, Prepare,
     PreparedTxn, TxnDone, Write,
 };
+use caucus_api::{OutcomeKind, WriteAction};
 use caucus_engine::Error;
 use caucus_planted as planted;
 use caucus_raft::Txn;
-use caucus_ring::{FormatLevel, VnodeRanges, VnodeSet};
+use caucus_ring::{FormatLevel, VnodeRanges};
 
 use super::{GroupState, NO_REVISION};
 use crate::leases::LeaseChanges;
@@ -208,8 +208,7 @@ impl GroupState {
         (tree, others): (&api::Txn, &[Part]),
         revision: u64,
     ) -> Result<(Vec<bool>, Vec<Answer>, TxnWrites), ExecError> {
-        let occupied = self.occupied.clone();
-        let store = self.store(txn, routing, vnodes, &occupied);
+        let store = self.store(txn, routing, vnodes);
         let mut view = View::new(store, ReadAt::Now, revision).within(self.room);
         let evaluated = self.evaluate_in(&mut view, tree, others);
         self.scanned_bytes = view.scanned_bytes.get();
@@ -223,17 +222,11 @@ impl GroupState {
         others: &[Part],
     ) -> Result<(Vec<bool>, Vec<Answer>, TxnWrites), ExecError> {
         let (store, revision) = (view.store, view.revision);
-        let compared = txn::survey(tree, view)?;
-        let found = match others {
-            [] => compared,
-            others => {
-                let own = Part {
-                    compared,
-                    ..Part::default()
-                };
-                txn::merge_parts(others.iter().chain([&own]))
-            }
+        let own = Part {
+            compared: txn::survey(tree, view)?,
+            ..Part::default()
         };
+        let found = txn::merge_parts(others.iter().chain([&own]));
         let path = txn::path(tree, &txn::holds(tree, &found));
         let theirs = || others.iter().flat_map(|part| &part.problems);
         let answers = match txn::answer(tree, &path, view) {
@@ -270,14 +263,13 @@ impl GroupState {
         txn: &'a Txn,
         routing: &'a Routing,
         vnodes: &'a VnodeRanges,
-        occupied: &'a VnodeSet,
     ) -> LocalStore<'a> {
         LocalStore {
             reader: txn,
             storage: txn.storage(),
             routing,
             vnodes,
-            occupied,
+            occupied: &self.occupied,
             compacted: self.history_floor,
             cache: Some(&self.cache),
             records: None,
@@ -307,14 +299,17 @@ impl GroupState {
         }
     }
 
-    /// Locks this group's share of a cross-group transaction and returns the results of its compares.
+    /// Locks this group's share of a cross-group transaction and returns the results of its compares. The record of a
+    /// new attempt takes the Prepare out of the write.
     pub(super) fn prepare(
         &mut self,
         txn: &mut Txn,
-        write: &Write,
-        prepare: &Prepare,
+        write: &mut Write,
         revision: u64,
     ) -> Result<WriteVerdict, Error> {
+        let Some(WriteAction::Prepare(prepare)) = &write.action else {
+            return Ok(WriteVerdict::Refused(WriteRejection::Malformed));
+        };
         let (routing, tree, vnodes) = match self.part_of(write, prepare) {
             Ok(part) => part,
             Err(refusal) => return Ok(WriteVerdict::Refused(refusal)),
@@ -347,11 +342,11 @@ impl GroupState {
                 return Ok(WriteVerdict::Refused(WriteRejection::Problem(problem)));
             }
         };
-        if is_new {
+        if is_new && let Some(WriteAction::Prepare(prepare)) = &mut write.action {
             let record = PreparedTxn {
                 id: write.id,
                 key: write.key.clone(),
-                prepare: Some(prepare.clone()),
+                prepare: Some(std::mem::take(prepare)),
                 attempt,
                 priority,
                 floor: planted::unless(planted::PREPARE_WITHOUT_FLOOR, self.highest, revision),
@@ -400,8 +395,7 @@ impl GroupState {
         tree: &api::Txn,
         revision: u64,
     ) -> Result<Part, ExecError> {
-        let occupied = self.occupied.clone();
-        let store = self.store(txn, routing, vnodes, &occupied);
+        let store = self.store(txn, routing, vnodes);
         let mut view = View::new(store, ReadAt::Now, revision).within(self.room);
         let compared = txn::survey(tree, &view);
         let tried = match self.needs_response && compared.is_ok() {
@@ -530,8 +524,7 @@ impl GroupState {
         let (Some((tree, vnodes)), Some(routing)) = (parts, self.routing.clone()) else {
             return Ok(Some(Vec::new()));
         };
-        let occupied = self.occupied.clone();
-        let store = self.store(txn, &routing, &vnodes, &occupied);
+        let store = self.store(txn, &routing, &vnodes);
         let mut view = View::decided(store, revision);
         view.leases.keeps_prepared_attaches =
             self.arrivals.taken > 0 && self.applies(FormatLevel::Release0_5);

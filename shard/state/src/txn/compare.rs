@@ -57,7 +57,7 @@ fn look(compare: &Compare, view: &View<'_>) -> Result<Compared, ExecError> {
 }
 
 /// Returns whether each compare of a tree holds, given the merged results of all groups.
-pub fn holds(txn: &Txn, found: &[Compared]) -> Vec<bool> {
+pub fn holds(txn: &Txn, found: &[Compared]) -> tree::ShortList<bool> {
     let compares = tree::compares(txn).into_iter().zip(found);
     compares
         .map(|(compare, found)| hold(compare, found))

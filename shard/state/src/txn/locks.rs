@@ -5,21 +5,26 @@
 //! rejected, and the leader then lets it wait if it is the older of the two and aborts it otherwise (Rosenkrantz,
 //! Stearns and Lewis, System Level Concurrency Control for Distributed Database Systems, 1978).
 
+mod key_set;
+
 use std::collections::BTreeMap;
+use std::collections::hash_map::Entry;
+use std::hash::BuildHasher;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use caucus_api::range::prefix_end;
 use caucus_planted as planted;
-use foldhash::{HashMap, HashMapExt};
+use foldhash::HashMap;
+use smallvec::SmallVec;
 
+use self::key_set::{INLINE_KEYS_MAX, KeySet};
 use super::ReadBlocker;
 
 /// The keys and ranges that one operation accesses.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ReadWriteSet {
-    /// The keys, each with whether it is written.
-    keys: HashMap<Bytes, bool>,
+    keys: KeySet,
     ranges: Vec<LockedRange>,
 }
 
@@ -55,14 +60,14 @@ impl ReadWriteSet {
     /// Creates an empty set with room for this many keys.
     pub fn with_capacity(keys: usize) -> ReadWriteSet {
         ReadWriteSet {
-            keys: HashMap::with_capacity(keys),
+            keys: KeySet::with_capacity(keys),
             ranges: Vec::new(),
         }
     }
 
     /// Adds a key that is read or written.
     pub fn key(&mut self, key: &Bytes, writes: bool) {
-        *self.keys.entry(key.clone()).or_default() |= writes;
+        self.keys.insert(key, writes);
     }
 
     /// Adds a half-open range that is read or written.
@@ -76,7 +81,7 @@ impl ReadWriteSet {
 
     /// Adds all keys and ranges of another set.
     pub fn extend(&mut self, other: &ReadWriteSet) {
-        for (key, writes) in &other.keys {
+        for (key, writes) in other.keys.iter() {
             self.key(key, *writes);
         }
         self.ranges.extend_from_slice(&other.ranges);
@@ -162,36 +167,11 @@ impl ReadWriteSet {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Locks {
     held: BTreeMap<u64, HeldLocks>,
-    /// The attempts that lock each key. Most operations access only unlocked keys.
-    keys: HashMap<Bytes, KeyHolders>,
+    /// The attempts by the hashes of their keys, in no order. Most operations access only unlocked keys, and then read
+    /// neither a holder's set nor its keys.
+    keys: HashMap<u64, SmallVec<[u64; 1]>>,
     /// The number of attempts that lock ranges.
     ranged: usize,
-}
-
-/// The attempts that lock one key, in no order. A single attempt needs no allocation.
-#[derive(Debug, Clone, Default)]
-struct KeyHolders {
-    first: Option<u64>,
-    others: Vec<u64>,
-}
-
-impl KeyHolders {
-    fn push(&mut self, attempt: u64) {
-        self.others.extend(self.first.replace(attempt));
-    }
-
-    fn remove(&mut self, attempt: u64) {
-        self.first = self.first.filter(|holder| *holder != attempt);
-        self.others.retain(|holder| *holder != attempt);
-    }
-
-    fn iter(&self) -> impl Iterator<Item = &u64> {
-        self.first.iter().chain(&self.others)
-    }
-
-    fn is_empty(&self) -> bool {
-        self.first.is_none() && self.others.is_empty()
-    }
 }
 
 #[derive(Debug, Clone)]
@@ -199,6 +179,9 @@ struct HeldLocks {
     priority: u64,
     floor: u64,
     set: Arc<ReadWriteSet>,
+    /// The entries of the attempt in `Locks::keys`.
+    hashes: SmallVec<[u64; INLINE_KEYS_MAX]>,
+    has_ranges: bool,
     /// Whether the attempt's commit or abort is queued; see [`Locks::ends`].
     is_ending: bool,
 }
@@ -227,16 +210,18 @@ impl Locks {
         let set = set.into();
         // An attempt may be prepared again before its end was published to readers.
         self.unlock(attempt);
-        for key in set.keys.keys() {
-            self.keys.entry(key.clone()).or_default().push(attempt);
-        }
-        self.ranged += usize::from(!set.ranges.is_empty());
         let held = HeldLocks {
             priority,
             floor,
+            hashes: set.keys().map(|key| self.hash_of(key)).collect(),
+            has_ranges: set.has_ranges(),
             set,
             is_ending: false,
         };
+        for hash in &held.hashes {
+            self.keys.entry(*hash).or_default().push(attempt);
+        }
+        self.ranged += usize::from(held.has_ranges);
         self.held.insert(attempt, held);
     }
 
@@ -257,15 +242,31 @@ impl Locks {
         let Some(held) = self.held.remove(&attempt) else {
             return;
         };
-        self.ranged -= usize::from(!held.set.ranges.is_empty());
-        for key in held.set.keys.keys() {
-            if let Some(attempts) = self.keys.get_mut(key) {
-                attempts.remove(attempt);
-                if attempts.is_empty() {
-                    self.keys.remove(key);
+        self.ranged -= usize::from(held.has_ranges);
+        for hash in &held.hashes {
+            if let Entry::Occupied(mut attempts) = self.keys.entry(*hash) {
+                attempts.get_mut().retain(|holder| *holder != attempt);
+                if attempts.get().is_empty() {
+                    attempts.remove();
                 }
             }
         }
+    }
+
+    fn hash_of(&self, key: &[u8]) -> u64 {
+        self.keys.hasher().hash_one(key)
+    }
+
+    /// Returns the lowest attempt whose lock on a single key blocks an access. The result depends neither on the hashes
+    /// nor on the locking order: every replica must report the same holder, also after a restart.
+    fn first_on_key(&self, key: &[u8], writes: bool) -> Option<u64> {
+        let candidates = self.keys.get(&self.hash_of(key))?.iter().copied();
+        let conflicting = candidates.filter(|attempt| {
+            let held = self.held.get(attempt).filter(|held| !held.is_ending);
+            let theirs = held.and_then(|held| held.set.keys.get(key));
+            theirs.is_some_and(|theirs| writes || *theirs)
+        });
+        conflicting.min()
     }
 
     /// Returns the first lock holder that blocks an operation.
@@ -278,17 +279,11 @@ impl Locks {
             let clash = held.find(|(_, held)| !held.is_ending && held.set.conflicts_with(set));
             return clash.map(|(attempt, held)| held.holder(*attempt));
         }
-        let holders = set.keys.iter().filter_map(|(key, writes)| {
-            let holders = self.keys.get(key)?.iter();
-            let conflicting_holder = holders.filter(|holder| {
-                let held = self.held.get(holder).filter(|held| !held.is_ending);
-                held.is_some_and(|held| *writes || held.set.writes_key(key))
-            });
-            conflicting_holder.min()
-        });
+        let keys = set.keys.iter();
+        let holders = keys.filter_map(|(key, writes)| self.first_on_key(key, *writes));
         // Take the lowest attempt, as above: every replica must report the same holder.
         let attempt = holders.min()?;
-        Some(self.held.get(attempt)?.holder(*attempt))
+        Some(self.held.get(&attempt)?.holder(attempt))
     }
 
     /// Like [`conflicting_holder`](Self::conflicting_holder), for a write of one key.
@@ -296,22 +291,13 @@ impl Locks {
         if self.held.is_empty() || planted::is(planted::LOCKS_IGNORED) {
             return None;
         }
-        let attempt = self.first_on_key(key, |held| !held.is_ending)?;
-        Some(self.held.get(&attempt)?.holder(attempt))
-    }
-
-    /// Returns the lowest matching attempt, regardless of locking order: every replica must report the same one, also
-    /// after a restart.
-    fn first_on_key(&self, key: &[u8], counts: impl Fn(&HeldLocks) -> bool) -> Option<u64> {
-        let by_key = self.keys.get(key).into_iter().flat_map(KeyHolders::iter);
-        let by_key = by_key.filter(|attempt| self.held.get(attempt).is_some_and(&counts));
         let mut held = self.held.iter().take_while(|_| self.ranged > 0);
-        let by_range = held
-            .find(|(_, held)| counts(held) && held.set.ranges.iter().any(|range| range.holds(key)));
-        by_key
-            .chain(by_range.map(|(attempt, _)| attempt))
-            .min()
-            .copied()
+        let by_range = held.find(|(_, held)| {
+            !held.is_ending && held.set.ranges.iter().any(|range| range.holds(key))
+        });
+        let by_key = self.first_on_key(key, true).into_iter();
+        let attempt = by_key.chain(by_range.map(|(attempt, _)| *attempt)).min()?;
+        Some(self.held.get(&attempt)?.holder(attempt))
     }
 
     /// Returns the locks as readers see them, ordered by attempt.
@@ -447,5 +433,16 @@ mod tests {
         locks.unlock(7);
         assert_eq!(reads(&locks).stops_key(b"a", None), None);
         assert!(locks.is_empty() && locks.keys.is_empty());
+    }
+
+    #[test]
+    fn a_hash_collision_is_no_conflict() {
+        let mut locks = Locks::default();
+        locks.lock(7, 3, 0, read_write_set("a!"));
+        let hash = locks.hash_of(b"b");
+        locks.keys.entry(hash).or_default().push(7);
+        assert_eq!(locks.conflicting_holder_of_key(b"b"), None);
+        assert_eq!(locks.conflicting_holder(&read_write_set("b!")), None);
+        assert!(locks.clone().conflicting_holder_of_key(b"a").is_some());
     }
 }

@@ -12,8 +12,8 @@ use super::tree;
 const INLINE_ITEMS_MAX: usize = 4096;
 
 /// Merges the results of all groups for each compare.
-pub fn merge_parts<'p>(parts: impl IntoIterator<Item = &'p Part>) -> Vec<Compared> {
-    let mut all: Vec<Compared> = Vec::new();
+pub fn merge_parts<'p>(parts: impl IntoIterator<Item = &'p Part>) -> tree::ShortList<Compared> {
+    let mut all = tree::ShortList::<Compared>::new();
     for part in parts {
         all.resize(all.len().max(part.compared.len()), Compared::default());
         for (sum, found) in all.iter_mut().zip(&part.compared) {
@@ -27,10 +27,10 @@ pub fn merge_parts<'p>(parts: impl IntoIterator<Item = &'p Part>) -> Vec<Compare
 /// Merges the responses of all groups into one response per operation on a path.
 pub fn merge_answers(txn: &Txn, path: &[bool], parts: Vec<Vec<Answer>>) -> Vec<Answer> {
     let steps = tree::chosen(txn, path);
-    let mut parts: Vec<_> = parts.into_iter().map(Vec::into_iter).collect();
+    let mut parts: tree::ShortList<_> = parts.into_iter().map(Vec::into_iter).collect();
     let answers = steps.into_iter().map(|step| {
         let answers = parts.iter_mut().filter_map(Iterator::next);
-        let kinds: Vec<TxnOpAnswer> = answers.filter_map(|answer| answer.answer).collect();
+        let kinds = answers.filter_map(|answer| answer.answer);
         Answer {
             answer: merge(step.operation.operation.as_ref(), kinds),
         }
@@ -59,7 +59,7 @@ pub fn known(txn: &Txn, path: &[bool], own: &[Answer]) -> Option<Vec<Answer>> {
             Some(TxnOp::Range(range)) => range.span.as_ref().is_some_and(|span| !span.range),
             Some(TxnOp::Txn(_)) | None => false,
         };
-        let parts = own.answer.iter().cloned().collect();
+        let parts = own.answer.iter().cloned();
         let answer = merge(step.operation.operation.as_ref(), parts);
         (is_whole && own.answer.is_some()).then_some(Answer { answer })
     });
@@ -67,7 +67,8 @@ pub fn known(txn: &Txn, path: &[bool], own: &[Answer]) -> Option<Vec<Answer>> {
     answers.filter(|answers| answers.len() == steps.len())
 }
 
-fn merge(op: Option<&TxnOp>, kinds: Vec<TxnOpAnswer>) -> Option<TxnOpAnswer> {
+/// Merges the responses to one operation. It consumes all of them, which advances each group to its next response.
+fn merge(op: Option<&TxnOp>, kinds: impl Iterator<Item = TxnOpAnswer>) -> Option<TxnOpAnswer> {
     match op {
         Some(TxnOp::Range(range)) => {
             let (mut items, mut count, mut more) = (Vec::new(), 0, false);
@@ -113,6 +114,6 @@ fn merge(op: Option<&TxnOp>, kinds: Vec<TxnOpAnswer>) -> Option<TxnOpAnswer> {
             | TxnOp::Znodes(_)
             | TxnOp::Txn(_),
         )
-        | None => kinds.into_iter().next(),
+        | None => kinds.reduce(|first, _| first),
     }
 }

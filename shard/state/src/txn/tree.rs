@@ -7,6 +7,7 @@ use caucus_api::limits::{
 use caucus_api::range::prefix_end;
 use caucus_api::shard::{Compare, Operation, Place, Put, Span, Txn};
 use caucus_ring::{InvalidVnodeSet, Vnode, VnodeRanges, VnodeSet};
+use smallvec::SmallVec;
 
 use super::locks::ReadWriteSet;
 use super::{sequence, znode_keys};
@@ -19,6 +20,9 @@ pub struct NumberedOp<'a> {
     pub number: u32,
     pub operation: &'a Operation,
 }
+
+/// A list with an item per compare or operation, which needs no allocation for a typical transaction.
+pub(super) type ShortList<T> = SmallVec<[T; 4]>;
 
 /// A compare or an operation in a tree.
 enum TxnTreeItem<'a> {
@@ -56,8 +60,8 @@ fn visit<'a>(txn: &'a Txn, number: &mut u32, seen: &mut dyn FnMut(TxnTreeItem<'a
 }
 
 /// Returns all compares of a tree.
-pub(crate) fn compares(txn: &Txn) -> Vec<&Compare> {
-    let mut compares = Vec::new();
+pub(crate) fn compares(txn: &Txn) -> ShortList<&Compare> {
+    let mut compares = ShortList::new();
     visit(txn, &mut 0, &mut |node| {
         if let TxnTreeItem::Compare(compare) = node {
             compares.push(compare);
@@ -114,8 +118,8 @@ fn walk<'h>(txn: &Txn, held: &'h [bool], reached: bool, path: &mut Vec<bool>) ->
 }
 
 /// Returns the operations on a path, in execution order.
-pub fn chosen<'a>(txn: &'a Txn, path: &[bool]) -> Vec<NumberedOp<'a>> {
-    let mut chosen = Vec::new();
+pub fn chosen<'a>(txn: &'a Txn, path: &[bool]) -> ShortList<NumberedOp<'a>> {
+    let mut chosen = ShortList::new();
     choose(txn, &mut path.iter(), true, &mut 0, &mut chosen);
     chosen
 }
@@ -126,7 +130,7 @@ fn choose<'a>(
     path: &mut std::slice::Iter<'_, bool>,
     reached: bool,
     number: &mut u32,
-    chosen: &mut Vec<NumberedOp<'a>>,
+    chosen: &mut ShortList<NumberedOp<'a>>,
 ) {
     let holds = reached && path.next().copied().unwrap_or(false);
     for (operations, wanted) in [(&txn.then, true), (&txn.otherwise, false)] {
