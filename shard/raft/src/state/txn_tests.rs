@@ -123,9 +123,9 @@ fn keys_are_ordered_bytewise() {
         "a",
         "a\0",
         "a\0b",
-        "abcdefgh",
-        "abcdefgh\0",
-        "abcdefghi",
+        "abcdefghijklmnop",
+        "abcdefghijklmnop\0",
+        "abcdefghijklmnopq",
         "b",
     ];
     let keys = keys.map(|key| Key::from(Bytes::from(key)));
