@@ -15,8 +15,8 @@ from harness.system import REQUEST_ERRORS, Failed, fetch
 # A shorter run is still filling its caches in its second quarter.
 JUDGED_MINUTES_MIN = 30
 SAMPLES_MIN = 8
-# The growth that further replicas or leaderships on a node can explain.
-ALLOWANCES = {"memory (MiB)": 16, "descriptors": 16, "tasks": 40, "disk (MiB)": 16}
+# The growth that further replicas can explain, or the 24 tables of the Raft log that RocksDB collects before a compaction.
+ALLOWANCES = {"memory (MiB)": 16, "descriptors": 24, "tasks": 40, "disk (MiB)": 24}
 
 
 class Resources:

@@ -2,6 +2,7 @@
 
 import contextlib
 import logging
+import ssl
 import threading
 import time
 from collections.abc import Callable
@@ -9,7 +10,7 @@ from typing import Any
 
 from kazoo.client import KazooClient
 from kazoo.exceptions import BadVersionError, ConnectionLoss, KazooException, NodeExistsError, NoNodeError
-from kazoo.handlers.threading import KazooTimeoutError
+from kazoo.handlers.threading import KazooTimeoutError, SequentialThreadingHandler
 
 from endurance.checker import Read, Write
 from endurance.clusters import TIMEOUT_S, Unavailable
@@ -25,6 +26,14 @@ EVENTS = ("ephemeral znode", "znode read", "znode write", "znode watch")
 logging.getLogger("kazoo").setLevel(logging.CRITICAL)
 
 
+class TlsHandler(SequentialThreadingHandler):  # type: ignore[misc]
+    """kazoo's own handler leaves the second message of a TLS record unread until the next ping."""
+
+    def select(self, readers: list[object], *others: object) -> Any:
+        buffered = [it for it in readers if isinstance(it, ssl.SSLSocket) and it.pending()]
+        return (buffered, [], []) if buffered else super().select(readers, *others)
+
+
 class Sessions:
     def __init__(self, world: World, name: str) -> None:
         self.world, self.random = world, world.random(name)
@@ -34,7 +43,7 @@ class Sessions:
         """Runs one session. It is not closed before its timeout, so its ephemeral znode must last that long."""
         cluster, expiry = self.world.primary, time.monotonic() + SESSION_TIMEOUT_S
         self.client = KazooClient(",".join(cluster.listeners["zookeeper"]), SESSION_TIMEOUT_S, use_ssl=True,
-                                  ca=str(cluster.ca), auth_data=[("digest", f"zk:{PASSWORD}")])
+                                  ca=str(cluster.ca), auth_data=[("digest", f"zk:{PASSWORD}")], handler=TlsHandler())
         try:
             self.client.start(TIMEOUT_S)
             self.client.ensure_path_async("/app").get(timeout=TIMEOUT_S)
