@@ -49,7 +49,12 @@ impl Ring {
         if !(VNODES_MIN..=VNODES_MAX).contains(&vnodes) {
             return Err(RingError { vnodes });
         }
-        let clockwise = hash_ring(vnodes).into_iter();
+        let clockwise = (numbers(vnodes).min_by_key(|&vnode| point(vnode)))
+            .and_then(|first| {
+                hash_ring(vnodes).get_with_replicas(&Point(first), vnodes as usize - 1)
+            })
+            .ok_or(RingError { vnodes })?
+            .into_iter();
         let points: Vec<(u64, Vnode)> = clockwise.map(|Point(v)| (point(v), v)).collect();
         Ok(Ring {
             vnodes,
