@@ -1,17 +1,13 @@
 //! Tests of no-op writes: they take no revision, and a write that changes something is never treated as a no-op.
 
-use std::sync::{Arc, OnceLock};
-
 use bytes::Bytes;
 use caucus_api::shard::{NoOpMode, Remove, Request, Txn, Write};
-use caucus_api::txn::{TxnBuilder, only};
+use caucus_api::txn::only;
 use caucus_api::{ReplyBody, RequestBody, TxnOp, TxnOpAnswer, WriteAction};
-use caucus_ring::FormatLevel;
 use prost::Message;
 
-use super::lock_queue::assert_prepared;
-use super::support::{TestShardCluster, until, without_oracle_timeout};
-use super::transactions::{done, is, operation, place, read, text, values, version_is};
+use super::support::{TestShardCluster, without_oracle_timeout};
+use super::transactions::{done, operation, place, text, version_is};
 
 /// Builds a transaction that puts `key` if it is absent, and otherwise deletes `other`.
 fn either(key: &Bytes, other: &Bytes) -> Txn {
@@ -134,63 +130,4 @@ async fn cross_group_no_op_writes_are_not_executed() {
         "a no-op must not take a revision"
     );
     cluster.end().await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn an_attempt_without_its_failure_branch_commits_only_if_its_compares_hold() {
-    for level in [FormatLevel::HoldsAndFollowing, FormatLevel::Release0_5] {
-        let cluster = TestShardCluster::start_at(level.number(), 1, without_oracle_timeout()).await;
-        let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));
-        let request = |version, no_op_mode: NoOpMode, at_least| {
-            let txn = Txn {
-                compares: vec![version_is(&mine, version)],
-                then: vec![place(&mine, "a"), place(&theirs, "b"), read(&theirs)],
-                otherwise: vec![read(&mine)],
-            };
-            Request {
-                no_op_mode: no_op_mode as i32,
-                at_least,
-                ..cluster.over_both(&mine, txn)
-            }
-        };
-        let is_omitted = Arc::new(OnceLock::new());
-        let seen = is_omitted.clone();
-        cluster.reach.gate(move |_, body| {
-            if matches!(body, RequestBody::Write(_)) {
-                _ = seen.set(is(body, lacks_failure_branch));
-            }
-            !matches!(body, RequestBody::CheckTxn(_))
-        });
-        // A lock delays the vote.
-        let holder = TxnBuilder::new().read(&theirs);
-        let lock = cluster.prepare_step((2, &mine), holder, [1 << 40; 2], true);
-        assert_prepared(cluster.send(cluster.leader(2).await, lock).reply().await);
-        let pending = cluster.send(cluster.leader(1).await, request(0, NoOpMode::Skip, 0));
-        until("a Prepare", || is_omitted.get().is_some()).await;
-        assert_eq!(is_omitted.get(), Some(&(level == FormatLevel::Release0_5)));
-        // This write follows the prediction and precedes the decision.
-        let at = cluster.call(cluster.put(&mine, "first")).await.revision;
-        cluster.unlock(2, &mine, 1 << 40).await;
-        let mut reply = pending.reply().await;
-        cluster.wait_for_transactions().await;
-        if level == FormatLevel::Release0_5 {
-            assert!(matches!(reply.body, Some(ReplyBody::Skipped(_))));
-            reply = cluster.call(request(0, NoOpMode::Evaluate, at)).await;
-        }
-        assert_eq!(values(&done(reply)), [[Bytes::from("first")]]);
-        assert_eq!(cluster.read_of(2, &theirs).await, None);
-
-        let written = done(cluster.call(request(1, NoOpMode::Skip, 0)).await);
-        assert_eq!(values(&written), [[Bytes::from("b")]]);
-        cluster.wait_for_transactions().await;
-        cluster.end().await;
-    }
-}
-
-fn lacks_failure_branch(action: &WriteAction) -> bool {
-    let WriteAction::Prepare(prepare) = action else {
-        return false;
-    };
-    let tree = prepare.txn.as_ref();
-    tree.is_some_and(|tree| tree.otherwise.is_empty())
 }

@@ -6,10 +6,9 @@
 
 use std::time::Duration;
 
-use caucus_api::shard::{Evaluate, Prepare, Problem, Unit, Write};
+use caucus_api::shard::{Evaluate, Prepare, Unit, Write};
 use caucus_api::txn::changes_if_all_hold;
 use caucus_api::{ReplyBody, TxnOp};
-use caucus_ring::FormatLevel;
 use caucus_state::txn;
 use tokio::time::{Instant, timeout_at};
 
@@ -48,20 +47,6 @@ impl TxnCoordinator {
                 Ok(Some(false) | None) | Err(_) => execute(&this, job, (write, prepare)),
             }
         });
-    }
-
-    /// Returns the veto that replaces an attempt's read-only failure branch, or `None` if the attempt carries that branch.
-    /// The leaders predict compares of single keys, so only a concurrent write leads to the branch. The attempt then
-    /// aborts, and the sender's snapshot read serves the branch, as after a predicted failure (protocols.md §6).
-    pub(super) fn failure_branch_veto(&self, prepare: &Prepare) -> Option<Problem> {
-        let tree = prepare.txn.as_ref()?;
-        let mut spans = tree.compares.iter().filter_map(|it| it.span.as_ref());
-        let is_omitted = prepare.guess
-            && !tree.otherwise.is_empty()
-            && spans.all(|span| !span.range)
-            && self.others_of(prepare).next().is_some()
-            && self.supports(FormatLevel::Release0_5);
-        is_omitted.then(|| txn::failure_branch_veto(tree))
     }
 
     /// Whether a transaction appears to be a no-op; `None` if a group gave no usable response.

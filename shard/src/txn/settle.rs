@@ -188,8 +188,7 @@ impl TxnCoordinator {
             .then(|| self.parts.replica.inflight.recent_reads().mark(term))
             .flatten();
         let mut early_grant = None;
-        let veto = self.failure_branch_veto(prepare);
-        let votes = self.prepare_each(write, (prepare, veto), term, deadline);
+        let votes = self.prepare_each(write, prepare, term, deadline);
         let votes = match votes.await {
             Ok(votes) => votes,
             Err(failure) => {
@@ -226,12 +225,10 @@ impl TxnCoordinator {
             "a driver must own its attempt until the decision (protocols.md §6)"
         );
         planted::at(planted::TXN_ALL_PREPARED);
-        let (votes, owner) = ((parts, early_grant), (live, term));
-        let decision = self.decide(write, (prepare, veto), votes, owner, deadline);
-        match decision.await {
-            AttemptOutcome::Answer(done) if veto.is_some() && done.problem == veto => None,
-            end => Some(end),
-        }
+        Some(
+            self.decide(write, prepare, (parts, early_grant), (live, term), deadline)
+                .await,
+        )
     }
 
     /// Reports a participant's problem, unless an earlier attempt of the request has committed. Only `apply` knows that,
@@ -286,14 +283,14 @@ impl TxnCoordinator {
     async fn prepare_each(
         &self,
         write: &Write,
-        (prepare, veto): (&Prepare, Option<Problem>),
+        prepare: &Prepare,
         term: u64,
         deadline: Instant,
     ) -> Result<Vec<Result<YesVote, PrepareFailure>>, Failure> {
         let deadline = deadline - reserve(deadline);
         let requests = self.others_of(prepare).map(|group| async move {
             let part = self
-                .part_of(write, (prepare, veto), group)
+                .part_of(write, prepare, group)
                 .map_err(PrepareFailure::Failure)?;
             let encoded = step(write, WriteAction::Prepare(part)).encode_to_vec();
             self.send_prepare(group, encoded.into(), deadline).await
@@ -304,28 +301,13 @@ impl TxnCoordinator {
 
     /// Returns the transaction as one participant needs it. Values must be assigned by the routing rules that selected
     /// the vnodes, which this group may not have yet.
-    fn part_of(
-        &self,
-        write: &Write,
-        (prepare, veto): (&Prepare, Option<Problem>),
-        group: u32,
-    ) -> Result<Prepare, Failure> {
+    fn part_of(&self, write: &Write, prepare: &Prepare, group: u32) -> Result<Prepare, Failure> {
         let scope = self.parts.replica.published.view().scope.clone();
         let routing = match &scope.routing {
             Some(any) if planted::is(planted::PARTS_BY_OTHER_RULES) => any,
             _ => scope.routing(write.rules_version)?,
         };
-        let tree = prepare.txn.as_ref().map(|tree| Txn {
-            compares: tree.compares.clone(),
-            then: tree.then.clone(),
-            otherwise: match veto {
-                None => tree.otherwise.clone(),
-                // The veto names this empty operation.
-                Some(_) if group == self.this_group() => vec![Operation::default()],
-                Some(_) => Vec::new(),
-            },
-        });
-        let tree = tree.zip(txn::share(prepare, group));
+        let tree = prepare.txn.as_ref().zip(txn::share(prepare, group));
         Ok(Prepare {
             txn: tree.map(|(tree, vnodes)| txn::for_owner(tree, &vnodes, routing)),
             ..txn::without_tree(prepare)
@@ -336,13 +318,13 @@ impl TxnCoordinator {
     async fn decide(
         &self,
         write: &Write,
-        (prepare, veto): (&Prepare, Option<Problem>),
+        prepare: &Prepare,
         (parts, early_grant): (Vec<Part>, Option<MarkedGrant>),
         (live, term): (AttemptGuard, u64),
         deadline: Instant,
     ) -> AttemptOutcome {
         let attempt = live.attempt;
-        let own = match self.part_of(write, (prepare, veto), self.this_group()) {
+        let own = match self.part_of(write, prepare, self.this_group()) {
             Ok(own) => own,
             Err(failure) => {
                 self.abort_others(write, prepare, live.attempt);
@@ -352,16 +334,16 @@ impl TxnCoordinator {
         let keys = own.txn.as_ref().map(txn::read_write_set);
         let keys = WriteKeys::Many(keys.unwrap_or_default());
         let priority = prepare.priority;
-        let encoded = encode_settle(write, own, parts.clone(), veto);
+        let settled = WriteAction::Settle(Settle {
+            prepare: Some(own),
+            parts: parts.clone(),
+        });
+        let encoded = step(write, settled).encode_to_vec().into();
         let home = write.key.clone();
         let step = Some(Step::Settle { priority, home });
         let answered = self.propose(encoded, keys, step, Some(term), early_grant, deadline);
         match answered.await {
             Ok(ReplyBody::Txn(done)) if done.problem.is_none() && !done.forgotten => {
-                caucus_sync::invariant!(
-                    veto.is_none() || done.path.first() == Some(&true),
-                    "an attempt must not commit a branch that it has omitted (protocols.md §6)"
-                );
                 self.finish(write, prepare, live.attempt, (done, &parts), deadline)
                     .await
             }
@@ -416,21 +398,6 @@ impl TxnCoordinator {
             tokio::spawn(async move { _ = this.call_group(group, request, deadline).await });
         }
     }
-}
-
-/// Encodes a decision. A veto requires at least one vote.
-fn encode_settle(
-    write: &Write,
-    own: Prepare,
-    mut parts: Vec<Part>,
-    veto: Option<Problem>,
-) -> bytes::Bytes {
-    if let Some(veto) = veto {
-        parts[0].problems.push(veto);
-    }
-    let prepare = Some(own);
-    let settle = WriteAction::Settle(Settle { prepare, parts });
-    step(write, settle).encode_to_vec().into()
 }
 
 /// Whether the entry may still be applied.

@@ -45,7 +45,7 @@ pub use read_blockers::{COPY_LOCK, LockMark, ReadBlocker, ReadBlockers};
 pub(crate) use results::stored_results;
 pub use results::{answers_from_votes, constant_answers, reads_aside};
 pub use series::revision_count;
-pub use share::{failure_branch_veto, for_owner, share, without_tree};
+pub use share::{for_owner, share, without_tree};
 pub(crate) use tree::{attaching, attaching_keys, key_outside, read_write_set_at, touches};
 pub use tree::{check, chosen, has_compares, path, read_write_set, vnodes};
 pub(crate) use trial::try_all_paths;

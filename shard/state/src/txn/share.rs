@@ -1,12 +1,11 @@
 //! One group's share of a cross-group transaction.
 
 use bytes::Bytes;
-use caucus_api::shard::{Prepare, Problem, Txn};
+use caucus_api::TxnOp;
+use caucus_api::shard::{Prepare, Txn};
 use caucus_api::txn::for_each_operation;
-use caucus_api::{ProblemKind, TxnOp};
 use caucus_ring::VnodeRanges;
 
-use super::tree::steps_of;
 use crate::scope::Routing;
 
 /// Returns a transaction's vnodes in a group, or `None` if the group is not a participant.
@@ -25,18 +24,10 @@ pub fn without_tree(prepare: &Prepare) -> Prepare {
     }
 }
 
-/// Returns a problem of the first operation of the failure branch. A Settle with this problem can commit only if all
-/// top-level compares hold.
-pub fn failure_branch_veto(txn: &Txn) -> Problem {
-    Problem {
-        operation: steps_of(&txn.then),
-        kind: ProblemKind::DependsOnWay as i32,
-    }
-}
-
 /// Returns a transaction for the owner of `vnodes`, without the values that other groups store. Everything else is
 /// kept, because it determines the locks and the path.
-pub fn for_owner(mut txn: Txn, vnodes: &VnodeRanges, routing: &Routing) -> Txn {
+pub fn for_owner(txn: &Txn, vnodes: &VnodeRanges, routing: &Routing) -> Txn {
+    let mut txn = txn.clone();
     for_each_operation(&mut txn, &mut |operation| {
         if let TxnOp::Place(place) = operation
             && let Some(put) = &mut place.put
