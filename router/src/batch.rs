@@ -63,10 +63,22 @@ impl Router {
         let turns = ops.iter().map(|op| op.turn + 1).max().unwrap_or(0);
         let mut answers: Vec<Option<Result<OpAnswer, Error>>> = Vec::new();
         answers.resize_with(count, || None);
+        let mut values: HashMap<&[u8], Bytes> = HashMap::new();
         for turn in 0..turns {
             let now_due: Vec<usize> = (0..count).filter(|at| ops[*at].turn == turn).collect();
-            self.run_turn(&ops, now_due, &ticket, deadline, &mut answers)
+            self.run_turn(&ops, &now_due, &ticket, deadline, &mut answers)
                 .await;
+            for at in now_due {
+                if turn > 0
+                    && let Some(Ok(OpAnswer::Read(read))) = &mut answers[at]
+                    && let Some(record) = &mut read.record
+                {
+                    share_value(
+                        values.entry(&ops[at].key[..]).or_default(),
+                        &mut record.value,
+                    );
+                }
+            }
         }
         answers
             .into_iter()
@@ -77,13 +89,13 @@ impl Router {
     async fn run_turn(
         &self,
         ops: &[Prepared],
-        due: Vec<usize>,
+        due: &[usize],
         ticket: &SequenceTicket<'_>,
         deadline: Instant,
         answers: &mut [Option<Result<OpAnswer, Error>>],
     ) {
         let now = Instant::now();
-        let firsts = self.send_first(ops, &due, now, deadline);
+        let firsts = self.send_first(ops, due, now, deadline);
         let mut again = Vec::new();
         // The attempts are awaited sequentially. They still run concurrently, and only the awaited response wakes this
         // task.
@@ -208,5 +220,28 @@ fn answer_of(op: &Prepared, reply: shard::Reply) -> Result<OpAnswer, Error> {
     match op.body {
         RequestBody::Write(_) => written(reply).map(OpAnswer::Written),
         _ => read(reply).map(OpAnswer::Read),
+    }
+}
+
+/// Lets repeated reads of a key share one buffer while its value is unchanged.
+fn share_value(last: &mut Bytes, value: &mut Bytes) {
+    match *last == *value {
+        true => value.clone_from(last),
+        false => last.clone_from(value),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_equal_values_share_a_buffer() {
+        let (mut last, mut values) = (Bytes::new(), [1_u8, 2, 2].map(|it| Bytes::from(vec![it])));
+        for value in &mut values {
+            share_value(&mut last, value);
+        }
+        assert_eq!((values[0][0], values[1][0]), (1, 2));
+        assert_eq!(values[1].as_ptr(), values[2].as_ptr());
     }
 }

@@ -1,6 +1,8 @@
 //! `POST /v1/batch`: many independent operations in one request, each with its own result.
 
 use std::borrow::Cow;
+use std::convert::Infallible;
+use std::{iter, vec};
 
 use bytes::Bytes;
 use caucus_api::limits::BATCH_OPERATIONS_MAX;
@@ -11,12 +13,15 @@ use serde_json::value::RawValue;
 use tokio::time::Instant;
 
 use super::call::{HttpCall, TIMEOUT};
+use super::handler::Handled;
 use super::json::{self, ObjectWriter};
 use super::openapi::{self, Operation, fields};
 use super::problem::{Code, Problem};
-use super::reply::{self, Answer};
 use super::value::{self, given};
-use super::{body, condition, key, kv};
+use super::{body, condition, key, kv, reply};
+
+/// The size at which a chunk of the response ends. A response of one chunk has a `Content-Length`.
+const CHUNK_BYTES: usize = 4 << 20;
 
 #[derive(serde::Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -126,7 +131,7 @@ pub(super) fn operations() -> Vec<Operation> {
 }
 
 /// Handles `POST /v1/batch`.
-pub(crate) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
+pub(crate) async fn handle(call: HttpCall<'_>) -> Handled {
     call.only("POST")?;
     let frontend = call.frontend;
     let timeout = call.parse(TIMEOUT).and_then(|it| call.timeout(&it));
@@ -151,26 +156,61 @@ pub(crate) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
             *answer = Err(error.clone());
         }
     }
-    let mut answers = answers.into_iter();
+    let mut encoder = BatchEncoder {
+        plan: plan.into_iter(),
+        answers: answers.into_iter(),
+        highest: frontend.highest(),
+    };
+    let first = encoder.chunk(br#"{"results":["#);
+    if encoder.is_done() {
+        return Ok(reply::whole(reply::json(StatusCode::OK, first)));
+    }
+    let rest = iter::from_fn(move || (!encoder.is_done()).then(|| encoder.chunk(b"")));
+    let chunks = iter::once(first).chain(rest).map(Ok::<_, Infallible>);
+    let stream = axum::body::Body::from_stream(futures::stream::iter(chunks));
+    Ok(reply::streamed(
+        reply::json(StatusCode::OK, Vec::new()).map(|_| stream),
+    ))
+}
 
-    let mut out = Vec::with_capacity(64 + plan.len() * 96);
-    let mut highest = Revision(0);
-    let mut object = ObjectWriter::begin(&mut out);
-    json::array(object.field("results"), plan, |out, context| {
-        let written = context.and_then(|context| match answers.next() {
-            Some(answer) => write_answer(out, &context, answer?, &mut highest),
-            None => Err(Problem::new(
-                Code::Unavailable,
-                "the operation returned no result",
-            )),
-        });
-        if let Err(problem) = written {
-            json::object(out, |result| problem.write_json(result.field("error")));
+/// Encodes results as the client reads them. JSON escapes can make a value six times as large.
+struct BatchEncoder {
+    plan: vec::IntoIter<Result<BatchOpContext, Problem>>,
+    answers: vec::IntoIter<Result<OpAnswer, Error>>,
+    highest: Revision,
+}
+
+impl BatchEncoder {
+    fn is_done(&self) -> bool {
+        self.plan.as_slice().is_empty()
+    }
+
+    /// Returns `start` and the next results. The last chunk also ends the document.
+    fn chunk(&mut self, start: &[u8]) -> Vec<u8> {
+        let mut out = Vec::with_capacity(64 + self.plan.len() * 96);
+        out.extend_from_slice(start);
+        while out.len() < CHUNK_BYTES
+            && let Some(context) = self.plan.next()
+        {
+            let written = context.and_then(|context| match self.answers.next() {
+                Some(answer) => write_answer(&mut out, &context, answer?, &mut self.highest),
+                None => Err(Problem::new(
+                    Code::Unavailable,
+                    "the operation returned no result",
+                )),
+            });
+            if let Err(problem) = written {
+                json::object(&mut out, |result| problem.write_json(result.field("error")));
+            }
+            if !self.is_done() {
+                out.push(b',');
+            }
         }
-    });
-    object.number("revision", highest.max(frontend.highest()).0);
-    object.end();
-    Ok(reply::json(StatusCode::OK, out))
+        if self.is_done() {
+            out.extend_from_slice(format!(r#"],"revision":{}}}"#, self.highest.0).as_bytes());
+        }
+        out
+    }
 }
 
 /// Whether a result may confirm the holder of a lock.

@@ -425,7 +425,7 @@ impl Dispatcher {
                 stream::begin(call).await.map(streamed)
             }
             Service::Listing => listing::handle(call).await.map(whole),
-            Service::Batch => batch::handle(call).await.map(whole),
+            Service::Batch => batch::handle(call).await,
             Service::Txn => txn::handle(call).await.map(whole),
             Service::Config => config::handle(call).await,
             Service::Console => self.mounts.console(parts).map(whole),

@@ -142,3 +142,21 @@ async fn invalid_batch_requests_are_rejected() {
     answer.is_problem(405, "method_not_allowed");
     assert_eq!(answer.header("allow"), Some("POST"));
 }
+
+#[tokio::test]
+async fn a_large_response_is_encoded_in_chunks() {
+    let server = FrontendServer::open().await;
+    let value = "v".repeat(1 << 20);
+    server.client().await.put("/v1/kv/big", &value).await;
+    for mut client in [server.client().await, server.http2_client().await] {
+        for count in [0, 4, 5] {
+            let gets = vec![json!({"get": {"key": "big"}}); count];
+            let answer = client.batch(&json!({ "operations": gets })).await;
+            assert_eq!(answer.header("content-length").is_none(), count > 4);
+            let body = answer.json();
+            let results = body["results"].as_array().unwrap();
+            assert!(body["revision"].is_u64() && results.len() == count);
+            assert!(results.iter().all(|it| it["get"]["value"] == value));
+        }
+    }
+}
