@@ -135,12 +135,25 @@ async fn change(call: HttpCall<'_>, rule: Option<Rule>) -> Result<Value, Problem
     let operated = done(frontend.operate(requested, deadline).await)?;
     let map = in_force(frontend, operated.change, deadline).await?;
     let names = KeyNames::of(frontend);
-    let mut rules = map.rules().entries().iter();
-    let now = rules.find(|entry| entry.prefix == *prefix);
-    if now == wanted.as_ref() || map.rules().version() > operated.change {
+    if was_applied(map.rules(), operated.change, &prefix, wanted.as_ref())? {
         return Ok(described(map.rules(), &names));
     }
     Err(refused(&map, &names))
+}
+
+/// Whether the change to `version` has set or removed the rule. A refusal also raises the version.
+fn was_applied(
+    rules: &Rules,
+    version: u64,
+    prefix: &[u8],
+    wanted: Option<&RuleEntry>,
+) -> Result<bool, Problem> {
+    let is_wanted = rules.entries().iter().find(|entry| entry.prefix == prefix) == wanted;
+    if !is_wanted && rules.version() > version {
+        let why = "the change was refused or replaced during a concurrent change of the rules; repeat the request";
+        return Err(Problem::new(Code::Unavailable, why));
+    }
+    Ok(is_wanted)
 }
 
 /// Refuses a new rule that separates a subtree from an existing ZooKeeper tree. `alone` holds only that rule. The
@@ -227,4 +240,21 @@ fn described(rules: &Rules, names: &KeyNames) -> Value {
         route
     });
     json!({ "version": rules.version(), "routes": routes.collect::<Vec<Value>>() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_later_version_does_not_confirm_a_change() {
+        let rules = Rules::new(3, Vec::new()).unwrap();
+        let wanted = RuleEntry {
+            prefix: b"/a/".to_vec(),
+            rule: Rule::WholeKey,
+        };
+        assert_eq!(was_applied(&rules, 3, b"/a/", Some(&wanted)), Ok(false));
+        assert!(was_applied(&rules, 2, b"/a/", Some(&wanted)).is_err());
+        assert_eq!(was_applied(&rules, 2, b"/a/", None), Ok(true));
+    }
 }
