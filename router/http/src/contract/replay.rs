@@ -128,8 +128,10 @@ impl ResponseRecorder {
         let found = self.slot.as_ref()?.found.as_ref();
         let found = found.filter(|found| found.status != 0)?;
         let mut response = Response::builder().status(u16::try_from(found.status).ok()?);
-        for (name, value) in found.headers.iter().filter(|it| is_recorded(it.0)) {
-            response = response.header(name.as_str(), value.as_str());
+        for (name, values) in found.headers.iter().filter(|it| is_recorded(it.0)) {
+            for value in values.lines() {
+                response = response.header(name.as_str(), value);
+            }
         }
         let json = response.header("content-type", "application/json");
         let response = json.body(Full::new(found.body.clone()));
@@ -264,10 +266,16 @@ fn record_of(response: &Response<Body>) -> Option<ReplayRecord> {
         return None;
     };
     let body = futures::FutureExt::now_or_never(body.clone().collect())?.ok()?;
-    let headers = response.headers().iter();
-    let headers = headers.filter(|(name, _)| is_recorded(name.as_str()));
-    let headers = headers
-        .filter_map(|(name, value)| Some((name.to_string(), value.to_str().ok()?.to_owned())));
+    let names = response
+        .headers()
+        .keys()
+        .filter(|name| is_recorded(name.as_str()));
+    // No header value contains a line break, so one can separate the values of a repeated header.
+    let headers = names.map(|name| {
+        let values = response.headers().get_all(name).iter();
+        let values = Vec::from_iter(values.filter_map(|value| value.to_str().ok()));
+        (name.to_string(), values.join("\n"))
+    });
     Some(ReplayRecord {
         status: response.status().as_u16().into(),
         headers: headers.collect(),
@@ -320,6 +328,18 @@ mod tests {
         assert!(write.as_mut().now_or_never().is_none());
         disconnect.0.cancel();
         assert!(matches!(write.now_or_never(), Some(Err(_))));
+    }
+
+    #[test]
+    fn a_record_keeps_all_values_of_a_header() {
+        let response = Response::builder()
+            .header("caucus-warning", "a")
+            .header("caucus-warning", "b");
+        let response = reply::whole(response.body(Full::default()).unwrap());
+        assert_eq!(
+            record_of(&response).unwrap().headers["caucus-warning"],
+            "a\nb"
+        );
     }
 
     #[test]
