@@ -12,7 +12,7 @@ use caucus_api::shard::lease_call::Call;
 use caucus_api::shard::{AttachedTo, CheckedLease, LeaseCall, LeaseIds, LeaseNow, LeaseStep, Unit};
 use caucus_api::txn::{TxnBuilder, lease_step};
 use caucus_api::{LeaseStepKind, ReplyBody, RequestBody};
-use caucus_ring::{FormatLevel, GroupId, Revision, Vnode};
+use caucus_ring::{Epoch, FormatLevel, GroupId, Revision, Vnode};
 use futures::future::{join_all, try_join_all};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
@@ -57,6 +57,8 @@ pub struct LeaseStatus {
     pub is_session: bool,
     /// The groups in which keys may be attached to the lease.
     groups: Vec<u32>,
+    /// The epoch before the lookup, unless a move was running. A move can outdate `groups`.
+    epoch: Option<Epoch>,
 }
 
 /// The failure of a lease operation.
@@ -171,8 +173,9 @@ impl Router {
         ids: &[u64],
         deadline: Instant,
     ) -> Result<Vec<LeaseStatus>, crate::Error> {
+        let epoch = self.epoch_without_moves();
         let found = self.call_homes(ids, Call::Show, deadline).await?;
-        Ok(found.into_iter().map(status).collect())
+        Ok(found.into_iter().map(|it| status(it, epoch)).collect())
     }
 
     /// Sends one call to each home group of `ids`. All calls run to completion, even if one fails.
@@ -229,7 +232,9 @@ impl Router {
 
     /// Returns the state of a lease.
     pub async fn lease(&self, id: u64, deadline: Instant) -> Result<LeaseStatus, LeaseError> {
-        self.one_lease(id, Call::Show, deadline).await.map(status)
+        let epoch = self.epoch_without_moves();
+        let lease = self.one_lease(id, Call::Show, deadline).await?;
+        Ok(status(lease, epoch))
     }
 
     async fn one_lease(
@@ -249,6 +254,31 @@ impl Router {
         lease: &LeaseStatus,
         deadline: Instant,
     ) -> Result<Vec<bytes::Bytes>, LeaseError> {
+        let first = self.keys_once(lease, deadline).await?;
+        let second = Box::pin(async {
+            match self.lease(lease.id, deadline).await {
+                Ok(now) if now.grant == lease.grant => self.keys_once(&now, deadline).await,
+                Ok(_) | Err(LeaseError::NotFound) => Ok(Vec::new()),
+                Err(error) => Err(error),
+            }
+        });
+        let epochs = (lease.epoch, self.epoch_without_moves());
+        let mut keys = repeat_if_moved(epochs, first, second).await?;
+        keys.sort_unstable();
+        keys.dedup();
+        Ok(keys)
+    }
+
+    fn epoch_without_moves(&self) -> Option<Epoch> {
+        let map = self.map()?;
+        map.pending().moves.is_empty().then(|| map.epoch())
+    }
+
+    async fn keys_once(
+        &self,
+        lease: &LeaseStatus,
+        deadline: Instant,
+    ) -> Result<Vec<bytes::Bytes>, LeaseError> {
         let table = self.serving_table(deadline).await?;
         let home = home(&table, lease.id);
         let others = lease.groups.iter().map(|group| GroupId(*group));
@@ -256,11 +286,7 @@ impl Router {
         let others = others.filter(|group| !table.map().is_gone(*group));
         let groups = others.filter(|group| *group != home).chain([home]);
         let requests = groups.map(|group| self.keys_in(group, lease.id, deadline));
-        let mut keys = try_join_all(requests).await?.concat();
-        keys.sort_unstable();
-        // A key that is being moved may be listed by two groups.
-        keys.dedup();
-        Ok(keys)
+        Ok(try_join_all(requests).await?.concat())
     }
 
     async fn keys_in(
@@ -291,6 +317,17 @@ impl Router {
 
     /// Returns all leases, sorted by id.
     pub async fn leases(&self, deadline: Instant) -> Result<Vec<LeaseStatus>, LeaseError> {
+        let epoch = self.epoch_without_moves();
+        let first = self.leases_once(deadline).await?;
+        let epochs = (epoch, self.epoch_without_moves());
+        let second = Box::pin(self.leases_once(deadline));
+        let mut all = repeat_if_moved(epochs, first, second).await?;
+        all.sort_by_key(|lease| lease.id);
+        all.dedup_by_key(|lease| lease.id);
+        Ok(all.into_iter().map(|it| status(it, epoch)).collect())
+    }
+
+    async fn leases_once(&self, deadline: Instant) -> Result<Vec<LeaseNow>, LeaseError> {
         let table = self.serving_table(deadline).await?;
         let groups = Vec::from_iter(table.groups_in_use().map(|group| group.id()));
         let requests = groups.into_iter().map(|group| async move {
@@ -300,11 +337,7 @@ impl Router {
             ))
         });
         let all = try_join_all(requests).await?;
-        let mut all: Vec<LeaseStatus> = all.into_iter().flatten().map(status).collect();
-        all.sort_unstable_by_key(|lease| lease.id);
-        // A lease whose home is being moved may be listed by two groups.
-        all.dedup_by_key(|lease| lease.id);
-        Ok(all)
+        Ok(all.into_iter().flatten().collect())
     }
 
     /// Revokes a lease, and returns the revision of its keys' deletion. When this returns, none of them is visible.
@@ -381,7 +414,7 @@ fn leases_of(answer: Option<ReplyBody>) -> Result<Vec<LeaseNow>, crate::Error> {
     }
 }
 
-fn status(lease: LeaseNow) -> LeaseStatus {
+fn status(lease: LeaseNow, epoch: Option<Epoch>) -> LeaseStatus {
     let (owner, incarnation) = lease
         .owner
         .split_once('\0')
@@ -395,5 +428,36 @@ fn status(lease: LeaseNow) -> LeaseStatus {
         owner_incarnation: incarnation.parse().ok(),
         is_session: lease.is_session,
         groups: lease.groups,
+        epoch,
+    }
+}
+
+/// Prepends a second listing if the first may have overlapped a move. A listing misses an item if it reads the target
+/// group before the move and the source group after it. One move cannot hide an item from both listings.
+async fn repeat_if_moved<T>(
+    (before, after): (Option<Epoch>, Option<Epoch>),
+    first: Vec<T>,
+    second: impl Future<Output = Result<Vec<T>, LeaseError>>,
+) -> Result<Vec<T>, LeaseError> {
+    if before.is_some() && before == after {
+        return Ok(first);
+    }
+    let mut all = second.await?;
+    all.extend(first);
+    Ok(all)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_listing_that_overlaps_a_move_is_repeated() {
+        let (old, new) = (Some(Epoch(1)), Some(Epoch(4)));
+        let list = |epochs| repeat_if_moved(epochs, vec![1], std::future::ready(Ok(vec![2])));
+        assert_eq!(list((old, old)).await.unwrap(), [1]);
+        for epochs in [(old, new), (old, None), (None, new), (None, None)] {
+            assert_eq!(list(epochs).await.unwrap(), [2, 1]);
+        }
     }
 }
