@@ -97,9 +97,11 @@ impl Router {
             let groups = table.map_or_else(BTreeSet::new, |table| groups_of(&table, spans));
             // The first successful round may have begun before a read that was served without one.
             let floor = self.shared.near.floor();
-            return Ok((Revision(found.common_of(&groups).max(floor)), true));
+            if let Some(revision) = found.common_of(&groups, floor) {
+                return Ok((Revision(revision), true));
+            }
         }
-        match found.ended == 0 || found.has_oracle {
+        match found.common == 0 && (found.ended == 0 || found.has_oracle) {
             true => {
                 let granted = self.granted(deadline).await?;
                 self.shared.near.raise_floor(granted.0);

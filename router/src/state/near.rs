@@ -56,10 +56,30 @@ pub(crate) struct RoundResult {
 }
 
 impl RoundResult {
-    /// Returns the revision at which these groups can be read.
-    pub(crate) fn common_of(&self, groups: &BTreeSet<GroupId>) -> u64 {
+    /// Returns the revision at which these groups can be read, which is at least `floor`. A group that has lagged since
+    /// the first round has no known revision.
+    pub(crate) fn common_of(&self, groups: &BTreeSet<GroupId>, floor: u64) -> Option<u64> {
         let lost = groups.iter().filter_map(|group| self.behind.get(group));
         let lost = lost.filter(|(rounds, _)| *rounds > BEHIND_MAX);
-        lost.map(|(_, common)| *common).fold(self.common, u64::min)
+        let lowest = lost.map(|(_, common)| *common).fold(self.common, u64::min);
+        Some(lowest.max(floor)).filter(|revision| *revision > 0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_group_that_has_always_lagged_is_not_read_as_empty() {
+        let round = RoundResult {
+            common: 90,
+            behind: Arc::new(BTreeMap::from([(GroupId(2), (BEHIND_MAX + 1, 0))])),
+            ..RoundResult::default()
+        };
+        let revision = |group, floor| round.common_of(&BTreeSet::from([GroupId(group)]), floor);
+        assert_eq!(revision(1, 0), Some(90));
+        assert_eq!(revision(2, 0), None);
+        assert_eq!(revision(2, 70), Some(70));
     }
 }
