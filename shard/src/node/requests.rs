@@ -25,7 +25,7 @@ pub(crate) struct ValidatedWrite {
     pub(crate) keys: WriteKeys,
     pub(crate) step: Option<Step>,
     pub(crate) session: u64,
-    /// Whether the write has an idempotency key.
+    /// Whether this group stores the write's idempotency key, which a participant never does.
     pub(crate) is_named: bool,
     /// Whether the write is a transaction that writes in no branch.
     pub(crate) reads_only: bool,
@@ -75,11 +75,12 @@ pub(crate) fn check_write(encoded: &Bytes, space: SpaceState) -> Result<Validate
         // Only the coordinator's leader creates Settle.
         Some(WriteAction::Settle(_)) | None => return Err(invalid("unknown write action")),
     };
+    let is_named = write.fingerprint != 0 && matches!(step, None | Some(Step::Drive));
     Ok(ValidatedWrite {
         keys,
         step,
         session: id.session,
-        is_named: write.fingerprint != 0,
+        is_named,
         reads_only: reads_only(&write),
         is_guess: matches!(&write.action, Some(WriteAction::Prepare(prepare)) if prepare.guess),
         write,
@@ -219,4 +220,28 @@ pub(super) fn deadline_of(request: &Request) -> Instant {
         ms => Duration::from_millis(u64::from(ms)),
     };
     Instant::now() + wait
+}
+
+#[cfg(test)]
+mod tests {
+    use caucus_api::shard::{Abort, RequestId};
+
+    use super::*;
+
+    #[test]
+    fn an_abort_needs_no_room_for_an_idempotency_key() {
+        let needs_room = |action| {
+            let write = Write {
+                id: Some(RequestId::default()),
+                key: Bytes::from_static(b"key"),
+                fingerprint: 1,
+                action: Some(action),
+                ..Write::default()
+            };
+            let encoded = Bytes::from(write.encode_to_vec());
+            check_write(&encoded, SpaceState::Ok).unwrap().is_named
+        };
+        assert!(needs_room(WriteAction::Put(Put::default())));
+        assert!(!needs_room(WriteAction::Abort(Abort { attempt: 1 })));
+    }
 }
