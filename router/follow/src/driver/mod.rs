@@ -152,11 +152,13 @@ impl Follower {
             None => driver.insert(Driver::claim(self, node, task).await?),
         };
         driver.groups.get_mut().ingester.commit().await?;
+        let is_compared = watch::Sender::new(false);
         let work = Work {
             follower: self,
             driver,
             task,
             current_at,
+            is_compared: &is_compared,
         };
         match task.phase() {
             Phase::Copying => work.copy_with_current_accounts().await,
@@ -278,6 +280,8 @@ struct Work<'a> {
     task: &'a FollowState,
     /// The last time at which the source had no change that this cluster lacks now.
     current_at: &'a watch::Sender<Instant>,
+    /// Whether the start of this attempt's stream has passed the comparison with the copy.
+    is_compared: &'a watch::Sender<bool>,
 }
 
 impl Work<'_> {

@@ -25,6 +25,10 @@ const BEHIND_MAX: Duration = Duration::from_secs(10);
 /// The interval at which the hold in the source moves forward.
 const RETAIN_EVERY: Duration = Duration::from_secs(10);
 
+fn stalled_at(revision: u64) -> FollowError {
+    SourceError::Unavailable(format!("its stream has stalled at revision {revision}")).into()
+}
+
 impl Work<'_> {
     /// Runs beside the replication, until the source diverges or its stream stalls.
     pub(super) async fn monitor(self) -> FollowResult<Infallible> {
@@ -61,9 +65,23 @@ impl Work<'_> {
                 return reached;
             }
             if self.frontier().await == before {
-                let why = format!("its stream has stalled at revision {before}");
-                return Err(SourceError::Unavailable(why).into());
+                return Err(stalled_at(before));
             }
+        }
+    }
+
+    /// Waits for the replication's comparison. Until then, the source's leases, accounts and floor may belong to another history.
+    pub(super) async fn until_compared(self) -> FollowResult {
+        let frontier = self.frontier().await;
+        // An empty store has no change to compare, and its stream may stay silent.
+        if frontier <= 1 {
+            return Ok(());
+        }
+        let mut is_compared = self.is_compared.subscribe();
+        let compared = async { is_compared.wait_for(|it| *it).await.is_ok() };
+        match timeout(BEHIND_MAX, compared).await {
+            Ok(true) => Ok(()),
+            Ok(false) | Err(_) => Err(stalled_at(frontier)),
         }
     }
 
@@ -95,6 +113,7 @@ impl Work<'_> {
     }
 
     async fn poll_regularly(self) -> FollowResult<Infallible> {
+        self.until_compared().await?;
         let (mut floor, mut retain_at) = (0, Instant::now());
         loop {
             let started = Instant::now();

@@ -64,6 +64,7 @@ impl Work<'_> {
 
     /// Does as much as possible before the fence, to keep the pause short.
     async fn prepare(self) -> FollowResult {
+        self.until_compared().await?;
         self.copy_metadata().await?;
         let (source, id) = (self.source()?, self.follower.id());
         // The change of phase has closed the stream. Until it reopens, one client's watch would pass for it.

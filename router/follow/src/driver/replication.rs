@@ -60,6 +60,7 @@ impl Work<'_> {
         let (mut stream, mut batch) = self.resume(frontier, &skipped).await?;
         // Another cluster may have taken the source's address before the stream was opened.
         self.head().await?;
+        self.is_compared.send_replace(true);
         loop {
             let mut bytes = size(&batch);
             while bytes < BATCH_BYTES

@@ -43,6 +43,10 @@ pub(super) struct SourceSide {
     pub(super) has_client: bool,
     /// Whether the store's count of watches lacks the follower's, so that the client's passes for it.
     pub(super) is_watch_opening: bool,
+    /// Whether streams deliver nothing, while other requests succeed.
+    pub(super) is_stream_paused: bool,
+    /// The number of requests for leases or accounts.
+    pub(super) metadata_reads: u64,
     /// The share of the ordinary requests that suffer a fault, in thousandths.
     risk: u32,
     /// The maximum one-way delay, in ms.
@@ -97,6 +101,8 @@ impl SimSource {
             has_faults: true,
             has_client: false,
             is_watch_opening: false,
+            is_stream_paused: false,
+            metadata_reads: 0,
             risk: [0, 2, 8][random.usize(0..3)],
             delay_max: random.u64(1..=40),
             random,
@@ -180,6 +186,9 @@ impl Source for SimSource {
     fn changes(&self, after: u64) -> SourceStream<ChangeBatch> {
         let poll = |(source, after): (SimSource, u64)| async move {
             loop {
+                while source.lock().is_stream_paused {
+                    sleep(POLL_EVERY).await;
+                }
                 let batches = source.call(move |store| store.stream(after)).await??;
                 if let Some(through) = batches.last().map(|last| last.through) {
                     let batches = stream::iter(batches).map(Ok::<ChangeBatch, SourceError>);
@@ -198,10 +207,12 @@ impl Source for SimSource {
     }
 
     fn leases(&self) -> SourceResult<'_, Vec<SourceLease>> {
+        self.lock().metadata_reads += 1;
         self.call(|store| store.list_leases())
     }
 
     fn accounts(&self) -> SourceResult<'_, Arc<ClusterMetadata>> {
+        self.lock().metadata_reads += 1;
         self.call(|_| Arc::default())
     }
 

@@ -207,6 +207,27 @@ fn every_node_discards_its_client_of_a_restored_source() {
     assert!(case.problem().contains("has been restored"));
 }
 
+#[test]
+fn a_restored_source_replaces_no_leases_or_accounts() {
+    for promotes in [false, true] {
+        let mut case = stopped_with(store(&[Some("a"), Some("b")]), |_| {});
+        case.source.lock().store = store(&[Some("a"), Some("x"), Some("y")]);
+        case.source.lock().is_stream_paused = true;
+        case.source.lock().metadata_reads = 0;
+        assert_eq!(case.start(), Ok(()));
+        if promotes {
+            let operator = follower(&case.process(), &case.source);
+            case.world.hosts[0]
+                .spawn(async move { _ = operator.promote(Default::default()).await });
+        }
+        case.run_for(2000);
+        case.source.lock().is_stream_paused = false;
+        case.until(|case| case.problem().contains("has been restored").then_some(()));
+        // The start itself inspects the accounts.
+        assert_eq!(case.source.lock().metadata_reads, 1);
+    }
+}
+
 /// Returns a forced primary whose source is lost, and whose rival is the model.
 fn forced_without_source() -> FollowCase {
     let mut case = stopped_with(store(&[Some("a")]), |state| {
