@@ -3,7 +3,6 @@
 use std::convert::Infallible;
 
 use caucus_api::forks::SKIP_MIN;
-use caucus_api::limits::KEY_BYTES_MAX;
 use caucus_api::shard::{Record, SourceChange};
 use caucus_api::source::admit_changes;
 use caucus_ring::Revision;
@@ -117,7 +116,8 @@ impl Work<'_> {
             .take(COMPARED_MAX)
             .filter(|_| skipped.is_empty())
         {
-            if change.key.len() <= KEY_BYTES_MAX
+            // An interrupted batch may already have removed an oversized key from `skipped`.
+            if SkippedKeys::default().admit(&change.key, change.record.as_ref())
                 && (!self.has(change).await? || self.deletes_unknown_key(change).await?)
             {
                 return Err(FollowError::Diverged(format!(

@@ -228,6 +228,16 @@ fn a_restored_source_replaces_no_leases_or_accounts() {
     }
 }
 
+#[test]
+fn the_interrupted_deletion_of_an_oversized_key_is_no_divergence() {
+    let (mut copied, value) = (store(&[]), Bytes::from(vec![0_u8; 2 << 20]));
+    copied.write(vec![(KEY.into(), Some((value, 0)))]);
+    let mut case = stopped_with(copied, |state| state.skipped.listed.clear());
+    case.source.lock().store.write(vec![(KEY.into(), None)]);
+    assert_eq!(case.start(), Ok(()));
+    case.await_copy();
+}
+
 /// Returns a forced primary whose source is lost, and whose rival is the model.
 fn forced_without_source() -> FollowCase {
     let mut case = stopped_with(store(&[Some("a")]), |state| {
