@@ -99,6 +99,7 @@ impl Follower {
         let recorded = self.update(|state| {
             if state.phase() == Phase::Stopped
                 && state.has_source_id(&head.id)
+                && !state.awaits_source(head, frontier)
                 && let Some(why) = state.find_divergence(head, frontier)
             {
                 state.diverge(&why, now_ms);

@@ -193,6 +193,11 @@ impl FollowState {
         Some(forks.map(|it| it.revision).min().unwrap_or(u64::MAX))
     }
 
+    /// Whether a new source has yet to receive the changes that this copy has from its previous one.
+    pub(crate) fn awaits_source(&self, head: &SourceHead, frontier: u64) -> bool {
+        self.has_new_source && self.has_source_id(&head.id) && head.revision < frontier
+    }
+
     /// Returns the reason why the source does not continue this copy, which had `frontier` before `head` was read.
     pub(crate) fn find_divergence(&self, head: &SourceHead, frontier: u64) -> Option<String> {
         if !self.has_source_id(&head.id) {
@@ -215,6 +220,7 @@ impl FollowState {
 
     /// Accepts another cluster as the source of this copy, if its lineage continues the copy.
     pub(crate) fn accept_relative(&mut self, head: &SourceHead, frontier: u64) {
+        self.has_new_source |= !self.has_source_id(&head.id) && head.standing.phase().replicates();
         // A source that went back without a fork may have passed its lineage on.
         let divergence = self.divergence().unwrap_or_default();
         if matches!(self.phase(), Phase::Following | Phase::Stopped)
@@ -229,6 +235,7 @@ impl FollowState {
 
     /// Takes the identity and the lineage of a source that continues this copy.
     pub(crate) fn adopt_lineage(&mut self, head: &SourceHead, own: OwnHistory) {
+        self.has_new_source = false;
         (self.source_id, self.promotions) = (head.id.clone(), head.promotions);
         (self.lineage, self.lineage_generation) = (head.standing.lineage.clone(), own.generation);
         self.rival_revision = self.rival_revision.max(head.standing.rival_revision);

@@ -125,6 +125,7 @@ mod tests {
         let mut new = old.clone();
         (new.omissions, new.fenced_attempt, new.precedes_fence) = (vec![String::new()], 1, true);
         new.successor.as_mut().unwrap().accounts = Some(AccountDigests::default());
+        new.has_new_source = true;
         new.drop_level_13_fields();
         assert_eq!(new, old);
     }

@@ -204,6 +204,9 @@ pub struct FollowState {
     /// Whether the last attempt has certainly not begun that. One that has started below format level 13 leaves no record.
     #[prost(bool, tag = "63")]
     pub precedes_fence: bool,
+    /// Whether the source is a standby whose lineage the driver has yet to adopt. The frontier stems from another source.
+    #[prost(bool, tag = "64")]
+    pub has_new_source: bool,
     /// A Unix time in milliseconds at which the source had no change that the copy lacks, or 0.
     #[prost(uint64, tag = "57")]
     pub current_at_ms: u64,
@@ -269,7 +272,7 @@ impl FollowState {
         }
         self.gaps.clear();
         self.retired_secrets = 0;
-        self.is_detached = false;
+        (self.is_detached, self.has_new_source) = (false, false);
         self.rivals.clear();
         self.current_at_ms = 0;
         self.previous_source_id.clear();

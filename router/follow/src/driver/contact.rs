@@ -7,7 +7,7 @@ use futures::StreamExt as _;
 
 use super::Work;
 use crate::control::check_revisions;
-use crate::error::FollowResult;
+use crate::error::{FollowResult, refused};
 use crate::follower::deadline;
 use crate::{FollowError, FollowState, SkippedKeys, SourceError, SourceHead, Ticket};
 
@@ -22,6 +22,11 @@ impl Work<'_> {
         // The frontier of a former primary starts at its oracle's ceiling, which lies above its last write.
         if self.task.may_have_keys {
             check_revisions(frontier, &head)?;
+        }
+        if state.awaits_source(&head, frontier) {
+            return refused(format!(
+                "the new source has yet to reach this cluster's revision {frontier}"
+            ));
         }
         if let Some(why) = state.find_divergence(&head, frontier) {
             self.update(|state| state.rival_revision = state.rival_revision.max(head.revision))

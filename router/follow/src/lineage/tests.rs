@@ -89,6 +89,24 @@ impl LineageSite {
 }
 
 #[test]
+fn only_a_new_source_that_follows_may_be_behind_the_frontier() {
+    let (mut site, sibling) = (origin(1).standby(2), origin(1).standby(3).head());
+    let (checked, frontier) = (sibling.revision, sibling.revision + 1);
+    for _ in 0..2 {
+        site.state.accept_relative(&sibling, checked);
+        assert!(site.state.awaits_source(&sibling, frontier));
+    }
+    assert!(!site.state.awaits_source(&sibling, checked));
+    assert!(!site.state.awaits_source(&origin(4).head(), frontier));
+
+    site.state.adopt_lineage(&sibling, site.own);
+    for head in [sibling, origin(1).head()] {
+        site.state.accept_relative(&head, checked);
+        assert!(!site.state.awaits_source(&head, frontier));
+    }
+}
+
+#[test]
 fn a_standby_that_has_missed_promotions_deposes_its_source() {
     let second = origin(1).standby(2).promoted(10, 0);
     let rehearsed = second.standby(1).promoted(20, 0);
