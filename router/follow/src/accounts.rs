@@ -72,13 +72,7 @@ fn differences(
         return refused("the source's users are not readable: follow it as an administrator");
     }
     let mut all = Vec::from_iter((!wanted.auth_enabled).then_some(Change::DisableAuth(())));
-    all.extend(wanted.roles.iter().cloned().map(Change::SetRole));
-    all.extend(
-        wanted
-            .users
-            .iter()
-            .map(|user| Change::SetUser(with_changed_password(known, user))),
-    );
+    // Deletions come first, because the accounts may be at their limits.
     let users: BTreeSet<&str> = wanted.users.iter().map(|user| user.name.as_str()).collect();
     let users = known
         .users()
@@ -91,6 +85,13 @@ fn differences(
         .into_iter()
         .filter(|name| !roles.contains(name));
     all.extend(roles.map(|name| Change::DeleteRole(name.to_owned())));
+    all.extend(wanted.roles.iter().cloned().map(Change::SetRole));
+    all.extend(
+        wanted
+            .users
+            .iter()
+            .map(|user| Change::SetUser(with_changed_password(known, user))),
+    );
     let prefixes: BTreeSet<&[u8]> = wanted.quotas.iter().map(|it| &it.prefix[..]).collect();
     let is_removed = |quota: &&Quota| !prefixes.contains(&quota.prefix[..]);
     let removed = known.quotas().iter().filter(is_removed);
@@ -223,6 +224,18 @@ mod tests {
             assert_eq!(known.user(ROOT).unwrap().since, root_since);
             assert_eq!(differences(&known, &wanted, "new".into()), Ok(Vec::new()));
         }
+    }
+
+    #[test]
+    fn a_role_is_replaced_at_the_limit() {
+        let mut known = Accounts::default();
+        for number in 0..caucus_accounts::ROLES_MAX {
+            known.apply(Change::AddRole(number.to_string())).unwrap();
+        }
+        let mut wanted = metadata(&known);
+        wanted.roles[0].name.push('x');
+        let changes = differences(&known, &wanted, "new".into());
+        assert_eq!(changes.map(|it| it.len()), Ok(2));
     }
 
     #[test]
