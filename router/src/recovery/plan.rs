@@ -46,6 +46,38 @@ pub(super) fn plan<'a>(
     })
 }
 
+/// Plans the recovery of the `confirmed` groups again. A superseded recovery may have resumed some of them before the fence.
+pub(super) fn plan_after_fence<'a>(
+    survey: &'a ClusterSurvey,
+    confirmed: &BTreeSet<u32>,
+) -> Result<RecoveryPlan<'a>, RecoveryError> {
+    let has_resumed = |id: u32| {
+        let group = survey.map.group(GroupId(id));
+        group.is_some_and(|group| has_quorum(survey, group))
+    };
+    let mut named = confirmed.clone();
+    // The report of the loss depends only on the data groups.
+    if named.len() > 1 && has_resumed(GroupId::PLACEMENT.0) {
+        named.remove(&GroupId::PLACEMENT.0);
+    }
+    if let Some(id) = named.iter().find(|id| has_resumed(**id)) {
+        let why = format!("group {id} has regained its quorum");
+        return Err(RecoveryError::Interrupted(why));
+    }
+    plan(survey, &named).map_err(after_fence)
+}
+
+/// Corrects the remedy of a refusal that only the sealed logs have revealed.
+fn after_fence(error: RecoveryError) -> RecoveryError {
+    match error {
+        RecoveryError::Refused(why) => RecoveryError::Refused(format!(
+            "{why}; the lost nodes are already fenced and cannot be started, but `caucus recover` can still read their data \
+             directories"
+        )),
+        error => error,
+    }
+}
+
 /// Returns the refusal for a cluster in which every group has a quorum.
 pub(super) fn unnecessary() -> RecoveryError {
     RecoveryError::Refused("every group has a quorum and needs no recovery".to_owned())

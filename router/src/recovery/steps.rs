@@ -13,7 +13,7 @@ use futures::future::try_join_all;
 use tokio::time::{Instant, sleep};
 
 use super::discovery::discover;
-use super::plan::{RecoveryPlan, has_all_quorums, plan};
+use super::plan::{RecoveryPlan, has_all_quorums, plan, plan_after_fence};
 use super::set_aside::TERMS_SKIPPED;
 use super::survey::ClusterSurvey;
 use super::{RecoveryError, RecoveryReport};
@@ -27,17 +27,6 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Corrects the remedy of a refusal that only the sealed logs have revealed.
-fn after_fence(error: RecoveryError) -> RecoveryError {
-    match error {
-        RecoveryError::Refused(why) => RecoveryError::Refused(format!(
-            "{why}; the lost nodes are already fenced and cannot be started, but `caucus recover` can still read their data \
-             directories"
-        )),
-        error => error,
-    }
-}
-
 impl Router {
     /// Sends a step to the address at which a node has responded to the survey.
     async fn send_step(
@@ -49,22 +38,19 @@ impl Router {
     ) -> Result<RecoveryResponse, RecoveryError> {
         let silent = || RecoveryError::Interrupted(format!("node {node} does not respond"));
         let addr = survey.address(node).ok_or_else(silent)?;
-        self.send_step_to(addr, node, step, limit).await
+        self.send_step_to(addr, survey.request(node, step), limit)
+            .await
     }
 
     /// Sends a step, and repeats it after transport errors until `limit` has passed.
     async fn send_step_to(
         &self,
         addr: &str,
-        node: u32,
-        step: RecoveryStep,
+        request: RecoveryRequest,
         limit: Duration,
     ) -> Result<RecoveryResponse, RecoveryError> {
+        let node = request.node;
         let failed = |why: &str| RecoveryError::Interrupted(format!("node {node}: {why}"));
-        let request = RecoveryRequest {
-            node,
-            step: Some(step),
-        };
         let (deadline, client) = (Instant::now() + limit, &self.shared.placement);
         loop {
             let called = client.call_recovery(addr, &request, limit.min(ATTEMPT_TIMEOUT));
@@ -92,8 +78,12 @@ impl Router {
         let mut known = earlier.map(ClusterSurvey::addresses).unwrap_or_default();
         known.extend(own.clone());
         let inspect = |node: u32, addr: String, epoch: u64| async move {
-            let sent = self.send_step_to(&addr, node, RecoveryStep::Inspect(epoch), limit);
-            sent.await.ok()?.survey
+            let request = RecoveryRequest {
+                node,
+                step: Some(RecoveryStep::Inspect(epoch)),
+                lineage: None,
+            };
+            self.send_step_to(&addr, request, limit).await.ok()?.survey
         };
         let survey = discover(map.ok_or_else(no_map)?, known, skipped, inspect).await;
         match own.filter(|(node, _)| survey.map.node(NodeId(*node)).is_none()) {
@@ -126,12 +116,8 @@ impl Router {
         lost: &BTreeSet<u32>,
     ) -> Result<ClusterSurvey, RecoveryError> {
         let survey = self.survey(Some(earlier), lost, ATTEMPT_TIMEOUT).await?;
-        match survey.lost_nodes().difference(lost).next() {
-            Some(node) => Err(RecoveryError::Interrupted(format!(
-                "node {node} does not respond"
-            ))),
-            None => Ok(survey),
-        }
+        survey.check_continues(earlier, lost)?;
+        Ok(survey)
     }
 
     pub(super) async fn execute_recovery(
@@ -139,7 +125,7 @@ impl Router {
         named: &BTreeSet<u32>,
         lost: &BTreeSet<u32>,
     ) -> Result<RecoveryReport, RecoveryError> {
-        let survey = self.first_survey().await?;
+        let mut survey = self.first_survey().await?;
         if named.is_empty() && lost.is_empty() && has_all_quorums(&survey) {
             let report = self.plan_reconciliation().await?;
             return self.reconciled(report).await;
@@ -150,10 +136,11 @@ impl Router {
         }
         tracing::warn!(plan = ?preview, "recovering groups that have lost their quorum");
         let named = preview.groups.iter().map(|it| it.group).collect();
+        survey.start_generation();
         self.fence_survivors(&survey, lost).await?;
         // Only the fence has made the survivors' logs final.
         let survey = self.survey_survivors(&survey, lost).await?;
-        let fenced = plan(&survey, &named).map_err(after_fence)?;
+        let fenced = plan_after_fence(&survey, &named)?;
         let set_aside = fenced.set_aside();
         for it in &set_aside {
             let step = RecoveryStep::Protect(it.member);
@@ -162,7 +149,7 @@ impl Router {
         }
         self.force_data_groups(&fenced, RecoveryStep::Seal).await?;
         let survey = self.survey_survivors(&survey, lost).await?;
-        let sealed = plan(&survey, &named).map_err(after_fence)?;
+        let sealed = plan_after_fence(&survey, &named)?;
         fenced.check_survivors_run(&survey)?;
         self.update_catalog(&sealed, lost).await?;
         // Transactions that waited for the oracle have ended by now, and the recovered data groups are still unchanged.
@@ -188,7 +175,7 @@ impl Router {
         survey: &ClusterSurvey,
         lost: &BTreeSet<u32>,
     ) -> Result<(), RecoveryError> {
-        let (nodes, lineage) = (lost.iter().copied().collect(), survey.next_generation());
+        let (nodes, lineage) = (lost.iter().copied().collect(), survey.generation());
         let mut steps = Vec::from_iter(lineage.clone().map(RecoveryStep::PrepareGeneration));
         steps.push(RecoveryStep::Fence(LostNodes { nodes, lineage }));
         for step in steps {
@@ -210,8 +197,12 @@ impl Router {
             // No data is set aside below that level.
             return Ok(());
         }
-        let step = Some(RecoveryStep::DiscardSetAside(()));
-        let (client, request) = (&self.shared.placement, RecoveryRequest { node, step });
+        let request = RecoveryRequest {
+            node,
+            step: Some(RecoveryStep::DiscardSetAside(())),
+            lineage: None,
+        };
+        let client = &self.shared.placement;
         let limit = deadline.saturating_duration_since(Instant::now());
         let response = client
             .call_recovery(&known.peer_address, &request, limit)

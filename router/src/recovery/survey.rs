@@ -3,9 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use caucus_api::recovery::{DataSurvey, ForkKind, Lineage, NodeSurvey, ReplicaSurvey};
+use caucus_api::recovery::{
+    DataSurvey, ForkKind, Lineage, NodeSurvey, RecoveryRequest, RecoveryStep, ReplicaSurvey,
+};
 use caucus_planted as planted;
 use caucus_ring::{ClusterMap, FormatLevel, GroupId};
+
+use super::RecoveryError;
 
 /// The responses of the nodes at about one point in time.
 #[derive(Debug, Clone)]
@@ -70,14 +74,50 @@ impl ClusterSurvey {
         announced.chain(mapped).collect()
     }
 
+    /// Returns the highest generation that a node has prepared.
+    pub(super) fn generation(&self) -> Option<Lineage> {
+        let known = self.nodes.values().filter_map(|it| it.lineage.clone());
+        known.max_by_key(Lineage::rank)
+    }
+
+    /// Advances the survey to the next generation, to which all later steps and surveys of the recovery must belong.
+    pub(super) fn start_generation(&mut self) {
+        let next = self.next_generation();
+        for node in self.nodes.values_mut() {
+            node.lineage.clone_from(&next);
+        }
+    }
+
+    /// Returns the request for a step that is based on this survey.
+    pub(super) fn request(&self, node: u32, step: RecoveryStep) -> RecoveryRequest {
+        RecoveryRequest {
+            node,
+            step: Some(step),
+            lineage: self.generation(),
+        }
+    }
+
+    /// Fails if another recovery has started since an `earlier` survey, or if a node beyond the `lost` ones is silent.
+    pub(super) fn check_continues(
+        &self,
+        earlier: &ClusterSurvey,
+        lost: &BTreeSet<u32>,
+    ) -> Result<(), RecoveryError> {
+        let why = match self.lost_nodes().difference(lost).next() {
+            Some(node) => format!("node {node} does not respond"),
+            None if self.generation() == earlier.generation() => return Ok(()),
+            None => "another recovery has started".to_owned(),
+        };
+        Err(RecoveryError::Interrupted(why))
+    }
+
     /// Returns the generation that a recovery starts, if the cluster is known to have reached format level 13. It continues the
     /// highest prepared one, which an interrupted recovery may have started on a node that is now lost.
     pub(super) fn next_generation(&self) -> Option<Lineage> {
-        let known = self.nodes.values().filter_map(|it| it.lineage.clone());
         let has_level = self.map.pending().supports(FormatLevel::Release0_5)
             && !planted::is(planted::FENCE_BY_LIST);
-        let parent = known
-            .max_by_key(Lineage::rank)
+        let parent = self
+            .generation()
             .or_else(|| has_level.then(Lineage::default))?;
         let states = self.map.groups().iter().filter_map(|it| self.data(it.id));
         let revision = states.map(|it| it.resolved).min().unwrap_or(0);

@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use caucus_api::recovery::{
-    DataSurvey, DoubtfulReplica, GroupMember, NodeSurvey, PartnerCommits, ReplicaSurvey, VoterSet,
+    DataSurvey, DoubtfulReplica, GroupMember, NodeSurvey, PartnerCommits, RecoveryStep,
+    ReplicaSurvey, VoterSet,
 };
 use caucus_ring::{
     ClusterId, ClusterMap, Epoch, FormatLevel, Group, GroupId, GroupState, MapContent, Node,
@@ -15,7 +16,7 @@ use caucus_ring::{
 };
 
 use super::discovery::discover;
-use super::plan::plan;
+use super::plan::{plan, plan_after_fence};
 use super::survey::ClusterSurvey;
 use super::{RecoveryError, RecoveryReport};
 
@@ -254,6 +255,42 @@ fn survivor_that_stops_after_its_choice_interrupts_the_recovery() {
         assert_eq!(report(&later, &[]).unwrap().groups[group as usize].node, 5);
         let checked = fenced.check_survivors_run(&later);
         assert!(matches!(checked, Err(RecoveryError::Interrupted(_))));
+    }
+}
+
+#[test]
+fn later_recovery_supersedes_the_steps_and_surveys_of_an_earlier_one() {
+    let latest = FormatLevel::Release0_5.number();
+    for level in [latest - 1, latest] {
+        let mut content = content();
+        content.pending.level = level;
+        let mut first = survey_of(content, &[3, 4, 5]);
+        first.start_generation();
+        let (mut second, lost) = (first.clone(), first.lost_nodes());
+        assert_eq!(second.check_continues(&first, &lost), Ok(()));
+        second.start_generation();
+        let is_gated = level == latest;
+        assert_eq!(second.check_continues(&first, &lost).is_err(), is_gated);
+        let step = first.request(3, RecoveryStep::Accounts(0));
+        assert_eq!(step.lineage.is_some(), is_gated);
+        assert!(!step.is_superseded_by(first.generation().as_ref()));
+        assert_eq!(
+            step.is_superseded_by(second.generation().as_ref()),
+            is_gated
+        );
+    }
+}
+
+#[test]
+fn only_a_resumed_data_group_interrupts_a_fenced_recovery() {
+    let mut survey = survey_of(content(), &[3, 4, 5]);
+    let confirmed = BTreeSet::from([0, 1, 2]);
+    let interrupted = RecoveryError::Interrupted("group 1 has regained its quorum".to_owned());
+    for (group, expected) in [(0, Ok(2)), (1, Err(interrupted))] {
+        let members = vec![member(group, 3)];
+        replica_of(&mut survey, group, 3).voters = vec![VoterSet { members }];
+        let planned = plan_after_fence(&survey, &confirmed);
+        assert_eq!(planned.map(|it| it.survivors.len()), expected);
     }
 }
 

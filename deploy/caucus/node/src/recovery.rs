@@ -63,6 +63,9 @@ impl RecoveryService {
         if request.node != node {
             return Err(format!("the address belongs to another node ({node})"));
         }
+        if request.is_superseded_by(self.context.peers.fence().record().newest()) {
+            return Err("another recovery has started".to_owned());
+        }
         let mut response = RecoveryResponse::default();
         match request.step.ok_or("unknown recovery step")? {
             RecoveryStep::Inspect(epoch) => {

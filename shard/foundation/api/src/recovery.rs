@@ -14,6 +14,17 @@ pub struct RecoveryRequest {
     /// The step.
     #[prost(oneof = "RecoveryStep", tags = "2, 3, 4, 5, 6, 7, 20, 40, 41")]
     pub step: Option<RecoveryStep>,
+    /// From format level 13: the generation that the step's recovery starts.
+    #[prost(message, optional, tag = "21")]
+    pub lineage: Option<Lineage>,
+}
+
+impl RecoveryRequest {
+    /// Whether a node with this `newest` generation must reject the step, because a later recovery has started.
+    pub fn is_superseded_by(&self, newest: Option<&Lineage>) -> bool {
+        let both = self.lineage.as_ref().zip(newest);
+        both.is_some_and(|(own, newest)| own.rank() < newest.rank())
+    }
 }
 
 /// The steps of a recovery, in their order.

@@ -105,6 +105,10 @@ fn recovery_steps_keep_their_tags() {
         (RecoveryStep::DiscardSetAside(()), "ca0200"),
     ] {
         let step = Some(step);
-        check(RecoveryRequest { node: 0, step }, hex);
+        let request = RecoveryRequest {
+            step,
+            ..RecoveryRequest::default()
+        };
+        check(request, hex);
     }
 }
