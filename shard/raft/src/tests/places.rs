@@ -201,6 +201,21 @@ fn a_protection_leaves_the_address_book_of_level_12_intact() {
 }
 
 #[test]
+fn a_discarded_state_is_deleted_after_its_last_reader() {
+    let engine = MemoryEngine::new();
+    let places = open(&engine);
+    let mut place = places.of(1, 1).unwrap();
+    places.protect((1, 1), Dispute, true).unwrap();
+    let old = std::mem::replace(&mut place.state, places.allocate().unwrap());
+    fill_state(&engine, old);
+    places.replace_state((1, 1), old, place).unwrap();
+    assert_eq!(places.discard().unwrap().len(), 1);
+    assert_eq!(keys_of(&engine, old), 2);
+    places.release_state(old);
+    assert_eq!(keys_of(&engine, old), 0);
+}
+
+#[test]
 fn the_first_snapshot_sets_the_state_of_a_disputed_replica_aside() {
     let engine = MemoryEngine::new();
     let places = open(&engine);

@@ -199,18 +199,19 @@ impl Places {
         })
     }
 
-    /// Deletes the copies that are set aside, and returns them.
+    /// Deletes the copies that are set aside, and returns them. `release_state` deletes a state that still has readers.
     pub(crate) fn discard(&self) -> Result<Vec<SetAsideCopy>, Error> {
-        let (inner, mut batch) = (self.lock(), WriteBatch::new());
-        let mut discarded = self.retention().copies.clone();
-        discarded.retain(|it| !inner.still_read.contains(&it.storage.state));
+        let (mut inner, mut batch) = (self.lock(), WriteBatch::new());
+        let discarded = self.retention().copies.clone();
         for copy in &discarded {
+            if inner.still_read.contains(&copy.storage.state) {
+                continue;
+            }
             batch.delete_range(Space::Log, keys::prefix_range(copy.storage.log));
             batch.delete_range(Space::State, keys::prefix_range(copy.storage.state));
         }
-        self.change_retention(&inner, batch, |record| {
-            record.copies.retain(|it| !discarded.contains(it));
-        })?;
+        self.change_retention(&inner, batch, |record| record.copies.clear())?;
+        inner.still_read.clear();
         Ok(discarded)
     }
 }
