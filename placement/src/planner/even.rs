@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use caucus_api::health::spread_gain;
-use caucus_ring::{FormatLevel, Group, GroupState, Node, NodeId};
+use caucus_ring::{FormatLevel, Group, GroupId, GroupState, Node, NodeId};
 
 use crate::catalog::{Catalog, ChangeReplicas, REPLICAS_PER_GROUP_MAX};
 
@@ -20,7 +20,11 @@ type ReplicaCounts = BTreeMap<NodeId, usize>;
 ///
 /// Each step reduces the sum of the squared counts of a group's replicas per zone, or keeps that sum and reduces the one per
 /// node. The process therefore converges.
-pub fn even(catalog: &Catalog, usable: &BTreeSet<NodeId>) -> Option<ChangeReplicas> {
+pub fn even(
+    catalog: &Catalog,
+    usable: &BTreeSet<NodeId>,
+    disputed: &BTreeSet<GroupId>,
+) -> Option<ChangeReplicas> {
     let pending = catalog.pending();
     let is_well = |group: &Group| {
         let mut nodes = group.replicas.iter().map(|replica| replica.node);
@@ -37,10 +41,10 @@ pub fn even(catalog: &Catalog, usable: &BTreeSet<NodeId>) -> Option<ChangeReplic
         group.replicas.len() < REPLICAS_PER_GROUP_MAX as usize
             || pending.supports(FormatLevel::Release0_5)
     };
-    // Manually placed groups come last, because admission holds their moves back.
-    [false, true].into_iter().find_map(|is_manual| {
-        let is_candidate =
-            |it: &&Group| is_movable(it) && catalog.has_manual_replicas(it.id) == is_manual;
+    // Manually placed and disputed groups come last, because admission holds their moves back.
+    let is_held = |id: GroupId| catalog.has_manual_replicas(id) || disputed.contains(&id);
+    [false, true].into_iter().find_map(|is_last| {
+        let is_candidate = |it: &&Group| is_movable(it) && is_held(it.id) == is_last;
         let data = Vec::from_iter(catalog.groups().filter(is_candidate));
         let groups = placement.iter().filter(is_candidate);
         groups

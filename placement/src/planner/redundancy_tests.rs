@@ -33,7 +33,7 @@ fn converge(catalog: &mut Catalog, dead: &[u32]) {
     for _ in 0..100 {
         let next = repair(catalog, &health, limits).or_else(|| {
             shrink(catalog, &health)
-                .or_else(|| even(catalog, &live))
+                .or_else(|| even(catalog, &live, &health.disputed))
                 .map(Command::ChangeReplicas)
         });
         let Some(command) = next else { return };
@@ -109,6 +109,26 @@ fn all_groups_follow_the_replication_factor_and_keep_their_zones() {
     );
     converge(&mut catalog, &[]);
     assert_eq!(zones(&catalog)[1].len(), 4, "an operator's replica stays");
+}
+
+#[test]
+fn a_disputed_group_does_not_delay_the_replicas_of_other_groups() {
+    let mut catalog = five_nodes();
+    let mut health = Health {
+        usable: all(&catalog),
+        reporting: all(&catalog),
+        ..Health::default()
+    };
+    converge(&mut catalog, &[3]);
+    let moved =
+        |disputed: &BTreeSet<GroupId>| even(&catalog, &health.usable, disputed).unwrap().group;
+    let first = moved(&BTreeSet::new());
+    assert_ne!(moved(&BTreeSet::from([first])), first);
+    apply(&mut catalog, Command::SetReplication(5));
+    converge(&mut catalog, &[]);
+    apply(&mut catalog, Command::SetReplication(3));
+    health.disputed.insert(GroupId(1));
+    assert_eq!(shrink(&catalog, &health).unwrap().group, GroupId(2));
 }
 
 #[test]

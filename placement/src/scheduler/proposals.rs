@@ -14,7 +14,7 @@ pub(super) fn propose(catalog: &Catalog, health: &Health) -> Vec<Proposal> {
         (Policy::Shrink, super::shrink(catalog, health)),
         (
             Policy::Replicas,
-            planner::even(catalog, &health.targets(catalog)),
+            planner::even(catalog, &health.targets(catalog), &health.disputed),
         ),
     ];
     let replicas = replicas.into_iter();

@@ -22,7 +22,9 @@ pub(crate) fn shrink(catalog: &Catalog, health: &Health) -> Option<ChangeReplica
             && group.replicas.len() > catalog.replicas_wanted(group.id)
             && 2 * live_count > group.replicas.len()
     };
-    let group = catalog.groups().chain(&placement).find(is_due)?;
+    let due = catalog.groups().chain(&placement).filter(is_due);
+    // Disputed groups come last, because admission holds their changes back.
+    let group = due.min_by_key(|it| health.disputed.contains(&it.id))?;
     let members = members(catalog, group);
     // A silent or impaired node loses its replica first, so the remaining voters keep their live majority.
     let from = members.iter().max_by_key(|node| {
