@@ -108,6 +108,14 @@ fn only_one_node_can_reserve_its_stop() {
             .any(|it| it["did"] == "operate" && it["about"] == about && it["result"] == "done")
     });
 
+    // The last report of a killed node passes the first check of a renewal, but not the decisive one.
+    servers.kill(3);
+    assert_ne!(check(&format!("{holder} --reserve=3600")).code, Some(0));
+    servers.revive(3, NodeClock::Right);
+    check(&format!("{holder} --wait --wait-timeout 60")).succeeds();
+    let refused = check("3");
+    assert!(refused.stdout.contains(&reason), "{refused:?}");
+
     // The reservation ends with the restart of its node, or else with its time.
     servers.stop(holder);
     servers.revive(holder, NodeClock::Right);

@@ -74,6 +74,9 @@ async fn reserve(call: HttpCall<'_>, named: &str) -> Result<Value, Problem> {
     if !reasons.is_empty() {
         return Ok(verdict(node, &reasons));
     }
+    // An earlier caller may rely on the node's reservation, so a failed renewal keeps it.
+    let current = frontend.map().and_then(|map| map.pending().stop);
+    let is_renewal = current.is_some_and(|stop| stop.node == node);
     let operate = |operation| frontend.operate(operation, Instant::now() + timeout);
     let request = Operation::ReserveStop(ReserveStop {
         node: node.0,
@@ -86,7 +89,7 @@ async fn reserve(call: HttpCall<'_>, named: &str) -> Result<Value, Problem> {
         result => change::done(result)?,
     };
     let (_, reasons) = reasons_not_to_stop(frontend, named).await?;
-    if !reasons.is_empty() {
+    if !reasons.is_empty() && !is_renewal {
         // If this fails, the reservation expires.
         let _ = operate(Operation::ReleaseStop(reserved.change)).await;
     }
