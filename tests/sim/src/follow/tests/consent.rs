@@ -93,6 +93,10 @@ fn stopped_with(copied: EtcdModel, change: impl FnOnce(&mut FollowState)) -> Fol
     case.source.lock().store = copied;
     assert_eq!(case.start(), Ok(()));
     case.await_copy();
+    stop_and_change(case, change)
+}
+
+fn stop_and_change(mut case: FollowCase, change: impl FnOnce(&mut FollowState)) -> FollowCase {
     case.call(|follower| async move { follower.stop().await.unwrap() });
     case.run_for(10_000);
     let known = case.process().auth_cache.now().clone().unwrap();
@@ -230,9 +234,12 @@ fn a_restored_source_replaces_no_leases_or_accounts() {
 
 #[test]
 fn the_interrupted_deletion_of_an_oversized_key_is_no_divergence() {
-    let (mut copied, value) = (store(&[]), Bytes::from(vec![0_u8; 2 << 20]));
-    copied.write(vec![(KEY.into(), Some((value, 0)))]);
-    let mut case = stopped_with(copied, |state| state.skipped.listed.clear());
+    let mut case = FollowCase::new();
+    assert_eq!(case.start(), Ok(()));
+    case.await_copy();
+    case.write(&Bytes::from(vec![0_u8; 2 << 20]));
+    case.until(|case| (case.frontier() == 2).then_some(()));
+    let mut case = stop_and_change(case, |state| state.skipped.listed.clear());
     case.source.lock().store.write(vec![(KEY.into(), None)]);
     assert_eq!(case.start(), Ok(()));
     case.await_copy();
