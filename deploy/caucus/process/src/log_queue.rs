@@ -1,4 +1,4 @@
-//! The standard error of a server process. One thread writes it, so a stalled reader blocks nothing else.
+//! The standard error of a server or a lease holder. One thread writes it, so a stalled reader blocks nothing else.
 
 use std::collections::VecDeque;
 use std::io::{self, Write};

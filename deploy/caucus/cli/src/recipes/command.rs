@@ -3,6 +3,7 @@
 use super::request::RecipeArgs;
 use super::{config, elections, leases, locks, services, topics};
 use crate::fatal::Fatal;
+use crate::stderr::queued;
 use crate::targeted::Targeted;
 
 /// The subcommands of `caucus config` that read and publish values.
@@ -28,9 +29,11 @@ pub enum Command {
 
 pub(crate) async fn run(command: Command) -> Result<(), Fatal> {
     match command {
-        Command::Lease(Targeted(command, target)) => leases::run(command, &target).await,
-        Command::Lock(args) => locks::run(args).await,
-        Command::Elect(args) => elections::run(args).await,
+        Command::Lease(Targeted(command, target)) => {
+            queued(Box::pin(leases::run(command, &target))).await
+        }
+        Command::Lock(args) => queued(Box::pin(locks::run(args))).await,
+        Command::Elect(args) => queued(Box::pin(elections::run(args))).await,
         Command::Service(Targeted(command, target)) => services::run(command, &target).await,
         Command::Topic(Targeted(command, target)) => topics::run(command, &target).await,
     }
