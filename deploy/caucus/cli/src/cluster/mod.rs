@@ -22,7 +22,7 @@ use hyper::Method;
 use serde_json::{Value, json};
 
 use crate::client_args::ClientArgs;
-use crate::endpoints::{Ask, Error};
+use crate::endpoints::{Ask, Endpoints, Error};
 use crate::fatal::Fatal;
 use crate::output::OutputFormat;
 use crate::request::{delete, get, post};
@@ -336,28 +336,9 @@ impl NodeChangeArgs {
 
     /// Waits until the node has no replicas or no longer exists.
     async fn emptied(&self) -> Result<(), Fatal> {
-        let left = |nodes: &Value| {
-            let mut nodes = nodes.as_array()?.iter();
-            let found = nodes.find(|node| node["node"] == json!(self.node));
-            found.map_or(Some(0), |node| {
-                let in_placement = node["in_placement"] == json!(true);
-                Some(node["replicas"].as_u64()? + u64::from(in_placement))
-            })
-        };
-        wait_for("replicas", &self.target, "/v1/nodes", left).await
+        let left = |nodes: &Value| outcome::left_to_drain(nodes, self.node);
+        poll("replicas", &self.target, outcome::NODES, left).await
     }
-}
-
-/// Polls `path` until `left` returns 0, and shows a progress bar labelled `what` on a terminal. `left` returns `None` for a
-/// response that it does not understand, which must not count as a finished operation.
-async fn wait_for(
-    what: &'static str,
-    target: &ClientArgs,
-    path: &str,
-    left: impl Fn(&Value) -> Option<u64>,
-) -> Result<(), Fatal> {
-    let left = |shown: &Value| left(shown).ok_or_else(|| unexpected_response(path));
-    poll(what, target, path, left).await
 }
 
 fn unexpected_response(path: &str) -> Fatal {
@@ -366,7 +347,22 @@ fn unexpected_response(path: &str) -> Fatal {
     ))
 }
 
-/// Like [`wait_for`], for an operation that can fail.
+/// Returns the endpoint in use, unless its cluster map may be older than that of the placement leader.
+async fn current_endpoint(endpoints: &Endpoints) -> Option<usize> {
+    let mut epochs = Vec::new();
+    for path in ["/v1/rebalance/plan", outcome::STATUS] {
+        match endpoints.send_for_json(&get(path)).await {
+            Ok(response) => epochs.push(response["epoch"].as_u64()),
+            Err(error) if error.is_retryable() => return None,
+            // No later attempt could compare the epochs either.
+            Err(_) => break,
+        }
+    }
+    epochs.is_sorted().then(|| endpoints.in_use())
+}
+
+/// Polls `path` until `left` returns 0, and shows a progress bar labelled `what` on a terminal. An error of `left` counts
+/// only from an up-to-date node, because an operation looks cancelled to a node that has not learned of it yet.
 async fn poll(
     what: &'static str,
     target: &ClientArgs,
@@ -376,11 +372,14 @@ async fn poll(
     let endpoints = target.cluster.connect()?;
     let mut progress = MoveProgressBar::of(what);
     let begun = tokio::time::Instant::now();
+    let mut current = None;
     loop {
         match endpoints.send_for_json(&get(path)).await {
-            Ok(shown) => match left(&shown)? {
-                0 => break,
-                left => progress.show(left),
+            Ok(shown) => match left(&shown) {
+                Ok(0) => break,
+                Ok(left) => progress.show(left),
+                Err(failure) if current == Some(endpoints.in_use()) => return Err(failure),
+                Err(_) => current = current_endpoint(&endpoints).await,
             },
             Err(error) if error.is_retryable() => {}
             Err(error) => return Err(error.into()),
@@ -447,28 +446,20 @@ async fn change_replicas(
     wait: bool,
 ) -> Result<(), Fatal> {
     let path = format!("/v1/groups/{group}/move-replica");
-    let response = target.fetch(&post(path, wanted).repeatable()).await?;
-    let number = response["change"].as_u64();
-    show(response, target.output)?;
+    print_response(target, &post(path, wanted).repeatable()).await?;
     if !wait {
         return Ok(());
     }
-    let (path, mut has_started) = (format!("/v1/groups/{group}"), false);
-    let left = |group: &Value| -> Result<u64, Fatal> {
-        let replicas = group["replicas"].as_array();
-        let replicas = replicas.ok_or_else(|| unexpected_response(&path))?;
-        let is_on = |node: &Value| replicas.iter().any(|replica| replica["node"] == *node);
+    let path = format!("/v1/groups/{group}");
+    let left = |group: &Value| {
+        let is_on = |node: &Value| {
+            items(&group["replicas"])
+                .iter()
+                .any(|it| it["node"] == *node)
+        };
         let has_come = wanted.get("to").is_none_or(is_on);
         let has_gone = wanted.get("from").is_none_or(|from| !is_on(from));
-        // The responding node may not have learned of the change yet.
-        has_started |= number.is_some() && group["change"]["change"].as_u64() >= number;
-        match (group["change"].is_null(), has_come && has_gone) {
-            (true, true) => Ok(0),
-            (true, false) if has_started => Err(Fatal::failed(
-                "the change was rolled back: see `caucus cluster status`",
-            )),
-            _ => Ok(1),
-        }
+        outcome::left_to_change(group, &path, has_come && has_gone)
     };
     poll("replicas", target, &path, left).await
 }

@@ -1,4 +1,4 @@
-//! Waits for a plan or a manual move, and fails unless it has completed.
+//! The outcomes of plans, moves, drains and membership changes. A wait fails unless its operation has completed.
 
 use serde_json::Value;
 
@@ -9,6 +9,7 @@ use crate::request::get;
 use crate::terminal::items;
 
 pub(super) const HISTORY: &str = "/v1/rebalance/history";
+pub(super) const NODES: &str = "/v1/nodes";
 pub(super) const STATUS: &str = "/v1/rebalance";
 
 /// Waits for the operation that `response` has started. Each of its `steps` has the fields `vnodes` and `to`.
@@ -40,6 +41,36 @@ pub(super) async fn wait(
         count => Err(Fatal::failed(format!(
             "the moves were aborted or superseded: {count} of the vnodes did not reach their group"
         ))),
+    }
+}
+
+/// Returns the number of a node's replicas, and an error if its drain was cancelled.
+pub(super) fn left_to_drain(nodes: &Value, id: u32) -> Result<u64, Fatal> {
+    let nodes = nodes.as_array().ok_or_else(|| unexpected_response(NODES))?;
+    let Some(node) = nodes.iter().find(|it| it["node"] == id) else {
+        return Ok(0);
+    };
+    let replicas = node["replicas"].as_u64();
+    let replicas = replicas.ok_or_else(|| unexpected_response(NODES))?;
+    match replicas + u64::from(node["in_placement"] == true) {
+        1.. if node["state"] == "up" => Err(Fatal::failed(format!(
+            "the drain of node {id} was cancelled"
+        ))),
+        left => Ok(left),
+    }
+}
+
+/// Returns 1 during a membership change, and an error if the change has ended without reaching its goal.
+pub(super) fn left_to_change(group: &Value, path: &str, is_reached: bool) -> Result<u64, Fatal> {
+    if !group["replicas"].is_array() {
+        return Err(unexpected_response(path));
+    }
+    match (group["change"].is_null(), is_reached) {
+        (false, _) => Ok(1),
+        (true, true) => Ok(0),
+        (true, false) => Err(Fatal::failed(
+            "the change was rolled back: see `caucus cluster status`",
+        )),
     }
 }
 
@@ -89,6 +120,25 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_cancelled_drain_ends_the_wait() {
+        let left = |state: &str, replicas: u64| {
+            let nodes = json!([{"node": 4, "state": state, "replicas": replicas}]);
+            left_to_drain(&nodes, 4).ok()
+        };
+        assert_eq!([left("draining", 2), left("suspect", 2)], [Some(2); 2]);
+        assert_eq!([left("up", 2), left("up", 0)], [None, Some(0)]);
+    }
+
+    #[test]
+    fn a_membership_change_that_misses_its_goal_ends_the_wait() {
+        let idle = json!({"replicas": [], "change": null});
+        let busy = json!({"replicas": [], "change": {}});
+        assert!(left_to_change(&idle, "", false).is_err());
+        assert_eq!(left_to_change(&idle, "", true).ok(), Some(0));
+        assert_eq!(left_to_change(&busy, "", false).ok(), Some(1));
+    }
 
     #[test]
     fn only_a_completed_plan_ends_the_wait_with_success() {

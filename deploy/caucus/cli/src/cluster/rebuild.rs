@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{print_response, wait_for};
+use super::{outcome, poll, print_response};
 use crate::client_args::ClientArgs;
 use crate::fatal::Fatal;
 use crate::request::{get, post};
@@ -41,9 +41,8 @@ pub(super) async fn run(args: RebuildArgs, target: &ClientArgs) -> Result<(), Fa
         return Ok(());
     }
     let left = |group: &Value| {
-        Some(u64::from(
-            !group.get("change")?.is_null() || replica_id(group) == old,
-        ))
+        let is_rebuilt = replica_id(group).is_some_and(|new| Some(new) != old);
+        outcome::left_to_change(group, &path, is_rebuilt)
     };
-    wait_for("replicas", target, &path, left).await
+    poll("replicas", target, &path, left).await
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::wait_for;
+use super::{poll, unexpected_response};
 use crate::client_args::ClientArgs;
 use crate::fatal::Fatal;
 use crate::output::{OutputFormat, print_bytes, print_preview};
@@ -67,8 +67,9 @@ pub(super) async fn run(args: GroupRecoverArgs, target: &ClientArgs) -> Result<(
         it["groups"]
             .as_array()
             .map(|_| missing(it, &before, &report))
+            .ok_or_else(|| unexpected_response("/v1/cluster"))
     };
-    wait_for("replicas", target, "/v1/cluster", left).await
+    poll("replicas", target, "/v1/cluster", left).await
 }
 
 /// Counts what the repair has yet to do: the lost nodes that still have replicas, and the voters that the groups lack
