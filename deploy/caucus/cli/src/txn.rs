@@ -105,6 +105,11 @@ fn only_reads(txn: &Value) -> bool {
 type RawJson = Box<RawValue>;
 
 fn of_short_forms(args: &Args) -> Result<RawJson, String> {
+    for text in args.compares.iter().filter(|text| is_ambiguous(text)) {
+        crate::notice!(
+            "warning: the value in `{text}` begins with `=` or `>`; put a space after the operator"
+        );
+    }
     let compares = args.compares.iter().map(|text| compare(text));
     let operations = |texts: &[String]| -> Result<Vec<RawJson>, String> {
         texts.iter().map(|text| operation(text)).collect()
@@ -150,22 +155,28 @@ fn compare(text: &str) -> Result<RawJson, String> {
     Ok(compare.with(field, &number).end())
 }
 
-/// Splits off the longest operator. The rest of an operator must not become a part of a text value.
+/// Whether the start of a comparison's value looks like a part of its operator.
+fn is_ambiguous(text: &str) -> bool {
+    let parts = key_and_rest(text).and_then(|(_, rest)| operator_and_operand(rest));
+    parts.is_some_and(|(_, operand)| operand.starts_with(['=', '>']))
+}
+
+/// Splits off the operator. An operator of another language needs a space after it, because a value may begin with `=`.
 fn operator_and_operand(text: &str) -> Option<(&'static str, &str)> {
     const SPELLINGS: [(&str, Option<&str>); 10] = [
-        ("===", Some("=")),
-        ("!==", Some("!=")),
-        ("==", Some("=")),
+        ("=== ", Some("=")),
+        ("!== ", Some("!=")),
+        ("== ", Some("=")),
         ("!=", Some("!=")),
-        ("<>", Some("!=")),
-        ("<=", None),
-        (">=", None),
+        ("<> ", Some("!=")),
+        ("<= ", None),
+        (">= ", None),
         ("=", Some("=")),
         ("<", Some("<")),
         (">", Some(">")),
     ];
     let (spelling, operator) = SPELLINGS.into_iter().find(|it| text.starts_with(it.0))?;
-    Some((operator?, &text[spelling.len()..]))
+    Some((operator?, &text[spelling.trim_end().len()..]))
 }
 
 /// Splits the key from the text after its closing parenthesis. Keys and values may contain parentheses, so the closing
@@ -299,12 +310,15 @@ mod tests {
     }
 
     #[test]
-    fn an_operator_never_leaks_into_the_value() {
+    fn a_space_separates_the_operator_from_the_value() {
         let parsed = |rest: &str| compare(&format!("value(/a) {rest}")).map(|it| it.to_string());
         assert_eq!(parsed("== x"), parsed("= x"));
         assert_eq!(parsed("<> x"), parsed("!= x"));
         assert_eq!(parsed("!== x"), parsed("!= x"));
-        assert!(parsed(">= x").is_err() && parsed("<=x").is_err());
+        assert!(parsed(">= x").is_err() && parsed("<= x").is_err());
+        assert_eq!(parsed("==x"), parsed("= =x"));
+        assert_eq!(parsed("<=x"), parsed("< =x"));
+        assert!(is_ambiguous("value(/a)==x") && !is_ambiguous("value(/a) == x"));
         assert!(parsed("= =x").unwrap().contains(r#""value":"=x""#));
         assert!(parsed("=<p>").unwrap().contains(r#""value":"<p>""#));
     }
