@@ -58,6 +58,13 @@ pub enum TopUnit {
 }
 
 pub(crate) async fn run(args: Top) -> Result<(), Fatal> {
+    match (args.every, print_samples(args).await) {
+        (Some(_), printed) => crate::stdout::has_reader(printed).map(drop),
+        (None, printed) => printed,
+    }
+}
+
+async fn print_samples(args: Top) -> Result<(), Fatal> {
     let by = args.by.to_possible_value();
     let by = by.as_ref().map_or("group", |by| by.get_name());
     let path = if args.by == TopUnit::User {
