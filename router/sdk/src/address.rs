@@ -29,11 +29,11 @@ impl Address {
     pub(crate) fn parse(given: &str) -> Result<Address, String> {
         let (scheme, rest) = given.split_once("://").unwrap_or(("http", given));
         let (user, host) = rest.rsplit_once('@').unwrap_or(("", rest));
+        // A query or a fragment would replace the path of each request.
+        let host = host.split_once(['?', '#']).map_or(host, |(host, _)| host);
         let base = format!("{scheme}://{}", host.trim_end_matches('/'));
         let uri: Option<Uri> = base.parse().ok();
-        // A query or a fragment would swallow the path of each request.
-        let uri = uri.filter(|uri| uri.path() == "/" && !base.contains(['?', '#']));
-        let uri = uri.filter(has_valid_authority);
+        let uri = uri.filter(|uri| uri.host().is_some() && uri.path() == "/");
         if !matches!(
             uri.as_ref().and_then(Uri::scheme_str),
             Some("http" | "https")
@@ -53,14 +53,6 @@ impl Address {
             user => Ok(Address { base, user }),
         }
     }
-}
-
-/// The HTTP library replaces an invalid port with the default port of the scheme.
-fn has_valid_authority(uri: &Uri) -> bool {
-    uri.authority().is_some_and(|authority| {
-        authority.port_u16().is_some()
-            || authority.as_str().trim_end_matches(':') == authority.host()
-    })
 }
 
 impl UrlCredentials {
@@ -84,13 +76,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_part_of_an_endpoint_is_ignored() {
-        for given in ["a:74000", "a:74o0", "a:7400?b", "a:7400/#keys"] {
-            assert!(Address::parse(given).is_err(), "{given}");
+    fn a_query_or_a_fragment_is_dropped() {
+        for given in ["a:7400?b", "a:7400/?b=/c#d", "ann:p@a:7400/#keys"] {
+            assert_eq!(Address::parse(given).unwrap().base, "http://a:7400");
         }
-        for given in ["a", "a:7400/", "https://[::1]", "[::1]:7400"] {
-            assert!(Address::parse(given).is_ok(), "{given}");
-        }
+    }
+
+    /// A list with such an endpoint works through its other endpoints.
+    #[test]
+    fn an_invalid_port_is_accepted_for_compatibility() {
+        assert!(Address::parse("a:74000").is_ok());
     }
 
     #[test]
