@@ -1,5 +1,7 @@
 """Configuration, services and topics."""
 
+import asyncio
+
 import pytest
 
 import caucus
@@ -91,6 +93,33 @@ def test_a_refused_status_does_not_stop_the_heartbeats(client: Client) -> None:
             registration.set_status("warning", "x" * 5000)
         client.services.register("refused", "one", "127.0.0.1", 81).close()
         eventually(lambda: [instance.port for instance in client.services.instances("refused")] == [80])
+
+
+def test_an_undelivered_invalid_status_does_not_stop_the_heartbeats(node: Cluster) -> None:
+    async def run() -> None:
+        async with caucus.AsyncClient(node.endpoints) as client:
+            registration = await client.services.register("undelivered", "one", "127.0.0.1", 80, ttl=2)
+            for note in ("valid", "x" * 5000):
+                with pytest.raises(TimeoutError):
+                    async with asyncio.timeout(0):
+                        await registration.set_status("warning", note)
+            await (await client.services.register("undelivered", "one", "127.0.0.1", 81)).close()
+            async with registration, client.services.watch("undelivered") as watch:
+                instances = await watch.next(TIMEOUT) or await watch.next(TIMEOUT)
+                assert [(instance.port, instance.status) for instance in instances] == [(80, "warning")]
+
+    asyncio.run(run())
+
+
+def test_concurrent_readers_of_a_listing_receive_each_page_once(node: Cluster) -> None:
+    async def run() -> None:
+        async with caucus.AsyncClient(node.endpoints) as client:
+            await client.config.publish({"paged/a": 1, "paged/b": 2})
+            listing = client.config.items("paged", page_size=1)
+            pages = await asyncio.gather(listing.next_page(), listing.next_page())
+            assert [entry.value for page in pages for entry in page or ()] == [1, 2]
+
+    asyncio.run(run())
 
 
 def test_a_modified_list_hides_no_change(client: Client) -> None:

@@ -1,7 +1,8 @@
 """Service registration and discovery."""
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from dataclasses import asdict, dataclass, fields
 from typing import Any, Literal
 
@@ -56,6 +57,8 @@ class AsyncRegistration(AsyncResource):
         self._path = path
         self._body = body
         self._health: Fields = {"status": "passing"}
+        # An invalid status gives way to the previous one, and then to the last one that the server accepted.
+        self._accepted = self._fallback = self._health
         # A heartbeat with the previous status must not overtake a change of the status.
         self._sending = asyncio.Lock()
         self._is_closed = False
@@ -64,13 +67,9 @@ class AsyncRegistration(AsyncResource):
     async def set_status(self, status: Status, note: str = "") -> None:
         """Reports a status immediately, and in all later heartbeats. An invalid status or note changes nothing."""
         async with self._sending:
-            previous, self._health = self._health, {"status": status, "note": note}
-            try:
-                await self._transport.send(self._heartbeat())
-            except (ServerError, UnicodeError) as error:
-                if isinstance(error, UnicodeError) or error.status in (400, 413):
-                    self._health = previous
-                raise
+            self._fallback, self._health = self._health, {"status": status, "note": note}
+            with self._heartbeat() as request:
+                await self._transport.send(request)
 
     async def close(self) -> None:
         """Deregisters the instance."""
@@ -79,8 +78,16 @@ class AsyncRegistration(AsyncResource):
             await cancel(self._tasks)
             await self._transport.find(Request("DELETE", self._path).once())
 
-    def _heartbeat(self) -> Request:
-        return Request("POST", f"{self._path}/heartbeat", json=self._health)
+    @contextmanager
+    def _heartbeat(self) -> Iterator[Request]:
+        """Discards an invalid status, which would fail all later heartbeats. Any heartbeat can be the first to deliver it."""
+        try:
+            yield Request("POST", f"{self._path}/heartbeat", json=self._health)
+        except (ServerError, UnicodeError) as error:
+            if isinstance(error, UnicodeError) or error.status in (400, 413):
+                self._health, self._fallback = self._fallback, self._accepted
+            raise
+        self._accepted = self._fallback = self._health
 
     async def _send_heartbeats(self, ttl: int, sent: float) -> None:
         """The interval counts from the sending of the last successful heartbeat, so a slow one does not delay the next."""
@@ -99,7 +106,8 @@ class AsyncRegistration(AsyncResource):
         """Returns the time at which the successful request was sent."""
         try:
             async with asyncio.timeout(max(self._transport.timeout, min(ttl, TIMEOUT_DEFAULT))):
-                return await self._transport.hedge(self._heartbeat(), ttl)
+                with self._heartbeat() as request:
+                    return await self._transport.hedge(request, ttl)
         except NotFoundError:
             sent = _clock.now()
             body = self._body | {"status": self._health["status"]}

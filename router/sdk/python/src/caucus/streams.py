@@ -40,14 +40,16 @@ class AsyncListing(Generic[T]):
         self._request: Request | None = request
         self._read = read
         self._continuation = continuation
+        self._reading = asyncio.Lock()
 
     async def next_page(self) -> list[T] | None:
         """Returns the next page, or `None` after the last one. A failed call can be repeated."""
-        if (request := self._request) is None:
-            return None
-        page = await self._transport.send(request)
-        query = self._continuation(page)
-        self._request = None if query is None else replace(request, query=request.query | query)
+        async with self._reading:
+            if (request := self._request) is None:
+                return None
+            page = await self._transport.send(request)
+            query = self._continuation(page)
+            self._request = None if query is None else replace(request, query=request.query | query)
         return self._read(page)
 
     async def __aiter__(self) -> AsyncIterator[T]:
