@@ -4,7 +4,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 
-import { command } from '../../router/console/src/assets/api.js';
+import { change, command } from '../../router/console/src/assets/api.js';
 import { field, percent, shown, textOf, toBase64, utf8 } from '../../router/console/src/assets/bytes.js';
 import { linePath } from '../../router/console/src/assets/chart.js';
 import { diff, unifiedLines } from '../../router/console/src/assets/diff.js';
@@ -14,6 +14,8 @@ import { KeyView } from '../../router/console/src/assets/key.js';
 import { release } from '../../router/console/src/assets/locks.js';
 import { ALL_KEYS, Permissions, recipeDirectory } from '../../router/console/src/assets/permissions.js';
 import { checkUnchanged } from '../../router/console/src/assets/quotas.js';
+import { session, signOut } from '../../router/console/src/assets/session.js';
+import { exclusive } from '../../router/console/src/assets/ui.js';
 import { age, latency, rate } from '../../router/console/src/assets/units.js';
 import { ConfigView } from '../../router/console/src/assets/version.js';
 
@@ -205,4 +207,28 @@ test('a form does not overwrite a changed quota', async (context) => {
   await checkUnchanged(utf8('/b/'));
   await assert.rejects(checkUnchanged(utf8('/a/'), { keys: 4 }), /has changed/);
   await assert.rejects(checkUnchanged(utf8('/a/')), /already has/);
+});
+
+test('a write that fails at a proxy has an unknown outcome', async (context) => {
+  const bodies = ['timeout', '{"message": "timeout"}', '{"outcome": "not_applied"}'];
+  context.mock.method(globalThis, 'fetch', async () => new Response(bodies.shift(), { status: 504 }));
+  for (const outcome of ['unknown', 'unknown', 'not_applied']) {
+    await assert.rejects(change('POST', '/v1/groups'), { status: 504, outcome });
+  }
+});
+
+test('a failed sign-out is reported', async (context) => {
+  context.mock.method(globalThis, 'fetch', () => Promise.reject(new TypeError('no connection')));
+  const report = context.mock.fn();
+  session.addEventListener('signouterror', report, { once: true });
+  await signOut();
+  assert.equal(report.mock.callCount(), 1);
+});
+
+test('a double click submits a form once', async (context) => {
+  const save = context.mock.fn();
+  const submit = () => exclusive(save)(/** @type {SubmitEvent} */ (new Event('submit')));
+  await Promise.all([submit(), submit()]);
+  await submit();
+  assert.equal(save.mock.callCount(), 2);
 });

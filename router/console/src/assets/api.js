@@ -54,8 +54,11 @@ export async function request(path, options = {}) {
     return init;
   };
   const response = await reach(path, make, signal);
-  if (!response.ok) throw await problemOf(response);
-  return response;
+  if (response.ok) return response;
+  const problem = await problemOf(response);
+  // A proxy reports no outcome, and may have forwarded the request.
+  if ((options.method ?? 'GET') !== 'GET' && response.status >= 500) problem.outcome ||= 'unknown';
+  throw problem;
 }
 
 /**
@@ -87,7 +90,7 @@ async function send(path, init, signal) {
 export async function problemOf(response) {
   const text = await response.text().catch(() => '');
   try {
-    return new Problem(JSON.parse(text));
+    return new Problem({ title: `HTTP ${response.status}`, ...JSON.parse(text), status: response.status });
   } catch {
     const detail = text.slice(0, 300) || response.statusText;
     return new Problem({ title: `HTTP ${response.status}`, detail, status: response.status });

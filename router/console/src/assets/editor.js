@@ -4,7 +4,7 @@
 import { Problem, request, curl, keyPath } from './api.js';
 import { fromBase64, shown, textOf, toBase64, utf8 } from './bytes.js';
 import { escapedParts } from './escapes.js';
-import { labelled, notice, cliHint, formValues, errorMessage } from './ui.js';
+import { labelled, notice, cliHint, exclusive, formValues, errorMessage } from './ui.js';
 import { h } from './view.js';
 
 const TYPES = ['text/plain', 'application/json', 'application/vnd.caucus.integer', 'application/octet-stream'];
@@ -89,7 +89,7 @@ export class Editor {
     const cancel = found ? () => this.done(this.key) : () => history.back();
     return h(
       'form',
-      { class: 'editor', onsubmit: (/** @type {SubmitEvent} */ event) => void this.save(event) },
+      { class: 'editor', onsubmit: exclusive((event) => this.save(event)) },
       h('h2', { class: 'path' }, found ? shown(this.key) : 'New key'),
       !found &&
         labelled(

@@ -4,6 +4,7 @@
 import { escaped } from './escapes.js';
 import { showError } from './page.js';
 import { followSession, needsSignIn, permissions, refreshSession, session } from './session.js';
+import { notice } from './ui.js';
 import { h, patch } from './view.js';
 
 const hasStatus = () => permissions.has('status');
@@ -118,5 +119,6 @@ element('node').textContent = location.host;
 await refreshSession();
 window.addEventListener('hashchange', () => void show(false));
 session.addEventListener('change', () => void show(false));
+session.addEventListener('signouterror', () => notice('The sign-out failed, so the session is still open. Try again.', true));
 void show(true);
 void followSession();

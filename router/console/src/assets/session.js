@@ -12,7 +12,7 @@ const REFRESH_MS = 2_000;
 export let permissions = new Permissions('admin', ALL_KEYS);
 /** Whether the cluster requires credentials that the browser does not have. */
 export let needsSignIn = false;
-/** Emits `change` after `permissions` or `needsSignIn` has changed. */
+/** Emits `change` after `permissions` or `needsSignIn` has changed, and `signouterror` after a failed sign-out. */
 export const session = new EventTarget();
 
 /** The user and the version of the accounts for which `permissions` was loaded. @type {{user?: string, version?: number}} */
@@ -136,14 +136,20 @@ async function read(path) {
   return response.json();
 }
 
+/** Ends the session. Only the server can delete the cookie. */
+export async function signOut() {
+  const response = await fetch('/v1/auth/session', { method: 'DELETE' }).catch(() => null);
+  if (!response?.ok && response?.status !== 401) {
+    session.dispatchEvent(new Event('signouterror'));
+    return;
+  }
+  // The next user starts on its own first page.
+  history.replaceState(null, '', location.pathname);
+  location.reload();
+}
+
 /** Shows the signed-in user, and a button to sign in or out. @param {string | undefined} user */
 function showUser(user) {
-  const signOut = async () => {
-    await fetch('/v1/auth/session', { method: 'DELETE' });
-    // The next user starts on its own first page.
-    history.replaceState(null, '', location.pathname);
-    location.reload();
-  };
   patch(
     /** @type {HTMLElement} */ (document.getElementById('user')),
     user && [h('span', null, user), ' ', h('button', { type: 'button', onclick: signOut }, 'Sign out')],

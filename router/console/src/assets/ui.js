@@ -246,6 +246,24 @@ export function labelled(label, control, hint) {
   return h('label', { class: 'field' }, h('span', null, label), control, hint ? h('small', null, hint) : null);
 }
 
+/** The forms whose submission is in progress. @type {Set<EventTarget | null>} */
+const submitting = new Set();
+
+/** Returns a handler that ignores a form until its previous submission ends. @param {(event: SubmitEvent) => unknown} submit */
+export function exclusive(submit) {
+  return async (/** @type {SubmitEvent} */ event) => {
+    const form = event.target;
+    event.preventDefault();
+    if (submitting.has(form)) return;
+    submitting.add(form);
+    try {
+      await submit(event);
+    } finally {
+      submitting.delete(form);
+    }
+  };
+}
+
 /** Returns the fields of a submitted form, by name. @param {SubmitEvent} event @returns {Record<string, string>} */
 export function formValues(event) {
   event.preventDefault();

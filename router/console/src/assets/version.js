@@ -9,7 +9,7 @@ import { to } from './page.js';
 import { recipeDirectory } from './permissions.js';
 import { schemaSection, violationList } from './schema.js';
 import { permissions } from './session.js';
-import { act, labelled, moment, cliHint, formValues, table } from './ui.js';
+import { act, labelled, moment, cliHint, exclusive, formValues, table } from './ui.js';
 import { full, valueOf } from './value.js';
 import { h } from './view.js';
 
@@ -203,7 +203,7 @@ export class ConfigView {
     };
     return h(
       'form',
-      { class: 'editor', onsubmit: (/** @type {SubmitEvent} */ event) => void this.publish(event) },
+      { class: 'editor', onsubmit: exclusive((event) => this.publish(event)) },
       h('h2', { class: 'path' }, this.path ?? 'New value'),
       this.path === null &&
         labelled(
