@@ -165,21 +165,24 @@ impl BackupWriter<'_> {
         let unreadable = self.inventory.unreadable().iter();
         made.warnings
             .extend(unreadable.map(|one| one.error.to_string()));
-        let (mut revision, mut is_full) = (None, false);
+        let (mut revision, mut needs_full) = (None, self.backup_options.full);
         if let Some(base) = self.base(&mut made.warnings).await {
             match self.changes(claim, &base).await? {
                 IncrementalOutcome::Made(changes) => {
                     revision = self.report(*changes, &mut made).await?;
                 }
                 IncrementalOutcome::Nothing => {
-                    (revision, is_full) = (Some(base.revision), base.kind == Kind::Full);
+                    revision = Some(base.revision);
+                    if needs_full && base.kind == Kind::Full {
+                        needs_full = !self.is_intact(&base, &mut made.warnings).await;
+                    }
                 }
                 // New metadata alone requires a full backup: an incremental backup without changes would
                 // sort before its base, and no chain would include it.
                 IncrementalOutcome::OnlyMetadata | IncrementalOutcome::BaseCompacted => {}
             }
         }
-        if revision.is_none() || self.backup_options.full && !is_full {
+        if revision.is_none() || needs_full {
             let request = SourceRequest {
                 revision,
                 ..SourceRequest::default()
@@ -189,6 +192,18 @@ impl BackupWriter<'_> {
             made.backups.push(full);
         }
         Ok(made)
+    }
+
+    /// Reads all parts of a backup that would take the place of a requested full backup.
+    async fn is_intact(&self, backup: &Manifest, warnings: &mut Vec<String>) -> bool {
+        let (shared, key) = (Arc::new(backup.clone()), self.backup_options.key.as_ref());
+        for part in &backup.parts {
+            if let Err(error) = crate::verify::read(self.place, shared.clone(), part, key).await {
+                warnings.push(format!("a full backup is required: {error}"));
+                return false;
+            }
+        }
+        true
     }
 
     /// Adds a new backup to the result and returns its revision, unless a backup of its chain was deleted meanwhile.

@@ -12,7 +12,7 @@ use crate::{Destination, Error, Key, Keyring, Manifest, part};
 const READS: usize = 3;
 
 /// Reads and verifies one part, and returns its entries.
-async fn read(
+pub(crate) async fn read(
     place: &Destination,
     of: Arc<Manifest>,
     part: &BackupPart,

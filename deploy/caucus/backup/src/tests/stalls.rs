@@ -158,6 +158,19 @@ async fn a_chain_with_a_missing_part_is_not_extended() {
 }
 
 #[tokio::test]
+async fn a_corrupt_full_backup_of_an_idle_cluster_is_repeated() {
+    let ((_folder, place), mut store) = (temporary(), cluster("1"));
+    let options = backup_options(true, None);
+    let full = advance(&place, &mut store, &options).await;
+    let made = create(&place, &store, &options).await.unwrap();
+    assert!(made.is_empty());
+    let part = full.path(&full.parts[0].file);
+    place.put(&part, b"corrupt".to_vec()).await.unwrap();
+    create(&place, &store, &options).await.unwrap();
+    restored(&place, RestorePoint::Latest, None).await.unwrap();
+}
+
+#[tokio::test]
 async fn a_backup_with_a_missing_part_is_not_resumed() {
     let (_folder, place) = temporary();
     let begun = interrupt(&place).await;

@@ -79,6 +79,8 @@ struct Term {
     has_started: bool,
     /// Whether the due backup waits for a restore, an import or the copy of a followed store.
     is_postponed: bool,
+    /// The revision of an idle cluster's full backup, once it is verified in place of a new one.
+    verified: Option<u64>,
     expiry: ScheduledExpiry,
 }
 
@@ -364,8 +366,9 @@ impl BackupSchedule {
         hold.ensure(previous).await;
         let full = own.iter().rfind(|backup| backup.kind == Kind::Full);
         let full_every = Duration::from_secs(self.config.full_every_hours * 3600);
+        let is_full_due = full.is_none_or(|full| age(full.time_ms) >= full_every);
         let backup_options = BackupOptions {
-            full: full.is_none_or(|full| age(full.time_ms) >= full_every),
+            full: is_full_due && term.verified != previous,
             key,
             release: env!("CARGO_PKG_VERSION").to_owned(),
             now_ms: unix_ms,
@@ -381,6 +384,7 @@ impl BackupSchedule {
             made => made.map_err(|error| error.to_string())?,
         };
         term.is_postponed = false;
+        term.verified = previous.filter(|_| is_full_due && made.backups.is_empty());
         self.record_success(&made);
         let newest = made.backups.last().map(|last| last.revision);
         hold.advance(previous, newest).await;
