@@ -37,6 +37,8 @@ use super::{accounts, snapshot};
 const PAGE_KEYS: i64 = 500;
 /// The interval between progress lines when standard error is not a terminal.
 const LINE_EVERY: Duration = Duration::from_secs(5);
+/// An import deletes nothing, so a second copy would keep the keys that the source has deleted since the first.
+const START_AGAIN: &str = "delete the copied keys and any --resume file, and restart the import";
 
 /// Options of `caucus import etcd`.
 #[derive(Debug, clap::Args)]
@@ -85,11 +87,11 @@ pub struct Args {
     #[arg(long, value_name = "FILE")]
     resume: Option<PathBuf>,
 
-    /// The maximum number of concurrent puts.
+    /// With --from: the maximum number of concurrent puts.
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..=1024))]
     parallel: u16,
 
-    /// The time for which the write of a key is retried.
+    /// With --from: the time for which the write of a key is retried.
     #[arg(long, default_value = "1m", value_name = "DURATION", value_parser = caucus_cli::times::seconds)]
     patience: u64,
 
@@ -137,13 +139,14 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
         let prefix = &args.prefix;
         notice!("warning: the source has no keys with the prefix `{prefix}`");
     }
+    warn_if_outdated(&state, header.revision);
     if args.dry_run {
         import_accounts(&args, &source, &target).await?;
         count(&target, &args.prefix, 0).await?;
-        check_limits(&args, &source, state).await?;
+        let keys = rehearse(&args, &source, state.clone()).await?;
         return args.output.print(&json!({
-            "keys": first.count,
-            "revision": header.revision,
+            "keys": keys,
+            "revision": state.revision,
         }));
     }
     let total = match state.after {
@@ -178,6 +181,16 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
         copy.end().await
     });
     copied.await
+}
+
+/// A state file fixes the revision of the copy, even after its import has finished.
+fn warn_if_outdated(state: &State, current: i64) {
+    let saved = state.revision;
+    if saved < current {
+        notice!(
+            "warning: --resume continues the copy of revision {saved}, but the source is at revision {current}; to include the later changes, {START_AGAIN}"
+        );
+    }
 }
 
 /// Loads the state file. Unless it describes exactly this import, its keys are compared with the target.
@@ -314,7 +327,8 @@ async fn import_accounts(
 }
 
 /// Reads the keys that remain to be copied, and fails on the first one that the cluster would reject for its size.
-async fn check_limits(args: &Args, source: &EtcdStore, mut state: State) -> Result<(), Fatal> {
+/// Returns the number of keys in the finished copy.
+async fn rehearse(args: &Args, source: &EtcdStore, mut state: State) -> Result<u64, Fatal> {
     if args.follow_compaction {
         state.revision = 0;
     }
@@ -323,6 +337,7 @@ async fn check_limits(args: &Args, source: &EtcdStore, mut state: State) -> Resu
         let page = page.map_err(|status| source.failure(&status))?;
         let is_copied = |pair: &&KeyValue| !args.skip_leased || pair.lease == 0;
         for pair in page.kvs.iter().filter(is_copied) {
+            state.copied += 1;
             let bytes = put_request(pair).encoded_len();
             let too_long = (bytes > MAX_REQUEST_BYTES).then(|| {
                 format!("the request has {bytes} bytes, and the limit is {MAX_REQUEST_BYTES}")
@@ -333,7 +348,7 @@ async fn check_limits(args: &Args, source: &EtcdStore, mut state: State) -> Resu
         }
         match page.kvs.last() {
             Some(last) if page.more => state.advance(&last.key, 0, 0),
-            _ => return Ok(()),
+            _ => return Ok(state.copied),
         }
     }
 }
@@ -406,8 +421,8 @@ impl EtcdImport<'_> {
         let gone = self.state.revision;
         if !self.args.follow_compaction {
             return Err(Fatal::failed(format!(
-                "the source has compacted revision {gone} after {} keys were copied: restart the \
-                 import, or continue at a newer revision with --follow-compaction",
+                "the source has compacted revision {gone} after {} keys were copied: {START_AGAIN}; \
+                 or continue at a newer revision with --follow-compaction",
                 self.state.copied
             )));
         }

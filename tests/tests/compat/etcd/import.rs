@@ -63,6 +63,22 @@ async fn all(channel: Channel, revision: i64) -> BTreeMap<Vec<u8>, Vec<u8>> {
         .collect()
 }
 
+/// The source has gained one key since the state file in `args` was written.
+fn check_dry_runs(args: &[&str], revision: i64) {
+    let resumed = process::run(&[args, &["--dry-run"]].concat());
+    let summary: Value = serde_json::from_str(&resumed.stdout).expect("JSON");
+    assert_eq!(summary["keys"], KEYS, "{summary}");
+    assert_eq!(summary["revision"], revision, "{summary}");
+    assert!(
+        resumed.stderr.contains("later changes"),
+        "{}",
+        resumed.stderr
+    );
+    let new = process::run(&[&args[..8], &["--dry-run", "--skip-leased", "-o", "json"]].concat());
+    let summary: Value = serde_json::from_str(&new.stdout).expect("JSON");
+    assert_eq!(summary["keys"], KEYS + 1 - LEASED, "{summary}");
+}
+
 #[test]
 fn interrupted_import_resumes() {
     let Some(etcd) = real_etcd() else { return };
@@ -105,6 +121,7 @@ fn interrupted_import_resumes() {
         let later = put(key(KEYS + 1), b"later".to_vec(), 0);
         client.put(later).await.expect("a put");
     });
+    check_dry_runs(&args, revision);
     let done = process::run(&args);
     assert_eq!(done.code, Some(0), "{}", done.stderr);
     let summary: Value = serde_json::from_str(&done.stdout).expect("JSON");
