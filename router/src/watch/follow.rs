@@ -30,7 +30,7 @@ const REPLAY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An in-flight follow request.
 pub(super) struct PendingFollow {
-    sent: Sent,
+    pub(super) sent: Sent,
     pending: Pending,
     sent_at: Instant,
     /// The response, if it arrived before that of the previous request.

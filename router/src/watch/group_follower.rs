@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use caucus_api::shard::{Follow, Span};
 use caucus_metrics::BackgroundTask;
-use caucus_ring::{GroupId, NodeId, VnodeRanges};
+use caucus_ring::{ClusterMap, GroupId, NodeId, VnodeRanges};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 
@@ -139,9 +139,9 @@ impl GroupFollower {
                     self.notify_progress();
                 }
                 follow_response = next(router.as_ref(), &mut self.pending_follows) => {
-                    let turn = self.pending_follows.pop_front().map_or(0, |(turn, _)| turn);
+                    let (turn, request) = self.pending_follows.pop_front().expect("a request is in flight");
                     match follow_response {
-                        Ok(response) => self.on_response(turn, response),
+                        Ok(response) => self.on_response(turn, response, request.sent.table.map()),
                         Err(error) => self.failed(error),
                     }
                 }
@@ -317,7 +317,8 @@ impl GroupFollower {
         }
     }
 
-    fn on_response(&mut self, turn: u64, response: FollowResponse) {
+    /// `map` is the map of the request, because newer routing rules may assign the events to unwatched vnodes.
+    fn on_response(&mut self, turn: u64, response: FollowResponse, map: &ClusterMap) {
         caucus_sync::invariant!(
             turn > self.answered,
             "the responses of a leader must be handled once and in order (protocols.md §7)"
@@ -336,7 +337,7 @@ impl GroupFollower {
             self.paced_from = None;
         }
         let through = response.position.max(before);
-        let vnode = |key: &[u8]| Some(self.router.upgrade()?.table()?.map().vnode(key));
+        let vnode = |key: &[u8]| Some(map.vnode(key));
         let watches = &mut self.group_watches;
         let (full, gone) = watches.deliver(&response.events, through, &vnode);
         self.position = Some(through);

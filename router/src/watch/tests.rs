@@ -10,7 +10,7 @@ use caucus_client::{LinksOptions, Maps, NodeLinks, PlacementClient};
 use caucus_peer::{Hello, Peers, PeersOptions, TcpNet};
 use caucus_ring::{
     ClusterId, ClusterMap, Epoch, Group, GroupId, GroupState, MapContent, Node, NodeId, Replica,
-    ReplicaId, ReplicaRole, Revision, Roles, Rules,
+    ReplicaId, ReplicaRole, Revision, Roles, Rule, RuleEntry, Rules,
 };
 use caucus_sync::Mutex;
 use prost::Message;
@@ -20,7 +20,7 @@ use super::{End, WatchSpec, WatchUpdate, Watches};
 use crate::{Router, RouterOptions};
 
 const NODE: NodeId = NodeId(1);
-const KEY: Bytes = Bytes::from_static(b"key");
+const KEY: Bytes = Bytes::from_static(b"/a/b/key");
 
 /// The mock leader.
 #[derive(Default)]
@@ -130,7 +130,7 @@ fn map() -> Arc<ClusterMap> {
         splits: Default::default(),
         epoch: Epoch(1),
         cluster_id: ClusterId([7; 16]),
-        vnodes: 16,
+        vnodes: 4096,
         rules: Rules::default(),
         nodes: vec![Node {
             id: NODE,
@@ -141,7 +141,7 @@ fn map() -> Arc<ClusterMap> {
         }],
         groups: vec![group(1, vec![replica])],
         placement: group(0, Vec::new()),
-        owners: vec![GroupId(1); 16],
+        owners: vec![GroupId(1); 4096],
         pending: Default::default(),
     };
     Arc::new(ClusterMap::new(content).unwrap())
@@ -149,13 +149,16 @@ fn map() -> Arc<ClusterMap> {
 
 /// Returns the watches of a new router, and the mock leader of its group.
 fn play(played: MockLeaderState) -> (Watches, Arc<MockLeader>) {
+    play_with(played, Maps::default())
+}
+
+fn play_with(played: MockLeaderState, maps: Maps) -> (Watches, Arc<MockLeader>) {
     let hello = Hello::new("test", 0);
     let peers = Peers::new(Arc::new(TcpNet::default()), hello, PeersOptions::default());
     let leader = Arc::new(MockLeader(Mutex::new(played)));
     let local = Some((NODE, leader.clone() as Arc<dyn Groups>));
     let links = NodeLinks::new(peers.clone(), LinksOptions::default(), 42, local);
     let placement = PlacementClient::new(peers, Vec::new());
-    let maps = Maps::default();
     maps.publish(map());
     let router = Router::new(RouterOptions::default(), links, placement, maps);
     (router.watches(), leader)
@@ -289,4 +292,40 @@ async fn a_compacted_session_ends_only_the_watches_that_miss_events() {
     let updates = [next(&mut watches).await, next(&mut watches).await];
     assert!(updates.contains(&Ok(vec![30])));
     assert!(updates.contains(&Err(End::Compacted { revision: 20 })));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_response_is_delivered_by_the_routing_rules_of_its_request() {
+    let maps = Maps::default();
+    let (mut watches, leader) = play_with(past(), maps.clone());
+    let spec = WatchSpec {
+        start: Bytes::from_static(b"/a/b/"),
+        end: Some(Bytes::from_static(b"/a/b0")),
+        from: Some(Revision(10)),
+        ..WatchSpec::default()
+    };
+    watches.open(1, &spec, Instant::now()).await.unwrap();
+    tokio::time::sleep(Duration::from_millis(10)).await;
+    let entry = RuleEntry {
+        prefix: b"/a/b/".to_vec(),
+        rule: Rule::WholeKey,
+    };
+    let content = MapContent {
+        epoch: Epoch(2),
+        rules: Rules::new(1, vec![entry]).unwrap(),
+        ..map().content().clone()
+    };
+    maps.publish(Arc::new(ClusterMap::new(content).unwrap()));
+    let ((call, reply), body) = {
+        let mut played = leader.0.lock().unwrap();
+        played.position = 10;
+        played.changes.push(10);
+        (played.open.take().unwrap(), played.followed(9))
+    };
+    answer(call, reply, body);
+    let wait = Duration::from_millis(100);
+    let update = tokio::time::timeout(wait, next(&mut watches)).await;
+    assert_eq!(update, Ok(Ok(vec![10])));
+    tokio::time::sleep(wait).await;
+    assert!(watches.try_next().is_none());
 }
