@@ -3,17 +3,19 @@
 //!
 //! The id determines the home (`Ring::lease_vnode`), so a caller that chooses the id also chooses the home.
 
+mod listing;
+
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
 use caucus_api::limits::LEASE_TTL_S_MAX;
 use caucus_api::shard::lease_call::Call;
-use caucus_api::shard::{AttachedTo, CheckedLease, LeaseCall, LeaseIds, LeaseNow, LeaseStep, Unit};
+use caucus_api::shard::{CheckedLease, LeaseCall, LeaseIds, LeaseNow, LeaseStep};
 use caucus_api::txn::{TxnBuilder, lease_step};
 use caucus_api::{LeaseStepKind, ReplyBody, RequestBody};
-use caucus_ring::{Epoch, FormatLevel, GroupId, Revision, Vnode};
-use futures::future::{join_all, try_join_all};
+use caucus_ring::{FormatLevel, GroupId, Revision, Vnode};
+use futures::future::join_all;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -23,9 +25,6 @@ use crate::retry::Retry;
 use crate::route::RoutingTable;
 use crate::router::unexpected_reply;
 use crate::{IdempotencyKey, Outcome, Router, Transacted};
-
-/// The page size for listing the keys of a lease.
-const KEYS_PAGE: u32 = 1000;
 
 /// A newly granted lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,10 +54,10 @@ pub struct LeaseStatus {
     pub owner_incarnation: Option<u64>,
     /// Whether the lease is a ZooKeeper session.
     pub is_session: bool,
-    /// The groups in which keys may be attached to the lease.
+    /// The groups in which keys may be attached to the lease, including its home.
     groups: Vec<u32>,
-    /// The epoch before the lookup, unless a move was running. A move can outdate `groups`.
-    epoch: Option<Epoch>,
+    /// The mark of the known departures before the lookup. A later departure can outdate `groups`.
+    mark: u64,
 }
 
 /// The failure of a lease operation.
@@ -173,9 +172,9 @@ impl Router {
         ids: &[u64],
         deadline: Instant,
     ) -> Result<Vec<LeaseStatus>, crate::Error> {
-        let epoch = self.epoch_without_moves();
+        let mark = self.shared.departures.mark();
         let found = self.call_homes(ids, Call::Show, deadline).await?;
-        Ok(found.into_iter().map(|it| status(it, epoch)).collect())
+        Ok(found.into_iter().map(|it| status(it, mark)).collect())
     }
 
     /// Sends one call to each home group of `ids`. All calls run to completion, even if one fails.
@@ -211,7 +210,7 @@ impl Router {
         let (target, retry) = (RouteTarget::Group(table, group), Retry::new(false, 0));
         let sent = self.run_target(target, &body, 0, retry, deadline, None);
         match sent.await {
-            Ok(reply) => return leases_of(reply.body),
+            Ok(reply) => return leases_of((group, reply.body)),
             Err(RequestError::Failed(error)) => return Err(error),
             Err(RequestError::Stale { .. }) => {}
         }
@@ -223,7 +222,7 @@ impl Router {
         let calls = vnodes.into_values().map(|ids| async move {
             let first = ids[0];
             let call = call_of(LeaseIds { ids });
-            leases_of(Some(self.call_home(first, call, deadline).await?))
+            leases_of(self.call_home(first, call, deadline).await?)
         });
         // All calls run to completion, even if one fails.
         let responses: Result<Vec<_>, _> = join_all(calls).await.into_iter().collect();
@@ -232,9 +231,9 @@ impl Router {
 
     /// Returns the state of a lease.
     pub async fn lease(&self, id: u64, deadline: Instant) -> Result<LeaseStatus, LeaseError> {
-        let epoch = self.epoch_without_moves();
+        let mark = self.shared.departures.mark();
         let lease = self.one_lease(id, Call::Show, deadline).await?;
-        Ok(status(lease, epoch))
+        Ok(status(lease, mark))
     }
 
     async fn one_lease(
@@ -244,100 +243,8 @@ impl Router {
         deadline: Instant,
     ) -> Result<LeaseNow, LeaseError> {
         let call = call_of(LeaseIds { ids: vec![id] });
-        let found = leases_of(Some(self.call_home(id, call, deadline).await?))?;
+        let found = leases_of(self.call_home(id, call, deadline).await?)?;
         found.into_iter().next().ok_or(LeaseError::NotFound)
-    }
-
-    /// Returns the keys attached to a lease, in ascending order.
-    pub async fn lease_keys(
-        &self,
-        lease: &LeaseStatus,
-        deadline: Instant,
-    ) -> Result<Vec<bytes::Bytes>, LeaseError> {
-        let first = self.keys_once(lease, deadline).await?;
-        let second = Box::pin(async {
-            match self.lease(lease.id, deadline).await {
-                Ok(now) if now.grant == lease.grant => self.keys_once(&now, deadline).await,
-                Ok(_) | Err(LeaseError::NotFound) => Ok(Vec::new()),
-                Err(error) => Err(error),
-            }
-        });
-        let epochs = (lease.epoch, self.epoch_without_moves());
-        let mut keys = repeat_if_moved(epochs, first, second).await?;
-        keys.sort_unstable();
-        keys.dedup();
-        Ok(keys)
-    }
-
-    fn epoch_without_moves(&self) -> Option<Epoch> {
-        let map = self.map()?;
-        map.pending().moves.is_empty().then(|| map.epoch())
-    }
-
-    async fn keys_once(
-        &self,
-        lease: &LeaseStatus,
-        deadline: Instant,
-    ) -> Result<Vec<bytes::Bytes>, LeaseError> {
-        let table = self.serving_table(deadline).await?;
-        let home = home(&table, lease.id);
-        let others = lease.groups.iter().map(|group| GroupId(*group));
-        // A registration outlives its group, whose keys have moved to other registered groups.
-        let others = others.filter(|group| !table.map().is_gone(*group));
-        let groups = others.filter(|group| *group != home).chain([home]);
-        let requests = groups.map(|group| self.keys_in(group, lease.id, deadline));
-        Ok(try_join_all(requests).await?.concat())
-    }
-
-    async fn keys_in(
-        &self,
-        group: GroupId,
-        id: u64,
-        deadline: Instant,
-    ) -> Result<Vec<bytes::Bytes>, crate::Error> {
-        let (mut keys, mut start) = (Vec::new(), bytes::Bytes::new());
-        loop {
-            let call = Call::Attached(AttachedTo {
-                id,
-                start,
-                limit: KEYS_PAGE,
-            });
-            let ReplyBody::Attached(page) =
-                self.call_lease_group(|_| group, call, deadline).await?
-            else {
-                return Err(unexpected_reply(Outcome::Read));
-            };
-            keys.extend(page.keys.into_iter().map(|attached| attached.key));
-            match keys.last().filter(|_| page.more) {
-                Some(last) => start = [&last[..], &[0]].concat().into(),
-                None => return Ok(keys),
-            }
-        }
-    }
-
-    /// Returns all leases, sorted by id.
-    pub async fn leases(&self, deadline: Instant) -> Result<Vec<LeaseStatus>, LeaseError> {
-        let epoch = self.epoch_without_moves();
-        let first = self.leases_once(deadline).await?;
-        let epochs = (epoch, self.epoch_without_moves());
-        let second = Box::pin(self.leases_once(deadline));
-        let mut all = repeat_if_moved(epochs, first, second).await?;
-        all.sort_by_key(|lease| lease.id);
-        all.dedup_by_key(|lease| lease.id);
-        Ok(all.into_iter().map(|it| status(it, epoch)).collect())
-    }
-
-    async fn leases_once(&self, deadline: Instant) -> Result<Vec<LeaseNow>, LeaseError> {
-        let table = self.serving_table(deadline).await?;
-        let groups = Vec::from_iter(table.groups_in_use().map(|group| group.id()));
-        let requests = groups.into_iter().map(|group| async move {
-            let call = Call::List(Unit {});
-            leases_of(Some(
-                self.call_lease_group(|_| group, call, deadline).await?,
-            ))
-        });
-        let all = try_join_all(requests).await?;
-        Ok(all.into_iter().flatten().collect())
     }
 
     /// Revokes a lease, and returns the revision of its keys' deletion. When this returns, none of them is visible.
@@ -359,42 +266,33 @@ impl Router {
             Some(Revision(grant)) => Call::RevokeChecked(CheckedLease { id, grant }),
             None => Call::Revoke(id),
         };
-        match self.call_home(id, call, deadline).await? {
+        match self.call_home(id, call, deadline).await?.1 {
             // A leader of an earlier release reports only its highest revision.
-            ReplyBody::Outcome(outcome) if outcome.revision == 0 => Ok(self.highest()),
-            ReplyBody::Outcome(outcome) => Ok(Revision(outcome.revision)),
-            ReplyBody::Leases(_) => Err(LeaseError::NotFound),
+            Some(ReplyBody::Outcome(outcome)) if outcome.revision == 0 => Ok(self.highest()),
+            Some(ReplyBody::Outcome(outcome)) => Ok(Revision(outcome.revision)),
+            Some(ReplyBody::Leases(_)) => Err(LeaseError::NotFound),
             _ => Err(unexpected_reply(Outcome::Unknown).into()),
         }
     }
 
+    /// Sends a call to the home of a lease, and returns the group that has responded. Every call must be safe to repeat.
     async fn call_home(
         &self,
         id: u64,
         call: Call,
         deadline: Instant,
-    ) -> Result<ReplyBody, crate::Error> {
-        self.call_lease_group(|table| home(table, id), call, deadline)
-            .await
-    }
-
-    /// Sends a call to a group, resolved with the latest map on each attempt. Every call must be safe to repeat.
-    async fn call_lease_group(
-        &self,
-        group: impl Fn(&RoutingTable) -> GroupId,
-        call: Call,
-        deadline: Instant,
-    ) -> Result<ReplyBody, crate::Error> {
+    ) -> Result<(GroupId, Option<ReplyBody>), crate::Error> {
         let is_write = matches!(call, Call::Revoke(_) | Call::RevokeChecked(_));
         let body = RequestBody::Lease(LeaseCall { call: Some(call) });
         // A revocation may wait for locks, and a second attempt would report the lease as missing.
         let mut retry = Retry::new(is_write, 0).with_queueing(is_write);
         loop {
             let table = self.serving_table(deadline).await?;
-            let target = RouteTarget::Group(&table, group(&table));
+            let group = home(&table, id);
+            let target = RouteTarget::Group(&table, group);
             let sent = self.run_target(target, &body, 0, retry.clone(), deadline, None);
             match sent.await {
-                Ok(reply) => return reply.body.ok_or_else(|| unexpected_reply(Outcome::Read)),
+                Ok(reply) => return Ok((group, reply.body)),
                 Err(failed) => self.pause_for_map(failed, &mut retry, deadline).await?,
             }
         }
@@ -406,15 +304,27 @@ fn id_of(name: IdempotencyKey) -> u64 {
     name.id(Revision(0)).sequence >> 1
 }
 
+/// Adds the responding home group to a lease's groups. The map may name another home by the time they are used.
+fn with_home(mut lease: LeaseNow, home: GroupId) -> LeaseNow {
+    if !lease.groups.contains(&home.0) {
+        lease.groups.push(home.0);
+    }
+    lease
+}
+
 /// The leases in a group's response.
-fn leases_of(answer: Option<ReplyBody>) -> Result<Vec<LeaseNow>, crate::Error> {
-    match answer {
-        Some(ReplyBody::Leases(found)) => Ok(found.leases),
+fn leases_of((group, body): (GroupId, Option<ReplyBody>)) -> Result<Vec<LeaseNow>, crate::Error> {
+    match body {
+        Some(ReplyBody::Leases(found)) => Ok(found
+            .leases
+            .into_iter()
+            .map(|it| with_home(it, group))
+            .collect()),
         Some(_) | None => Err(unexpected_reply(Outcome::Read)),
     }
 }
 
-fn status(lease: LeaseNow, epoch: Option<Epoch>) -> LeaseStatus {
+fn status(lease: LeaseNow, mark: u64) -> LeaseStatus {
     let (owner, incarnation) = lease
         .owner
         .split_once('\0')
@@ -428,36 +338,6 @@ fn status(lease: LeaseNow, epoch: Option<Epoch>) -> LeaseStatus {
         owner_incarnation: incarnation.parse().ok(),
         is_session: lease.is_session,
         groups: lease.groups,
-        epoch,
-    }
-}
-
-/// Prepends a second listing if the first may have overlapped a move. A listing misses an item if it reads the target
-/// group before the move and the source group after it. One move cannot hide an item from both listings.
-async fn repeat_if_moved<T>(
-    (before, after): (Option<Epoch>, Option<Epoch>),
-    first: Vec<T>,
-    second: impl Future<Output = Result<Vec<T>, LeaseError>>,
-) -> Result<Vec<T>, LeaseError> {
-    if before.is_some() && before == after {
-        return Ok(first);
-    }
-    let mut all = second.await?;
-    all.extend(first);
-    Ok(all)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn only_a_listing_that_overlaps_a_move_is_repeated() {
-        let (old, new) = (Some(Epoch(1)), Some(Epoch(4)));
-        let list = |epochs| repeat_if_moved(epochs, vec![1], std::future::ready(Ok(vec![2])));
-        assert_eq!(list((old, old)).await.unwrap(), [1]);
-        for epochs in [(old, new), (old, None), (None, new), (None, None)] {
-            assert_eq!(list(epochs).await.unwrap(), [2, 1]);
-        }
+        mark,
     }
 }

@@ -21,7 +21,7 @@ use crate::metrics::RouterMetrics;
 use crate::retention::AutoCompaction;
 use crate::route::RoutingTable;
 use crate::session::SequenceAllocator;
-use crate::state::{Near, Opened, OracleBatcher};
+use crate::state::{KnownDepartures, Near, Opened, OracleBatcher};
 use crate::{Error, Outcome};
 
 /// The maximum number of request ids tried for a write whose stamp is rejected as too old.
@@ -76,6 +76,7 @@ pub(crate) struct RouterShared {
     pub(crate) maps: Maps,
     pub(crate) followers: GroupFollowers,
     pub(crate) opened: Opened,
+    pub(crate) departures: KnownDepartures,
     /// Orders this router's updates below format level 13, where leaders have no latches.
     pub(crate) latches: LatchTable,
     pub(crate) latch_sequence: AtomicU64,
@@ -143,6 +144,7 @@ impl Router {
                 maps,
                 followers: GroupFollowers::default(),
                 opened: Opened::default(),
+                departures: KnownDepartures::default(),
                 latches: LatchTable::default(),
                 latch_sequence: AtomicU64::new(0),
                 large_deletions: Arc::new(Semaphore::new(LARGE_DELETIONS_MAX)),

@@ -8,6 +8,7 @@ use caucus_api::shard::{
 };
 use caucus_api::{Failure, LeaseStepKind, ReplyBody, limits};
 use caucus_planted as planted;
+use caucus_ring::FormatLevel;
 use caucus_state::txn::ReadWriteSet;
 use caucus_state::versions::{self, ReadAt};
 use caucus_state::{ReplicaView, last_left, leases};
@@ -108,16 +109,13 @@ impl Lessor {
                 let each = each.map(|id| self.keep_alive(term, *id, arrived, deadline));
                 let alive = try_join_all(each).await?.into_iter().flatten().collect();
                 planted::at(planted::LEASE_ANSWERING);
-                (ReplyBody::Leases(Leases { leases: alive }), named.ids.len())
+                (reply_of(alive), named.ids.len())
             }
             Call::Show(named) => {
                 let shown = self.now(term, named.ids.iter().copied())?;
-                (shown, named.ids.len())
+                (reply_of(shown), named.ids.len())
             }
-            Call::List(_) => {
-                let all = self.replica.published.leases().all();
-                return self.now(term, all.into_iter().map(|(id, _)| id));
-            }
+            Call::List(_) => return self.list(term).map(ReplyBody::Leases),
             Call::Revoke(id) => (self.revoke(term, *id, None, deadline).await?, 1),
             Call::RevokeChecked(it) => {
                 (self.revoke(term, it.id, Some(it.grant), deadline).await?, 1)
@@ -177,8 +175,22 @@ impl Lessor {
         }
     }
 
+    /// Lists the stored leases, with the vnodes that the group has served throughout.
+    fn list(&self, term: u64) -> Result<Leases, Failure> {
+        let published = &self.replica.published;
+        let scope = published.view().scope.clone();
+        let all = published.leases().all();
+        let leases = self.now(term, all.into_iter().map(|(id, _)| id))?;
+        if !Arc::ptr_eq(&scope, &published.view().scope) {
+            return Err(Failure::Moved { epoch: 0 });
+        }
+        let is_supported = self.txns.supports(FormatLevel::Release0_5);
+        let homes = is_supported.then(|| scope.owned.homes().to_packed().into());
+        Ok(Leases { leases, homes })
+    }
+
     /// Returns the current state of the leases, omitting those that do not exist.
-    fn now(&self, term: u64, ids: impl Iterator<Item = u64>) -> Result<ReplyBody, Failure> {
+    fn now(&self, term: u64, ids: impl Iterator<Item = u64>) -> Result<Vec<LeaseNow>, Failure> {
         let table = self.replica.published.leases();
         let is_following = self.replica.published.view().is_following;
         let now = Instant::now();
@@ -202,8 +214,7 @@ impl Lessor {
             });
             now.collect()
         });
-        let leases = shown.ok_or_else(over)?;
-        Ok(ReplyBody::Leases(Leases { leases }))
+        shown.ok_or_else(over)
     }
 
     /// Revokes a lease. Replies with an empty list if the lease does not exist, or if an interrupted revocation has already
@@ -300,6 +311,13 @@ impl Lessor {
         }
         Ok(Attached { keys, more, left })
     }
+}
+
+fn reply_of(leases: Vec<LeaseNow>) -> ReplyBody {
+    ReplyBody::Leases(Leases {
+        leases,
+        homes: None,
+    })
 }
 
 /// Converts the failure of one step of a revocation. It stays definite only if the lease is still intact.

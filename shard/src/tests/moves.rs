@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use caucus_api::shard::lease_call::Call;
-use caucus_api::shard::{Adopt, Command, Freeze, LeaseCall, LeaseIds, Purge, Put, Remove};
+use caucus_api::shard::{Adopt, Command, Freeze, LeaseCall, LeaseIds, Purge, Put, Remove, Unit};
 use caucus_api::txn::{TxnBuilder, lease_step, only};
 use caucus_api::{CommandBody, Failure, LeaseStepKind, ReplyBody, RequestBody, TxnOp, WriteAction};
 use caucus_ring::VnodeSet;
@@ -176,6 +176,34 @@ async fn a_new_leader_completes_the_deletion_of_an_ended_move() {
     until("the deletion", || {
         let view = published.view();
         view.highest >= last && view.applied.hash == empty
+    })
+    .await;
+    cluster.end().await;
+}
+
+#[tokio::test]
+async fn a_list_of_leases_does_not_cover_frozen_vnodes() {
+    let cluster = TestShardCluster::one().await;
+    outcome(cluster.call(cluster.put(&cluster.key(1, 0), "v")).await);
+    let (vnode, group) = cluster.map().locate(&cluster.key(1, 0));
+    let freeze = CommandBody::Freeze(Freeze {
+        r#move: 1,
+        vnodes: VnodeSet::single(vnode).to_packed().into(),
+    });
+    assert_eq!(apply_step(&cluster, freeze).await, Some(MoveStep::Done));
+    let mut served = cluster.map().owned_by(group).homes();
+    assert!(served.remove(vnode));
+    within("the list", async {
+        loop {
+            let call = Some(Call::List(Unit {}));
+            let mut request = cluster.request(RequestBody::Lease(LeaseCall { call }));
+            request.group = 1;
+            if let Some(ReplyBody::Leases(listed)) = cluster.call(request).await.body {
+                assert_eq!(listed.homes, Some(Bytes::from(served.to_packed())));
+                break;
+            }
+            tokio::time::sleep(std::time::Duration::from_millis(5)).await;
+        }
     })
     .await;
     cluster.end().await;

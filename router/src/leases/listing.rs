@@ -1,0 +1,211 @@
+//! Listings of leases and of their keys. The groups' responses prove that no move has hidden an item (protocols.md §11).
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use caucus_api::shard::lease_call::Call;
+use caucus_api::shard::{AttachedTo, LeaseCall, LeaseIds, LeaseNow, Leases, Unit};
+use caucus_api::{ReplyBody, RequestBody};
+use caucus_ring::{GroupId, Ring, VnodeSet};
+use futures::future::try_join_all;
+use tokio::time::Instant;
+
+use super::{LeaseError, LeaseStatus, status, with_home};
+use crate::attempt::RouteTarget;
+use crate::retry::Retry;
+use crate::router::unexpected_reply;
+use crate::{Error, Outcome, Router};
+
+/// The page size for listing the keys of a lease.
+const KEYS_PAGE: u32 = 1000;
+/// The last departure of a removed group, whose keys are all in other groups.
+const REMOVED: u64 = u64::MAX;
+
+/// A listing of leases in progress.
+struct LeaseCoverage {
+    /// The vnodes that no response has covered yet.
+    missing: VnodeSet,
+    found: BTreeMap<u64, LeaseNow>,
+}
+
+impl LeaseCoverage {
+    /// Adds a group's response. Below format level 13, the response covers the vnodes that the map has `assigned`.
+    fn add(
+        &mut self,
+        ring: &Ring,
+        (group, assigned): (GroupId, &VnodeSet),
+        listed: Leases,
+    ) -> Result<(), Error> {
+        let homes = listed.homes.as_deref().map(VnodeSet::from_packed);
+        let homes = homes
+            .transpose()
+            .map_err(|_| unexpected_reply(Outcome::Read))?;
+        for lease in listed.leases {
+            let vnode = ring.lease_vnode(lease.id);
+            if homes.as_ref().is_none_or(|homes| homes.contains(vnode)) {
+                self.found.insert(lease.id, with_home(lease, group));
+            }
+        }
+        self.missing = self.missing.difference(homes.as_ref().unwrap_or(assigned));
+        Ok(())
+    }
+}
+
+impl Router {
+    /// Returns all leases, sorted by id.
+    pub async fn leases(&self, deadline: Instant) -> Result<Vec<LeaseStatus>, LeaseError> {
+        let mark = self.shared.departures.mark();
+        let mut table = self.serving_table(deadline).await?;
+        let mut groups = Vec::from_iter(table.groups_in_use().map(|group| group.id()));
+        let vnodes = table.map().ring().vnodes();
+        let mut coverage = LeaseCoverage {
+            missing: VnodeSet::full(vnodes),
+            found: BTreeMap::new(),
+        };
+        loop {
+            let mut calls = Vec::new();
+            for group in &groups {
+                calls.push(self.call_unless_removed(*group, Call::List(Unit {}), deadline));
+            }
+            let bodies = try_join_all(calls).await?;
+            for (group, body) in groups.into_iter().zip(bodies) {
+                let Some(body) = body else { continue };
+                let ReplyBody::Leases(listed) = body else {
+                    return Err(unexpected_reply(Outcome::Read).into());
+                };
+                let assigned = table.map().owned_by(group).homes();
+                coverage.add(table.map().ring(), (group, &assigned), listed)?;
+            }
+            let next = coverage.missing.iter().next();
+            let Some(vnode) = next else {
+                let found = coverage.found.into_values();
+                return Ok(found.map(|it| status(it, mark)).collect());
+            };
+            // The lookup of any ID in the vnode waits until a group serves it, and costs less than repeated lists.
+            let id = u64::from(vnodes) + u64::from(vnode.0);
+            let show = Call::Show(LeaseIds { ids: vec![id] });
+            let (home, _) = Box::pin(self.call_home(id, show, deadline)).await?;
+            groups = vec![home];
+            table = self.serving_table(deadline).await?;
+        }
+    }
+
+    /// Returns the keys attached to a lease, in ascending order.
+    ///
+    /// At the lookup of the lease, each key was in one of its groups. The key stays there until that group's next departure.
+    pub async fn lease_keys(
+        &self,
+        lease: &LeaseStatus,
+        deadline: Instant,
+    ) -> Result<Vec<Bytes>, LeaseError> {
+        let (mut groups, mut mark) = (lease.groups.clone(), lease.mark);
+        loop {
+            let mut calls = Vec::new();
+            for group in &groups {
+                calls.push(self.keys_in(GroupId(*group), lease.id, deadline));
+            }
+            let parts = try_join_all(calls).await?;
+            let (mut keys, mut is_complete) = (Vec::new(), true);
+            for (group, (part, left)) in groups.into_iter().zip(parts) {
+                keys.extend(part);
+                is_complete &= self.shared.departures.record(GroupId(group), left) <= mark;
+            }
+            keys.sort_unstable();
+            keys.dedup();
+            if is_complete {
+                return Ok(keys);
+            }
+            (groups, mark) = match Box::pin(self.lease(lease.id, deadline)).await {
+                Ok(now) if now.grant == lease.grant => (now.groups, now.mark),
+                // The lease has ended, so a missed key no longer exists.
+                Ok(_) | Err(LeaseError::NotFound) => return Ok(keys),
+                Err(error) => return Err(error),
+            };
+        }
+    }
+
+    /// Returns a lease's keys in one group, and the group's last departure as of the last page.
+    async fn keys_in(
+        &self,
+        group: GroupId,
+        id: u64,
+        deadline: Instant,
+    ) -> Result<(Vec<Bytes>, u64), Error> {
+        let (mut keys, mut start) = (Vec::<Bytes>::new(), Bytes::new());
+        loop {
+            let call = Call::Attached(AttachedTo {
+                id,
+                start,
+                limit: KEYS_PAGE,
+            });
+            let page = match self.call_unless_removed(group, call, deadline).await? {
+                Some(ReplyBody::Attached(page)) => page,
+                Some(_) => return Err(unexpected_reply(Outcome::Read)),
+                None => return Ok((keys, REMOVED)),
+            };
+            keys.extend(page.keys.into_iter().map(|attached| attached.key));
+            match keys.last().filter(|_| page.more) {
+                Some(last) => start = [&last[..], &[0]].concat().into(),
+                None => return Ok((keys, page.left)),
+            }
+        }
+    }
+
+    /// Sends a read to a group. Returns `None` if the group has been removed.
+    async fn call_unless_removed(
+        &self,
+        group: GroupId,
+        call: Call,
+        deadline: Instant,
+    ) -> Result<Option<ReplyBody>, Error> {
+        let body = RequestBody::Lease(LeaseCall { call: Some(call) });
+        let mut retry = Retry::new(false, 0);
+        while !self.is_gone(group) {
+            let table = self.serving_table(deadline).await?;
+            let target = RouteTarget::Group(&table, group);
+            let sent = self.run_target(target, &body, 0, retry.clone(), deadline, None);
+            match sent.await {
+                Ok(reply) => {
+                    let body = reply.body.ok_or_else(|| unexpected_reply(Outcome::Read))?;
+                    return Ok(Some(body));
+                }
+                Err(failed) => self.pause_for_map(failed, &mut retry, deadline).await?,
+            }
+        }
+        Ok(None)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_serving_group_covers_a_vnode() {
+        let (ring, all) = (Ring::shared(4096).unwrap(), VnodeSet::full(4096));
+        let moving = VnodeSet::single(ring.lease_vnode(1));
+        let mut coverage = LeaseCoverage {
+            missing: all.clone(),
+            found: BTreeMap::new(),
+        };
+        // The stale map assigns all vnodes to the source group, which still has a copy of the revoked lease 1.
+        let mut add = |group: u32, id: u64, homes: Option<&VnodeSet>| {
+            let listed = Leases {
+                leases: vec![LeaseNow {
+                    id,
+                    ..LeaseNow::default()
+                }],
+                homes: homes.map(|homes| homes.to_packed().into()),
+            };
+            coverage.add(&ring, (GroupId(group), &all), listed).unwrap();
+            (
+                coverage.missing.len(),
+                Vec::from_iter(coverage.found.keys().copied()),
+            )
+        };
+        assert_eq!(add(1, 1, Some(&all.difference(&moving))), (1, vec![]));
+        assert_eq!(add(2, 4097, Some(&moving)), (0, vec![4097]));
+        assert_eq!(add(3, 2, None), (0, vec![2, 4097]));
+        assert_eq!(coverage.found[&4097].groups, [2]);
+    }
+}
