@@ -22,6 +22,7 @@ const ROUNDS_MAX: u64 = 6;
 const TRUSTING_MAX: u64 = 40;
 /// The maximum time for which a client waits for its lease to expire.
 const END_WAIT: Duration = Duration::from_secs(15);
+const LISTING_PAUSE: Duration = Duration::from_millis(200);
 
 /// Runs the lease workload. If `trusts` is set, the client performs no reads while it holds a lease, so it learns of a
 /// new leader only through keepalives. Otherwise it may do so for some leases.
@@ -78,12 +79,36 @@ impl Lessee {
             let longest = if trusts { ttl * 333 } else { ttl * 900 };
             sleep(Duration::from_millis(self.random.u64(0..longest))).await;
         }
+        // A group recovery may lose the lease, and each planted bug has its own checker.
+        if attached && !trusts && !self.scene.plan.recovers_groups() && !caucus_planted::any() {
+            self.check_listings().await;
+        }
         if self.random.bool() {
             self.revoke().await;
             self.look().await;
         } else {
             self.await_end().await;
         }
+    }
+
+    /// Lists the lease and its keys. If the keys still exist afterwards, the listings must have included everything.
+    async fn check_listings(&self) {
+        let Ok(all) = self.router.leases(deadline()).await else {
+            return;
+        };
+        let mut listed = Vec::new();
+        if let Some(lease) = all.iter().find(|it| it.id == self.lease) {
+            // The pause lets a move outdate the lookup.
+            sleep(LISTING_PAUSE).await;
+            let Ok(keys) = self.router.lease_keys(lease, deadline()).await else {
+                return;
+            };
+            listed = keys;
+        }
+        let has_all =
+            (self.keys.iter()).all(|key| listed.iter().any(|it| it[..] == *key.as_bytes()));
+        let is_complete = has_all || self.look().await != Some(true);
+        assert!(is_complete, "lease {:x} lists only {listed:?}", self.lease);
     }
 
     /// Waits until the lease's keys are deleted.
