@@ -18,6 +18,7 @@ mod write;
 
 use axum::body::Body;
 use caucus_access::{Frontend, PendingProgress, Watches};
+use caucus_api::holders::has_leased_key;
 use caucus_api::limits::PAGE_KEYS_MAX;
 use caucus_ring::Revision;
 use caucus_router::watch::{WatchMessage, WatchUpdate};
@@ -162,6 +163,9 @@ impl HttpWatch {
         let deadline = Instant::now() + self.request.timeout;
         listing.limit = PAGE_KEYS_MAX;
         let page = self.frontend.list(&listing, Revision(0), deadline).await?;
+        if has_leased_key(&page.items) {
+            self.frontend.check_current(deadline).await?;
+        }
         for item in &page.items {
             if let (Some(record), true) = (&item.record, filter.passes_key(&item.key)) {
                 self.sent += 1;

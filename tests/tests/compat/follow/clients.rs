@@ -132,6 +132,11 @@ fn assert_only_stale_reads_return(cluster: &DevCluster, held: &str) {
             response.expect("a response")
         };
         list("/v1/kv").assert_problem(503, "following");
+        let snapshot = list("/v1/watch?initial").text();
+        assert!(
+            snapshot.contains("replaced") && !snapshot.contains(held),
+            "{snapshot}"
+        );
         let stale = list("/v1/kv?consistency=serializable").text();
         assert!(stale.contains(held), "{stale}");
     }
