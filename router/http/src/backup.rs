@@ -256,8 +256,10 @@ async fn put_all(
         done = guard::write_keys(frontend, writes, &mut applied, deadline).await;
     }
     // A client with guards must learn what was applied. It receives the error when it sends the rest again.
-    if !is_guarded || applied.is_empty() {
+    if applied.is_empty() {
         done?;
+    } else if !is_guarded {
+        done.map_err(Problem::possibly_applied)?;
     }
     Ok(reply::object(StatusCode::OK, |object| {
         object.number("entries", applied.len() as u64);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use caucus_access::{AuthAction, ConnectionBudget, Frontend, Peer, RequestCharge};
 use caucus_accounts::ClusterPrivilege;
-use caucus_router::{Outcome, Trace};
+use caucus_router::Trace;
 use futures::future::{BoxFuture, FutureExt};
 use http::header::{CONNECTION, ORIGIN};
 use http::request::Parts;
@@ -373,9 +373,8 @@ impl Dispatcher {
             handled.map(|handled| (handled, ignored))
         });
         let Ok(Some((handled, names))) = task.await else {
-            let mut problem = Problem::new(Code::Unavailable, "the request was interrupted");
-            problem.outcome = Some(Outcome::Unknown);
-            return Err(problem);
+            let problem = Problem::new(Code::Unavailable, "the request was interrupted");
+            return Err(problem.possibly_applied());
         };
         ignored.extend(names);
         handled

@@ -9,7 +9,7 @@ use caucus_accounts::{Accounts, LEGACY_QUOTAS_MAX, Quota};
 use caucus_api::range::prefix_end;
 use caucus_metrics::BackgroundTask;
 use caucus_ring::{FormatLevel, Revision};
-use caucus_router::{Error, Listing, Reason};
+use caucus_router::{Error, Listing, Outcome, Reason};
 use futures::future::{BoxFuture, try_join_all};
 use tokio::time::{Instant, timeout_at};
 
@@ -17,8 +17,8 @@ use super::QuotaMeters;
 use super::meter::{
     CONCURRENT_COUNTS, COUNT_AGE_MAX, CountResult, QuotaUsage, SharedCount, UsageSource, uncounted,
 };
+use crate::Frontend;
 use crate::frontend::FrontendShared;
-use crate::{Frontend, not_applied};
 
 /// The maximum number of quotas in the metrics.
 const OBSERVED_MAX: usize = 100;
@@ -66,7 +66,8 @@ impl Frontend {
         deadline: Instant,
     ) -> Result<Vec<Option<(u64, u64)>>, Error> {
         let usage = self.shared.quotas.list(accounts, quotas, self, deadline);
-        usage.await.map_err(not_applied)
+        let outcome = Outcome::Read;
+        usage.await.map_err(|reason| Error { reason, outcome })
     }
 }
 

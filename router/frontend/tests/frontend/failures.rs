@@ -4,9 +4,13 @@ use crate::support;
 
 use std::time::Duration;
 
-use caucus_api::shard::{Put, RequestId, Write};
+use bytes::{Bytes, BytesMut};
+use caucus_api::backup::{Entry, Kind};
+use caucus_api::shard::{Item, Put, RequestId, Write};
 use caucus_api::txn::TxnBuilder;
 use caucus_api::{Failure, WriteAction};
+use caucus_client::AuthCache;
+use caucus_frontend::Frontend;
 use caucus_frontend::http::HttpOptions;
 use caucus_router::{Op, OpAnswer, Router, RouterOptions};
 use support::FrontendServer;
@@ -121,6 +125,41 @@ async fn final_failures_report_their_outcome() {
         .await
         .is_problem(507, "no_space");
     assert_eq!(problem["outcome"], "unknown");
+}
+
+#[tokio::test]
+async fn a_restore_reports_the_outcome_of_all_its_writes() {
+    let server = FrontendServer::open().await;
+    let mut client = server.client().await;
+    let mut body = BytesMut::new();
+    for _ in 0..2 {
+        let (key, record) = (Bytes::from("k"), Some(Default::default()));
+        Entry::from(Kind::Key(Item { key, record })).append(&mut body);
+    }
+    let full = || Some(Failure::NoSpace(Default::default()));
+    for (script, outcome) in [
+        (vec![full(), full()], "not_applied"),
+        (vec![full()], "unknown"),
+        (
+            vec![full(), Some(Failure::Deadline { unknown: true })],
+            "unknown",
+        ),
+    ] {
+        server.groups.fail(script);
+        let response = client.send("POST", "/v1/restore", &[], body.clone()).await;
+        assert_eq!(response.json()["outcome"], outcome, "{response:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_failed_count_does_not_deny_the_change_of_a_quota() {
+    let server = FrontendServer::open().await;
+    let frontend = Frontend::new(server.router.clone(), AuthCache::without_users(), None);
+    server.groups.fail([Some(Failure::Invalid("x".to_owned()))]);
+    let (accounts, quotas) = (Default::default(), [Default::default()]);
+    let deadline = Instant::now() + Duration::from_secs(10);
+    let usage = frontend.quota_usage(&accounts, &quotas[..], deadline).await;
+    assert_eq!(usage.unwrap_err().outcome, caucus_router::Outcome::Read);
 }
 
 #[tokio::test]

@@ -15,9 +15,7 @@ impl From<barriers::Error> for Problem {
             Error::Late(_) => Code::NotAcquired,
             // The departure is applied, so the outcome must not be `not_applied`.
             Error::LeftEarly => {
-                let mut problem = Problem::new(Code::NotAcquired, error.to_string());
-                problem.outcome = Some(caucus_router::Outcome::Unknown);
-                return problem;
+                return Problem::new(Code::NotAcquired, error.to_string()).possibly_applied();
             }
             Error::Lost => Code::SessionExpired,
             Error::Begun => Code::Begun,

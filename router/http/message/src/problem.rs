@@ -258,6 +258,12 @@ impl Problem {
         self
     }
 
+    /// Marks the problem as the error of a request that may have changed something, whatever its last step reports.
+    pub fn possibly_applied(mut self) -> Problem {
+        self.outcome = Some(Outcome::Unknown);
+        self
+    }
+
     /// Writes the problem as a JSON object.
     pub fn write_json(&self, out: &mut Vec<u8>) {
         json::object(out, |object| self.write_fields(object));

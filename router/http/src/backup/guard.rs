@@ -77,7 +77,10 @@ pub(super) async fn write_keys(
         };
         match result {
             Ok(guard) => applied.push(guard),
-            // A conflict must not hide a write with an unknown outcome.
+            // No other failure may hide a write with an unknown outcome.
+            Err(next) if next.outcome == Some(caucus_router::Outcome::Unknown) => {
+                failure = Some(next)
+            }
             Err(next) => failure = failure.filter(|it| it.code != Code::Exists).or(Some(next)),
         }
     }

@@ -243,9 +243,7 @@ fn stops_write(needs_claim: bool, code: Code) -> bool {
 
 fn in_progress() -> Problem {
     let why = "a request with this Idempotency-Key is running or was interrupted; retry, or check its effect before you use a new key";
-    let mut problem = Problem::new(Code::InProgress, why);
-    problem.outcome = Some(Outcome::Unknown);
-    problem
+    Problem::new(Code::InProgress, why).possibly_applied()
 }
 
 /// Returns the request's timeout. The handler reports a malformed one.

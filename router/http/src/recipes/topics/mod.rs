@@ -33,10 +33,7 @@ async fn set(mut call: HttpCall<'_>, topic: &str) -> Result<Answer, Problem> {
     let set = topics::set_policy(call.frontend, topic, policy, must_exist, call.deadline).await?;
     set.ok_or_else(|| condition::wrong_existence(must_exist == Some(false)))?;
     // The policy is stored, and an error without an outcome would deny that.
-    show(call, topic).await.map_err(|mut problem| {
-        problem.outcome = Some(caucus_router::Outcome::Unknown);
-        problem
-    })
+    show(call, topic).await.map_err(Problem::possibly_applied)
 }
 
 async fn remove(call: HttpCall<'_>, topic: &str) -> Result<Answer, Problem> {
