@@ -2,6 +2,8 @@
 //!
 //! A `multi` with several changes lists them in the tree's journal record. Any other revision changes each znode at most
 //! once, so its records show all events.
+//!
+//! A restore can store any record under a key that its user may write, so the key alone determines the role of a record.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,10 +32,8 @@ pub(super) fn each(root: &[u8], events: &[Arc<Event>], deliver: &mut dyn FnMut(&
         revision: first.revision,
         deliver,
     };
-    let mut directories = events
-        .iter()
-        .filter_map(|event| event.record.as_ref()?.directory.as_ref());
-    match directories.find_map(|directory| directory.journal.as_ref()) {
+    let journal = events.iter().find(|event| znode::is_journal(&event.key));
+    match journal.and_then(|event| event.record.as_ref()?.directory.as_ref()?.journal.as_ref()) {
         Some(journal) => emitter.emit_journal(journal),
         None => emitter.emit_records(events),
     }
@@ -76,7 +76,7 @@ impl Emitter<'_> {
     fn emit_records(&mut self, events: &[Arc<Event>]) {
         // The znodes whose children changed, each with its ACL and whether it has had an event.
         let mut parents = BTreeMap::new();
-        for event in events {
+        for event in events.iter().filter(|event| event.key.ends_with(b"/")) {
             let directory = event.record.as_ref().and_then(|it| it.directory.as_ref());
             if let Some(directory) = directory.filter(|it| it.child_revision == self.revision)
                 && let Some(path) = znode::path(self.root, &event.key)
@@ -84,7 +84,7 @@ impl Emitter<'_> {
                 parents.insert(path, (&directory.acl, false));
             }
         }
-        for event in events {
+        for event in events.iter().filter(|event| !event.key.ends_with(b"/")) {
             let shown = event.record.as_ref().or(event.previous.as_ref());
             let shown = shown.and_then(|record| record.znode.as_ref());
             let Some((shown, path)) = shown.zip(znode::path(self.root, &event.key)) else {
@@ -122,5 +122,44 @@ fn kinds(event: &Event) -> &'static [EventType] {
         false if data_revision == Some(event.revision) => &[EventType::NodeDataChanged],
         // Only the ACL changed.
         false => &[],
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use caucus_api::shard::{Directory, Record, Znode};
+
+    use super::*;
+
+    #[test]
+    fn the_key_determines_the_role_of_a_record() {
+        let directory = Directory {
+            child_revision: 7,
+            journal: Some(ZnodeJournal::default().into()),
+            ..Directory::default()
+        };
+        let record = Record {
+            create_revision: 7,
+            znode: Some(Znode::default().into()),
+            directory: Some(directory.into()),
+            ..Record::default()
+        };
+        for (key, expected) in [
+            ("/@zk/t/a", EventType::NodeCreated),
+            ("/@zk/t/a/", EventType::NodeChildrenChanged),
+        ] {
+            let event = Arc::new(Event {
+                revision: 7,
+                key: key.into(),
+                record: Some(record.clone()),
+                previous: None,
+                event_order: 0,
+            });
+            let mut emitted = Vec::new();
+            each(b"/@zk/t/", &[event], &mut |change| {
+                emitted.push(change.what)
+            });
+            assert_eq!(emitted, [expected], "{key}");
+        }
     }
 }
