@@ -11,13 +11,8 @@ pub(super) type ZkWatchPermit = Option<Arc<WatchPermit>>;
 
 /// The principal of a connection, as far as its watches depend on it.
 pub(crate) trait ZkWatchPrincipal: Send + Sync + 'static {
-    /// Whether the principal has read permission on a key.
-    fn may_read(&self, key: &[u8]) -> bool;
-
-    /// Whether the user was deleted or has changed its password since the connection authenticated.
-    fn is_revoked(&self) -> bool {
-        false
-    }
+    /// Checks the read permission on a key. Returns `None` if the node has not loaded the accounts yet.
+    fn check_read(&self, key: &[u8]) -> Option<Result<(), Denial>>;
 
     /// Raises the limits of a connection if the principal is trusted.
     fn raise_limits(&self, budget: &ConnectionBudget);
@@ -32,15 +27,8 @@ pub(crate) trait ZkWatchPrincipal: Send + Sync + 'static {
 }
 
 impl ZkWatchPrincipal for Frontend {
-    fn may_read(&self, key: &[u8]) -> bool {
-        !matches!(
-            self.judge(&AuthAction::Key(Access::Read, key)),
-            Some(Err(_))
-        )
-    }
-
-    fn is_revoked(&self) -> bool {
-        self.judge(&AuthAction::SignedIn) == Some(Err(Denial::BadToken))
+    fn check_read(&self, key: &[u8]) -> Option<Result<(), Denial>> {
+        self.judge(&AuthAction::Key(Access::Read, key))
     }
 
     fn raise_limits(&self, budget: &ConnectionBudget) {

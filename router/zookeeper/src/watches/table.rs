@@ -7,6 +7,7 @@ use caucus_access::{BudgetReservation, ConnectionBudget, Frontend};
 use caucus_api::limits::KEY_BYTES_MAX;
 use caucus_api::shard::{ZnodeAcl, ZnodeId};
 use caucus_api::znode::{self, permission};
+use caucus_router::Denial;
 use caucus_sync::atomic::{AtomicUsize, Ordering};
 use caucus_zookeeper::EventType;
 use metrics::{Gauge, gauge};
@@ -98,10 +99,20 @@ impl WatchSubscriber {
         self.watches.load(Ordering::Acquire) > 0
     }
 
-    /// Whether the client has read permission on a znode.
+    /// Whether the client has read permission on a znode. Closes the connection if only a new one can determine that.
     fn may_see(&self, key: &[u8], acl: &[ZnodeAcl]) -> bool {
-        (is_super(&self.ids) || znode::allows(acl, &self.ids, permission::READ))
-            && self.principal.may_read(key)
+        let reason = match self.principal.check_read(key) {
+            Some(Ok(())) => {
+                return is_super(&self.ids) || znode::allows(acl, &self.ids, permission::READ);
+            }
+            Some(Err(Denial::BadToken)) => {
+                "the user has changed, so the client must authenticate again"
+            }
+            Some(Err(_)) => return false,
+            None => "the node has not loaded the permissions yet",
+        };
+        self.events.fail(reason);
+        false
     }
 
     /// Delivers an event to a watch, unless another watch of the connection has received it. Returns whether the watch
@@ -127,10 +138,6 @@ impl WatchSubscriber {
         };
         // A one-time watch is consumed even if the client lacks permission to see the event.
         let may_see = self.may_see(key, happened.acl);
-        if !may_see && self.principal.is_revoked() {
-            self.events
-                .fail("the user has changed, so the client must authenticate again");
-        }
         if let Some((_, buffered)) = watch.pending.as_deref_mut() {
             // A read reflects whole revisions, so only the first event of a revision can fire the watch.
             let last = buffered.last().map(|(event, _)| event.revision);

@@ -3,6 +3,7 @@
 use std::future::ready;
 
 use caucus_access::ConnectionBudget;
+use caucus_router::Denial;
 use caucus_zookeeper::{Code, EventType, Read, Request, ZkResponse};
 use futures::FutureExt as _;
 use tokio::sync::mpsc;
@@ -15,13 +16,15 @@ use crate::client::ZkReadResult;
 use crate::disconnect::Disconnector;
 
 const CAPACITY: usize = 4;
+/// The path whose permission check finds no accounts.
+const UNKNOWN_PERMISSION: &str = "/unknown";
 
 #[derive(Clone)]
 struct UnrestrictedWatcher;
 
 impl ZkWatchPrincipal for UnrestrictedWatcher {
-    fn may_read(&self, _: &[u8]) -> bool {
-        true
+    fn check_read(&self, key: &[u8]) -> Option<Result<(), Denial>> {
+        (key != UNKNOWN_PERMISSION.as_bytes()).then_some(Ok(()))
     }
 
     fn raise_limits(&self, _: &ConnectionBudget) {}
@@ -231,4 +234,13 @@ fn a_full_queue_closes_the_connection_before_the_next_response() {
         }
         assert_eq!(it.finish(&[9]), "closed");
     }
+}
+
+#[test]
+fn an_event_with_an_unknown_permission_closes_the_connection() {
+    let mut fixture = ZkWatchFixture::new();
+    fixture.add("/", ZkWatchKind::Recursive);
+    fixture.change(UNKNOWN_PERMISSION, 1);
+    assert!(fixture.closed.is_cancelled());
+    assert!(fixture.receiver.is_empty());
 }
