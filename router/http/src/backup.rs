@@ -19,6 +19,7 @@ use caucus_ring::{FormatLevel, Revision};
 use caucus_router::{Completion, Error};
 use futures::future::BoxFuture;
 use http::StatusCode;
+use prost::Message as _;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -36,6 +37,9 @@ pub type Backups = Arc<dyn Fn() -> BoxFuture<'static, Result<Value, String>> + S
 
 /// The maximum body size of `POST /v1/restore`. It fits the largest entry, or many small ones.
 const RESTORED_BYTES_MAX: usize = backup::ENTRY_BYTES_MAX + (2 << 20);
+/// The maximum size of a restored record without its value. The record then fits into a backup with any key and value.
+const ATTRIBUTE_BYTES_MAX: usize =
+    backup::ENTRY_BYTES_MAX - limits::ZNODE_BYTES_MAX - 2 * limits::KEY_BYTES_MAX;
 /// The largest integer that JSON numbers represent exactly.
 const REVISION_MAX: u64 = 1 << 53;
 
@@ -228,7 +232,13 @@ async fn put_all(
     let mut arrived = BytesMut::from(payload.read().await?);
     let (mut writes, mut applied, mut index) = (Vec::new(), Vec::new(), 0);
     let bad = |error: backup::BadEntry| invalid(error.to_string());
+    // An administrator must be able to restore whatever an earlier release has stored.
+    let admin = AuthAction::ClusterPrivilege(ClusterPrivilege::Admin);
+    let is_admin = frontend.judge(&admin) == Some(Ok(()));
     while let Some(entry) = backup::take(&mut arrived).map_err(bad)? {
+        if !is_admin && let Some(Kind::Key(item)) = &entry.kind {
+            check_attributes(item)?;
+        }
         let guard = EntryGuard::new(index, entry.kind.as_ref().filter(|_| is_guarded));
         index += 1;
         let Some(kind) = trees.take(entry.kind, guard, &mut applied) else {
@@ -274,6 +284,19 @@ async fn put_all(
     }))
 }
 
+/// Rejects a record that could make all later backups fail.
+fn check_attributes(item: &Item) -> Result<(), Problem> {
+    let record = item.record.as_ref();
+    let bytes = record.map_or(0, |record| record.encoded_len() - record.value.len());
+    if bytes <= ATTRIBUTE_BYTES_MAX {
+        return Ok(());
+    }
+    let why = format!(
+        "a record has {bytes} bytes of content type and ACLs; the limit without the `admin` privilege is {ATTRIBUTE_BYTES_MAX}"
+    );
+    Err(Problem::new(Code::ValueTooLarge, why))
+}
+
 fn put_of(item: Item, granted: Option<Revision>) -> Result<Write, Problem> {
     let record = item.record.unwrap_or_default();
     if record.value.len() > limits::VALUE_BYTES_MAX {
@@ -297,4 +320,28 @@ fn put_of(item: Item, granted: Option<Revision>) -> Result<Write, Problem> {
     };
     let key = key::checked(item.key)?;
     Ok(kv::write_of(key, None, WriteAction::Put(put)))
+}
+
+#[cfg(test)]
+mod tests {
+    use caucus_api::shard::Record;
+
+    use super::*;
+
+    #[test]
+    fn a_restored_record_leaves_room_for_the_largest_value() {
+        for (bytes, fits) in [(limits::VALUE_BYTES_MAX, true), (2 << 20, false)] {
+            let item = Item {
+                key: vec![b'k'; limits::KEY_BYTES_MAX].into(),
+                record: Some(Record {
+                    content_type: "x".repeat(bytes),
+                    value: vec![0; limits::ZNODE_BYTES_MAX].into(),
+                    ..Record::default()
+                }),
+            };
+            assert_eq!(check_attributes(&item).is_ok(), fits);
+            let entry = backup::Entry::from(Kind::Key(item));
+            assert_eq!(entry.encoded_len() <= backup::ENTRY_BYTES_MAX, fits);
+        }
+    }
 }
