@@ -82,6 +82,19 @@ impl RangeChanges {
         })
     }
 
+    /// Visits all keys under `prefix`. Returns the revision of that snapshot, and the changes after it.
+    pub(crate) async fn after_scan(
+        frontend: &Frontend,
+        prefix: &Bytes,
+        deadline: Instant,
+        visit: impl FnMut(Item),
+    ) -> Result<(Revision, RangeChanges), Error> {
+        let revision = scan_prefix(frontend, prefix, deadline, visit).await?;
+        let changes =
+            RangeChanges::open(frontend, prefix_range(prefix), revision, deadline).await?;
+        Ok((revision, changes))
+    }
+
     /// Returns the next revision and its events. Cancel safe.
     pub(crate) async fn next(&mut self) -> Result<(Revision, Vec<Arc<Event>>), Error> {
         while self.ahead.is_empty() {
@@ -119,9 +132,8 @@ impl Mirror {
     ) -> Result<Mirror, Error> {
         let mut keys = BTreeMap::new();
         let insert = |item: Item| keys.extend(mirrored(item));
-        let revision = scan_prefix(frontend, prefix, deadline, insert).await?;
-        let changes =
-            RangeChanges::open(frontend, prefix_range(prefix), revision, deadline).await?;
+        let (revision, changes) =
+            RangeChanges::after_scan(frontend, prefix, deadline, insert).await?;
         Ok(Mirror {
             changes,
             keys,

@@ -8,8 +8,10 @@
 //! ```
 //!
 //! The single `ready` key decides whether a round has started, so all parties agree even if one leaves at that moment.
-//! The last party to enter writes it; if that party is gone, its predecessor does. The write requires enough parties,
+//! Each party that finds enough parties up to itself tries to write it, once. The write requires enough parties,
 //! and a party that times out leaves only while `ready` is missing, so a refused party never counts toward a round.
+
+mod round;
 
 use std::time::Duration;
 
@@ -17,14 +19,15 @@ use bytes::Bytes;
 use caucus_access::{Frontend, Upkeep};
 use caucus_api::ProblemKind;
 use caucus_api::shard::compare::{Relation, Target};
-use caucus_api::shard::{Compare, Put, RangeRead};
+use caucus_api::shard::{Compare, Item, Put, RangeRead};
 use caucus_api::txn::{TxnBuilder, below};
 use caucus_metrics::BackgroundTask;
 use caucus_ring::Revision;
 use caucus_router::{Completion, IdempotencyKey, LeaseError, Transacted};
 use tokio::time::{Instant, interval_at, timeout_at};
 
-use super::mirror::Mirror;
+use self::round::EarlierParties;
+use super::mirror::{Mirror, RangeChanges};
 use super::queue::{HeldEntry, if_entry, remove_entry, remove_lost};
 use super::{after_write, directory, key_in};
 
@@ -293,40 +296,45 @@ impl Party {
         deadline: Instant,
     ) -> Result<Revision, Error> {
         let (ready, entered) = (self.under("ready"), self.under("in/"));
-        let mut mirror = Mirror::open(&self.frontend, &self.place, deadline).await?;
+        let (mut position, mut is_in, mut is_ready) = (0_usize, false, false);
+        let visit = |item: Item| {
+            let created = item.record.map_or(0, |record| record.create_revision);
+            position += usize::from(item.key.starts_with(&entered) && created <= self.created);
+            is_in |= item.key == self.key && created == self.created;
+            is_ready |= item.key == ready;
+        };
+        let (mut revision, mut changes) =
+            RangeChanges::after_scan(&self.frontend, &self.place, deadline, visit).await?;
+        // A position never rises, so only a later party can complete a round that this attempt does not start.
+        if is_in && !is_ready && position >= parties {
+            self.start_round(parties).await?;
+        }
         let every = Duration::from_secs(ttl_s) / 3;
         let mut turns = interval_at(Instant::now() + every, every);
-        loop {
-            // Without this party's key, `ready` would belong to a round that has not counted the party.
-            let own = mirror.keys().get(&self.key);
-            if own.is_none_or(|own| own.create_revision != self.created) {
-                return Err(self.lost().await);
-            }
-            if mirror.keys().contains_key(&ready) {
-                break;
-            }
-            let keys = mirror.keys().iter();
-            let entered = keys.filter(|(key, _)| key.starts_with(&entered));
-            let entered: Vec<_> = entered.collect();
-            let last = entered
-                .iter()
-                .max_by_key(|(_, record)| record.create_revision);
-            if entered.len() >= parties && last.is_some_and(|(last, _)| **last == self.key) {
-                self.start_round(parties).await?;
-            }
+        while is_in && !is_ready {
             tokio::select! {
-                changed = mirror.next() => {
-                    changed?;
+                changed = changes.next() => {
+                    let (at, events) = changed?;
+                    revision = at;
+                    for event in events {
+                        let created = event.record.as_ref().map(|record| record.create_revision);
+                        is_in &= event.key != self.key || created == Some(self.created);
+                        is_ready |= event.key == ready && created.is_some();
+                    }
                 }
                 _ = turns.tick() => self.alive().await?,
                 () = tokio::time::sleep_until(until) => return self.time_out().await,
             }
         }
+        // Without this party's key, `ready` would belong to a round that has not counted the party.
+        if !is_in {
+            return Err(self.lost().await);
+        }
         self.alive().await?;
-        Ok(mirror.revision())
+        Ok(revision)
     }
 
-    /// Writes `ready`, unless a party has left since the mirror counted it.
+    /// Writes `ready`, unless too few parties remain.
     async fn start_round(&self, parties: usize) -> Result<(), Error> {
         let ready = self.under("ready");
         let steps = TxnBuilder::new().if_created(&ready, 0);
@@ -440,13 +448,19 @@ async fn finish_round(
     until: Instant,
     deadline: Instant,
 ) -> Result<Revision, Error> {
-    let mut mirror = Mirror::open(frontend, &inside(barrier, "in/"), deadline).await?;
     // A party that entered later belongs to the next round. That round can already have started, if others saw this one
     // finish first.
-    let is_of_round = |record: &caucus_api::shard::Record| record.create_revision < left;
-    while mirror.keys().values().any(is_of_round) {
-        let changed = timeout_at(until, mirror.next()).await;
-        changed.map_err(|_| Error::LeftEarly)??;
+    let (prefix, mut parties) = (inside(barrier, "in/"), EarlierParties::before(left));
+    let visit = |item: Item| parties.load(&item.key, &item.record.unwrap_or_default());
+    let (mut revision, mut changes) =
+        RangeChanges::after_scan(frontend, &prefix, deadline, visit).await?;
+    while !parties.is_empty() {
+        let changed = timeout_at(until, changes.next()).await;
+        let (at, events) = changed.map_err(|_| Error::LeftEarly)??;
+        revision = at;
+        for event in events {
+            parties.apply(&event.key, event.record.as_ref());
+        }
     }
-    Ok(mirror.revision())
+    Ok(revision)
 }
