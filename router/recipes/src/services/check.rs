@@ -3,7 +3,7 @@
 //! Every router follows the index of instances to check. If the index is not empty, the routers elect one checker, and
 //! the next candidate takes over if it fails. Nothing is written while no instance has a check.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::Ipv6Addr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +13,7 @@ use caucus_access::Frontend;
 use caucus_metrics::BackgroundTask;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::Notify;
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, interval_at, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -59,6 +60,8 @@ async fn turn(frontend: &Frontend, allowed: &Arc<[Network]>) -> Result<(), elect
     while index.keys().is_empty() {
         index.next().await?;
     }
+    // A campaign can last for months. A successor must start from the current index, and not replay that history.
+    drop(index);
     let candidacy = Candidacy {
         ttl_s: CHECKER_LEASE_S,
         wait: None,
@@ -68,7 +71,7 @@ async fn turn(frontend: &Frontend, allowed: &Arc<[Network]>) -> Result<(), elect
     };
     let name = format!("{KIND}-{NAME}");
     let elected = elections::campaign(frontend, &name, &candidacy, None, deadline()).await?;
-    let led = lead(frontend, allowed, &mut index, elected.lease).await;
+    let led = lead(frontend, allowed, elected.lease).await;
     let candidate = (&elected.key, elected.token);
     // If this fails, the lease expires.
     _ = elections::resign(frontend, &name, candidate, None, deadline()).await;
@@ -82,49 +85,72 @@ struct RunningCheck {
     registered: Arc<Notify>,
 }
 
+/// The checks by service and ID. A change of the index touches only its own check.
+struct RunningChecks<S> {
+    checks: BTreeMap<(String, String), RunningCheck>,
+    spawn: S,
+}
+
+impl<S: Fn((String, String), Arc<Notify>) -> JoinHandle<()>> RunningChecks<S> {
+    /// Starts, wakes or stops the check of an index entry. Every registration rewrites its entry.
+    fn apply(&mut self, key: &[u8], exists: bool) {
+        let Some(name) = parse_index_key(key) else {
+            return;
+        };
+        if !exists {
+            self.checks.remove(&name);
+        } else if let Some(check) = self.checks.get(&name).filter(|it| !it.task.is_finished()) {
+            check.registered.notify_one();
+        } else {
+            let registered = Arc::new(Notify::new());
+            let task = AbortOnDropHandle::new((self.spawn)(name.clone(), registered.clone()));
+            self.checks.insert(name, RunningCheck { task, registered });
+        }
+    }
+
+    /// Restarts the checks that have found no instance, although the index still lists it.
+    fn restart_finished(&mut self) {
+        for (name, check) in &mut self.checks {
+            if check.task.is_finished() {
+                let task = (self.spawn)(name.clone(), check.registered.clone());
+                check.task = AbortOnDropHandle::new(task);
+            }
+        }
+    }
+}
+
 /// Runs the checks until the index is empty or the lease is lost.
 async fn lead(
     frontend: &Frontend,
     allowed: &Arc<[Network]>,
-    index: &mut Mirror,
     lease: u64,
 ) -> Result<(), caucus_router::Error> {
     let every = Duration::from_secs(CHECKER_LEASE_S) / 3;
     let mut turns = interval_at(Instant::now() + every, every);
-    let mut running: BTreeMap<(String, String), RunningCheck> = BTreeMap::new();
+    let deadline = Instant::now() + frontend.options().timeout;
+    let mut index = Mirror::open(frontend, &directory(KIND, NAME), deadline).await?;
+    let mut running = RunningChecks {
+        checks: BTreeMap::new(),
+        spawn: |name: (String, String), registered: Arc<Notify>| {
+            let check = check_periodically(frontend.clone(), allowed.clone(), name, registered);
+            tokio::spawn(check)
+        },
+    };
+    for key in index.keys().keys() {
+        running.apply(key, true);
+    }
     loop {
-        // Finished checks are restarted below if they are still in the index.
-        running.retain(|_, check| !check.task.is_finished());
-        let named = index.keys().keys().filter_map(|key| parse_index_key(key));
-        let named: BTreeSet<_> = named.collect();
-        if running.is_empty() && named.is_empty() {
+        if running.checks.is_empty() {
             return Ok(());
-        }
-        running.retain(|name, _| named.contains(name));
-        for name in named {
-            running.entry(name).or_insert_with_key(|name| {
-                let registered = Arc::new(Notify::new());
-                let check = check_periodically(
-                    frontend.clone(),
-                    allowed.clone(),
-                    name.clone(),
-                    registered.clone(),
-                );
-                let task = AbortOnDropHandle::new(tokio::spawn(check));
-                RunningCheck { task, registered }
-            });
         }
         tokio::select! {
             changed = index.next() => {
-                // Every registration rewrites its entry.
                 for (event, _) in changed? {
-                    let name = parse_index_key(&event.key);
-                    if let Some(check) = name.and_then(|name| running.get(&name)) {
-                        check.registered.notify_one();
-                    }
+                    running.apply(&event.key, event.record.is_some());
                 }
             }
             _ = turns.tick() => {
+                running.restart_finished();
                 let deadline = Instant::now() + every;
                 match frontend.keep_alive(lease, deadline).await {
                     Ok(_) => {}
@@ -272,6 +298,30 @@ fn status_code(answer: &[u8]) -> Option<u16> {
 mod tests {
     use super::*;
     use crate::services::index::index_key;
+
+    #[tokio::test]
+    async fn a_change_of_the_index_touches_only_its_own_check() {
+        let started = std::cell::Cell::new(0_u32);
+        let mut running = RunningChecks {
+            checks: BTreeMap::new(),
+            spawn: |_: (String, String), _: Arc<Notify>| {
+                started.set(started.get() + 1);
+                tokio::spawn(async {})
+            },
+        };
+        for id in ["a", "b", "c", "a"] {
+            running.apply(&index_key("web", id), true);
+        }
+        assert_eq!(started.get(), 3);
+        while running.checks.values().any(|it| !it.task.is_finished()) {
+            tokio::task::yield_now().await;
+        }
+        running.apply(&index_key("web", "a"), true);
+        running.apply(&index_key("web", "b"), false);
+        assert_eq!(started.get(), 4);
+        running.restart_finished();
+        assert_eq!((started.get(), running.checks.len()), (5, 2));
+    }
 
     #[test]
     fn lease_authorization_recognizes_index_keys() {
