@@ -20,6 +20,7 @@ use super::errors::{is, needs_token};
 use super::head::Barrier;
 use super::messages::{MessageStream, decode};
 use super::own_watches::OwnWatches;
+use super::shared::run_shared;
 use crate::{SourceError, SourceOptions};
 
 pub(super) const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
@@ -41,13 +42,13 @@ struct ConnectionState {
     /// The index of the endpoint in use.
     current: watch::Sender<usize>,
     credentials: Option<AuthenticateRequest>,
-    login: Mutex<Option<EtcdLogin>>,
+    login: Arc<Mutex<Option<EtcdLogin>>>,
     /// The last failure of the endpoint in use, which expires earlier tokens. A token can name a Raft index, and a
     /// restored etcd waits for that index instead of rejecting the token.
     failed_at: caucus_sync::Mutex<Option<Instant>>,
     /// The number of revision requests that have begun.
     revision_requests: caucus_sync::Mutex<u64>,
-    last_revision: Mutex<Option<SharedRevision>>,
+    last_revision: Arc<Mutex<Option<SharedRevision>>>,
     watches: OwnWatches,
 }
 
@@ -102,10 +103,10 @@ impl EtcdConnection {
             endpoints: EtcdEndpoint::all(options)?,
             current: watch::Sender::new(0),
             credentials,
-            login: Mutex::default(),
+            login: Arc::default(),
             failed_at: caucus_sync::Mutex::default(),
             revision_requests: caucus_sync::Mutex::default(),
-            last_revision: Mutex::default(),
+            last_revision: Arc::default(),
             watches: OwnWatches::new(),
         })))
     }
@@ -134,7 +135,7 @@ impl EtcdConnection {
         let requests = || requests.lock().expect("the mutex is not poisoned");
         let earlier = *requests();
         let shared = async {
-            let mut last = self.0.last_revision.lock().await;
+            let mut last = self.0.last_revision.clone().lock_owned().await;
             if let Some((_, result)) = last.as_ref().filter(|(number, _)| *number > earlier) {
                 return result.clone();
             }
@@ -143,9 +144,14 @@ impl EtcdConnection {
                 *begun += 1;
                 *begun
             };
-            let result = Barrier::pass(self).await.map(|it| (it.id, it.revision));
-            *last = Some((number, result.clone()));
-            result
+            let connection = self.clone();
+            let request = async move {
+                let barrier = Barrier::pass(&connection).await;
+                let result = barrier.map(|it| (it.id, it.revision));
+                *last = Some((number, result.clone()));
+                result
+            };
+            run_shared(request).await?
         };
         timeout_at(deadline, shared)
             .await
@@ -336,7 +342,7 @@ impl EtcdConnection {
         credentials: &AuthenticateRequest,
         expired: Option<Instant>,
     ) -> Result<EtcdLogin, RpcFailure> {
-        let mut current = self.0.login.lock().await;
+        let mut current = self.0.login.clone().lock_owned().await;
         let is_valid = |login: &&EtcdLogin| match login.token {
             _ if Some(login.at) == expired => false,
             Ok(_) => Some(login.at) > *self.failed_at(),
@@ -345,6 +351,20 @@ impl EtcdConnection {
         if let Some(login) = current.as_ref().filter(is_valid) {
             return Ok(login.clone());
         }
+        let (connection, credentials) = (self.clone(), credentials.clone());
+        let request = async move {
+            let login = connection.authenticate(index, &credentials).await?;
+            *current = Some(login.clone());
+            Ok::<_, RpcFailure>(login)
+        };
+        run_shared(request).await?
+    }
+
+    async fn authenticate(
+        &self,
+        index: usize,
+        credentials: &AuthenticateRequest,
+    ) -> Result<EtcdLogin, RpcFailure> {
         let rpc = EtcdRpc::new(AUTHENTICATE, credentials, false)?;
         let token = match self.exchange(index, &rpc, None).await {
             Ok(call) => {
@@ -365,6 +385,31 @@ impl EtcdConnection {
             }
         };
         let at = Instant::now();
-        Ok(current.insert(EtcdLogin { token, at }).clone())
+        Ok(EtcdLogin { token, at })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_cancelled_caller_leaves_its_shared_request_running() {
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let options = SourceOptions {
+            endpoints: vec![format!("http://{}", silent.local_addr().unwrap())],
+            ..SourceOptions::default()
+        };
+        let connection = EtcdConnection::new(&options).unwrap();
+        let revision = connection.revision(Instant::now() + BULK_TIMEOUT);
+        assert!(revision.now_or_never().is_none());
+        assert!(connection.0.last_revision.try_lock().is_err());
+
+        let credentials = AuthenticateRequest::default();
+        let login = connection.login(0, &credentials, None);
+        assert!(login.now_or_never().is_none());
+        assert!(connection.0.login.try_lock().is_err());
     }
 }

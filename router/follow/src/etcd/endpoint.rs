@@ -17,6 +17,7 @@ use tokio::time::{Instant, timeout};
 use tonic::Status;
 
 use super::messages::MessageStream;
+use super::shared::run_shared;
 use crate::{SourceError, SourceOptions};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -56,15 +57,18 @@ struct TlsClients {
     http: TlsConnector,
 }
 
-/// A client URL of etcd.
+/// The outcome of an attempt to connect, and its end.
+type ConnectOutcome = (Result<RequestSender, Status>, Instant);
+
+/// A client URL of etcd. Clones share their connection.
+#[derive(Clone)]
 pub(super) struct EtcdEndpoint {
     /// The URL, as `scheme://host:port`.
     pub(super) url: String,
     tls: Option<Arc<TlsClients>>,
-    /// The outcome of the last attempt to connect, and its end.
-    connected: Mutex<Option<(Result<RequestSender, Status>, Instant)>>,
+    connected: Arc<Mutex<Option<ConnectOutcome>>>,
     /// The time of the first request since the last response.
-    silent_since: caucus_sync::Mutex<Option<Instant>>,
+    silent_since: Arc<caucus_sync::Mutex<Option<Instant>>>,
 }
 
 impl EtcdEndpoint {
@@ -98,8 +102,8 @@ impl EtcdEndpoint {
         let endpoint = |url: String| EtcdEndpoint {
             tls: tls.clone().filter(|_| is_secure(&url)),
             url,
-            connected: Mutex::default(),
-            silent_since: caucus_sync::Mutex::default(),
+            connected: Arc::default(),
+            silent_since: Arc::default(),
         };
         Ok(urls.into_iter().map(endpoint).collect())
     }
@@ -153,17 +157,21 @@ impl EtcdEndpoint {
     /// Returns the open connection, or connects. Concurrent callers share one attempt.
     async fn sender(&self) -> Result<RequestSender, Status> {
         let began = Instant::now();
-        let mut connected = self.connected.lock().await;
+        let mut connected = self.connected.clone().lock_owned().await;
         match &*connected {
             Some((Ok(sender), _)) if !sender.is_closed() => return Ok(sender.clone()),
             Some((Err(status), ended)) if *ended > began => return Err(status.clone()),
             _ => {}
         }
-        let outcome = timeout(CONNECT_TIMEOUT, self.connect()).await;
-        let outcome = outcome.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-        let outcome = outcome.map_err(|error| self.failure(&error));
-        *connected = Some((outcome.clone(), Instant::now()));
-        outcome
+        let endpoint = self.clone();
+        let attempt = async move {
+            let outcome = timeout(CONNECT_TIMEOUT, endpoint.connect()).await;
+            let outcome = outcome.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+            let outcome = outcome.map_err(|error| endpoint.failure(&error));
+            *connected = Some((outcome.clone(), Instant::now()));
+            outcome
+        };
+        run_shared(attempt).await?
     }
 
     async fn connect(&self) -> io::Result<RequestSender> {

@@ -21,6 +21,7 @@ mod messages;
 mod own_watches;
 mod pages;
 mod proxy;
+mod shared;
 mod ttls;
 
 use std::path::PathBuf;
