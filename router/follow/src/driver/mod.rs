@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use caucus_metrics::BackgroundTask;
 use caucus_ring::NodeId;
+use caucus_sync::atomic::AtomicU64;
 use caucus_sync::watch;
 use metrics::gauge;
 use tokio::sync::Mutex;
@@ -225,6 +226,8 @@ impl Follower {
 struct Driver {
     number: u64,
     groups: Mutex<GroupSession>,
+    /// The number of streams that have stalled since the copy was last current.
+    stalls: AtomicU64,
 }
 
 /// The state of a driver's writes to the groups.
@@ -260,6 +263,7 @@ impl Driver {
         Ok(Driver {
             number,
             groups: Mutex::new(session),
+            stalls: AtomicU64::new(0),
         })
     }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use caucus_ring::Revision;
 use caucus_router::Error;
+use caucus_sync::atomic::Ordering;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Work;
@@ -22,12 +23,10 @@ const PAUSE_FACTOR: u32 = 10;
 const SAMPLE_EVERY: Duration = Duration::from_millis(250);
 /// The time after which a lag counts as a problem, and a stream without progress as broken.
 const BEHIND_MAX: Duration = Duration::from_secs(10);
+/// The maximum number of times that this time doubles for the streams after a stall.
+const STALL_DOUBLINGS_MAX: u64 = 6;
 /// The interval at which the hold in the source moves forward.
 const RETAIN_EVERY: Duration = Duration::from_secs(10);
-
-fn stalled_at(revision: u64) -> FollowError {
-    SourceError::Unavailable(format!("its stream has stalled at revision {revision}")).into()
-}
 
 impl Work<'_> {
     /// Runs beside the replication, until the source diverges or its stream stalls.
@@ -44,6 +43,9 @@ impl Work<'_> {
             let asked = Instant::now();
             let head = self.head().await?;
             self.reach(head.revision).await?;
+            if asked.elapsed() < BEHIND_MAX && *self.is_compared.borrow() {
+                self.driver.stalls.store(0, Ordering::Relaxed);
+            }
             if head.standing.staleness().is_none() {
                 self.current_at.send_replace(asked);
             }
@@ -54,6 +56,18 @@ impl Work<'_> {
         }
     }
 
+    /// Returns the time that the stream has for its next batch. A new stream repeats the transfer of that batch, so a fixed
+    /// limit would never let a large one cross a slow link.
+    fn stall_limit(self) -> Duration {
+        let stalls = self.driver.stalls.load(Ordering::Relaxed);
+        BEHIND_MAX * (1_u32 << stalls.min(STALL_DOUBLINGS_MAX))
+    }
+
+    fn record_stall(self, revision: u64) -> FollowError {
+        self.driver.stalls.fetch_add(1, Ordering::Relaxed);
+        SourceError::Unavailable(format!("its stream has stalled at revision {revision}")).into()
+    }
+
     /// Waits until the frontier has reached a revision, as long as it advances.
     pub(super) async fn reach(self, revision: u64) -> FollowResult {
         loop {
@@ -61,11 +75,11 @@ impl Work<'_> {
             if before >= revision {
                 return Ok(());
             }
-            if let Ok(reached) = timeout(BEHIND_MAX, self.follower.reach(revision)).await {
+            if let Ok(reached) = timeout(self.stall_limit(), self.follower.reach(revision)).await {
                 return reached;
             }
             if self.frontier().await == before {
-                return Err(stalled_at(before));
+                return Err(self.record_stall(before));
             }
         }
     }
@@ -79,9 +93,9 @@ impl Work<'_> {
         }
         let mut is_compared = self.is_compared.subscribe();
         let compared = async { is_compared.wait_for(|it| *it).await.is_ok() };
-        match timeout(BEHIND_MAX, compared).await {
+        match timeout(self.stall_limit(), compared).await {
             Ok(true) => Ok(()),
-            Ok(false) | Err(_) => Err(stalled_at(frontier)),
+            Ok(false) | Err(_) => Err(self.record_stall(frontier)),
         }
     }
 

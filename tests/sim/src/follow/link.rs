@@ -45,6 +45,8 @@ pub(super) struct SourceSide {
     pub(super) is_watch_opening: bool,
     /// Whether streams deliver nothing, while other requests succeed.
     pub(super) is_stream_paused: bool,
+    /// The additional time that each response of a stream takes.
+    pub(super) transfer_time: Option<Duration>,
     /// The number of requests for leases or accounts.
     pub(super) metadata_reads: u64,
     /// The share of the ordinary requests that suffer a fault, in thousandths.
@@ -102,6 +104,7 @@ impl SimSource {
             has_client: false,
             is_watch_opening: false,
             is_stream_paused: false,
+            transfer_time: None,
             metadata_reads: 0,
             risk: [0, 2, 8][random.usize(0..3)],
             delay_max: random.u64(1..=40),
@@ -191,6 +194,10 @@ impl Source for SimSource {
                 }
                 let batches = source.call(move |store| store.stream(after)).await??;
                 if let Some(through) = batches.last().map(|last| last.through) {
+                    let transfer_time = source.lock().transfer_time;
+                    if let Some(time) = transfer_time {
+                        sleep(time).await;
+                    }
                     let batches = stream::iter(batches).map(Ok::<ChangeBatch, SourceError>);
                     return Ok::<_, SourceError>(Some((batches, (source, through))));
                 }

@@ -1,5 +1,8 @@
 //! The health, the lag and the blockers of a running cluster.
 
+use std::time::Duration;
+
+use bytes::Bytes;
 use caucus_api::health::Kind;
 use caucus_api::placement::MoveVnodes;
 use caucus_api::placement::operate::Operation;
@@ -64,4 +67,15 @@ fn a_running_move_of_the_primary_blocks_a_promotion() {
     });
     case.until(|case| blockers(case).contains("rebalance abort").then_some(()));
     case.until(|case| blockers(case).is_empty().then_some(()));
+}
+
+#[test]
+fn a_batch_arrives_although_its_transfer_looks_like_a_stall() {
+    let mut case = FollowCase::new();
+    assert_eq!(case.start(), Ok(()));
+    case.await_copy();
+    case.source.lock().transfer_time = Some(Duration::from_secs(13));
+    case.write(&Bytes::from_static(b"large"));
+    case.run_for(23_000);
+    case.until(|case| (case.frontier() == 2).then_some(()));
 }
