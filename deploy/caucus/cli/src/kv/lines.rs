@@ -193,7 +193,7 @@ fn with_edges<'a>(value: &str, body: &'a str) -> &'a str {
 }
 
 /// Chooses between `value` and `value64`. The bytes win if they are the same JSON in another layout; otherwise the JSON
-/// has been edited and wins.
+/// has been edited and wins. Tools write `null` for a missing field, so `null` replaces only bytes that are JSON.
 fn keep_one(item: &mut LineFields<'_>) -> Result<(), String> {
     let (Some(value), Some(value64)) = (item.value, &item.value64) else {
         return match item.value.is_some() || item.value64.is_some() {
@@ -203,7 +203,10 @@ fn keep_one(item: &mut LineFields<'_>) -> Result<(), String> {
     };
     let bytes = STANDARD.decode(value64.as_bytes()).unwrap_or_default();
     let formatted = std::str::from_utf8(&bytes).map(str::trim);
-    match formatted.is_ok_and(|text| one_line(text) == value.get()) {
+    let is_missing = value.get() == "null"
+        && !value64.is_empty()
+        && serde_json::from_slice::<IgnoredAny>(&bytes).is_err();
+    match is_missing || formatted.is_ok_and(|text| one_line(text) == value.get()) {
         true => item.value = None,
         false => item.value64 = None,
     }
@@ -328,5 +331,18 @@ mod tests {
             _ = (opens_document(text), parse(1, text, &rules[1]));
             parse(1, text, &rules[0]).is_ok()
         });
+    }
+
+    #[test]
+    fn a_null_value_does_not_replace_binary_data() {
+        for (value64, kept) in [
+            ("/w==", r#""value64":"/w==""#),
+            ("e30K", r#""value":null"#),
+            ("", r#""value":null"#),
+        ] {
+            let text = format!(r#"{{"key":"a","value":null,"value64":"{value64}"}}"#);
+            let line = parse(1, &text, &KeyRules::default()).unwrap();
+            assert_eq!(line.operation, format!(r#"{{"put":{{"key":"a",{kept}}}}}"#));
+        }
     }
 }
