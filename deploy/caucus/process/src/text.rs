@@ -89,8 +89,16 @@ pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, (usize, NotText)> {
 
 /// Reads the text of a file, or of standard input for `-`.
 pub fn read(file: &Path) -> Result<String, Fatal> {
-    let bytes = read_bytes(file)?;
-    let text = decode(&bytes)
+    file_text(file, &read_bytes(file)?)
+}
+
+fn file_text(file: &Path, bytes: &[u8]) -> Result<String, Fatal> {
+    // UTF-32 can pass for UTF-16 with NUL characters. `decode` accepts it, because backup keys derive from its result.
+    let decoded = match bytes {
+        [0xff, 0xfe, 0, 0, ..] | [1..=255, 0, 0, 0, ..] => Err((1, NotText(Encoding::Utf8))),
+        _ => decode(bytes),
+    };
+    let text = decoded
         .map_err(|(line, wrong)| Fatal::setup(format!("{}: line {line}: {wrong}", name(file))));
     Ok(text?.into_owned())
 }
@@ -302,5 +310,20 @@ mod tests {
             assert_eq!(length, bytes.len());
             decode(bytes).is_ok()
         });
+    }
+
+    #[test]
+    fn utf32_is_not_read_as_utf16() {
+        for text in ["\u{feff}ab", "ab"] {
+            let bytes: Vec<u8> = text
+                .chars()
+                .map(u32::from)
+                .flat_map(u32::to_le_bytes)
+                .collect();
+            assert!(file_text(Path::new("a"), &bytes).is_err(), "{text}");
+        }
+        for bytes in saved(TEXT) {
+            assert_eq!(file_text(Path::new("a"), &bytes).unwrap(), TEXT);
+        }
     }
 }
