@@ -114,9 +114,7 @@ impl ContextFile {
         let path = location().ok_or_else(|| {
             Fatal::setup("the contexts have no location: set HOME or CAUCUS_CONTEXTS_FILE")
         })?;
-        // A symbolic link keeps pointing to the file.
-        let real = fs::canonicalize(&path).or_else(|_| std::path::absolute(&path));
-        let path = real.map_err(|error| file_error(&path, error))?;
+        let path = link_target(&path).map_err(|error| file_error(&path, error))?;
         let _lock =
             lock(path.parent().unwrap_or(&path)).map_err(|error| file_error(&path, error))?;
         let (mut file, text) = ContextFile::read(&path)?;
@@ -138,6 +136,19 @@ impl ContextFile {
             .get(name)
             .ok_or_else(|| Fatal::setup(missing()))
     }
+}
+
+/// Follows symbolic links, even to a missing file, so that a replacement of the file keeps them.
+fn link_target(path: &Path) -> io::Result<PathBuf> {
+    const LINKS_MAX: usize = 40;
+    let mut path = std::path::absolute(path)?;
+    for _ in 0..LINKS_MAX {
+        match fs::read_link(&path) {
+            Ok(target) => path.set_file_name(target),
+            Err(_) => return Ok(path),
+        }
+    }
+    Err(io::Error::from_raw_os_error(libc::ELOOP))
 }
 
 fn lock(directory: &Path) -> io::Result<File> {
@@ -184,5 +195,15 @@ mod tests {
                 "{message}"
             );
         }
+    }
+
+    #[test]
+    fn a_link_to_a_missing_file_is_followed() {
+        let link = std::env::temp_dir().join(format!("caucus-link-{:x}", fastrand::u64(..)));
+        let file = link.with_extension("toml");
+        std::os::unix::fs::symlink(file.file_name().unwrap(), &link).unwrap();
+        let target = link_target(&link);
+        fs::remove_file(&link).unwrap();
+        assert_eq!(target.unwrap(), file);
     }
 }
