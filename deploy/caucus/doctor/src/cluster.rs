@@ -26,22 +26,38 @@ pub(super) async fn examine(cluster: &Cluster, watch: Duration) -> Result<Vec<Fi
     let mut found = health(&seen);
     found.extend(warnings(&seen));
     found.push(level(&seen));
-    if let Ok(auth) = get(&endpoints, "/v1/auth").await {
-        found.push(users(&seen, &auth));
-    }
+    let auth = get(&endpoints, "/v1/auth").await;
+    found.extend(check("users", auth, |auth| vec![users(&seen, auth)]));
     let moves = get(&endpoints, "/v1/rebalance").await;
-    let is_paused = moves.is_ok_and(|moves| moves["paused"] == true);
-    found.extend(balance(&seen, is_paused));
+    found.extend(check("balance", moves, |moves| {
+        balance(&seen, moves["paused"] == true)
+    }));
     // Without a placement leader, the request would wait for its timeout.
-    if seen["status"] != "unavailable"
-        && let Ok(blockers) = get(&endpoints, "/v1/rebalance/explain").await
-    {
-        found.extend(skew(&blockers));
+    if seen["status"] != "unavailable" {
+        let blockers = get(&endpoints, "/v1/rebalance/explain").await;
+        found.extend(check("skew", blockers, skew));
     }
     let nodes = nodes::watch(&seen, cluster, watch).await;
     let is_whole = !any_node(&seen, |node| node["suspect"] == true);
     found.extend(watchdog::examine(&nodes, is_whole));
     Ok(found)
+}
+
+/// Runs a check on a response, or reports the failure of its request.
+fn check(
+    what: &str,
+    response: Result<Value, Error>,
+    findings: impl FnOnce(&Value) -> Vec<Finding>,
+) -> Vec<Finding> {
+    match response {
+        Ok(response) => findings(&response),
+        // The node's release lacks the route.
+        Err(error) if error.code() == Some("not_found") => Vec::new(),
+        Err(error) => {
+            let why = format!("the check did not run: {error}");
+            vec![Finding::warning(what, why, "run the command again")]
+        }
+    }
 }
 
 /// Reports why the cluster's state cannot be read.
@@ -271,5 +287,16 @@ mod tests {
         let problem = serde_json::from_value(json!({"code": "not_signed_in"})).unwrap();
         let remedy = unexamined(&Error::Refused(problem)).remedy.unwrap();
         assert!(remedy.contains("--user"));
+    }
+
+    #[test]
+    fn a_failed_request_does_not_pass_its_check() {
+        let error = Error::NoAnswer {
+            endpoint: "a".to_owned(),
+            reason: "timed out".to_owned(),
+            unsent: false,
+        };
+        let found = check("skew", Err(error), skew);
+        assert_eq!(found[0].severity, Severity::Warning);
     }
 }
