@@ -164,7 +164,7 @@ pub struct RoleLimits {
 pub enum Quota {
     /// List all quotas and their usage.
     List,
-    /// Set the quota on a prefix.
+    /// Set the quota on a prefix. An omitted limit is removed.
     #[command(after_help = "Example:
   caucus quota set /app/ --keys 10000 --bytes 67108864")]
     Set {

@@ -58,6 +58,8 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
 
 async fn wait_for_quorum(args: &Args) -> Result<(), Fatal> {
     let Some(RegisteredNode { node, .. }) = RegisteredNode::read(&args.data_dir) else {
+        let dir = args.data_dir.display();
+        notice!("{dir} has no readable IDENTITY of a registered node; skipping the quorum check");
         return Ok(());
     };
     let (begun, mut inconclusive) = (Instant::now(), 0);

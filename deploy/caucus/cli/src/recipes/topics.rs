@@ -52,7 +52,7 @@ Examples:
         #[arg(long)]
         key: Option<String>,
     },
-    /// Set the retention limits of a topic.
+    /// Set the retention limits of a topic. An omitted limit is removed.
     #[command(after_help = "Example:\n  caucus topic keep log --messages 100000 --age 1d")]
     Keep {
         /// The topic name.
