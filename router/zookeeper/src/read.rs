@@ -517,7 +517,7 @@ fn response_bytes(response: &ZkResponse) -> usize {
 fn named(path: &str) -> Result<&str, Code> {
     match path {
         "" | "/" => Ok("/"),
-        path if path.starts_with('/') && !path.ends_with('/') => Ok(path),
+        path if path.starts_with('/') && !path.ends_with('/') && !path.contains('\0') => Ok(path),
         _ => Err(Code::NoNode),
     }
 }
@@ -563,5 +563,15 @@ fn collect(
         if !name.ends_with(b"/") && name.first() != Some(&0) {
             names.push(name);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_internal_key_is_no_path() {
+        assert_eq!(named("/\0/root"), Err(Code::NoNode));
     }
 }
