@@ -2,6 +2,7 @@
 //!
 //! Reads that start together share an oracle request, and one frame and one confirmation per leader. In a large cluster,
 //! few reads do so by chance. New reads therefore wait until the previous wave has nearly completed, as in Nagle's algorithm.
+//! A pause follows a wave that was slow despite its small size, so that the next wave carries more reads in as many frames.
 //!
 //! The wait is limited by the *queueing delay*: the time by which oracle requests exceed the fastest one. Neither an idle
 //! cluster nor a slow link causes a wait. A wave only delays the start of a read, so no guarantee depends on it.
@@ -11,17 +12,25 @@ use std::time::Duration;
 
 use caucus_sync::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// A smaller wave does not delay the next one.
 const WAVE_READS_MIN: usize = 8;
+/// A wave of this size shares its frames well enough without a pause.
+const WAVE_READS_FULL: usize = 128;
+/// The time that a wave may take beyond the fastest oracle request without causing a pause.
+const WAVE_TIME_TARGET: Duration = Duration::from_millis(2);
+/// The pause, as a multiple of the time above that target.
+const PAUSE_FACTOR: u32 = 2;
 /// One in this many reads of a wave may still be open when the next wave starts.
 const READS_PER_STRAGGLER: usize = 16;
-/// The limit of a wait, as a multiple of the queueing delay.
-const WAIT_DELAYS: u32 = 4;
-/// Below this limit, which is the resolution of timers, reads bypass the waves.
-const WAIT_MIN: Duration = Duration::from_millis(1);
-const WAIT_MAX: Duration = Duration::from_millis(50);
+/// The limit of a wait, as a multiple of the queueing delay. It must rarely end a wave even on a placement voter, whose
+/// oracle requests need no quorum round. That node would otherwise send more and smaller waves than the others.
+const WAIT_DELAYS: u32 = 12;
+/// Below this limit, reads bypass the waves.
+const WAIT_MIN: Duration = Duration::from_millis(3);
+/// Shorter than the 40 ms of Linux's delayed ACKs, so that the next wave carries the acknowledgements.
+const WAIT_MAX: Duration = Duration::from_millis(35);
 
 /// The waves of one router.
 #[derive(Default)]
@@ -74,15 +83,19 @@ impl ReadWaves {
         loop {
             // Runnable tasks add their reads to this wave.
             tokio::task::yield_now().await;
-            let (wave, limit) = {
+            let (wave, limit, fastest) = {
                 let mut state = self.lock();
                 if state.waiting.is_empty() {
                     state.is_running = false;
                     return;
                 }
-                (std::mem::take(&mut state.waiting), state.limit)
+                (
+                    std::mem::take(&mut state.waiting),
+                    state.limit,
+                    state.fastest.1,
+                )
             };
-            let reads = wave.len();
+            let (reads, begun) = (wave.len(), Instant::now());
             let completed = Arc::new(Semaphore::new(reads));
             for sender in wave {
                 let permit = completed.clone().try_acquire_owned();
@@ -93,6 +106,12 @@ impl ReadWaves {
                 let most = (reads - reads / READS_PER_STRAGGLER) as u32;
                 // The reads of a slow group continue beside the next wave.
                 let _ = timeout(limit, completed.acquire_many(most)).await;
+                let took = begun.elapsed();
+                let excess = took.saturating_sub(fastest + WAVE_TIME_TARGET);
+                let pause = limit.saturating_sub(took).min(excess * PAUSE_FACTOR);
+                if reads < WAVE_READS_FULL && !pause.is_zero() {
+                    sleep(pause).await;
+                }
             }
         }
     }
@@ -136,7 +155,21 @@ mod tests {
             wave.truncate(open);
             assert!(waves.join(begun + TIMEOUT).await.is_some());
             assert_eq!(begun.elapsed() > WAIT_MAX / 2, waits, "{open} of {reads}");
-            assert!(begun.elapsed() <= WAIT_MAX + WAIT_MIN);
+            assert!(begun.elapsed() <= WAIT_MAX + Duration::from_millis(1));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_small_and_slow_wave_causes_a_pause() {
+        for (reads, took_ms, next_ms) in [(32, 3, 3), (32, 8, 18), (32, 30, 35), (128, 8, 8)] {
+            let (waves, begun) = (Arc::new(ReadWaves::default()), Instant::now());
+            record(&waves, 1, 1);
+            record(&waves, 1, 1000);
+            let wave = join_all((0..reads).map(|_| waves.join(begun + TIMEOUT))).await;
+            sleep(Duration::from_millis(took_ms)).await;
+            drop(wave);
+            assert!(waves.join(begun + TIMEOUT).await.is_some());
+            assert_eq!(begun.elapsed(), Duration::from_millis(next_ms));
         }
     }
 }
