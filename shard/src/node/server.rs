@@ -122,11 +122,12 @@ impl Handler for Server {
 }
 
 async fn send_answers(link: Arc<Link>, mut queue: mpsc::Receiver<Reply>) {
-    let mut ready = Vec::with_capacity(FRAME_REPLIES_MAX);
+    let mut ready = Vec::new();
+    let mut gone = std::pin::pin!(link.gone());
     loop {
         tokio::select! {
             biased;
-            () = link.gone() => return,
+            () = &mut gone => return,
             count = queue.recv_many(&mut ready, FRAME_REPLIES_MAX) => if count == 0 { return },
         }
         while !ready.is_empty() {
@@ -134,6 +135,11 @@ async fn send_answers(link: Arc<Link>, mut queue: mpsc::Receiver<Reply>) {
                 replies: take_frame(&mut ready),
             };
             let body = Bytes::from(replies.encode_to_vec());
+            if ready.is_empty() {
+                // The next frame reuses the allocation.
+                ready = replies.replies;
+                ready.clear();
+            }
             if link
                 .send(Frame::new(Service::Shard, 0, body))
                 .await

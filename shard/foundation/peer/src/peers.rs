@@ -220,7 +220,8 @@ impl Peer {
             }
         }
         state.refused = None;
-        let socket = match self.connect().await {
+        // The box keeps the state of a connection attempt out of the future of every call.
+        let socket = match Box::pin(self.connect()).await {
             Ok(socket) => socket,
             Err(error) => {
                 state.lane = None;
