@@ -1,11 +1,11 @@
 //! `caucus follow detach`.
 
-use super::promote::{follower_status, take_over};
+use super::promote::{confirm, follower_status, take_over};
 use crate::client_args::ClientArgs;
 use crate::fatal::Fatal;
 use crate::notice;
 use crate::request::post;
-use crate::terminal::{progress, prompt};
+use crate::terminal::progress;
 
 const PLAN: &str = "This cluster becomes an independent primary. It keeps its keys, discards their history and the source's \
      credentials, and cannot resume following. The source is not fenced: both stores will accept writes and grant the \
@@ -13,11 +13,10 @@ const PLAN: &str = "This cluster becomes an independent primary. It keeps its ke
 
 pub(super) async fn run(is_confirmed: bool, target: &ClientArgs) -> Result<(), Fatal> {
     let endpoints = target.cluster.connect()?;
-    follower_status(&endpoints, !is_confirmed).await?;
+    let before = follower_status(&endpoints, !is_confirmed).await?;
     notice!("{}", PLAN);
-    if !is_confirmed && prompt("Type `yes` to continue:", "confirm the change with --yes")? != "yes"
-    {
-        return Err(Fatal::failed("nothing was changed"));
+    if !is_confirmed {
+        confirm(&endpoints, &before, "confirm the change with --yes").await?;
     }
     let detaching = take_over(&endpoints, post("/v1/follow/detach", ""));
     let status = progress::during("detaching", detaching).await?;

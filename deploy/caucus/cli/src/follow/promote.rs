@@ -40,13 +40,8 @@ pub(super) async fn run(args: PromoteArgs, target: &ClientArgs) -> Result<(), Fa
     if !args.yes || args.force {
         notice!("{}", plan(&before, args.force));
     }
-    if !args.yes
-        && prompt(
-            "Type `yes` to continue:",
-            "confirm the promotion with --yes",
-        )? != "yes"
-    {
-        return Err(Fatal::failed("nothing was changed"));
+    if !args.yes {
+        confirm(&endpoints, &before, "confirm the promotion with --yes").await?;
     }
     let body = json!({ "force": args.force, "ignore_clients": args.ignore_clients });
     let promoting = take_over(&endpoints, post("/v1/follow/promote", body));
@@ -73,6 +68,31 @@ pub(super) async fn follower_status(
         super::print_warnings(&status);
     }
     Ok(status)
+}
+
+/// Asks for confirmation of a preview. The prompt has no time limit, so the status is read again after it.
+pub(super) async fn confirm(
+    endpoints: &Endpoints,
+    preview: &Value,
+    refusal: &str,
+) -> Result<(), Fatal> {
+    if prompt("Type `yes` to continue:", refusal)? != "yes" {
+        return Err(Fatal::failed("nothing was changed"));
+    }
+    let request = status_request();
+    let status = progress::during("checking the source", endpoints.send_for_json(&request)).await?;
+    match has_same_roles(preview, &status) {
+        true => Ok(()),
+        false => Err(Fatal::failed(
+            "the preview is outdated: this cluster has another source or role now; nothing was changed",
+        )),
+    }
+}
+
+/// Whether two statuses name the same source and successor, with no promotion between them.
+fn has_same_roles(before: &Value, after: &Value) -> bool {
+    let fields = ["kind", "endpoints", "successor", "promotions"];
+    fields.into_iter().all(|name| before[name] == after[name])
 }
 
 /// Sends one request. A second one could start another attempt after an abort, so only the status is read again.
@@ -196,5 +216,21 @@ mod tests {
             advice.contains("up to revision 9") && advice.contains("lost-writes"),
             "{advice}"
         );
+    }
+
+    #[test]
+    fn a_confirmation_covers_only_the_previewed_source() {
+        let preview = json!({ "kind": "caucus", "endpoints": ["http://a:1"], "promotions": 0 });
+        for (field, value, is_covered) in [
+            ("revision", json!(9), true),
+            ("kind", json!("etcd"), false),
+            ("endpoints", json!(["http://b:1"]), false),
+            ("successor", json!(["b:1"]), false),
+            ("promotions", json!(1), false),
+        ] {
+            let mut status = preview.clone();
+            status[field] = value;
+            assert_eq!(has_same_roles(&preview, &status), is_covered, "{field}");
+        }
     }
 }
