@@ -286,7 +286,10 @@ async fn put_all(
 
 /// Rejects a record that could make all later backups fail.
 fn check_attributes(item: &Item) -> Result<(), Problem> {
+    // A journal can be as large as a znode's data, but a restore never stores it.
+    let is_journal = znode::is_journal(&item.key);
     let record = item.record.as_ref();
+    let record = record.filter(|record| !(is_journal && znode::is_part(record)));
     let bytes = record.map_or(0, |record| record.encoded_len() - record.value.len());
     if bytes <= ATTRIBUTE_BYTES_MAX {
         return Ok(());
@@ -324,7 +327,7 @@ fn put_of(item: Item, granted: Option<Revision>) -> Result<Write, Problem> {
 
 #[cfg(test)]
 mod tests {
-    use caucus_api::shard::Record;
+    use caucus_api::shard::{Directory, Record, ZnodeJournal, znode_journal};
 
     use super::*;
 
@@ -342,6 +345,39 @@ mod tests {
             assert_eq!(check_attributes(&item).is_ok(), fits);
             let entry = backup::Entry::from(Kind::Key(item));
             assert_eq!(entry.encoded_len() <= backup::ENTRY_BYTES_MAX, fits);
+        }
+    }
+
+    #[test]
+    fn only_a_discarded_journal_is_exempt_from_the_attribute_limit() {
+        let change = znode_journal::Change {
+            path: vec![b'a'; 4000].into(),
+            ..znode_journal::Change::default()
+        };
+        let journal = ZnodeJournal {
+            changes: vec![change; 1000],
+            ..ZnodeJournal::default()
+        };
+        let directory = Directory {
+            journal: Some(journal.into()),
+            ..Directory::default()
+        };
+        let large = Record {
+            directory: Some(directory.into()),
+            ..Record::default()
+        };
+        let plain = Record {
+            content_type: "x".repeat(2 << 20),
+            ..Record::default()
+        };
+        let root = znode::root("main");
+        for (key, record, is_exempt) in [
+            (znode::journal(&root), large.clone(), true),
+            (znode::directory(&root, b"/a"), large, false),
+            (znode::journal(&root), plain, false),
+        ] {
+            let record = Some(record);
+            assert_eq!(check_attributes(&Item { key, record }).is_ok(), is_exempt);
         }
     }
 }
