@@ -310,7 +310,7 @@ fn path_before(done: &mut ExecutedTxn, at: usize) -> Result<PathState, Error> {
     let at = at * READS_OF_PATH;
     let newest = done.record(at);
     let back = done.record(at + 2);
-    let back_meta = Meta::read(done.record(at + 3).as_ref())?;
+    let back_meta = Meta::of_version(done.record(at + 3).as_ref(), back.as_ref())?;
     let oldest = done.ranged(at + 4).items.into_iter();
     Ok(PathState {
         revision: newest.as_ref().map_or(0, |record| record.mod_revision),

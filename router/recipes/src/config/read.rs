@@ -104,11 +104,12 @@ pub async fn version(
         .read(&path.version("m/", version))
         .read(&path.newest());
     let mut done = frontend.execute(steps, None, deadline).await?;
-    let meta = Meta::read(done.record(1).as_ref())?;
+    let record = done.record(0);
+    let meta = Meta::of_version(done.record(1).as_ref(), record.as_ref())?;
     let newest = Meta::read(done.record(2).as_ref())?;
     let found = ConfigVersion {
         meta: meta.ok_or_else(|| missing(path, version, newest.as_ref()))?,
-        record: done.record(0),
+        record,
     };
     Ok((found, done.store))
 }

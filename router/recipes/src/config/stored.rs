@@ -1,7 +1,7 @@
 //! The stored records of versions and policies.
 
 use caucus_api::shard::Record;
-use caucus_router::Error;
+use caucus_router::{Error, Outcome, Reason};
 use serde::{Deserialize, Serialize};
 
 use crate::stored::decode;
@@ -68,6 +68,23 @@ impl Meta {
         decode(record, "the metadata of a version")
     }
 
+    /// Decodes the metadata of a retained version, whose value must exist unless the version is a deletion.
+    pub(super) fn of_version(
+        record: Option<&Record>,
+        value: Option<&Record>,
+    ) -> Result<Option<Meta>, Error> {
+        match Meta::read(record)? {
+            Some(meta) if !meta.deleted && value.is_none() => Err(Error {
+                reason: Reason::Invalid(format!(
+                    "the value of version {} is missing, probably after a direct deletion of its key",
+                    meta.version
+                )),
+                outcome: Outcome::NotApplied,
+            }),
+            meta => Ok(meta),
+        }
+    }
+
     /// Decodes the metadata that accompanies a value. The value is correct without it, and is then served without a version.
     pub(super) fn of_value(record: Option<&Record>) -> Option<Meta> {
         Meta::read(record).ok().flatten()
@@ -77,5 +94,21 @@ impl Meta {
 impl VersionPolicy {
     pub(super) fn read(record: Option<&Record>) -> Result<VersionPolicy, Error> {
         Ok(decode(record, "the retention policy of the namespace")?.unwrap_or_default())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_version_with_a_missing_value_is_not_a_deletion() {
+        let meta = |deleted: bool| Record {
+            value: format!(r#"{{"version":1,"oldest":1,"time_ms":0,"deleted":{deleted}}}"#).into(),
+            ..Record::default()
+        };
+        assert!(Meta::of_version(Some(&meta(false)), None).is_err());
+        assert!(Meta::of_version(Some(&meta(false)), Some(&Record::default())).is_ok());
+        assert!(Meta::of_version(Some(&meta(true)), None).is_ok());
     }
 }

@@ -44,18 +44,54 @@ impl ConfigWatch {
     pub async fn next(
         &mut self,
     ) -> Result<(BTreeMap<Path, ConfigChange>, Revision), caucus_router::Error> {
-        let (revision, events) = self.changes.next().await?;
-        let mut changes: BTreeMap<Path, ConfigChange> = BTreeMap::new();
-        for event in events {
-            let Some((path, is_newest)) = Path::of_key(&self.namespace, &event.key) else {
-                continue;
-            };
-            let change = changes.entry(path).or_default();
-            match is_newest {
-                true => change.meta = Meta::of_value(event.record.as_ref()),
-                false => change.record = event.record.clone(),
+        loop {
+            let (revision, events) = self.changes.next().await?;
+            let keys = events.iter().map(|it| (&it.key[..], it.record.as_ref()));
+            let changes = value_changes(&self.namespace, keys);
+            if !changes.is_empty() {
+                return Ok((changes, revision));
             }
         }
-        Ok((changes, revision))
+    }
+}
+
+/// Pairs each changed value with its metadata. A restore or a direct write can change the metadata alone.
+fn value_changes<'a>(
+    namespace: &str,
+    keys: impl IntoIterator<Item = (&'a [u8], Option<&'a Record>)>,
+) -> BTreeMap<Path, ConfigChange> {
+    let (mut values, mut metadata) = (Vec::new(), BTreeMap::<Path, Meta>::new());
+    for (key, record) in keys {
+        match Path::of_key(namespace, key) {
+            Some((path, true)) => metadata.extend(Meta::of_value(record).map(|meta| (path, meta))),
+            Some((path, false)) => values.push((path, record.cloned())),
+            None => {}
+        }
+    }
+    let changes = values.into_iter().map(|(path, record)| {
+        let meta = metadata.remove(&path);
+        (path, ConfigChange { record, meta })
+    });
+    changes.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_of_metadata_alone_is_not_a_deletion() {
+        let path = Path::parse("shop/pool").unwrap();
+        let (value, newest) = (path.value(), path.newest());
+        let meta = Record {
+            value: r#"{"version":2,"oldest":1,"time_ms":0}"#.into(),
+            ..Record::default()
+        };
+        for record in [None, Some(&meta)] {
+            assert!(value_changes("shop", [(&newest[..], record)]).is_empty());
+        }
+        let changes = value_changes("shop", [(&newest[..], Some(&meta)), (&value[..], None)]);
+        assert!(changes[&path].record.is_none());
+        assert_eq!(changes[&path].meta.as_ref().unwrap().version, 2);
     }
 }
