@@ -82,7 +82,7 @@ async fn verify(target: &ClientArgs, group: u64) -> Result<Value, Fatal> {
         idle_polls += 1;
         match endpoints.send_for_json(&status).await {
             Ok(now) if now["running"] == true => idle_polls = 0,
-            Ok(now) if now["last"].is_object() && now["last"] != before["last"] => {
+            Ok(now) if is_later(&now["last"], &before["last"]) => {
                 return Ok(now["last"].clone());
             }
             Ok(_) => {}
@@ -93,4 +93,28 @@ async fn verify(target: &ClientArgs, group: u64) -> Result<Value, Fatal> {
     Ok(incomplete(
         "the group's leader stopped during the check".to_owned(),
     ))
+}
+
+/// Whether a check follows another. Without the leader, a poll can return an older result. Either field suffices, because a
+/// recovery can lower the index, and clocks differ.
+fn is_later(check: &Value, previous: &Value) -> bool {
+    let has_grown = |name: &str| check[name].as_u64() > previous[name].as_u64();
+    has_grown("index") || has_grown("time_ms")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_older_result_does_not_end_the_check() {
+        let check = |index: u64, time_ms: u64| json!({ "index": index, "time_ms": time_ms });
+        for old in [Value::Null, check(4, 4), check(5, 5)] {
+            assert!(!is_later(&old, &check(5, 5)), "{old}");
+        }
+        for new in [check(6, 4), check(0, 6)] {
+            assert!(is_later(&new, &check(5, 5)), "{new}");
+            assert!(is_later(&new, &Value::Null), "{new}");
+        }
+    }
 }
