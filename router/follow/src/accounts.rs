@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use caucus_accounts::{
-    AccountChanges, Accounts, Change, ChangeEnvelope, FollowCommand, Quota, UserSpec,
+    AccountChanges, Accounts, Change, ChangeEnvelope, FollowCommand, NewRole, Quota, ROOT, UserSpec,
 };
 use caucus_api::backup::ClusterMetadata;
 use caucus_api::forks::REVISIONS_SKIPPED;
@@ -84,7 +84,15 @@ fn differences(
         .roles()
         .into_iter()
         .filter(|name| !roles.contains(name));
-    all.extend(roles.map(|name| Change::DeleteRole(name.to_owned())));
+    // Authentication prevents the deletion of the root role, but does not require the source to store that role.
+    let keeps_root = known.is_on() && wanted.auth_enabled;
+    all.extend(roles.map(|name| match keeps_root && name == ROOT {
+        true => Change::SetRole(NewRole {
+            name: name.to_owned(),
+            role: None,
+        }),
+        false => Change::DeleteRole(name.to_owned()),
+    }));
     all.extend(wanted.roles.iter().cloned().map(Change::SetRole));
     all.extend(
         wanted
@@ -145,7 +153,7 @@ fn with_changed_password(known: &Accounts, user: &UserSpec) -> UserSpec {
 
 #[cfg(test)]
 mod tests {
-    use caucus_accounts::{Access, NewUser, Permission, ROOT, RoleBinding};
+    use caucus_accounts::{Access, NewUser, Permission, RoleBinding};
     use caucus_ring::Rules;
 
     use super::*;
@@ -224,6 +232,18 @@ mod tests {
             assert_eq!(known.user(ROOT).unwrap().since, root_since);
             assert_eq!(differences(&known, &wanted, "new".into()), Ok(Vec::new()));
         }
+    }
+
+    #[test]
+    fn a_root_role_that_the_source_lacks_does_not_block_the_copy() {
+        let (mut known, wanted) = (accounts("ann", true), metadata(&accounts("bob", true)));
+        known.apply(Change::AddRole(ROOT.to_owned())).unwrap();
+        for change in differences(&known, &wanted, "new".into()).unwrap() {
+            known.apply(change).unwrap();
+            assert!(known.is_on());
+        }
+        assert_eq!(known.users(), ["bob", ROOT]);
+        assert_eq!(differences(&known, &wanted, "new".into()), Ok(Vec::new()));
     }
 
     #[test]
