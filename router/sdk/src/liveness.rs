@@ -8,17 +8,18 @@
 //! endpoint passes the same check, so a cluster without a quorum still receives the requests that need none.
 
 use std::future::pending;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::select_all;
+use futures::future::{join, select_all};
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::StatusCode;
 use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
 /// The time for which a response proves that its endpoint is alive.
@@ -54,13 +55,13 @@ enum ReadinessScope {
 }
 
 /// The time and the result of the last readiness probe. The lock is held during a probe.
-type LastReadiness = tokio::sync::Mutex<Option<(Instant, Option<bool>)>>;
+type LastReadiness = Arc<tokio::sync::Mutex<Option<(Instant, Option<bool>)>>>;
 
 /// The last response of each endpoint, shared by all requests and streams of a client.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct EndpointLiveness {
     client: HttpClient,
-    endpoints: Vec<Endpoint>,
+    endpoints: Arc<[Endpoint]>,
 }
 
 #[derive(Debug)]
@@ -68,7 +69,7 @@ struct Endpoint {
     base: String,
     responded: Mutex<Option<Instant>>,
     /// Held during a probe, so that concurrent requests share one.
-    probing: tokio::sync::Mutex<()>,
+    probing: Arc<tokio::sync::Mutex<()>>,
     any_group: LastReadiness,
     all_groups: LastReadiness,
 }
@@ -80,7 +81,7 @@ impl EndpointLiveness {
             any_group: LastReadiness::default(),
             all_groups: LastReadiness::default(),
             responded: Mutex::default(),
-            probing: tokio::sync::Mutex::default(),
+            probing: Arc::default(),
         };
         EndpointLiveness {
             client,
@@ -179,17 +180,21 @@ impl EndpointLiveness {
             ReadinessScope::AnyGroup => (&endpoint.any_group, "/readyz"),
             ReadinessScope::AllGroups => (&endpoint.all_groups, "/readyz/linearizable_read"),
         };
-        let mut last = last.lock().await;
+        let mut last = Arc::clone(last).lock_owned().await;
         if let Some((at, is_ready)) = *last
             && called < at + age_max
             && (is_ready != Some(true) || called < at + FRESH)
         {
             return is_ready;
         }
-        let status = timeout(READINESS_INTERVAL, self.status(index, path)).await;
-        let is_ready = status.ok().flatten().map(|it| !it.is_server_error());
-        *last = Some((Instant::now(), is_ready));
-        is_ready
+        let liveness = self.clone();
+        let probe = async move {
+            let status = timeout(READINESS_INTERVAL, liveness.status(index, path)).await;
+            let is_ready = status.ok().flatten().map(|it| !it.is_server_error());
+            *last = Some((Instant::now(), is_ready));
+            is_ready
+        };
+        run_probe(probe).await
     }
 
     async fn silence(&self, index: usize) {
@@ -224,11 +229,17 @@ impl EndpointLiveness {
             return true;
         }
         let endpoint = &self.endpoints[index];
-        let _probing = endpoint.probing.lock().await;
+        let probing = Arc::clone(&endpoint.probing).lock_owned().await;
         if is_fresh() {
             return true;
         }
-        self.status(index, "/healthz").await.is_some()
+        let liveness = self.clone();
+        let probe = async move {
+            let status = liveness.status(index, "/healthz").await;
+            drop(probing);
+            status
+        };
+        run_probe(probe).await.is_some()
     }
 
     async fn status(&self, index: usize, path: &str) -> Option<StatusCode> {
@@ -246,5 +257,48 @@ impl EndpointLiveness {
     fn responded(&self, index: usize) -> MutexGuard<'_, Option<Instant>> {
         let responded = self.endpoints[index].responded.lock();
         responded.expect("the mutex is not poisoned")
+    }
+}
+
+/// Runs a probe that holds a lock, for up to [`READINESS_INTERVAL`] even without its caller. The lock passes to the caller
+/// that is closest to its deadline. If that deadline cancelled the probe, no probe would finish under a steady load.
+fn run_probe<T: Send + 'static>(
+    probe: impl Future<Output = Option<T>> + Send + 'static,
+) -> impl Future<Output = Option<T>> {
+    let (mut sender, receiver) = oneshot::channel::<Option<T>>();
+    tokio::spawn(async move {
+        let result = tokio::select! {
+            biased;
+            result = probe => result,
+            _ = join(sender.closed(), sleep(READINESS_INTERVAL)) => return,
+        };
+        // The caller may have left.
+        _ = sender.send(result);
+    });
+    async move { receiver.await.ok().flatten() }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+    use tokio::net::TcpListener;
+
+    use super::*;
+    use crate::Endpoints;
+
+    #[tokio::test]
+    async fn probes_outlive_their_callers() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let base = format!("http://{}", listener.local_addr().unwrap());
+        let endpoints = Endpoints::new(&[base], PROBE_TIMEOUT).unwrap();
+        let liveness = endpoints.liveness();
+        let readiness = liveness.is_ready(0, ReadinessScope::AnyGroup, FRESH);
+        assert_eq!(readiness.now_or_never(), None);
+        assert_eq!(liveness.probe(0).now_or_never(), None);
+
+        let endpoint = &liveness.endpoints[0];
+        assert!(endpoint.probing.try_lock().is_err());
+        drop(listener);
+        assert!(endpoint.any_group.lock().await.is_some());
     }
 }
