@@ -184,6 +184,7 @@ impl Frontend {
                 None => AccountChangeError::Other(operated.refusal, operated.detail),
             });
         }
+        crate::changes::record();
         self.shared.auth_cache.observe(operated.change);
         // If this refresh fails, the auth_cache catches up in the background.
         self.shared.auth_cache.refresh(deadline).await;

@@ -354,7 +354,7 @@ impl Frontend {
         let draft = self.draft("skip_revisions", || to.0.into());
         let line = self.admit_change(draft, deadline).await?;
         let work = self.shared.router.skip_to(to, deadline);
-        audited(line, work.await)
+        audited(line, crate::changes::recorded(work.await))
     }
 
     /// The first step of a compaction by age, so it requires the same privilege.
@@ -430,7 +430,11 @@ impl Frontend {
         let about = || format!("{operation:?}");
         let line = self.admit_to_placement(duty, about, deadline).await?;
         let work = self.shared.router.operate(operation, deadline);
-        audit::audited_operation(line, work.await)
+        let operated = audit::audited_operation(line, work.await)?;
+        if duty != ClusterPrivilege::Status && operated.refusal.is_empty() {
+            crate::changes::record();
+        }
+        Ok(operated)
     }
 
     /// Returns the state of a group's consistency checks, which requires the `status` privilege. With `start`, also

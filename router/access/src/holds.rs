@@ -26,7 +26,7 @@ impl Frontend {
         let draft = self.draft("hold", || format!("{command:?}").into());
         let line = self.admit_change(draft, deadline).await?;
         let work = self.shared.router.change_holds(command, deadline);
-        audited(line, work.await)
+        audited(line, crate::changes::recorded(work.await))
     }
 
     /// Hides the history below a revision from clients. It requires the same privilege as a compaction.

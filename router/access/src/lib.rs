@@ -20,6 +20,7 @@ mod alarms;
 mod audit;
 mod auth_action;
 mod budget;
+pub mod changes;
 mod combined;
 mod connections;
 mod contents;

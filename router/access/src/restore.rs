@@ -253,7 +253,7 @@ impl Frontend {
                     && !own.is_session;
                 is_same.then_some(()).ok_or(LeaseError::Exists)
             }
-            granted => granted.map(drop),
+            granted => crate::changes::recorded(granted).map(drop),
         }
     }
 

@@ -208,6 +208,6 @@ impl Frontend {
             let outcome = outcome(&error);
             PromotionStepError(error, outcome)
         });
-        Ok(audited(line, done).map_err(|failed| failed.0))
+        Ok(audited(line, crate::changes::recorded(done)).map_err(|failed| failed.0))
     }
 }

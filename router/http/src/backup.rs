@@ -269,7 +269,8 @@ async fn put_all(
     if applied.is_empty() {
         done?;
     } else if !is_guarded {
-        done.map_err(Problem::possibly_applied)?;
+        caucus_access::changes::record();
+        done?;
     }
     Ok(reply::object(StatusCode::OK, |object| {
         object.number("entries", applied.len() as u64);

@@ -24,7 +24,7 @@ use super::reply::{Body, streamed, whole};
 use super::traces::RequestTracer;
 use super::{Hooks, Mounts, ServerOptions, batch, connection_limits, kv, listing, stream, txn};
 use crate::contract::{
-    AbandonedWrites, ClientDisconnect, IdempotencyUse, ResponseRecorder, set_ignored,
+    AbandonedWrites, ClientDisconnect, IdempotencyUse, ResponseRecorder, run_steps, set_ignored,
 };
 use crate::handler::Handled;
 use crate::metrics::HttpMetrics;
@@ -429,7 +429,11 @@ impl Dispatcher {
             Service::Config => config::handle(call).await,
             Service::Console => self.mounts.console(parts).map(whole),
             Service::Plain | Service::Recipe | Service::Operator => {
-                context.route.handle(call).await
+                let steps = pin!(context.route.handle(call));
+                match parts.method.is_safe() {
+                    true => steps.await,
+                    false => run_steps(steps).await,
+                }
             }
             Service::Grpc | Service::Gateway | Service::Unknown => {
                 Err(Problem::no_route(parts.uri.path()))

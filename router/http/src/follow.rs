@@ -215,7 +215,7 @@ async fn change(
     let frontend = caller.clone();
     let task = tokio::spawn(async move {
         let line = request.audit_fields();
-        let work = request.execute(&frontend, deadline);
+        let work = crate::contract::run_steps(Box::pin(request.execute(&frontend, deadline)));
         frontend
             .run_promotion_step(line, work, outcome, deadline)
             .await

@@ -79,8 +79,7 @@ async fn change(call: HttpCall<'_>, keys: u64, bytes: u64) -> Result<Value, Prob
     });
     let changed = call.frontend.change_accounts(quota, call.deadline).await;
     changed.map_err(refused)?;
-    let shown = show(call, Some(&prefix[..])).await;
-    shown.map_err(Problem::possibly_applied)
+    show(call, Some(&prefix[..])).await
 }
 
 async fn list(call: HttpCall<'_>) -> Result<Value, Problem> {

@@ -18,6 +18,7 @@ fn refused_requests_leave_no_key_or_lease() {
         a_barrier_party_with_an_idempotency_key(&mut client),
         a_departure_is_not_reported_as_not_applied(&cluster, &mut client),
         etcd_locks_and_elections(&mut client),
+        a_refusal_does_not_deny_an_earlier_step(&mut client),
     );
 }
 
@@ -101,6 +102,15 @@ fn a_departure_is_not_reported_as_not_applied(cluster: &DevCluster, client: &mut
     assert_eq!(late.json()["outcome"], "unknown");
     assert_eq!(late.json()["title"], "the wait timed out");
     assert_eq!(client.get("/v1/barriers/b").done()["parties"], 1);
+}
+
+/// Only the first request advances the revision before its body is refused.
+fn a_refusal_does_not_deny_an_earlier_step(client: &mut Client) {
+    for has_changed in [true, false] {
+        let refused = client.post("/v1/restore?zxids_up_to=5000000", &json!({}));
+        assert_eq!(refused.problem_code(), "invalid_request");
+        assert_eq!(refused.json()["outcome"] == "unknown", has_changed);
+    }
 }
 
 /// The requests name no lease, so the server grants one for each.

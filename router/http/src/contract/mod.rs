@@ -71,7 +71,7 @@ pub(crate) struct WriteContract {
 
 impl WriteContract {
     /// Gives an outcome to an administrative write that was interrupted. Its handler may have failed while it waited for the
-    /// placement group, or in a read after the change.
+    /// placement group.
     pub(crate) fn with_outcome(&self, mut problem: Problem) -> Problem {
         if self.preconditions != PreconditionUse::ReadOnly
             && matches!(problem.code, Code::Unavailable | Code::Deadline)
@@ -146,11 +146,47 @@ impl PreconditionUse {
     }
 }
 
+/// Runs the steps of a write. Any error after a change has an unknown outcome, whatever the failed step reports.
+pub(crate) async fn run_steps<T>(
+    steps: impl Future<Output = Result<T, Problem>> + Unpin,
+) -> Result<T, Problem> {
+    match caucus_access::changes::track(steps).await {
+        (Err(problem), true) => Err(problem.possibly_applied()),
+        (result, _) => result,
+    }
+}
+
 /// Names the parts of a request that had no effect.
 pub(crate) fn set_ignored(headers: &mut HeaderMap, names: &[String]) {
     if !names.is_empty()
         && let Ok(names) = HeaderValue::try_from(names.join(", "))
     {
         headers.insert(IGNORED, names);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use caucus_access::changes::{record, record_rollback};
+
+    use super::*;
+
+    async fn outcome_after(steps: &[fn()]) -> Option<Outcome> {
+        let write = Box::pin(async {
+            for step in steps {
+                step();
+                tokio::task::yield_now().await;
+            }
+            Err::<(), Problem>(invalid("refused").of_write())
+        });
+        run_steps(write).await.unwrap_err().outcome
+    }
+
+    #[tokio::test]
+    async fn an_error_after_a_change_has_an_unknown_outcome() {
+        let steps: [fn(); 2] = [record, record_rollback];
+        assert_eq!(outcome_after(&steps[..1]).await, Some(Outcome::Unknown));
+        assert_eq!(outcome_after(&[]).await, Some(Outcome::NotApplied));
+        assert_eq!(outcome_after(&steps).await, Some(Outcome::NotApplied));
     }
 }

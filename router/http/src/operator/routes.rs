@@ -138,6 +138,7 @@ async fn change(call: HttpCall<'_>, rule: Option<Rule>) -> Result<Value, Problem
     if was_applied(map.rules(), operated.change, &prefix, wanted.as_ref())? {
         return Ok(described(map.rules(), &names));
     }
+    caucus_access::changes::record_rollback();
     Err(refused(&map, &names))
 }
 

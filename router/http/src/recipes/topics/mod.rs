@@ -32,8 +32,8 @@ async fn set(mut call: HttpCall<'_>, topic: &str) -> Result<Answer, Problem> {
     let policy = &requested.retention;
     let set = topics::set_policy(call.frontend, topic, policy, must_exist, call.deadline).await?;
     set.ok_or_else(|| condition::wrong_existence(must_exist == Some(false)))?;
-    // The policy is stored, and an error without an outcome would deny that.
-    show(call, topic).await.map_err(Problem::possibly_applied)
+    caucus_access::changes::record();
+    show(call, topic).await
 }
 
 async fn remove(call: HttpCall<'_>, topic: &str) -> Result<Answer, Problem> {
