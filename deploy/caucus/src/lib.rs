@@ -40,7 +40,7 @@ const IS_DEVELOPMENT_BUILD: bool = cfg!(development_profile) || caucus_planted::
 
 /// Requests cause many small allocations on several threads, for which the system allocator is slow.
 #[global_allocator]
-static ALLOCATOR: caucus_allocator::CachingAllocator = caucus_allocator::CachingAllocator;
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Runs the command line of the process.
 pub fn main() -> ExitCode {

@@ -127,11 +127,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
         "caucus-apply-tests",
         "accounts api engine placement raft ring state",
     ),
-    ("caucus-allocator", ""),
-    (
-        "caucus",
-        "allocator bench cli doctor import planted recover server",
-    ),
+    ("caucus", "bench cli doctor import planted recover server"),
     (
         "caucus-tests",
         "api client engine etcd history metrics peer placement power planted raft ring router sdk shard tls zookeeper",
