@@ -74,13 +74,8 @@ fn root(parts: &Parts) -> Answer {
         answer.headers_mut().insert(LOCATION, location);
         return answer;
     }
-    // Over HTTP/2, hyper sends the body even in response to `HEAD`.
-    let body = match parts.method {
-        Method::HEAD => "",
-        _ => INDEX,
-    };
     let json = HeaderValue::from_static("application/json");
-    reply::typed(StatusCode::OK, json, body)
+    reply::typed(StatusCode::OK, json, INDEX)
 }
 
 /// Serves an asset or the root path.

@@ -108,7 +108,12 @@ async fn an_unanswered_operation_has_an_unknown_outcome() {
 async fn no_response_to_head_has_a_body() {
     let server = FrontendServer::open().await;
     for mut client in [server.client().await, server.http2_client().await] {
-        for (path, status) in [("/healthz", 200), ("/v1/kv/missing", 404), ("/v1/txn", 405)] {
+        for (path, status) in [
+            ("/", 200),
+            ("/healthz", 200),
+            ("/v1/kv/missing", 404),
+            ("/v1/txn", 405),
+        ] {
             let answer = client.send("HEAD", path, &[], "").await;
             assert_eq!((answer.status.as_u16(), answer.body.len()), (status, 0));
         }
