@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_access::Frontend;
+use caucus_api::shard::Item;
 use caucus_metrics::BackgroundTask;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::Notify;
@@ -25,7 +26,7 @@ use super::register::record_health;
 use super::{Error, Health, Instance, InstanceCheck, Probe, Status, instance_key};
 use crate::elections::{self, Candidacy};
 use crate::metrics::SERVICES_CHECK_SECONDS;
-use crate::{Mirror, directory};
+use crate::{Mirror, RangeChanges, directory};
 
 /// The minimum time between two probes of an instance, however often it registers.
 const PROBE_GAP_MIN: Duration = Duration::from_secs(1);
@@ -128,7 +129,9 @@ async fn lead(
     let every = Duration::from_secs(CHECKER_LEASE_S) / 3;
     let mut turns = interval_at(Instant::now() + every, every);
     let deadline = Instant::now() + frontend.options().timeout;
-    let mut index = Mirror::open(frontend, &directory(KIND, NAME), deadline).await?;
+    let (prefix, mut keys) = (directory(KIND, NAME), Vec::<Bytes>::new());
+    let visit = |item: Item| keys.push(item.key);
+    let (_, mut index) = RangeChanges::after_scan(frontend, &prefix, deadline, visit).await?;
     let mut running = RunningChecks {
         checks: BTreeMap::new(),
         spawn: |name: (String, String), registered: Arc<Notify>| {
@@ -136,8 +139,8 @@ async fn lead(
             tokio::spawn(check)
         },
     };
-    for key in index.keys().keys() {
-        running.apply(key, true);
+    for key in keys {
+        running.apply(&key, true);
     }
     loop {
         if running.checks.is_empty() {
@@ -145,7 +148,8 @@ async fn lead(
         }
         tokio::select! {
             changed = index.next() => {
-                for (event, _) in changed? {
+                let (_, events) = changed?;
+                for event in events {
                     running.apply(&event.key, event.record.is_some());
                 }
             }
