@@ -11,6 +11,7 @@ from upgrade.cluster import MixedCluster
 from upgrade.conditions import check_conditions
 from upgrade.latches import check_latches
 from upgrade.leases import check_lease_ends
+from upgrade.listings import check_listings, checked_listings
 from upgrade.memberships import check_memberships
 from upgrade.plans import check_plans
 from upgrade.quotas import check_quotas
@@ -67,6 +68,7 @@ def check_requests(cluster: MixedCluster, node: int, level: int) -> None:
     check_conditions(cluster, node, level)
     check_latches(cluster)
     check_plans(cluster, node, level)
+    check_listings(cluster, node, level)
     check_lease_ends(cluster, node)
     check_refused_retry(cluster, node, level)
     check_gap(cluster, node, level)
@@ -99,7 +101,7 @@ def upgrade(cluster: MixedCluster, load: Transfers, old: pathlib.Path, new: path
             check_removal(cluster, node, old_level)
         print(f"node {node} runs the new release; rollback verified", flush=True)
     check_memberships(cluster, old_level)
-    with surviving_sessions(cluster.listeners.get("zookeeper", [])):
+    with checked_listings(cluster, old_level), surviving_sessions(cluster.listeners.get("zookeeper", [])):
         status, text = cluster.ask(1, "POST", "/v1/cluster/upgrade", "")
     if status != 200:
         raise Failed(f"the upgrade did not finish: {text}")

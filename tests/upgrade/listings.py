@@ -1,0 +1,132 @@
+"""Checks lease listings, lease comparisons and paged counts through every node, while their vnode moves."""
+
+import contextlib
+import itertools
+import threading
+import uuid
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+from harness.system import Failed
+from upgrade.cluster import RELEASE_0_5_LEVEL, MixedCluster, eventually
+from upgrade.leases import LONG_TTL_S
+from upgrade.transfers import PAUSE_S, encoded, put
+from upgrade.users import expect
+
+RELEASE_0_4_LEVEL = 12
+# The purge of these keys takes several entries at every level.
+KEYS = 2500
+KEYS_PER_TXN = 100
+PAGE = 500
+
+
+class ListedVnode:
+    """A vnode with a large directory, and with a lease that has a key in every group."""
+
+    def __init__(self, cluster: MixedCluster, node: int) -> None:
+        self.cluster, self.node = cluster, node
+        self.prefix = f"/listed-{uuid.uuid4().hex}/"
+        self.vnode: int = cluster.request(f"/v1/ring?key={self.prefix}0")["vnode"]
+        self.lease = str(cluster.request("/v1/ring")["vnodes"] * cluster.revision() + self.vnode)
+        cluster.call(node, "POST", "/v3/lease/grant", {"ID": self.lease, "TTL": LONG_TTL_S})
+        self.spread = cluster.key_per_group()
+        names = [encoded(f"{self.prefix}{number:05}") for number in range(KEYS + 1)]
+        self.attached = sorted([names[0], *map(encoded, self.spread.values())])
+        for first in range(0, KEYS, KEYS_PER_TXN):
+            self.write([put(name, 0, 0) for name in names[first:first + KEYS_PER_TXN]])
+        before = self.attach(self.attached, self.lease)
+        self.write([{"requestDeleteRange": {"key": names[-4], "range_end": names[-1]}}, put(names[-1], 0, 0)])
+        self.names_at = {before: names[:-1], 0: names[:-4] + names[-1:]}
+
+    def write(self, operations: list[dict[str, Any]]) -> int:
+        return int(self.cluster.etcd(self.node, "txn", {"success": operations})["header"]["revision"])
+
+    def attach(self, names: list[str], lease: str) -> int:
+        """Attaches the keys one by one, because a cross-group attach after a move requires level 13."""
+        return max(self.write([{"requestPut": {"key": name, "lease": lease}}]) for name in names)
+
+    def check_pages(self, node: int) -> None:
+        for revision, names in self.names_at.items():
+            for first in range(0, len(names), PAGE):
+                page = self.cluster.etcd(node, "range", {"key": names[first], "range_end": encoded(self.prefix + "~"),
+                                                         "limit": PAGE, "revision": revision, "keys_only": True})
+                what = f"the page from key {first} at revision {revision} through node {node}"
+                expect(f"the count of {what}", int(page["count"]), len(names) - first)
+                if [pair["key"] for pair in page["kvs"]] != names[first:first + PAGE]:
+                    raise Failed(f"{what} has the wrong keys")
+
+    def check_listings(self, node: int) -> None:
+        leases = self.cluster.call(node, "POST", "/v3/lease/leases", {}).get("leases", [])
+        expect(f"the lease's entries in the list of node {node}", leases.count({"ID": self.lease}), 1)
+        shown = self.cluster.call(node, "POST", "/v3/lease/timetolive", {"ID": self.lease, "keys": True})
+        expect(f"the lease's keys through node {node}", sorted(shown.get("keys", [])), self.attached)
+
+    def has_lease(self, node: int, names: list[str], lease: str) -> bool:
+        """Both branches write, so that every replica evaluates the comparisons."""
+        compares = [{"key": name, "target": "LEASE", "lease": lease} for name in names]
+        branches = {branch: [{"requestPut": {"key": name, "value": encoded(branch), "ignore_lease": True}} for name in names]
+                    for branch in ("success", "failure")}
+        return bool(self.cluster.etcd(node, "txn", {"compare": compares, **branches}).get("succeeded"))
+
+    def check_comparisons(self, node: int) -> None:
+        for names, lease in itertools.product((self.attached[:1], self.attached), (self.lease, "0")):
+            expect(f"a comparison with lease {lease} through node {node}", self.has_lease(node, names, lease), lease != "0")
+
+    def check_negative_lease(self, level: int) -> None:
+        """Below level 13, a negative ID matches no key, whichever release compares it."""
+        lease, names = f"-{self.lease}", [encoded(f"{name}-negative") for name in self.spread.values()]
+        self.cluster.call(self.node, "POST", "/v3/lease/grant", {"ID": lease, "TTL": LONG_TTL_S})
+        self.attach(names, lease)
+        for node, compared in itertools.product(self.cluster.nodes, (names[:1], names)):
+            expect(f"a comparison with a negative lease through node {node}", self.has_lease(node, compared, lease),
+                   level >= RELEASE_0_5_LEVEL)
+        self.cluster.call(self.node, "POST", "/v3/lease/revoke", {"ID": lease})
+
+    @contextlib.contextmanager
+    def checked(self, level: int) -> Iterator[None]:
+        """Runs the checks during a block and after it. Below level 13, a listing that overlaps a move may be incomplete."""
+        stopped = threading.Event()
+
+        def run(node: int) -> None:
+            is_last = False
+            while not is_last:
+                is_last = stopped.wait(PAUSE_S)
+                self.check_pages(node)
+                self.check_comparisons(node)
+                if is_last or level >= RELEASE_0_5_LEVEL:
+                    self.check_listings(node)
+
+        with ThreadPoolExecutor() as pool:
+            readers = pool.map(run, self.cluster.nodes)
+            try:
+                yield
+            finally:
+                stopped.set()
+            list(readers)
+
+    def owners(self) -> set[int]:
+        return {self.cluster.call(node, "GET", f"/v1/vnodes/{self.vnode}")["group"] for node in self.cluster.nodes}
+
+    def move(self, group: int) -> None:
+        self.cluster.call(self.node, "POST", "/v1/vnodes/move", {"vnodes": [self.vnode], "to": group})
+        eventually("a move", lambda: self.owners() == {group} and not self.cluster.request("/v1/rebalance")["moves"])
+
+
+def checked_listings(cluster: MixedCluster, level: int) -> contextlib.AbstractContextManager[None]:
+    """Runs the checks during a block that raises the level."""
+    return ListedVnode(cluster, 1).checked(level) if level >= RELEASE_0_4_LEVEL else contextlib.nullcontext()
+
+
+def check_listings(cluster: MixedCluster, node: int, level: int) -> None:
+    """Moves a vnode away and back, and then compares the replicas of all groups. The old release must be at least 0.4.0."""
+    if level < RELEASE_0_4_LEVEL:
+        return
+    listed = ListedVnode(cluster, node)
+    listed.check_negative_lease(level)
+    (source,) = listed.owners()
+    for group in (min(listed.spread.keys() - {source}), source):
+        with listed.checked(level):
+            listed.move(group)
+    cluster.call(node, "POST", "/v3/lease/revoke", {"ID": listed.lease})
+    cluster.command("group", "verify")
