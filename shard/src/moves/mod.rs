@@ -61,7 +61,7 @@ pub(crate) struct Mover {
     /// The number of times this replica has started to send.
     pub(crate) begun: AtomicU64,
     /// The last term in which this replica, as leader, had applied all entries of earlier leaders and completed their
-    /// deletions. A failed cleanup resets it.
+    /// deletions. A failed cleanup or a new format level resets it.
     pub(crate) caught_up: AtomicU64,
     /// The last move whose copy this replica has started.
     pub(crate) last_copied: AtomicU64,
@@ -75,11 +75,16 @@ impl Mover {
     /// Runs for the lifetime of the replica, and is active while the replica leads.
     pub(crate) async fn run(mut self) {
         let mut leadership = self.replica.group.watch_leadership();
+        let mut level = 0_u32;
         loop {
             let leads = leadership.borrow_and_update().here;
             let map = self.maps.borrow_and_update().clone().filter(|_| leads);
             let done = match &map {
                 Some(map) => {
+                    if level != map.pending().level {
+                        level = map.pending().level;
+                        self.caught_up.store(0, Ordering::Relaxed);
+                    }
                     let followed = self.follow_rules(map).await;
                     self.look(map).await.and(followed)
                 }
@@ -130,7 +135,8 @@ impl Mover {
             }
         }
         let mut copies = Vec::from_iter(here.arriving.iter().copied().filter(is_unknown));
-        if resumes {
+        // An earlier release would cache each key as deleted, although newer routing rules may store it in another vnode.
+        if resumes && map.pending().supports(FormatLevel::Release0_5) {
             // The first entry of a deletion removes the arrival, and no map lists an aborted move.
             copies.extend_from_slice(&here.dropped);
         }

@@ -10,7 +10,9 @@ use caucus_state::MoveStep;
 use prost::Message;
 
 use super::lock_queue::assert_prepared;
-use super::support::{ENDED_MOVE, TestShardCluster, failure, outcome, until, within};
+use super::support::{
+    ENDED_MOVE, TestShardCluster, failure, outcome, until, within, without_oracle_timeout,
+};
 use super::transactions::text;
 
 #[tokio::test]
@@ -150,11 +152,9 @@ async fn a_copy_that_arrives_after_its_abort_is_deleted() {
     cluster.end().await;
 }
 
-#[tokio::test]
-async fn a_new_leader_completes_the_deletion_of_an_ended_move() {
-    let mut cluster = TestShardCluster::one().await;
+/// Leaves one key of an ended move in group 1, and returns the last revision.
+async fn interrupt_deletion(cluster: &TestShardCluster) -> u64 {
     let key = cluster.key(1, 0);
-    let empty = cluster.nodes[&1].shard.published(1).view().applied.hash;
     let sibling = Bytes::from([&key[..], b"-sibling"].concat());
     outcome(cluster.call(cluster.put(&key, "v")).await);
     let last = outcome(cluster.call(cluster.put(&sibling, "v")).await).revision;
@@ -167,8 +167,36 @@ async fn a_new_leader_completes_the_deletion_of_an_ended_move() {
         r#move: ENDED_MOVE,
         records_max: 1,
     });
-    assert_eq!(apply_step(&cluster, freeze).await, Some(MoveStep::Done));
-    assert_eq!(apply_step(&cluster, purge).await, Some(MoveStep::More));
+    assert_eq!(apply_step(cluster, freeze).await, Some(MoveStep::Done));
+    assert_eq!(apply_step(cluster, purge).await, Some(MoveStep::More));
+    last
+}
+
+#[tokio::test]
+async fn an_interrupted_deletion_resumes_only_at_format_level_13() {
+    let cluster = TestShardCluster::start_at(11, 1, without_oracle_timeout()).await;
+    let empty = cluster.nodes[&1].shard.published(1).view().applied.hash;
+    interrupt_deletion(&cluster).await;
+    let [source, target] = [1, 2].map(|group| cluster.nodes[&1].shard.published(group));
+    let vnode = |key: &Bytes| cluster.map().locate(key).0;
+    let other = (1..100)
+        .map(|number| cluster.key(1, number))
+        .find(|key| vnode(key) != vnode(&cluster.key(1, 0)));
+    cluster.publish_level(12);
+    // The leader cleans up before it starts a move.
+    cluster.start_move(ENDED_MOVE + 1, &other.unwrap());
+    until("the move", || target.view().taken > ENDED_MOVE).await;
+    assert_ne!(source.view().applied.hash, empty);
+    cluster.publish_level(13);
+    until("the deletion", || source.view().applied.hash == empty).await;
+    cluster.end().await;
+}
+
+#[tokio::test]
+async fn a_new_leader_completes_the_deletion_of_an_ended_move() {
+    let mut cluster = TestShardCluster::one().await;
+    let empty = cluster.nodes[&1].shard.published(1).view().applied.hash;
+    let last = interrupt_deletion(&cluster).await;
     let engine = cluster.stop_node(1).await;
     cluster.start_node(1, engine).await;
     until("the replica", || cluster.nodes[&1].shard.led().len() == 2).await;

@@ -372,6 +372,16 @@ impl TestShardCluster {
         self.map.send_replace(Some(map));
     }
 
+    /// Publishes a map with a format level and without moves.
+    pub(super) fn publish_level(&self, level: u32) {
+        let mut content = self.map().content().clone();
+        content.epoch.0 += 1;
+        content.pending.level = level;
+        content.pending.moves.clear();
+        let map = Arc::new(ClusterMap::new(content).unwrap());
+        self.map.send_replace(Some(map));
+    }
+
     /// Returns a key that belongs to a group; each number yields a different key.
     pub(super) fn key(&self, group: u32, number: usize) -> Bytes {
         let map = self.map();
