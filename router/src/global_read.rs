@@ -31,11 +31,6 @@ impl Router {
         head: bool,
         deadline: Instant,
     ) -> Result<Read, Error> {
-        let _wave = match self.table().is_some_and(|it| it.is_mostly_remote()) {
-            true => self.shared.granted.waves.join(deadline).await,
-            // The rounds of the local replicas batch their reads.
-            false => None,
-        };
         let body = RequestBody::Get(Get {
             key: key.clone(),
             head,

@@ -98,12 +98,10 @@ impl Router {
     }
 
     async fn call_oracle(&self, deadline: Instant) -> Result<OracleRevision, Error> {
-        let (seen, begun) = (self.highest().0, Instant::now());
+        let seen = self.highest().0;
         let last = self.last_granted(deadline).await?;
         let (node, term) = (last.leader, last.term);
         self.shared.placement.observe(Leading { node, term });
-        let waves = &self.shared.granted.waves;
-        waves.record_round_trip(term, begun.elapsed());
         let applied = &self.shared.granted.applied;
         applied.fetch_max(last.applied_index, Ordering::Relaxed);
         let was_news = &self.shared.granted.was_news;

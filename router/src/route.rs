@@ -19,7 +19,6 @@ pub(crate) struct RoutingTable {
     /// Nodes with replicas, sorted by id.
     nodes: Vec<(NodeId, NodeHandle)>,
     local: Option<NodeId>,
-    is_mostly_remote: bool,
 }
 
 /// The router's view of one group.
@@ -76,17 +75,11 @@ impl RoutingTable {
             .map(|node| (node.id, links.node(node.id, &node.peer_address)))
             .collect();
         links.retain(|addr| map.nodes().iter().any(|node| node.peer_address == addr));
-        let local = links.local();
-        let local_groups = groups
-            .iter()
-            .filter(|group| local.is_some_and(|node| group.replicas.contains(&node)))
-            .count();
         RoutingTable {
-            is_mostly_remote: 2 * local_groups <= groups.len(),
             map,
             groups,
             nodes,
-            local,
+            local: links.local(),
         }
     }
 
@@ -176,11 +169,6 @@ impl RoutingTable {
     pub(crate) fn has_local_replica(&self, key: &[u8]) -> bool {
         let local = self.local.zip(self.route(key));
         local.is_some_and(|(node, group)| group.replicas.contains(&node))
-    }
-
-    /// Whether this node has a voter of at most half of the groups.
-    pub(crate) fn is_mostly_remote(&self) -> bool {
-        self.is_mostly_remote
     }
 
     pub(crate) fn is_local(&self, node: NodeId) -> bool {

@@ -4,7 +4,6 @@ mod departures;
 mod near;
 mod opened;
 mod oracle;
-mod waves;
 
 pub(crate) use departures::KnownDepartures;
 pub(crate) use near::{BEHIND_MAX, Near, RoundResult};

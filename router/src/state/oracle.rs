@@ -1,14 +1,11 @@
 //! The callers that wait for the last granted revision, and the oracle's earlier responses.
 
-use std::sync::Arc;
-
 use caucus_client::Batching;
 use caucus_ring::Revision;
 use caucus_sync::Mutex;
 use caucus_sync::atomic::{AtomicBool, AtomicU64};
 use tokio::sync::oneshot;
 
-use super::waves::ReadWaves;
 use crate::Error;
 use crate::timeline::Timeline;
 
@@ -30,7 +27,6 @@ pub(crate) struct OracleBatcher {
     pub(crate) was_news: AtomicBool,
     /// Samples of the last granted revision over time.
     pub(crate) timeline: Timeline,
-    pub(crate) waves: Arc<ReadWaves>,
 }
 
 #[derive(Default)]
