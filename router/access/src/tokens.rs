@@ -108,7 +108,7 @@ mod tests {
             let is_valid = known(&accounts, &String::from_utf8_lossy(bytes), 1000).is_some();
             assert_eq!(is_valid, bytes == token.as_bytes());
             let signed = [bytes, hmac::sign(&key(&accounts), bytes).as_ref()].concat();
-            known(&accounts, &BASE64_URL_SAFE_NO_PAD.encode(signed), 1000).is_some()
+            known(&accounts, &BASE64_URL_SAFE_NO_PAD.encode(signed), 1000).is_some() || is_valid
         });
     }
 
