@@ -1,9 +1,10 @@
 //! The last *departure* that each group has reported: the move whose keys it has begun to delete.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::MutexGuard;
 
 use caucus_ring::GroupId;
+use caucus_sync::Mutex;
 
 /// Orders the departures against the lookups of leases. The cluster map cannot, because it may lag behind a whole move.
 #[derive(Default)]
