@@ -66,12 +66,19 @@ def detach(world: World, cluster: Caucus) -> None:
 
 def detach_with(world: World, cluster: Caucus, copy: Contents) -> None:
     """A detached cluster leaves the lineage: it keeps its copy, and both it and the primary accept writes."""
+    before = {other: other.status()["revision"] or 0 for other in world.clusters()}
     world.command(cluster, "follow", "detach", "--yes")
     eventually(cluster.probe, "no-progress", f"{cluster} accepts no writes after `follow detach`")
     world.disturb(cluster)
     require(copy.items() <= cluster.contents().items(), "lost-copy", f"`follow detach` has changed the keys of {cluster}")
     world.clients.end_leases(cluster)
     world.destroy(cluster)
+    for other, revision in before.items():
+        # The standbys of a detached cluster follow its skip of revisions, and leave the lineage with it.
+        if other.role == "outdated" and (other.status()["revision"] or 0) > max(revision, world.primary.revision()):
+            refusal = world.attempt(other, *world.follow_arguments(world.primary), "--discard")
+            require(refusal.returncode, "wrong-state", f"{other} follows {world.primary}, whose revision is lower")
+            world.destroy(other)
 
 
 def outage(world: World, store: Store) -> None:
