@@ -20,7 +20,7 @@ mod tests {
     use caucus_api::health::FollowerHealth;
     use caucus_api::standby::{RESTORED_SOURCE, SOURCE_RESTORES, STALE_SOURCE};
 
-    use crate::{FollowState, Phase};
+    use crate::{FollowState, Phase, SourceError};
 
     fn state(phase: Phase, problem: &str) -> FollowState {
         FollowState {
@@ -72,6 +72,17 @@ mod tests {
             let (_, advice) = known.diagnosis().unwrap();
             assert!(advice.contains("--discard") && advice.contains("new cluster"));
             assert!(!advice.contains("detach") && !advice.contains("promote"));
+        }
+    }
+
+    #[test]
+    fn a_stopped_follower_names_the_remedy_for_a_lower_revision() {
+        let compacted = SourceError::Compacted.to_string();
+        for problem in [compacted.as_str(), RESTORED_SOURCE] {
+            let (_, advice) = state(Phase::Stopped, problem).diagnosis().unwrap();
+            for part in ["--discard", "lower revision", "new cluster"] {
+                assert!(advice.contains(part), "{advice}");
+            }
         }
     }
 

@@ -203,7 +203,7 @@ impl Follower {
                     if state.source_kind() == Some(SourceKind::Caucus) =>
                 {
                     state.enter(Phase::Stopped);
-                    state.set_problem(format!("{error}: follow it again with `--discard`"), now_ms);
+                    state.set_problem(error.to_string(), now_ms);
                 }
                 // An unreachable source fails in varying words, and each change of the state goes to all nodes.
                 _ if is_silent && !refreshes && state.problem.starts_with(UNRESPONSIVE) => {}

@@ -81,7 +81,8 @@ impl FollowerHealth {
                          independent"
                     }
                     false => {
-                        "to copy the source again, repeat the command that started following with `--discard`; to keep this \
+                        "to copy the source again, repeat the command that started following with `--discard`; a source with \
+                         a lower revision, such as the former primary of a detached source, needs a new cluster; to keep this \
                          copy, run `caucus follow detach`"
                     }
                 },
