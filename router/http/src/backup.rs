@@ -37,9 +37,8 @@ pub type Backups = Arc<dyn Fn() -> BoxFuture<'static, Result<Value, String>> + S
 
 /// The maximum body size of `POST /v1/restore`. It fits the largest entry, or many small ones.
 const RESTORED_BYTES_MAX: usize = backup::ENTRY_BYTES_MAX + (2 << 20);
-/// The maximum size of a restored record without its value. The record then fits into a backup with any key and value.
-const ATTRIBUTE_BYTES_MAX: usize =
-    backup::ENTRY_BYTES_MAX - limits::ZNODE_BYTES_MAX - 2 * limits::KEY_BYTES_MAX;
+/// The maximum size of a record that fits into a backup with any key.
+const RECORD_BYTES_MAX: usize = backup::ENTRY_BYTES_MAX - 2 * limits::KEY_BYTES_MAX;
 /// The largest integer that JSON numbers represent exactly.
 const REVISION_MAX: u64 = 1 << 53;
 
@@ -285,18 +284,22 @@ async fn put_all(
     }))
 }
 
-/// Rejects a record that could make all later backups fail.
+/// Rejects a record that would make all backups fail once its value has the maximum size.
 fn check_attributes(item: &Item) -> Result<(), Problem> {
     // A journal can be as large as a znode's data, but a restore never stores it.
     let is_journal = znode::is_journal(&item.key);
     let record = item.record.as_ref();
     let record = record.filter(|record| !(is_journal && znode::is_part(record)));
     let bytes = record.map_or(0, |record| record.encoded_len() - record.value.len());
-    if bytes <= ATTRIBUTE_BYTES_MAX {
+    let limit = match znode::root_of(&item.key) {
+        Some(_) => RECORD_BYTES_MAX - limits::ZNODE_BYTES_MAX,
+        None => RECORD_BYTES_MAX - limits::VALUE_BYTES_MAX,
+    };
+    if bytes <= limit {
         return Ok(());
     }
     let why = format!(
-        "a record has {bytes} bytes of content type and ACLs; the limit without the `admin` privilege is {ATTRIBUTE_BYTES_MAX}"
+        "a record has {bytes} bytes of content type and ACLs; the limit without the `admin` privilege is {limit}"
     );
     Err(Problem::new(Code::ValueTooLarge, why))
 }
@@ -334,12 +337,19 @@ mod tests {
 
     #[test]
     fn a_restored_record_leaves_room_for_the_largest_value() {
-        for (bytes, fits) in [(limits::VALUE_BYTES_MAX, true), (2 << 20, false)] {
+        for (prefix, value_bytes, bytes, fits) in [
+            ("/@zk/t/", limits::ZNODE_BYTES_MAX, 3 << 19, true),
+            ("/@zk/t/", limits::ZNODE_BYTES_MAX, 2 << 20, false),
+            ("/", limits::VALUE_BYTES_MAX, 10 << 20, true),
+            ("/", limits::VALUE_BYTES_MAX, 21 << 19, false),
+        ] {
+            let mut key = prefix.as_bytes().to_vec();
+            key.resize(limits::KEY_BYTES_MAX, b'k');
             let item = Item {
-                key: vec![b'k'; limits::KEY_BYTES_MAX].into(),
+                key: key.into(),
                 record: Some(Record {
                     content_type: "x".repeat(bytes),
-                    value: vec![0; limits::ZNODE_BYTES_MAX].into(),
+                    value: vec![0; value_bytes].into(),
                     ..Record::default()
                 }),
             };
