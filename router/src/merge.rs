@@ -1,7 +1,7 @@
 //! Merges the per-group pages of a listing into one page. Performs no I/O.
 
 use bytes::Bytes;
-use caucus_api::range::prefix_end;
+use caucus_api::range::{prefix_end, successor};
 use caucus_api::shard::{Item, Listed};
 
 /// Items in ascending order, and the start of the next page.
@@ -70,9 +70,7 @@ pub(crate) fn merge(pages: Vec<Listed>, limit: usize) -> Option<Merged> {
 /// Returns the first key after an item and all keys folded into it, or `None` if no such key exists.
 fn after(item: &Item) -> Option<Bytes> {
     if item.record.is_some() {
-        let mut key = item.key.to_vec();
-        key.push(0);
-        return Some(key.into());
+        return Some(successor(&item.key));
     }
     prefix_end(&item.key)
 }

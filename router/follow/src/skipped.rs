@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use caucus_accounts::EventGap;
 use caucus_api::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
-use caucus_api::range::prefix_end;
+use caucus_api::range::{prefix_end, successor};
 use caucus_api::shard::{Record, SourceChange};
 use prost::Message;
 use xxhash_rust::xxh3::xxh3_64;
@@ -39,7 +39,7 @@ fn gap_of(change: &SourceChange) -> EventGap {
         start: Bytes::copy_from_slice(start),
         end: match start.len() < change.key.len() {
             true => prefix_end(start).unwrap_or_default(),
-            false => [start, &[0][..]].concat().into(),
+            false => successor(start),
         },
         revision: change.revision,
     }

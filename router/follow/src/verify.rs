@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use caucus_api::limits::{KEY_BYTES_MAX, PAGE_KEYS_MAX};
+use caucus_api::range::successor;
 use caucus_api::shard::{Item, Record};
 use caucus_api::znode::clear_importer;
 use caucus_ring::Revision;
@@ -153,10 +154,6 @@ impl Follower {
         }
         Ok(())
     }
-}
-
-pub(crate) fn successor(key: &[u8]) -> Bytes {
-    [key, b"\0"].concat().into()
 }
 
 fn difference(found: &Record, wanted: &Record) -> Option<&'static str> {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use caucus_api::range::successor;
 use caucus_api::shard::lease_call::Call;
 use caucus_api::shard::{AttachedTo, LeaseCall, LeaseIds, LeaseNow, Leases, Unit};
 use caucus_api::{ReplyBody, RequestBody};
@@ -145,7 +146,7 @@ impl Router {
             };
             keys.extend(page.keys.into_iter().map(|attached| attached.key));
             match keys.last().filter(|_| page.more) {
-                Some(last) => start = [&last[..], &[0]].concat().into(),
+                Some(last) => start = successor(last),
                 None => return Ok((keys, page.left)),
             }
         }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_api::limits::KEY_BYTES_MAX;
+use caucus_api::range::successor;
 use caucus_api::shard::compare::{Relation, Target};
 use caucus_api::shard::{
     Answer, Compare, Filter, Item, NoOpMode, Remove, Removed, Span, Txn, TxnDone,
@@ -290,7 +291,7 @@ impl LargeDeletion {
         let mut span = only(home);
         // The start of a range need not be a valid key.
         if !(1..=KEY_BYTES_MAX).contains(&home.len()) {
-            (span.range, span.end) = (true, [&home[..], &[0]].concat().into());
+            (span.range, span.end) = (true, successor(home));
         }
         let txn = if_created_by(span, Revision(0));
         let done = self.send(txn, Some(name)).await?;

@@ -7,6 +7,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use caucus_api::placement::TimeMark;
+use caucus_api::range::successor;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 
@@ -310,11 +311,10 @@ impl BackupWriter<'_> {
             ..SourceRequest::default()
         };
         let position = match manifest.kind {
-            // Resume at the successor of the last key.
             Kind::Full => BASE64_STANDARD
                 .decode(last)
                 .ok()
-                .map(|key| request.from = [&key[..], &[0]].concat().into()),
+                .map(|key| request.from = successor(&key)),
             // Some changes of the last revision may be missing.
             Kind::Changes => last
                 .parse()

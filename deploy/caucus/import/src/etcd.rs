@@ -13,6 +13,7 @@ use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use caucus_api::range::successor;
 use caucus_backup::{Error, exceeded_limit};
 use caucus_cli::backup::{MetadataRestore, RecordedRestore};
 use caucus_cli::endpoints::{Cluster, SourceTlsArgs};
@@ -246,7 +247,7 @@ async fn first_difference(
             page => page.map_err(|status| source.failure(&status))?,
         };
         let Some(last) = page.kvs.last() else { break };
-        request.key = [&last.key[..], &[0]].concat().into();
+        request.key = successor(&last.key);
         let copied = page.kvs.into_iter().filter(|pair| {
             pair.mod_revision <= state.revision && (!args.skip_leased || pair.lease == 0)
         });

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use caucus_api::range::successor;
 use caucus_api::shard::{Item, Record};
 use futures::StreamExt as _;
 
@@ -10,7 +11,6 @@ use super::Work;
 use crate::error::FollowResult;
 use crate::losses::quoted;
 use crate::state::RESTORED_SOURCE;
-use crate::verify::successor;
 use crate::{FollowError, Phase, SkippedKeys, SourceError};
 
 impl Work<'_> {

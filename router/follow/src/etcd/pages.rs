@@ -5,7 +5,7 @@
 //! remain under it, and shrinks when it is exhausted.
 
 use bytes::Bytes;
-use caucus_api::range::prefix_end;
+use caucus_api::range::{prefix_end, successor};
 use caucus_api::shard::{Item, Record};
 use caucus_etcd::etcdserverpb::{RangeRequest, RangeResponse};
 use caucus_etcd::mvccpb::KeyValue;
@@ -130,7 +130,7 @@ impl RangeCursor {
             self.limit = fitting.clamp(1, LIMIT_MAX.min(self.limit * 4));
         }
         if let (true, Some(first), Some(last)) = (response.more, pairs.first(), pairs.last()) {
-            self.start = [&last.key[..], &[0]].concat().into();
+            self.start = successor(&last.key);
             if response.count > self.limit * RESPONSES_PER_PREFIX {
                 let bytes = first.key.iter().zip(last.key.iter());
                 let common = bytes.take_while(|(a, b)| a == b).count();

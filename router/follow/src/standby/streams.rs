@@ -7,6 +7,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
+use caucus_api::range::successor;
 use caucus_api::shard::Item;
 use caucus_sdk::encoded;
 use futures::StreamExt as _;
@@ -129,7 +130,7 @@ async fn read_keys(
             continue;
         };
         if let Some(last) = page.last() {
-            *start = [&last.key[..], &[0][..]].concat().into();
+            *start = successor(&last.key);
             queue.push(page, bytes).await;
         }
     }

@@ -14,7 +14,7 @@ use crate::frames;
 use crate::key;
 use crate::params::{Params, impossible};
 use crate::problem::{Code, Problem};
-use caucus_api::range::prefix_end;
+use caucus_api::range::{prefix_end, successor};
 
 pub(super) const PARAMS: &[&str] = &[
     "key",
@@ -148,10 +148,7 @@ fn range(params: &Params<'_>) -> Result<(Bytes, Option<Bytes>, Bytes), Problem> 
 }
 
 fn listing_end(spec: &WatchSpec) -> Bytes {
-    spec.end.clone().unwrap_or_else(|| {
-        // The key's immediate successor.
-        [&spec.start[..], &[0]].concat().into()
-    })
+    spec.end.clone().unwrap_or_else(|| successor(&spec.start))
 }
 
 fn filter(params: &Params<'_>, prefix: &Bytes) -> Result<Filter, Problem> {

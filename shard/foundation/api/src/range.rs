@@ -5,6 +5,11 @@ use bytes::Bytes;
 /// The prefix of the recorded HTTP responses. A cluster with only these keys counts as empty.
 pub const RESPONSES: &[u8] = b"/@request/";
 
+/// Returns the first key after `key`.
+pub fn successor(key: &[u8]) -> Bytes {
+    [key, &[0]].concat().into()
+}
+
 /// Returns the first key after all keys that begin with `prefix`, or `None` if there is none.
 pub fn prefix_end(prefix: &[u8]) -> Option<Bytes> {
     let last = prefix.iter().rposition(|byte| *byte != 0xff)?;

@@ -207,7 +207,7 @@ impl ChunkReader {
             }
             bytes += key.len() + value.len();
             if bytes >= self.chunk_bytes {
-                self.next = [&key[..], &[0]].concat().into();
+                self.next = keys::successor(&key);
             }
             let pair = wire::Pair {
                 key: key.slice(prefix..),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use caucus_access::{ExecutedTxn, Frontend, LatchedUpdate};
+use caucus_api::range::successor;
 use caucus_api::shard::compare::{Relation, Target};
 use caucus_api::shard::{Compare, Put, RangeRead, Record, Span};
 use caucus_api::txn::{TxnBuilder, below};
@@ -160,7 +161,7 @@ pub async fn list(
 ) -> Result<(Vec<(Path, u64)>, bool, Revision), Error> {
     let mut span = below(&prefix.schema());
     if let Some(after) = after {
-        span.start = [&after.schema()[..], &[0]].concat().into();
+        span.start = successor(&after.schema());
     }
     let steps = TxnBuilder::new().range(RangeRead {
         span: Some(span),
