@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use caucus_api::shard::{Follow, Span};
 use caucus_metrics::BackgroundTask;
+use caucus_planted as planted;
 use caucus_ring::{ClusterMap, GroupId, NodeId, VnodeRanges};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
@@ -337,7 +338,10 @@ impl GroupFollower {
             self.paced_from = None;
         }
         let through = response.position.max(before);
-        let vnode = |key: &[u8]| Some(map.vnode(key));
+        let vnode = |key: &[u8]| match planted::is(planted::EVENTS_BY_NEWER_RULES) {
+            true => Some(self.router.upgrade()?.table()?.map().vnode(key)),
+            false => Some(map.vnode(key)),
+        };
         let watches = &mut self.group_watches;
         let (full, gone) = watches.deliver(&response.events, through, &vnode);
         self.position = Some(through);

@@ -131,6 +131,7 @@ impl Merger {
         let (events, through) = match message.update {
             WatchUpdate::Events { events, through } => (events, through),
             WatchUpdate::Ended(End::Lagging { resume }) if message.has_moved => {
+                let resume = planted::unless(planted::IDLE_WATCH_REWOUND, resume, self.delivered);
                 let through = resume.saturating_sub(1);
                 self.moved_at = Some(self.moved_at.map_or(through, |at| at.min(through)));
                 self.next_round_at = Instant::now();

@@ -8,6 +8,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use caucus_engine::Error;
+use caucus_planted as planted;
 use openraft::ConfigError;
 use openraft::errors::{Fatal, RaftError};
 use tokio::time::Instant;
@@ -84,7 +85,9 @@ impl Stop {
             None | Some(Cause::Storage(Error::Io { .. }))
         );
         let is_due = |at: &Instant| at.elapsed() >= RESTART_DELAY;
-        may_be_transient && self.stopped_at.get().is_some_and(is_due)
+        may_be_transient
+            && self.stopped_at.get().is_some_and(is_due)
+            && !planted::is(planted::REPLICA_NOT_RESTARTED)
     }
 
     /// Whether free disk space is all that the replica needs to run again.

@@ -27,6 +27,7 @@ use caucus_api::placement::move_report::Step;
 use caucus_api::placement::move_status::State;
 use caucus_api::{CommandBody, Failure};
 use caucus_metrics::BackgroundTask;
+use caucus_planted as planted;
 use caucus_ring::{ClusterMap, FormatLevel, GroupId, VnodeMove, VnodeSet};
 use caucus_state::MoveStep;
 use caucus_sync::atomic::{AtomicU64, Ordering};
@@ -126,7 +127,8 @@ impl Mover {
             return Ok(());
         }
         let term = self.replica.confirm().await?;
-        let resumes = self.caught_up.load(Ordering::Relaxed) != term;
+        let resumes = self.caught_up.load(Ordering::Relaxed) != term
+            && !planted::is(planted::PURGE_NOT_RESUMED);
         self.caught_up.store(0, Ordering::Relaxed);
         let here = self.replica.published.view().moves.clone();
         for number in here.frozen.keys().copied().filter(is_unknown) {

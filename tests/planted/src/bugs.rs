@@ -42,6 +42,8 @@ bugs! {
     LOST_DISK_VOTES = "lost-disk-votes", breaks [1, 3], seen by ["replay", "last"];
     /// A log that lost its tail is accepted as complete, so the replica votes and counts toward quorums again.
     LOST_TAIL_ACCEPTED = "lost-tail-accepted", breaks [3], seen by ["last", "replay"];
+    /// A replica stays stopped after a transient I/O error.
+    REPLICA_NOT_RESTARTED = "replica-not-restarted", breaks [13], seen by ["liveness"];
     /// A corrupt log record is used without verification.
     RECORD_NOT_CHECKED = "record-not-checked", breaks [11], seen by ["hash", "replay"];
     /// Each snapshot chunk loses data in transit, and the snapshot is installed although it does not match what was
@@ -94,6 +96,12 @@ bugs! {
 
     /// The target of a move also accepts content from a deposed leader of the source.
     CONTENT_NOT_FENCED = "content-not-fenced", breaks [3, 4], seen by ["last", "replay"];
+    /// A new leader does not resume the deletion of an aborted move's copy.
+    PURGE_NOT_RESUMED = "purge-not-resumed", breaks [9], seen by ["hash"];
+    /// After a move, an idle watch across groups resumes at its last event, which may be compacted.
+    IDLE_WATCH_REWOUND = "idle-watch-rewound", breaks [8], seen by ["watched"];
+    /// A router assigns the events of a late response to its watches by newer routing rules.
+    EVENTS_BY_NEWER_RULES = "events-by-newer-rules", breaks [8], seen by ["watched"];
     /// Watchers of a vnode are not notified that it has moved.
     LEFT_NOT_TOLD = "left-not-told", breaks [8], seen by ["watched"];
     /// A group that receives vnodes keeps its in-memory ring of recent changes, which lacks their changes.
