@@ -329,3 +329,25 @@ async fn a_response_is_delivered_by_the_routing_rules_of_its_request() {
     tokio::time::sleep(wait).await;
     assert!(watches.try_next().is_none());
 }
+
+#[tokio::test(start_paused = true)]
+async fn excess_progress_requests_are_merged() {
+    let (mut watches, leader) = play(past());
+    open(&mut watches, 1, 5, true).await;
+    assert_eq!(next(&mut watches).await, Ok(vec![5, 9]));
+    for revision in 10..=100 {
+        watches.reach(1, Revision(revision));
+    }
+    let wait = Duration::from_millis(10);
+    tokio::time::sleep(wait).await;
+    for (position, is_notified) in [(10, true), (50, false), (100, true)] {
+        let ((call, reply), body) = {
+            let mut played = leader.0.lock().unwrap();
+            played.position = position;
+            (played.open.take().unwrap(), played.followed(9))
+        };
+        answer(call, reply, body);
+        tokio::time::sleep(wait).await;
+        assert_eq!(watches.try_next().is_some(), is_notified, "{position}");
+    }
+}

@@ -19,6 +19,8 @@ type Gate = Box<dyn Fn(u32, &RequestBody) -> bool + Send + Sync>;
 /// All running nodes.
 #[derive(Default)]
 pub(super) struct MockGroupClient {
+    /// The result of the next cross-group transaction.
+    pub(super) next_txn: Mutex<Option<TxnDone>>,
     shards: Mutex<BTreeMap<u32, Shard>>,
     gate: Mutex<Option<Gate>>,
     rules_version: AtomicU64,
@@ -61,9 +63,10 @@ fn nobody() -> Failure {
 }
 
 impl OtherGroups for MockGroupClient {
-    /// Always fails, because it needs a router. Leases with keys in several groups are tested with real processes.
+    /// Executes nothing, because it needs a router. Leases with keys in several groups are tested with real processes.
     fn transact(&self, _: Txn, _: Instant) -> BoxFuture<'static, Result<TxnDone, Failure>> {
-        Box::pin(async { Err(nobody()) })
+        let done = self.next_txn.lock().unwrap().take();
+        Box::pin(async move { done.ok_or_else(nobody) })
     }
 
     fn is_gone(&self, _: u32) -> bool {

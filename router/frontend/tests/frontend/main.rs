@@ -19,6 +19,7 @@ mod malformed;
 mod names;
 mod operators;
 mod ownership;
+mod recipe_tasks;
 mod redirects;
 mod schemas;
 mod serializable;

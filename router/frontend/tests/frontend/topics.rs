@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use caucus_api::shard::{Answer, Item, List, Listed, Problem, Ranged, Record, Txn, TxnDone, Write};
 use caucus_api::txn::{TxnBuilder, reads_only};
-use caucus_api::{ProblemKind, ReplyBody, RequestBody, TxnOp, TxnOpAnswer, WriteAction};
+use caucus_api::{Failure, ProblemKind, ReplyBody, RequestBody, TxnOp, TxnOpAnswer, WriteAction};
 use caucus_client::AuthCache;
 use caucus_frontend::Frontend;
 use caucus_recipes::topics::{self, Policy, StartOffset, TopicGeneration};
@@ -13,6 +13,7 @@ use prost::Message;
 use tokio::time::Instant;
 
 use crate::cancellations::{CallbackGroups, router};
+use crate::disconnects::requests::{exchange, server};
 
 const GENERATION: u64 = 3;
 
@@ -24,6 +25,9 @@ struct CountedTopic {
     listed_values: usize,
     writes: Vec<Txn>,
     refuses_next_txn: bool,
+    txns: usize,
+    /// The number of the transaction that fails, counted from 1.
+    failing_txn: usize,
 }
 
 impl CountedTopic {
@@ -80,6 +84,10 @@ impl CountedTopic {
     }
 
     fn execute(&mut self, txn: Txn) -> ReplyBody {
+        self.txns += 1;
+        if self.txns == self.failing_txn {
+            return ReplyBody::Error(Failure::Invalid("x".to_owned()).into());
+        }
         let mut done = TxnDone {
             revision: 5,
             path: vec![true],
@@ -159,4 +167,18 @@ async fn a_large_deletion_writes_no_tombstone_below_its_format_level() {
         other => panic!("{other:?}"),
     });
     assert_eq!(Vec::from_iter(removed), ["/@topic/t/m/", "/@topic/t/"]);
+}
+
+#[tokio::test]
+async fn a_failed_read_does_not_deny_the_change_of_a_policy() {
+    let request = "PUT /v1/topics/t HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\
+                   content-type: application/json\r\ncontent-length: 2\r\n\r\n{}";
+    let mut last_txn = 0;
+    for expected in ["HTTP/1.1 200", r#""outcome":"unknown""#] {
+        let (frontend, topic, _) = CountedTopic::start(1);
+        topic.lock().unwrap().failing_txn = last_txn;
+        let response = exchange(&server(&frontend), request, None).await.unwrap();
+        assert!(response.contains(expected), "{response}");
+        last_txn = topic.lock().unwrap().txns;
+    }
 }

@@ -66,6 +66,8 @@ fn check_pre_upgrade(pods: &LoopbackPods) {
 
 fn check_pre_stop(pods: &mut LoopbackPods) {
     let [_, stop] = pod_hooks(1);
+    let unregistered = format!("{stop} --delay=0s --data-dir=missing");
+    hook(pods, 3, &unregistered).assert_stderr(0, &["skipping the quorum check"]);
     hook(pods, 3, &format!("{stop} --delay=0s")).assert_stderr(0, &["is safe to stop"]);
     // Pod 3 holds the reservation.
     let brief = format!("{} --delay=0s", stop.replace("=3600s", "=1s"));

@@ -84,6 +84,23 @@ struct Term {
     expiry: ScheduledExpiry,
 }
 
+impl Term {
+    /// Creates a backup after the one at revision `previous`. The full backup of an idle cluster is verified only once.
+    async fn create(
+        &mut self,
+        place: &Destination,
+        source: &dyn BackupSource,
+        mut options: BackupOptions,
+        previous: Option<u64>,
+    ) -> Result<Created, Error> {
+        let is_full_due = options.full;
+        options.full &= self.verified != previous;
+        let made = caucus_backup::create(place, source, &options).await?;
+        self.verified = previous.filter(|_| is_full_due && made.backups.is_empty());
+        Ok(made)
+    }
+}
+
 impl BackupSchedule {
     /// Returns `None` if no destination is configured. Performs no I/O.
     pub(super) fn new(config: &config::Backup) -> Option<BackupSchedule> {
@@ -368,12 +385,12 @@ impl BackupSchedule {
         let full_every = Duration::from_secs(self.config.full_every_hours * 3600);
         let is_full_due = full.is_none_or(|full| age(full.time_ms) >= full_every);
         let backup_options = BackupOptions {
-            full: is_full_due && term.verified != previous,
+            full: is_full_due,
             key,
             release: env!("CARGO_PKG_VERSION").to_owned(),
             now_ms: unix_ms,
         };
-        let made = match caucus_backup::create(&place, source, &backup_options).await {
+        let made = match term.create(&place, source, backup_options, previous).await {
             Err(Error::InProgress { .. }) => return Ok(None),
             Err(Error::RestoreUnfinished(why)) => {
                 if !std::mem::replace(&mut term.is_postponed, true) {
@@ -384,7 +401,6 @@ impl BackupSchedule {
             made => made.map_err(|error| error.to_string())?,
         };
         term.is_postponed = false;
-        term.verified = previous.filter(|_| is_full_due && made.backups.is_empty());
         self.record_success(&made);
         let newest = made.backups.last().map(|last| last.revision);
         hold.advance(previous, newest).await;
@@ -480,5 +496,60 @@ impl BackupSource for LocalCluster {
             })
         }
         .boxed()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use caucus_api::backup::{End, Entry, Kind as EntryKind};
+    use caucus_api::shard::Item;
+
+    use super::*;
+
+    /// A cluster with one key that stays at revision 1.
+    struct IdleCluster;
+
+    impl BackupSource for IdleCluster {
+        fn read(&self, request: SourceRequest) -> BoxFuture<'_, Result<Contents, SourceError>> {
+            let mut entries = bytes::BytesMut::new();
+            if request.after.is_none() {
+                let (key, record) = (Bytes::from("k"), Some(Default::default()));
+                Entry::from(EntryKind::Key(Item { key, record })).append(&mut entries);
+            }
+            Entry::from(EntryKind::End(End { revision: 1 })).append(&mut entries);
+            let contents = Contents {
+                cluster: "c1".to_owned(),
+                generation: None,
+                revision: 1,
+                entries: futures::stream::iter([Ok(entries.freeze())]).boxed(),
+            };
+            async { Ok(contents) }.boxed()
+        }
+    }
+
+    #[tokio::test]
+    async fn the_full_backup_of_an_idle_cluster_is_verified_once_per_term() {
+        let dir = tempfile::tempdir().unwrap();
+        let place = Destination::open(dir.path().to_str().unwrap()).unwrap();
+        let create = async |term: &mut Term, previous: Option<u64>| {
+            let options = BackupOptions {
+                full: true,
+                key: None,
+                release: "test".to_owned(),
+                now_ms: || 1_790_000_000_000,
+            };
+            let made = term.create(&place, &IdleCluster, options, previous).await;
+            made.unwrap().backups
+        };
+        let mut term = Term::default();
+        let full = create(&mut term, None).await.remove(0);
+        assert!(create(&mut term, Some(1)).await.is_empty());
+        let part = &full.parts[0];
+        let path = dir.path().join(&full.id).join(&part.file);
+        std::fs::write(path, vec![0_u8; part.bytes as usize]).unwrap();
+        for _ in 0..2 {
+            assert!(create(&mut term, Some(1)).await.is_empty());
+        }
+        assert_eq!(create(&mut Term::default(), Some(1)).await.len(), 1);
     }
 }

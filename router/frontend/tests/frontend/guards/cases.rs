@@ -1,6 +1,7 @@
 //! The guards that a single row cannot express.
 
 use caucus_access::{CombinedTxn, ForwardedAction};
+use caucus_api::shard::Put;
 use caucus_api::txn::TxnBuilder;
 use caucus_ring::Revision;
 use caucus_router::Reason;
@@ -154,4 +155,55 @@ async fn a_refused_operator_request_is_audited_as_failed() {
     let result = node.send("root", "DELETE /v1/nodes/1").await;
     assert!(result.text.contains("node_in_use"), "{}", result.text);
     assert_eq!(result.lines.last().unwrap()["result"], "failed");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_etcd_password_change_without_a_password_disables_the_login() {
+    let node = GuardedNode::start().await;
+    node.run(r#"POST /v3/auth/user/changepw {"name": "root"}"#)
+        .await
+        .unwrap();
+    for password in ["", "one"] {
+        let login = json!({ "name": "root", "password": password });
+        let request = format!("POST /v3/auth/authenticate {login}");
+        let error = node.run(&request).await.unwrap_err();
+        assert!(error.contains("authentication failed"), "{error}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_etcd_comparison_matches_a_negative_lease_id() {
+    let node = GuardedNode::start().await;
+    for request in [
+        r#"POST /v3/lease/grant {"ID": "-5", "TTL": "600"}"#,
+        r#"POST /v3/kv/put {"key": "YQ==", "lease": "-5"}"#,
+    ] {
+        node.run(request).await.unwrap();
+    }
+    let txn = json!({
+        "compare": [{ "key": "YQ==", "target": "LEASE", "result": "EQUAL", "lease": "-5" }],
+        "success": [{ "request_put": { "key": "YQ==" } }],
+    });
+    let response = node.run(&format!("POST /v3/kv/txn {txn}")).await.unwrap();
+    assert!(response.contains(r#""succeeded":true"#), "{response}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_serializable_etcd_transaction_limits_the_sum_of_its_results() {
+    let node = GuardedNode::start().await;
+    for key in ["a1", "a2", "a3"] {
+        let put = Put {
+            value: vec![1_u8; 1 << 20].into(),
+            ..Put::default()
+        };
+        let txn = TxnBuilder::new().put(&key.into(), put);
+        node.system().execute(txn, None, deadline()).await.unwrap();
+    }
+    // The local revision of every group passes the writes meanwhile.
+    tokio::time::sleep(std::time::Duration::from_secs(5)).await;
+    let range = json!({ "key": "YQ==", "range_end": "Yg==", "serializable": true });
+    let ranges = vec![json!({ "request_range": range }); 86];
+    let request = format!("POST /v3/kv/txn {}", json!({ "success": ranges }));
+    let text = node.send("root", &request).await.text;
+    assert!(text.contains("the results exceed"), "{text:.200}");
 }

@@ -1,0 +1,94 @@
+//! The background tasks of recipes, on a node with real groups.
+
+use std::process::Command;
+use std::time::Duration;
+
+use caucus_api::shard::Put;
+use caucus_api::txn::TxnBuilder;
+use caucus_recipes::barriers;
+use caucus_recipes::elections::{self, Candidacy};
+use caucus_recipes::services::check;
+use caucus_router::Completion;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::disconnects::node::InProcessNode;
+
+const STEP: Duration = Duration::from_secs(1);
+
+fn deadline() -> Instant {
+    Instant::now() + 30 * STEP
+}
+
+/// The limit belongs to the process, so the test exhausts it in a child process.
+#[tokio::test(start_paused = true)]
+async fn barrier_cleanups_share_the_limit_of_cancelled_requests() {
+    const NAME: &str = "recipe_tasks::barrier_cleanups_share_the_limit_of_cancelled_requests";
+    const CHILD: &str = "RECIPE_TASKS_CHILD";
+    if std::env::var_os(CHILD).is_some() {
+        cancel_parties().await;
+    } else {
+        let mut child = Command::new(std::env::current_exe().unwrap());
+        let output = child
+            .args(["--exact", NAME])
+            .env(CHILD, "1")
+            .output()
+            .unwrap();
+        let report = String::from_utf8_lossy(&output.stdout);
+        assert!(report.contains(" 1 passed"), "{output:?}");
+    }
+}
+
+async fn cancel_parties() {
+    let node = InProcessNode::start(&Default::default()).await;
+    for (other_cleanups, remaining_leases) in [(0, 0), (10_000, 1)] {
+        for _ in 0..other_cleanups {
+            drop(Completion::new(std::future::pending::<()>()));
+        }
+        let party = barriers::enter(&node.frontend, "b", (2, 600), None, deadline(), deadline());
+        assert!(timeout(STEP, party).await.is_err());
+        sleep(STEP).await;
+        let leases = node.serving().router.leases(deadline()).await.unwrap();
+        assert_eq!(leases.len(), remaining_leases);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_checker_keeps_its_leadership_after_a_long_campaign() {
+    const ELECTION: &str = "checks-all";
+    let node = InProcessNode::start(&Default::default()).await;
+    let system = node.frontend.as_system();
+    let candidacy = Candidacy {
+        ttl_s: 600,
+        wait: None,
+        value: Default::default(),
+        content_type: String::new(),
+        lease: None,
+    };
+    let first = elections::campaign(&system, ELECTION, &candidacy, None, deadline());
+    let first = first.await.unwrap();
+    tokio::spawn(check::run(
+        system.clone(),
+        Vec::new().into(),
+        Default::default(),
+    ));
+    // These changes would end an unread watch of the index. The entry has no instance, so nothing is probed.
+    for _ in 0..60 {
+        sleep(STEP).await;
+        let txn = TxnBuilder::new().put(&"/@checks/all/web\0a".into(), Put::default());
+        system.execute(txn, None, deadline()).await.unwrap();
+    }
+    let resigned = elections::resign(
+        &system,
+        ELECTION,
+        (&first.key, first.token),
+        None,
+        deadline(),
+    );
+    let resigned = resigned.await.unwrap();
+    sleep(5 * STEP).await;
+    let queue = elections::queue(ELECTION);
+    let (leader, _) = elections::leader(&system, &queue, deadline())
+        .await
+        .unwrap();
+    assert!(leader.unwrap().record.create_revision < resigned.0);
+}
