@@ -135,7 +135,10 @@ export async function seesAStandby(program, primary) {
     const section = page.getByRole('region', { name: 'Follower mode' });
     await section.getByText(`caucus at ${primary}`).waitFor();
     await section.getByText('following', { exact: true }).waitFor();
-    await section.getByText(/^(over 1 s|[\d.]+ m?s)$/).waitFor();
+    for (const name of ['lag', 'recovery point age']) {
+      const value = section.locator(`dt:text-is("${name}") + dd`);
+      await value.filter({ hasText: /^(over 1 s|[\d.]+ m?s)$/ }).waitFor();
+    }
     await visit(page, 'Services');
     await page.getByRole('link', { name: 'db', exact: true }).click();
     await sees(page, 'heartbeat every');
