@@ -20,6 +20,7 @@ const OF_ALL: &[Code] = &[
     Code::Busy,
     Code::Following,
     Code::InvalidRequest,
+    Code::LimitReached,
     Code::Unavailable,
     Code::UnknownQueryParameter,
 ];
