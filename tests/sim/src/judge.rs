@@ -14,6 +14,7 @@ use caucus_engine::keys::{self, state_kind};
 use caucus_engine::{Direction, Space};
 use caucus_history::history::{Process, Type};
 use caucus_history::record::line;
+use caucus_ring::{ClusterMap, GroupId, Vnode};
 use caucus_router::Router;
 use serde_json::Value;
 use tokio::time::sleep;
@@ -66,8 +67,13 @@ pub(crate) fn end(world: &mut SimWorld) {
         return world.fail(why);
     }
     crate::lock_liveness::check(world, router);
+    converge(world);
+}
+
+/// Waits until the replicas of each group are identical, and store only the group's own records.
+pub(crate) fn converge(world: &mut SimWorld) {
     let end = world.now + LIMIT;
-    while let Some(why) = divergence(world) {
+    while let Some(why) = divergence(world).or_else(|| foreign_record(world)) {
         if world.now >= end {
             return world.fail(format!("the replicas did not converge: {why}"));
         }
@@ -78,6 +84,36 @@ pub(crate) fn end(world: &mut SimWorld) {
 /// Describes a pending repair or a difference between replicas, or returns `None` if the replicas have converged.
 pub(crate) fn divergence(world: &SimWorld) -> Option<String> {
     crate::repairs::missing(world).or_else(|| differences(world))
+}
+
+/// Describes a record that a leader stores for another group, although it takes part in no move.
+fn foreign_record(world: &SimWorld) -> Option<String> {
+    let serving = || world.hosts.iter().filter_map(|it| it.alive());
+    let maps = serving().filter_map(|it| it.router.map());
+    let map = maps.max_by_key(|it| it.epoch())?;
+    let replicas = serving().flat_map(|it| it.replicas.groups());
+    replicas
+        .filter(|it| it.leadership().here)
+        .find_map(|leader| {
+            let (group, mut moves) = (GroupId(leader.id()), map.pending().moves.values());
+            if group == GroupId::PLACEMENT || moves.any(|it| it.from == group || it.to == group) {
+                return None;
+            }
+            let mut records = content(&leader).ok()?.into_keys();
+            let key = records.find(|key| owner(&map, key).is_some_and(|it| it != group))?;
+            Some(format!("group {group} keeps the foreign record {key:?}"))
+        })
+}
+
+/// Returns the owner of a key, a lease or an attachment in a [`Content`]. History stays in place until a compaction.
+fn owner(map: &ClusterMap, record: &[u8]) -> Option<GroupId> {
+    let stored = [&keys::prefix_range(1).start[..], record].concat();
+    if let Some((vnode, _)) = keys::parse_lease(1, &stored) {
+        return Some(map.owner(Vnode(vnode)));
+    }
+    let current = keys::parse_current(1, &stored).map(|it| it.1);
+    let attached = keys::parse_attached(1, &stored).map(|it| it.1);
+    Some(map.locate(current.or(attached)?).1)
 }
 
 /// Returns a description of every replica's status.
