@@ -83,6 +83,8 @@ pub(crate) enum SimFaultKind {
     ClosedPort,
     /// No replica of a node applies its log.
     StuckApply,
+    /// One write fails with an I/O error, and its replicas must restart within the process.
+    FailedWrite,
     /// A client abandons all kinds of operations. This fault has its own phase, and is in no plan.
     Cancellation,
 }
@@ -120,7 +122,7 @@ impl SimFaultKind {
     ];
 
     /// The faults that a basic plan lacks. One run in the given number has each of them.
-    pub(crate) const EXTENDED: [(SimFaultKind, u8); 14] = [
+    pub(crate) const EXTENDED: [(SimFaultKind, u8); 15] = [
         (SimFaultKind::Split, 2),
         (SimFaultKind::SetRule, 3),
         (SimFaultKind::BackUp, 3),
@@ -136,6 +138,7 @@ impl SimFaultKind {
         (SimFaultKind::ClosedPort, 3),
         (SimFaultKind::StuckApply, 3),
         (SimFaultKind::Hold, 3),
+        (SimFaultKind::FailedWrite, 5),
     ];
 
     pub(crate) fn all() -> impl Iterator<Item = SimFaultKind> {
@@ -209,6 +212,7 @@ impl SimFaultKind {
             SimFaultKind::HungDisk => "hung-disk",
             SimFaultKind::ClosedPort => "closed-port",
             SimFaultKind::StuckApply => "stuck-apply",
+            SimFaultKind::FailedWrite => "failed-write",
             SimFaultKind::Cancellation => "cancellation",
         }
     }

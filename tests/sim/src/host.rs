@@ -15,7 +15,7 @@ use bytes::Bytes;
 use caucus_access::AuthCache;
 use caucus_engine::keys::{self, log_kind};
 use caucus_engine::memory::MemoryEngine;
-use caucus_engine::{Direction, Reader as _, Space};
+use caucus_engine::{Direction, Engine as _, Reader as _, Space, WriteBatch};
 use caucus_node::{Error, NodeHooks, NodeParts, NodeSettings, RunningNode};
 use caucus_ring::NodeId;
 use caucus_router::Router;
@@ -279,6 +279,22 @@ impl Host {
         };
         assert!(has_rotted, "the key that was just picked must exist");
         self.damage = Some(SimDiskDamage::Corrupt);
+    }
+
+    /// Makes one write fail with a transient I/O error. Returns `false` if the process is still starting, and would exit.
+    pub(crate) fn fail_next_write(&self) -> bool {
+        let is_serving = self.alive().is_some();
+        if is_serving {
+            let context = "simulated".to_owned();
+            self.engine
+                .fail_next_write(caucus_engine::Error::Io { context });
+        }
+        is_serving
+    }
+
+    /// Consumes the error of [`Host::fail_next_write`], if no write has met it.
+    pub(crate) fn heal_writes(&self) {
+        drop(self.engine.write(WriteBatch::new()));
     }
 
     /// Starts the process.

@@ -50,6 +50,7 @@ const NEEDS: &[(Bug, SimFaultKind)] = &[
         planted::SLOW_QUORUM_SUSPENDS_EXPIRY,
         SimFaultKind::SlowLinks,
     ),
+    (planted::REPLICA_NOT_RESTARTED, SimFaultKind::FailedWrite),
     (planted::HOLD_IGNORED, SimFaultKind::Hold),
     (planted::CANCELLED_STEPS_DROPPED, SimFaultKind::Cancellation),
     (

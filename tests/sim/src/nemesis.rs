@@ -194,6 +194,13 @@ impl Nemesis {
             SimFaultKind::RecoverGroup => None,
             SimFaultKind::Wipe | SimFaultKind::Rot if will_rot || !may_damage(world) => None,
             SimFaultKind::Rot => self.force_lag(world),
+            SimFaultKind::FailedWrite => {
+                let host = self.host(world, world.nodes())?;
+                world.hosts[host].fail_next_write().then(|| StartedFault {
+                    hosts: vec![host],
+                    ..StartedFault::default()
+                })
+            }
             _ => self.strike(kind, world),
         }
     }
@@ -258,9 +265,8 @@ impl Nemesis {
             Wipe => world.hosts[host].wipe(),
             Cancellation => unreachable!("no plan has this fault"),
             Rot | LostVotes | YoungLeader | Deposed | NoMajority | OracleMinority
-            | DelayedStepDown | SlowLinks | StaleOracle | DuplicateSteps | RecoverGroup => {
-                unreachable!("targeted faults are started by `begin`")
-            }
+            | DelayedStepDown | SlowLinks | StaleOracle | DuplicateSteps | RecoverGroup
+            | FailedWrite => unreachable!("targeted faults are started by `begin`"),
         }
         world.wire.cut_all(&cuts);
         Some(StartedFault {
@@ -322,6 +328,7 @@ fn end(world: &mut SimWorld, fault: &Active, random: &mut fastrand::Rng) {
             }
             FullDisk => world.hosts[host].engine.set_space(SpaceState::Ok),
             FailedSync => restart_after_failed_sync(world, host, random),
+            FailedWrite => world.hosts[host].heal_writes(),
             WallJump => world.hosts[host].wall_ahead = 0,
             YoungLeader => {
                 world.hosts[host].sync_max = world.plan.sync_max;

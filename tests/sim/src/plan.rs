@@ -269,6 +269,14 @@ mod tests {
         }
     }
 
+    #[test]
+    fn extended_regression_seeds_draw_no_later_fault() {
+        for seed in [5002, 5020, 5035, 30046, 30301, 30327] {
+            let kinds = SimPlan::basic(seed, 1000).extended().kinds;
+            assert!(!kinds.contains(&SimFaultKind::FailedWrite), "{seed}");
+        }
+    }
+
     /// Verifies the minimum coverage that the simulator promises.
     #[test]
     fn plans_cover_all_sizes_and_faults() {

@@ -226,6 +226,15 @@ fn simulated_seeds_pass_with_short_leases_and_a_distant_oracle() {
     }
 }
 
+#[test]
+fn simulated_seeds_restart_replicas_after_failed_writes() {
+    let seeds = ["--from", FIRST, "--seeds", "12", "--length", "30"];
+    let (holds, output) = sim(&[&seeds[..], &["--with", "failed-write"]].concat());
+    assert!(holds && output.contains("failed-write"), "{output}");
+    let (is_found, output) = sim(&[&seeds[..], &["--planted", "replica-not-restarted"]].concat());
+    assert!(is_found, "{output}");
+}
+
 /// A load with gaps would hide the bug.
 #[test]
 fn simulated_seeds_find_overtaken_reads() {

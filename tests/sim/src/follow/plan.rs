@@ -15,7 +15,7 @@ pub(crate) fn applies(kind: SimFaultKind) -> bool {
         Kill | PowerLoss | Blackout | Pause | CutOneWay | CutPair | Isolate | Storm | Reset
         | SlowDisk | FullDisk | FailedSync | WallJump | TransferLeadership | RouterKill | Wipe
         | Rot | LostVotes | YoungLeader | Deposed | NoMajority | DelayedStepDown
-        | OracleMinority | MoveReplica | HungDisk | ClosedPort | StuckApply => true,
+        | OracleMinority | MoveReplica | HungDisk | ClosedPort | StuckApply | FailedWrite => true,
         Compact | MoveVnodes | Split | SetRule | BackUp | Hold | SlowLinks | StaleOracle
         | DuplicateSteps | Contention | OfflineRecover | RecoverGroup | Cancellation => false,
     }
