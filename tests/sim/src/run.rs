@@ -94,7 +94,7 @@ pub(crate) fn run(order: RunOptions) -> SeedReport {
 fn simulate_phases(order: &RunOptions) -> SeedReport {
     if order.has_careless_operator || order.has_recovery {
         let trace = Trace::new(order.traces);
-        let (world, checked) = careless::simulate(order.seed, order.has_recovery, trace);
+        let (world, checked) = careless::simulate(order, trace);
         return report(&world, json!({ "checked": checked }));
     }
     if order.only_fairness {

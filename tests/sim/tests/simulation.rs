@@ -120,7 +120,7 @@ fn a_recovery_keeps_the_best_copy_and_leaves_one_cluster() {
 #[test]
 fn recoveries_pass_their_regression_seeds() {
     for seed in ["1381", "2001", "2193", "2569", "2748", "2928"] {
-        let (holds, output) = sim(&["--recovery", "--seed", seed]);
+        let (holds, output) = sim(&["--recovery", "--basic", "--seed", seed]);
         assert!(holds, "{output}");
     }
 }

@@ -18,7 +18,7 @@ use super::machines::{ClusterShape, SimMachine, pick};
 use super::monitor::{DETECTION_BOUND, MembershipMonitor};
 use super::recovery;
 use crate::host::Host;
-use crate::run::look;
+use crate::run::{RunOptions, look};
 use crate::scene::{deadline, put};
 use crate::trace::Trace;
 use crate::world::SimWorld;
@@ -50,7 +50,8 @@ pub(crate) fn rare_paths() -> Vec<&'static str> {
 }
 
 /// Runs the scenario. Returns its world and the number of responses.
-pub(crate) fn simulate(seed: u64, has_recovery: bool, trace: Trace) -> (SimWorld, u64) {
+pub(crate) fn simulate(options: &RunOptions, trace: Trace) -> (SimWorld, u64) {
+    let (seed, has_recovery) = (options.seed, options.has_recovery);
     let mut random = fastrand::Rng::with_seed(seed ^ SALT);
     let shape = match has_recovery {
         true => ClusterShape::draw_for_recovery(&mut random),
@@ -84,7 +85,7 @@ pub(crate) fn simulate(seed: u64, has_recovery: bool, trace: Trace) -> (SimWorld
     };
     cluster.note(describe_map(&cluster.map));
     let result = match has_recovery {
-        true => recovery::run(&mut cluster),
+        true => recovery::run(&mut cluster, options.is_basic),
         false => episodes(&mut cluster),
     };
     if let Err(violation) = result {

@@ -6,6 +6,7 @@ use std::sync::mpsc::{Receiver, TryRecvError};
 
 use caucus_ring::{ClusterMap, GroupId, NodeId};
 use caucus_router::{RecoveryError, RecoveryReport};
+use tokio::time::{Duration, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::copies::{self, ReplicaLogs};
@@ -16,6 +17,9 @@ use crate::wire::HostId;
 const ATTEMPTS_MAX: usize = 10;
 /// The time for which the operator waits for the survivors to start, and then for their connections, in ms.
 const SURVIVOR_WAIT: u64 = 15_000;
+/// The time within which a replica restarts after an I/O error, in ms.
+const RESTART_WAIT: u64 = 6000;
+const OVERLAP_SALT: u64 = 0x6f76_6572;
 
 type RecoveryResult = Result<RecoveryReport, RecoveryError>;
 
@@ -29,6 +33,13 @@ pub(super) enum SimRecoveryEnd {
     Stopped,
 }
 
+/// An event during the first confirmed command.
+#[derive(Clone, Copy)]
+enum RecoveryOverlap {
+    SecondCommand,
+    FailedWrite,
+}
+
 pub(super) struct RecoveryAttempts {
     /// The members that every endpoint so far could reach. The recovery must consider and keep them.
     pub(super) reachable: Vec<HostId>,
@@ -38,13 +49,25 @@ pub(super) struct RecoveryAttempts {
     pub(super) has_resumed_data: bool,
     has_fenced: bool,
     interruptions_left: u8,
+    overlap: Option<RecoveryOverlap>,
+    /// The node on which a write has failed during the last command.
+    stopped_node: Option<u32>,
     /// The duration of the last plan's survey, in ms.
     survey_time: u64,
 }
 
 impl RecoveryAttempts {
-    pub(super) fn new(cluster: &mut OperatedCluster) -> RecoveryAttempts {
+    pub(super) fn new(cluster: &mut OperatedCluster, is_basic: bool) -> RecoveryAttempts {
+        // The separate stream keeps the basic runs unchanged.
+        let overlap = match fastrand::Rng::with_seed(cluster.world.plan.seed ^ OVERLAP_SALT).u8(..5)
+        {
+            0 => Some(RecoveryOverlap::SecondCommand),
+            1 => Some(RecoveryOverlap::FailedWrite),
+            _ => None,
+        };
         RecoveryAttempts {
+            overlap: overlap.filter(|_| !is_basic),
+            stopped_node: None,
             reachable: cluster.running(),
             lost_nodes: BTreeSet::new(),
             has_resumed_data: false,
@@ -173,7 +196,7 @@ impl RecoveryAttempts {
         let Ok(plan) = planned else {
             return Ok(planned);
         };
-        before.check_choice(&plan, &surveyed)?;
+        before.check_choice(&plan, &surveyed, None)?;
         for host in &self.reachable {
             let node = cluster.node_of(*host);
             if plan.lost_nodes.contains(&node) && cluster.map_of(*host).is_some() {
@@ -194,7 +217,7 @@ impl RecoveryAttempts {
             Err(_) => return Ok(result),
         };
         if let Ok(report) = &result {
-            before.check_choice(report, &unsealed)?;
+            before.check_choice(report, &unsealed, self.stopped_node)?;
         }
         self.lost_nodes.extend(&statement.lost_nodes);
         maps.extend(self.newest_map(cluster));
@@ -234,6 +257,19 @@ impl RecoveryAttempts {
                 .await;
             result.unwrap_or_else(|| interrupted("the request was cancelled"))
         });
+        self.stopped_node = None;
+        if let Some(overlap) = self.overlap.take()
+            && let Some(host) = cluster.random.choice(self.reachable.clone())
+        {
+            let result = match overlap {
+                RecoveryOverlap::SecondCommand => race(cluster, host, plan, &running, unsealed)?,
+                RecoveryOverlap::FailedWrite => {
+                    self.fail_write(cluster, host, &running, unsealed)?
+                }
+            };
+            // The overlap may explain a refusal, so the operator repeats the command.
+            return Ok(result.or_else(|error| interrupted(&error.to_string())));
+        }
         if self.interruptions_left == 0 {
             return await_result(cluster, &running, |it| unsealed.advance(it));
         }
@@ -264,6 +300,39 @@ impl RecoveryAttempts {
         await_result(cluster, &running, |it| unsealed.advance(it))
     }
 
+    /// Fails a write of a survivor soon after the fence, and waits for the command and for the restart of the replica.
+    fn fail_write(
+        &mut self,
+        cluster: &mut OperatedCluster,
+        host: HostId,
+        running: &Receiver<RecoveryResult>,
+        unsealed: &mut ReplicaLogs,
+    ) -> RuleResult<RecoveryResult> {
+        let delay = cluster.random.u64(..300);
+        let (mut fenced_at, mut has_failed, mut has_stopped) = (None::<u64>, false, false);
+        let result = await_result(cluster, running, |it| {
+            unsealed.advance(it);
+            let (now, survivor) = (it.world.now, &it.world.hosts[host]);
+            if !has_failed && it.has_fence() && now >= *fenced_at.get_or_insert(now) + delay {
+                it.note(format!("failed-write: host {host}"));
+                has_failed = survivor.fail_next_write();
+            }
+            let mut replicas = survivor
+                .alive()
+                .into_iter()
+                .flat_map(|alive| alive.replicas.groups());
+            has_stopped |=
+                has_failed && replicas.any(|replica| replica.progress().stopped.is_some());
+        })?;
+        cluster.world.hosts[host].heal_writes();
+        if has_stopped {
+            cluster.count("stopped-survivor");
+            self.stopped_node = Some(cluster.node_of(host));
+        }
+        cluster.wait(RESTART_WAIT)?;
+        Ok(result)
+    }
+
     /// Cancels the request, or restarts the endpoint or another survivor.
     fn interrupt(
         &mut self,
@@ -288,6 +357,34 @@ impl RecoveryAttempts {
         }
         Ok(())
     }
+}
+
+/// Confirms the same plan through `host` a moment later. Returns the report of the first command that has one.
+fn race(
+    cluster: &mut OperatedCluster,
+    host: HostId,
+    plan: &RecoveryReport,
+    first: &Receiver<RecoveryResult>,
+    unsealed: &mut ReplicaLogs,
+) -> RuleResult<RecoveryResult> {
+    let Some(router) = cluster.world.hosts[host].alive().map(|it| it.router) else {
+        return await_result(cluster, first, |it| unsealed.advance(it));
+    };
+    let delay_max: u64 = pick(&mut cluster.random, &[50, 300, 1500]);
+    let delay = Duration::from_millis(cluster.random.u64(..delay_max));
+    let groups = BTreeSet::from_iter(plan.groups.iter().map(|it| it.group));
+    let lost = plan.lost_nodes.clone();
+    cluster.count("concurrent-recovery");
+    let second = cluster.spawn_on(host, async move {
+        sleep(delay).await;
+        router.recover_groups(&groups, &lost).await
+    });
+    let first = await_result(cluster, first, |it| unsealed.advance(it))?;
+    let second = await_result(cluster, &second, |it| unsealed.advance(it))?;
+    cluster.note(format!(
+        "first: {first:?}; on host {host}, {delay:?} later: {second:?}"
+    ));
+    Ok(first.or(second))
 }
 
 fn interrupted(why: &str) -> RecoveryResult {

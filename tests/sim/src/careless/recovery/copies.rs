@@ -95,12 +95,23 @@ impl ReplicaLogs {
     }
 
     /// Checks that none of these logs is newer than the chosen one. `later` has the logs at the time of the choice.
-    pub(super) fn check_choice(&self, report: &RecoveryReport, later: &ReplicaLogs) -> RuleResult {
+    /// A newer replica on the node with `stopped` replicas must be set aside.
+    pub(super) fn check_choice(
+        &self,
+        report: &RecoveryReport,
+        later: &ReplicaLogs,
+        stopped: Option<u32>,
+    ) -> RuleResult {
         for it in &report.groups {
             let chosen = later.0.get(&(it.group, it.node, it.replica));
             let chosen = chosen.map(|end| end.last);
             for ((group, node, _), end) in &self.0 {
-                if *group == it.group && Some(end.last) > chosen {
+                let is_set_aside = stopped == Some(*node)
+                    && report
+                        .set_aside
+                        .iter()
+                        .any(|kept| (kept.member.group, kept.member.node) == (*group, *node));
+                if *group == it.group && !is_set_aside && Some(end.last) > chosen {
                     return Err(format!(
                         "newest: group {group} continues from node {} at {chosen:?}, but the reachable node {node} has {:?}",
                         it.node, end.last

@@ -26,6 +26,8 @@ pub(crate) const RECOVERY_PATHS: &[&str] = &[
     "relocated-survivor",
     "relocated-lost-node",
     "recovery-interrupted",
+    "concurrent-recovery",
+    "stopped-survivor",
     "recovery-refused",
     "offline-recovery",
     "reported-loss",
@@ -37,7 +39,7 @@ const SERVICE_BOUND: u64 = 30_000;
 /// The time in which a node would delete a replica that it considers obsolete, in ms.
 const CLEANUP_WAIT: u64 = 10_000;
 
-pub(in crate::careless) fn run(cluster: &mut OperatedCluster) -> RuleResult {
+pub(in crate::careless) fn run(cluster: &mut OperatedCluster, is_basic: bool) -> RuleResult {
     cluster.observe()?;
     let mut writers = vec![start_writer(cluster)];
     let prepared = cluster.call(fixtures::prepare(cluster.router.clone()))?;
@@ -47,7 +49,7 @@ pub(in crate::careless) fn run(cluster: &mut OperatedCluster) -> RuleResult {
     let mut leaving = cluster.removals.clone();
     leaving.extend(cluster.map.pending().draining.iter());
     let lost = absence::lose_quorum(cluster, absent);
-    let mut attempts = RecoveryAttempts::new(cluster);
+    let mut attempts = RecoveryAttempts::new(cluster, is_basic);
     let end = attempts.run(cluster, absent)?;
     cluster.note(format!("outcome: {end:?}"));
     match end {
