@@ -81,6 +81,13 @@ const IN_RECOVERY: [Bug; 3] = [
     planted::LEASES_NOT_RECONCILED,
 ];
 
+/// The bugs that require the scenario of overlaps.
+const IN_OVERLAPS: [Bug; 3] = [
+    planted::PURGE_NOT_RESUMED,
+    planted::IDLE_WATCH_REWOUND,
+    planted::EVENTS_BY_NEWER_RULES,
+];
+
 /// The bugs that require a load of the fairness phase.
 const UNDER_LOAD: &[(Bug, SteadyLoad)] =
     &[(planted::READ_WAITS_FOR_LATER_TXNS, SteadyLoad::Committing)];
@@ -131,6 +138,11 @@ pub(crate) fn needs_operator(name: &str) -> bool {
 /// Whether the search for this bug uses `--recovery`.
 pub(crate) fn needs_recovery(name: &str) -> bool {
     IN_RECOVERY.iter().any(|bug| bug.name() == name)
+}
+
+/// Whether the search for this bug uses `--overlaps`.
+pub(crate) fn needs_overlaps(name: &str) -> bool {
+    IN_OVERLAPS.iter().any(|bug| bug.name() == name)
 }
 
 /// Returns the load, if the search for this bug uses `--fairness`.

@@ -119,6 +119,9 @@ struct Args {
     /// Simulate a careless operator who changes the cluster while a node is down, and then recovers from a lost quorum
     #[arg(long, conflicts_with_all = ["census", "follow", "fairness", "cancellations", "with", "operator"])]
     recovery: bool,
+    /// Simulate compactions and routing changes under an idle watch, and the interrupted rollback of a large move
+    #[arg(long, conflicts_with_all = ["census", "follow", "fairness", "cancellations", "with", "operator", "recovery"])]
+    overlaps: bool,
     /// Directory in which the histories of failed runs are saved
     #[arg(long, value_name = "DIR", default_value = "target/sim")]
     keep: PathBuf,
@@ -193,6 +196,7 @@ fn main() -> ExitCode {
         only_cancellations: args.cancellations,
         has_careless_operator: args.operator,
         has_recovery: args.recovery,
+        has_overlaps: args.overlaps,
         traces: args.trace,
         keep: args.keep,
     });

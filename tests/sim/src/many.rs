@@ -70,8 +70,11 @@ pub(crate) fn run(args: &Args) -> ExitCode {
 
 fn plain(args: &Args, first: u64) -> ExitCode {
     let sum = all(args, None, first);
-    let is_unrestricted =
-        args.with.is_empty() && !args.basic && args.fairness.is_none() && !args.cancellations;
+    let is_unrestricted = args.with.is_empty()
+        && !args.basic
+        && args.fairness.is_none()
+        && !args.cancellations
+        && !args.overlaps;
     let unreached = match (is_unrestricted, args.follow) {
         (true, false) if args.operator => sum.unreached(&careless::rare_paths()),
         (true, false) if args.recovery => sum.unreached(careless::RECOVERY_PATHS),
@@ -210,6 +213,9 @@ fn arguments(args: &Args, bug: Option<&str>, seed: u64) -> Vec<String> {
     }
     if args.recovery || bug.is_some_and(hunts::needs_recovery) {
         words.push_str(" --recovery");
+    }
+    if args.overlaps || bug.is_some_and(hunts::needs_overlaps) {
+        words.push_str(" --overlaps");
     }
     if args.cancellations {
         words.push_str(" --cancellations");
@@ -363,6 +369,7 @@ mod tests {
             "--fairness short-leases",
             "--operator",
             "--recovery",
+            "--overlaps",
         ] {
             let args = Args::parse_from(format!("sim {option}").split(' '));
             let expected = format!("--seed 7 --length 300 {option}");

@@ -51,6 +51,8 @@ pub(crate) struct RunOptions {
     pub(crate) has_careless_operator: bool,
     /// Whether the run is that operator's recovery scenario.
     pub(crate) has_recovery: bool,
+    /// Whether the run is the scenario of overlaps.
+    pub(crate) has_overlaps: bool,
     /// The bug to plant.
     pub(crate) planted: Option<caucus_planted::Bug>,
     /// Whether to print the trace.
@@ -96,6 +98,10 @@ fn simulate_phases(order: &RunOptions) -> SeedReport {
         let trace = Trace::new(order.traces);
         let (world, checked) = careless::simulate(order, trace);
         return report(&world, json!({ "checked": checked }));
+    }
+    if order.has_overlaps {
+        let world = fairness::simulate_overlaps(order.seed, Trace::new(order.traces));
+        return report(&world, json!({}));
     }
     if order.only_fairness {
         return simulate_fairness(order);

@@ -235,6 +235,24 @@ fn simulated_seeds_restart_replicas_after_failed_writes() {
     assert!(is_found, "{output}");
 }
 
+#[test]
+fn simulated_seeds_pass_with_overlaps() {
+    let (holds, output) = sim(&["--overlaps", "--from", FIRST, "--seeds", "20"]);
+    assert!(holds && output.contains("interrupted-purge"), "{output}");
+}
+
+#[test]
+fn simulated_seeds_find_the_bugs_of_overlaps() {
+    for (bug, reason) in [
+        ("purge-not-resumed", "foreign record"),
+        ("idle-watch-rewound", "an idle watch"),
+        ("events-by-newer-rules", "a delayed watch"),
+    ] {
+        let (is_found, output) = sim(&["--planted", bug, "--from", FIRST, "--seeds", "60"]);
+        assert!(is_found && output.contains(reason), "{output}");
+    }
+}
+
 /// A load with gaps would hide the bug.
 #[test]
 fn simulated_seeds_find_overtaken_reads() {

@@ -12,6 +12,7 @@ mod changes;
 mod leases;
 mod load;
 mod operator;
+mod overlaps;
 mod prober;
 mod reads;
 mod recipes;
@@ -19,4 +20,5 @@ mod run;
 mod writes;
 
 pub(crate) use self::load::SteadyLoad;
+pub(crate) use self::overlaps::simulate_overlaps;
 pub(crate) use self::run::{FairnessOptions, simulate};

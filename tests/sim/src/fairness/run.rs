@@ -24,7 +24,7 @@ const SALT: u64 = 0x6661_6972;
 /// One node is free for a replica of each group.
 const NODES: usize = 4;
 /// The host without replicas. Its requests take the most hops, so it loses every race.
-const FRONT: HostId = NODES;
+pub(super) const FRONT: HostId = NODES;
 /// One group is free for a directory of the load.
 const GROUPS: u32 = 4;
 /// The time in which a load reaches its steady state, in ms.
@@ -76,7 +76,7 @@ pub(crate) fn simulate(options: &FairnessOptions, trace: Trace) -> (SimWorld, Va
     run.finish(load)
 }
 
-fn plan(seed: u64, load: SteadyLoad, random: &mut fastrand::Rng) -> SimPlan {
+pub(super) fn plan(seed: u64, load: SteadyLoad, random: &mut fastrand::Rng) -> SimPlan {
     // Over slow links, few transactions suffice to keep a key locked. A recipe takes many round trips.
     let delay_min = match load == SteadyLoad::Recipes {
         true => STEP,
@@ -105,7 +105,7 @@ fn plan(seed: u64, load: SteadyLoad, random: &mut fastrand::Rng) -> SimPlan {
     }
 }
 
-fn boot(plan: SimPlan, load: SteadyLoad, trace: Trace) -> SimWorld {
+pub(super) fn boot(plan: SimPlan, load: SteadyLoad, trace: Trace) -> SimWorld {
     let mut world = SimWorld::new(plan, trace);
     for (id, host) in world.hosts.iter_mut().enumerate() {
         let mut settings = settings(&world.plan, id);
@@ -122,7 +122,7 @@ fn boot(plan: SimPlan, load: SteadyLoad, trace: Trace) -> SimWorld {
     world
 }
 
-fn is_ready(host: &Host) -> bool {
+pub(super) fn is_ready(host: &Host) -> bool {
     let map = host.alive().and_then(|alive| alive.router.map());
     map.is_some_and(|map| {
         map.has_owners()
