@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # build-shipped.sh [--quick]: builds the release binary and prints its path.
 #
-# The build uses profile-guided optimization (PGO): it runs the workload of `tests/bench/run compare` on an instrumented binary,
+# The build uses profile-guided optimization (PGO): it runs the workloads of train.sh on an instrumented binary,
 # then rebuilds with the recorded profile. `--quick` builds once, without PGO.
 set -euo pipefail
 caucus_profile=release
@@ -27,17 +27,8 @@ if [ "${1:-}" = --quick ]; then
     exit
 fi
 
-# llvm-profdata must match the compiler's LLVM version.
-llvm=$(rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')
-tools=$(rustc --print sysroot)/lib/rustlib/$host/bin
-merge=$tools/llvm-profdata
-if [ ! -x "$merge" ] && ! merge=$(command -v "llvm-profdata-$llvm"); then
-    if ! command -v rustup >/dev/null || ! rustup component add llvm-tools >&2; then
-        say "llvm-profdata of LLVM $llvm is missing: install \`llvm-$llvm\`, or build with --quick"
-        exit 2
-    fi
-    merge=$tools/llvm-profdata
-fi
+. deploy/local/lib/test-tools.sh
+merge=$(caucus_find_profdata)
 command -v python3 >/dev/null || caucus_install python3
 
 say "1 of 3: building an instrumented binary"
@@ -47,17 +38,12 @@ counts=$counting/counts
 build "-Cprofile-generate=$counts" --target-dir "$counting"
 program=$counting/$host/release/caucus
 
-# An unchanged binary reuses its profile.
-profile=$counting/$(sha256sum "$program" | cut -c1-16).profdata
+# The profile is reused until the binary or the training changes.
+profile=$counting/$(cat "$program" deploy/local/lib/train.sh | sha256sum | cut -c1-16).profdata
 if [ ! -e "$profile" ]; then
     say "2 of 3: recording a profile under load"
-    rm -rf "$counts" "$counting"/*.profdata
-    load=0
-    # The results of an instrumented binary are meaningless, so they are discarded.
-    tests/bench/run compare "$program" --only caucus --parts protocols,scenarios --untuned --rounds 1 --duration 3 --warmup 0 \
-        --data-dir "$counting/data" >/dev/null || load=$?
-    # Exit code 1 only means that a performance target was missed.
-    [ "$load" -le 1 ] || exit "$load"
+    rm -f "$counting"/*.profdata
+    deploy/local/lib/train.sh "$program" "$counting"
     "$merge" merge --output "$profile.part" "$counts"
     mv "$profile.part" "$profile"
     rm -rf "$counts"

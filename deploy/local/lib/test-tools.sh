@@ -191,3 +191,38 @@ caucus_install_service() {
     fi
     return "$status"
 }
+
+# caucus_install_conda PREFIX PACKAGE: installs a package of conda-forge. The function fails without micromamba.
+caucus_install_conda() {
+    command -v micromamba >/dev/null && micromamba create -q -y -p "$1" -c conda-forge "$2" >&2
+}
+
+# Puts actionlint on PATH. An older version may not know the workflows' runners, so the pinned one takes precedence.
+caucus_install_actionlint() {
+    local version=1.7.12 prefix
+    prefix=${XDG_CACHE_HOME:-$HOME/.cache}/caucus/actionlint-$version
+    if [ ! -x "$prefix/bin/actionlint" ]; then
+        echo "installing actionlint $version into $prefix" >&2
+        caucus_install_conda "$prefix" "actionlint=$version" \
+            || (caucus_install_go && GOBIN=$prefix/bin go install "github.com/rhysd/actionlint/cmd/actionlint@v$version" >&2) \
+            || return
+    fi
+    export PATH=$prefix/bin:$PATH
+}
+
+# Prints the path of an llvm-profdata that matches the compiler's LLVM. A missing one comes from rustup, conda-forge or Debian.
+caucus_find_profdata() {
+    local llvm prefix programs program
+    llvm=$(rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')
+    prefix=${XDG_CACHE_HOME:-$HOME/.cache}/caucus/llvm-$llvm
+    programs=("$(dirname "$(rustc --print target-libdir)")/bin/llvm-profdata" "$prefix/bin/llvm-profdata" "llvm-profdata-$llvm")
+    if ! command -v "${programs[@]}" >/dev/null; then
+        rustup component add llvm-tools >&2 || caucus_install_conda "$prefix" "llvm-tools=$llvm" \
+            || caucus_install "llvm-$llvm" || true
+    fi
+    for program in "${programs[@]}"; do
+        command -v "$program" && return
+    done
+    echo "error: cannot install llvm-profdata of LLVM $llvm: put llvm-profdata-$llvm on PATH, or build with --quick" >&2
+    return 2
+}
