@@ -7,5 +7,7 @@ figures      measured values and their bounds
 load         runs the load generator
 pods         operations on a large store of pods
 profiles     CPU profiles
+publish      writes the figures of one build into the manual
 tenancy      users and their limits
+turns        alternates the systems, and repeats disturbed turns
 """

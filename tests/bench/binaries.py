@@ -16,8 +16,9 @@ COREDNS = "github.com/coredns/coredns"
 
 
 def etcd() -> pathlib.Path:
-    """The newest etcd, built from its Go module."""
-    return go_program("etcd", ETCD)
+    """The newest etcd, built from its Go module unless `tests/follow-etcd` has built that version."""
+    built = CACHE.parent / f"etcd-v{version('etcd')}/etcd"
+    return built if built.exists() else go_program("etcd", ETCD)
 
 
 def coredns() -> pathlib.Path:

@@ -8,6 +8,10 @@ import socket
 
 from harness.system import HOST, NODES, System, fetch, free_ports
 
+# The layouts of Caucus. They restore the server's defaults for the settings that `Cluster` changes.
+DEFAULT_SETTINGS = ["balance.auto=true", "node.memory_bytes=0"]
+ONE_GROUP_SETTINGS = [*DEFAULT_SETTINGS, "cluster.groups=1"]
+
 
 class Etcd(System):
     """etcd with default settings, or tuned as its documentation recommends. gRPC and the JSON gateway share a port."""

@@ -11,8 +11,6 @@ from harness.system import Failed, die_with_parent
 
 
 @contextlib.contextmanager
-
-
 def started(binary: pathlib.Path, endpoints: Sequence[str], *arguments: object) -> Iterator[subprocess.Popen[str]]:
     """Runs a load during a block."""
     command = [str(binary), "bench", *map(str, arguments), "--endpoints", ",".join(endpoints), "--output", "json"]

@@ -11,9 +11,9 @@ import json
 import pathlib
 import shutil
 
-from bench import pods
+from bench import pods, publish
 from bench.figures import Figure, Results, figure_table
-from harness import cli, machine, programs, report
+from harness import cli, machine, report
 from harness.cluster import Cluster
 from harness.machine import MEBIBYTE, Measurement
 
@@ -116,14 +116,16 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(options: argparse.Namespace) -> int:
     if options.pods < 10:
         raise cli.UsageError("--pods must be at least 10")
+    build = publish.build(options.caucus)
+    if options.write:
+        publish.require_same_build(build)
     with cli.scratch(options) as directory:
-        hardware = machine.hardware(directory, {"caucus": programs.commit()})
+        hardware = machine.hardware(directory, {}) | {"build": build}
         results = measure(options, directory)
     rows = figures(results, options.phases)
     table = figure_table(rows, f"{GROWTH * options.pods:,} pods", f"{options.pods:,} pods")
     print(report.plain(table))
     if options.write:
         figures_only = [row[:4] for row in table]
-        page = programs.ROOT / "docs/operate/sizing.md"
-        report.write_section(page, "tenfold", report.conditions(hardware, options.set), report.markdown(figures_only))
+        publish.write(hardware, "tenfold", publish.settings(options.set), report.markdown(figures_only))
     return int(any(row.is_unmet() for row in rows))

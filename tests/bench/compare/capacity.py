@@ -26,7 +26,7 @@ DURATION_S = 60
 # The most steps between successive trials, because a size far above the limit takes long to preload.
 STRIDE_MAX = 4
 # The systems with the size of their first trial, which suits two cores.
-FIRST_NODES = {"caucus": 2300, "baseline": 1750, "etcd": 500}
+FIRST_NODES = {"caucus": 2300, "one-group": 2300, "baseline": 1750, "etcd": 500}
 CPU_FIELDS = {"server_cpu_s": "servers", "load_cpu_s": "generator", "others_cpu_s": "others"}
 
 

@@ -4,17 +4,19 @@ The benchmark builds or fetches missing binaries, starts each system as three no
 to each in turn with `caucus bench`. It prints the measurements and the targets that were reached. The parts everyday, large,
 kubernetes and baseline run only on request. --phases selects the phases that follow the fill in the part large.
 
-The part kubernetes saves each trial in --json, and continues the trials in --known. With --baseline, it includes that binary.
+Caucus runs with default settings, and as one-group with a single data group. Each step is saved in --json, for --resume.
+The part kubernetes also continues the trials in --known. With --baseline, it includes that binary.
 """
 
 import argparse
 import pathlib
 import sys
 
+from bench import publish
 from bench.compare import capacity, everyday, large, parts, protocols, tables, targets
 from bench.compare.comparison import Comparison
 from bench.figures import Figure, figure_table
-from harness import cli, programs, report
+from harness import cli, report
 
 WITHOUT_BINARY = "the default is a build of the shipped binary, which takes half an hour"
 PARTS = {
@@ -22,10 +24,11 @@ PARTS = {
     "groups": parts.groups, "profiles": parts.cpu_profiles, "everyday": everyday.everyday, "large": parts.large_store,
     "kubernetes": parts.kubernetes, "baseline": parts.baseline}
 DEFAULT_PARTS = ["protocols", "10kb", "scenarios", "memory", "groups", "profiles"]
-SYSTEMS = ["etcd", "zookeeper", "caucus", "baseline"]
+SYSTEMS = ["etcd", "zookeeper", "caucus", "one-group", "baseline"]
 # Throughput varies by about 7 % between runs.
 BASELINE_BOUND = "≥ 0.93"
-PAGE = programs.ROOT / "docs/reference/benchmarks.md"
+# The time under load that ZooKeeper's JIT compiler needs on two cores.
+JIT_WARMUP_S = 120
 
 
 def first_sizes(text: str) -> dict[str, int]:
@@ -49,6 +52,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
                         "skip systems that are unavailable on this machine")
     parser.add_argument("--duration", type=float, default=4, help="seconds measured [4]")
     parser.add_argument("--warmup", type=float, default=1, help="seconds of warm-up [1]")
+    parser.add_argument("--jit-warmup", type=float, default=JIT_WARMUP_S,
+                        help="seconds of warm-up for ZooKeeper's first workload; the others get a quarter [%(default)s]")
+    parser.add_argument("--retries", type=int, help="additional turns per row that replace disturbed ones [ROUNDS - 1]")
     parser.add_argument("--idle", type=float, default=20, help="seconds to observe idle nodes [20]")
     parser.add_argument("--rounds", type=cli.positive, default=3,
                         help="rounds per system, whose median is reported, and trials of a Kubernetes size [3]")
@@ -72,6 +78,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--baseline-name", default="an older Caucus", metavar="NAME", help="its name in the tables")
     parser.add_argument("--json", type=pathlib.Path, help="file for the results [DATA_DIR/compare.json]")
     parser.add_argument("--known", type=pathlib.Path, help="results of an earlier run, for the parts not measured now")
+    parser.add_argument("--resume", action="store_true",
+                        help="skip the steps that --json already has; disturbed steps are repeated, except with --retries 0")
+    parser.add_argument("--new-build", action="store_true", help="with --write, first empty the tables of any other build")
     parser.add_argument("--write", action="store_true", help="update the tables of these parts in the documentation")
 
 
@@ -94,10 +103,17 @@ def resolve(options: argparse.Namespace) -> None:
         raise cli.UsageError("--baseline applies only to the parts baseline and kubernetes")
     if options.write and (options.only or options.check or options.workloads):
         raise cli.UsageError("--write requires all systems and all workloads")
-    options.only = options.only or SYSTEMS
+    if options.new_build and not options.write:
+        raise cli.UsageError("--new-build requires --write")
+    if min(options.retries or 0, options.jit_warmup) < 0:
+        raise cli.UsageError("--retries and --jit-warmup must not be negative")
+    if options.write and "protocols" in options.parts and (options.jit_warmup < JIT_WARMUP_S or not options.warmup):
+        raise cli.UsageError(f"--write requires a warm ZooKeeper: a --warmup, and a --jit-warmup of at least {JIT_WARMUP_S}")
+    options.only = options.only or (["etcd", "zookeeper", "caucus"] if options.check else SYSTEMS)
     if options.check:
         options.parts, options.rounds, options.duration, options.warmup = ["protocols"], 1, 0.5, 0
-        options.clients, options.list_clients, options.keys = 8, 2, 500
+        options.clients, options.list_clients, options.keys, options.untuned = 8, 2, 500, True
+    options.retries = options.rounds - 1 if options.retries is None else options.retries
     options.json = options.json or options.data_dir / "compare.json"
 
 
@@ -117,6 +133,8 @@ def run(options: argparse.Namespace) -> int:
 def finish(options: argparse.Namespace, comparison: Comparison) -> int:
     """Prints, writes and checks the results of the parts that have run. Each optional part has its own table."""
     results, code = comparison.results, 0
+    if options.new_build:
+        publish.discard_other_builds(comparison.description["build"])
     if set(options.parts) & set(DEFAULT_PARTS):
         code = finish_default_parts(options, comparison)
 
@@ -136,16 +154,19 @@ def finish(options: argparse.Namespace, comparison: Comparison) -> int:
             continue
         table = figure_table(figures, baseline=baseline)
         published = [row[:4] for row in table]
-        if part == "kubernetes":
-            published = capacity.table(results)
+        if own_table := {"kubernetes": capacity.table, "everyday": tables.everyday_table}.get(part):
+            published = own_table(results)
             print(report.plain(published), end="\n\n")
         if figures:
             print(report.plain(table), end="\n\n")
         if options.write and method:
-            introduction = f"{report.conditions(comparison.description, options.set)} {method}"
-            report.write_section(PAGE, part, introduction, report.markdown(published))
+            own = {label: measured for label, measured in results.items() if label.startswith(f"{part}/")}
+            publish.write(comparison.description, part, f"{method} {publish.settings(options.set)}".strip(),
+                          report.markdown(published), tables.disturbed(own))
         if any(figure.is_unmet() and (options.write or figure.judged() is not None) for figure in figures):
             code = 1
+    if warning := tables.disturbed(results):
+        print(warning)
     for label, measured in results.items():
         if "error" in measured:
             print(f"compare: {label}: {measured['error']}", file=sys.stderr)
@@ -165,9 +186,10 @@ def finish_default_parts(options: argparse.Namespace, comparison: Comparison) ->
     print(f"synced 4 KiB write: p50 {run['sync_ms_p50']:.2f} ms, p99 {run['sync_ms_p99']:.2f} ms; "
           f"results in {options.json}")
     if options.write:
-        report.write_section(PAGE, "compare", tables.results_section(run, results, rows))
+        own = {label: measured for label, measured in results.items() if "latency_us" in measured}
+        publish.write(run, "compare", tables.results_section(run, results), tables.disturbed(own))
         if profiled:
-            report.write_section(programs.ROOT / "tests/bench/README.md", "compare", report.markdown(profiled))
+            publish.write(run, "profiles", report.markdown(profiled))
     missed = [row for row in rows if row.reached() is False]
     unknown = [row for row in rows if row.reached() is None]
     return 1 if missed or (options.write and unknown) else 0

@@ -1,13 +1,13 @@
-"""The part `everyday` of `compare`: puts that share their log entry with no other, and saturated puts of large values."""
+"""The part `everyday` of `compare`: puts that share their log entry with no other."""
 
 import contextlib
-import shutil
+import functools
 import statistics
 import time
 
-from bench import load
+from bench import load, turns
 from bench.compare import targets
-from bench.compare.comparison import BENCH_MARGIN_S, Comparison, Contender
+from bench.compare.comparison import BENCH_MARGIN_S, Comparison
 from harness import machine
 from harness.machine import Measurement, note
 from harness.system import Failed, System
@@ -41,42 +41,29 @@ def paced_turn(comparison: Comparison, system: System, value_bytes: int) -> Meas
 
 def paced(comparison: Comparison, systems: list[System], value_bytes: int) -> None:
     """The CPU and the switches are means, because a median would hide the turn that contains a flush."""
-    turns = [[paced_turn(comparison, system, value_bytes) for system in systems]
-             for _ in range(2 * comparison.options.rounds - 1)]
-    for system, own in zip(systems, zip(*turns, strict=True), strict=True):
+    rows = {f"everyday/{system.name}/{value_bytes}":
+            functools.partial(turns.observed, system, functools.partial(paced_turn, comparison, system, value_bytes))
+            for system in systems}
+    for label, own in turns.alternate(rows, 2 * comparison.options.rounds - 1, comparison.options.retries).items():
         measured = {name: statistics.mean(turn[name] for turn in own) for name in ("cpu_us", "switches")}
         measured["p50_ms"] = statistics.median(turn["p50_ms"] for turn in own)
-        label = f"everyday/{system.name}/{value_bytes}"
         note(f"{label}: {measured['cpu_us']:,.0f} µs of CPU and {measured['switches']:.0f} thread switches per put, "
              f"median {measured['p50_ms']:.2f} ms")
-        comparison.record(label, {**measured, "turns": own})
-
-
-def saturated(comparison: Comparison, systems: list[System]) -> None:
-    """A system finishes its flushes and compactions before the other system's turn."""
-    rates: dict[str, list[float]] = {system.name: [] for system in systems}
-    for system in systems * comparison.options.rounds:
-        more = ["--value-size", str(targets.LARGE_VALUE_BYTES), "--skip-preload"]
-        measured = comparison.one(Contender(system, system.name, "etcd-grpc", ["put"]), "put", more)
-        if measured["errors"]:
-            note(f"  {system.name}: {measured['errors']} errors, the first: {measured['first_error']}")
-        rates[system.name].append(measured["operations_per_s"])
-        machine.settle(system, SETTLE_LIMIT_S)
-    for name, own in rates.items():
-        note(f"everyday/{name}/saturated: {', '.join(f'{rate:,.0f}' for rate in own)} puts per second")
-        comparison.record(f"everyday/{name}/saturated", {"puts_per_s": statistics.median(own), "turns": own})
+        comparison.record(label, {**measured, "other_cores": turns.disturbance(*own), "turns": own})
 
 
 def everyday(comparison: Comparison) -> None:
-    """Both systems run with default settings, and receive the load in alternating turns."""
+    """The systems run with default settings, and receive the load in alternating turns."""
+    systems = comparison.grpc_systems("everyday", *comparison.options.set)
+    sizes = [size for size in targets.EVERYDAY_VALUES
+             if not comparison.is_done(*(f"everyday/{system.name}/{size}" for system in systems))]
+    if not sizes:
+        return
     with contextlib.ExitStack() as running:
-        systems = [running.enter_context(comparison.started(comparison.with_defaults("everyday", name)))
-                   for name in ("etcd", "caucus") if name in comparison.options.only]
         for system in systems:
+            running.enter_context(comparison.started(system))
             load.run(comparison.binary, system.endpoints, "put", "--target", "etcd-grpc", "--keys", comparison.options.keys,
                      "--warmup", 0, "--duration", "500ms", timeout_s=BENCH_MARGIN_S)
             machine.settle(system, SETTLE_LIMIT_S)
-        for value_bytes in targets.EVERYDAY_VALUES:
+        for value_bytes in sizes:
             paced(comparison, systems, value_bytes)
-        saturated(comparison, systems)
-    shutil.rmtree(comparison.directory / "everyday", ignore_errors=True)

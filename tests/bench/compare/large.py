@@ -10,7 +10,7 @@ import statistics
 import time
 from collections.abc import Callable, Iterator
 
-from bench import load, pods
+from bench import load, pods, turns
 from bench.competitors import Etcd
 from bench.pods import Store, latency_ms
 from harness import machine
@@ -75,10 +75,16 @@ class Large:
     def selected(self, names: list[str]) -> list[str]:
         return [name for name in names if name in self.options.phases]
 
+    def labels(self) -> list[str]:
+        return [f"large/{system}/{name}" for system, names in (("etcd", SHARED_PHASES), ("caucus", PHASES))
+                if system in self.options.only for name in ["fill", *self.selected(names)]]
+
     def phase(self, system: str, name: str, *arguments: Store) -> bool:
-        """Whether the phase succeeded."""
+        """Whether the phase succeeded. Only the shared phases can be repeated on the same store."""
         label = f"large/{system}/{name}"
-        measured = pods.attempt(label, functools.partial(getattr(self, f"measure_{name}"), *arguments))
+        attempt = functools.partial(pods.attempt, label, functools.partial(getattr(self, f"measure_{name}"), *arguments))
+        turn = functools.partial(turns.observed, arguments[0].system if arguments else self.cluster, attempt)
+        [measured] = turns.alternate({label: turn}, 1, self.options.retries if name in SHARED_PHASES else 0)[label]
         self.keep(label, measured)
         return "error" not in measured
 

@@ -2,19 +2,46 @@
 
 from typing import Any
 
-from bench import pods
-from bench.compare import large
+from bench import pods, turns
+from bench.compare import large, targets
 from bench.figures import Figure, Results, Row
-from harness.machine import Measurement
 from harness.report import markdown
 
-DISTURBED_CORES = 0.2
+# Each column's title, and the label of its results.
+COLUMNS = {"etcd": "etcd-grpc", "Caucus": "caucus-grpc", "Caucus, one group": "one-group-grpc",
+           "warm ZooKeeper": "zookeeper", "Caucus, ZooKeeper protocol": "caucus-zookeeper"}
 
 
-def disturbance(measured: Measurement) -> float:
-    """Cores that neither the servers nor the load generator used."""
-    cores: float = (measured.get("servers") or {}).get("others_cpu_s", 0) / measured["duration_s"]
-    return cores
+def of_one_group(results: Results) -> Results:
+    """Returns the results with the layout `one-group` in the place of the default."""
+    return {label.replace("one-group", "caucus"): measured for label, measured in results.items() if "caucus" not in label}
+
+
+def systems_table(results: Results) -> list[list[str]]:
+    """Returns a table with one column per system, and one row per workload that etcd has run."""
+    def cell(label: str) -> str:
+        if not (measured := results.get(label)):
+            return "-"
+        errors = f", {measured['errors']} errors" * bool(measured["errors"])
+        return f"{measured['operations_per_s']:,.0f} ({measured['latency_us']['p99'] / 1000:,.0f}){errors}"
+
+    workloads = [label.removeprefix("etcd-grpc/") for label, measured in results.items()
+                 if label.startswith("etcd-grpc/") and "latency_us" in measured]
+    return [["ops/s (p99 in ms)", *COLUMNS],
+            *([f"`{workload}`", *(cell(f"{label}/{workload}") for label in COLUMNS.values())] for workload in workloads)]
+
+
+def disturbed(results: Results) -> str:
+    """Returns a sentence that names the disturbed rows, or an empty string."""
+    labels = ", ".join(f"`{label}`" for label, measured in results.items() if turns.is_disturbed(measured))
+    return labels and f"Other work used more than {turns.DISTURBED_CORES} cores during {labels}."
+
+
+def everyday_table(results: Results) -> list[list[str]]:
+    default, single = ([figure.cells() for figure in targets.everyday_figures(own)] for own in (results, of_one_group(results)))
+    return [["figure", "etcd", "Caucus", "ratio", "one group", "ratio"],
+            *([what, etcd, value, ratio, other[1], other[3]]
+              for (what, value, etcd, ratio, *_), other in zip(default, single, strict=True))]
 
 
 def measured_table(results: Results) -> list[list[str]]:
@@ -30,7 +57,7 @@ def measured_table(results: Results) -> list[list[str]]:
             f"{latency['p50'] / 1000:.1f}", f"{latency['p99'] / 1000:.1f}", str(measured["errors"]),
             f"{servers.get('cpu_us_per_operation', 0):.0f}",
             f"{servers.get('rss_bytes_max', 0) / (1 << 20):.0f}",
-            f"{disturbance(measured):.2f}"])
+            f"{turns.disturbance(measured):.2f}"])
     return lines
 
 
@@ -40,9 +67,11 @@ def target_table(rows: list[Row]) -> list[list[str]]:
     return lines + [[row.what, row.value_text(), row.bound_text(), row.verdict()] for row in rows]
 
 
-def summary_table(rows: list[Row]) -> list[list[str]]:
+def summary_table(results: Results) -> list[list[str]]:
     """The measured figures, without the project's targets."""
-    return [["figure", "measured"], *([row.what, row.value_text()] for row in rows)]
+    pairs = zip(targets.rows(results), targets.rows(of_one_group(results)), strict=True)
+    return [["figure", "default", "one group"],
+            *([row.what, row.value_text(), single.value_text()] for row, single in pairs if row.value is not None)]
 
 
 def profile_table(results: Results) -> list[list[str]]:
@@ -53,22 +82,21 @@ def profile_table(results: Results) -> list[list[str]]:
     return [["% of all cores", *columns], *lines] if lines else []
 
 
-def results_section(run: dict[str, Any], results: Results, rows: list[Row]) -> str:
+def results_section(run: dict[str, Any], results: Results) -> str:
     """The generated part of docs/reference/benchmarks.md."""
     versions = ", ".join(f"{name} {version}" for name, version in run["versions"].items())
     how = f"""\
 | | |
 | --- | --- |
-| versions | {versions}, on {run["date"]} |
-| machine | {run["cores"]} cores and {run["memory_gib"]} GiB of memory for the servers and the load generator together |
-| disk | a synced 4 KiB write takes {run["sync_ms_p50"]:.2f} ms at the median, {run["sync_ms_p99"]:.2f} ms at p99 |
-| servers | three nodes on loopback, all systems running and loaded in turns, each with its default durability |
+| versions | {versions} |
+| servers | three nodes on loopback, with default settings except for etcd's quota |
+| ZooKeeper's warm-up | {run["jit_warmup_s"]:g} s of its first workload, and {run["jit_warmup_s"] / 4:g} s of each other one |
 | clients | {run["clients"]} closed loops over {run["keys"]} keys with values of {run["value_bytes"]} bytes by default |
 | connections | one per client for HTTP and ZooKeeper; {run["grpc_connections"]} shared by all clients for gRPC |
 | time | {run["duration_s"]} s measured after {run["warmup_s"]} s of warm-up; the median of {run["rounds"]} round(s) |
 | measured only once | leases, memory, groups and profiles |
 | reads | linearizable in etcd and Caucus; served from the connected server's local state in ZooKeeper |"""
-    summary, measurements = markdown(summary_table(rows)), markdown(measured_table(results))
+    summary, measurements = markdown(summary_table(results)), markdown(systems_table(results))
     return f"{how}\n\n### Summary\n\n{summary}\n\n### Measurements\n\n{measurements}"
 
 

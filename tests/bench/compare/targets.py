@@ -17,8 +17,6 @@ Lookup = Callable[[str], float | None]
 
 FEW_GROUPS = 4
 MANY_GROUPS = 64
-# The number of groups with which a node's memory is measured.
-MEMORY_GROUPS = 6
 GRPC_WORKLOADS = ["put", "get", "txn", "txn2", "list", "lock"]
 LARGE_WORKLOADS = ["put", "get", "txn"]
 LARGE_VALUE_BYTES = 10_000
@@ -60,12 +58,13 @@ def protocol_rows(rate: Lookup, p99: Lookup) -> list[Row]:
 
 
 def large_rows(rate: Lookup, p99: Lookup) -> list[Row]:
-    """Values of 10 KB over gRPC: Caucus must not be slower than etcd."""
+    """Values of 10 KB over gRPC: Caucus must not be slower than etcd, and its puts must be clearly faster."""
     table = []
     for workload, _, what in RATES:
         if workload in LARGE_WORKLOADS:
             ours, theirs = f"caucus-grpc/{workload}-10kb", f"etcd-grpc/{workload}-10kb"
-            table.append(Row(f"{what}, 10 KB", ratio(rate(ours), rate(theirs)), 1, True, "{:.2f} ×"))
+            bound = 1.4 if workload == "put" else 1
+            table.append(Row(f"{what}, 10 KB", ratio(rate(ours), rate(theirs)), bound, True, "{:.2f} ×"))
             table.append(Row(f"p99 of {what}, 10 KB", ratio(p99(ours), p99(theirs)), 1, False, "{:.2f} ×"))
     return table
 
@@ -118,16 +117,16 @@ def rows(results: Results) -> list[Row]:
 
     table = protocol_rows(rate, p99) + large_rows(rate, p99)
     table += scenario_rows(field)
-    for name, words in (("at_rest", f"when idle, {MEMORY_GROUPS} groups"), ("full", "with 100,000 keys of 256 B")):
+    for name, words in (("at_rest", "when idle"), ("full", "with 100,000 keys of 256 B")):
         sizes = (field(f"{system}/memory", f"rss_bytes_{name}") for system in ("caucus-grpc", "etcd-grpc"))
         table.append(Row(f"memory of a node {words}", ratio(*sizes), 1, False, "{:.2f} ×"))
-    ours = "caucus-zookeeper"
-    table.append(times("ZooKeeper protocol: writes, vs. a cold ZooKeeper", f"{ours}/put", "zookeeper/put", 1.5))
-    table.append(times("ZooKeeper protocol: reads, vs. a cold ZooKeeper's local reads", f"{ours}/get", "zookeeper/get", 1))
+    ours, http = "caucus-zookeeper", "caucus-beside-zookeeper"
+    table.append(times("ZooKeeper protocol: writes, vs. a warm ZooKeeper", f"{ours}/put", "zookeeper/put", 1.5))
+    table.append(times("ZooKeeper protocol: reads, vs. a warm ZooKeeper's local reads", f"{ours}/get", "zookeeper/get", 1))
     table.append(times("ZooKeeper protocol: the same with sequential reads", f"{ours}-sequential/get", "zookeeper/get", 1.3))
-    table.append(times("ZooKeeper protocol: lock recipe, vs. a cold ZooKeeper", f"{ours}/lock", "zookeeper/lock", 1.5))
-    table.append(times("HTTP gets, vs. a cold ZooKeeper's local reads", "caucus/get", "zookeeper/get", 1))
-    table.append(times("HTTP locks, vs. a cold ZooKeeper's lock recipe", "caucus/lock", "zookeeper/lock", 4))
+    table.append(times("ZooKeeper protocol: lock recipe, vs. a warm ZooKeeper", f"{ours}/lock", "zookeeper/lock", 1.5))
+    table.append(times("HTTP gets, vs. a warm ZooKeeper's local reads", f"{http}/get", "zookeeper/get", 1))
+    table.append(times("HTTP locks, vs. a warm ZooKeeper's lock recipe", f"{http}/lock", "zookeeper/lock", 4))
     table.append(Row("keys/s in batches of 100", rate("caucus/batch"), 60_000, True, "{:,.0f}"))
     table.append(Row("messages/s published in batches of 100", rate("caucus/publish"), 50_000, True, "{:,.0f}"))
     return table + group_rows(field)
@@ -165,7 +164,7 @@ def everyday_figures(results: Results) -> list[Figure]:
         table += [to_etcd(f"CPU per put, {words}", size, "cpu_us", "µs", "≤ 0.7"),
                   to_etcd(f"thread switches per put, {words}", size, "switches", ""),
                   to_etcd(f"median latency, {words}", size, "p50_ms", "ms", "≤ 1")]
-    return [*table, to_etcd("saturated puts, 10 KB", "saturated", "puts_per_s", "/s", "≥ 1.4")]
+    return table
 
 
 def kubernetes_figures(results: Results) -> list[Figure]:

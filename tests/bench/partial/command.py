@@ -12,16 +12,15 @@ import concurrent.futures
 import pathlib
 from collections.abc import Callable
 
-from bench import binaries
+from bench import binaries, publish
 from bench.partial import trials
 from bench.partial.faults import FAULTS, HANG_S, KINDS
 from bench.partial.network import enter_own_namespace
 from bench.partial.systems import IsolatedCaucus, IsolatedEtcd, IsolatedSystem
 from bench.partial.trials import Trial
 from harness import cli, machine, report
-from harness.programs import ROOT, need
+from harness.programs import need
 
-PAGE = ROOT / "docs/operate/failures.md"
 PARTS = (*FAULTS, "all-disks", "saturation")
 STATUS_BOUND_S = RESUME_BOUND_S = 10
 # The trials of one system, by fault.
@@ -90,10 +89,13 @@ def run(options: argparse.Namespace) -> int:
         raise cli.UsageError("--write needs all faults")
     for program in ("ip", "unshare", "nsenter", "strace"):
         need(program, "required to inject the faults")
+    build = publish.build(options.caucus)
+    if options.write:
+        publish.require_same_build(build)
     etcd = binaries.etcd()
     enter_own_namespace()
     with cli.scratch(options) as directory:
-        hardware = machine.hardware(directory, {"Caucus": binaries.version("caucus"), "etcd": binaries.version("etcd")})
+        hardware = machine.hardware(directory, {}) | {"build": build}
         struck, resumed_s = measure(options, directory, etcd)
         stepped_aside = trials.saturate(options, directory) if "saturation" in options.parts else None
     names = [name for name in options.parts if name in FAULTS]
@@ -113,5 +115,5 @@ def run(options: argparse.Namespace) -> int:
         missed += ["saturation: a leader stepped aside"] * (stepped_aside > 0)
     print(*(f"missed: {miss}" for miss in missed), sep="\n")
     if options.write:
-        report.write_section(PAGE, "partial", report.conditions(hardware), report.markdown(lines), stall_text)
+        publish.write(hardware, "partial", report.markdown(lines), stall_text)
     return int(bool(missed))

@@ -9,7 +9,7 @@ import re
 import resource
 import time
 
-from bench import binaries, load, profiles
+from bench import binaries, load, profiles, publish
 from bench.competitors import Etcd
 from bench.scale.quotas import Quotas
 from bench.scale.results import LARGE, LAYOUTS, METHODS, ROLES, SMALL, Results, Series, Turn
@@ -167,6 +167,7 @@ def measure(options: argparse.Namespace) -> Results:
     with cli.scratch(options) as folder, contextlib.ExitStack() as running:
         used = dict.fromkeys("etcd" if LAYOUTS[name].is_etcd() else "caucus" for name in options.layouts)
         hardware = machine.hardware(folder, {name: binaries.version(name) for name in used})
+        hardware["build"] = publish.build(options.caucus)
         results = Results({**hardware, "rounds": rounds, "seconds": options.seconds}, [], [])
         clusters = Clusters(options.caucus, folder, running, "quota" in options.methods)
         for name in options.layouts:

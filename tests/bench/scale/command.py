@@ -24,6 +24,7 @@ import argparse
 import itertools
 import pathlib
 
+from bench import publish
 from bench.scale.clusters import measure
 from bench.scale.results import CLIENTS, CONTROL, LARGE, LAYOUTS, METHODS, SMALL, WORKLOADS, Results, Series, read
 from bench.scale.tables import conditions, details, profile_table, published, require_writable, write
@@ -73,11 +74,13 @@ def run(options: argparse.Namespace) -> int:
     if options.write:
         selected = itertools.starmap(Series, itertools.product(options.methods, options.workloads, options.clients))
         require_writable(known.layouts() if known else options.layouts, known.series() if known else list(selected))
+        publish.require_same_build(known.run.get("build") if known else publish.build(options.caucus))
     if known and options.report:
         known.save(options.report)
     options.report = options.report or options.data_dir / "scale.json"
     results = known or measure(options)
     tables = (details(results), *published(results), profile_table(results.profiled))
+    print(report.conditions(results.run))
     print(conditions(results), *(report.plain(lines) for lines in tables if lines), sep="\n\n", end="\n\n")
     if options.write:
         write(results)

@@ -2,6 +2,7 @@
 
 import statistics
 
+from bench import publish
 from bench.scale import chart
 from bench.scale.clusters import CLIENTS_PER_NODE, DIRECTORIES, KEYS, VALUE_BYTES
 from bench.scale.quotas import SHARE
@@ -11,7 +12,6 @@ from harness.system import Failed
 
 CAUCUS_CURVE, ETCD_CURVE = (SMALL, "6", LARGE), ("etcd-3", "etcd-5")
 
-PAGE = programs.ROOT / "docs/reference/benchmarks.md"
 IMAGE = programs.ROOT / "docs/images/scale.svg"
 FIGURE = "Operations per CPU second of the busiest node"
 UNITS = {"cpu": "ops per CPU s of the busiest node", "quota": f"ops/s with {SHARE:g} cores per node"}
@@ -80,8 +80,7 @@ def profile_table(turns: list[Turn]) -> list[list[str]]:
 
 def conditions(results: Results) -> str:
     idle_cores, rounds = statistics.median(turn.idle_cores for turn in results.turns), results.run["rounds"]
-    return (f"{report.conditions(results.run)}\n"
-            f"Each figure is the median of {rounds['cpu']} round(s) of {results.run['seconds']} s, or of {rounds['quota']} "
+    return (f"Each figure is the median of {rounds['cpu']} round(s) of {results.run['seconds']} s, or of {rounds['quota']} "
             f"under quotas, with {CLIENTS_PER_NODE} clients per serving node and {KEYS:,} keys of\n{VALUE_BYTES} bytes in "
             f"{DIRECTORIES:,} directories. During a turn, the idle clusters together used {idle_cores:.2f} cores.")
 
@@ -104,13 +103,13 @@ def require_writable(layouts: list[str], series: list[Series]) -> None:
         raise Failed(f"--write also requires the layouts {', '.join(missing)}")
     if any(Series("cpu", workload, "hints") not in series for workload in WORKLOADS):
         raise Failed("--write requires the method cpu, the client hints and both workloads")
-    page, (begin, end) = PAGE.read_text("utf-8"), report.markers("scale")
+    page, (begin, end) = publish.PAGE.read_text("utf-8"), report.markers("scale")
     if begin not in page or end not in page:
-        raise Failed(f"--write requires the lines `{begin}` and `{end}` in {PAGE}")
+        raise Failed(f"--write requires the lines `{begin}` and `{end}` in {publish.PAGE}")
 
 
 def write(results: Results) -> None:
     panels = {f"{workload}s": curves(results, workload) for workload in WORKLOADS}
     IMAGE.write_text(chart.svg(panels, "nodes", FIGURE), "utf-8")
     image = f"![{FIGURE}, by cluster size](../{IMAGE.parent.name}/{IMAGE.name})"
-    report.write_section(PAGE, "scale", conditions(results), image, *map(report.markdown, published(results)))
+    publish.write(results.run, "scale", conditions(results), image, *map(report.markdown, published(results)))

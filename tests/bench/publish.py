@@ -1,0 +1,78 @@
+"""Writes generated sections of the manual.
+
+Invariant: all sections come from the binary and the processor that the section `build` of the benchmarks page names.
+"""
+
+import hashlib
+import pathlib
+import re
+from collections.abc import Sequence
+from typing import Any
+
+from harness import machine, programs, report
+from harness.system import Failed
+
+PAGE = programs.ROOT / "docs/reference/benchmarks.md"
+# The page and the marker of each section.
+SECTIONS = {
+    **{name: (PAGE, name) for name in ("build", "compare", "everyday", "large", "kubernetes", "latency", "scale")},
+    "profiles": (programs.ROOT / "tests/bench/README.md", "compare"),
+    "partial": (programs.ROOT / "docs/operate/failures.md", "partial"),
+    "tenfold": (programs.ROOT / "docs/operate/sizing.md", "tenfold")}
+
+
+def sha256(program: pathlib.Path) -> str:
+    with program.open("rb") as file:
+        return hashlib.file_digest(file, "sha256").hexdigest()
+
+
+def fields(text: str) -> dict[str, str]:
+    return dict(re.findall(r"^([^:\n]+): +(.*)$", text, re.MULTILINE))
+
+
+def build(binary: pathlib.Path) -> str:
+    """Identifies a binary and this machine. The commit is the binary's own, which can differ from the checkout's."""
+    version = fields(programs.asked([str(binary), "version"]))
+    processor = fields(programs.asked(["env", "LC_ALL=C", "lscpu"])).get("Model name", "unknown processor")
+    kind = "a development build of " * ("build" in version)
+    return (f"{kind}Caucus {version.get('release', '?')} (commit {version.get('commit', 'unknown')}, "
+            f"SHA-256 `{sha256(binary)[:12]}`) on {machine.cores()} cores ({processor})")
+
+
+def content(section: str) -> str:
+    page, marker = SECTIONS[section]
+    begin, end = report.markers(marker)
+    return page.read_text("utf-8").partition(begin)[2].partition(end)[0].strip()
+
+
+def outdated(measured_build: str) -> list[str]:
+    """The sections with figures of another build."""
+    return [] if measured_build in content("build") else [section for section in SECTIONS if content(section)]
+
+
+def require_same_build(measured_build: str | None) -> None:
+    if not measured_build:
+        raise Failed("--write does not mix builds: the saved results do not name theirs; measure them again")
+    if sections := outdated(measured_build):
+        raise Failed(f"--write does not mix builds: the manual's sections {', '.join(sections)} do not come from "
+                     f"{measured_build}; `compare --write --new-build` empties them")
+
+
+def discard_other_builds(measured_build: str) -> None:
+    for section in outdated(measured_build):
+        machine.note(f"emptying the section {section} of {SECTIONS[section][0]}")
+        report.write_section(*SECTIONS[section])
+
+
+def settings(changed: Sequence[str]) -> str:
+    return f"The nodes ran with `{'`, `'.join(changed)}`." if changed else ""
+
+
+def write(run: dict[str, Any], section: str, *paragraphs: str) -> None:
+    """`run` is the result of `machine.hardware`, with the key `build`."""
+    require_same_build(run.get("build"))
+    if not content("build"):
+        report.write_section(*SECTIONS["build"], (
+            f"The figures come from {run['build']}.\nServers and clients shared those cores, {run['memory_gib']} GiB of memory "
+            f"and one disk, on which a synced 4 KiB write takes {run['sync_ms_p50']:.2f} ms at the median."))
+    report.write_section(*SECTIONS[section], *filter(None, paragraphs))
