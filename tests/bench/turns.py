@@ -12,8 +12,6 @@ from harness.machine import Measurement, note
 from harness.system import System
 
 DISTURBED_CORES = 0.2
-# A virtual machine's own disk writes cause steal time: about 0.1 cores per 1,000 puts of 10 KB per second.
-OWN_STEAL_CORES = 0.2
 TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 PF_KTHREAD = 0x200000
 DRAIN_SAMPLE_S = 0.2
@@ -43,8 +41,8 @@ def machine_seconds() -> tuple[float, float]:
 def observed(system: System, turn: Turn) -> Measurement:
     """Runs a turn, and adds the cores that neither the system nor the load generator used.
 
-    `other_cores` includes the idle systems. Unlike the load generator's `others_cpu_s`, it excludes the cost of the system's
-    own writes: the kernel threads, and steal time up to `OWN_STEAL_CORES`.
+    `other_cores` includes the idle systems and the steal time. Unlike the load generator's `others_cpu_s`, it excludes the
+    kernel threads, which write the system's own data back.
     """
     (before, _), (busy_before, steal_before), begin = process_ticks(), machine_seconds(), time.monotonic()
     measured = turn()
@@ -52,7 +50,7 @@ def observed(system: System, turn: Turn) -> Measurement:
     used = after - before
     own_s, kernel_s = (sum(used[pid] for pid in pids) / TICKS_PER_S for pids in (system.pids(), kernel))
     others_s, steal_cores = max(0, busy - busy_before - own_s - kernel_s), (steal - steal_before) / seconds
-    return measured | {"other_cores": others_s / seconds + max(0, steal_cores - OWN_STEAL_CORES), "steal_cores": steal_cores,
+    return measured | {"other_cores": others_s / seconds + steal_cores, "steal_cores": steal_cores,
                        "kernel_cores": kernel_s / seconds}
 
 
