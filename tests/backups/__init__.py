@@ -7,7 +7,9 @@ s3           the S3 server
 world        the state of one seed, and its clients
 backups      the operations on a destination
 restores     restores
+repairs      backups after damage, and scheduled backups
 imports      imports
+zookeeper    the lagging ZooKeeper server
 history      undo and compaction
 sequence     the random schedule
 verdict      violations and counts

@@ -117,16 +117,19 @@ def verify(world: World, random: Random) -> Operation:
         world.require(is_sound or has_lost or later, "wrong-verdict", f"{command} passed, but the newest backup has no chain")
 
 
+def flip_bit(data: bytes, random: Random) -> bytes:
+    flipped = bytearray(data)
+    flipped[int(random.random() * len(flipped))] ^= 1
+    return bytes(flipped)
+
+
 def corrupt(world: World, random: Random) -> Operation:
     """Flips a bit of a part for the duration of two commands, during which no other command runs."""
     chosen, address = random.choice(world.destination.promised()), world.destination.address
     path, intact = random.choice(list(chosen.files.items())[1:])
     if not intact:
         return
-    flipped = bytearray(intact)
-    flipped[int(random.random() * len(flipped))] ^= 1
-    chosen.files[path] = bytes(flipped)
-    path.write_bytes(flipped)
+    chosen.replace(path, flip_bit(intact, random))
     world.verdict.event("corrupt part", path)
     commands = [Command("verify", "backup", "verify", address, *world.key, steps=0)]
     # Another chain can reach the revision of an incremental backup.
@@ -136,5 +139,4 @@ def corrupt(world: World, random: Random) -> Operation:
     for command in commands:
         yield command
         world.require(not world.succeeded(command, {"corrupt": True}), "wrong-verdict", f"{command} accepted a corrupt part")
-    chosen.files[path] = intact
-    path.write_bytes(intact)
+    chosen.replace(path, intact)

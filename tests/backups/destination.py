@@ -29,6 +29,14 @@ class Backup:
     def order(self) -> tuple[int, bool, int]:
         return self.revision, self.after is None, int([*self.name.split("-"), "1"][3])
 
+    def replace(self, path: pathlib.Path, data: bytes | None) -> None:
+        """Overwrites or deletes a part, in the destination and in the model."""
+        self.files[path] = data
+        if data is None:
+            path.unlink()
+        else:
+            path.write_bytes(data)
+
 
 @dataclasses.dataclass
 class Deletion:

@@ -10,10 +10,12 @@ from random import Random
 from backups.command import Command, Operation
 from backups.restores import OCCUPIED, Copy
 from backups.world import World
+from backups.zookeeper import lagging_server
 from harness.cluster import REQUEST_TIMEOUT_S
 from upgrade.znodes import SET_DATA, Session, number, sized
 
 TREE = "/@zk/main/"
+ZNODES = (b"/a", b"/a/b", b"/c")
 FOREIGN_FILE = "a different file"
 
 
@@ -110,17 +112,33 @@ def import_snapshot(world: World, random: Random) -> Operation:
 
 
 def import_zookeeper(world: World, random: Random) -> Operation:
-    source, tree = world.neighbour, world.name("tree")
+    """A znode changes just after its first read. Another pass must follow, and must see that change on a lagging server."""
+    source, tree, value = world.neighbour, world.name("tree"), world.name("znode")
     endpoint = source.listeners["zookeeper"][0]
     if not source.at(source.latest, TREE):
         source.authors.append(lambda change: change.key.startswith(TREE))
         with contextlib.ExitStack() as stack:
             session = Session(endpoint, stack)
-            for path in (b"/a", b"/a/b", b"/c"):
+            for path in ZNODES:
                 session.create(path)
                 session.call(SET_DATA, path, sized(world.name("znode").encode()) + number(-1))
         source.observe()
         source.authors.pop()
+    unchanged, encodings = [random.choice(ZNODES)], (value, base64.b64encode(value.encode()).decode())
+    source.authors.append(lambda change: change.after is not None and change.after.value in encodings)
+
+    def change_once(path: bytes) -> None:
+        if path in unchanged:
+            unchanged.clear()
+            with contextlib.ExitStack() as stack:
+                Session(endpoint, stack).call(SET_DATA, path, sized(value.encode()) + number(-1))
+            world.verdict.event("lagging server", path)
+
+    def check(copy: Copy, command: Command) -> None:
+        changed = min(at for at, state in source.states if any(record.value in encodings for record in state.values()))
+        at_one_revision(changed)(copy, command)
+
+    server = world.stack.enter_context(lagging_server(endpoint, change_once))
     yield from run_import(Copy(world, source, TREE, world.main, f"/@zk/{tree}/"), "import-zookeeper",
-                          ["import", "zookeeper", "--from", endpoint, "--into", tree, "--resume", world.file("resume")],
-                          at_one_revision(source.latest), random)
+                          ["import", "zookeeper", "--from", server, "--into", tree, "--resume", world.file("resume")],
+                          check, random)

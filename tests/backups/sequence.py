@@ -11,7 +11,7 @@ import traceback
 from collections.abc import Callable
 from random import Random
 
-from backups import backups, history, imports, restores
+from backups import backups, history, imports, repairs, restores
 from backups.command import Command, Operation
 from backups.store import SHORT_TTL_S
 from backups.verdict import Verdict
@@ -74,6 +74,7 @@ class Sequence:
         world.tick(max(world.clock.periods) - world.clock.now + backups.CLAIM_TIMEOUT_S + 1)
         self.start("backup", lambda world, random: backups.backup(world, random, 0), self.random)
         self.start("restore", restores.restore_all, self.random)
+        self.start("repair", repairs.repair, self.random)
         if len({backup.cluster for backup in world.destination.all}) > 1:
             self.verdict.event("shared destination")
 

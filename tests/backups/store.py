@@ -55,7 +55,7 @@ class Store(Cluster):
     def __init__(self, directory: pathlib.Path, binary: pathlib.Path, groups: int, clock: Clock, verdict: Verdict) -> None:
         settings = ["node.threads=1", f"node.memory_bytes={1 << 30}", f"cluster.groups={groups}"]
         super().__init__(directory.name, directory.parent, binary, settings, [ALL_ROLES], ["zookeeper"])
-        self.clock, self.verdict = clock, verdict
+        self.environment, self.verdict = clock.environment, verdict
         self.latest = 0
         self.states: list[tuple[int, State]] = [(0, {})]
         # The bounds of the last revision of each period of the clock. They differ if a lease expires just then.
@@ -71,7 +71,7 @@ class Store(Cluster):
         self.may_lose_history = False
 
     def spawn(self, node: str, command: list[str], environment: dict[str, str] | None = None) -> pathlib.Path:
-        return super().spawn(node, command, self.clock.environment)
+        return super().spawn(node, command, self.environment)
 
     def start(self) -> None:
         super().start()
