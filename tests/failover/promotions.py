@@ -7,7 +7,7 @@ import time
 
 from failover.checker import Transaction, Violation, check_report, require, require_same
 from failover.clients import LEASES
-from failover.following import follow
+from failover.following import follow, stop
 from failover.stores import DATA, Caucus, Store, attempts, encode, eventually, prefix_range
 from failover.world import FAULTS, TRANSIENT, World
 
@@ -68,6 +68,15 @@ def promote(world: World, cluster: Caucus) -> None:
     require(commit_if_unchanged(cluster, key, revision), "lost-write", f"{key} has lost its revision {revision}")
     require(is_held(cluster), "lost-lock", f"the promotion of {cluster} has released a lock")
     world.clients.revoke(cluster, HELD_LEASE)
+
+
+def give_up(world: World, cluster: Caucus) -> None:
+    """Attempts a planned promotion without the source. No fence can exist, so the abort must not wait for that source."""
+    world.inject(world.random.choice(("kill", "partition")), world.primary)
+    done = world.attempt(cluster, "follow", "promote", "--yes", "--ignore-clients")
+    require(done.returncode, "two-primaries", f"{cluster} was promoted without its source and without `--force`")
+    stop(world, cluster)
+    world.heal(world.primary)
 
 
 def round_trip(world: World, cluster: Caucus) -> None:

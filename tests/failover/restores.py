@@ -3,7 +3,7 @@
 import pathlib
 import subprocess
 
-from failover.checker import Violation, require
+from failover.checker import Violation, require, require_same
 from failover.following import detach_with, follow
 from failover.promotions import await_deposition, request_promotion
 from failover.stores import Caucus, Store, encode
@@ -35,6 +35,11 @@ def pass_revision(world: World, revision: int) -> None:
         etcd.v3("kv/deleterange", key=key)
 
 
+def add_roles(world: World, *names: str) -> None:
+    for name in names:
+        world.primary.v3("auth/role/add", "already exists", name=name)
+
+
 def replace_primary(world: World, backup: Backup) -> None:
     primary, revision = world.primary, world.primary.revision()
     world.inject("partition", primary)
@@ -47,11 +52,15 @@ def replace_primary(world: World, backup: Backup) -> None:
         copy_directory(backup.path, primary.data)
         primary.start()
         world.ledger.rewind()
-        if world.chance(0.45):
+        if (choice := world.random.random()) < 0.35:
             # The effect of `etcdutl snapshot restore --bump-revision --mark-compacted`, which etcd 3.4 lacks.
             pass_revision(world, revision + 10)
             primary.v3("kv/compaction", "compacted", revision=primary.revision())
             world.event("restored etcd with a bump")
+        elif choice < 0.7:
+            # Only the comparison of the histories reveals this restore.
+            pass_revision(world, revision + 10)
+            world.event("restored etcd beyond its followers")
         else:
             world.event("restored etcd")
     contents = primary.contents()
@@ -75,15 +84,20 @@ def restore(world: World, cluster: Caucus) -> None:
     if not world.backup or world.backup.kind != primary.kind:
         back_up(world, primary)
     assert world.backup
+    # Authentication works without a stored root role, but prevents a follower from deleting one.
+    add_roles(world, "root", f"lost{len(world.history)}")
     # The restored etcd must stay behind its followers, even after its leases have expired again.
     for _ in range(8):
         world.clients.write(primary)
     world.check()
-    copy, followers = cluster.contents(), world.direct_followers()
+    world.await_accounts()
+    copy, accounts, followers = cluster.contents(), cluster.accounts(), world.direct_followers()
     replace_primary(world, world.backup)
     for follower in followers:
         follower.await_phase("stopped", rule="lost-copy")
     world.outdate_followers(primary)
+    # As many changes as were lost give etcd's accounts the revision that the followers know.
+    add_roles(world, *(f"{name}{len(world.history)}" for name in ("new", "newer")))
     world.clients.write(primary)
     if primary.kind == "etcd":
         pass_revision(world, cluster.status()["revision"])
@@ -94,6 +108,7 @@ def restore(world: World, cluster: Caucus) -> None:
     if world.chance(0.3):
         world.attempt(cluster, "follow", "stop")
     resume_carelessly(world, cluster)
+    require_same(accounts, cluster.accounts(), "lost-copy", f"the accounts of the diverged {cluster}")
     if (choice := world.random.random()) < 0.3:
         world.event("detached copy", cluster)
         detach_with(world, cluster, copy)
@@ -101,6 +116,7 @@ def restore(world: World, cluster: Caucus) -> None:
     if choice < 0.6:
         world.event("discarded copy", cluster)
         follow(world, cluster)
+        world.await_accounts()
         return
     world.event("kept copy", cluster)
     request_promotion(world, cluster, [cluster], "--force")

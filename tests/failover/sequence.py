@@ -8,7 +8,7 @@ from typing import Any
 
 from failover import following, promotions, restores
 from failover.checker import Violation
-from failover.stores import PASSWORD, Caucus, Etcd, Role, Store, eventually
+from failover.stores import PASSWORD, Caucus, Etcd, Role, Store
 from failover.world import World, new_world
 
 
@@ -58,6 +58,7 @@ OPERATIONS = {
     "switch": Operation(5, following.switch, distant_clusters),
     "detach": Operation(1, following.detach, lambda it: having(it, "following", "stopped")),
     "promote": Operation(6, promotions.promote, World.direct_followers),
+    "give-up": Operation(1, promotions.give_up, World.direct_followers),
     "round-trip": Operation(3, promotions.round_trip, standbys),
     "force": Operation(5, promotions.force, lambda it: having(it, "following", "stopped") + 2 * it.direct_followers()),
     "contest": Operation(10, promotions.contest, lambda it: standbys(it) if len(standbys(it)) == 2 else []),
@@ -84,9 +85,7 @@ def enable_authentication(world: World) -> None:
 def finish(world: World) -> None:
     """Requires that all leases end, and that the followers have the primary's accounts."""
     world.clients.end_leases(world.primary)
-    accounts = world.primary.accounts()
-    eventually(lambda: all(follower.accounts() == accounts for follower in world.followers()), "changed-setting",
-               "a follower lacks the primary's accounts")
+    world.await_accounts()
     world.check()
 
 

@@ -230,9 +230,11 @@ class Caucus(Store):
         return (self.cluster.directory / "n1.log").read_bytes().count(b"copying the source")
 
     def settings(self) -> dict[str, object]:
-        fields = {"users": "users", "roles": "roles", "auth": "enabled", "holds": "enabled", "rebalance": "paused"}
+        fields = {"users": "users", "auth": "enabled", "holds": "enabled", "rebalance": "paused"}
         quotas = {it["prefix"]: it["keys"] for it in self.call("GET", "/v1/quotas")["quotas"]}
-        return {"quotas": quotas} | {path: self.call("GET", f"/v1/{path}")[field] for path, field in fields.items()}
+        # A follower can keep an empty record of the root role, which exists without one too.
+        roles = [it for it in self.call("GET", "/v1/roles")["roles"] if it["name"] != "root"]
+        return {"quotas": quotas, "roles": roles} | {path: self.call("GET", f"/v1/{path}")[key] for path, key in fields.items()}
 
     def layout(self) -> dict[str, str]:
         """Returns the routing rules, and the splits and pins that an operator has chosen."""

@@ -156,6 +156,11 @@ class World:
         eventually(lambda: follower.contents("/latest").get("/latest", 0) >= latest["/latest"], "no-progress",
                    f"{follower} does not catch up")
 
+    def await_accounts(self) -> None:
+        accounts = self.primary.accounts()
+        eventually(lambda: all(follower.accounts() == accounts for follower in self.followers()), "changed-setting",
+                   "a follower lacks the primary's accounts")
+
     def check(self) -> None:
         """Requires that only the primary accepts writes, that it has all of them, and that its followers converge."""
         self.clients.write(self.primary)
