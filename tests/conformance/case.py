@@ -42,9 +42,11 @@ class Scenario:
     compacts: bool = False
     # The number of endpoints that the program knows, if not all.
     endpoints: int | None = None
+    # The clients that make the scenario's promise.
+    clients: tuple[str, ...] = tuple(CLIENTS)
 
     def supports(self, client: str) -> bool:
-        return all(operation in CLIENTS[client].OPERATIONS for operation in self.operations)
+        return client in self.clients and all(operation in CLIENTS[client].OPERATIONS for operation in self.operations)
 
     def is_sent_once(self, client: str, is_old_server: bool) -> bool:
         program = CLIENTS[client]

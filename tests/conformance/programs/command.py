@@ -1,5 +1,6 @@
 """The command line."""
 
+import asyncio
 import dataclasses
 import json
 import re
@@ -11,6 +12,9 @@ from conformance.programs import GAP, Child, ClientError, Program
 # The command under a lock ignores SIGTERM, and its child process works, by echoing lines, until standard input ends.
 SCRIPT_EXIT_CODE = 7
 SCRIPT = f'trap "" TERM; echo $CAUCUS_LOCK_TOKEN$CAUCUS_ELECTION_TOKEN; cat; exit {SCRIPT_EXIT_CODE}'
+# This prefix of the script fills the pipe of standard error, which has no reader during the hold.
+FLOOD = "yes '' | head -c 1000000 >&2 & "
+ECHO_S = 2
 # The errors that claim that a command had no effect.
 REFUSAL = re.compile(r"error: (\w*not_\w+|\w*exists|\w*condition\w*|compacted|schema_violation):")
 
@@ -122,6 +126,7 @@ class CommandProgram(Program):
     SENT_ONCE_TO_OLD_SERVER = ("transact_without_key", "delete_prefix", "topics.delete")
     SENT_ONCE = ("leases.revoke",)
     instance = ""
+    floods = False
     command: Command
 
     async def call(self, operation: str, *arguments: Any, **named: Any) -> Any:
@@ -134,7 +139,8 @@ class CommandProgram(Program):
         words = template.format(*arguments, instance=self.instance, **named).split()
         words += [f"--{named['kind']}"] if named.get("kind") in ("read", "write") else []
         words += [] if operation == "export" else ["-o", "json"]
-        script = ["--", "sh", "-c", SCRIPT] if operation in HOLDS else []
+        self.floods = named.get("floods", False)
+        script = ["--", "sh", "-c", FLOOD * self.floods + SCRIPT] if operation in HOLDS else []
         child = await self.spawn(self.options.cli, *words, "--timeout", self.options.timeout, *script)
         if operation in STREAMS:
             return None
@@ -145,12 +151,21 @@ class CommandProgram(Program):
         output = await output_of(child, 0)
         return command.read(map(json.loads, output.splitlines()) if operation == "export" else json.loads(output or "null"))
 
+    async def close(self) -> None:
+        """asyncio reports an exit only after the end of all pipes, so a full one needs a reader."""
+        pipes = [child.process.stderr for child in self.children if self.floods]
+        await asyncio.gather(super().close(), *(pipe.read() for pipe in pipes if pipe))
+
     async def call_running(self, operation: str, child: Child) -> Any:
         match operation:
             case "stream.next":
                 return self.command.read(json.loads(await child.stdout.readline() or await output_of(child, None)))
             case "lock.is_held":
-                return bool(await child.ask("working"))
+                echo = asyncio.create_task(child.ask("working"))
+                # After the script has ended, the holder's last error waits for a reader, and keeps standard output open.
+                if self.floods and child.process.stderr and not (await asyncio.wait([echo], timeout=ECHO_S))[0]:
+                    await child.process.stderr.read()
+                return bool(await echo)
             case "lock.wait_lost":
                 return not await child.stdout.read()
         await output_of(child, SCRIPT_EXIT_CODE)

@@ -105,6 +105,14 @@ async def compact(case: Case) -> None:
         await asyncio.sleep(0.5)
 
 
+async def refused_status(case: Case) -> None:
+    """The background heartbeats continue with the previous status."""
+    await case.call(REGISTER[0], *REGISTER[1], ttl=case.options.ttl)
+    await case.refusal("status", case.call("registration.set_status", "invalid"))
+    await asyncio.sleep(case.options.ttl * 1.3)
+    expect("the service", INSTANCES[1](await case.rival.send(INSTANCES[0])), [[1, "passing"]])
+
+
 KEY = "/kv/%2FNAME%2Fa"
 KEYS = [f"PUT {KEY} 1", f"PUT {KEY}b 2", f"PUT {KEY}c 3"]
 RECORD: View = (f"GET {KEY}", lambda record: [record["value"], record["version"]])
@@ -204,6 +212,8 @@ SCENARIOS = [
     # The API repeats heartbeats, so the rival does not overwrite the status. The registration has its own scenario.
     dataclasses.replace(write(call("registration.set_status", "warning"), None, INSTANCES, [[1, "warning"]], opening=REGISTER),
                         routes="heartbeat"),
+    Scenario("registration.set_status-refused", (REGISTER[0], "registration.set_status"), refused_status, ("none",),
+             clients=("blocking", "asyncio")),
     write(call("registration.close"), None, INSTANCES, [], overwrite=[REGISTER_RIVAL], opening=REGISTER),
 
     read(call("topics.offsets", "NAME"), [0, 1, 2], [PUBLISH]),

@@ -113,6 +113,12 @@ class Recipe:
         case.proxy.is_connected = True
         await case.refusal("", case.call("lock.close"))
 
+    async def unreleased(self, case: Case) -> None:
+        """A command that ends within its lease keeps its exit code, even if the release fails."""
+        await self.acquire(case, WAIT_S)
+        case.proxy.disconnect()
+        await case.call("lock.close")
+
     async def forced(self, case: Case) -> None:
         """The lease survives, as it does after a forced release by a user who may not revoke it."""
         await self.acquire(case)
@@ -156,7 +162,10 @@ class Recipe:
 
     def scenarios(self) -> list[Scenario]:
         name, operations = self.operation, (self.operation, *HOLDING[1:])
+        flooding = dataclasses.replace(self, kind={"floods": True})
         return [
+            Scenario(f"{name}-blocked-stderr", operations, flooding.disconnected, ("none",), clients=("cli",)),
+            Scenario(f"{name}-unreleased", (name, "lock.close"), self.unreleased, ("none",), clients=("cli",)),
             Scenario(f"{name}-renewed", operations, self.renewed, routes="keepalive|GET"),
             Scenario(f"{name}-disconnected", operations, self.disconnected, ("delay-response", "lose-response"), "POST"),
             Scenario(f"{name}-forced", (*operations, "lock.wait_lost"), self.forced, routes="GET"),
