@@ -2,12 +2,15 @@
 
 import contextlib
 import itertools
+import json
+import subprocess
 import threading
 import uuid
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
+from harness.cluster import COMMAND_TIMEOUT_S
 from harness.system import Failed
 from upgrade.cluster import RELEASE_0_5_LEVEL, MixedCluster, eventually
 from upgrade.leases import LONG_TTL_S
@@ -129,4 +132,16 @@ def check_listings(cluster: MixedCluster, node: int, level: int) -> None:
         with listed.checked(level):
             listed.move(group)
     cluster.call(node, "POST", "/v3/lease/revoke", {"ID": listed.lease})
-    cluster.command("group", "verify")
+    compare_replicas(cluster)
+
+
+def compare_replicas(cluster: MixedCluster) -> None:
+    """Digests of different releases are incomparable, so a divergence appears once all nodes run the same release."""
+    if len({it["release"] for it in json.loads(cluster.command("node", "list", "-o", "json"))}) == 1:
+        cluster.command("group", "verify")
+        return
+    done = subprocess.run(cluster.command_line("group", "verify", "-o", "json"), stdin=subprocess.DEVNULL,
+                          stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, timeout=COMMAND_TIMEOUT_S, check=False)
+    results = {(it["result"], it["detail"]) for it in json.loads(done.stdout)}
+    detail = "the replicas run different releases or own different vnodes"
+    expect("the check of mixed releases", results, {("incomplete", detail)})
