@@ -233,7 +233,7 @@ class Caucus(Store):
         fields = {"users": "users", "auth": "enabled", "holds": "enabled", "rebalance": "paused"}
         quotas = {it["prefix"]: it["keys"] for it in self.call("GET", "/v1/quotas")["quotas"]}
         # A follower can keep an empty record of the root role, which exists without one too.
-        roles = [it for it in self.call("GET", "/v1/roles")["roles"] if it["name"] != "root"]
+        roles = [it for it in self.call("GET", "/v1/roles")["roles"] if it["name"] != "root" or "limits" in it]
         return {"quotas": quotas, "roles": roles} | {path: self.call("GET", f"/v1/{path}")[key] for path, key in fields.items()}
 
     def layout(self) -> dict[str, str]:
