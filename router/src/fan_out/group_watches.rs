@@ -30,11 +30,21 @@ pub(crate) struct GroupWatchSpec {
     pub(crate) previous: bool,
     /// Only events above this revision are delivered.
     pub(crate) after: u64,
-    /// Whether a compacted start revision ends the watch even if it would miss no event.
-    pub(crate) strict: bool,
+    /// The bound below which a start revision ends the watch, even if the group has removed none of its changes.
+    pub(crate) start_bound: Option<StartBound>,
     /// The time that may pass between two polls of the group.
     pub(crate) poll_interval: Duration,
     pub(crate) sender: WatchSender,
+}
+
+/// The lowest revision at which a group watch may start.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum StartBound {
+    /// The group's history floor, for a revision that a client chose.
+    Floor,
+    /// The group's compacted revision, for a start before a change of the routing rules. That change may have relocated
+    /// keys with compacted history, which the current rules cannot locate.
+    Compacted,
 }
 
 /// A watch in one group.
@@ -478,7 +488,7 @@ mod tests {
             rules: 0,
             previous: false,
             after,
-            strict: false,
+            start_bound: None,
             poll_interval: Duration::ZERO,
             sender,
         }

@@ -9,7 +9,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::attempt::RequestError;
 use crate::fan_out::event::{End, Event, GroupWatchEnd, WatchUpdate};
-use crate::fan_out::group_watches::{GroupWatchId, GroupWatchSpec};
+use crate::fan_out::group_watches::{GroupWatchId, GroupWatchSpec, StartBound};
 use crate::fan_out::sender::Offered;
 use crate::fan_out::{Command, Promoted};
 use crate::{Reason, Router};
@@ -44,10 +44,11 @@ impl CatchUp {
 
     /// Fails if the watch cannot start at its revision.
     async fn check_start(&self) -> Result<(), End> {
-        if !self.spec.strict || planted::is(planted::COMPACTION_NOT_TOLD) {
+        if self.spec.start_bound.is_none() || planted::is(planted::COMPACTION_NOT_TOLD) {
             return Ok(());
         }
-        match self.router.compacted(self.group, false).await {
+        let below_floor = self.spec.start_bound == Some(StartBound::Compacted);
+        match self.router.compacted(self.group, below_floor).await {
             Ok(revision) if self.spec.after + 1 < revision => {
                 planted::at(planted::WATCH_COMPACTED);
                 Err(End::Compacted { revision })

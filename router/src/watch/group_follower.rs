@@ -399,7 +399,7 @@ impl GroupFollower {
                 // The start revision was checked when the watch began.
                 let spec = GroupWatchSpec {
                     after: from.max(spec.after),
-                    strict: false,
+                    start_bound: None,
                     ..spec.clone()
                 };
                 let catch_up = CatchUp {

@@ -32,6 +32,7 @@ struct MockLeaderState {
     changes: Vec<u64>,
     position: u64,
     compacted: u64,
+    floor: u64,
     /// Whether the leader runs a release that keeps no events of the compacted revision itself.
     is_earlier: bool,
     open: Option<(u64, ReplyTo)>,
@@ -102,8 +103,11 @@ impl Groups for MockLeader {
                 played.followed(u64::MAX)
             }
             RequestBody::Replay(replay) => played.replay(replay.after),
-            RequestBody::List(_) => ReplyBody::Listed(Listed {
-                compacted: played.compacted,
+            RequestBody::List(list) => ReplyBody::Listed(Listed {
+                compacted: match list.below_floor {
+                    true => played.compacted,
+                    false => played.compacted.max(played.floor),
+                },
                 ..Listed::default()
             }),
             other => panic!("{other:?}"),
@@ -226,6 +230,22 @@ async fn watch_from_a_compacted_revision_is_rejected() {
     // A resumed (non-strict) watch succeeds, because it misses no event.
     open(&mut watches, 1, 4, false).await;
     assert_eq!(next(&mut watches).await, Ok(vec![5, 9]));
+}
+
+#[tokio::test]
+async fn compacted_history_is_unreadable_across_a_change_of_the_routing_rules() {
+    let compacted = Err(End::Compacted { revision: 5 });
+    let complete = Ok(vec![5, 9]);
+    for (since, from, expected) in [(4, 4, &compacted), (3, 4, &complete), (9, 5, &complete)] {
+        let maps = Maps::default();
+        let played = MockLeaderState { floor: 9, ..past() };
+        let (mut watches, _leader) = play_with(played, maps.clone());
+        let mut content = map().content().clone();
+        (content.epoch, content.pending.rules.since) = (Epoch(2), Revision(since));
+        maps.publish(Arc::new(ClusterMap::new(content).unwrap()));
+        open(&mut watches, 1, from, false).await;
+        assert_eq!(&next(&mut watches).await, expected, "{since} {from}");
+    }
 }
 
 #[tokio::test]

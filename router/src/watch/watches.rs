@@ -14,7 +14,7 @@ use super::catch_up::CatchUp;
 use super::merger::Merger;
 use crate::fan_out::Command;
 use crate::fan_out::event::End;
-use crate::fan_out::group_watches::{GroupWatchId, GroupWatchSpec};
+use crate::fan_out::group_watches::{GroupWatchId, GroupWatchSpec, StartBound};
 use crate::fan_out::pacing;
 use crate::fan_out::sender::{WatchMessage, WatchSender};
 use crate::{Error, Outcome, Router};
@@ -29,7 +29,7 @@ pub struct WatchSpec {
     /// The first revision to deliver. `None` starts after the last granted revision.
     pub from: Option<Revision>,
     /// Whether the client chose `from`. If so, a compacted `from` always ends the watch. Otherwise the watch ends only
-    /// if it would miss an event.
+    /// if it could miss an event.
     pub strict: bool,
     /// Whether events include the previous record.
     pub previous: bool,
@@ -74,11 +74,17 @@ enum WatchSources {
 
 /// The groups that hold keys of a watch, with the span to watch in each.
 struct Spans {
-    /// The routing rules version used to compute the groups.
-    rules: u64,
-    /// Every write to a location that only these rules select is above this revision.
-    since: u64,
+    rules: RoutedBy,
     groups: Vec<(GroupId, Span)>,
+}
+
+/// The routing rules that selected the groups of a watch.
+#[derive(Clone, Copy)]
+struct RoutedBy {
+    version: u64,
+    /// Every write to a location that only these rules select is above this revision. No write to a location that only
+    /// earlier rules selected is above it.
+    since: u64,
 }
 
 /// A watch in one group.
@@ -211,7 +217,7 @@ impl Watches {
                 let again = spans.with(|vnodes| vnodes.intersection(&moved));
                 // New routing rules may place keys in vnodes that were not watched before.
                 let new = spans.with(|vnodes| vnodes.difference(&all));
-                for (spans, after) in [(again, after), (new, after.min(spans.since))] {
+                for (spans, after) in [(again, after), (new, after.min(spans.rules.since))] {
                     known.extend(self.group_watches(name, spans, &spec, after)?);
                 }
             }
@@ -230,11 +236,11 @@ impl Watches {
         let table = self.router.table();
         let table = table.ok_or_else(|| Error::no_map(Outcome::Read))?;
         let map = table.map();
-        let spans = |groups| Spans {
-            rules: map.rules().version(),
+        let rules = RoutedBy {
+            version: map.rules().version(),
             since: map.pending().rules.since.0,
-            groups,
         };
+        let spans = |groups| Spans { rules, groups };
         let Some(end) = &spec.end else {
             let (_, group) = map.locate(&spec.start);
             let span = Span {
@@ -274,7 +280,7 @@ impl Watches {
     /// Adds a group watch to the group's follower and starts its catch-up.
     fn group_watch(
         &self,
-        (rules, group, span): (u64, GroupId, Span),
+        (rules, group, span): (RoutedBy, GroupId, Span),
         spec: &WatchSpec,
         (after, poll_interval): (u64, Duration),
         sender: WatchSender,
@@ -282,12 +288,16 @@ impl Watches {
         let followers = &self.router.shared.followers;
         let id = followers.next();
         let vnodes = VnodeRanges::from_packed(&span.vnodes).unwrap_or_default();
+        let start_bound = match spec.strict && spec.from.is_some() {
+            true => Some(StartBound::Floor),
+            false => (after < rules.since).then_some(StartBound::Compacted),
+        };
         let spec = GroupWatchSpec {
             span,
-            rules,
+            rules: rules.version,
             previous: spec.previous,
             after,
-            strict: spec.strict && spec.from.is_some(),
+            start_bound,
             poll_interval,
             sender: sender.of(id),
         };

@@ -5,18 +5,27 @@
 //!   all groups have scanned           ──▶ Close, scan again, report to the catalog
 //!   the map shows newer active rules  ──▶ Rules: closed vnodes are served again
 //! ```
+//!
+//! A scan ignores compacted history, so the groups that will own the keys must reject its revisions too.
+
+use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_api::placement::RulesReport;
-use caucus_api::shard::Close;
-use caucus_api::{CommandBody, Failure};
+use caucus_api::shard::{Close, Compact};
+use caucus_api::{CommandBody, Failure, RequestBody};
 use caucus_planted as planted;
 use caucus_ring::{ClusterMap, GroupId, Rules, RulesChange, VnodeSet, wire};
 use caucus_state::rules::RelocationSearch;
+use futures::future::try_join_all;
 use prost::Message;
+use tokio::time::Instant;
 
 use super::{Mover, no_placement};
 use crate::failure::engine_failure;
+
+/// The timeout of one attempt to compact another group. Closed vnodes cannot reopen during an attempt.
+const COMPACTION_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Mover {
     /// Performs this group's part of a change of the routing rules.
@@ -73,10 +82,15 @@ impl Mover {
                     .await?
             }
         };
+        if found.is_none() {
+            self.compact_destinations(map, &change.rules).await?;
+        }
+        // The revision also covers the earlier changes of the rules, which may have involved other groups.
+        let since = map.pending().rules.since.0;
         let report = RulesReport {
             version,
             group,
-            highest: self.replica.published.view().highest,
+            highest: self.replica.published.view().highest.max(since),
             found: found.unwrap_or_default(),
             is_closed: change.is_closing,
         };
@@ -84,6 +98,30 @@ impl Mover {
             true => Ok(()),
             false => Err(no_placement()),
         }
+    }
+
+    /// Brings the groups to which new rules relocate keys up to this group's compacted revision. They lag behind it only
+    /// while a compaction is incomplete.
+    async fn compact_destinations(&self, map: &ClusterMap, rules: &Rules) -> Result<(), Failure> {
+        let compact = Compact {
+            revision: self.replica.published.view().compacted,
+            keeps_history: false,
+        };
+        if compact.revision == 0 {
+            return Ok(());
+        }
+        let deadline = Instant::now() + COMPACTION_TIMEOUT;
+        let vnodes = rules.affected(map.rules(), map.ring());
+        let groups = map.split_by_group(&vnodes.into()).into_iter();
+        let others = groups.filter(|(group, _)| group.0 != self.replica.group.id());
+        let requests = others.map(|(group, _)| async move {
+            let body = RequestBody::Compact(compact);
+            match self.txns.call_group(group.0, body, deadline).await {
+                Ok(_) | Err(Failure::Compacted { .. }) => Ok(()),
+                Err(failure) => Err(failure),
+            }
+        });
+        try_join_all(Vec::from_iter(requests)).await.map(drop)
     }
 
     /// Returns a key in `vnodes` that the `others` rules would relocate.
