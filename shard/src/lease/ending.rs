@@ -126,7 +126,7 @@ impl Lessor {
     async fn end_begun(
         &self,
         term: u64,
-        leases: &[(u64, Lease)],
+        mut leases: &[(u64, Lease)],
         awaits_copies: bool,
         deadline: Instant,
     ) -> Result<LaterSteps, Failure> {
@@ -145,7 +145,7 @@ impl Lessor {
                 let done = txns.run_global_txn(all(removes), deadline).await?;
                 match done.problem.map(|problem| problem.kind()) {
                     Some(ProblemKind::TooManyBytes) if keys_max > 1 => {
-                        keys_max /= 2;
+                        (leases, keys_max) = shrink(&leases[..whole.max(1)], keys_max);
                         continue;
                     }
                     Some(_) | None => did(&done)?,
@@ -280,6 +280,14 @@ fn page(attached: Vec<Vec<Operation>>, keys_max: usize) -> (Vec<Operation>, usiz
     (removes.take(keys_max).collect(), whole)
 }
 
+/// Halves the leases of an oversized transaction. Only a lease that is too large by itself loses its keys in chunks.
+fn shrink<T>(leases: &[T], keys_max: usize) -> (&[T], usize) {
+    match leases.len() / 2 {
+        0 => (leases, keys_max / 2),
+        half => (&leases[..half], keys_max),
+    }
+}
+
 /// Builds an operation that removes a key if it is still attached to the lease.
 fn remove(key: Bytes, lease: u64, lease_grant: u64) -> Operation {
     TxnOp::Remove(Remove {
@@ -302,5 +310,15 @@ fn did(done: &TxnDone) -> Result<(), Failure> {
             reason: format!("failed to revoke a lease: {:?}", problem.kind()),
             unknown: true,
         }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn an_oversized_batch_is_divided_between_leases_first() {
+        assert_eq!(super::shrink(&[1, 2, 3, 4], 1000), (&[1, 2][..], 1000));
+        assert_eq!(super::shrink(&[1, 2], 1000), (&[1][..], 1000));
+        assert_eq!(super::shrink(&[1], 1000), (&[1][..], 500));
     }
 }
