@@ -53,7 +53,7 @@ impl CatchUp {
                 planted::at(planted::WATCH_COMPACTED);
                 Err(End::Compacted { revision })
             }
-            // The following read detects a move again.
+            // The following read detects a removed group again.
             Ok(_) | Err(RequestError::Stale { .. }) => Ok(()),
             Err(RequestError::Failed(error)) => Err(end(error, self.spec.after)),
         }

@@ -27,6 +27,8 @@ const PROBE_LIMIT: Duration = Duration::from_millis(1900);
 const RESPONSE_LIMIT: Duration = Duration::from_secs(4);
 /// The timeout after which a history request is retried.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(10);
+/// The delay between the requests to a group that has other routing rules.
+const RULES_PAUSE: Duration = Duration::from_millis(5);
 
 /// An in-flight follow request.
 pub(super) struct PendingFollow {
@@ -197,7 +199,7 @@ impl Router {
 
     /// Sends a request to a group's leader and retries transient errors indefinitely. `salt` seeds the backoff jitter.
     /// `rules` is the routing rules version that the request is based on, if it depends on one. Fails as stale
-    /// if the keys have moved to another group.
+    /// if the keys have moved to another group or, without `rules`, only if the group has been removed.
     async fn retry_until_served(
         &self,
         group: GroupId,
@@ -222,6 +224,10 @@ impl Router {
                     reason: Reason::Unavailable(_) | Reason::Busy(_) | Reason::Deadline,
                     ..
                 })) => {}
+                // The group and this router receive new rules at different times.
+                Err(RequestError::Stale { .. }) if rules.is_none() && !self.is_gone(group) => {
+                    tokio::time::sleep(RULES_PAUSE).await;
+                }
                 Err(failed) => return Err(failed),
             }
         }

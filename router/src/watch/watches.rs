@@ -157,7 +157,7 @@ impl Watches {
             Some(from) => from,
             None => Revision(self.router.granted(deadline).await?.0 + 1),
         };
-        let spans = self.spans(spec)?;
+        let spans = self.spans(spec, None)?;
         let after = from.0.saturating_sub(1);
         self.serial += 1;
         let name = (watch, self.serial);
@@ -201,7 +201,6 @@ impl Watches {
             ..opened.spec.clone()
         };
         let (name, after) = ((watch, opened.serial), resume.saturating_sub(1));
-        let spans = self.spans(&spec)?;
         match &mut opened.open {
             // Only for ranges: a single key is in one group, and its watch is restarted below.
             WatchSources::GroupWatches(known) if spec.by_group && spec.end.is_some() => {
@@ -213,6 +212,8 @@ impl Watches {
                     .iter()
                     .for_each(|known| all.union_with(known.vnodes.vnodes()));
                 let all = VnodeRanges::from(all);
+                // Vnodes that new rules no longer select stay watched, because only their group reveals a missed event.
+                let spans = self.spans(&spec, Some(&moved))?;
                 // The other group watches keep their vnodes.
                 let again = spans.with(|vnodes| vnodes.intersection(&moved));
                 // New routing rules may place keys in vnodes that were not watched before.
@@ -221,7 +222,7 @@ impl Watches {
                     known.extend(self.group_watches(name, spans, &spec, after)?);
                 }
             }
-            open => *open = self.begin(name, spans, &spec, after)?,
+            open => *open = self.begin(name, self.spans(&spec, None)?, &spec, after)?,
         }
         let reach = opened.reach;
         self.open.insert(watch, opened);
@@ -231,8 +232,8 @@ impl Watches {
         Ok(())
     }
 
-    /// Returns the groups of a watch, with the span to watch in each.
-    fn spans(&self, spec: &WatchSpec) -> Result<Spans, Error> {
+    /// Returns the groups of a watch, with the span to watch in each. A range also covers the `kept` vnodes.
+    fn spans(&self, spec: &WatchSpec, kept: Option<&VnodeRanges>) -> Result<Spans, Error> {
         let table = self.router.table();
         let table = table.ok_or_else(|| Error::no_map(Outcome::Read))?;
         let map = table.map();
@@ -249,7 +250,10 @@ impl Watches {
             };
             return Ok(spans(vec![(group, span)]));
         };
-        let vnodes = map.route_range(&spec.start, end);
+        let mut vnodes = map.route_range(&spec.start, end);
+        if let Some(kept) = kept {
+            vnodes.union_with(kept);
+        }
         let groups = map.split_by_group(&vnodes).into_iter();
         let span = |vnodes: VnodeRanges| Span {
             start: spec.start.clone(),
@@ -390,7 +394,7 @@ impl Watches {
     fn end_stalled(&self, groups: &BTreeSet<GroupId>) {
         let is_stalled = |spans: Spans| spans.groups.iter().any(|(id, _)| groups.contains(id));
         for (watch, open) in self.open.iter().filter(|_| !groups.is_empty()) {
-            if self.spans(&open.spec).is_ok_and(is_stalled) {
+            if self.spans(&open.spec, None).is_ok_and(is_stalled) {
                 WatchSender::new((*watch, open.serial), 0, self.senders.clone()).end(End::Stalled);
             }
         }

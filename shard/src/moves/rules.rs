@@ -25,7 +25,7 @@ use super::{Mover, no_placement};
 use crate::failure::engine_failure;
 
 /// The timeout of one attempt to compact another group. Closed vnodes cannot reopen during an attempt.
-const COMPACTION_TIMEOUT: Duration = Duration::from_secs(3);
+const COMPACTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Mover {
     /// Performs this group's part of a change of the routing rules.
@@ -85,12 +85,17 @@ impl Mover {
         if found.is_none() {
             self.compact_destinations(map, &change.rules).await?;
         }
-        // The revision also covers the earlier changes of the rules, which may have involved other groups.
-        let since = map.pending().rules.since.0;
+        // Watches of the new locations start at this revision, so it must not be compacted. It also covers the earlier
+        // changes of the rules, which may have involved other groups.
+        let highest = {
+            let view = self.replica.published.view();
+            let since = map.pending().rules.since.0;
+            view.highest.max(view.compacted).max(since)
+        };
         let report = RulesReport {
             version,
             group,
-            highest: self.replica.published.view().highest.max(since),
+            highest,
             found: found.unwrap_or_default(),
             is_closed: change.is_closing,
         };

@@ -67,6 +67,8 @@ pub(super) struct WatcherSession {
     scope: Arc<Scope>,
     /// The revision up to which all events were delivered.
     pub(super) at: u64,
+    /// The position of the last response.
+    reported: u64,
     pub(super) waiting: Option<PendingPoll>,
     /// The sequence number of the history read in progress, if any.
     pub(super) reading: Option<u64>,
@@ -84,11 +86,13 @@ impl WatcherSession {
         now: Instant,
     ) -> WatcherSession {
         let after = follow.after + u64::from(planted::is(planted::RESUMED_TOO_FAR));
+        let at = if follow.now { position } else { after };
         WatcherSession {
             turn: follow.turn,
             interests: Arc::default(),
             scope,
-            at: if follow.now { position } else { after },
+            at,
+            reported: at,
             waiting: None,
             reading: None,
             deferred: None,
@@ -150,7 +154,9 @@ impl WatcherSession {
             return Err(Unserved::Moved);
         }
         let events = self.gather(since)?;
-        let reached = reach > 0 && self.at >= reach;
+        // An idle watch must learn at once that it has passed a compaction, or it could not resume elsewhere.
+        let has_passed = self.reported < view.compacted && view.compacted <= self.at;
+        let reached = has_passed || (reach > 0 && self.at >= reach);
         if events.is_empty() && !reached && now < until {
             return Ok(());
         }
@@ -210,6 +216,7 @@ impl WatcherSession {
             if !events.is_empty() && planted::fails(planted::WATCH_TELLING) {
                 return waiting.caller.fail(Failure::NotLeader { leader: None });
             }
+            self.reported = self.at;
             let is_held = || replica.published.is_holding() || replica.group.is_stalled();
             waiting.answer(Followed {
                 is_held: events.is_empty() && is_held(),
