@@ -4,14 +4,15 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use caucus_api::shard::{Command, Operation, Request, Txn, Write};
+use caucus_api::placement::RulesReport;
+use caucus_api::shard::{Command, Compact, Operation, Request, Txn, Write};
 use caucus_api::{CommandBody, Failure, RequestBody, WriteAction};
-use caucus_ring::{GroupId, Rule, RuleEntry, Rules, Vnode, VnodeSet, wire};
+use caucus_ring::{GroupId, Revision, Rule, RuleEntry, Rules, RulesChange, Vnode, VnodeSet, wire};
 use caucus_sync::Mutex;
 use prost::Message;
 
 use super::oracle::OracleMode;
-use super::support::{TestShardCluster, failure, outcome, value, within};
+use super::support::{TestShardCluster, failure, outcome, until, value, within};
 use super::transactions::{done, place, read, text};
 
 fn new_rules() -> Rules {
@@ -53,6 +54,29 @@ impl TestShardCluster {
         let group = self.group(group, 1);
         let proposed = group.propose(group.leadership().term, command.encode_to_vec().into());
         within("new rules", proposed.await.unwrap()).await.unwrap();
+    }
+
+    /// Publishes pending rules for which only group 1 scans, and waits for its report.
+    async fn report_on_new_rules(&self, since: u64, is_closing: bool) -> RulesReport {
+        let mut content = self.map().content().clone();
+        content.pending.rules.since = Revision(since);
+        content.pending.rules.change = Some(RulesChange {
+            rules: new_rules(),
+            vnodes: self.vnodes(1),
+            is_closing,
+            done: Default::default(),
+            since: Revision(0),
+        });
+        self.publish_map(content);
+        let report = || {
+            let reports = self.rules_reports.lock().unwrap();
+            reports
+                .iter()
+                .find(|it| it.is_closed == is_closing)
+                .cloned()
+        };
+        until("a report on the rules", || report().is_some()).await;
+        report().unwrap()
     }
 
     /// Returns a key whose vnodes under the old and the new rules differ but are both in `group`.
@@ -139,5 +163,59 @@ async fn single_group_read_is_rejected_even_if_its_rules_arrive_later() {
     request.grant();
     outcome(put.reply().await);
     assert_eq!(failure(early.reply().await), Failure::Rules);
+    cluster.end().await;
+}
+
+/// Otherwise group 2 would serve old revisions without the relocated keys whose history group 1 has discarded.
+#[tokio::test]
+async fn group_compacts_the_destinations_before_it_reports() {
+    let cluster = TestShardCluster::one().await;
+    let (home, other) = (cluster.key(1, 0), cluster.key(2, 0));
+    let old = outcome(cluster.call(cluster.put_of(2, &other, "old")).await).revision;
+    let revision = outcome(cluster.call(cluster.put(&home, "new")).await).revision;
+    let compact = cluster.request(RequestBody::Compact(Compact {
+        revision,
+        keeps_history: false,
+    }));
+    outcome(cluster.call(compact.clone()).await);
+    let get = cluster.get_of(2, &other, old);
+    assert_eq!(value(cluster.call(get.clone()).await), text("old"));
+
+    // A compaction that follows the report never arrives.
+    let reports = cluster.rules_reports.clone();
+    cluster
+        .reach
+        .gate(move |_, _| reports.lock().unwrap().is_empty());
+    let report = cluster.report_on_new_rules(0, false).await;
+    assert_eq!((report.group, report.version), (1, 1));
+    assert!(
+        report.found.is_empty() && report.highest >= revision,
+        "{report:?}"
+    );
+    // A higher history floor alone would reject the read, but not the compaction.
+    for request in [
+        get,
+        Request {
+            group: 2,
+            ..compact
+        },
+    ] {
+        let reply = cluster.call(request).await;
+        assert_eq!(failure(reply), Failure::Compacted { revision });
+    }
+
+    // The final scan accepts a destination that is already compacted.
+    cluster.reach.open();
+    assert!(cluster.report_on_new_rules(0, true).await.found.is_empty());
+    cluster.end().await;
+}
+
+/// The catalog derives `since` from the reports, and an idle group may be behind the previous change of the rules.
+#[tokio::test]
+async fn reported_revision_covers_earlier_rule_changes() {
+    let cluster = TestShardCluster::one().await;
+    let since = cluster.oracle.last() + 1_000_000;
+    let report = cluster.report_on_new_rules(since, true).await;
+    assert_eq!(report.highest, since);
     cluster.end().await;
 }

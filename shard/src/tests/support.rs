@@ -134,15 +134,18 @@ impl Handler for ShardFrameHandler {
     }
 }
 
-/// Forwards group activations to the test.
-struct ActivationRecorder(mpsc::UnboundedSender<u32>);
+/// Forwards group activations and reports on routing rules to the test.
+struct MockPlacement {
+    begun: mpsc::UnboundedSender<u32>,
+    rules_reports: Arc<Mutex<Vec<RulesReport>>>,
+}
 
 /// The only move whose end the mock placement group confirms.
 pub(super) const ENDED_MOVE: u64 = 99;
 
-impl PlacementReporter for ActivationRecorder {
+impl PlacementReporter for MockPlacement {
     fn activate(&self, group: u32) -> BoxFuture<'static, bool> {
-        let is_sent = self.0.send(group).is_ok();
+        let is_sent = self.begun.send(group).is_ok();
         Box::pin(async move { is_sent })
     }
 
@@ -167,8 +170,9 @@ impl PlacementReporter for ActivationRecorder {
         Box::pin(async move { state })
     }
 
-    fn report_rules(&self, _: RulesReport) -> BoxFuture<'static, bool> {
-        Box::pin(async { false })
+    fn report_rules(&self, report: RulesReport) -> BoxFuture<'static, bool> {
+        self.rules_reports.lock().unwrap().push(report);
+        Box::pin(async { true })
     }
 }
 
@@ -190,6 +194,7 @@ pub(super) struct TestShardCluster {
     map: watch::Sender<Option<Arc<ClusterMap>>>,
     addrs: Arc<Addrs>,
     begun: mpsc::UnboundedSender<u32>,
+    pub(super) rules_reports: Arc<Mutex<Vec<RulesReport>>>,
     sequence: AtomicU64,
     /// The clock by which idempotency keys expire, in milliseconds.
     clock: Arc<AtomicU64>,
@@ -219,6 +224,7 @@ impl TestShardCluster {
             map: watch::Sender::new(Some(map(nodes, level))),
             addrs: Arc::default(),
             begun,
+            rules_reports: Arc::default(),
             sequence: AtomicU64::new(0),
             clock: Arc::new(AtomicU64::new(1_000_000)),
             reach: Arc::default(),
@@ -260,7 +266,10 @@ impl TestShardCluster {
             host: host.clone(),
             revisions: Arc::new(self.oracle.clone()),
             others: self.reach.clone(),
-            activations: Arc::new(ActivationRecorder(self.begun.clone())),
+            activations: Arc::new(MockPlacement {
+                begun: self.begun.clone(),
+                rules_reports: self.rules_reports.clone(),
+            }),
             clock: {
                 let clock = self.clock.clone();
                 Arc::new(move || Duration::from_millis(clock.load(Ordering::Relaxed)))
@@ -349,6 +358,13 @@ impl TestShardCluster {
         self.map.borrow().clone().unwrap()
     }
 
+    /// Publishes a map under the next epoch.
+    pub(super) fn publish_map(&self, mut content: MapContent) {
+        content.epoch.0 += 1;
+        let map = Arc::new(ClusterMap::new(content).unwrap());
+        self.map.send_replace(Some(map));
+    }
+
     /// Publishes a map whose only move takes the vnode of a key from group 1 to group 2.
     pub(super) fn start_move(&self, number: u64, key: &Bytes) {
         self.publish_move(number, key, false);
@@ -363,23 +379,19 @@ impl TestShardCluster {
             is_flipped,
         };
         let mut content = map.content().clone();
-        content.epoch.0 += 1;
         if is_flipped {
             content.owners[usize::from(map.locate(key).0.0)] = GroupId(2);
         }
         content.pending.moves = BTreeMap::from([(number, known)]);
-        let map = Arc::new(ClusterMap::new(content).unwrap());
-        self.map.send_replace(Some(map));
+        self.publish_map(content);
     }
 
     /// Publishes a map with a format level and without moves.
     pub(super) fn publish_level(&self, level: u32) {
         let mut content = self.map().content().clone();
-        content.epoch.0 += 1;
         content.pending.level = level;
         content.pending.moves.clear();
-        let map = Arc::new(ClusterMap::new(content).unwrap());
-        self.map.send_replace(Some(map));
+        self.publish_map(content);
     }
 
     /// Returns a key that belongs to a group; each number yields a different key.

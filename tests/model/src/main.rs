@@ -26,6 +26,7 @@ mod promotion;
 mod ranges;
 mod read_waits;
 mod recovery;
+mod relocated_history;
 mod replicas;
 mod requests;
 mod revoke;
@@ -61,7 +62,7 @@ macro_rules! families {
     };
 }
 
-families!(oracle store lease entries attempts requests ranges history feed marks revoke moves moved_leases replicas rollbacks routing_rules settle recovery splits follower_reads global_reads lock_waits unnumbered_steps early_grants lock_fairness lock_places latches holds followed_changes promotion timelines read_waits);
+families!(oracle store lease entries attempts requests ranges history feed marks revoke moves moved_leases replicas rollbacks routing_rules relocated_history settle recovery splits follower_reads global_reads lock_waits unnumbered_steps early_grants lock_fairness lock_places latches holds followed_changes promotion timelines read_waits);
 
 fn main() {
     let filter = std::env::args().nth(1).unwrap_or_default();
