@@ -11,7 +11,7 @@ const GROUPS: usize = 3;
 /// The number of rule changes.
 const CHANGES: u8 = 2;
 /// The last revision.
-const REVISIONS: u8 = 3;
+const REVISIONS: u8 = 2;
 
 /// The protocol variants.
 #[derive(Clone, Copy, Debug)]
