@@ -1,4 +1,4 @@
-//! Watch tests against a router with one mock group, whose leader holds each request open until the next one arrives.
+//! Watch tests against a router with mock groups, whose leaders hold each request open until the next one arrives.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,6 +39,10 @@ struct MockLeaderState {
     questions: usize,
     /// The next request is refused as moved, and the open one stays open.
     refuses_next: bool,
+    /// The failure of the next List request.
+    list_failure: Option<Failure>,
+    /// The leader that receives the requests to group 2.
+    second_group: Option<Arc<MockLeader>>,
     /// The `reach` of the last request.
     reach: u64,
     /// If present, the requests that get no response.
@@ -81,6 +85,10 @@ impl MockLeaderState {
 impl Groups for MockLeader {
     fn submit(&self, request: Request, reply: ReplyTo) {
         let mut played = self.0.lock().unwrap();
+        if let Some(leader) = played.second_group.clone().filter(|_| request.group == 2) {
+            drop(played);
+            return leader.submit(request, reply);
+        }
         if let Some(unanswered) = &mut played.unanswered {
             unanswered.push(reply);
             return;
@@ -103,6 +111,9 @@ impl Groups for MockLeader {
                 played.followed(u64::MAX)
             }
             RequestBody::Replay(replay) => played.replay(replay.after),
+            RequestBody::List(_) if played.list_failure.is_some() => {
+                ReplyBody::Error(played.list_failure.take().unwrap().into())
+            }
             RequestBody::List(list) => ReplyBody::Listed(Listed {
                 compacted: match list.below_floor {
                     true => played.compacted,
@@ -246,6 +257,70 @@ async fn compacted_history_is_unreadable_across_a_change_of_the_routing_rules() 
         open(&mut watches, 1, from, false).await;
         assert_eq!(&next(&mut watches).await, expected, "{since} {from}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_start_check_is_retried_after_a_mismatch_of_the_routing_rules() {
+    let (mut watches, _leader) = play(MockLeaderState {
+        list_failure: Some(Failure::Rules),
+        ..past()
+    });
+    open(&mut watches, 1, 4, true).await;
+    let compacted = End::Compacted { revision: 5 };
+    assert_eq!(next(&mut watches).await, Err(compacted));
+}
+
+/// Returns a map with a rule for `/a/b/`. Group 1 owns the default vnode of [`KEY`], and group 2 owns the others.
+fn two_groups(version: u64, rule: Rule, since: u64) -> Arc<ClusterMap> {
+    let mut content = map().content().clone();
+    let mut second = content.groups[0].clone();
+    (second.id, second.replicas[0].id) = (GroupId(2), ReplicaId(2));
+    content.groups.push(second);
+    content.owners.fill(GroupId(2));
+    content.owners[usize::from(map().vnode(&KEY).0)] = GroupId(1);
+    let prefix = b"/a/b/".to_vec();
+    content.rules = Rules::new(version, vec![RuleEntry { prefix, rule }]).unwrap();
+    (content.epoch, content.pending.rules.since) = (Epoch(version + 1), Revision(since));
+    Arc::new(ClusterMap::new(content).unwrap())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lagging_group_reports_compaction_after_new_rules_deselect_its_vnodes() {
+    let (maps, lagging) = (Maps::default(), Arc::new(MockLeader::default()));
+    let played = MockLeaderState {
+        position: 30,
+        second_group: Some(lagging.clone()),
+        ..past()
+    };
+    let (mut watches, current) = play_with(played, maps.clone());
+    maps.publish(two_groups(1, Rule::WholeKey, 0));
+    let spec = WatchSpec {
+        start: Bytes::from_static(b"/a/b/"),
+        end: Some(Bytes::from_static(b"/a/b0")),
+        from: Some(Revision(9)),
+        by_group: true,
+        ..WatchSpec::default()
+    };
+    watches.open(1, &spec, Instant::now()).await.unwrap();
+    assert_eq!(next(&mut watches).await, Ok(vec![9]));
+    let wait = Duration::from_millis(100);
+    tokio::time::sleep(wait).await;
+
+    let narrowed = two_groups(2, Rule::Segments(2), 25);
+    let selected = narrowed.route_range(b"/a/b/", b"/a/b0");
+    assert!(selected.is_subset(&narrowed.owned_by(GroupId(1))));
+    maps.publish(narrowed);
+    for leader in [current, lagging] {
+        let (call, reply) = {
+            let mut played = leader.0.lock().unwrap();
+            (played.position, played.compacted) = (30, 20);
+            played.open.take().unwrap()
+        };
+        let moved = Failure::Moved { epoch: 0 };
+        answer(call, reply, ReplyBody::Error(moved.into()));
+    }
+    let update = tokio::time::timeout(wait, next(&mut watches)).await;
+    assert_eq!(update, Ok(Err(End::Compacted { revision: 20 })));
 }
 
 #[tokio::test]

@@ -1,5 +1,7 @@
 //! Tests of the long-poll watch protocol between a router and a group's leader.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use caucus_api::shard::{
     Command, Compact, Follow, Followed, Interest, Record, Replay, Reply, Request, Span, Txn,
@@ -229,6 +231,35 @@ async fn idle_group_advances_its_resolved_revision() {
     let next = watcher.next(Follow::default());
     let response = followed(cluster.call(cluster.request(next)).await);
     assert_eq!(seen(&response), [(put, text("y"), None)]);
+    cluster.end().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn compaction_completes_an_idle_poll() {
+    let cluster = TestShardCluster::one().await;
+    let (idle, other) = (cluster.key(1, 0), cluster.key(1, 1));
+    let mut watcher = MockWatchRouter::new();
+    let begin = watcher.begin(vec![key_interest(&idle)]);
+    let mut pending = cluster.send(1, cluster.request(begin));
+    let wait = Duration::from_millis(10);
+    tokio::time::sleep(wait).await;
+    let revision = outcome(cluster.call(cluster.put(&other, "x")).await).revision;
+    // The watch server sees the revision first, so the Compact entry must wake it again.
+    tokio::time::sleep(wait).await;
+    assert!(pending.is_open());
+    let compact = RequestBody::Compact(Compact {
+        revision,
+        keeps_history: false,
+    });
+    outcome(cluster.call(cluster.request(compact)).await);
+    let reply = tokio::time::timeout(wait, pending.reply()).await;
+    let response = followed(reply.expect("the compaction completes the poll"));
+    assert!(response.events.is_empty());
+    assert!(response.position >= revision);
+
+    let mut next = cluster.send(1, cluster.request(watcher.next(Follow::default())));
+    tokio::time::sleep(wait).await;
+    assert!(next.is_open(), "a compaction completes only one poll");
     cluster.end().await;
 }
 
