@@ -28,7 +28,7 @@ const RESPONSE_LIMIT: Duration = Duration::from_secs(4);
 /// The timeout after which a history request is retried.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay between the requests to a group that has other routing rules.
-const RULES_PAUSE: Duration = Duration::from_millis(5);
+const RULES_PAUSE: Duration = Duration::from_millis(20);
 
 /// An in-flight follow request.
 pub(super) struct PendingFollow {

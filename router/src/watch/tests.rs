@@ -323,6 +323,43 @@ async fn a_lagging_group_reports_compaction_after_new_rules_deselect_its_vnodes(
     assert_eq!(update, Ok(Err(End::Compacted { revision: 20 })));
 }
 
+#[tokio::test(start_paused = true)]
+async fn new_vnodes_are_watched_from_the_first_of_several_rule_changes() {
+    let second = MockLeaderState {
+        changes: vec![5, 20],
+        position: 30,
+        ..MockLeaderState::default()
+    };
+    let played = MockLeaderState {
+        position: 30,
+        second_group: Some(Arc::new(MockLeader(Mutex::new(second)))),
+        ..MockLeaderState::default()
+    };
+    let maps = Maps::default();
+    let (mut watches, first) = play_with(played, maps.clone());
+    maps.publish(two_groups(1, Rule::Segments(2), 0));
+    let spec = WatchSpec {
+        start: Bytes::from_static(b"/a/b/"),
+        end: Some(Bytes::from_static(b"/a/b0")),
+        from: Some(Revision(9)),
+        by_group: true,
+        ..WatchSpec::default()
+    };
+    watches.open(1, &spec, Instant::now()).await.unwrap();
+    let wait = Duration::from_millis(100);
+    tokio::time::sleep(wait).await;
+
+    maps.publish(two_groups(3, Rule::WholeKey, 25));
+    let (call, reply) = first.0.lock().unwrap().open.take().unwrap();
+    let moved = Failure::Moved { epoch: 0 };
+    answer(call, reply, ReplyBody::Error(moved.into()));
+    let mut revisions = Vec::new();
+    while let Ok(update) = tokio::time::timeout(wait, next(&mut watches)).await {
+        revisions.extend(update.unwrap());
+    }
+    assert_eq!(revisions, [20]);
+}
+
 #[tokio::test]
 async fn leader_of_an_earlier_release_reports_the_first_valid_revision() {
     let (mut watches, _leader) = play(MockLeaderState {

@@ -59,6 +59,10 @@ struct OpenWatch {
     serial: u64,
     spec: WatchSpec,
     open: WatchSources,
+    /// The revision after which the watch began.
+    after: u64,
+    /// For a range by group, the rules that last selected its vnodes.
+    rules: RoutedBy,
     /// The highest revision of any progress request.
     reach: Option<Revision>,
     /// The consumer's `pauses` when the watch began or last lagged.
@@ -82,8 +86,8 @@ struct Spans {
 #[derive(Clone, Copy)]
 struct RoutedBy {
     version: u64,
-    /// Every write to a location that only these rules select is above this revision. No write to a location that only
-    /// earlier rules selected is above it.
+    /// Every write under these or later rules to a location that the previous version did not select is above this
+    /// revision. No write to a location that only earlier rules selected is above it.
     since: u64,
 }
 
@@ -163,6 +167,8 @@ impl Watches {
         let name = (watch, self.serial);
         let opened = OpenWatch {
             serial: self.serial,
+            after,
+            rules: spans.rules,
             open: self.begin(name, spans, spec, after)?,
             spec: spec.clone(),
             reach: None,
@@ -218,7 +224,13 @@ impl Watches {
                 let again = spans.with(|vnodes| vnodes.intersection(&moved));
                 // New routing rules may place keys in vnodes that were not watched before.
                 let new = spans.with(|vnodes| vnodes.difference(&all));
-                for (spans, after) in [(again, after), (new, after.min(spans.rules.since))] {
+                // After several changes, any of them may have selected those vnodes.
+                let previous = std::mem::replace(&mut opened.rules, spans.rules);
+                let since = match spans.rules.version > previous.version + 1 {
+                    true => previous.since,
+                    false => spans.rules.since,
+                };
+                for (spans, after) in [(again, after), (new, since.max(opened.after))] {
                     known.extend(self.group_watches(name, spans, &spec, after)?);
                 }
             }
@@ -394,7 +406,11 @@ impl Watches {
     fn end_stalled(&self, groups: &BTreeSet<GroupId>) {
         let is_stalled = |spans: Spans| spans.groups.iter().any(|(id, _)| groups.contains(id));
         for (watch, open) in self.open.iter().filter(|_| !groups.is_empty()) {
-            if self.spans(&open.spec, None).is_ok_and(is_stalled) {
+            let mut kept = VnodeRanges::new();
+            if let WatchSources::GroupWatches(known) = &open.open {
+                known.iter().for_each(|it| kept.union_with(&it.vnodes));
+            }
+            if self.spans(&open.spec, Some(&kept)).is_ok_and(is_stalled) {
                 WatchSender::new((*watch, open.serial), 0, self.senders.clone()).end(End::Stalled);
             }
         }
