@@ -141,11 +141,12 @@ impl Lessor {
             // Keys that moved with their lease were not seen here. The new home ends the lease and removes all keys at
             // once.
             self.are_at_home(leases.iter().map(|(id, _)| *id))?;
-            if !removes.is_empty() {
+            let keys = removes.len();
+            if keys > 0 {
                 let done = txns.run_global_txn(all(removes), deadline).await?;
                 match done.problem.map(|problem| problem.kind()) {
-                    Some(ProblemKind::TooManyBytes) if keys_max > 1 => {
-                        (leases, keys_max) = shrink(&leases[..whole.max(1)], keys_max);
+                    Some(ProblemKind::TooManyBytes) if keys > 1 => {
+                        (leases, keys_max) = shrink(&leases[..whole.max(1)], keys);
                         continue;
                     }
                     Some(_) | None => did(&done)?,
@@ -228,23 +229,24 @@ impl Lessor {
         deadline: Instant,
     ) -> Result<(Vec<Operation>, Vec<u64>), Failure> {
         let own = self.txns.this_group();
-        let mut reading = vec![self.removes_in(own, (id, lease.grant), limit, deadline)];
+        let mut reading = vec![self.keys_in(own, (id, lease.grant), limit, deadline)];
         for &group in &lease.groups {
             if group != own && !planted::is(planted::LEASE_LEAVES_KEYS) {
-                reading.push(self.removes_in(group, (id, lease.grant), limit, deadline));
+                reading.push(self.keys_in(group, (id, lease.grant), limit, deadline));
             }
         }
-        let (removes, left): (Vec<_>, Vec<_>) = try_join_all(reading).await?.into_iter().unzip();
-        Ok((removes.into_iter().flatten().collect(), left))
+        let (keys, left): (Vec<_>, Vec<_>) = try_join_all(reading).await?.into_iter().unzip();
+        let removes = distinct(keys).map(|key| remove(key, id, lease.grant));
+        Ok((removes.collect(), left))
     }
 
-    async fn removes_in(
+    async fn keys_in(
         &self,
         group: u32,
         (id, grant): LeaseToEnd,
         limit: usize,
         deadline: Instant,
-    ) -> Result<(Vec<Operation>, u64), Failure> {
+    ) -> Result<(Vec<Bytes>, u64), Failure> {
         if self.txns.is_gone(group) {
             // Higher than any move number: the group's last keys may have moved to a group that was already read.
             return Ok((Vec::new(), u64::MAX));
@@ -263,9 +265,14 @@ impl Lessor {
         };
         let keys = attached.keys.into_iter();
         let keys = keys.filter(|key| key.lease_grant == grant);
-        let removes = keys.map(|key| remove(key.key, id, grant));
-        Ok((removes.collect(), attached.left))
+        Ok((keys.map(|key| key.key).collect(), attached.left))
     }
+}
+
+/// Returns each key once. Both groups of a move list its keys, which must not count twice towards [`KEYS_MAX`].
+fn distinct(by_group: Vec<Vec<Bytes>>) -> impl Iterator<Item = Bytes> {
+    let (keys, mut seen) = (by_group.into_iter().flatten(), BTreeSet::new());
+    keys.filter(move |key| seen.insert(key.clone()))
 }
 
 /// Fills one transaction with the removals of as many whole leases as fit, and returns the number of those leases. If
@@ -281,10 +288,10 @@ fn page(attached: Vec<Vec<Operation>>, keys_max: usize) -> (Vec<Operation>, usiz
 }
 
 /// Halves the leases of an oversized transaction. Only a lease that is too large by itself loses its keys in chunks.
-fn shrink<T>(leases: &[T], keys_max: usize) -> (&[T], usize) {
+fn shrink<T>(leases: &[T], keys: usize) -> (&[T], usize) {
     match leases.len() / 2 {
-        0 => (leases, keys_max / 2),
-        half => (&leases[..half], keys_max),
+        0 => (leases, keys / 2),
+        half => (&leases[..half], KEYS_MAX),
     }
 }
 
@@ -320,5 +327,11 @@ mod tests {
         assert_eq!(super::shrink(&[1, 2, 3, 4], 1000), (&[1, 2][..], 1000));
         assert_eq!(super::shrink(&[1, 2], 1000), (&[1][..], 1000));
         assert_eq!(super::shrink(&[1], 1000), (&[1][..], 500));
+    }
+
+    #[test]
+    fn the_copies_of_a_move_count_once() {
+        let by_group = vec![vec!["b".into()], vec!["a".into(), "b".into()]];
+        assert_eq!(Vec::from_iter(super::distinct(by_group)), ["b", "a"]);
     }
 }
