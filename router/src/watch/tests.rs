@@ -325,8 +325,15 @@ async fn a_lagging_group_reports_compaction_after_new_rules_deselect_its_vnodes(
 
 #[tokio::test(start_paused = true)]
 async fn new_vnodes_are_watched_from_the_first_of_several_rule_changes() {
+    assert_eq!(revisions_after_widening(2, 0).await, [28]);
+    assert_eq!(revisions_after_widening(3, 0).await, [12, 20, 28]);
+    assert_eq!(revisions_after_widening(3, 15).await, [20, 28]);
+}
+
+/// Opens a watch under version 1 of the rules, and returns its events from the group that a later version adds.
+async fn revisions_after_widening(version: u64, first_since: u64) -> Vec<u64> {
     let second = MockLeaderState {
-        changes: vec![5, 20],
+        changes: vec![5, 12, 20, 28],
         position: 30,
         ..MockLeaderState::default()
     };
@@ -337,7 +344,7 @@ async fn new_vnodes_are_watched_from_the_first_of_several_rule_changes() {
     };
     let maps = Maps::default();
     let (mut watches, first) = play_with(played, maps.clone());
-    maps.publish(two_groups(1, Rule::Segments(2), 0));
+    maps.publish(two_groups(1, Rule::Segments(2), first_since));
     let spec = WatchSpec {
         start: Bytes::from_static(b"/a/b/"),
         end: Some(Bytes::from_static(b"/a/b0")),
@@ -349,7 +356,7 @@ async fn new_vnodes_are_watched_from_the_first_of_several_rule_changes() {
     let wait = Duration::from_millis(100);
     tokio::time::sleep(wait).await;
 
-    maps.publish(two_groups(3, Rule::WholeKey, 25));
+    maps.publish(two_groups(version, Rule::WholeKey, 25));
     let (call, reply) = first.0.lock().unwrap().open.take().unwrap();
     let moved = Failure::Moved { epoch: 0 };
     answer(call, reply, ReplyBody::Error(moved.into()));
@@ -357,7 +364,7 @@ async fn new_vnodes_are_watched_from_the_first_of_several_rule_changes() {
     while let Ok(update) = tokio::time::timeout(wait, next(&mut watches)).await {
         revisions.extend(update.unwrap());
     }
-    assert_eq!(revisions, [20]);
+    revisions
 }
 
 #[tokio::test]

@@ -264,7 +264,9 @@ impl Watches {
         };
         let mut vnodes = map.route_range(&spec.start, end);
         if let Some(kept) = kept {
-            vnodes.union_with(kept);
+            // The selected vnodes stay clipped to the range.
+            let selected = VnodeRanges::from(vnodes.vnodes().clone());
+            vnodes.union_with(&kept.difference(&selected));
         }
         let groups = map.split_by_group(&vnodes).into_iter();
         let span = |vnodes: VnodeRanges| Span {

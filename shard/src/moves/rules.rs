@@ -6,7 +6,7 @@
 //!   the map shows newer active rules  ──▶ Rules: closed vnodes are served again
 //! ```
 //!
-//! A scan ignores compacted history, so the groups that will own the keys must reject its revisions too.
+//! A scan ignores compacted history, so the other groups must reject its revisions too.
 
 use std::time::Duration;
 
@@ -83,7 +83,7 @@ impl Mover {
             }
         };
         if found.is_none() {
-            self.compact_destinations(map, &change.rules).await?;
+            self.complete_compaction(map).await?;
         }
         // Watches of the new locations start at this revision, so it must not be compacted. It also covers the earlier
         // changes of the rules, which may have involved other groups.
@@ -105,9 +105,9 @@ impl Mover {
         }
     }
 
-    /// Brings the groups to which new rules relocate keys up to this group's compacted revision. They lag behind it only
-    /// while a compaction is incomplete.
-    async fn compact_destinations(&self, map: &ClusterMap, rules: &Rules) -> Result<(), Failure> {
+    /// Brings all groups up to this group's compacted revision. The new owners do not suffice: a watch that has missed
+    /// several changes of the rules may still depend on an earlier owner.
+    async fn complete_compaction(&self, map: &ClusterMap) -> Result<(), Failure> {
         let compact = Compact {
             revision: self.replica.published.view().compacted,
             keeps_history: false,
@@ -116,7 +116,7 @@ impl Mover {
             return Ok(());
         }
         let deadline = Instant::now() + COMPACTION_TIMEOUT;
-        let vnodes = rules.affected(map.rules(), map.ring());
+        let vnodes = VnodeSet::full(map.ring().vnodes());
         let groups = map.split_by_group(&vnodes.into()).into_iter();
         let others = groups.filter(|(group, _)| group.0 != self.replica.group.id());
         let requests = others.map(|(group, _)| async move {
