@@ -12,8 +12,6 @@ import time
 from collections.abc import Generator
 from typing import Any
 
-from harness.system import die_with_parent
-
 START_S = 1_900_000_000
 DAY_S = 86_400
 
@@ -72,8 +70,7 @@ class Command:
         with files.with_suffix(".out").open("w") as output, files.with_suffix(".err").open("w") as errors:
             self.process = subprocess.Popen(
                 [binary, *self.arguments], stdin=subprocess.DEVNULL, stdout=output, stderr=errors,
-                env=environment | {"PRELOAD_STEPS": str(files)},
-                preexec_fn=die_with_parent)  # noqa: PLW1509 - the function takes no lock
+                env=environment | {"PRELOAD_STEPS": str(files)})
         self.wait()
 
     def resume(self, steps: int = 0, counts_reads: bool = True, fails: bool = False) -> None:

@@ -11,6 +11,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
+#include <sys/prctl.h>
 #include <sys/socket.h>
 #include <sys/uio.h>
 #include <time.h>
@@ -40,6 +41,8 @@ __attribute__((constructor)) static void start(void) {
     root = getenv("PRELOAD_ROOT");
     second = shared("PRELOAD_CLOCK", sizeof *second);
     steps = shared("PRELOAD_STEPS", sizeof *steps);
+    // No command outlives a killed run. A `preexec_fn` would force Python to use fork instead of the cheaper vfork.
+    if (steps) prctl(PR_SET_PDEATHSIG, SIGKILL);
 }
 
 int clock_gettime(clockid_t clock, struct timespec *time) {

@@ -5,6 +5,7 @@ import http.client
 import json
 import pathlib
 import signal
+import time
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
@@ -16,6 +17,8 @@ from harness.system import Failed
 SHORT_TTL_S = 1
 # Restores and imports skip at least a billion revisions, and no command writes as many as this.
 REVISIONS_MAX = 100_000
+# A node closes a connection after 75 idle seconds, so the client replaces it well before that.
+IDLE_S_MAX = 10
 
 
 class Record(NamedTuple):
@@ -73,6 +76,11 @@ class Store(Cluster):
     def spawn(self, node: str, command: list[str], environment: dict[str, str] | None = None) -> pathlib.Path:
         return super().spawn(node, command, self.environment)
 
+    def launch(self, node: int) -> None:
+        super().launch(node)
+        self.connection = http.client.HTTPConnection(self.endpoints[0], timeout=2 * REQUEST_TIMEOUT_S)
+        self.last_request = time.monotonic()
+
     def start(self) -> None:
         super().start()
         self.id: str = self.request("/v1/cluster")["cluster_id"]
@@ -80,13 +88,12 @@ class Store(Cluster):
 
     def call(self, method: str, path: str, body: object = None, refusals: tuple[str, ...] = ()) -> Any:
         """Returns `None` if the error contains one of `refusals`."""
-        connection = http.client.HTTPConnection(self.endpoints[0], timeout=2 * REQUEST_TIMEOUT_S)
-        try:
-            connection.request(method, path, None if body is None else json.dumps(body).encode())
-            response = connection.getresponse()
-            text = response.read().decode()
-        finally:
-            connection.close()
+        if time.monotonic() - self.last_request > IDLE_S_MAX:
+            self.connection.close()
+        self.last_request = time.monotonic()
+        self.connection.request(method, path, None if body is None else json.dumps(body).encode())
+        response = self.connection.getresponse()
+        text = response.read().decode()
         if response.status < 300:
             return json.loads(text or "{}")
         if any(refusal in text for refusal in refusals):
