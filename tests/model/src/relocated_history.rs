@@ -18,7 +18,8 @@ const REVISIONS: u8 = 2;
 pub(crate) struct RelocatedHistory {
     /// Whether a watch that starts before `since` checks the compacted revision.
     checks_start: bool,
-    /// Whether the scanning group compacts the destination before it reports.
+    /// Whether the scanning group compacts the destination before it reports. The code compacts all groups, which only
+    /// a watch of several groups needs.
     compacts_destination: bool,
     /// Whether a report covers the previous value of `since`.
     since_is_monotonic: bool,

@@ -10,7 +10,7 @@ use caucus_tests::http::Client;
 use caucus_tests::kv;
 use caucus_tests::process::{Finished, run_at};
 use caucus_tests::servers::Servers;
-use caucus_tests::wait::{wait_for, wait_until};
+use caucus_tests::wait::{Stopwatch, wait_for, wait_until};
 use serde_json::{Value, json};
 
 use crate::nemesis::{Nemesis, NemesisFault};
@@ -142,6 +142,7 @@ impl HeldLeases {
             leases: Vec::new(),
             lock,
         };
+        let mut renewed = Stopwatch::start();
         for number in 0..LEASES {
             let client = &mut nodes[0];
             let granted = client.post("/v1/leases", &json!({ "ttl": TTL_S })).done();
@@ -152,8 +153,9 @@ impl HeldLeases {
             assert_eq!(put.expect("the node responds").status, 201);
             held.leases.push(lease);
             // On a busy machine, granting all leases takes longer than the first lease's TTL.
-            if number % 100 == 99 {
+            if renewed.elapsed() >= KEEP_ALIVE_EVERY {
                 held.keep_once(scene, &mut nodes);
+                renewed = Stopwatch::start();
             }
         }
         held
