@@ -1,7 +1,11 @@
 """Schemathesis hooks for Caucus: handling of blocking calls, and checks that the schemas cannot express."""
 
+import json
 import re
 from typing import Any
+from urllib.error import HTTPError
+from urllib.parse import urljoin, urlsplit
+from urllib.request import Request, urlopen
 
 import schemathesis  # type: ignore[import-not-found]
 from schemathesis.core import NotSet  # type: ignore[import-not-found]
@@ -16,7 +20,7 @@ WAITS = {
     "fetch_messages",
     "leave_barrier",
 }
-# Streams that stay silent until an event occurs. `check` has published a message to the topic below.
+# Streams that stay silent until an event occurs.
 QUIET = {"consume_stream", "subscribe", "watch"}
 TOPIC = {"topic": "news", "consumer": "reader"}
 # Destructive operations are directed at nonexistent nodes and groups, because the other tests need the real ones.
@@ -52,6 +56,30 @@ def is_seconds(value: Any, limit: float) -> bool:
     return isinstance(value, int | float) and not isinstance(value, bool) and 0 < value <= limit
 
 
+def prepare(case: Any, method: str, path: str, body: dict[str, Any]) -> None:
+    """Sends a request that establishes a precondition of a case. A resource may already exist."""
+    url = urljoin(case.operation.schema.get_base_url(), path)
+    request = Request(url, json.dumps(body).encode(), {"Content-Type": "application/json"}, method=method)
+    try:
+        with urlopen(request, timeout=30) as response:
+            response.read()
+    except HTTPError as error:
+        problem = json.load(error)
+        assert problem["code"] == "exists", f"{method} {path}: {problem}"
+
+
+def confine_health_check(case: Any) -> None:
+    """Directs an active health check at the node itself, which would otherwise connect to a generated address."""
+    if isinstance(case.body, dict) and case.body.get("check") is not None:
+        node, check = urlsplit(case.operation.schema.get_base_url()), case.body["check"]
+        if isinstance(check, dict):
+            targets = {"tcp": node.port, "http": "/healthz"}
+            check = check | {kind: target for kind, target in targets.items() if check.get(kind) is not None}
+        elif isinstance(check, list):
+            check = []
+        case.body = {**case.body, "address": node.hostname, "port": node.port, "check": check}
+
+
 def ensure_event(name: str, case: Any, query: dict[str, Any]) -> None:
     """Makes a stream deliver an event immediately. Otherwise each example would run until its timeout."""
     (case.headers or {}).pop("Last-Event-ID", None)
@@ -59,6 +87,10 @@ def ensure_event(name: str, case: Any, query: dict[str, Any]) -> None:
         query.pop("from", None)
         query["initial"] = "true"
     else:
+        # Schemathesis reuses keys from list responses, so an earlier case may have deleted the keys of the topic.
+        topic = f"/v1/topics/{TOPIC['topic']}"
+        prepare(case, "PUT", f"{topic}/consumers/{TOPIC['consumer']}", {"from": "first"})
+        prepare(case, "POST", f"{topic}/messages", {"messages": [{"value": "hello"}]})
         case.path_parameters = {name: TOPIC[name] for name in case.path_parameters}
         query.pop("key", None)
         if name == "subscribe":
@@ -80,6 +112,11 @@ def before_call(_context: Any, case: Any, _kwargs: dict[str, Any]) -> None:
     elif isinstance(case.path_parameters, dict) and case.path_parameters.get("topic") == TOPIC["topic"]:
         # Schemathesis reuses names from list responses. This topic must not be modified.
         case.path_parameters["topic"] = "example"
+    if name.startswith("standby_"):
+        # A primary returns 503 to its standby during a restore, and generated requests leave restores unfinished.
+        prepare(case, "POST", "/v1/restore/state", {"state": "abandoned"})
+    if name == "register_instance":
+        confine_health_check(case)
     if name in DESTRUCTIVE and isinstance(case.path_parameters, dict):
         is_number = (str(value).isdecimal() for value in case.path_parameters.values())
         if all(is_number):
