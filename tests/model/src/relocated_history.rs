@@ -35,7 +35,7 @@ const CORRECT: RelocatedHistory = RelocatedHistory {
 };
 
 #[derive(Clone, Copy, Debug, Default, Hash)]
-struct Group {
+struct GroupHistory {
     highest: u8,
     /// The group retains the events from this revision on.
     compacted: u8,
@@ -53,7 +53,7 @@ pub(crate) enum Step {
 
 #[derive(Clone, Copy, Debug, Default, Hash)]
 pub(crate) struct State {
-    groups: [Group; GROUPS],
+    groups: [GroupHistory; GROUPS],
     revision: u8,
     version: u8,
     since: u8,
