@@ -188,9 +188,12 @@ fn write_much(recorder: &Arc<Recorder>, addresses: &[String]) {
             let last = &last;
             threads.spawn(move || write(recorder, addresses, n, last));
         }
-        wait_until("the member to need a snapshot", LIMIT, || {
-            last.load(Ordering::Acquire) > begun + lag
-        });
+        // The limit applies to each step, because etcd's throughput depends on the machine's load.
+        for written in (0..lag).step_by(1000).chain([lag]) {
+            wait_until("the member to need a snapshot", LIMIT, || {
+                last.load(Ordering::Acquire) > begun + written
+            });
+        }
         drop(ends);
     });
 }
