@@ -162,8 +162,7 @@ caucus_install_cargo_deny() {
     prefix=${XDG_CACHE_HOME:-$HOME/.cache}/caucus/cargo-deny-$version
     if [ ! -x "$prefix/bin/cargo-deny" ]; then
         echo "installing cargo-deny $version into $prefix" >&2
-        if ! command -v micromamba >/dev/null \
-            || ! micromamba create -q -y -p "$prefix" -c conda-forge "cargo-deny=$version" >&2; then
+        if ! caucus_install_conda "$prefix" "cargo-deny=$version"; then
             cargo install --locked --root "$prefix" --version "$version" cargo-deny >&2 || return
         fi
     fi
