@@ -26,11 +26,15 @@ const OPTIONAL_TIMEOUT: Duration = Duration::from_secs(1);
 struct CompactedGroups {
     visited: BTreeSet<GroupId>,
     has_advanced: bool,
-    /// The error of a group that was already that far.
+    /// The error of a group that was already that far. Its outcome is unknown if a lost attempt may be the cause.
     already: Option<Error>,
 }
 
 impl CompactedGroups {
+    fn is_unknown(&self) -> bool {
+        matches!(&self.already, Some(error) if error.outcome == Outcome::Unknown)
+    }
+
     fn result(self) -> Result<(), Error> {
         self.already
             .filter(|_| !self.has_advanced)
@@ -190,15 +194,18 @@ impl Router {
                 Err(RequestError::Failed(error))
                     if matches!(error.reason, Reason::Compacted { .. }) =>
                 {
-                    progress.already = Some(error);
+                    if !progress.is_unknown() {
+                        progress.already = Some(error);
+                    }
                 }
                 Err(RequestError::Failed(error)) => failures.push(error),
                 // The request addresses a group by id and names no vnodes, so the group cannot reject its map as stale.
                 Err(RequestError::Stale { .. }) => failures.push(no_map()),
             }
         }
-        let may_have_advanced =
-            progress.has_advanced || failures.iter().any(|it| it.outcome == Outcome::Unknown);
+        let may_have_advanced = progress.has_advanced
+            || progress.is_unknown()
+            || failures.iter().any(|it| it.outcome == Outcome::Unknown);
         match failures.into_iter().next() {
             None => Ok(!groups.is_empty()),
             Some(error) if may_have_advanced => Err(Error {

@@ -53,8 +53,8 @@ pub(crate) async fn compact(
         let command = CommandBody::Compact(compact);
         replica.propose(term, command).await.map(drop)
     };
-    // Safe to retry: the compacted revision only increases.
-    let late = Failure::Deadline { unknown: false };
+    // The entry may still be committed.
+    let late = Failure::Deadline { unknown: true };
     timeout_at(deadline, compacting).await.or(Err(late))??;
     Ok(ReplyBody::Outcome(Default::default()))
 }

@@ -281,9 +281,9 @@ impl PlacementClient {
         search: &mut LeaderSearch,
     ) -> Result<PlacementResponseBody, PlacementError> {
         let mut limit = ATTEMPT_TIMEOUT;
-        if let Some(Operation::ChangeAccounts(_) | Operation::AddGroups(_)) = operation(request) {
-            // A change of accounts may wait for a dead node, and an addition of groups has only one attempt. A probe finds
-            // the leader first, so that the longer timeout is not spent on a stalled replica.
+        if !is_repeatable(request) {
+            // A probe finds the leader first, so that the only attempt is not spent on a stalled replica. A change of
+            // accounts may also wait for a dead node.
             let body = Some(PlacementRequestBody::LastGranted(LastGranted::default()));
             self.search(&Request { body }, limit, search).await?;
             limit += ACCOUNTS_ACK_TIMEOUT;
@@ -299,7 +299,6 @@ impl PlacementClient {
         search: &mut LeaderSearch,
     ) -> Result<PlacementResponseBody, PlacementError> {
         let request_body = Bytes::from(request.encode_to_vec());
-        let is_repeatable = !matches!(operation(request), Some(Operation::AddGroups(_)));
         loop {
             let (addrs, mut named, first) = {
                 let known = self.known();
@@ -325,7 +324,9 @@ impl PlacementClient {
                             detours -= 1;
                         }
                     }
-                    PlacementAttempt::Retry(reason) if is_repeatable => search.last = reason,
+                    PlacementAttempt::Retry(reason) if is_repeatable(request) => {
+                        search.last = reason
+                    }
                     // The attempt may have taken effect.
                     PlacementAttempt::Retry(last) => {
                         return Err(PlacementError::Unavailable { last });
@@ -405,9 +406,14 @@ impl PlacementClient {
     }
 }
 
-fn operation(request: &Request) -> Option<&Operation> {
+/// Whether a request can be sent again after a lost response. The others would take effect twice, or be refused because of
+/// their own effect.
+fn is_repeatable(request: &Request) -> bool {
     let Some(PlacementRequestBody::Operate(operate)) = &request.body else {
-        return None;
+        return true;
     };
-    operate.operation.as_ref()
+    !matches!(
+        operate.operation,
+        Some(Operation::AddGroups(_) | Operation::ChangeAccounts(_) | Operation::Plan(_))
+    )
 }

@@ -254,10 +254,16 @@ async fn map_epoch_does_not_decrease_across_a_restart() {
 }
 
 #[tokio::test]
-async fn an_addition_of_groups_is_not_repeated_after_an_unknown_outcome() {
+async fn only_idempotent_operations_are_repeated_after_an_unknown_outcome() {
+    assert_single_attempt(Operation::AddGroups(1)).await;
+    assert_single_attempt(Operation::ChangeAccounts(Default::default())).await;
+    assert_single_attempt(Operation::Plan(Default::default())).await;
+}
+
+async fn assert_single_attempt(operation: Operation) {
     let mut server = Server::start().await;
     let client = client(&[&server]);
-    let operation = Some(Operation::AddGroups(1));
+    let operation = Some(operation);
     let request = PlacementRequestBody::Operate(Operate { operation });
     let pending = tokio::spawn(async move { client.call(request, soon()).await });
     // The first response answers the probe.

@@ -32,6 +32,16 @@ pub(super) fn denied(denial: Denial) -> Refusal {
 /// Converts a router error to a gRPC status.
 pub(super) fn refused(error: Error) -> Status {
     let refusal = match error.reason {
+        // A group can refuse the retry of an applied write, but etcd's errors for these reasons deny any effect.
+        Reason::Busy(_)
+        | Reason::Compacted { .. }
+        | Reason::FutureRevision
+        | Reason::Invalid(_)
+        | Reason::NoSpace(_)
+            if error.outcome == Outcome::Unknown =>
+        {
+            return Status::unavailable(format!("caucus: {error}"));
+        }
         Reason::Denied(denial) => denied(denial),
         Reason::Limited(why) => return Status::resource_exhausted(format!("caucus: {why}")),
         Reason::NoSpace(_) | Reason::Alarm(AlarmKind::NoSpace) => Refusal::NoSpace,
@@ -265,6 +275,24 @@ impl TxnResults {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_refused_retry_is_no_definite_failure() {
+        for reason in [
+            Reason::Busy("writes".to_owned()),
+            Reason::Compacted { revision: 5 },
+            Reason::FutureRevision,
+            Reason::Invalid("the key".to_owned()),
+            Reason::NoSpace(Default::default()),
+        ] {
+            for outcome in [Outcome::Unknown, Outcome::NotApplied] {
+                let reason = reason.clone();
+                let status = refused(Error { reason, outcome });
+                let is_unknown = status.code() == Code::Unavailable;
+                assert_eq!(is_unknown, outcome == Outcome::Unknown, "{status}");
+            }
+        }
+    }
 
     #[test]
     fn missing_results_are_an_error_that_clients_do_not_retry() {

@@ -108,7 +108,9 @@ impl From<Error> for ZkFailure {
             Reason::Following(why) => ZkFailure::Disconnect(why.clone()),
             // Every error code tells a client that its write was not applied.
             Reason::ResultsForgotten { .. } => ZkFailure::Disconnect(error.to_string()),
-            Reason::Invalid(_) => ZkFailure::Code(Code::BadArguments),
+            Reason::Invalid(_) if error.outcome != Outcome::Unknown => {
+                ZkFailure::Code(Code::BadArguments)
+            }
             _ => ZkFailure::Store(error.to_string()),
         }
     }

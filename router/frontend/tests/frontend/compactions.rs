@@ -62,3 +62,40 @@ async fn the_placement_leader_completes_an_interrupted_compaction() {
     assert!(timeout(Duration::from_secs(70), collector).await.is_err());
     assert_eq!(revisions(), [4; 3]);
 }
+
+/// Groups that are already compacted. One of them loses the response to its first request.
+struct LosingGroups {
+    losing: u32,
+    has_lost: AtomicBool,
+}
+
+impl Groups for LosingGroups {
+    fn submit(&self, request: Request, reply: ReplyTo) {
+        let is_lost = request.group == self.losing && !self.has_lost.swap(true, Ordering::Relaxed);
+        let failure = match is_lost {
+            true => Failure::Unavailable {
+                reason: "the leader has changed".to_owned(),
+                unknown: true,
+            },
+            false => Failure::Compacted { revision: 4 },
+        };
+        reply(Reply {
+            call: request.call,
+            body: Some(ReplyBody::Error(failure.into())),
+            ..Reply::default()
+        });
+    }
+
+    fn progress(&self, _: SessionProgress) {}
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_compaction_that_may_have_met_its_own_effect_has_an_unknown_outcome() {
+    for losing in 0..=3 {
+        let has_lost = AtomicBool::new(false);
+        let router = router(Arc::new(LosingGroups { losing, has_lost }), || ());
+        let failed = router.compact(Revision(4), Instant::now() + Duration::from_secs(1));
+        let is_unknown = failed.await.unwrap_err().outcome == Outcome::Unknown;
+        assert_eq!(is_unknown, losing != 0, "{losing}");
+    }
+}
