@@ -177,6 +177,46 @@ async fn a_write_without_a_key_prefers_a_ready_node_and_is_sent_once() {
 }
 
 #[tokio::test]
+async fn a_refused_key_is_removed_only_if_no_attempt_can_have_been_applied() {
+    let busy = |queue: &str, outcome: &str| {
+        let detail = format!("too many requests are waiting: the group's queue of {queue}");
+        let problem =
+            json!({"code": "busy", "retryable": true, "detail": detail, "outcome": outcome});
+        response(503, &problem.to_string())
+    };
+    let full = || busy("idempotency keys", "not_applied");
+    let late = || transient(504, "deadline");
+    for (has_fallback, mut script, expected) in [
+        (true, vec![full()], vec![true, false]),
+        // The write without a key is not retried.
+        (true, vec![full(), late()], vec![true, false]),
+        (true, vec![late(), full()], vec![true; 3]),
+        (
+            true,
+            vec!["broken\r\n\r\n".to_owned(), full()],
+            vec![true; 3],
+        ),
+        (
+            true,
+            vec![busy("idempotency keys", "unknown"), full()],
+            vec![true; 3],
+        ),
+        (true, vec![busy("writes", "not_applied")], vec![true; 2]),
+        (false, vec![full()], vec![true; 2]),
+    ] {
+        script.push(response(200, DONE));
+        let node = NodeStub::start(200, script.clone()).await;
+        let mut write = Ask::new(Method::POST, "/v1/txn".to_owned());
+        write.has_key_fallback = has_fallback;
+        let sent = client_of(&[&node]).once(write).await;
+        let heads = node.heads();
+        let has_key = heads.iter().map(|head| head.contains("idempotency-key"));
+        assert_eq!(has_key.collect::<Vec<_>>(), expected, "{script:?}");
+        assert_eq!(sent.is_ok(), heads.len() == script.len(), "{script:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_write_gets_no_key_unless_the_node_reports_support() {
     let node = NodeStub::start(200, vec![transient(504, "deadline"), response(200, DONE)]).await;
     let client = client_of(&[&node]);

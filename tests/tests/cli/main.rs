@@ -6,6 +6,7 @@ mod contexts;
 mod dev;
 mod doctor;
 mod follow;
+mod idempotency;
 mod manual;
 mod output_errors;
 mod recipes;

@@ -26,6 +26,7 @@ impl ClientArgs {
 
     /// Sends a write with a unique idempotency key, so that it can be retried, and prints the response.
     pub(crate) async fn change(&self, request: Ask) -> Result<(), Fatal> {
+        let request = request.with_key_fallback();
         let response = self.cluster.client()?.once_for_text(request).await?;
         self.output.print(&response)
     }

@@ -75,7 +75,9 @@ pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
     if is_read {
         request = request.repeatable();
     } else if args.idempotency_key.is_none() {
-        request = client.with_key_if_supported(request).await;
+        request = client
+            .with_key_if_supported(request.with_key_fallback())
+            .await;
     }
     let response = client.endpoints().send_for_text(&request).await?;
     args.target.output.print(&response)?;

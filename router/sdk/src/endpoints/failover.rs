@@ -51,6 +51,7 @@ impl Endpoints {
             _ = timeout(self.timeout, self.starting_watches.closed()).await;
             retries.restart();
         }
+        let mut is_key_removed = false;
         loop {
             let hinted = self.follow_hint(&request).await;
             let index = self.in_use();
@@ -66,8 +67,14 @@ impl Endpoints {
                 FailoverAttempt::Ended(Err(failure)) => (failure.is_response(), failure),
                 FailoverAttempt::Abandoned(error) => (true, EndpointFailure::from(error)),
             };
+            // A full table also refuses the retry of an applied write, so every earlier outcome must be known.
+            if failure.is_key_refused() && !retries.is_unknown && request.remove_optional_key() {
+                is_key_removed = true;
+                retries.restart();
+                continue;
+            }
             retries.failed(self, index, &request, failure).await?;
-            if rebuilds {
+            if rebuilds && !is_key_removed {
                 request = build();
             }
         }

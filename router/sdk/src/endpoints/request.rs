@@ -22,6 +22,7 @@ pub struct Ask {
     pub(super) headers: HeaderMap,
     pub(super) body: Bytes,
     repeatable: bool,
+    pub(crate) has_key_fallback: bool,
     pub(super) wait: Duration,
     /// The key whose hint the request follows.
     pub(super) key: Option<String>,
@@ -39,6 +40,7 @@ impl Ask {
             headers: HeaderMap::new(),
             body: Bytes::new(),
             repeatable: false,
+            has_key_fallback: false,
             wait: Duration::ZERO,
             key: None,
             retry_limit: RetryLimit::Timeout,
@@ -56,6 +58,21 @@ impl Ask {
     pub fn repeatable(mut self) -> Ask {
         self.repeatable = true;
         self
+    }
+
+    /// Sends the write once without its idempotency key if the group's table of keys is full and no attempt can have been
+    /// applied. The key must be newly generated, because another request may have been applied under any other key.
+    #[must_use]
+    pub fn with_key_fallback(mut self) -> Ask {
+        self.has_key_fallback = true;
+        self
+    }
+
+    /// Removes the idempotency key if the request allows that. Returns whether a key was removed.
+    pub(super) fn remove_optional_key(&mut self) -> bool {
+        let is_removed = self.has_key_fallback && self.headers.remove("idempotency-key").is_some();
+        self.repeatable &= !is_removed;
+        is_removed
     }
 
     /// Extends the timeout by `wait`, for a request that blocks on other clients.

@@ -53,6 +53,8 @@ pub(crate) struct EndpointFailure {
     retry_after: Duration,
     /// Whether the attempt may have been applied, if it was a write.
     is_unknown: bool,
+    /// Whether the response has `outcome: not_applied`.
+    is_not_applied: bool,
     is_permanent: bool,
 }
 
@@ -61,6 +63,7 @@ impl From<Error> for EndpointFailure {
         EndpointFailure {
             retry_after: Duration::ZERO,
             is_unknown: matches!(error, Error::NoAnswer { unsent: false, .. }),
+            is_not_applied: false,
             is_permanent: !error.is_retryable(),
             error,
         }
@@ -94,11 +97,12 @@ impl EndpointFailure {
         let error = Error::Refused(problem(head.status, &head.headers, body));
         let seconds = head.headers.get(RETRY_AFTER);
         let seconds = seconds.and_then(|value| value.to_str().ok()?.parse::<u32>().ok());
-        let is_not_applied = |problem: Value| problem["outcome"] == "not_applied";
+        let is_not_applied =
+            serde_json::from_slice::<Value>(body).is_ok_and(|it| it["outcome"] == "not_applied");
         EndpointFailure {
             retry_after: Duration::from_secs(u64::from(seconds.unwrap_or(0))),
-            is_unknown: head.status.is_server_error()
-                && !serde_json::from_slice(body).is_ok_and(is_not_applied),
+            is_unknown: head.status.is_server_error() && !is_not_applied,
+            is_not_applied,
             ..EndpointFailure::from(error)
         }
     }
@@ -121,6 +125,13 @@ impl EndpointFailure {
     fn is_lasting_limit(&self) -> bool {
         let causes = ["the quota allows at most", "leases per node"];
         matches!(&self.error, Error::Refused(problem) if causes.iter().any(|cause| problem.detail.contains(*cause)))
+    }
+
+    /// Whether the group has no room for an idempotency key, and none of the router's attempts can have been applied.
+    pub(super) fn is_key_refused(&self) -> bool {
+        let cause = "queue of idempotency keys";
+        self.is_not_applied
+            && matches!(&self.error, Error::Refused(problem) if problem.code == "busy" && problem.detail.contains(cause))
     }
 
     fn rule(&self, request: &Ask) -> RetryRule {

@@ -172,7 +172,7 @@ async fn del_prefix(prefix: &str, target: &ClientArgs) -> Result<(), Fatal> {
     let txn = serde_json::json!({ "then": [{ "delete": { "prefix": prefix } }] });
     let path = format!("/v1/txn?timeout={}", PREFIX_TIMEOUT.as_secs());
     let client = target.cluster.client()?;
-    let request = post(path, txn).wait(PREFIX_TIMEOUT);
+    let request = post(path, txn).wait(PREFIX_TIMEOUT).with_key_fallback();
     // Releases up to 0.4.0 refuse a large deletion that has an idempotency key.
     let request = client.with_key_if_supported(request).await;
     let done = progress::during("deleting", client.endpoints().send_for_json(&request)).await;
