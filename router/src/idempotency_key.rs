@@ -6,6 +6,9 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 
 use crate::{Error, Reason};
 
+/// The prefix of a key whose client can send the write without a key, and so does not wait for room in a full table.
+const OPTIONAL_PREFIX: &[u8] = b"caucus-optional-";
+
 /// A client's idempotency key and a fingerprint of the request content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct IdempotencyKey {
@@ -13,6 +16,7 @@ pub struct IdempotencyKey {
     fingerprint: u64,
     /// Another fingerprint under which the request may have been executed. Without one, this equals `fingerprint`.
     alternate: u64,
+    pub(crate) is_optional: bool,
 }
 
 impl IdempotencyKey {
@@ -33,6 +37,7 @@ impl IdempotencyKey {
             id: id.digest128(),
             fingerprint,
             alternate: fingerprint,
+            is_optional: name.starts_with(OPTIONAL_PREFIX),
         }
     }
 
@@ -51,6 +56,13 @@ impl IdempotencyKey {
                 ..self
             },
         }
+    }
+
+    /// Applies the prefix of the client's `name` to a key that was created from its digest.
+    #[must_use]
+    pub fn with_prefix_of(mut self, name: &[u8]) -> IdempotencyKey {
+        self.is_optional = name.starts_with(OPTIONAL_PREFIX);
+        self
     }
 
     /// Whether a stored fingerprint belongs to this request.
@@ -84,6 +96,7 @@ impl IdempotencyKey {
             id: self.id ^ u128::from(step),
             fingerprint: self.fingerprint.wrapping_add(1).max(1),
             alternate: self.alternate.wrapping_add(1).max(1),
+            is_optional: false,
         }
     }
 

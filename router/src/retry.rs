@@ -75,6 +75,8 @@ pub(crate) struct Retry {
     no_op_mode: NoOpMode,
     /// Whether the request may wait in a lock queue. A retry would not leave that queue, but join it a second time.
     may_queue: bool,
+    /// Whether the client can send the write without its idempotency key.
+    has_optional_key: bool,
 }
 
 impl Retry {
@@ -99,6 +101,15 @@ impl Retry {
     #[must_use]
     pub(crate) fn with_queueing(self, may_queue: bool) -> Retry {
         Retry { may_queue, ..self }
+    }
+
+    /// Sets whether a full table of idempotency keys fails the write at once. Other writes wait for a key to expire.
+    #[must_use]
+    pub(crate) fn with_optional_key(self, has_optional_key: bool) -> Retry {
+        Retry {
+            has_optional_key,
+            ..self
+        }
     }
 
     /// Returns whether the request may wait in a lock queue.
@@ -157,6 +168,9 @@ impl Retry {
         self.timeouts += u32::from(error == AttemptError::NoAnswer);
         if let Some(reason) = final_reason(&error) {
             return self.give_up(reason);
+        }
+        if self.has_optional_key && !self.unknown && is_key_table_full(&error) {
+            return self.give_up(reason(&error));
         }
         let left = deadline.saturating_duration_since(now);
         let names_leader = matches!(
@@ -288,6 +302,10 @@ fn may_have_been_applied(error: &AttemptError) -> bool {
         AttemptError::NoAnswer => true,
         AttemptError::NoGroup => false,
     }
+}
+
+fn is_key_table_full(error: &AttemptError) -> bool {
+    matches!(error, AttemptError::Failure(Failure::Busy(queue)) if queue.ends_with("idempotency keys"))
 }
 
 fn final_reason(error: &AttemptError) -> Option<Reason> {

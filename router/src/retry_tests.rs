@@ -276,3 +276,20 @@ fn a_follower_refuses_writes_and_retries_reads_and_compactions() {
     assert_eq!(step(Retry::new(false, 1)), pause);
     assert_eq!(step(Retry::of_compaction(1)), pause);
 }
+
+#[tokio::test]
+async fn a_full_table_fails_at_once_only_for_an_unapplied_optional_key() {
+    let queue = "the group's queue of idempotency keys";
+    let now = Instant::now();
+    for (is_optional, is_unknown, gives_up) in [
+        (true, false, true),
+        (true, true, false),
+        (false, false, false),
+    ] {
+        let mut retry = Retry::new(true, 1).with_optional_key(is_optional);
+        retry.merge_unknown(is_unknown);
+        let full = AttemptError::Failure(Failure::Busy(queue.to_owned()));
+        let step = retry.step(full, now, now + Duration::from_secs(5));
+        assert_eq!(matches!(step, RetryStep::GiveUp(_)), gives_up, "{step:?}");
+    }
+}

@@ -49,6 +49,7 @@ struct TxnIdentity {
     id: RequestId,
     /// The request fingerprint, if the client supplied an idempotency key.
     fingerprint: u64,
+    has_optional_key: bool,
     /// The minimum revision at which a read-only transaction reads.
     at_least: Revision,
     no_op_mode: NoOpMode,
@@ -171,6 +172,7 @@ impl Router {
             let under = TxnIdentity {
                 id: name.id(self.highest()),
                 fingerprint: name.fingerprint(),
+                has_optional_key: name.is_optional,
                 at_least: Revision(0),
                 no_op_mode: NoOpMode::Execute,
             };
@@ -193,6 +195,7 @@ impl Router {
             let under = TxnIdentity {
                 id: ticket.id(0),
                 fingerprint: 0,
+                has_optional_key: false,
                 at_least,
                 no_op_mode,
             };
@@ -221,7 +224,8 @@ impl Router {
         scanned: &mut u64,
         deadline: Instant,
     ) -> Result<Option<Transacted>, Error> {
-        let mut retry = Retry::new(true, under.id.sequence);
+        let mut retry =
+            Retry::new(true, under.id.sequence).with_optional_key(under.has_optional_key);
         loop {
             let table = self.table();
             let epoch = table.as_ref().map(|table| table.epoch());

@@ -77,7 +77,7 @@ impl Router {
             write.id = Some(id);
             write.fingerprint = name.fingerprint();
             let body = RequestBody::Write(write.encode_to_vec().into());
-            let retry = Retry::new(true, id.sequence);
+            let retry = Retry::new(true, id.sequence).with_optional_key(name.is_optional);
             return self.run(&key, &body, 0, retry, deadline).await;
         }
         let mut ids = 1;

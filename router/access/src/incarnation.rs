@@ -43,6 +43,7 @@ impl Frontend {
             return IdempotencyKey::new(scope, name, content).with_user(user, is_stored);
         }
         IdempotencyKey::new(&[], self.digest_with_user(scope, name).as_ref(), content)
+            .with_prefix_of(name)
     }
 
     /// Returns `ZnodeStep::importer` for the principal's restores, which is 0 if ACLs do not apply to them.

@@ -189,7 +189,11 @@ impl Client {
 
     fn named(&self, request: Ask) -> Ask {
         let number = self.names.next.fetch_add(1, Ordering::Relaxed);
-        let name = format!("{:016x}-{number}", self.names.client);
+        let prefix = match request.has_key_fallback {
+            true => "caucus-optional-",
+            false => "",
+        };
+        let name = format!("{prefix}{:016x}-{number}", self.names.client);
         request.repeatable().own_header(IDEMPOTENCY_KEY, &name)
     }
 

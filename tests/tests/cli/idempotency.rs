@@ -21,4 +21,5 @@ fn a_full_idempotency_table_refuses_only_an_explicit_key() {
     let explicit = ["txn", increment, "--idempotency-key=a", "--timeout=4s"];
     run_at(&endpoints, &explicit).fails(1, &["busy", "idempotency keys"]);
     assert_eq!(at("kv get /count").succeeds(), "2");
+    assert_eq!(at("kv del --prefix /count -o json").json()["deleted"], 1);
 }
