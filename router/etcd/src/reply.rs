@@ -36,11 +36,14 @@ pub(super) fn refused(error: Error) -> Status {
         Reason::Busy(_)
         | Reason::Compacted { .. }
         | Reason::FutureRevision
-        | Reason::Invalid(_)
         | Reason::NoSpace(_)
             if error.outcome == Outcome::Unknown =>
         {
             return Status::unavailable(format!("caucus: {error}"));
+        }
+        // A retry cannot succeed.
+        Reason::Invalid(_) if error.outcome == Outcome::Unknown => {
+            return Status::unknown(format!("caucus: {error}"));
         }
         Reason::Denied(denial) => denied(denial),
         Reason::Limited(why) => return Status::resource_exhausted(format!("caucus: {why}")),
@@ -288,7 +291,7 @@ mod tests {
             for outcome in [Outcome::Unknown, Outcome::NotApplied] {
                 let reason = reason.clone();
                 let status = refused(Error { reason, outcome });
-                let is_unknown = status.code() == Code::Unavailable;
+                let is_unknown = matches!(status.code(), Code::Unavailable | Code::Unknown);
                 assert_eq!(is_unknown, outcome == Outcome::Unknown, "{status}");
             }
         }
