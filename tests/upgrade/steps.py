@@ -18,6 +18,7 @@ from upgrade.quotas import check_quotas
 from upgrade.removals import check_removal
 from upgrade.restores import check_restores
 from upgrade.results import check_compaction, check_refused_retry, check_results, create
+from upgrade.routes import check_rule
 from upgrade.schemas import check_pattern
 from upgrade.set_aside import check_set_aside
 from upgrade.topics import check_gap
@@ -97,6 +98,7 @@ def upgrade(cluster: MixedCluster, load: Transfers, old: pathlib.Path, new: path
             load.await_progress()
         check_requests(cluster, node, old_level)
         check_compaction(cluster, node, before_pods - len(cluster.nodes) - 1 + node)
+        check_rule(cluster, node)
         if node == 2:
             check_removal(cluster, node, old_level)
         print(f"node {node} runs the new release; rollback verified", flush=True)
@@ -115,6 +117,7 @@ def upgrade(cluster: MixedCluster, load: Transfers, old: pathlib.Path, new: path
         raise Failed(f"the revisions have no times: {text}")
     check_requests(cluster, 3, level)
     check_compaction(cluster, 3, before_pods)
+    check_rule(cluster, 3)
     check_removal(cluster, 3, level)
     check_memberships(cluster, level)
     cluster.kill(3, signal.SIGTERM)
