@@ -23,6 +23,8 @@ pub(super) struct MembershipMonitor {
     /// The start of the time in which the current placement leader could see a machine's fault.
     visible_since: BTreeMap<HostId, u64>,
     placement_term: Option<u64>,
+    /// The time at which the placement leader's log reached each index that the leader has not applied yet.
+    proposed_at: BTreeMap<u64, u64>,
 }
 
 impl MembershipMonitor {
@@ -55,10 +57,12 @@ impl MembershipMonitor {
         let placement = leaders
             .iter()
             .filter(|it| it.0.id() == GroupId::PLACEMENT.0);
-        let term = placement.map(|it| it.0.leadership().term).max();
+        let placement = placement.max_by_key(|it| it.0.leadership().term);
+        let term = placement.map(|it| it.0.leadership().term);
         let term = term.filter(|_| has_live_majority(machines, map, map.placement()));
         if term.is_none() || term != self.placement_term {
             self.visible_since.clear();
+            self.proposed_at.clear();
         }
         self.placement_term = term;
         for (host, machine) in machines.iter().enumerate() {
@@ -68,7 +72,13 @@ impl MembershipMonitor {
                 self.visible_since.entry(host).or_insert(world.now);
             }
         }
-        self.check_new_replicas(machines, map, world.now)?;
+        // The proposal dates a decision, because a voter's full disk can delay the commit by seconds.
+        let decided_at = self.proposed_at.values().next().copied();
+        self.check_new_replicas(machines, map, decided_at.unwrap_or(world.now))?;
+        if let Some(log) = placement.map(|it| it.0.progress()) {
+            self.proposed_at.entry(log.last).or_insert(world.now);
+            self.proposed_at.retain(|index, _| *index > log.applied);
+        }
         for (leader, own_map) in leaders {
             if let Some(voters) = newest_voters(&leader, own_map.as_deref()) {
                 self.check_voters(machines, leader.id(), voters, world.now)?;
@@ -81,14 +91,14 @@ impl MembershipMonitor {
         &mut self,
         machines: &[SimMachine],
         map: &ClusterMap,
-        now: u64,
+        decided_at: u64,
     ) -> Result<(), String> {
         for group in all_groups(map) {
             for replica in &group.replicas {
                 let (id, node) = (group.id, replica.node);
                 if self.replicas.insert((id.0, replica.id.0), node).is_none()
                     && let Some(host) = host_of(machines, node)
-                    && self.is_detected(host, now)
+                    && self.is_detected(host, decided_at)
                     && (machines[host].down_since.is_some() || machines[host].is_out_of_space)
                 {
                     let fault = machines[host].down_since.map_or("full", |_| "down");
