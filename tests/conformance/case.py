@@ -121,7 +121,7 @@ class Case:
         """Marks the step at which the outage starts, if the case has one."""
         self.prepared.set()
         if self.outage:
-            await self.outage.enter()
+            await self.outage.enter(self.rival)
             self.log(f"cluster: {self.fault}")
 
     async def settle(self) -> None:

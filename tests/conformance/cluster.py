@@ -1,4 +1,4 @@
-"""A cluster whose nodes can be isolated or frozen, and the outages that all cases of a phase share."""
+"""A cluster whose nodes can be isolated or frozen, and the outages that all cases of a batch share."""
 
 import asyncio
 import itertools
@@ -16,6 +16,8 @@ QUORUM_LOSS_S = {"lose-quorum": 12, "interrupt-quorum": 3}
 OUTAGES = ("isolate-node", "freeze-node", *QUORUM_LOSS_S)
 PEER_HOSTS = ("127.0.0.11", "127.0.0.12", "127.0.0.13")
 START_INTERVAL_S = 0.025
+# The probes of a failover begin a second after the call, which is too late for their load to slow the next starts.
+FAILOVER_INTERVAL_S = 0.2
 
 
 class RelayedCluster(Cluster):
@@ -58,7 +60,7 @@ class Outage:
         self._turn = asyncio.Lock()
         self._positions = itertools.count(1)
 
-    async def enter(self) -> None:
+    async def enter(self, rival: Rival) -> None:
         """The cases continue in turn, because a burst would delay the proxy beyond the clients' time limits."""
         await self.started.wait()
         if self.kind in QUORUM_LOSS_S:
@@ -66,7 +68,7 @@ class Outage:
             await asyncio.sleep(next(self._positions) * START_INTERVAL_S)
             return
         async with self._turn:
-            await asyncio.sleep(START_INTERVAL_S)
+            await pace(rival, FAILOVER_INTERVAL_S)
 
     async def run(self, cluster: RelayedCluster, prepared: list[asyncio.Event], finished: list[asyncio.Event]) -> None:
         await asyncio.gather(*(event.wait() for event in prepared))
@@ -91,6 +93,11 @@ class Outage:
         await await_service(cluster.endpoints)
         self.log("cluster: all nodes serve requests")
         self.ended.set()
+
+
+async def pace(rival: Rival, interval_s: float = START_INTERVAL_S) -> None:
+    """Separates two starts by a write, so the cases start more slowly on a busy machine."""
+    await asyncio.gather(rival.send("PUT /kv/pace 0"), asyncio.sleep(interval_s))
 
 
 async def await_service(endpoints: list[str]) -> None:

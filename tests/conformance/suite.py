@@ -4,24 +4,37 @@ import argparse
 import asyncio
 import collections
 import concurrent.futures
+import math
 import random
 import re
 import time
 from collections.abc import Iterable
 
 from conformance.case import Case, Scenario
-from conformance.cluster import OUTAGES, START_INTERVAL_S, Outage, RelayedCluster, await_service
+from conformance.cluster import OUTAGES, QUORUM_LOSS_S, Outage, RelayedCluster, await_service, pace
 from conformance.proxy import ITEM_FAULTS, PROBE, REQUEST_FAULTS, Point
 from conformance.scenarios import SCENARIOS
 
 FAULTS = ("none", *REQUEST_FAULTS, *ITEM_FAULTS, *OUTAGES)
 THREADS_MAX = 500
+# The probes and keepalives of all open cases pass through one event loop, whose lag counts against the failover limit.
+FAILOVER_CASES_MAX = 70
 # Probes do not depend on the operation, so only these scenarios apply faults to them.
 PROBED = ("put", "lock")
 
 
 def receives_faults(scenario: Scenario, point: Point) -> bool:
     return scenario.name in PROBED if point.route == PROBE else bool(re.search(scenario.routes, point.route))
+
+
+def batches(kind: str, pairs: list[tuple[Scenario, str]]) -> list[list[tuple[Scenario, str]]]:
+    """Returns the cases that share each outage of a kind. A quorum loss has no failover limit, so it needs only one batch."""
+    if kind in QUORUM_LOSS_S:
+        return [pairs] if pairs else []
+    # The shuffle spreads the holders and the streams, which cause most of the load.
+    shuffled = random.Random(0).sample(pairs, len(pairs))
+    count = math.ceil(len(pairs) / FAILOVER_CASES_MAX)
+    return [shuffled[first::count] for first in range(count)]
 
 
 class Suite:
@@ -40,9 +53,9 @@ class Suite:
         began = time.monotonic()
         await self.run_message_faults(ordinary)
         for kind in OUTAGES:
-            if cases := [self.case(*pair, kind) for pair in ordinary if self.applies(*pair, kind)]:
+            for batch in batches(kind, [pair for pair in ordinary if self.applies(*pair, kind)]):
                 print(f"{self.counts.total()} cases in {time.monotonic() - began:.0f} s; next: {kind}", flush=True)
-                await self.run_outage(kind, cases)
+                await self.run_outage(kind, [self.case(*pair, kind) for pair in batch])
         await self.run_message_faults([pair for pair in pairs if pair[0].compacts])
 
     def applies(self, scenario: Scenario, client: str, fault: str) -> bool:
@@ -83,8 +96,7 @@ class Suite:
     async def run_cases(self, cases: Iterable[Case]) -> None:
         async with asyncio.TaskGroup() as group:
             for case in cases:
-                # A write precedes each start, so the cases start more slowly on a busy machine.
-                await asyncio.gather(case.rival.send("PUT /kv/pace 0"), asyncio.sleep(START_INTERVAL_S))
+                await pace(case.rival)
                 group.create_task(self.run_case(case))
 
     async def run_case(self, case: Case) -> None:
