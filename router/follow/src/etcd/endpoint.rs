@@ -261,6 +261,8 @@ pub(super) fn normalize(url: &str) -> Result<String, String> {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt as _;
+
     use super::*;
 
     fn refusal(urls: &[&str], ca: &'static str) -> String {
@@ -273,6 +275,18 @@ mod tests {
             Err(SourceError::Refused(why)) => why,
             _ => panic!("{urls:?} must be refused"),
         }
+    }
+
+    #[tokio::test]
+    async fn a_cancelled_caller_leaves_its_connection_attempt_running() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let options = SourceOptions {
+            endpoints: vec![format!("http://{}", listener.local_addr().unwrap())],
+            ..SourceOptions::default()
+        };
+        let endpoint = EtcdEndpoint::all(&options).unwrap().remove(0);
+        assert!(endpoint.sender().now_or_never().is_none());
+        assert!(endpoint.connected.lock().await.is_some());
     }
 
     #[test]

@@ -245,6 +245,22 @@ fn the_interrupted_deletion_of_an_oversized_key_is_no_divergence() {
     case.await_copy();
 }
 
+#[test]
+fn a_lagging_new_source_is_no_divergence() {
+    let copied = [Some("a"), Some("b")];
+    let mut case = stopped_with(store(&copied), |state| state.has_new_source = true);
+    case.source.lock().store = store(&copied[..1]);
+    assert!(case.start().is_err());
+    case.run_for(1000);
+    assert!(!case.problem().contains("has been restored"));
+
+    // A start leaves this state if the frontier advances just after its check.
+    let mut case = stop_and_change(case, |state| state.set_phase(Phase::Following));
+    case.until(|case| case.problem().contains("has yet to reach").then_some(()));
+    case.source.lock().store = store(&copied);
+    case.await_copy();
+}
+
 /// Returns a forced primary whose source is lost, and whose rival is the model.
 fn forced_without_source() -> FollowCase {
     let mut case = stopped_with(store(&[Some("a")]), |state| {
