@@ -363,6 +363,41 @@ mod tests {
         timer.run(async { Ok(()) }).await.unwrap();
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn concurrent_requests_to_an_unreachable_server_fail_together() {
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let listener = socket.listen(1).unwrap();
+        let address = listener.local_addr().unwrap();
+        // A listener with a full backlog ignores further connection attempts.
+        let connect = || std::net::TcpStream::connect_timeout(&address, PAUSE_MIN).ok();
+        let _backlog: Vec<_> = std::iter::from_fn(connect).take(16).collect();
+        let store = EtcdStore::new(&[address.to_string()], ClientFiles::default()).unwrap();
+        let request = RangeRequest::default();
+        let reads = futures::future::join_all((0..8).map(|_| store.range(&request)));
+        let reads = tokio::time::timeout(4 * CONNECTION_TIMEOUT, reads).await;
+        for read in reads.expect("all requests end") {
+            assert!(is_retryable(&read.unwrap_err()));
+        }
+    }
+
+    #[tokio::test]
+    async fn the_count_of_accounts_fails_over_after_a_closed_connection() {
+        let first = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let second = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let urls = [&first, &second].map(|it| it.local_addr().unwrap().to_string());
+        let store = EtcdStore::new(&urls, ClientFiles::default()).unwrap();
+        tokio::spawn(async move {
+            while let Ok((connection, _)) = first.accept().await {
+                connection.readable().await.unwrap();
+            }
+        });
+        tokio::select! {
+            done = store.count_accounts() => panic!("{done:?}"),
+            accepted = second.accept() => assert!(accepted.is_ok()),
+        }
+    }
+
     #[tokio::test]
     async fn an_expired_token_causes_a_new_authentication() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -144,15 +144,42 @@ async fn receive(
 
 #[cfg(test)]
 mod tests {
+    use caucus_cli::endpoints::Cluster;
+    use caucus_cli::output::OutputFormat;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     use super::*;
+    use crate::zookeeper::read_source;
+
+    /// Returns a silent server, and the options that import from it.
+    async fn server(patience: u64) -> (tokio::net::TcpListener, Args) {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let args = Args {
+            from: vec![listener.local_addr().unwrap().to_string()],
+            data_dir: None,
+            data_log_dir: None,
+            auth: None,
+            into: String::new(),
+            resume: None,
+            patience,
+            quiet: true,
+            cluster: Cluster {
+                endpoints: Vec::new(),
+                timeout: Duration::ZERO,
+                tls: Default::default(),
+                sign_in: Default::default(),
+            },
+            output: OutputFormat::Json,
+        };
+        (listener, args)
+    }
 
     async fn session() -> (Client, tokio::net::TcpStream) {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let accept = async {
             let (mut connection, _) = listener.accept().await.unwrap();
+            connection.set_nodelay(true).unwrap();
             // The response to the handshake has an empty password.
             connection.write_u32(20).await.unwrap();
             connection.write_all(&[0; 20]).await.unwrap();
@@ -180,9 +207,47 @@ mod tests {
 
     #[tokio::test]
     async fn a_silent_server_causes_a_retryable_error() {
-        let (mut client, _connection) = session().await;
-        tokio::time::pause();
-        let read = tokio::time::timeout(10 * RESPONSE_TIMEOUT, read_tree(&mut client)).await;
-        assert!(matches!(read, Ok(Err(EnsembleError::Retryable(_)))));
+        for responds_to_sync in [false, true] {
+            let (mut client, mut connection) = session().await;
+            if responds_to_sync {
+                // The length and the xid precede the zxid, the error code and an empty path.
+                let response = [20, 1, 0, 0, 0, 0].map(u32::to_be_bytes).concat();
+                connection.write_all(&response).await.unwrap();
+            }
+            tokio::time::pause();
+            let read = tokio::time::timeout(10 * RESPONSE_TIMEOUT, read_tree(&mut client)).await;
+            assert!(matches!(read, Ok(Err(EnsembleError::Retryable(_)))));
+            tokio::time::resume();
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_handshake_without_a_response_is_retried() {
+        let (listener, args) = server(u64::MAX).await;
+        let retry = async {
+            let _silent = listener.accept().await.unwrap();
+            tokio::time::timeout(100 * RESPONSE_TIMEOUT, listener.accept()).await
+        };
+        tokio::select! {
+            done = connect(&args) => panic!("{done:?}"),
+            accepted = retry => assert!(matches!(accepted, Ok(Ok(_)))),
+        }
+    }
+
+    #[tokio::test]
+    async fn a_pass_that_outlasts_the_retry_period_is_retried() {
+        let (listener, args) = server(1).await;
+        let (mut client, connection) = session().await;
+        let retry = async {
+            // The retry period counts whole seconds of the real clock.
+            tokio::time::sleep(Duration::from_secs(args.patience)).await;
+            drop(connection);
+            listener.accept().await
+        };
+        tokio::select! {
+            biased;
+            done = read_source(&args, &mut client) => panic!("{done:?}"),
+            accepted = retry => assert!(accepted.is_ok()),
+        }
     }
 }
