@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use caucus_api::Failure;
-use caucus_api::shard::Request;
+use caucus_api::shard::{Compact, Request};
+use caucus_api::{Failure, RequestBody};
 
 use crate::Options;
 
@@ -39,6 +39,25 @@ async fn blocked_read_fails_at_its_deadline() {
     let late = cluster.send(1, soon(cluster.get(&key))).reply().await;
     assert_eq!(failure(late), Failure::Deadline { unknown: false });
     request.grant();
+    outcome(write.reply().await);
+    cluster.end().await;
+}
+
+/// One timeout covers both the wait for earlier writes and the proposal, which may still commit.
+#[tokio::test(start_paused = true)]
+async fn late_compaction_has_an_unknown_outcome() {
+    let mut cluster = TestShardCluster::one().await;
+    let key = cluster.key(1, 0);
+    let compact = cluster.request(RequestBody::Compact(Compact {
+        revision: outcome(cluster.call(cluster.put(&key, "x")).await).revision,
+        keeps_history: false,
+    }));
+    cluster.oracle.set(OracleMode::Hold);
+    let write = cluster.send(1, cluster.put(&key, "y"));
+    let request = within("an oracle request", cluster.oracle_requests.recv()).await;
+    let late = cluster.call(soon(compact)).await;
+    assert_eq!(failure(late), Failure::Deadline { unknown: true });
+    request.unwrap().grant();
     outcome(write.reply().await);
     cluster.end().await;
 }

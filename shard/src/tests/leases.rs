@@ -2,11 +2,12 @@
 
 use bytes::Bytes;
 use caucus_api::shard::lease_call::Call;
-use caucus_api::shard::{LeaseCall, LeaseStep, Put, Request, RequestId, TxnDone, Write};
+use caucus_api::shard::{LeaseCall, LeaseStep, Put, Request, RequestId, TxnDone, Write, move_call};
 use caucus_api::txn::{TxnBuilder, lease_step};
 use caucus_api::{LeaseStepKind, RequestBody, WriteAction};
 use prost::Message;
 
+use super::other_groups::OPERATIONS_MAX;
 use super::support::{TestShardCluster, outcome, until, without_oracle_timeout};
 use super::transactions::done;
 
@@ -28,6 +29,31 @@ impl TestShardCluster {
         let request = self.request(RequestBody::Write(write.encode_to_vec().into()));
         let reply = self.send(1, Request { group, ..request }).reply().await;
         assert_eq!(done(reply).problem, None);
+    }
+
+    /// Grants a lease in group 1, and attaches keys of that group.
+    async fn grant_with_keys(&self, lease: u64, keys: &[Bytes]) {
+        self.execute_in(1, TxnBuilder::new().grant(lease, 600))
+            .await;
+        for key in keys {
+            let put = Put {
+                lease,
+                ..Put::default()
+            };
+            self.execute_in(1, TxnBuilder::new().put(key, put)).await;
+        }
+    }
+
+    /// Begins to end leases as one batch, and returns the number of keys in the first deletion that fits.
+    async fn first_deletion_size(&self, leases: &[u64]) -> usize {
+        let steps = leases
+            .iter()
+            .map(|id| lease_step(LeaseStepKind::Begin, *id));
+        let txn = steps.fold(TxnBuilder::new(), TxnBuilder::lease);
+        self.execute_in(1, txn).await;
+        let size = || *self.reach.first_txn_size.lock().unwrap();
+        until("the deletion", || size().is_some()).await;
+        size().unwrap()
     }
 }
 
@@ -83,5 +109,38 @@ async fn a_revocation_waits_for_the_deletion_of_a_copied_key() {
     assert!(revocation.is_open());
     cluster.execute_in(1, TxnBuilder::new().remove(&key)).await;
     assert_eq!(outcome(revocation.reply().await).revision, 77);
+    cluster.end().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_oversized_batch_does_not_split_a_lease_that_fits() {
+    let cluster = TestShardCluster::one().await;
+    let leases = [0, 1].map(|number| cluster.lease_id(1, number));
+    let keys = Vec::from_iter((0..=OPERATIONS_MAX).map(|number| cluster.key(1, number)));
+    cluster.grant_with_keys(leases[0], &keys[1..]).await;
+    cluster.grant_with_keys(leases[1], &keys[..1]).await;
+    assert_eq!(cluster.first_deletion_size(&leases).await, OPERATIONS_MAX);
+    cluster.end().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_end_of_a_lease_deletes_a_moving_key_once() {
+    let cluster = TestShardCluster::one().await;
+    let (map, keys) = (cluster.map(), [cluster.key(1, 0)]);
+    let mut ids = (0..1000).map(|number| cluster.lease_id(1, number));
+    let lease = ids
+        .find(|id| map.ring().lease_vnode(*id) != map.locate(&keys[0]).0)
+        .unwrap();
+    cluster.grant_with_keys(lease, &keys).await;
+    // Both groups store the key until the destination takes its vnode.
+    let take = Some(move_call::Call::Take(1));
+    cluster
+        .reach
+        .gate(move |_, body| !matches!(body, RequestBody::Move(it) if it.call == take));
+    cluster.start_move(1, &keys[0]);
+    let [source, target] = [1, 2].map(|group| cluster.nodes[&1].shard.published(group));
+    until("the freeze", || !source.view().moves.frozen.is_empty()).await;
+    assert_eq!(target.leases().with_keys(), [lease]);
+    assert_eq!(cluster.first_deletion_size(&[lease]).await, 1);
     cluster.end().await;
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use caucus_api::shard::{Reply, Request, Txn, TxnDone};
-use caucus_api::{Failure, Groups, RequestBody};
+use caucus_api::shard::{Problem, Reply, Request, Txn, TxnDone};
+use caucus_api::{Failure, Groups, ProblemKind, RequestBody};
 use caucus_sync::Mutex;
 use caucus_sync::atomic::{AtomicU64, Ordering};
 use futures::future::BoxFuture;
@@ -12,6 +12,9 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::{OtherGroups, Shard};
+
+/// The mock rejects a cross-group transaction with more operations as too large.
+pub(super) const OPERATIONS_MAX: usize = 4;
 
 /// A request filter; `true` lets the request pass.
 type Gate = Box<dyn Fn(u32, &RequestBody) -> bool + Send + Sync>;
@@ -21,6 +24,8 @@ type Gate = Box<dyn Fn(u32, &RequestBody) -> bool + Send + Sync>;
 pub(super) struct MockGroupClient {
     /// The result of the next cross-group transaction.
     pub(super) next_txn: Mutex<Option<TxnDone>>,
+    /// The number of operations in the first cross-group transaction that was not too large.
+    pub(super) first_txn_size: Mutex<Option<usize>>,
     shards: Mutex<BTreeMap<u32, Shard>>,
     gate: Mutex<Option<Gate>>,
     rules_version: AtomicU64,
@@ -64,8 +69,18 @@ fn nobody() -> Failure {
 
 impl OtherGroups for MockGroupClient {
     /// Executes nothing, because it needs a router. Leases with keys in several groups are tested with real processes.
-    fn transact(&self, _: Txn, _: Instant) -> BoxFuture<'static, Result<TxnDone, Failure>> {
-        let done = self.next_txn.lock().unwrap().take();
+    fn transact(&self, txn: Txn, _: Instant) -> BoxFuture<'static, Result<TxnDone, Failure>> {
+        let size = txn.then.len();
+        let done = if size > OPERATIONS_MAX {
+            let kind = ProblemKind::TooManyBytes as i32;
+            Some(TxnDone {
+                problem: Some(Problem { operation: 0, kind }),
+                ..TxnDone::default()
+            })
+        } else {
+            self.first_txn_size.lock().unwrap().get_or_insert(size);
+            self.next_txn.lock().unwrap().take()
+        };
         Box::pin(async move { done.ok_or_else(nobody) })
     }
 

@@ -57,11 +57,11 @@ impl TestShardCluster {
     }
 
     /// Publishes pending rules for which only group 1 scans, and waits for its report.
-    async fn report_on_new_rules(&self, since: u64, is_closing: bool) -> RulesReport {
+    async fn report_on(&self, rules: Rules, since: u64, is_closing: bool) -> RulesReport {
         let mut content = self.map().content().clone();
         content.pending.rules.since = Revision(since);
         content.pending.rules.change = Some(RulesChange {
-            rules: new_rules(),
+            rules,
             vnodes: self.vnodes(1),
             is_closing,
             done: Default::default(),
@@ -186,7 +186,7 @@ async fn group_compacts_the_destinations_before_it_reports() {
     cluster
         .reach
         .gate(move |_, _| reports.lock().unwrap().is_empty());
-    let report = cluster.report_on_new_rules(0, false).await;
+    let report = cluster.report_on(new_rules(), 0, false).await;
     assert_eq!((report.group, report.version), (1, 1));
     assert!(
         report.found.is_empty() && report.highest >= revision,
@@ -206,7 +206,8 @@ async fn group_compacts_the_destinations_before_it_reports() {
 
     // The final scan accepts a destination that is already compacted.
     cluster.reach.open();
-    assert!(cluster.report_on_new_rules(0, true).await.found.is_empty());
+    let report = cluster.report_on(new_rules(), 0, true).await;
+    assert!(report.found.is_empty());
     cluster.end().await;
 }
 
@@ -215,7 +216,35 @@ async fn group_compacts_the_destinations_before_it_reports() {
 async fn reported_revision_covers_earlier_rule_changes() {
     let cluster = TestShardCluster::one().await;
     let since = cluster.oracle.last() + 1_000_000;
-    let report = cluster.report_on_new_rules(since, true).await;
+    let report = cluster.report_on(new_rules(), since, true).await;
     assert_eq!(report.highest, since);
+    cluster.end().await;
+}
+
+/// Group 1 has no write at the compacted revision, and the new rules relocate no key to group 2.
+#[tokio::test]
+async fn idle_group_reports_its_compaction_and_completes_it_in_all_groups() {
+    let cluster = TestShardCluster::one().await;
+    let (map, other) = (cluster.map(), cluster.key(2, 0));
+    let revision = outcome(cluster.call(cluster.put_of(2, &other, "x")).await).revision;
+    let mut compact = cluster.request(RequestBody::Compact(Compact {
+        revision,
+        keeps_history: false,
+    }));
+    outcome(cluster.call(compact.clone()).await);
+    let mut candidates = (0..100).map(|number| {
+        let entry = RuleEntry {
+            prefix: format!("/new{number}/").into_bytes(),
+            rule: Rule::Segments(1),
+        };
+        Rules::new(1, vec![entry]).unwrap()
+    });
+    let own = cluster.vnodes(1);
+    let rules = candidates.find(|it| it.affected(map.rules(), map.ring()).is_subset(&own));
+    let report = cluster.report_on(rules.unwrap(), 0, false).await;
+    assert_eq!(report.highest, revision);
+    compact.group = 2;
+    let reply = cluster.call(compact).await;
+    assert_eq!(failure(reply), Failure::Compacted { revision });
     cluster.end().await;
 }

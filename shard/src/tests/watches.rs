@@ -417,6 +417,16 @@ async fn new_interests_do_not_interrupt_a_history_read() {
         assert!(response.position >= put);
         assert!(followed(second.reply().await).position >= put);
     }
+    // An empty page completes its poll, which would otherwise last for ten seconds.
+    let begin = watcher.next(Follow {
+        reset: true,
+        after: put - 1,
+        add: vec![key_interest(&idle)],
+        ..Follow::default()
+    });
+    let poll = cluster.call(cluster.request(begin));
+    let reply = tokio::time::timeout(Duration::from_secs(9), poll).await;
+    assert!(followed(reply.expect("the empty page is reported")).position >= put);
     cluster.end().await;
 }
 
