@@ -298,6 +298,12 @@ mod tests {
     }
 
     #[test]
+    fn an_invalid_request_with_an_unknown_outcome_invites_no_retry() {
+        let (reason, outcome) = (Reason::Invalid("the key".to_owned()), Outcome::Unknown);
+        assert_eq!(refused(Error { reason, outcome }).code(), Code::Unknown);
+    }
+
+    #[test]
     fn missing_results_are_an_error_that_clients_do_not_retry() {
         assert_eq!(txn(&TxnRequest::default(), TxnDone::default()), None);
         let status = refused(Error {

@@ -160,4 +160,17 @@ mod tests {
         );
         assert!(failure(Outcome::Unknown).is_server_error());
     }
+
+    #[test]
+    fn an_invalid_retry_with_an_unknown_outcome_gets_no_error_code() {
+        let failure = |outcome| {
+            let reason = Reason::Invalid("the key".to_owned());
+            ZkFailure::from(Error { reason, outcome })
+        };
+        assert_eq!(
+            failure(Outcome::NotApplied),
+            ZkFailure::Code(Code::BadArguments)
+        );
+        assert!(matches!(failure(Outcome::Unknown), ZkFailure::Store(_)));
+    }
 }

@@ -6,8 +6,9 @@ use std::time::Duration;
 use caucus_api::shard::Put;
 use caucus_api::txn::TxnBuilder;
 use caucus_recipes::barriers;
+use caucus_recipes::config::{ConfigWatch, Path};
 use caucus_recipes::elections::{self, Candidacy};
-use caucus_recipes::services::check;
+use caucus_recipes::services::{self, Health, Instance, Status, check};
 use caucus_router::Completion;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -91,4 +92,48 @@ async fn a_checker_keeps_its_leadership_after_a_long_campaign() {
         .await
         .unwrap();
     assert!(leader.unwrap().record.create_revision < resigned.0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_checked_instance_stays_healthy_during_a_checker_failover() {
+    let node = InProcessNode::start(&Default::default()).await;
+    let system = node.frontend.as_system();
+    // No checker runs, so nothing is probed.
+    let instance = r#"{"address": "127.0.0.1", "port": 1, "ttl": 6, "critical_after": 1,
+        "check": {"tcp": 1, "interval": 1}}"#;
+    let instance: Instance = serde_json::from_str(instance).unwrap();
+    let [passing, critical] = [Status::Passing, Status::Critical].map(|status| Health {
+        status,
+        note: String::new(),
+    });
+    for (id, health) in [("new", &passing), ("recovered", &critical)] {
+        let stored = services::register(&system, "web", id, &instance, health, None, deadline());
+        stored.await.unwrap();
+    }
+    let recovery = services::heartbeat(&system, "web", "recovered", &passing, deadline());
+    recovery.await.unwrap();
+    for expected in [2, 0] {
+        sleep(20 * STEP).await;
+        let (found, _) = services::show(&system, "web", deadline()).await.unwrap();
+        let healthy = found.iter().filter(|it| it.health == passing);
+        assert_eq!(healthy.count(), expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_configuration_watch_skips_a_change_of_metadata_alone() {
+    let node = InProcessNode::start(&Default::default()).await;
+    let (system, path) = (node.frontend.as_system(), Path::parse("app/a").unwrap());
+    let mut revisions = Vec::new();
+    for suffix in ["", "\0", ""] {
+        let key = format!("/@config/app/v/a{suffix}");
+        let txn = TxnBuilder::new().put(&key.into(), Put::default());
+        let done = system.execute(txn, None, deadline()).await.unwrap();
+        revisions.push(done.revision);
+    }
+    let watch = ConfigWatch::open(&system, &path, revisions[0], deadline());
+    let mut watch = watch.await.unwrap();
+    let (changes, revision) = timeout(30 * STEP, watch.next()).await.unwrap().unwrap();
+    assert!(changes[&path].record.is_some());
+    assert_eq!(revision, revisions[2]);
 }

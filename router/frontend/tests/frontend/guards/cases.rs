@@ -207,3 +207,33 @@ async fn a_serializable_etcd_transaction_limits_the_sum_of_its_results() {
     let text = node.send("root", &request).await.text;
     assert!(text.contains("the results exceed"), "{text:.200}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_sequential_znode_with_the_longest_path_can_be_deleted() {
+    use caucus_api::znode;
+
+    let node = GuardedNode::start().await;
+    let bytes_max = znode::new_path_bytes_max(&znode::root("test"));
+    let path = format!("/p/{}", "a".repeat(bytes_max - 3));
+    node.run("zk create /p").await.unwrap();
+    node.run(&format!("zk create2 {path}")).await.unwrap();
+    let request = format!("zk setData,delete {path}0000000000");
+    node.run(&request).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_configuration_version_without_its_value_is_refused() {
+    let node = GuardedNode::start().await;
+    node.run("PUT /v1/config/app/a 1").await.unwrap();
+    node.run("PUT /v1/config/app/a 2").await.unwrap();
+    let key = format!("/@config/app/h/a\0{:016x}", 1);
+    let txn = TxnBuilder::new().remove(&key.into());
+    node.system().execute(txn, None, deadline()).await.unwrap();
+    for request in [
+        "GET /v1/config/app/a?version=1",
+        "POST /v1/config/app/a?rollback=1",
+    ] {
+        let error = node.run(request).await.unwrap_err();
+        assert!(error.contains("version 1 is missing"), "{error}");
+    }
+}
