@@ -493,3 +493,45 @@ fn config(options: &Options) -> Result<Config, HostError> {
         reason: error.to_string(),
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use caucus_engine::memory::MemoryEngine;
+    use caucus_engine::{Reader, Space, WriteBatch, keys};
+    use caucus_peer::{Hello, PeersOptions, TcpNet};
+
+    use super::*;
+    use crate::state::Staged;
+
+    struct NoAddresses;
+
+    impl Directory for NoAddresses {
+        fn peer_addr(&self, _: u32) -> Option<String> {
+            None
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn housekeeping_removes_a_snapshot_that_filled_the_disk() {
+        let (engine, net) = (MemoryEngine::new(), Arc::new(TcpNet::default()));
+        let parts = HostParts {
+            engine: Arc::new(engine.clone()),
+            peers: Peers::new(net, Hello::new("test", 1), PeersOptions::default()),
+            directory: Arc::new(NoAddresses),
+            options: Options::default(),
+            marks: None,
+        };
+        let host = Host::open(parts).unwrap();
+        let staged = Staged::new(&host.places).unwrap();
+        let (storage, mut batch) = (staged.storage(), WriteBatch::new());
+        batch.put(Space::State, keys::meta(storage, 1), vec![1]);
+        engine.write(batch).unwrap();
+        let stored = || Reader::get(&engine, Space::State, &keys::meta(storage, 1)).unwrap();
+        let context = "simulated".to_owned();
+        engine.fail_next_write(Error::NoSpace { context });
+        drop(staged);
+        assert!(stored().is_some());
+        tokio::time::sleep(2 * HOUSEKEEPING_EVERY).await;
+        assert!(stored().is_none());
+    }
+}

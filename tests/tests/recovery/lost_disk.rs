@@ -51,6 +51,8 @@ fn a_placement_member_of_three_nodes_replaces_its_lost_disk() {
     let (dir, old_disk) = (site.data_dir(3), site.dir().join("old-disk"));
     let rejoin = format!("rejoin --data-dir {}", dir.display());
     site.run(&rejoin).fails(2, &["in use by another process"]);
+    let with_url = site.run(&format!("{rejoin} --seed http://{}", site.peer_address(1)));
+    with_url.assert_stderr(2, &["warning: --seed", "is a URL"]);
     site.kill(3);
     std::fs::rename(&dir, &old_disk).expect("failed to move the directory");
     site.run(&rejoin).fails(2, &["does not exist"]);

@@ -220,6 +220,9 @@ impl<R: AsyncBufRead + Unpin> LineReader<R> {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Write as _;
+    use std::os::fd::AsRawFd as _;
+
     use super::*;
 
     fn utf16(text: &str, bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
@@ -320,7 +323,12 @@ mod tests {
                 .map(u32::from)
                 .flat_map(u32::to_le_bytes)
                 .collect();
-            assert!(file_text(Path::new("a"), &bytes).is_err(), "{text}");
+            let (reader, mut writer) = io::pipe().unwrap();
+            writer.write_all(&bytes).unwrap();
+            drop(writer);
+            let file = format!("/dev/fd/{}", reader.as_raw_fd());
+            let message = read(Path::new(&file)).unwrap_err().message;
+            assert!(message.contains("line 1"), "{message}");
         }
         for bytes in saved(TEXT) {
             assert_eq!(file_text(Path::new("a"), &bytes).unwrap(), TEXT);

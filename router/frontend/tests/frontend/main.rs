@@ -20,6 +20,7 @@ mod names;
 mod operators;
 mod ownership;
 mod recipe_tasks;
+mod recovery_steps;
 mod redirects;
 mod schemas;
 mod serializable;

@@ -139,6 +139,26 @@ mod tests {
         }
     }
 
+    #[tokio::test]
+    async fn a_connection_tries_every_address_of_an_earlier_lookup() {
+        let listeners = [(); 2].map(|()| {
+            let socket = TcpSocket::new_v4().unwrap();
+            socket.bind(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
+            socket.listen(1).unwrap()
+        });
+        let [silent, live] = listeners.each_ref().map(|it| it.local_addr().unwrap());
+        // A listener with a full backlog drops further connection requests.
+        let _backlog = [silent; 2].map(|it| std::net::TcpStream::connect(it).unwrap());
+        let net = TcpNet::default();
+        // The name has no port, so a new lookup would fail without asking a name server.
+        net.resolver.remember("peer", vec![silent, live]);
+        let limit = Duration::from_secs(20);
+        let connected = timeout(limit, net.connect("peer".to_owned())).await;
+        let _socket = connected.unwrap().unwrap();
+        let accepted = timeout(limit, TcpListener::accept(&listeners[1])).await;
+        accepted.unwrap().unwrap();
+    }
+
     #[tokio::test(start_paused = true)]
     async fn an_unusable_address_does_not_hide_the_next_one() {
         for (delays, expected) in [

@@ -65,6 +65,14 @@ mod tests {
 
     use super::*;
 
+    impl PeerResolver {
+        /// Stores the result of a slow lookup.
+        pub(crate) fn remember(&self, addr: &str, found: Vec<SocketAddr>) {
+            let expiry = Instant::now() + Duration::from_secs(3600);
+            self.unexpired().insert(addr.to_owned(), (found, expiry));
+        }
+    }
+
     /// Makes an attempt of one second, whose lookup yields `port` after `delay_s`.
     async fn attempt(resolver: &PeerResolver, delay_s: u64, port: u16) -> Option<u16> {
         let lookup = async move {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use caucus_engine::memory::MemoryEngine;
-use caucus_engine::{Direction, Engine, Error, Reader, Space, WriteBatch, keys};
+use caucus_engine::{Direction, Engine, Reader, Space, WriteBatch, keys};
 use futures::FutureExt;
 use openraft::storage::RaftStateMachine;
 
@@ -120,21 +120,6 @@ fn staged_state_is_removed_unless_kept() {
     batch.put(Space::State, keys::meta(storage, 1), vec![1]);
     engine.write(batch).unwrap();
     drop(staged);
-    assert_eq!(keys_of(&engine, storage), 0);
-}
-
-#[test]
-fn a_snapshot_that_filled_the_disk_is_removed_without_a_restart() {
-    let engine = MemoryEngine::new();
-    let places = open(&engine);
-    let staged = Staged::new(&places).unwrap();
-    let storage = staged.storage();
-    fill_state(&engine, storage);
-    let context = "simulated".to_owned();
-    engine.fail_next_write(Error::NoSpace { context });
-    drop(staged);
-    assert_eq!(keys_of(&engine, storage), 2);
-    places.unused.retry();
     assert_eq!(keys_of(&engine, storage), 0);
 }
 

@@ -27,6 +27,8 @@ const START_LIMIT: Duration = Duration::from_secs(60);
 pub(crate) struct InProcessNode {
     pub(crate) frontend: Frontend,
     pub(super) checker: CancellationChecker,
+    /// Connects to the node as a peer.
+    pub(crate) net: Arc<dyn Net>,
     running: (RunningNode, Serving),
 }
 
@@ -44,6 +46,7 @@ impl InProcessNode {
             hooks: hooks(),
             shutdown: CancellationToken::new(),
         };
+        let net = parts.net.clone();
         let node = RunningNode::start(parts).await.unwrap();
         let (id, _) = node.register().await.unwrap();
         let serving = node.serve(id).unwrap();
@@ -58,6 +61,7 @@ impl InProcessNode {
         InProcessNode {
             frontend: Frontend::new(router.clone(), serving.auth_cache.clone(), None),
             checker: CancellationChecker::new(router, nodes, gauges.clone()),
+            net,
             running: (node, serving),
         }
     }
