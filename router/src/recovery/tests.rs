@@ -1,6 +1,7 @@
 //! Plans for surveys of a cluster with five nodes.
 
 mod relations;
+mod steps;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -10,7 +10,8 @@ use caucus_client::{LinksOptions, Maps, NodeLinks, PlacementClient};
 use caucus_peer::{Hello, Peers, PeersOptions, TcpNet};
 use caucus_ring::{
     ClusterId, ClusterMap, Epoch, Group, GroupId, GroupState, MapContent, Node, NodeId, Replica,
-    ReplicaId, ReplicaRole, Revision, Roles, Rule, RuleEntry, Rules,
+    ReplicaId, ReplicaRole, Revision, Roles, Rule, RuleEntry, Rules, SplitDirectory, SplitMode,
+    SplitRange,
 };
 use caucus_sync::Mutex;
 use prost::Message;
@@ -284,8 +285,8 @@ fn two_groups(version: u64, rule: Rule, since: u64) -> Arc<ClusterMap> {
     Arc::new(ClusterMap::new(content).unwrap())
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_lagging_group_reports_compaction_after_new_rules_deselect_its_vnodes() {
+/// Opens a watch in two groups, and then deselects the vnodes of the second one, which lags. Also returns both leaders.
+async fn watch_after_narrowing(compacted: u64) -> (Watches, [Arc<MockLeader>; 2]) {
     let (maps, lagging) = (Maps::default(), Arc::new(MockLeader::default()));
     let played = MockLeaderState {
         position: 30,
@@ -303,24 +304,92 @@ async fn a_lagging_group_reports_compaction_after_new_rules_deselect_its_vnodes(
     };
     watches.open(1, &spec, Instant::now()).await.unwrap();
     assert_eq!(next(&mut watches).await, Ok(vec![9]));
-    let wait = Duration::from_millis(100);
-    tokio::time::sleep(wait).await;
+    tokio::time::sleep(Duration::from_millis(100)).await;
 
     let narrowed = two_groups(2, Rule::Segments(2), 25);
     let selected = narrowed.route_range(b"/a/b/", b"/a/b0");
     assert!(selected.is_subset(&narrowed.owned_by(GroupId(1))));
     maps.publish(narrowed);
-    for leader in [current, lagging] {
+    for leader in [&current, &lagging] {
         let (call, reply) = {
             let mut played = leader.0.lock().unwrap();
-            (played.position, played.compacted) = (30, 20);
+            (played.position, played.compacted) = (30, compacted);
             played.open.take().unwrap()
         };
         let moved = Failure::Moved { epoch: 0 };
         answer(call, reply, ReplyBody::Error(moved.into()));
     }
+    (watches, [current, lagging])
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lagging_group_reports_compaction_after_new_rules_deselect_its_vnodes() {
+    let (mut watches, _leaders) = watch_after_narrowing(20).await;
+    let wait = Duration::from_millis(100);
     let update = tokio::time::timeout(wait, next(&mut watches)).await;
     assert_eq!(update, Ok(Err(End::Compacted { revision: 20 })));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_group_of_deselected_vnodes_reports_a_stall() {
+    let (mut watches, [current, lagging]) = watch_after_narrowing(5).await;
+    watches.require_progress();
+    lagging.0.lock().unwrap().unanswered = Some(Vec::new());
+    let mut ends = Vec::new();
+    for _ in 0..30 {
+        let update = tokio::time::timeout(Duration::from_millis(500), next(&mut watches));
+        if let Ok(Err(end)) = update.await {
+            ends.push(end);
+        }
+        // The selected group keeps responding.
+        let mut played = current.0.lock().unwrap();
+        if let Some((call, reply)) = played.open.take() {
+            answer(call, reply, played.followed(u64::MAX));
+        }
+    }
+    assert_eq!(ends, [End::Stalled]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_split_adds_only_the_groups_within_the_watched_range() {
+    for (boundary, is_within) in [(b"/a/b/f", true), (b"/a/b/t", false)] {
+        let (maps, second) = (Maps::default(), Arc::new(MockLeader::default()));
+        let played = MockLeaderState {
+            second_group: Some(second.clone()),
+            ..past()
+        };
+        let (mut watches, first) = play_with(played, maps.clone());
+        let whole = two_groups(1, Rule::Segments(2), 0);
+        maps.publish(whole.clone());
+        let spec = WatchSpec {
+            start: Bytes::from_static(b"/a/b/a"),
+            end: Some(Bytes::from_static(b"/a/b/m")),
+            from: Some(Revision(10)),
+            by_group: true,
+            ..WatchSpec::default()
+        };
+        watches.open(1, &spec, Instant::now()).await.unwrap();
+        let wait = Duration::from_millis(100);
+        tokio::time::sleep(wait).await;
+
+        let mut content = whole.content().clone();
+        let (start, group) = (boundary.to_vec(), GroupId(2));
+        content.epoch = Epoch(3);
+        content.splits.directories.push(SplitDirectory {
+            prefix: b"/a/b/".to_vec(),
+            vnode: whole.vnode(&KEY),
+            mode: SplitMode::Manual,
+            ranges: vec![SplitRange { start, group }],
+            target: None,
+        });
+        maps.publish(Arc::new(ClusterMap::new(content).unwrap()));
+        let (call, reply) = first.0.lock().unwrap().open.take().unwrap();
+        let moved = Failure::Moved { epoch: 0 };
+        answer(call, reply, ReplyBody::Error(moved.into()));
+        let update = tokio::time::timeout(wait, next(&mut watches)).await;
+        assert!(update.is_err(), "{update:?}");
+        assert_eq!(second.0.lock().unwrap().open.is_some(), is_within);
+    }
 }
 
 #[tokio::test(start_paused = true)]

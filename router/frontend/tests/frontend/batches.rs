@@ -1,10 +1,17 @@
 //! Tests of `POST /v1/batch`.
 
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use crate::cancellations::{CallbackGroups, router};
 use crate::support;
 
-use caucus_api::Failure;
+use caucus_api::shard::{Found, Record};
+use caucus_api::{Failure, ReplyBody, RequestBody};
+use caucus_router::{Op, OpAnswer};
 use serde_json::{Value, json};
 use support::FrontendServer;
+use tokio::time::Instant;
 
 #[tokio::test]
 async fn operations_return_independent_results_in_order() {
@@ -159,4 +166,27 @@ async fn a_large_response_is_encoded_in_chunks() {
             assert!(results.iter().all(|it| it["get"]["value"] == value));
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn repeated_reads_of_a_key_share_one_buffer() {
+    let respond = |_: RequestBody| {
+        Some(ReplyBody::Found(Found {
+            record: Some(Record {
+                value: vec![7_u8; 64].into(),
+                ..Record::default()
+            }),
+            ..Found::default()
+        }))
+    };
+    let open = Mutex::default();
+    let router = router(Arc::new(CallbackGroups { respond, open }), || ());
+    let gets = vec![Op::Get { key: "key".into() }; 3];
+    let deadline = Instant::now() + Duration::from_secs(10);
+    let results = router.batch(gets, deadline).await;
+    let buffer = |at: usize| match &results[at] {
+        Ok(OpAnswer::Read(read)) => read.record.as_ref().unwrap().value.as_ptr(),
+        other => panic!("{other:?}"),
+    };
+    assert_eq!(buffer(1), buffer(2));
 }

@@ -63,9 +63,10 @@ async fn the_placement_leader_completes_an_interrupted_compaction() {
     assert_eq!(revisions(), [4; 3]);
 }
 
-/// Groups that are already compacted. One of them loses the response to its first request.
+/// Groups that are already compacted. One of them loses the response to its first request, and another rejects all requests.
 struct LosingGroups {
     losing: u32,
+    rejecting: u32,
     has_lost: AtomicBool,
 }
 
@@ -77,6 +78,7 @@ impl Groups for LosingGroups {
                 reason: "the leader has changed".to_owned(),
                 unknown: true,
             },
+            false if request.group == self.rejecting => Failure::Invalid("rejected".to_owned()),
             false => Failure::Compacted { revision: 4 },
         };
         reply(Reply {
@@ -91,11 +93,16 @@ impl Groups for LosingGroups {
 
 #[tokio::test(start_paused = true)]
 async fn a_compaction_that_may_have_met_its_own_effect_has_an_unknown_outcome() {
-    for losing in 0..=3 {
+    for (losing, rejecting) in [(0, 0), (1, 0), (2, 0), (3, 0), (0, 3), (1, 3)] {
         let has_lost = AtomicBool::new(false);
-        let router = router(Arc::new(LosingGroups { losing, has_lost }), || ());
+        let groups = LosingGroups {
+            losing,
+            rejecting,
+            has_lost,
+        };
+        let router = router(Arc::new(groups), || ());
         let failed = router.compact(Revision(4), Instant::now() + Duration::from_secs(1));
         let is_unknown = failed.await.unwrap_err().outcome == Outcome::Unknown;
-        assert_eq!(is_unknown, losing != 0, "{losing}");
+        assert_eq!(is_unknown, losing != 0, "{losing} {rejecting}");
     }
 }

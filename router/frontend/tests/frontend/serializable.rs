@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use caucus_api::shard::Span;
-use caucus_api::{Failure, ReplyBody, RequestBody};
+use caucus_api::shard::{Reply, Request, SessionProgress, Span};
+use caucus_api::{Failure, Groups, ReplyBody, ReplyTo, RequestBody};
 use caucus_ring::Revision;
 use tokio::time::Instant;
 
@@ -50,4 +50,41 @@ async fn a_slow_read_waits_only_for_a_group_with_a_leader() {
         let read = router.get_near("key".into(), false, Revision(5), deadline);
         assert_eq!(read.await.is_ok(), has_leader);
     }
+}
+
+/// Replicas that stay at revision 3, below that of the oracle.
+struct LaggingReplicas;
+
+impl Groups for LaggingReplicas {
+    fn submit(&self, request: Request, reply: ReplyTo) {
+        let body = match request.body {
+            Some(RequestBody::Resolve(wanted)) if wanted.revision <= 3 => {
+                ReplyBody::Outcome(Default::default())
+            }
+            _ => ReplyBody::Error(Failure::Deadline { unknown: false }.into()),
+        };
+        reply(Reply {
+            call: request.call,
+            revision: 3,
+            body: Some(body),
+            ..Reply::default()
+        });
+    }
+
+    fn progress(&self, _: SessionProgress) {}
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_group_that_has_lagged_since_startup_is_read_at_its_own_revision() {
+    let router = router(Arc::new(LaggingReplicas), || ());
+    // The rounds stop waiting for the replicas before the first read.
+    for _ in 0..10 {
+        assert!(router.has_oracle().await);
+    }
+    let spans = [Span {
+        start: "key".into(),
+        ..Span::default()
+    }];
+    let chosen = router.near_revision(&spans, Instant::now() + Duration::from_secs(10));
+    assert_eq!(chosen.await.unwrap(), (Revision(3), true));
 }
