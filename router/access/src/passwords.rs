@@ -198,6 +198,21 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_queued_check_uses_the_result_of_an_earlier_one() {
+        let (passwords, mut accounts) = (Passwords::default(), Accounts::default());
+        // No password matches this hash, so only the cache can accept one.
+        let (name, password) = ("a".to_owned(), DUMMY_HASH.to_owned());
+        let change = Change::AddUser(NewUser { name, password });
+        accounts.apply(change).expect("the user is new");
+        let turns = passwords.turns.acquire_many(CONCURRENCY_MAX as u32).await;
+        let mut queued = Box::pin(passwords.check(&accounts, "a", "word"));
+        assert!(futures::FutureExt::now_or_never(queued.as_mut()).is_none());
+        passwords.verified().insert(mark(&accounts, "a", "word"), 1);
+        drop(turns);
+        assert_eq!(queued.await, Ok(Some(1)));
+    }
+
+    #[tokio::test]
     async fn only_the_correct_user_and_password_are_accepted() {
         let passwords = Passwords::default();
         let password = passwords

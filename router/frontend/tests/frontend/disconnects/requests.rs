@@ -255,7 +255,7 @@ pub(crate) fn expand(lines: &str, name: &str) -> String {
     }))
 }
 
-fn encode(line: &str, last_response: &str) -> String {
+pub(crate) fn encode(line: &str, last_response: &str) -> String {
     let mut words = line.split(' ').peekable();
     let (method, target) = (words.next().unwrap(), words.next().unwrap());
     let header = words.next_if(|word| word.starts_with(char::is_alphabetic));

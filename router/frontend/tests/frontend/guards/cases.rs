@@ -150,6 +150,38 @@ async fn the_retry_of_a_grant_succeeds_at_the_lease_limit() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_optional_idempotency_key_of_a_user_stays_optional() {
+    let node = GuardedNode::start().await;
+    let name = b"caucus-optional-a";
+    let key = node.handle("root").await.idempotency_key(&[], name, &[]);
+    assert_eq!(key, key.with_prefix_of(name));
+    assert_ne!(key, key.with_prefix_of(b"a"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_writer_cannot_restore_a_record_that_outgrows_a_backup() {
+    let node = GuardedNode::start().await;
+    let role = json!({ "permissions": [{ "prefix": "", "access": "readwrite" }] });
+    node.add_user("ann", &role).await;
+    let text = node
+        .send("ann", "POST /v1/restore backup:oversized")
+        .await
+        .text;
+    assert!(text.contains("content type and ACLs"), "{text}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refused_restore_does_not_deny_its_new_lease() {
+    let node = GuardedNode::start().await;
+    for is_new in [true, false] {
+        let request = "POST /v1/restore?full backup:lease-then-failure";
+        let error = node.run(request).await.unwrap_err();
+        assert!(error.contains("invalid_request"), "{error}");
+        assert_eq!(error.contains(r#""outcome":"unknown""#), is_new, "{error}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_refused_operator_request_is_audited_as_failed() {
     let node = GuardedNode::start().await;
     let result = node.send("root", "DELETE /v1/nodes/1").await;

@@ -1,8 +1,8 @@
 //! Encodes the requests of the table.
 
 use bytes::{Bytes, BytesMut};
-use caucus_api::backup::{ClusterMetadata, Entry, Kind};
-use caucus_api::shard::Item;
+use caucus_api::backup::{ClusterMetadata, Entry, Kind, Lease};
+use caucus_api::shard::{Item, Record};
 use caucus_etcd::{etcdserverpb as pb, v3electionpb as election, v3lockpb as lock};
 use caucus_zookeeper::{self as zk, Request};
 use http_body_util::Full;
@@ -13,6 +13,19 @@ pub(super) fn http(method: &str, target: &str, text: &str) -> http::Request<Full
     let mut body = BytesMut::new();
     match text.strip_prefix("backup:") {
         Some("metadata") => ClusterMetadata::default().append(&mut body),
+        Some("oversized") => {
+            let record = Some(Record {
+                content_type: "x".repeat(2 << 20),
+                ..Record::default()
+            });
+            let key = Bytes::from("/@zk/t/a");
+            Entry::from(Kind::Key(Item { key, record })).append(&mut body);
+        }
+        Some("lease-then-failure") => {
+            let (id, ttl_s, owner) = (7, 600, String::new());
+            Entry::from(Kind::Lease(Lease { id, ttl_s, owner })).append(&mut body);
+            Entry::from(Kind::Failed("x".to_owned())).append(&mut body);
+        }
         Some(key) => {
             let (key, record) = (Bytes::from(key.to_owned()), Some(Default::default()));
             Entry::from(Kind::Key(Item { key, record })).append(&mut body);
