@@ -210,6 +210,7 @@ async fn a_refused_key_is_removed_only_if_no_attempt_can_have_been_applied() {
         write.has_key_fallback = has_fallback;
         let sent = client_of(&[&node]).once(write).await;
         let heads = node.heads();
+        assert_eq!(heads[0].contains("caucus-optional-"), has_fallback);
         let has_key = heads.iter().map(|head| head.contains("idempotency-key"));
         assert_eq!(has_key.collect::<Vec<_>>(), expected, "{script:?}");
         assert_eq!(sent.is_ok(), heads.len() == script.len(), "{script:?}");

@@ -131,3 +131,13 @@ fn the_file_is_private_and_survives_concurrent_changes() {
     fs::set_permissions(&file, fs::Permissions::from_mode(0o644)).unwrap();
     run("context list").fails(2, &["chmod 600"]);
 }
+
+#[test]
+fn a_link_to_a_missing_file_survives_a_change() {
+    let home = tempfile::tempdir().unwrap();
+    let link = home.path().join(".config/caucus/contexts.toml");
+    fs::create_dir_all(link.parent().unwrap()).unwrap();
+    std::os::unix::fs::symlink("target.toml", &link).unwrap();
+    run_in(home.path(), "context set a --endpoints 127.0.0.1:1").succeeds();
+    assert!(link.is_symlink() && link.is_file());
+}

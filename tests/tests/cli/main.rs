@@ -10,5 +10,6 @@ mod idempotency;
 mod manual;
 mod output_errors;
 mod recipes;
+mod scripted;
 mod terminal;
 mod verbatim;

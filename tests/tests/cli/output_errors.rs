@@ -7,13 +7,14 @@ use caucus_tests::process::{Words as _, finish, wrapped_command};
 use caucus_tests::{DevCluster, Options};
 
 /// The commands, each with its exit code after a closed pipe.
-const COMMANDS: [(&str, i32); 12] = [
+const COMMANDS: [(&str, i32); 13] = [
     ("--help", 0),
     ("--version", 0),
     ("watch --prefix /k/ --initial", 0),
     ("topic subscribe news --from first", 0),
     ("elect chief --observe", 0),
     ("top --every 1s", 0),
+    ("events --follow", 0),
     (
         "bench get --clients 1 --keys 1 --rate 20 --warmup 0 --duration 1",
         0,

@@ -1,0 +1,124 @@
+//! Commands against a scripted node, for responses that a cluster sends only during a race or a failure.
+
+use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
+use std::net::{TcpListener, TcpStream};
+use std::path::Path;
+
+use caucus_tests::process::{caucus, command_of, feed, run_at};
+
+const REFUSAL: &str =
+    r#"{"code": "permission_denied", "detail": "not in the script", "retryable": false}"#;
+
+/// Starts a node and returns its URL. Each line of the script has a path and a response, and serves one request. The node
+/// refuses other API requests, so an endless wait fails.
+fn scripted_node(script: &str) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let url = format!("http://{}", listener.local_addr().expect("an address"));
+    let script = script.to_owned();
+    std::thread::spawn(move || {
+        let lines = script.lines().filter_map(|it| it.trim().split_once(' '));
+        let responses = &std::sync::Mutex::new(lines.collect::<Vec<_>>());
+        let take = |path: &str| {
+            let mut responses = responses.lock().expect("no panic");
+            let index = responses.iter().position(|it| it.0 == path)?;
+            Some(responses.remove(index).1)
+        };
+        std::thread::scope(|scope| {
+            for stream in listener.incoming().map_while(Result::ok) {
+                // The command reports a failed connection, unless it has closed the connection itself.
+                scope.spawn(move || respond(&stream, take));
+            }
+        });
+    });
+    url
+}
+
+fn respond<'a>(mut stream: &TcpStream, take: impl Fn(&str) -> Option<&'a str>) -> io::Result<()> {
+    let mut reader = BufReader::new(stream);
+    let lines = reader.by_ref().lines().map_while(Result::ok);
+    let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+    let Some(path) = head.iter().flat_map(|line| line.split([' ', '?'])).nth(1) else {
+        return Ok(());
+    };
+    if let Some(length) = head
+        .iter()
+        .find_map(|it| it.strip_prefix("content-length: "))
+    {
+        reader.read_exact(&mut vec![0; length.parse().expect("a number")])?;
+    }
+    let (status, format, body) = match take(path) {
+        None if path.starts_with("/v1/") => (403, "problem+json", REFUSAL),
+        body => (200, "json", body.unwrap_or("{}")),
+    };
+    write!(
+        stream,
+        "HTTP/1.1 {status} X\r\ncontent-type: application/{format}\r\nconnection: close\r\n\r\n{body}"
+    )
+}
+
+#[test]
+fn group_verify_ignores_an_older_result() {
+    let node = scripted_node(
+        r#"/v1/groups/1/verify {"last": {"index": 5, "time_ms": 5}}
+        /v1/groups/1/consistency {"last": {"index": 4, "time_ms": 4, "result": "consistent"}}
+        /v1/groups/1/consistency {"last": {"index": 6, "time_ms": 6, "result": "incomplete"}}"#,
+    );
+    run_at(&node, "group verify 1").assert_stderr(1, &["did not pass the check"]);
+}
+
+#[test]
+fn a_wait_fails_after_its_operation_is_cancelled() {
+    let polls = r#"
+        /v1/nodes [{"node": 4, "state": "up", "replicas": 2}]
+        /v1/groups/1 {"change": null, "replicas": [{"node": 4, "replica": 7}]}"#;
+    let script = polls.repeat(3)
+        + r#"
+        /v1/nodes/4/drain {}
+        /v1/groups/1/move-replica {"change": 1}
+        /v1/groups/1/rebuild {"change": 1}
+        /v1/rebalance/plan {"epoch": 2}
+        /v1/rebalance {"epoch": 2}"#;
+    std::thread::scope(|scope| {
+        for (args, error) in [
+            ("node drain 4 --wait", "was cancelled"),
+            ("group add-replica 1 --on 5 --wait", "was rolled back"),
+            ("group rebuild 1 --node 4 --wait", "was rolled back"),
+        ] {
+            let node = scripted_node(&script);
+            scope.spawn(move || run_at(&node, args).assert_stderr(1, &[error]));
+        }
+    });
+}
+
+#[test]
+fn a_change_of_the_source_invalidates_a_confirmation() {
+    for args in ["promote --force", "detach"] {
+        let node = scripted_node(
+            r#"/v1/follow {"phase": "following", "kind": "caucus", "endpoints": ["a"]}
+            /v1/follow {"phase": "following", "kind": "caucus", "endpoints": ["b"]}"#,
+        );
+        let line = format!("exec \"$BINARY\" follow {args} --endpoints {node}");
+        let mut terminal = command_of(Path::new("script"), &[], &["-qec", &line, "/dev/null"]);
+        terminal.env("BINARY", caucus()).env("SHELL", "/bin/sh");
+        let ended = feed(&mut terminal, b"yes\n");
+        assert_eq!(ended.code, Some(1), "{ended:?}");
+        assert!(ended.stdout.contains("preview is outdated"), "{ended:?}");
+    }
+}
+
+#[test]
+fn doctor_reports_refused_requests() {
+    let node = scripted_node(r#"/v1/cluster {"status": "healthy"}"#);
+    let partial = run_at(&node, "doctor --watch 1 -o json").stdout;
+    assert_eq!(partial.matches("did not run").count(), 3, "{partial}");
+    let refused = run_at(&node, "doctor -o json").stdout;
+    assert!(refused.contains("--user"), "{refused}");
+}
+
+#[test]
+fn ignored_options_cause_a_warning() {
+    let node = scripted_node("/v1/services {}\n/v1/config/app/a {}");
+    run_at(&node, "service list --healthy").assert_stderr(0, &["have no effect"]);
+    run_at(&node, "config set app/a x --content-type application/yaml")
+        .assert_stderr(0, &["applies only to --file"]);
+}
