@@ -8,16 +8,19 @@ import { change, command } from '../../router/console/src/assets/api.js';
 import { field, percent, shown, textOf, toBase64, utf8 } from '../../router/console/src/assets/bytes.js';
 import { linePath } from '../../router/console/src/assets/chart.js';
 import { diff, unifiedLines } from '../../router/console/src/assets/diff.js';
+import { Editor } from '../../router/console/src/assets/editor.js';
 import { escaped, escapedParts } from '../../router/console/src/assets/escapes.js';
 import { RawJson, pretty, read } from '../../router/console/src/assets/exact.js';
 import { KeyView } from '../../router/console/src/assets/key.js';
-import { release } from '../../router/console/src/assets/locks.js';
+import { show as showLocks } from '../../router/console/src/assets/locks.js';
 import { ALL_KEYS, Permissions, recipeDirectory } from '../../router/console/src/assets/permissions.js';
-import { checkUnchanged } from '../../router/console/src/assets/quotas.js';
+import { checkUnchanged, show as showQuotas } from '../../router/console/src/assets/quotas.js';
 import { session, signOut } from '../../router/console/src/assets/session.js';
-import { exclusive } from '../../router/console/src/assets/ui.js';
 import { age, latency, rate } from '../../router/console/src/assets/units.js';
 import { ConfigView } from '../../router/console/src/assets/version.js';
+import { click, find, installDocument } from './dom.js';
+
+const { signal } = new AbortController();
 
 /** Returns a seeded generator of integers, which keeps a test deterministic. @param {number} seed */
 function generator(seed) {
@@ -156,17 +159,18 @@ test('a follower offers no edits', () => {
   assert.deepEqual([permissions.canRead(key), permissions.canEdit(key), permissions.canAdminister()], [true, false, false]);
 });
 
-test('a name never becomes an option or a second command', () => {
+test('a name never becomes an option or a second command', async (context) => {
   assert.equal(command`caucus backup list ${'/a b;c'} ${2}`, "caucus backup list '/a b;c' 2");
   for (const name of ['--prefix', utf8('-x'), 'a\0', Uint8Array.of(255)]) assert.equal(command`caucus kv del ${name}`, null);
+  installDocument(context);
+  new KeyView(utf8('--prefix'), signal, () => {}).drawn(() => {});
+  assert.doesNotMatch((await find('p', 'Command-line equivalent')).textContent, /caucus kv/);
 });
 
 test('a changed line is never a header of its diff', () => {
   const kinds = unifiedLines('@@ -1 +1 @@\n---verbose\n+++count\n').map(({ kind }) => kind);
   assert.deepEqual(kinds, ['…', '-', '+']);
 });
-
-const { signal } = new AbortController();
 
 /** @param {import('node:test').TestContext} context @param {(path: string, init: any) => unknown} respond */
 function serve(context, respond) {
@@ -175,18 +179,27 @@ function serve(context, respond) {
   );
 }
 
+const page = (query = '') => ({ root: document.body, params: new URLSearchParams(query), signal, setTitle() {} });
+
 test('a draft depends on the version of its value', async (context) => {
   serve(context, (path) => (path.includes('history') ? { versions: [{ version: 2 }] } : { value: 'old', version: 1 }));
   const view = new ConfigView('app/a', 'app/', signal, () => {});
+  installDocument(context);
+  view.drawn();
   await view.load();
-  assert.equal(view.version(), 1);
+  await click('New version');
+  assert.deepEqual([view.edit?.form.text, view.edit?.version], ['old', 1]);
 });
 
 test('an edit keeps the lease of its revision', async (context) => {
   serve(context, () => ({ revision: 8 }));
-  const view = Object.assign(new KeyView(utf8('/a'), signal, () => {}), { record: { revision: 7, lease: 'a' } });
-  const { revision, lease } = await view.readForEdit();
-  assert.deepEqual([revision, lease], ['8', '']);
+  installDocument(context);
+  const draw = () => void view.editor?.drawn();
+  const view = Object.assign(new KeyView(utf8('/a'), signal, draw), { record: { revision: 7, lease: 'a' } });
+  view.buttons(draw);
+  await click('Edit');
+  await find('button', 'Save');
+  assert.deepEqual([view.editor?.found?.revision, view.editor?.found?.lease], ['8', '']);
 });
 
 test('a page of history is added once', async (context) => {
@@ -197,16 +210,33 @@ test('a page of history is added once', async (context) => {
 });
 
 test('a forced release names the displayed token', async (context) => {
-  serve(context, (_, { body }) => JSON.parse(body));
-  assert.deepEqual(await release('a', { key: 'k', token: 7, lease: 'a' }), { key: 'k', token: 7 });
+  /** @type {unknown[]} */
+  const bodies = [];
+  serve(context, (_, { body }) => {
+    if (body) bodies.push(JSON.parse(body));
+    return { items: [], prefixes: [], holders: [{ key: 'k', token: 7, lease: 'a' }], waiters: [] };
+  });
+  installDocument(context);
+  void showLocks(page('name=a'));
+  await click('Force release');
+  (await find('dialog', 'Force-release the lock?')).close('yes');
+  await find('span', 'was released');
+  assert.deepEqual(bodies, [{ key: 'k', token: 7 }]);
 });
 
 test('a form does not overwrite a changed quota', async (context) => {
-  serve(context, () => ({ quotas: [{ prefix: '/a/', keys: 5 }] }));
+  const quota = { prefix: '/a/', keys: 5 };
+  serve(context, () => ({ quotas: [quota] }));
   await checkUnchanged(utf8('/a/'), { keys: 5 });
   await checkUnchanged(utf8('/b/'));
   await assert.rejects(checkUnchanged(utf8('/a/'), { keys: 4 }), /has changed/);
   await assert.rejects(checkUnchanged(utf8('/a/')), /already has/);
+  installDocument(context);
+  void showQuotas(page());
+  await click('Edit');
+  quota.keys = 6;
+  await (await find('form', 'Save')).onsubmit({ preventDefault() {} });
+  await find('span', 'has changed');
 });
 
 test('a write that fails at a proxy has an unknown outcome', async (context) => {
@@ -226,9 +256,13 @@ test('a failed sign-out is reported', async (context) => {
 });
 
 test('a double click submits a form once', async (context) => {
+  installDocument(context);
   const save = context.mock.fn();
-  const submit = () => exclusive(save)(/** @type {SubmitEvent} */ (new Event('submit')));
-  await Promise.all([submit(), submit()]);
-  await submit();
-  assert.equal(save.mock.callCount(), 2);
+  for (const view of [new Editor(null, utf8('/a'), signal, () => {}), new ConfigView(null, 'app/', signal, () => {})]) {
+    Object.assign(view, { save, publish: save });
+    const submit = () => view.drawn().onsubmit(new Event('submit'));
+    await Promise.all([submit(), submit()]);
+    await submit();
+  }
+  assert.equal(save.mock.callCount(), 4);
 });
