@@ -11,7 +11,8 @@ use prost::Message;
 
 use super::lock_queue::assert_prepared;
 use super::support::{
-    ENDED_MOVE, TestShardCluster, failure, outcome, until, within, without_oracle_timeout,
+    ENDED_MOVE, RETRIED_MOVE, TestShardCluster, failure, outcome, until, within,
+    without_oracle_timeout,
 };
 use super::transactions::text;
 
@@ -189,6 +190,27 @@ async fn an_interrupted_deletion_resumes_only_at_format_level_13() {
     assert_ne!(source.view().applied.hash, empty);
     cluster.publish_level(13);
     until("the deletion", || source.view().applied.hash == empty).await;
+    cluster.end().await;
+}
+
+#[tokio::test]
+async fn the_retry_of_a_failed_cleanup_resumes_deletions() {
+    let cluster = TestShardCluster::one().await;
+    let published = cluster.nodes[&1].shard.published(1);
+    let empty = published.view().applied.hash;
+    let last = interrupt_deletion(&cluster).await;
+    let vnode = cluster.map().locate(&cluster.key(2, 0)).0;
+    let adopt = CommandBody::Adopt(Adopt {
+        r#move: RETRIED_MOVE,
+        vnodes: VnodeSet::single(vnode).to_packed().into(),
+        sender: 1,
+    });
+    assert_eq!(apply_step(&cluster, adopt).await, Some(MoveStep::Done));
+    until("the deletion", || {
+        let view = published.view();
+        view.highest >= last && view.applied.hash == empty
+    })
+    .await;
     cluster.end().await;
 }
 

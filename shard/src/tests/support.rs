@@ -138,10 +138,13 @@ impl Handler for ShardFrameHandler {
 struct MockPlacement {
     begun: mpsc::UnboundedSender<u32>,
     rules_reports: Arc<Mutex<Vec<RulesReport>>>,
+    retried_move_queries: AtomicU64,
 }
 
-/// The only move whose end the mock placement group confirms.
+/// A move whose end the mock placement group confirms.
 pub(super) const ENDED_MOVE: u64 = 99;
+/// The only other such move. The first query about it fails.
+pub(super) const RETRIED_MOVE: u64 = 200;
 
 impl PlacementReporter for MockPlacement {
     fn activate(&self, group: u32) -> BoxFuture<'static, bool> {
@@ -163,6 +166,10 @@ impl PlacementReporter for MockPlacement {
 
     fn step_move(&self, number: u64, step: Step) -> BoxFuture<'static, Option<State>> {
         let state = match step {
+            Step::None if number == RETRIED_MOVE => {
+                let earlier = self.retried_move_queries.fetch_add(1, Ordering::Relaxed);
+                (earlier > 0).then_some(State::Over)
+            }
             Step::None if number != ENDED_MOVE => None,
             Step::Flip => Some(State::Flipped),
             _ => Some(State::Over),
@@ -269,6 +276,7 @@ impl TestShardCluster {
             activations: Arc::new(MockPlacement {
                 begun: self.begun.clone(),
                 rules_reports: self.rules_reports.clone(),
+                retried_move_queries: AtomicU64::new(0),
             }),
             clock: {
                 let clock = self.clock.clone();

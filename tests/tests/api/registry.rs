@@ -85,6 +85,13 @@ fn undiscoverable_instances(cluster: &DevCluster, client: &mut Client) {
     let warning = response.header("caucus-warning").expect("a warning");
     assert!(warning.starts_with(r"DNS cannot select the tag `\u{e9}\n`"));
     assert_eq!(response.status, 204);
+
+    // The retry receives the recorded response, with both warnings.
+    for _ in 0..2 {
+        let response = client.send_as("warned", ("PUT", "/v1/services/billing.eu/two"), &body);
+        let headers = response.headers.iter();
+        assert_eq!(headers.filter(|it| it.0 == "caucus-warning").count(), 2);
+    }
 }
 
 /// Without heartbeats, an instance first becomes critical and is then removed.

@@ -99,6 +99,20 @@ fn three_nodes_repair_quarantined_replicas_and_one_corrupt_store_automatically()
     // The disk fails again, and the node leaves the second repair to an operator.
     corrupt_table(&mut site, 200);
     await_status(&site, "an earlier store is still in");
+    restart_with_piped_config(&mut site);
+    await_status(&site, "the configuration or a TLS file is a pipe");
+}
+
+fn restart_with_piped_config(site: &mut Site) {
+    site.kill(VICTIM);
+    let file = site.config_file(VICTIM);
+    let config = std::fs::read(&file).expect("failed to read the configuration");
+    std::fs::remove_file(&file).expect("failed to delete the configuration");
+    let created = Command::new("mkfifo").arg(&file).status();
+    assert!(created.expect("mkfifo runs").success());
+    // The write blocks until the node opens the pipe.
+    std::thread::spawn(move || std::fs::write(file, config));
+    site.spawn(VICTIM);
 }
 
 #[test]

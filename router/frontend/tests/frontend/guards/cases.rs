@@ -1,10 +1,12 @@
 //! The guards that a single row cannot express.
 
-use caucus_access::{CombinedTxn, ForwardedAction};
+use caucus_access::{CombinedTxn, ForwardedAction, changes};
+use caucus_api::holds::HoldCommand;
+use caucus_api::placement::operate::Operation;
 use caucus_api::shard::Put;
 use caucus_api::txn::TxnBuilder;
 use caucus_ring::Revision;
-use caucus_router::Reason;
+use caucus_router::{Outcome, Reason};
 use futures::FutureExt as _;
 use serde_json::json;
 
@@ -178,6 +180,24 @@ async fn a_refused_restore_does_not_deny_its_new_lease() {
         let error = node.run(request).await.unwrap_err();
         assert!(error.contains("invalid_request"), "{error}");
         assert_eq!(error.contains(r#""outcome":"unknown""#), is_new, "{error}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn administrative_steps_record_their_changes() {
+    let node = GuardedNode::start().await;
+    let root = node.handle("root").await;
+    let resume = root.operate(Operation::Pause(false), deadline());
+    let tracked = changes::track(Box::pin(resume)).await;
+    assert!(matches!(tracked, (Ok(_), true)), "an operator request");
+    let enable = root.change_holds(HoldCommand::Enable(true), deadline());
+    let tracked = changes::track(Box::pin(enable)).await;
+    assert!(matches!(tracked, (Ok(_), true)), "a change of the holds");
+    for result in [Ok(()), Err(())] {
+        let (line, work) = (("promote", json!({})), std::future::ready(result));
+        let step = root.run_promotion_step(line, work, |_| Outcome::NotApplied, deadline());
+        let (done, has_changed) = changes::track(Box::pin(step)).await;
+        assert_eq!((done.unwrap(), has_changed), (result, result.is_ok()));
     }
 }
 
