@@ -107,6 +107,9 @@ class Recipe:
 
     async def disconnected(self, case: Case) -> None:
         await self.acquire(case)
+        if self.kind.get("floods"):
+            # The holder writes to standard error only if the disconnection interrupts its watch.
+            await asyncio.wait_for(case.proxy.streaming.wait(), LIMIT_S)
         case.proxy.disconnect()
         assert await self.compete(case, LIMIT_S), "the hold of a disconnected program did not expire"
         assert not await case.call("lock.is_held"), "two holders overlap: the disconnected program and the rival"
