@@ -15,6 +15,7 @@
 //! If Flip gets no response, the source requests a restart of the move under a new number. Exactly one of the flip and
 //! the restart takes effect.
 
+mod compacted;
 mod pace;
 mod receive;
 mod rules;
@@ -34,6 +35,7 @@ use caucus_sync::atomic::{AtomicU64, Ordering};
 use caucus_sync::{Mutex, watch};
 use tokio::time::{Instant, sleep};
 
+pub(crate) use self::compacted::ConfirmedCompactions;
 use self::pace::{PAUSE_MAX, purge_command};
 pub(crate) use self::receive::{MoveReceiver, stepped};
 use self::send::Sender;
@@ -56,6 +58,7 @@ pub(crate) struct Mover {
     pub(crate) replica: Arc<LocalReplica>,
     pub(crate) txns: TxnCoordinator,
     pub(crate) placement: Arc<dyn PlacementReporter>,
+    pub(crate) compactions: Arc<ConfirmedCompactions>,
     pub(crate) maps: watch::Receiver<Option<Arc<ClusterMap>>>,
     /// See [`Options::move_bytes_per_second`](crate::Options::move_bytes_per_second).
     pub(crate) bytes_per_second: u64,

@@ -8,8 +8,6 @@
 //!
 //! A scan ignores compacted history, so the other groups must reject its revisions too.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use caucus_api::placement::RulesReport;
 use caucus_api::shard::{Close, Compact};
@@ -17,15 +15,10 @@ use caucus_api::{CommandBody, Failure, RequestBody};
 use caucus_planted as planted;
 use caucus_ring::{ClusterMap, GroupId, Rules, RulesChange, VnodeSet, wire};
 use caucus_state::rules::RelocationSearch;
-use futures::future::try_join_all;
 use prost::Message;
-use tokio::time::Instant;
 
 use super::{Mover, no_placement};
 use crate::failure::engine_failure;
-
-/// The timeout of one attempt to compact another group. Closed vnodes cannot reopen during an attempt.
-const COMPACTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Mover {
     /// Performs this group's part of a change of the routing rules.
@@ -83,7 +76,7 @@ impl Mover {
             }
         };
         if found.is_none() {
-            self.complete_compaction(map).await?;
+            self.complete_compaction(map, version).await?;
         }
         // Watches of the new locations start at this revision, so it must not be compacted. It also covers the earlier
         // changes of the rules, which may have involved other groups.
@@ -107,26 +100,24 @@ impl Mover {
 
     /// Brings all groups up to this group's compacted revision. The new owners do not suffice: a watch that has missed
     /// several changes of the rules may still depend on an earlier owner.
-    async fn complete_compaction(&self, map: &ClusterMap) -> Result<(), Failure> {
-        let compact = Compact {
-            revision: self.replica.published.view().compacted,
-            keeps_history: false,
-        };
-        if compact.revision == 0 {
+    async fn complete_compaction(&self, map: &ClusterMap, version: u64) -> Result<(), Failure> {
+        let revision = self.replica.published.view().compacted;
+        if revision == 0 {
             return Ok(());
         }
-        let deadline = Instant::now() + COMPACTION_TIMEOUT;
-        let vnodes = VnodeSet::full(map.ring().vnodes());
-        let groups = map.split_by_group(&vnodes.into()).into_iter();
-        let others = groups.filter(|(group, _)| group.0 != self.replica.group.id());
-        let requests = others.map(|(group, _)| async move {
-            let body = RequestBody::Compact(compact);
-            match self.txns.call_group(group.0, body, deadline).await {
-                Ok(_) | Err(Failure::Compacted { .. }) => Ok(()),
-                Err(failure) => Err(failure),
-            }
-        });
-        try_join_all(Vec::from_iter(requests)).await.map(drop)
+        let compact = |group: GroupId, deadline| async move {
+            let body = RequestBody::Compact(Compact {
+                revision,
+                keeps_history: false,
+            });
+            let reply = self.txns.call_group(group.0, body, deadline).await;
+            reply.map(drop)
+        };
+        let owners = map.split_by_group(&VnodeSet::full(map.ring().vnodes()).into());
+        let groups = Vec::from_iter(owners.into_iter().map(|(group, _)| group));
+        self.compactions
+            .complete(version, revision, groups, compact)
+            .await
     }
 
     /// Returns a key in `vnodes` that the `others` rules would relocate.

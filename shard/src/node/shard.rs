@@ -27,7 +27,7 @@ use crate::failure::queue_is_full;
 use crate::lease::Lessor;
 use crate::live_attempts::LiveAttempts;
 use crate::metrics::Meters;
-use crate::moves::{MoveReceiver, Mover};
+use crate::moves::{ConfirmedCompactions, MoveReceiver, Mover};
 use crate::node::begin::{RETRY_AFTER, begin, bootstrap, members};
 use crate::node::handle::ReplicaHandle;
 use crate::node::lead;
@@ -82,6 +82,7 @@ struct Inner {
     revisions: Revisions,
     sessions: Arc<Sessions>,
     latches: Arc<LatchTable>,
+    compactions: Arc<ConfirmedCompactions>,
     meters: Arc<Meters>,
     throttle: Arc<Throttle>,
     scans: Arc<Scans>,
@@ -104,6 +105,7 @@ impl Shard {
             ),
             sessions: Arc::new(Sessions::default()),
             latches: Arc::default(),
+            compactions: Arc::default(),
             scans: Arc::new(Scans::new(&parts.options, &throttle, &meters)),
             throttle,
             read_cache: NodeReadCache::new(parts.options.read_cache_bytes),
@@ -398,6 +400,7 @@ impl Shard {
             replica: replica.clone(),
             txns: txns.clone(),
             placement: placement.clone(),
+            compactions: self.inner.compactions.clone(),
             maps: maps.clone(),
             bytes_per_second: self.inner.parts.options.move_bytes_per_second,
             begun: AtomicU64::new(0),
