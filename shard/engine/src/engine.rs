@@ -115,9 +115,9 @@ pub trait Engine: Reader + Send + Sync + 'static {
     /// Returns a consistent view of the current state of both spaces.
     fn snapshot(&self) -> Arc<dyn Snapshot>;
 
-    /// Rewrites all data files to reclaim the space of deleted data. Blocks for a time proportional to the data size,
-    /// and needs space for both the old and the new files.
-    fn compact(&self) -> Result<()>;
+    /// Rewrites all data files to reclaim the space of deleted data. Blocks for a time proportional to the data size.
+    /// Returns `false` if the log was skipped, because the disk has no room for a copy of it.
+    fn compact(&self) -> Result<bool>;
 
     /// Returns the sequence numbers of the writes since the oldest open snapshot. [`Engine::compact`] may keep the data that
     /// those writes have replaced. Without a snapshot, the range is empty and starts at the last write.

@@ -99,7 +99,11 @@ async fn erase(context: &NodeContext, epoch: u64) -> Result<(), Error> {
     let compacting = engine.clone();
     let compacted = run_blocking(engine.as_ref(), move || compacting.compact()).await;
     // A join error means that the runtime is shutting down.
-    compacted.unwrap_or(Err(Error::Closed))?;
+    if !compacted.unwrap_or(Err(Error::Closed))? {
+        return Err(postponed(
+            "the disk has no room for a copy of the Raft logs",
+        ));
+    }
     let mut batch = WriteBatch::new();
     batch.put(
         Space::State,

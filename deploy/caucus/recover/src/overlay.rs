@@ -111,7 +111,7 @@ impl Engine for Overlay {
         Arc::new(self.clone())
     }
 
-    fn compact(&self) -> Result<(), Error> {
+    fn compact(&self) -> Result<bool, Error> {
         self.scratch.compact()
     }
 

@@ -303,8 +303,8 @@ impl Engine for MemoryEngine {
     }
 
     /// Does nothing, because deleted data uses no space unless a snapshot pins it.
-    fn compact(&self) -> Result<()> {
-        Ok(())
+    fn compact(&self) -> Result<bool> {
+        Ok(true)
     }
 
     fn space(&self) -> SpaceState {

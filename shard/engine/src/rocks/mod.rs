@@ -151,7 +151,7 @@ impl Engine for RocksEngine {
         Arc::new(RocksSnapshot::new(Arc::clone(&self.store)))
     }
 
-    fn compact(&self) -> Result<()> {
+    fn compact(&self) -> Result<bool> {
         self.reclaim.defragment()
     }
 

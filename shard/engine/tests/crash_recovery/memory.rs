@@ -83,7 +83,7 @@ impl Subject for Memory {
                     self.sync(number, &synced);
                     self.engine.complete_syncs();
                 }
-                Then::Compact => self.engine.compact().expect("compact"),
+                Then::Compact => _ = self.engine.compact().expect("compact"),
                 Then::Flush => {
                     self.engine.flush().expect("flush");
                     flushed = number;

@@ -215,7 +215,7 @@ fn a_process_that_dies() {
         }
         match then {
             Then::SyncAndWait => synced.recv().expect("called"),
-            Then::Compact => engine.compact().expect("compact"),
+            Then::Compact => _ = engine.compact().expect("compact"),
             Then::Flush => {
                 engine.flush().expect("flush");
                 report_progress(&reported, "flushed", count);

@@ -108,7 +108,7 @@ impl Engine for Monitored<dyn Engine> {
         })
     }
 
-    fn compact(&self) -> Result<(), Error> {
+    fn compact(&self) -> Result<bool, Error> {
         self.inner.compact()
     }
 

@@ -100,7 +100,7 @@ impl Engine for BadDisk {
         self.engine.snapshot()
     }
 
-    fn compact(&self) -> Result<(), Error> {
+    fn compact(&self) -> Result<bool, Error> {
         self.engine.compact()
     }
 

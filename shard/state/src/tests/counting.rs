@@ -103,7 +103,7 @@ impl Engine for Counting<MemoryEngine> {
         Arc::new(Counting(self.0.snapshot(), self.1.clone()))
     }
 
-    fn compact(&self) -> Result<(), Error> {
+    fn compact(&self) -> Result<bool, Error> {
         self.0.compact()
     }
 

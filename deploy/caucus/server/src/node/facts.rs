@@ -77,7 +77,8 @@ impl NodeFacts for Facts {
                 done
             });
             match compacted.await {
-                Ok(Ok(())) => Ok(()),
+                // A skipped log is no failure, because purges free its space.
+                Ok(Ok(_)) => Ok(()),
                 Ok(Err(error)) => Err(error.to_string()),
                 Err(_) => Err("the database could not be defragmented".to_owned()),
             }

@@ -2,7 +2,7 @@
 
 use super::blob_policy::{self, BlobLimits};
 use super::deletions::KeySpan;
-use super::policy::JobOutcome;
+use super::policy::{JobOutcome, Sizes};
 use super::steps::{self, STEP_FACTOR, WaitFn};
 use crate::Space;
 use crate::error::{Error, Result};
@@ -13,13 +13,14 @@ use rocksdb::BottommostLevelCompaction;
 const ATTEMPTS_MAX: u32 = 10;
 const NO_ROOM: &str = "the next step of the defragmentation does not fit";
 
-pub(super) fn run(store: &RocksStore, wait: &WaitFn<'_>) -> Result<()> {
-    for space in Space::ALL {
-        store.flush(space)?;
-        rewrite_tables(store, space)?;
-    }
+/// Returns whether the log was rewritten too.
+pub(super) fn run(store: &RocksStore, wait: &WaitFn<'_>) -> Result<bool> {
+    store.refresh_space();
+    let includes_log = rewrite_log(store, room_bytes(store))?;
+    rewrite_state(store)?;
     // Only the compaction of the tables reveals the garbage.
-    collect_garbage(store, wait)
+    collect_garbage(store, wait)?;
+    Ok(includes_log)
 }
 
 /// A disk that is just above its reserve gets as much room as one that is just below.
@@ -27,29 +28,42 @@ fn room_bytes(store: &RocksStore) -> u64 {
     store.room_bytes().max(store.free_reserve_bytes() / 2)
 }
 
-fn rewrite_tables(store: &RocksStore, space: Space) -> Result<()> {
+/// Rewrites the log only if all of it fits. Each flushed table spans all replicas, so any step can involve all tables, and
+/// so can the compaction that RocksDB starts after a flush.
+pub(super) fn rewrite_log(store: &RocksStore, room_bytes: u64) -> Result<bool> {
+    if store.table_bytes(Space::Log) + steps::memtable_bytes(store, Space::Log) > room_bytes {
+        return Ok(false);
+    }
+    store.flush(Space::Log)?;
+    rewrite(store, Space::Log, (&[], None))?;
+    Ok(true)
+}
+
+fn rewrite_state(store: &RocksStore) -> Result<()> {
+    store.flush(Space::State)?;
     let mut rest = Some(KeySpan::all());
     while let Some(span) = rest {
         store.refresh_space();
         let step_bytes = (STEP_FACTOR * store.reclaim_bytes_min()).min(room_bytes(store) / 2);
         let step;
-        (step, rest) = steps::split_off_step(store, space, &span, step_bytes)?;
-        let inputs = steps::tables(store, space, &step)?;
+        (step, rest) = steps::split_off_step(store, Space::State, &span, step_bytes)?;
+        let inputs = steps::tables(store, Space::State, &step)?;
         if inputs.iter().map(|table| table.size as u64).sum::<u64>() > room_bytes(store) {
-            match space {
-                // The log's tables are the largest, and a purge deletes them without a copy.
-                Space::Log => continue,
-                Space::State => return Err(store.no_space(NO_ROOM)),
-            }
+            return Err(store.no_space(NO_ROOM));
         }
-        let errors = store.background_errors();
         let bounds = (&step.first[..], rest.as_ref().map(|_| &step.last[..]));
-        store.compact(space, bounds, Some(BottommostLevelCompaction::Force))?;
-        // RocksDB's C API discards the result of a compaction.
-        if store.background_errors() > errors {
-            store.probe()?;
-            return Err(incomplete("a compaction has failed"));
-        }
+        rewrite(store, Space::State, bounds)?;
+    }
+    Ok(())
+}
+
+fn rewrite(store: &RocksStore, space: Space, bounds: (&[u8], Option<&[u8]>)) -> Result<()> {
+    let errors = store.background_errors();
+    store.compact(space, bounds, Some(BottommostLevelCompaction::Force))?;
+    // RocksDB's C API discards the result of a compaction.
+    if store.background_errors() > errors {
+        store.probe()?;
+        return Err(incomplete("a compaction has failed"));
     }
     Ok(())
 }

@@ -90,8 +90,8 @@ impl Reclaim {
         Ok(())
     }
 
-    /// Rewrites the whole store on the calling thread.
-    pub(super) fn defragment(&self) -> Result<()> {
+    /// Runs [`Engine::compact`](crate::Engine::compact) on the calling thread.
+    pub(super) fn defragment(&self) -> Result<bool> {
         let done = defragment::run(&self.store, &|pause| self.worker.mailbox.sleep(pause));
         self.store.refresh_space();
         done

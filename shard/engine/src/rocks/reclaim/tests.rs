@@ -1,5 +1,6 @@
 //! Reclamation on RocksDB, judged by the entries and bytes that remain.
 
+use super::defragment::rewrite_log;
 use crate::rocks::{Options, RocksEngine};
 use crate::{Engine, Reader, Space, WriteBatch, keys};
 use bytes::Bytes;
@@ -178,6 +179,23 @@ fn freed_records_are_removed_from_tables_and_blob_files() {
     until(&engine, "a removed replica takes no space", || {
         engine.stats().disk_bytes < 16 * KIB
     });
+}
+
+#[test]
+fn defragmentation_neither_flushes_nor_rewrites_a_log_that_does_not_fit() {
+    let (_directory, engine) = open_small();
+    let entry = |n: u32| keys::entry(1 + n % 4, n.into());
+    let tables = || engine.store.db().live_files().expect("tables");
+    let names = || Vec::from_iter(tables().into_iter().map(|table| table.name));
+    fill(&engine, Space::Log, entry, 0..150, 10 * KIB);
+    assert!(engine.compact().expect("compact"));
+    let before = names();
+    fill(&engine, Space::Log, entry, 150..158, KIB);
+
+    assert!(!rewrite_log(&engine.store, MIB).expect("skip"));
+    assert_eq!(names(), before);
+    assert!(rewrite_log(&engine.store, 4 * MIB).expect("rewrite"));
+    assert!(before.iter().any(|name| !names().contains(name)));
 }
 
 #[test]
