@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use caucus_client::Maps;
-use caucus_engine::{Error, Space, SpaceState, WriteBatch, keys};
+use caucus_engine::{Engine, Error, Space, SpaceState, WriteBatch, keys};
 use caucus_metrics::BackgroundTask;
 use caucus_raft::run_blocking;
 use caucus_ring::{FormatLevel, GroupId, NodeId};
@@ -83,7 +83,11 @@ async fn await_level_13(maps: &Maps) {
 async fn erase(context: &NodeContext, epoch: u64) -> Result<(), Error> {
     let purged = timeout(WAIT_MAX, purge_placement_log(context, epoch)).await;
     purged.map_err(|_| postponed("the placement replica has not purged its log"))??;
-    let engine = &context.engine;
+    rewrite_files(&context.engine, epoch).await
+}
+
+/// Defragments the engine, and records the epoch only if the defragmentation was complete.
+async fn rewrite_files(engine: &Arc<dyn Engine>, epoch: u64) -> Result<(), Error> {
     let last = engine.pinned_writes().end;
     let unpinned = async {
         while engine.pinned_writes().start < last {
@@ -139,7 +143,79 @@ fn postponed(cause: &str) -> Error {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+    use caucus_engine::memory::MemoryEngine;
+    use caucus_engine::{Direction, Reader, Scan, Snapshot, Stats, SyncDone};
+
     use super::*;
+
+    /// An engine whose defragmentation skips the Raft logs.
+    struct SkipsLogs(MemoryEngine);
+
+    impl Reader for SkipsLogs {
+        fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, Error> {
+            self.0.get(space, key)
+        }
+
+        fn scan<'a>(
+            &'a self,
+            space: Space,
+            start: &[u8],
+            end: &[u8],
+            direction: Direction,
+        ) -> Result<Box<dyn Scan + Send + 'a>, Error> {
+            self.0.scan(space, start, end, direction)
+        }
+    }
+
+    impl Engine for SkipsLogs {
+        fn compact(&self) -> Result<bool, Error> {
+            Ok(false)
+        }
+
+        fn write(&self, batch: WriteBatch) -> Result<(), Error> {
+            self.0.write(batch)
+        }
+
+        fn sync(&self, done: SyncDone) {
+            self.0.sync(done);
+        }
+
+        fn flush(&self) -> Result<(), Error> {
+            self.0.flush()
+        }
+
+        fn flushed(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+            self.0.flushed(key)
+        }
+
+        fn snapshot(&self) -> Arc<dyn Snapshot> {
+            self.0.snapshot()
+        }
+
+        fn space(&self) -> SpaceState {
+            self.0.space()
+        }
+
+        fn stats(&self) -> Stats {
+            self.0.stats()
+        }
+    }
+
+    #[tokio::test]
+    async fn skipped_raft_logs_postpone_the_erasure() {
+        let memory = MemoryEngine::new();
+        let recorded = || memory.get(Space::State, &keys::node(ERASED)).unwrap();
+
+        let skipping: Arc<dyn Engine> = Arc::new(SkipsLogs(memory.clone()));
+        let no_room = postponed("the disk has no room for a copy of the Raft logs");
+        assert_eq!(rewrite_files(&skipping, 7).await, Err(no_room));
+        assert_eq!(recorded(), None);
+
+        let complete: Arc<dyn Engine> = Arc::new(memory.clone());
+        rewrite_files(&complete, 7).await.unwrap();
+        assert_eq!(recorded().unwrap().to_vec(), 7_u64.to_be_bytes());
+    }
 
     #[test]
     fn large_stores_are_rewritten_in_turns() {
