@@ -31,10 +31,15 @@ fn room_bytes(store: &RocksStore) -> u64 {
 /// Rewrites the log only if all of it fits. Each flushed table spans all replicas, so any step can involve all tables, and
 /// so can the compaction that RocksDB starts after a flush.
 pub(super) fn rewrite_log(store: &RocksStore, room_bytes: u64) -> Result<bool> {
-    if store.table_bytes(Space::Log) + steps::memtable_bytes(store, Space::Log) > room_bytes {
+    let fits = || store.table_bytes(Space::Log) <= room_bytes;
+    if !fits() {
         return Ok(false);
     }
+    // The memtable does not count, because its flush omits purged entries and releases the write-ahead log.
     store.flush(Space::Log)?;
+    if !fits() {
+        return Ok(false);
+    }
     rewrite(store, Space::Log, (&[], None))?;
     Ok(true)
 }

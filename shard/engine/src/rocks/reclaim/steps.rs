@@ -115,13 +115,9 @@ pub(super) fn run(store: &RocksStore, job: Job, wait: &WaitFn<'_>) -> JobOutcome
     })
 }
 
-pub(super) fn memtable_bytes(store: &RocksStore, space: Space) -> u64 {
-    store.number(space, properties::CUR_SIZE_ALL_MEM_TABLES.as_c_str())
-}
-
 /// Whether the disk has room for a flush and for `bytes` of new tables.
 fn has_room(store: &RocksStore, bytes: u64) -> bool {
-    let memtables = |space| memtable_bytes(store, space);
+    let memtables = |space| store.number(space, properties::CUR_SIZE_ALL_MEM_TABLES.as_c_str());
     let needed = bytes + Space::ALL.into_iter().map(memtables).sum::<u64>();
     !store.is_low() && needed <= store.room_bytes()
 }

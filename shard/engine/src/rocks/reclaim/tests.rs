@@ -182,12 +182,14 @@ fn freed_records_are_removed_from_tables_and_blob_files() {
 }
 
 #[test]
-fn defragmentation_neither_flushes_nor_rewrites_a_log_that_does_not_fit() {
+fn defragmentation_skips_a_log_whose_tables_do_not_fit() {
     let (_directory, engine) = open_small();
     let entry = |n: u32| keys::entry(1 + n % 4, n.into());
     let tables = || engine.store.db().live_files().expect("tables");
     let names = || Vec::from_iter(tables().into_iter().map(|table| table.name));
     fill(&engine, Space::Log, entry, 0..150, 10 * KIB);
+    assert!(!rewrite_log(&engine.store, MIB).expect("flush"));
+    assert_eq!(names().len(), 1);
     assert!(engine.compact().expect("compact"));
     let before = names();
     fill(&engine, Space::Log, entry, 150..158, KIB);
