@@ -17,12 +17,12 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The compacted revisions that groups have confirmed to this node.
 #[derive(Default)]
-pub(crate) struct ConfirmedCompactions(Mutex<CompactionsOfChange>);
+pub(crate) struct ConfirmedCompactions(Mutex<CompactionsOfEpoch>);
 
-/// Confirmations are valid for one change of the rules, because a recovery can lower a group's compacted revision.
+/// Confirmations are valid until the next map, because a recovery can lower a group's compacted revision.
 #[derive(Default)]
-struct CompactionsOfChange {
-    rules_version: u64,
+struct CompactionsOfEpoch {
+    epoch: u64,
     revisions: BTreeMap<GroupId, u64>,
 }
 
@@ -30,7 +30,7 @@ impl ConfirmedCompactions {
     /// Calls `compact`, with a deadline, for each group that has not confirmed `revision` yet.
     pub(super) async fn complete<F: Future<Output = Result<(), Failure>>>(
         &self,
-        rules_version: u64,
+        epoch: u64,
         revision: u64,
         mut groups: Vec<GroupId>,
         compact: impl Fn(GroupId, Instant) -> F,
@@ -41,7 +41,8 @@ impl ConfirmedCompactions {
             reason: "a group has not confirmed the last compaction".to_owned(),
             unknown: false,
         })?;
-        if std::mem::replace(&mut known.rules_version, rules_version) != rules_version {
+        if known.epoch < epoch {
+            known.epoch = epoch;
             known.revisions.clear();
         }
         groups.retain(|group| known.revisions.get(group).copied().unwrap_or(0) < revision);
@@ -72,7 +73,7 @@ mod tests {
     /// Runs one attempt per group concurrently. Returns the numbers of requests and of successful attempts.
     async fn attempts(
         known: &ConfirmedCompactions,
-        (rules_version, revision): (u64, u64),
+        (epoch, revision): (u64, u64),
         unavailable: Option<GroupId>,
     ) -> (u32, u32) {
         let requests = &Cell::new(0);
@@ -86,13 +87,13 @@ mod tests {
             Ok(())
         };
         let groups = || (1..=GROUPS).map(GroupId);
-        let attempt = |_| known.complete(rules_version, revision, groups().collect(), compact);
+        let attempt = |_| known.complete(epoch, revision, groups().collect(), compact);
         let results = join_all(groups().map(attempt)).await;
         (requests.get(), results.iter().flatten().count() as u32)
     }
 
     #[tokio::test(start_paused = true)]
-    async fn each_group_receives_one_request_per_change_and_revision() {
+    async fn each_group_receives_one_request_per_epoch_and_revision() {
         let known = ConfirmedCompactions::default();
         for (target, requests) in [
             ((1, 0), 0),
@@ -101,6 +102,7 @@ mod tests {
             ((1, 5), 0),
             ((1, 8), GROUPS),
             ((2, 8), GROUPS),
+            ((1, 8), 0),
         ] {
             let counts = attempts(&known, target, None).await;
             assert_eq!(counts, (requests, GROUPS), "{target:?}");

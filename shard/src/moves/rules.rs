@@ -76,7 +76,7 @@ impl Mover {
             }
         };
         if found.is_none() {
-            self.complete_compaction(map, version).await?;
+            self.complete_compaction(map).await?;
         }
         // Watches of the new locations start at this revision, so it must not be compacted. It also covers the earlier
         // changes of the rules, which may have involved other groups.
@@ -100,7 +100,7 @@ impl Mover {
 
     /// Brings all groups up to this group's compacted revision. The new owners do not suffice: a watch that has missed
     /// several changes of the rules may still depend on an earlier owner.
-    async fn complete_compaction(&self, map: &ClusterMap, version: u64) -> Result<(), Failure> {
+    async fn complete_compaction(&self, map: &ClusterMap) -> Result<(), Failure> {
         let revision = self.replica.published.view().compacted;
         if revision == 0 {
             return Ok(());
@@ -116,7 +116,7 @@ impl Mover {
         let owners = map.split_by_group(&VnodeSet::full(map.ring().vnodes()).into());
         let groups = Vec::from_iter(owners.into_iter().map(|(group, _)| group));
         self.compactions
-            .complete(version, revision, groups, compact)
+            .complete(map.epoch().0, revision, groups, compact)
             .await
     }
 

@@ -204,7 +204,8 @@ async fn group_compacts_the_destinations_before_it_reports() {
         assert_eq!(failure(reply), Failure::Compacted { revision });
     }
 
-    // The gate is now closed, so the final scan must not repeat any request.
+    // The final scan accepts a destination that is already compacted.
+    cluster.reach.open();
     let report = cluster.report_on(new_rules(), 0, true).await;
     assert!(report.found.is_empty());
     cluster.end().await;
