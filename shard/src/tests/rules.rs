@@ -56,18 +56,22 @@ impl TestShardCluster {
         within("new rules", proposed.await.unwrap()).await.unwrap();
     }
 
-    /// Publishes pending rules for which only group 1 scans, and waits for its report.
-    async fn report_on(&self, rules: Rules, since: u64, is_closing: bool) -> RulesReport {
+    fn publish_change(&self, rules: Rules, vnodes: VnodeSet, since: u64, is_closing: bool) {
         let mut content = self.map().content().clone();
         content.pending.rules.since = Revision(since);
         content.pending.rules.change = Some(RulesChange {
             rules,
-            vnodes: self.vnodes(1),
+            vnodes,
             is_closing,
             done: Default::default(),
             since: Revision(0),
         });
         self.publish_map(content);
+    }
+
+    /// Publishes pending rules for which only group 1 scans, and waits for its report.
+    async fn report_on(&self, rules: Rules, since: u64, is_closing: bool) -> RulesReport {
+        self.publish_change(rules, self.vnodes(1), since, is_closing);
         let report = || {
             let reports = self.rules_reports.lock().unwrap();
             reports
@@ -246,5 +250,35 @@ async fn idle_group_reports_its_compaction_and_completes_it_in_all_groups() {
     compact.group = 2;
     let reply = cluster.call(compact).await;
     assert_eq!(failure(reply), Failure::Compacted { revision });
+    cluster.end().await;
+}
+
+#[tokio::test]
+async fn scanning_groups_on_one_node_share_their_compaction_requests() {
+    let cluster = TestShardCluster::one().await;
+    let revision = outcome(cluster.call(cluster.put(&cluster.key(1, 0), "x")).await).revision;
+    for group in [1, 2] {
+        let compact = cluster.request(RequestBody::Compact(Compact {
+            revision,
+            keeps_history: false,
+        }));
+        outcome(cluster.call(Request { group, ..compact }).await);
+    }
+    let receivers = Arc::new(Mutex::new(Vec::new()));
+    let noted = receivers.clone();
+    cluster.reach.gate(move |group, body| {
+        if matches!(body, RequestBody::Compact(_)) {
+            noted.lock().unwrap().push(group);
+        }
+        true
+    });
+    let vnodes = VnodeSet::full(cluster.map().ring().vnodes());
+    cluster.publish_change(new_rules(), vnodes, 0, false);
+    let has_reported = |group| {
+        let reports = cluster.rules_reports.lock().unwrap();
+        reports.iter().any(|it| it.group == group)
+    };
+    until("both reports", || has_reported(1) && has_reported(2)).await;
+    assert_eq!(*receivers.lock().unwrap(), [1, 2]);
     cluster.end().await;
 }
