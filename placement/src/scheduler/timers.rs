@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use caucus_api::placement::plan_status::PlanOrigin;
+use caucus_ring::RulesChange;
 
 use super::{Decision, Hold, Policy, Proposal};
 use crate::catalog::{Catalog, Command, PlanCommand, RulesStep};
 
-/// The maximum time for which a routing rule change may freeze vnodes.
+/// The timeout of each scan of a routing rule change. The second scan freezes vnodes.
 const RULES_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time for which automatic rebalancing respects an operator's moves. A new leader starts it again.
 const MANUAL_PLACEMENT_TIME: Duration = Duration::from_secs(3600);
@@ -59,7 +60,7 @@ impl Timers {
         // A rule change makes no progress until vnode moves have finished, so that time does not count.
         let rules = pending.rules.change.filter(|_| pending.moves.is_empty());
         let keys = proposals.chain([
-            (Timed::RuleChange, rules.map(|it| it.rules.version())),
+            (Timed::RuleChange, rules.as_ref().map(scan_number)),
             (Timed::ManualPlacement, finished_manual_plan(catalog)),
             (Timed::Stop, pending.stop.map(|it| it.number)),
         ]);
@@ -75,11 +76,14 @@ impl Timers {
     pub(crate) fn expired(&self, catalog: &Catalog) -> Option<Command> {
         let pending = catalog.pending();
         let has_run = |timed, key, time| self.now >= self.since(timed, Some(key)) + time;
-        if let Some(version) = pending.rules.change.map(|it| it.rules.version())
+        if let Some(change) = &pending.rules.change
             && pending.moves.is_empty()
-            && has_run(Timed::RuleChange, version, RULES_TIMEOUT)
+            && has_run(Timed::RuleChange, scan_number(change), RULES_TIMEOUT)
         {
-            return Some(Command::StepRules(version, RulesStep::GiveUp));
+            return Some(Command::StepRules(
+                change.rules.version(),
+                RulesStep::GiveUp,
+            ));
         }
         if let Some(plan) = finished_manual_plan(catalog)
             && has_run(Timed::ManualPlacement, plan, MANUAL_PLACEMENT_TIME)
@@ -110,4 +114,9 @@ impl Timers {
         let known = self.running.get(&timed).filter(|it| Some(it.0) == key);
         known.map_or(self.now, |(_, since)| *since)
     }
+}
+
+/// Identifies the current scan among those of all rule changes.
+fn scan_number(change: &RulesChange) -> u64 {
+    (change.rules.version() << 1) | u64::from(change.is_closing)
 }
