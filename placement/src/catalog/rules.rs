@@ -11,7 +11,7 @@
 //! No vnode is frozen until all affected groups have completed the first scan. Both outcomes put a new version in
 //! force, which signals the groups to unfreeze.
 
-use caucus_ring::{FormatLevel, Revision, Ring, Rules, RulesChange};
+use caucus_ring::{FormatLevel, GroupId, Revision, Ring, Rules, RulesChange, Splits, Vnode};
 
 use super::change::{Change, HandlerResult};
 use super::command::RulesStep;
@@ -58,6 +58,20 @@ pub(super) fn set(cluster: &mut CatalogCluster, set: SetRules) -> HandlerResult 
     Ok((CommandOutput::RulesSet { version }, Change::Map))
 }
 
+/// Whether every owner of affected keys has completed the current scan.
+fn have_all_reported(change: &RulesChange, owners: &[GroupId], splits: &Splits) -> bool {
+    let is_done = |group: &GroupId| change.done.contains(group);
+    let may_be_done = |vnode: Vnode| {
+        splits.is_split(vnode) || owners.get(usize::from(vnode.0)).is_none_or(is_done)
+    };
+    // Most reports end here, so their cost does not include a partition of the ring.
+    if !change.vnodes.iter().all(may_be_done) {
+        return false;
+    }
+    let shares = splits.partition(owners, &change.vnodes.clone().into());
+    shares.keys().all(is_done)
+}
+
 /// Advances a rule change. A step for a version that is not pending is stale and ignored; its sender learns the outcome
 /// from the map.
 pub(super) fn step(cluster: &mut CatalogCluster, version: u64, step: RulesStep) -> HandlerResult {
@@ -85,9 +99,7 @@ pub(super) fn step(cluster: &mut CatalogCluster, version: u64, step: RulesStep) 
             if !change.done.insert(group) {
                 return Ok((CommandOutput::Done, Change::Nothing));
             }
-            let affected = change.vnodes.clone().into();
-            let owners = cluster.splits.partition(&cluster.owners, &affected);
-            if !owners.keys().all(|group| change.done.contains(group)) {
+            if !have_all_reported(change, &cluster.owners, &cluster.splits) {
                 return Ok((CommandOutput::Done, Change::Hidden));
             }
             if !is_closed {

@@ -1,6 +1,7 @@
 //! The set of watches of one consumer, such as a connection or a stream.
 
 use std::collections::{BTreeSet, HashMap};
+use std::convert::identity;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -161,7 +162,7 @@ impl Watches {
             Some(from) => from,
             None => Revision(self.router.granted(deadline).await?.0 + 1),
         };
-        let spans = self.spans(spec, None)?;
+        let spans = self.spans(spec, identity)?;
         let after = from.0.saturating_sub(1);
         self.serial += 1;
         let name = (watch, self.serial);
@@ -217,10 +218,11 @@ impl Watches {
                 known
                     .iter()
                     .for_each(|known| all.union_with(known.vnodes.vnodes()));
+                // The other group watches keep their vnodes.
+                let others = VnodeRanges::from(all.difference(moved.vnodes()));
                 let all = VnodeRanges::from(all);
                 // Vnodes that new rules no longer select stay watched, because only their group reveals a missed event.
-                let spans = self.spans(&spec, Some(&moved))?;
-                // The other group watches keep their vnodes.
+                let spans = self.spans(&spec, |it| with_kept(it, &moved).difference(&others))?;
                 let again = spans.with(|vnodes| vnodes.intersection(&moved));
                 // New routing rules may place keys in vnodes that were not watched before.
                 let new = spans.with(|vnodes| vnodes.difference(&all));
@@ -234,7 +236,7 @@ impl Watches {
                     known.extend(self.group_watches(name, spans, &spec, after)?);
                 }
             }
-            open => *open = self.begin(name, self.spans(&spec, None)?, &spec, after)?,
+            open => *open = self.begin(name, self.spans(&spec, identity)?, &spec, after)?,
         }
         let reach = opened.reach;
         self.open.insert(watch, opened);
@@ -244,8 +246,12 @@ impl Watches {
         Ok(())
     }
 
-    /// Returns the groups of a watch, with the span to watch in each. A range also covers the `kept` vnodes.
-    fn spans(&self, spec: &WatchSpec, kept: Option<&VnodeRanges>) -> Result<Spans, Error> {
+    /// Returns the groups of a watch, with the span to watch in each. `adjust` changes the vnodes that a range selects.
+    fn spans(
+        &self,
+        spec: &WatchSpec,
+        adjust: impl FnOnce(VnodeRanges) -> VnodeRanges,
+    ) -> Result<Spans, Error> {
         let table = self.router.table();
         let table = table.ok_or_else(|| Error::no_map(Outcome::Read))?;
         let map = table.map();
@@ -262,12 +268,7 @@ impl Watches {
             };
             return Ok(spans(vec![(group, span)]));
         };
-        let mut vnodes = map.route_range(&spec.start, end);
-        if let Some(kept) = kept {
-            // The selected vnodes stay clipped to the range.
-            let selected = VnodeRanges::from(vnodes.vnodes().clone());
-            vnodes.union_with(&kept.difference(&selected));
-        }
+        let vnodes = adjust(map.route_range(&spec.start, end));
         let groups = map.split_by_group(&vnodes).into_iter();
         let span = |vnodes: VnodeRanges| Span {
             start: spec.start.clone(),
@@ -412,7 +413,8 @@ impl Watches {
             if let WatchSources::GroupWatches(known) = &open.open {
                 known.iter().for_each(|it| kept.union_with(&it.vnodes));
             }
-            if self.spans(&open.spec, Some(&kept)).is_ok_and(is_stalled) {
+            let spans = self.spans(&open.spec, |it| with_kept(it, &kept));
+            if spans.is_ok_and(is_stalled) {
                 WatchSender::new((*watch, open.serial), 0, self.senders.clone()).end(End::Stalled);
             }
         }
@@ -455,6 +457,13 @@ impl Watches {
     pub fn try_next(&mut self) -> Option<WatchMessage> {
         futures::FutureExt::now_or_never(self.next())
     }
+}
+
+/// Adds the `kept` vnodes that a range does not select. The selected ones stay clipped to the range.
+fn with_kept(mut selected: VnodeRanges, kept: &VnodeRanges) -> VnodeRanges {
+    let whole = VnodeRanges::from(selected.vnodes().clone());
+    selected.union_with(&kept.difference(&whole));
+    selected
 }
 
 impl Spans {

@@ -113,8 +113,7 @@ impl Mover {
             let reply = self.txns.call_group(group.0, body, deadline).await;
             reply.map(drop)
         };
-        let owners = map.split_by_group(&VnodeSet::full(map.ring().vnodes()).into());
-        let groups = Vec::from_iter(owners.into_iter().map(|(group, _)| group));
+        let groups = Vec::from_iter(map.shares().keys().copied());
         self.compactions
             .complete(map.epoch().0, revision, groups, compact)
             .await

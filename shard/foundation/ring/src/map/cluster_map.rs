@@ -1,7 +1,7 @@
 //! The cluster map with its ring, through which every key is routed to a group.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, OnceLock};
 
 use crate::lease::parse_lease_key;
 use crate::{
@@ -19,6 +19,8 @@ pub struct ClusterMap {
     /// Nodes and groups sorted by id, so that look-ups are binary searches.
     content: MapContent,
     ring: Arc<Ring>,
+    /// See [`ClusterMap::shares`].
+    shares: OnceLock<BTreeMap<GroupId, VnodeRanges>>,
 }
 
 /// The reason why content does not form a valid map.
@@ -61,7 +63,11 @@ impl ClusterMap {
         content.nodes.sort_by_key(|node| node.id);
         content.groups.sort_by_key(|group| group.id);
         check(&content)?;
-        Ok(ClusterMap { content, ring })
+        Ok(ClusterMap {
+            content,
+            ring,
+            shares: OnceLock::new(),
+        })
     }
 
     /// Returns the version of the map.
@@ -215,19 +221,36 @@ impl ClusterMap {
             Some(vnode) if !self.splits().is_split(vnode) => {
                 vec![(self.owner(vnode), keys.clone())]
             }
+            None if self.is_whole_ring(keys) => {
+                Vec::from_iter(self.shares().iter().map(|(id, own)| (*id, own.clone())))
+            }
             _ => Vec::from_iter(self.splits().partition(self.owners(), keys)),
         }
     }
 
+    fn is_whole_ring(&self, keys: &VnodeRanges) -> bool {
+        let vnodes = self.ring.vnodes();
+        keys.vnodes().len() == vnodes as usize && *keys == VnodeRanges::from(VnodeSet::full(vnodes))
+    }
+
+    /// Returns the keys of each group that owns any. The ring is partitioned once per map, because the tasks of all groups
+    /// need their shares at the same time.
+    pub fn shares(&self) -> &BTreeMap<GroupId, VnodeRanges> {
+        self.shares.get_or_init(|| {
+            let all = VnodeSet::full(self.ring.vnodes()).into();
+            self.splits().partition(self.owners(), &all)
+        })
+    }
+
     /// Returns the keys of some vnodes that a group owns.
     pub fn owned_in(&self, group: GroupId, vnodes: VnodeSet) -> VnodeRanges {
-        let mut by_group = self.splits().partition(self.owners(), &vnodes.into());
-        by_group.remove(&group).unwrap_or_default()
+        let share = self.shares().get(&group);
+        share.map(|own| own.within(&vnodes)).unwrap_or_default()
     }
 
     /// Returns all keys that a group owns.
     pub fn owned_by(&self, group: GroupId) -> VnodeRanges {
-        self.owned_in(group, VnodeSet::full(self.ring.vnodes()))
+        self.shares().get(&group).cloned().unwrap_or_default()
     }
 }
 
