@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use caucus_ring::{FormatLevel, GroupId, NodeId, PlannedMove, Rule, RuleEntry, Vnode, VnodeSet};
+use caucus_ring::{
+    FormatLevel, GroupId, NodeId, PlannedMove, Revision, Rule, RuleEntry, Vnode, VnodeSet,
+};
 
 use super::policy::Condition;
 use super::*;
@@ -232,6 +234,32 @@ fn a_rule_change_expires_but_not_while_vnodes_move() {
     let results = [10, 12, 13].map(|at| expired_at(&mut timers, &catalog, at));
     assert_eq!(
         results,
+        [None, None, Some(Command::StepRules(1, RulesStep::GiveUp))]
+    );
+}
+
+#[test]
+fn the_closing_scan_of_a_rule_change_has_its_own_timeout() {
+    let (mut catalog, mut timers) = (serving(64, 1), Timers::default());
+    let entry = RuleEntry {
+        prefix: b"/a/".to_vec(),
+        rule: Rule::WholeKey,
+    };
+    let set = SetRules {
+        expected_version: 0,
+        entries: vec![entry],
+    };
+    catalog.apply(Command::SetRules(set)).answer.unwrap();
+    assert_eq!(expired_at(&mut timers, &catalog, 0), None);
+    let step = RulesStep::Done {
+        is_closed: false,
+        group: GroupId(1),
+        highest: Revision(1),
+    };
+    catalog.apply(Command::StepRules(1, step)).answer.unwrap();
+    assert!(catalog.pending().rules.change.unwrap().is_closing);
+    assert_eq!(
+        [2, 4, 5].map(|at| expired_at(&mut timers, &catalog, at)),
         [None, None, Some(Command::StepRules(1, RulesStep::GiveUp))]
     );
 }

@@ -1,6 +1,8 @@
 //! Splits, merges and pins of directories.
 
-use caucus_ring::{FormatLevel, GroupId, PlannedMove, SplitError, SplitMode, SplitRange};
+use caucus_ring::{
+    FormatLevel, GroupId, PlannedMove, Revision, Rule, RuleEntry, SplitError, SplitMode, SplitRange,
+};
 
 use super::*;
 use crate::planner::{PlannerLimits, Weights};
@@ -144,6 +146,34 @@ fn vnode_move_leaves_the_ranges_of_other_groups() {
         assert_eq!(owners(&catalog), expected);
     }
     assert_eq!(catalog.splits().directories[0].ranges.len(), 1);
+}
+
+#[test]
+fn rule_change_waits_for_a_group_that_owns_only_a_range() {
+    let mut catalog = cluster();
+    split(&mut catalog, &[("g", 2)]);
+    finish(&mut catalog);
+    let entry = RuleEntry {
+        prefix: b"/c/".to_vec(),
+        rule: Rule::WholeKey,
+    };
+    let rules = SetRules {
+        expected_version: 0,
+        entries: vec![entry],
+    };
+    done(&mut catalog, Command::SetRules(rules));
+    // Group 1 owns every vnode. Groups 3 and 4 own no keys and never report.
+    for (is_closed, id) in [(false, 1), (false, 2), (true, 1), (true, 2)] {
+        let scan = catalog.pending().rules.change.map(|it| it.is_closing);
+        assert_eq!(scan, Some(is_closed), "the scan waits for group {id}");
+        let step = RulesStep::Done {
+            is_closed,
+            group: GroupId(id),
+            highest: Revision(1),
+        };
+        done(&mut catalog, Command::StepRules(1, step));
+    }
+    assert_eq!(catalog.rules().map(|it| it.entries().len()), Some(1));
 }
 
 #[test]

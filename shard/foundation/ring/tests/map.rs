@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use caucus_ring::{
     ClusterId, ClusterMap, DecodeError, Epoch, Group, GroupId, GroupState, MapContent, MapError,
-    Node, NodeId, Replica, ReplicaId, ReplicaRole, Roles, Rule, RuleEntry, Rules, Vnode, VnodeSet,
+    Node, NodeId, Replica, ReplicaId, ReplicaRole, Roles, Rule, RuleEntry, Rules, SplitDirectory,
+    SplitMode, SplitRange, Vnode, VnodeRanges, VnodeSet,
 };
 
 fn replica(id: u64, node: u32) -> Replica {
@@ -79,15 +80,58 @@ fn looks_up_nodes_groups_and_keys() {
 #[test]
 fn splits_by_owner() {
     let map = ClusterMap::new(content()).unwrap();
-    let set = |vnodes: &[u16]| {
-        caucus_ring::VnodeRanges::from(VnodeSet::from_iter(vnodes.iter().copied().map(Vnode)))
-    };
+    let set =
+        |vnodes: &[u16]| VnodeRanges::from(VnodeSet::from_iter(vnodes.iter().copied().map(Vnode)));
     assert_eq!(
         map.split_by_group(&VnodeSet::full(4).into()),
         [(GroupId(1), set(&[0, 3])), (GroupId(2), set(&[1, 2]))]
     );
     assert_eq!(map.split_by_group(&set(&[2])), [(GroupId(2), set(&[2]))]);
     assert_eq!(map.split_by_group(&set(&[])), []);
+}
+
+#[test]
+fn shares_match_the_partition_with_split_directories() {
+    let directory = |vnode: u16, ranges: [(&str, u32); 2]| SplitDirectory {
+        prefix: b"/a/".to_vec(),
+        vnode: Vnode(vnode),
+        mode: SplitMode::Manual,
+        ranges: Vec::from(ranges.map(|(start, id)| SplitRange {
+            start: start.into(),
+            group: GroupId(id),
+        })),
+        target: None,
+    };
+    // Group 3 owns only ranges, and group 4 owns no keys.
+    let mut content = content();
+    content.groups.extend([3, 4].map(|id| group(id, vec![])));
+    content.splits.directories = vec![
+        directory(0, [("/a/g", 3), ("/a/p", 2)]),
+        directory(2, [("/a/", 3), ("/a/m", 2)]),
+    ];
+    let map = ClusterMap::new(content).unwrap();
+    let partition = |keys: &VnodeRanges| map.splits().partition(map.owners(), keys);
+    let all = VnodeRanges::from(VnodeSet::full(4));
+    assert_eq!(map.shares(), &partition(&all));
+    // Vnode 4 is outside the ring, so some sets have the ring's size but differ from it.
+    for mask in 0..32_u16 {
+        let vnodes = VnodeSet::from_iter(
+            (0..5_u16)
+                .filter(|it| mask & (1_u16 << *it) != 0)
+                .map(Vnode),
+        );
+        let whole = VnodeRanges::from(vnodes.clone());
+        for id in (1..=4).map(GroupId) {
+            let share = |keys: &VnodeRanges| partition(keys).remove(&id).unwrap_or_default();
+            assert_eq!(map.owned_by(id), share(&all));
+            assert_eq!(map.owned_in(id, vnodes.clone()), share(&whole));
+        }
+        let mut clipped = whole.clone();
+        clipped.clip(Vnode(0), b"/a/h", b"/a/q");
+        for keys in [whole, clipped] {
+            assert_eq!(map.split_by_group(&keys), Vec::from_iter(partition(&keys)));
+        }
+    }
 }
 
 #[test]
