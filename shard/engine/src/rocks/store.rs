@@ -399,9 +399,21 @@ impl RocksStore {
         if let Some(last_level) = last_level {
             options.set_bottommost_level_compaction(last_level);
         }
+        let errors = self.background_errors();
         self.db
             .compact_range_cf_opt(family, Some(first), last, &options);
-        Ok(())
+        // RocksDB's C API discards the result of a compaction.
+        self.check_background_errors(errors)
+    }
+
+    /// Fails if the number of background errors has risen above `before`.
+    pub(super) fn check_background_errors(&self, before: u64) -> Result<()> {
+        if self.background_errors() == before {
+            return Ok(());
+        }
+        self.probe()?;
+        let context = "a flush or a compaction has failed".to_owned();
+        Err(Error::Io { context })
     }
 
     /// A numeric property of a space; zero if RocksDB does not report it.
@@ -432,13 +444,13 @@ impl RocksStore {
             stats.table_readers_bytes += number(properties::ESTIMATE_TABLE_READERS_MEM.as_c_str());
             stats.disk_bytes += number(properties::TOTAL_SST_FILES_SIZE.as_c_str());
             // These properties are database-wide, whichever family is queried.
-            stats.background_errors = number(properties::BACKGROUND_ERRORS.as_c_str());
             stats.background_jobs = number(properties::NUM_RUNNING_FLUSHES.as_c_str())
                 + number(properties::NUM_RUNNING_COMPACTIONS.as_c_str());
             stats.snapshots = number(properties::NUM_SNAPSHOTS.as_c_str());
             stats.writes_stopped = number(properties::IS_WRITE_STOPPED.as_c_str()) > 0;
             stats.delayed_write_bytes = number(properties::ACTUAL_DELAYED_WRITE_RATE.as_c_str());
         }
+        stats.background_errors = self.background_errors();
         stats.blob_bytes = self
             .blob_file_bytes()
             .saturating_sub(self.blob_garbage_bytes());

@@ -16,8 +16,11 @@ const NO_ROOM: &str = "the next step of the defragmentation does not fit";
 /// Returns whether the log was rewritten too.
 pub(super) fn run(store: &RocksStore, wait: &WaitFn<'_>) -> Result<bool> {
     store.refresh_space();
+    let errors = store.background_errors();
     let includes_log = rewrite_log(store, room_bytes(store))?;
     rewrite_state(store)?;
+    // RocksDB may have skipped a step, and then recovered.
+    store.check_background_errors(errors)?;
     // Only the compaction of the tables reveals the garbage.
     collect_garbage(store, wait)?;
     Ok(includes_log)
@@ -62,15 +65,14 @@ fn rewrite_state(store: &RocksStore) -> Result<()> {
     Ok(())
 }
 
-fn rewrite(store: &RocksStore, space: Space, bounds: (&[u8], Option<&[u8]>)) -> Result<()> {
-    let errors = store.background_errors();
+pub(super) fn rewrite(
+    store: &RocksStore,
+    space: Space,
+    bounds: (&[u8], Option<&[u8]>),
+) -> Result<()> {
     store.compact(space, bounds, Some(BottommostLevelCompaction::Force))?;
-    // RocksDB's C API discards the result of a compaction.
-    if store.background_errors() > errors {
-        store.probe()?;
-        return Err(incomplete("a compaction has failed"));
-    }
-    Ok(())
+    // After an earlier failure, RocksDB skips a compaction without counting an error. A flush reports that state.
+    store.flush(space)
 }
 
 fn collect_garbage(store: &RocksStore, wait: &WaitFn<'_>) -> Result<()> {
@@ -97,10 +99,6 @@ fn collect_garbage(store: &RocksStore, wait: &WaitFn<'_>) -> Result<()> {
             JobOutcome::Continue(_) | JobOutcome::Retry(_) => failures += 1,
         }
     }
-    Err(incomplete("blob files were not collected"))
-}
-
-fn incomplete(cause: &str) -> Error {
-    let context = format!("the defragmentation is incomplete: {cause}");
-    Error::Io { context }
+    let context = "the defragmentation is incomplete: blob files were not collected".to_owned();
+    Err(Error::Io { context })
 }

@@ -1,6 +1,6 @@
 //! Reclamation on RocksDB, judged by the entries and bytes that remain.
 
-use super::defragment::rewrite_log;
+use super::defragment::{rewrite, rewrite_log};
 use crate::rocks::{Options, RocksEngine};
 use crate::{Engine, Reader, Space, WriteBatch, keys};
 use bytes::Bytes;
@@ -198,6 +198,27 @@ fn defragmentation_skips_a_log_whose_tables_do_not_fit() {
     assert_eq!(names(), before);
     assert!(rewrite_log(&engine.store, 4 * MIB).expect("rewrite"));
     assert!(before.iter().any(|name| !names().contains(name)));
+}
+
+#[test]
+fn failed_compaction_is_reported_and_fails_later_steps() {
+    let (_directory, engine) = open_small();
+    let store = &engine.store;
+    for _ in 0..2 {
+        fill(&engine, Space::State, current, 0..10, 8);
+        engine.flush().expect("flush");
+    }
+    let tables = (1..100).map(|number| store.db().path().join(format!("{number:06}.sst")));
+    for table in tables.filter(|table| !table.exists()) {
+        std::fs::create_dir(table).expect("a directory in place of the table");
+    }
+    let compacted = store.compact(Space::State, (&[], None), None);
+    let errors = engine.stats().background_errors;
+    let next_step = rewrite(store, Space::State, (&[], None));
+    assert_eq!(
+        (compacted.is_err(), errors, next_step.is_err()),
+        (true, 1, true)
+    );
 }
 
 #[test]
