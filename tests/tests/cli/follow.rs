@@ -1,4 +1,4 @@
-//! `caucus follow` and its routes, with input that needs no source.
+//! The refusals of `caucus follow` and its routes.
 
 use caucus_tests::process::{Finished, run_at};
 use caucus_tests::wait::{LIMIT, wait_until};
@@ -133,4 +133,27 @@ fn the_routes_reject_bad_input_and_reveal_no_secret() {
         lines().contains(r#""did":"promote""#)
     });
     assert!(!lines().contains("secret"), "{}", lines());
+}
+
+#[test]
+fn a_start_that_fails_after_copying_a_rule_has_an_unknown_outcome() {
+    let [source, standby] = [1; 2].map(|nodes| DevCluster::start(Options::nodes(nodes)));
+    let run = |cluster: &DevCluster, args: &str| run_at(&cluster.endpoints(), args).succeeds();
+    // An empty cluster that is ahead of its source copies the routing rules, and then refuses to follow.
+    run(&standby, "kv put /app/key one");
+    run(&standby, "kv delete /app/key");
+    let body = json!({ "kind": "caucus", "endpoints": [own_url(&source)] });
+    let refused_outcome = || {
+        let response = standby.client(1).post("/v1/follow", &body);
+        response.assert_problem(412, "condition_failed");
+        let text = response.text();
+        assert!(text.contains("revisions cannot decrease"), "{text}");
+        response.json()["outcome"].take()
+    };
+    assert_eq!(refused_outcome(), "not_applied");
+
+    run(&source, "route set /jobs/ key");
+    let outcome = refused_outcome();
+    assert!(run(&standby, "route list").contains("/jobs/"));
+    assert_eq!(outcome, "unknown");
 }
