@@ -119,7 +119,13 @@ impl Site {
 
     /// Starts a node from its configuration file, without waiting.
     pub fn spawn(&mut self, node: u32) {
-        let command = process::command(&["server", "--config", &self.config_file(node)]);
+        let config = self.config_file(node);
+        self.spawn_with(node, &["server", "--config", &config]);
+    }
+
+    /// Like [`Site::spawn`], with the given command line.
+    pub fn spawn_with(&mut self, node: u32, args: &[&str]) {
+        let command = process::command(args);
         let process = ChildProcess::start_nodes(command, self.dir(), &format!("node-{node}"));
         self.running.insert(node, process);
     }

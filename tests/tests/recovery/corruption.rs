@@ -10,6 +10,7 @@ use caucus_tests::wait::{LIMIT, wait_until};
 use crate::lost_disk::{await_nodes, await_value};
 
 const VICTIM: u32 = 3;
+const PIPE_OBSTACLE: &str = "the configuration or a TLS file is a pipe";
 
 fn restart(site: &mut Site) {
     site.spawn(VICTIM);
@@ -38,9 +39,9 @@ fn lose_synced_writes(site: &mut Site) {
     std::fs::rename(copy, dir.join("store")).expect("failed to move the copy");
 }
 
-/// Restarts the victim with a corrupt block that holds only values, which a starting node does not read. `first` is the
+/// Stops the victim with a corrupt block that holds only values, which a starting node does not read. `first` is the
 /// number of the first value, and must be unused.
-fn corrupt_table(site: &mut Site, first: u64) {
+fn stop_with_corrupt_table(site: &mut Site, first: u64) {
     for number in first..first + 20 {
         site.run(&format!(
             "kv put /rot/a/{number} {}",
@@ -53,6 +54,11 @@ fn corrupt_table(site: &mut Site, first: u64) {
     restart(site);
     site.stop(VICTIM);
     corrupt_value(&site.data_dir(VICTIM), &incompressible(first + 10));
+}
+
+/// Like `stop_with_corrupt_table`, but also restarts the victim.
+fn corrupt_table(site: &mut Site, first: u64) {
+    stop_with_corrupt_table(site, first);
     site.spawn(VICTIM);
     wait_until("the node to find the corruption", LIMIT, || {
         let log = site.log_output(VICTIM);
@@ -99,20 +105,51 @@ fn three_nodes_repair_quarantined_replicas_and_one_corrupt_store_automatically()
     // The disk fails again, and the node leaves the second repair to an operator.
     corrupt_table(&mut site, 200);
     await_status(&site, "an earlier store is still in");
-    restart_with_piped_config(&mut site);
-    await_status(&site, "the configuration or a TLS file is a pipe");
+    site.kill(VICTIM);
+    let config = pipe_from(&site, &site.config_file(VICTIM));
+    assert_pipe_prevents_rejoin(&mut site, &["server", "--config", &config]);
 }
 
-fn restart_with_piped_config(site: &mut Site) {
-    site.kill(VICTIM);
-    let file = site.config_file(VICTIM);
-    let config = std::fs::read(&file).expect("failed to read the configuration");
-    std::fs::remove_file(&file).expect("failed to delete the configuration");
-    let created = Command::new("mkfifo").arg(&file).status();
+/// Returns the path of a FIFO that delivers the contents of a file once.
+fn pipe_from(site: &Site, file: &str) -> String {
+    let contents = std::fs::read(file).expect("failed to read the file");
+    let pipe = site.path("pipe");
+    let created = Command::new("mkfifo").arg(&pipe).status();
     assert!(created.expect("mkfifo runs").success());
     // The write blocks until the node opens the pipe.
-    std::thread::spawn(move || std::fs::write(file, config));
-    site.spawn(VICTIM);
+    let path = pipe.clone();
+    std::thread::spawn(move || std::fs::write(path, contents));
+    pipe
+}
+
+/// Starts the victim on its corrupt store. An automatic restart would wait forever for the pipe's next writer.
+fn assert_pipe_prevents_rejoin(site: &mut Site, args: &[&str]) {
+    site.spawn_with(VICTIM, args);
+    wait_until("a status that reports the pipe", LIMIT, || {
+        let status = site.run("cluster status -o json");
+        let log = site.log_output(VICTIM);
+        assert_eq!(site.process(VICTIM).ended(), None, "{log}");
+        assert!(!log.contains("restarting to set the corrupt"), "{log}");
+        status.stdout.contains(PIPE_OBSTACLE)
+    });
+}
+
+#[test]
+fn a_piped_tls_file_prevents_an_automatic_rejoin() {
+    let mut site = Site::start(3, "cluster.groups = 1");
+    stop_with_corrupt_table(&mut site, 100);
+    let config = site.config_file(VICTIM);
+    let key = format!("tls.key={}", pipe_from(&site, &site.path("certs/node.key")));
+    assert_pipe_prevents_rejoin(&mut site, &["server", "--config", &config, "--set", &key]);
+}
+
+#[test]
+fn a_piped_join_configuration_prevents_an_automatic_rejoin() {
+    let mut site = Site::start(3, "cluster.groups = 1");
+    stop_with_corrupt_table(&mut site, 100);
+    let config = pipe_from(&site, &site.config_file(VICTIM));
+    let seed = site.peer_address(1);
+    assert_pipe_prevents_rejoin(&mut site, &["join", "--seed", &seed, "--config", &config]);
 }
 
 #[test]
