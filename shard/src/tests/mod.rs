@@ -6,6 +6,7 @@ mod idempotency_keys;
 mod impossible;
 mod ingest;
 mod leaders;
+mod lease_listing;
 mod leases;
 mod limits;
 mod lock_queue;

@@ -130,7 +130,7 @@ async fn a_flipped_move_repeats_its_copy_despite_a_lost_lease() {
 }
 
 /// Applies a step of a move in group 1.
-async fn apply_step(cluster: &TestShardCluster, step: CommandBody) -> Option<MoveStep> {
+pub(super) async fn apply_step(cluster: &TestShardCluster, step: CommandBody) -> Option<MoveStep> {
     let (group, command) = (cluster.group(1, 1), Some(step));
     let entry = Command { command }.encode_to_vec().into();
     let proposed = group.propose(group.leadership().term, entry).await;
