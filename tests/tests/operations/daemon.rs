@@ -1,11 +1,12 @@
 //! The reactions of a node's process to an unread log, to signals, and to a lost or hung disk.
 
 use std::io::Write;
+use std::process::Command;
 use std::time::Duration;
 
 use caucus_tests::http::Client;
 use caucus_tests::metrics::Scrape;
-use caucus_tests::process::{ChildProcess, command, run, send, wrapped_command};
+use caucus_tests::process::{ChildProcess, command, finish, freeze, run, send, wrapped_command};
 use caucus_tests::strace::{Strace, Sync};
 use caucus_tests::wait::{LIMIT, wait_for, wait_until};
 use caucus_tests::{DevCluster, Options, kv, ports, report_skip};
@@ -101,6 +102,31 @@ fn a_node_exits_without_its_data_directory_or_its_store() {
         let last = log.lines().last().unwrap();
         assert!(last.starts_with("error: the data directory was"), "{log}");
     }
+}
+
+#[test]
+fn a_shutdown_ends_although_its_flush_is_blocked_and_loses_no_write() {
+    let (dir, port) = (tempfile::tempdir().unwrap(), ports::free_base(1));
+    let config = write_config(dir.path(), port, "");
+    let server = || command(&["server", "--config", &config]);
+    let mut node = ChildProcess::start_nodes(server(), dir.path(), "blocked");
+    kv::put(&mut await_ready(port), "/key", &json!(1));
+    // Opening a FIFO blocks forever, so no further table can be written.
+    let table = |number| dir.path().join(format!("data/store/db/{number:06}.sst"));
+    freeze(node.pid());
+    let pipes = Vec::from_iter((1..100).map(table).filter(|table| !table.exists()));
+    finish(Command::new("mkfifo").args(&pipes)).succeeds();
+    node.signal(Signal::CONT);
+    kv::put(&mut await_ready(port), "/key", &json!(2));
+    node.signal(Signal::TERM);
+    assert_eq!(node.wait(2 * LIMIT), Some(1), "{}", node.stderr());
+    let log = node.stderr();
+    assert!(log.contains("did not finish within 83 s"), "{log}");
+
+    finish(Command::new("rm").arg("-f").args(&pipes)).succeeds();
+    let _node = ChildProcess::start_nodes(server(), dir.path(), "restarted");
+    let entry = kv::get(&mut await_ready(port), "/key").unwrap();
+    assert_eq!(entry["value"], 2);
 }
 
 #[test]

@@ -8,6 +8,7 @@ mod assertions;
 pub mod cert;
 mod config;
 pub mod dev;
+mod exit_deadline;
 mod fatal;
 mod identity;
 mod keytab;

@@ -4,6 +4,7 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use caucus_process::fatal::Fatal;
 use caucus_process::listed;
@@ -15,9 +16,13 @@ use rustix::process::{
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::config::{self, Config, Layers, ValidatedConfig};
+use crate::exit_deadline::ExitDeadline;
 use crate::node::supervisor;
 use crate::rejoin::Rejoiner;
 use crate::{logging, node, signals};
+
+/// The wait for blocked tasks after the node has stopped.
+const RUNTIME_STOP_MAX: Duration = Duration::from_secs(10);
 
 /// The sources of a node's configuration, in increasing precedence: file, environment, flags.
 #[derive(Debug, clap::Args)]
@@ -255,13 +260,17 @@ fn run_node(
     let stop = node::Stop::default();
     let has_piped_input = is_piped || !config.tls.pipes().is_empty();
     let rejoiner = Rejoiner::new(config.node.data_dir.clone(), stop.clone(), has_piped_input);
+    let timeouts = node::shutdown_max(&config) + RUNTIME_STOP_MAX;
+    let deadline = ExitDeadline::arm(&stop, timeouts).map_err(Fatal::failed)?;
     let ended = runtime.block_on(async {
         stop_on_signal(stop.clone(), rejoiner.clone()).map_err(Fatal::failed)?;
         tokio::spawn(supervisor::run_watchdog());
-        rejoiner.observe_end(node::run(config, stop, rejoiner.clone(), commit).await)
+        let ended = node::run(config, stop, rejoiner.clone(), commit).await;
+        deadline.observe_end(ended.as_ref().err());
+        rejoiner.observe_end(ended)
     });
     // Dropping the runtime would wait forever for a backup that is blocked on a hung file server.
-    runtime.shutdown_timeout(std::time::Duration::from_secs(10));
+    runtime.shutdown_timeout(RUNTIME_STOP_MAX);
     rejoiner.finish(ended)
 }
 

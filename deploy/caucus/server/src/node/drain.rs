@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 /// The timeout of the leadership transfers. Groups that remain hold an election.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time in which busy clients receive the request to reconnect. Load balancers may take longer, and learn of the
 /// shutdown from `/readyz`.
 const NOTICE: Duration = Duration::from_millis(250);

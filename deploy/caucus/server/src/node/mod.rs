@@ -119,6 +119,11 @@ impl NodeError {
     }
 }
 
+/// Returns the sum of the timeouts of a node's shutdown.
+pub(crate) fn shutdown_max(config: &ValidatedConfig) -> Duration {
+    drain::TRANSFER_TIMEOUT + Duration::from_millis(config.http.shutdown_timeout_ms) + STOP_MAX
+}
+
 /// Runs the node until a stop is requested.
 pub(crate) async fn run(
     config: ValidatedConfig,
