@@ -36,7 +36,7 @@ spec:
         seccompProfile:
           type: RuntimeDefault
       # After the wait for a quorum, shutdown takes 5 s for endpoint removal, then at most 3 s for leadership transfers, 5 s for
-      # clients and 60 s for storage.
+      # clients and 75 s for storage.
       terminationGracePeriodSeconds: 3690
       affinity:
         # Two nodes on one machine would fail together, and the cluster would lose its quorum.

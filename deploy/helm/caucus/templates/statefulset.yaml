@@ -39,7 +39,7 @@ spec:
     spec:
       {{- include "caucus.pod" . | nindent 6 }}
       # After the wait for a quorum, shutdown takes 5 s for endpoint removal, then at most 3 s for leadership transfers, 5 s for
-      # clients and 60 s for storage.
+      # clients and 75 s for storage.
       terminationGracePeriodSeconds: {{ add .Values.rollout.quorumWaitSeconds 90 }}
       affinity:
         {{- with .Values.nodeAffinity }}
