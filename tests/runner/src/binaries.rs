@@ -7,7 +7,8 @@ use std::process::{Command, Stdio};
 
 use serde::Deserialize;
 
-use crate::execution::{TestJob, with_priority};
+use crate::Options;
+use crate::execution::TestJob;
 use crate::schedule::TestBuild;
 
 /// The message with which cargo reports a compiled target.
@@ -32,13 +33,13 @@ struct Profile {
 /// Runs the builds in order, and passes the tests of each binary to `submit` as soon as the binary is ready.
 pub(crate) fn build(
     builds: &[TestBuild],
-    options: &[String],
+    options: &Options,
     submit: &mut impl FnMut(Vec<TestJob>),
 ) -> Result<(), String> {
     let mut seen = BTreeSet::new();
     for build in builds {
-        let mut cargo = with_priority(build.low_priority, "cargo");
-        cargo.args(build.cargo.split(' ')).args(options);
+        let mut cargo = options.priority(build.low_priority).command("cargo");
+        cargo.args(build.cargo.split(' ')).args(&options.cargo);
         cargo.args(["--quiet", "--message-format=json-render-diagnostics"]);
         let cargo = cargo.stdin(Stdio::null()).stdout(Stdio::piped()).spawn();
         let mut cargo = cargo.map_err(|error| format!("cannot start cargo: {error}"))?;

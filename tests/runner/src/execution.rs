@@ -40,13 +40,6 @@ pub(crate) struct FinishedJob {
     pub(crate) log: PathBuf,
 }
 
-/// Returns a command for a program. At a low priority, it uses only the CPU time that the other tests leave.
-pub(crate) fn with_priority(is_low: bool, program: &str) -> Command {
-    let mut command = Command::new("nice");
-    command.args(["-n", if is_low { "19" } else { "0" }, program]);
-    command
-}
-
 impl TestJob {
     pub(crate) fn run(self, low_priority: bool, options: &Options) -> FinishedJob {
         let file = self
@@ -61,7 +54,7 @@ impl TestJob {
         let start = Instant::now();
         let status = File::create(&log).and_then(|file| {
             // The test ends with the runner, and its nodes end with the test.
-            let mut command = with_priority(low_priority, "setpriv");
+            let mut command = options.priority(low_priority).command("setpriv");
             command
                 .args(["--pdeathsig", "KILL"])
                 .arg(&self.program)

@@ -16,6 +16,7 @@
 mod binaries;
 mod execution;
 mod pools;
+mod priority;
 mod repetition;
 mod schedule;
 mod summary;
@@ -26,6 +27,7 @@ use std::time::Duration;
 
 use execution::TestJob;
 use pools::Pools;
+use priority::Priority;
 use repetition::Repetition;
 use schedule::{Schedule, Selection};
 
@@ -45,6 +47,17 @@ struct Options {
     limit: Duration,
     /// Whether a skipped test is a failure.
     is_strict: bool,
+    low_priority: Priority,
+}
+
+impl Options {
+    fn priority(&self, is_low: bool) -> Priority {
+        if is_low {
+            self.low_priority
+        } else {
+            Priority::NORMAL
+        }
+    }
 }
 
 fn main() -> ExitCode {
@@ -86,6 +99,7 @@ fn options() -> Result<Options, String> {
         cargo: arguments.collect(),
         limit,
         is_strict: std::env::var_os("CAUCUS_TEST_STRICT").is_some_and(|value| value == "1"),
+        low_priority: Priority::low(),
     })
 }
 
@@ -104,7 +118,7 @@ fn run(options: &Options) -> Result<bool, String> {
             pools.submit(jobs);
         };
         submit(schedule.commands(false, &options.cargo));
-        let built = binaries::build(&schedule.builds, &options.cargo, &mut submit);
+        let built = binaries::build(&schedule.builds, options, &mut submit);
         submit(schedule.commands(true, &options.cargo));
         built
     });

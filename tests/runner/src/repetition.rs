@@ -45,9 +45,7 @@ impl Repetition {
     /// Builds all tests, and returns those to repeat.
     fn select(&self, schedule: &Schedule, options: &Options) -> Result<Vec<TestJob>, String> {
         let mut jobs = schedule.commands(false, &options.cargo);
-        binaries::build(&schedule.builds, &options.cargo, &mut |more| {
-            jobs.extend(more)
-        })?;
+        binaries::build(&schedule.builds, options, &mut |more| jobs.extend(more))?;
         jobs.retain(|job| {
             let place = schedule.place(&job.name, options.selection);
             place.is_some_and(|(pool, _)| !schedule.pools[pool].low_priority)

@@ -58,6 +58,7 @@ fn run(schedule: &str, options: &[&str], variables: &[(&str, &str)]) -> Run {
     const SCRIPT: &str = r#"
     script() { printf '#!/usr/bin/env bash\n%s\n' "$2" >"$1" && chmod +x "$1"; }
     script cargo "$1" && script api "$2" && script lib "$2" && echo "$3" >schedule.toml && touch calls &&
+    eval "$SETUP" &&
     PATH=$PWD:$PATH exec "$0" schedule.toml logs "${@:4}" -- --release 2>&1"#;
     let dir = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let runner = env!("CARGO_BIN_EXE_caucus-test-runner");
@@ -174,6 +175,28 @@ fn a_stale_or_invalid_schedule_fails_the_run() {
             "{invalid:#?}"
         );
     }
+}
+
+#[test]
+fn a_busy_process_does_not_starve_the_jobs_of_low_priority() {
+    // The runner shares one core with a process that ends with it.
+    const SETUP: &str = r#"
+    taskset -pc "$(cut -d' ' -f39 /proc/$$/stat)" $$ && mkfifo started
+    setpriv --pdeathsig KILL sh -c ': >started; while :; do :; done' >/dev/null 2>&1 &
+    cat started"#;
+    let record = r#"echo "nice $(nice)" >>calls"#;
+    let schedule = SCHEDULE.replace("core = 1", "core = 1, low_priority = true");
+    let variables = [("SETUP", SETUP), ("BUILD", record), ("ONE", record)];
+    let busy = run(&schedule, &[], &variables);
+    let values = busy
+        .calls
+        .iter()
+        .filter_map(|call| call.strip_prefix("nice ")?.parse().ok());
+    let mut values: Vec<i32> = values.collect();
+    values.sort_unstable();
+    let own = rustix::process::getpriority_process(None).expect("a priority");
+    let reduced = (own + 5).min(19);
+    assert_eq!(values, [own, reduced, reduced], "{busy:#?}");
 }
 
 #[test]
