@@ -21,7 +21,7 @@ from collections.abc import Callable
 from applications import kube_release
 from applications.kube_apiserver import PAGE_PODS, PODS_PATH, ApiServer, pod_name
 from applications.kube_clients import ListCheck, Traffic
-from harness import cli, machine, programs, report
+from harness import cli, report
 from harness.cluster import Cluster, metric_sum
 from harness.machine import note
 from harness.system import NODES, REQUEST_ERRORS, Failed, tail
@@ -193,18 +193,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--split", action="store_true", help="also split the pods over six groups and merge them again")
     parser.add_argument("--lists", type=cli.positive, default=1000, help="the lists to check during writes [1000]")
     parser.add_argument("--lists-only", action="store_true", help="stop after these lists, before the pods are stored")
-    parser.add_argument("--write", action="store_true", help="update docs/use/kubernetes.md")
 
 
 def run(options: argparse.Namespace) -> int:
-    if options.lists_only and options.write:
-        raise cli.UsageError("--write requires a whole run, without --lists-only")
     release = kube_release.select(options)
     with cli.scratch(options) as directory:
-        hardware = machine.hardware(directory, {"caucus": programs.commit(), "Kubernetes": release.version})
         table = measure(options, release, directory)
     print(report.plain(table))
-    if options.write:
-        page = programs.ROOT / "docs/use/kubernetes.md"
-        report.write_section(page, "apiserver", report.conditions(hardware), report.markdown(table))
     return 0
