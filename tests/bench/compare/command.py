@@ -18,7 +18,7 @@ from bench.compare.comparison import Comparison
 from bench.figures import Figure, figure_table
 from harness import cli, report
 
-WITHOUT_BINARY = "the default is a build of the shipped binary, which takes half an hour"
+WITHOUT_BINARY = "the default is a build of the shipped binary, which compiles Caucus twice"
 PARTS = {
     "protocols": protocols.protocols, "10kb": parts.values_10kb, "scenarios": parts.scenarios, "memory": parts.memory,
     "groups": parts.groups, "profiles": parts.cpu_profiles, "everyday": everyday.everyday, "large": parts.large_store,

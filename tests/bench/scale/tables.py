@@ -80,8 +80,9 @@ def profile_table(turns: list[Turn]) -> list[list[str]]:
 
 def conditions(results: Results) -> str:
     idle_cores, rounds = statistics.median(turn.idle_cores for turn in results.turns), results.run["rounds"]
-    return (f"Each figure is the median of {rounds['cpu']} round(s) of {results.run['seconds']} s, or of {rounds['quota']} "
-            f"under quotas, with {CLIENTS_PER_NODE} clients per serving node and {KEYS:,} keys of\n{VALUE_BYTES} bytes in "
+    quotas = f" or of {rounds['quota']} under quotas," * any(turn.series.method == "quota" for turn in results.turns)
+    return (f"Each figure is the median of {rounds['cpu']} round(s) of {results.run['seconds']} s,{quotas} "
+            f"with {CLIENTS_PER_NODE} clients per serving node and {KEYS:,} keys of\n{VALUE_BYTES} bytes in "
             f"{DIRECTORIES:,} directories. During a turn, the idle clusters together used {idle_cores:.2f} cores.")
 
 
