@@ -109,7 +109,8 @@ class Traffic:
 
     def start_transactions(self, node: int) -> None:
         def puts(number: int) -> list[object]:
-            return [{"request_put": {"key": encoded(f"{directory}txn/{node}/{number}")}} for directory in self.directories]
+            # A subdirectory would have another routing key, and could miss the failed group.
+            return [{"request_put": {"key": encoded(f"{directory}txn-{node}-{number}")}} for directory in self.directories]
 
         self.repeat(("txn", node, ""), lambda number: self.call(node, "/v3/kv/txn", {"success": puts(number)}), 2)
 
