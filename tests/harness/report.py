@@ -1,17 +1,15 @@
 """Tables for the terminal, and the generated sections of pages."""
 
 import pathlib
-from collections.abc import Sequence
 from typing import Any
 
 
-def conditions(run: dict[str, Any], settings: Sequence[str] = ()) -> str:
-    """The sentences that precede a generated table."""
+def conditions(run: dict[str, Any]) -> str:
+    """Describes the versions and the machine of a run, for the terminal."""
     versions = ", ".join(f"{name} {version}" for name, version in run["versions"].items())
-    changed = f"\nThe nodes ran with `{'`, `'.join(settings)}`." if settings else ""
     return (f"The run of {run['date']} used {versions}. Servers and clients shared {run['cores']} cores,\n"
             f"{run['memory_gib']} GiB of memory and one disk, on which a synced 4 KiB write takes "
-            f"{run['sync_ms_p50']:.2f} ms at the median.{changed}")
+            f"{run['sync_ms_p50']:.2f} ms at the median.")
 
 
 def plain(lines: list[list[str]]) -> str:
