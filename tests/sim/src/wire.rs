@@ -210,7 +210,7 @@ impl SimNetwork {
         self.lock().cuts.extend(pairs);
     }
 
-    /// Opens or closes a host's peer port.
+    /// Opens or closes a host's peer port to the other hosts.
     pub(crate) fn set_port(&self, host: HostId, is_open: bool) {
         let mut inner = self.lock();
         if !is_open {
@@ -401,7 +401,8 @@ impl Inner {
         let Some(pipe) = self.pipes.get_mut(&name) else {
             return Vec::new();
         };
-        let is_closed = name < pipe.twin && self.closed_ports.contains(&pipe.to);
+        let is_closed =
+            name < pipe.twin && pipe.from != pipe.to && self.closed_ports.contains(&pipe.to);
         let is_cut = is_closed || self.cuts.contains(&(pipe.from, pipe.to));
         if is_cut || !self.machines[pipe.to].is_on {
             pipe.stalled += 1;
@@ -500,7 +501,8 @@ impl Inner {
             return Vec::new();
         }
         let is_cut = self.cuts.contains(&(from, to)) || self.cuts.contains(&(to, from));
-        if is_cut || self.closed_ports.contains(&to) || !self.machines[to].is_on {
+        let is_closed = from != to && self.closed_ports.contains(&to);
+        if is_cut || is_closed || !self.machines[to].is_on {
             let again = self.now + SYN_AGAIN_MS;
             self.plan(again, NetworkEvent::Syn(from, to, connected));
             return Vec::new();

@@ -143,8 +143,7 @@ impl Greeter {
     /// has released the data directory.
     async fn is_duplicated(&self) -> bool {
         let (context, member) = (&self.context, self.context.peers.fence().member());
-        // The request would count as evidence that other nodes can connect again.
-        if member == 0 || context.peers.unreachable_since().is_some() {
+        if member == 0 {
             return false;
         }
         let found = self.call_on_new_link(&context.settings.peer_addr, Greeting::default());

@@ -108,11 +108,10 @@ impl Registration {
                 Err(Error::Refused("no node ID was assigned".to_owned()))
             }
             Ok(PlacementResponseBody::Registered(registered)) => {
-                let fence = self.peers.fence();
-                if !fence.register(registered.node, &registered.cluster_id, lineage.as_ref()) {
+                let (peers, cluster_id) = (&self.peers, registered.cluster_id.clone());
+                if !peers.register(registered.node, cluster_id, lineage.as_ref()) {
                     return Ok(None);
                 }
-                self.peers.set_cluster_id(registered.cluster_id.clone());
                 self.accepted.send_replace(Some(registered.node));
                 Ok(Some((NodeId(registered.node), registered.cluster_id)))
             }

@@ -75,7 +75,7 @@ impl Fence {
 
     /// Accepts the ID from a registration that began in `lineage`. Returns `false` if a new node has entered another
     /// generation since, because the ID may then come from the lost side, or if it has used another cluster's record.
-    pub fn register(&self, node: u32, cluster_id: &[u8], lineage: Option<&Lineage>) -> bool {
+    pub(crate) fn register(&self, node: u32, cluster_id: &[u8], lineage: Option<&Lineage>) -> bool {
         self.update(|record| {
             let is_valid = self.member() != 0
                 || (self.bind(record, cluster_id) && record.lineage.as_ref() == lineage);
@@ -149,15 +149,18 @@ impl Fence {
             if record.lost != before.lost || record.lineage != before.lineage {
                 self.lost
                     .send_replace(record.lost.iter().copied().collect());
-                let links =
-                    std::mem::take(&mut *self.links.lock().expect("the mutex is not poisoned"));
-                for link in links.iter().filter_map(Weak::upgrade) {
-                    link.close();
-                }
+                self.close_links();
             }
             *record != before
         });
         result
+    }
+
+    pub(crate) fn close_links(&self) {
+        let links = std::mem::take(&mut *self.links.lock().expect("the mutex is not poisoned"));
+        for link in links.iter().filter_map(Weak::upgrade) {
+            link.close();
+        }
     }
 
     /// Returns the current state.

@@ -18,7 +18,7 @@ pub struct Hello {
     /// The configured cluster name. Links between different clusters are rejected.
     #[prost(string, tag = "2")]
     pub cluster_name: String,
-    /// The id of the calling node, or 0 for a client that is not a node.
+    /// The ID with which the calling node has started, or 0. The cluster may since have assigned another.
     #[prost(uint32, tag = "3")]
     pub node: u32,
     /// The random id that the cluster got at creation; empty while unknown. It distinguishes clusters that have the
@@ -50,6 +50,11 @@ impl Hello {
             oldest_version: OLDEST_VERSION,
             ..Hello::default()
         }
+    }
+
+    /// Whether the sender has the ID `node`. Its ID at startup counts until it has registered.
+    pub(crate) fn is_from(&self, node: u32) -> bool {
+        node != 0 && (self.member == node || (self.member == 0 && self.node == node))
     }
 
     /// Returns the oldest and newest versions that the sender supports.

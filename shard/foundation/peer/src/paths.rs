@@ -20,7 +20,7 @@ use tokio::time::{Instant, MissedTickBehavior, sleep};
 
 use crate::dialer::Probed;
 use crate::path_state::Via;
-use crate::{Peer, Peers, Topology};
+use crate::{Hello, Peer, Peers, Topology};
 
 const TICK: Duration = Duration::from_millis(200);
 /// The interval at which a relayed peer is probed directly, in ticks.
@@ -33,7 +33,7 @@ const RELAYED_TIMEOUT: Duration = Duration::from_secs(2);
 const RELAYS_PER_ROUND: usize = 3;
 /// The delay between the probes of one round, so that usually only the first is sent.
 const RELAY_STAGGER: Duration = Duration::from_millis(100);
-/// The time without an inbound frame after which a node probes its own port.
+/// The time without a frame from another node after which a node probes its own port.
 const INBOUND_SILENCE: Duration = Duration::from_millis(600);
 
 impl Peer {
@@ -75,6 +75,13 @@ impl Peers {
     fn unreachable(&self) -> MutexGuard<'_, Option<Instant>> {
         let since = self.paths.unreachable_since.lock();
         since.expect("the mutex is not poisoned")
+    }
+
+    /// Records a frame as evidence that the port is open. This node's own frames are no evidence, because they bypass the network.
+    pub(crate) fn record_inbound(&self, caller: &Hello) {
+        if !caller.is_from(self.fence().member()) {
+            self.paths.inbound.clear();
+        }
     }
 
     /// Monitors the paths to all peers and this node's own port. Never completes.
@@ -167,7 +174,7 @@ impl Peers {
         (best, None)
     }
 
-    /// Probes this node's own port while no frame arrives there. A follower receives heartbeats, and sends no probes.
+    /// Probes this node's own port while no other node uses it. A follower receives heartbeats, and sends no probes.
     async fn monitor_port(&self) {
         let mut heard_at = Instant::now();
         loop {

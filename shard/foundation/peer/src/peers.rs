@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use caucus_lineage::Lineage;
 use caucus_sync::Mutex;
 use prost::Message;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -58,6 +59,20 @@ impl Peers {
     pub fn set_cluster_id(&self, id: Bytes) {
         // The id never changes, so a second call passes the same value.
         let _ = self.dialer.cluster_id.set(id);
+    }
+
+    /// Adopts the result of a registration that began in `lineage`. Returns `false` if the fence rejects it. A new ID closes the
+    /// open links, because their hellos do not identify this node.
+    pub fn register(&self, node: u32, cluster_id: Bytes, lineage: Option<&Lineage>) -> bool {
+        let is_new = !self.dialer.hello().is_from(node);
+        if !self.fence().register(node, &cluster_id, lineage) {
+            return false;
+        }
+        self.set_cluster_id(cluster_id);
+        if is_new {
+            self.fence().close_links();
+        }
+        true
     }
 
     /// Returns the cluster id; empty while unknown.

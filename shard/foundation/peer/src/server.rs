@@ -102,9 +102,9 @@ fn own_hello(cluster_name: &str, handler: &dyn Handler) -> Hello {
 }
 
 fn on_frame(cluster_name: &str, handler: &dyn Handler, link: &Arc<Link>, frame: Frame) -> bool {
-    if link.hello().is_some() {
+    if let Some(caller) = link.hello() {
         if let Some(peers) = handler.peers() {
-            peers.paths.inbound.clear();
+            peers.record_inbound(caller);
         }
         if frame.service == Service::Relay as u8 {
             return link.send_now(frame.reply(Bytes::new())).is_ok();

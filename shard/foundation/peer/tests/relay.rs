@@ -95,12 +95,19 @@ fn topology(own: &str) -> Topology {
 }
 
 fn start() -> (Arc<CuttableNet>, [Arc<Peers>; 3]) {
+    let (network, nodes) = start_unregistered([1, 2, 3]);
+    for (node, id) in nodes.iter().zip(1..) {
+        node.fence().set_member(id);
+    }
+    (network, nodes)
+}
+
+fn start_unregistered(ids: [u32; 3]) -> (Arc<CuttableNet>, [Arc<Peers>; 3]) {
     let network = Arc::<CuttableNet>::default();
-    let nodes = [1, 2, 3].map(|id| {
-        let name = NAMES[id as usize - 1];
+    let nodes = [0, 1, 2].map(|index: usize| {
+        let (name, id) = (NAMES[index], ids[index]);
         let net = Arc::new(Interface(network.clone(), name));
         let peers = Peers::new(net, Hello::new("test", id), PeersOptions::default());
-        peers.fence().set_member(id);
         peers.set_topology(topology(name));
         let (port, arrivals) = mpsc::unbounded_channel();
         network.ports.lock().unwrap().insert(name, port);
@@ -248,5 +255,26 @@ async fn a_node_notices_that_its_port_is_closed() {
         network.cuts.send_replace(cuts.iter().copied().collect());
         sleep(Duration::from_secs(4)).await;
         assert_eq!(b.unreachable_since().is_some(), is_closed, "{cuts:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn requests_of_a_node_to_itself_do_not_hide_its_closed_port() {
+    // The node keeps its configured ID, has none, or must abandon it.
+    for (configured, assigned) in [(2, 2), (0, 2), (2, 4)] {
+        let (network, [_, b, _]) = start_unregistered([1, configured, 3]);
+        assert!(reaches_within(&b, "b", 1).await);
+        assert!(b.register(assigned, bytes::Bytes::new(), None));
+        let own = Some("b".to_owned());
+        b.set_topology(Topology {
+            own,
+            ..topology("b")
+        });
+        network.cuts.send_replace([("a", "b"), ("c", "b")].into());
+        for _ in 0..8 {
+            assert!(reaches_within(&b, "b", 1).await);
+            sleep(Duration::from_millis(500)).await;
+        }
+        assert!(b.unreachable_since().is_some(), "{configured}, {assigned}");
     }
 }
