@@ -37,6 +37,12 @@ pub struct Args {
     #[arg(long)]
     pub(super) hints: bool,
 
+    /// Send a unique idempotency key with each write, as the Rust and Python clients do.
+    ///
+    /// Each key has 128 random bits. Requires `--target caucus`. Batches accept no idempotency keys.
+    #[arg(long)]
+    pub(super) idempotency_keys: bool,
+
     /// The TLS options for https endpoints.
     #[command(flatten)]
     pub(super) tls: TlsArgs,
@@ -56,7 +62,8 @@ pub struct Args {
     /// The number of connections that the clients share.
     ///
     /// Default: one per client for HTTP/1.1 and ZooKeeper, where the benchmark sends one request at a time; four per
-    /// endpoint for gRPC, which multiplexes requests.
+    /// endpoint for gRPC, which multiplexes requests. With `--target rust-client`, this is the number of library
+    /// instances, by default one per endpoint.
     #[arg(long)]
     pub(super) connections: Option<usize>,
 
@@ -176,6 +183,8 @@ pub(super) enum Workload {
 pub(super) enum BenchTarget {
     /// Caucus over HTTP/1.1 and JSON.
     Caucus,
+    /// Caucus through the Rust client library, with its idempotency keys, hints and retries (put, get and mixed only).
+    RustClient,
     /// etcd's JSON gateway over HTTP/1.1.
     EtcdJson,
     /// etcd's gRPC API, which etcd and Caucus' client port serve.
@@ -249,7 +258,7 @@ impl Args {
         }
         self.validate_kubernetes()?;
         self.validate_pods()?;
-        self.validate_hints()?;
+        self.validate_client_options()?;
         let counts = [
             self.clients,
             self.keys,
@@ -266,9 +275,6 @@ impl Args {
         let only_here = matches!(self.workload, Workload::Batch | Workload::Publish);
         if only_here && self.target != BenchTarget::Caucus {
             return refuse("the batch and publish workloads need --target caucus");
-        }
-        if self.workload == Workload::Lock && self.target == BenchTarget::EtcdJson {
-            return refuse("the lock workload does not support --target etcd-json");
         }
         if self.workload.is_scenario() && self.rate.is_some() {
             return refuse("the watchers, waiters and leases workloads do not support --rate");
@@ -290,6 +296,7 @@ impl Args {
         }
         let connections = self.connections.unwrap_or(match self.target {
             BenchTarget::EtcdGrpc => 4 * self.endpoints.len(),
+            BenchTarget::RustClient => self.endpoints.len(),
             BenchTarget::Caucus | BenchTarget::EtcdJson | BenchTarget::Zookeeper => self.clients,
         });
         // A client of the pods workload uses all connections in turn.
@@ -304,14 +311,27 @@ impl Args {
         Ok(self)
     }
 
-    fn validate_hints(&self) -> Result<(), Error> {
+    fn validate_client_options(&self) -> Result<(), Error> {
+        let refuse = |message: &str| Err(Error::Options(message.to_owned()));
         let has_keys = matches!(
             self.workload,
             Workload::Put | Workload::Get | Workload::Mixed
         );
         if self.hints && !(has_keys && self.target == BenchTarget::Caucus) {
-            let message = "--hints needs --target caucus and the put, get or mixed workload";
-            return Err(Error::Options(message.to_owned()));
+            return refuse("--hints needs --target caucus and the put, get or mixed workload");
+        }
+        if self.workload == Workload::Lock && self.target == BenchTarget::EtcdJson {
+            return refuse("the lock workload does not support --target etcd-json");
+        }
+        if self.target == BenchTarget::RustClient && !has_keys {
+            return refuse("--target rust-client needs the put, get or mixed workload");
+        }
+        if self.idempotency_keys
+            && (self.target != BenchTarget::Caucus || self.workload == Workload::Batch)
+        {
+            return refuse(
+                "--idempotency-keys needs --target caucus and the put, get, mixed, lock or publish workload",
+            );
         }
         Ok(())
     }
@@ -337,7 +357,7 @@ impl Args {
         if self.duration.is_zero() || options.compact_interval.is_zero() {
             return refuse("--duration and --compact-interval must be greater than 0");
         }
-        if matches!(self.target, BenchTarget::EtcdJson | BenchTarget::Zookeeper) {
+        if !matches!(self.target, BenchTarget::Caucus | BenchTarget::EtcdGrpc) {
             return refuse("the kubernetes workload requires etcd's gRPC API");
         }
         self.target = BenchTarget::EtcdGrpc;
@@ -366,7 +386,7 @@ impl Args {
             return refuse("the operations fill and churn do not support --rate");
         }
         if self.workload == Workload::Pods {
-            if matches!(self.target, BenchTarget::EtcdJson | BenchTarget::Zookeeper) {
+            if !matches!(self.target, BenchTarget::Caucus | BenchTarget::EtcdGrpc) {
                 return refuse("the pods workload requires etcd's gRPC API");
             }
             self.target = BenchTarget::EtcdGrpc;
@@ -410,6 +430,10 @@ mod tests {
         assert!(!validate("batch --target etcd-grpc"));
         assert!(validate("put --rate 100"));
         assert!(validate("mixed --hints"));
+        assert!(validate("lock --idempotency-keys") && !validate("batch --idempotency-keys"));
+        assert!(!validate("put --idempotency-keys --target etcd-json"));
+        assert!(validate("mixed --target rust-client") && !validate("lock --target rust-client"));
+        assert!(!validate("kubernetes --nodes 1 --target rust-client"));
         assert!(!validate("lock --hints") && !validate("get --hints --target etcd-grpc"));
         assert!(!validate("leases --target etcd-grpc --rate 100"));
     }

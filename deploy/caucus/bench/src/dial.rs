@@ -16,6 +16,8 @@ pub(super) struct Dial {
     pub(super) authority: String,
     /// The value of the `Authorization` header.
     pub(super) authorization: Option<HeaderValue>,
+    /// Whether writes have the `Idempotency-Key` header.
+    pub(super) idempotency_keys: bool,
     tls: Option<Arc<Connector>>,
 }
 
@@ -42,6 +44,7 @@ impl Dial {
         Ok(Dial {
             authority: secure.unwrap_or(plain).to_owned(),
             authorization: args.authorization(),
+            idempotency_keys: args.idempotency_keys,
             tls,
         })
     }

@@ -15,6 +15,7 @@ use super::etcd_grpc::EtcdGrpc;
 use super::http::{HintedConnection, HttpConnection};
 use super::keyspace::Keyspace;
 use super::process::UsageSample;
+use super::rust_client::RustClientConnection;
 use super::tally::Tally;
 use super::target::BenchConnection;
 use super::workload::Requests;
@@ -103,6 +104,7 @@ impl LoadThread {
             match self.args.target {
                 BenchTarget::Caucus if self.args.hints => self.load::<HintedConnection>().await,
                 BenchTarget::Caucus | BenchTarget::EtcdJson => self.load::<HttpConnection>().await,
+                BenchTarget::RustClient => self.load::<RustClientConnection>().await,
                 BenchTarget::EtcdGrpc => self.load::<EtcdGrpc>().await,
                 BenchTarget::Zookeeper => self.load::<Session>().await,
             }

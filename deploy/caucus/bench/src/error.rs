@@ -99,3 +99,12 @@ impl From<h2::Error> for RequestFailure {
         RequestFailure::Broken(error.to_string())
     }
 }
+
+impl From<caucus_sdk::Error> for RequestFailure {
+    fn from(error: caucus_sdk::Error) -> Self {
+        match error.code() {
+            Some(_) => RequestFailure::Refused(error.to_string()),
+            None => RequestFailure::Broken(error.to_string()),
+        }
+    }
+}

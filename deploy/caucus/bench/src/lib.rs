@@ -16,7 +16,7 @@
 //! Invariant: a response counts if it arrives inside the measured window, whether it is a success or an error. Errors
 //! are never part of the latencies or the throughput.
 //!
-//! There is deliberately no pipelining and no retry. A failed request counts as an error.
+//! There is deliberately no pipelining, and only the Rust client library retries. A failed request counts as an error.
 #![allow(
     clippy::disallowed_methods,
     reason = "a load generator measures with the real clock and runs its own tasks"
@@ -32,6 +32,7 @@ mod keyspace;
 mod kubernetes;
 mod process;
 mod report;
+mod rust_client;
 mod scenario;
 mod tally;
 mod target;

@@ -25,6 +25,8 @@ pub(super) struct BenchReport {
     value_bytes: usize,
     batch_size: Option<usize>,
     get_percent: Option<u8>,
+    /// Whether the writes had idempotency keys.
+    idempotency_keys: bool,
     /// The target rate in requests per second, if limited.
     rate: Option<u32>,
     duration_s: f64,
@@ -98,6 +100,7 @@ impl BenchReport {
             value_bytes: args.value_size,
             batch_size: (args.workload == Workload::Batch).then_some(args.batch_size),
             get_percent: (args.workload == Workload::Mixed).then_some(args.mix),
+            idempotency_keys: args.idempotency_keys || args.target == BenchTarget::RustClient,
             rate: args.rate,
             duration_s,
             requests: tally.requests,
@@ -185,8 +188,12 @@ impl BenchReport {
             (None, Some(percent)) => format!(", {percent} % gets"),
             (None, None) => String::new(),
         };
+        let keyed = match self.idempotency_keys {
+            true => ", idempotency keys",
+            false => "",
+        };
         format!(
-            "{name}{detail}, {} byte values, {} s",
+            "{name}{detail}{keyed}, {} byte values, {} s",
             self.value_bytes, self.duration_s
         )
     }
@@ -197,6 +204,7 @@ impl BenchReport {
                 "one request each at a time"
             }
             BenchTarget::EtcdGrpc => "multiplexed",
+            BenchTarget::RustClient => "library instances, each with its own pool",
         };
         let (connections, threads) = (self.connections, self.threads);
         format!(

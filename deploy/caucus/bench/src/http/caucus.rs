@@ -58,6 +58,16 @@ pub(super) fn release(host: &str, number: usize, acquired: &[u8], out: &mut Vec<
     written.expect("writing to memory cannot fail");
 }
 
+/// Inserts a random idempotency key, in the Python client's format, after the request line of an encoded request.
+pub(super) fn add_idempotency_key(request: &mut Vec<u8>) {
+    let line_end = request.iter().position(|byte| *byte == b'\n');
+    let headers = 1 + line_end.expect("a request begins with its request line");
+    let length = request.len();
+    let written = write!(request, "Idempotency-Key: {:032x}\r\n", fastrand::u128(..));
+    written.expect("writing to memory cannot fail");
+    request[headers..].rotate_left(length - headers);
+}
+
 pub(super) fn post(out: &mut Vec<u8>, host: &str, path: &str, body: &str) -> std::io::Result<()> {
     write!(
         out,
@@ -129,6 +139,26 @@ mod tests {
             "{get}"
         );
         assert!(get.ends_with("\r\n\r\n"), "{get}");
+    }
+
+    #[test]
+    fn each_request_gets_its_own_idempotency_key() {
+        let plain = encoded(&Request::Lock(1));
+        let header = || {
+            let mut request = plain.clone().into_bytes();
+            add_idempotency_key(&mut request);
+            let text = String::from_utf8(request).expect("text");
+            let mut lines: Vec<&str> = text.split("\r\n").collect();
+            let added = lines.remove(1).to_owned();
+            assert_eq!(lines.join("\r\n"), plain);
+            added
+        };
+        let (first, second) = (header(), header());
+        assert_eq!(
+            first.strip_prefix("Idempotency-Key: ").map(str::len),
+            Some(32)
+        );
+        assert_ne!(first, second);
     }
 
     #[test]

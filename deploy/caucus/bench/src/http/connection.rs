@@ -98,6 +98,9 @@ impl HttpConnection {
         is_first: bool,
     ) -> Result<(), RequestFailure> {
         self.hint.clear();
+        if self.dial.idempotency_keys && !matches!(request, None | Some(Request::Get(_))) {
+            caucus::add_idempotency_key(&mut self.outgoing);
+        }
         let stream = match &mut self.stream {
             Some(stream) => stream,
             closed => {
