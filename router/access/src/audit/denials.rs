@@ -1,4 +1,4 @@
-//! The limit on the bytes that denials add to the audit log.
+//! The limit on the bytes that denials and ZooKeeper sessions add to the audit log.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -6,11 +6,28 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-const WINDOW: Duration = Duration::from_secs(60);
-/// The bytes per window of one user or address.
-const SOURCE_BYTES_MAX: usize = 128 << 10;
-/// The bytes per window of all users, and separately of all anonymous clients. This also bounds the number of sources.
-const TOTAL_BYTES_MAX: usize = 1 << 20;
+/// The size of a budget.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct AuditLimits {
+    window: Duration,
+    /// The bytes per window of one user or address.
+    source_bytes_max: usize,
+    /// The bytes per window of all users, and separately of all anonymous clients. This also bounds the number of sources.
+    total_bytes_max: usize,
+}
+
+pub(super) const DENIAL_LIMITS: AuditLimits = AuditLimits {
+    window: Duration::from_secs(60),
+    source_bytes_max: 128 << 10,
+    total_bytes_max: 1 << 20,
+};
+
+/// Actions have the total rate of denials. Their window is longer, because a deployment replaces all sessions at once.
+pub(super) const ACTION_LIMITS: AuditLimits = AuditLimits {
+    window: Duration::from_secs(600),
+    source_bytes_max: 4 << 20,
+    total_bytes_max: 10 << 20,
+};
 
 /// The client whose budget a denial uses.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,8 +37,9 @@ pub(super) enum DenialSource {
 }
 
 /// The bytes of the denials in the current window.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct DenialBudget {
+    limits: AuditLimits,
     started: Option<Instant>,
     by_source: BTreeMap<DenialSource, usize>,
     of_users: usize,
@@ -29,12 +47,26 @@ pub(super) struct DenialBudget {
 }
 
 impl DenialBudget {
+    pub(super) fn new(limits: AuditLimits) -> DenialBudget {
+        DenialBudget {
+            limits,
+            started: None,
+            by_source: BTreeMap::new(),
+            of_users: 0,
+            of_anonymous: 0,
+        }
+    }
+
     /// Returns whether a line fits the budget, and charges it if so.
     pub(super) fn admit(&mut self, source: DenialSource, bytes: usize, now: Instant) -> bool {
-        if self.started.is_none_or(|started| now >= started + WINDOW) {
+        let limits = self.limits;
+        if self
+            .started
+            .is_none_or(|started| now >= started + limits.window)
+        {
             *self = DenialBudget {
                 started: Some(now),
-                ..DenialBudget::default()
+                ..DenialBudget::new(limits)
             };
         }
         let total = match source {
@@ -42,7 +74,7 @@ impl DenialBudget {
             DenialSource::Anonymous(_) => &mut self.of_anonymous,
         };
         let own = self.by_source.get(&source).copied().unwrap_or(0) + bytes;
-        let fits = own <= SOURCE_BYTES_MAX && *total + bytes <= TOTAL_BYTES_MAX;
+        let fits = own <= limits.source_bytes_max && *total + bytes <= limits.total_bytes_max;
         if fits {
             *total += bytes;
             self.by_source.insert(source, own);
@@ -57,7 +89,7 @@ mod tests {
 
     #[test]
     fn a_flood_of_denials_is_bounded_and_hides_no_user() {
-        let (mut budget, now) = (DenialBudget::default(), Instant::now());
+        let (mut budget, now) = (DenialBudget::new(DENIAL_LIMITS), Instant::now());
         let host = |last: u8| DenialSource::Anonymous(Some([127, 0, 0, last].into()));
         let of_one = (0..200).filter(|_| budget.admit(host(0), 1 << 10, now));
         assert_eq!(of_one.count(), 128);
@@ -65,6 +97,6 @@ mod tests {
         assert_eq!(of_many.count(), 14);
         assert_eq!(budget.by_source.len(), 15);
         assert!(budget.admit(DenialSource::User("ann".to_owned()), 100, now));
-        assert!(budget.admit(host(0), 100, now + WINDOW));
+        assert!(budget.admit(host(0), 100, now + DENIAL_LIMITS.window));
     }
 }

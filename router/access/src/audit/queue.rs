@@ -14,7 +14,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::denials::{DenialBudget, DenialSource};
+use super::denials::{ACTION_LIMITS, DENIAL_LIMITS, DenialBudget, DenialSource};
 
 /// The maximum number of denials that wait to be written.
 const DENIALS_MAX: usize = 10_000;
@@ -63,7 +63,7 @@ impl Audit {
         let state = Arc::new(QueueState {
             is_failing: AtomicBool::new(false),
             denials: Arc::new(Semaphore::new(DENIALS_MAX)),
-            budgets: Mutex::default(),
+            budgets: Mutex::new([DENIAL_LIMITS, ACTION_LIMITS].map(DenialBudget::new)),
             dropped_denials: AtomicU64::new(0),
         });
         let shared = state.clone();
@@ -243,6 +243,27 @@ mod tests {
         assert_eq!(audit.confirm(deadline()).await, Ok(()));
         let expected = "{}\n".repeat(DENIALS_MAX) + "{\"dropped_denials\":2}\n";
         assert!(*disk.text.lock().unwrap() == expected.as_bytes());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_budget_of_sessions_holds_a_redeployment_every_ten_minutes() {
+        let (audit, _writing) = Audit::new(|_: &[u8]| Ok(()), |_| ());
+        let line = json!({
+            "time": "2026-12-21T09:30:00.125Z",
+            "user": "payments-production",
+            "from": "[fd00:1234:5678:9abc::1234]:50312",
+            "did": "close_session",
+            "about": u64::MAX.to_string(),
+            "result": "done",
+        });
+        let admit = |user: &str| audit.admit_denial(DenialSource::User(user.to_owned()), &line);
+        for _ in 0..2 {
+            // Each of 10,000 clients closes one session and opens another.
+            assert!((0..20_000).all(|_| admit("ann")));
+            assert!(!(0..10_000).all(|_| admit("ann")));
+            assert!(admit("bob"));
+            tokio::time::advance(Duration::from_secs(600)).await;
+        }
     }
 
     #[tokio::test(start_paused = true)]
