@@ -16,9 +16,10 @@ use crate::Mirror;
 
 /// The size limit of a fetch. Claimed messages beyond it are redelivered after the visibility timeout.
 const FETCHED_BYTES_MAX: usize = 64 << 20;
-/// The maximum number of in-flight or out-of-order acknowledged ranges of a shared consumer.
+/// The maximum number of unacknowledged ranges of a shared consumer.
 const RANGES_MAX: usize = 1000;
-/// The number of ranges from which a redelivery takes a whole range. A refusal would block the consumer for good.
+/// The number of ranges, including the acknowledged ones between the others, from which a redelivery takes a whole range.
+/// A refusal would block the consumer for good.
 const SPLIT_RANGES_MAX: usize = 2 * RANGES_MAX;
 
 /// The messages that a member has fetched.
@@ -108,7 +109,8 @@ impl Consumer {
         if from >= to {
             return Ok(None);
         }
-        if self.ranges.len() >= RANGES_MAX {
+        // Adjacent acknowledged ranges are merged, so they never outnumber the others.
+        if self.ranges.iter().filter(|taken| !taken.done).count() >= RANGES_MAX {
             return Err(Error::Full);
         }
         let taken = FetchedRange {
@@ -278,6 +280,30 @@ mod tests {
         taken
             .expect("the range limit is not reached")
             .map(|taken| (taken.from, taken.to, taken.times))
+    }
+
+    #[test]
+    fn redeployed_workers_do_not_fill_a_shared_consumer() {
+        let mut consumer = shared();
+        let mut most = 0;
+        // 10,000 workers in ten minutes: one stops every 60 ms, and abandons a message for 30 s.
+        for now_ms in (0..40_000).step_by(60) {
+            let mut new_messages = 0;
+            while new_messages < 3 {
+                let taken = consumer.take("m", 1, now_ms + 30_001, now_ms, u64::MAX);
+                let taken = taken.expect("the consumer has room").expect("a message");
+                new_messages += u32::from(taken.times == 1);
+                if new_messages != 2 {
+                    let acked = consumer.acknowledge(taken.from, taken.to, u64::MAX);
+                    acked.expect("the message exists");
+                }
+                most = most.max(consumer.ranges.len());
+            }
+        }
+        assert!((RANGES_MAX..SPLIT_RANGES_MAX).contains(&most), "{most}");
+        let full = (0..RANGES_MAX).find_map(|_| consumer.take("m", 1, 1, 0, u64::MAX).err());
+        assert!(matches!(full, Some(Error::Full)));
+        assert_eq!(consumer.pending(), RANGES_MAX as u64);
     }
 
     #[test]
