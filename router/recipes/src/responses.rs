@@ -5,10 +5,11 @@
 //!  /@request/d/hour/bytes    the bytes recorded in that hour
 //! ```
 //!
-//! A lookup reads the previous hour, the current one and, for clock skew, the next one. The first record of an hour removes
-//! the earlier hours of its directory.
+//! A lookup reads the previous hour, the current one and, for clock skew, the next one. A background sweep removes the
+//! earlier hours.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_access::{Frontend, RequestSeal};
@@ -16,16 +17,26 @@ use caucus_api::TxnOp;
 use caucus_api::range::RESPONSES;
 use caucus_api::shard::{Put, Remove, Span};
 use caucus_api::txn::{TxnBuilder, below};
-use caucus_router::Error;
+use caucus_metrics::BackgroundTask;
+use caucus_ring::Revision;
+use caucus_router::{Error, Listing};
 use prost::Message;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
+
+use crate::periodic::repair_periodically;
 
 const HOUR_MS: u64 = 3_600_000;
-/// The bytes after which each of the 16 directories admits no further request in an hour.
-const HOUR_BYTES_MAX: i64 = 16 << 20;
+/// The bytes after which each of the 16 directories admits no further request in an hour. Together, they hold about 250
+/// small responses per second.
+const HOUR_BYTES_MAX: i64 = 32 << 20;
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// The bytes that a record counts beyond its body.
 const RECORD_BYTES: i64 = 256;
+/// The number of expired records that one transaction removes.
+const SWEPT_KEYS_MAX: usize = 500;
+const SWEEP_INTERVAL: Duration = Duration::from_secs(300);
+/// The delay of a node's first sweep. The clock of a machine that has just booted may not be synchronized yet.
+const FIRST_SWEEP_DELAY: Duration = Duration::from_secs(60);
 
 /// A response or a claim, which marks a request that has started.
 #[derive(Clone, PartialEq, Message)]
@@ -65,8 +76,7 @@ impl ResponseSlot {
         seal: RequestSeal,
         deadline: Instant,
     ) -> Result<ResponseSlot, Error> {
-        // Hours count from 1, so that a previous hour always exists.
-        let hour = (frontend.options().unix_ms)() / HOUR_MS + 1;
+        let hour = current_hour(frontend);
         let mut slot = ResponseSlot {
             found: None,
             system: frontend.as_system().exempt_from_quotas(),
@@ -91,9 +101,16 @@ impl ResponseSlot {
         Ok(slot)
     }
 
-    /// Whether the size limit and the alarms allow another record.
-    pub fn has_room(&self) -> bool {
-        self.used_bytes.unwrap_or(0) < HOUR_BYTES_MAX && self.system.alarms().is_empty()
+    /// Returns whether the size limit and the alarms allow another record, and reports a reached limit to the operator.
+    pub fn admit(&self) -> bool {
+        if self.used_bytes.unwrap_or(0) >= HOUR_BYTES_MAX {
+            BackgroundTask::RecordedResponses.failed(
+                "the responses under /@request/ have reached their hourly size limit, so a retried write can run \
+                 twice until the next hour; send fewer recorded writes with an Idempotency-Key",
+            );
+            return false;
+        }
+        self.system.alarms().is_empty()
     }
 
     /// Whether the cluster is still at revision 1. A record would then reserve revisions, which can prevent the cluster
@@ -110,10 +127,6 @@ impl ResponseSlot {
     ) -> Result<bool, Error> {
         if response.body.len() > RESPONSE_BYTES_MAX {
             return Ok(false);
-        }
-        if self.used_bytes.is_none() {
-            self.remove_expired(deadline).await?;
-            self.used_bytes = Some(0);
         }
         let Some(value) = self.seal.encrypt(response.encode_to_vec()) else {
             return Ok(false);
@@ -138,19 +151,6 @@ impl ResponseSlot {
         self.system.execute(txn, None, deadline).await.map(drop)
     }
 
-    /// The deletion is a transaction of its own, so that the router can split it into chunks.
-    async fn remove_expired(&self, deadline: Instant) -> Result<(), Error> {
-        let span = Span {
-            end: self.key(self.hours[0], ""),
-            ..below(&self.key(0, ""))
-        };
-        let txn = TxnBuilder::new().operation(TxnOp::Remove(Remove {
-            span: Some(span),
-            ..Remove::default()
-        }));
-        self.system.execute(txn, None, deadline).await.map(drop)
-    }
-
     fn if_unchanged(&self) -> TxnBuilder {
         (0..3).fold(TxnBuilder::new(), |txn, at| {
             txn.if_changed(&self.record_key(at), self.revisions[at])
@@ -166,7 +166,64 @@ impl ResponseSlot {
     }
 
     fn key(&self, hour: u64, last: &str) -> Bytes {
-        let rest = format!("{}/{hour:08x}/{last}", &self.seal.id[..1]);
-        [RESPONSES, rest.as_bytes()].concat().into()
+        key_of(&self.seal.id[..1], hour, last)
     }
+}
+
+fn key_of(digit: &str, hour: u64, last: &str) -> Bytes {
+    let rest = format!("{digit}/{hour:08x}/{last}");
+    [RESPONSES, rest.as_bytes()].concat().into()
+}
+
+/// Hours count from 1, so that a previous hour always exists.
+fn current_hour(frontend: &Frontend) -> u64 {
+    (frontend.options().unix_ms)() / HOUR_MS + 1
+}
+
+/// Removes the expired records at intervals.
+pub async fn sweep_periodically(frontend: Frontend) {
+    sleep(FIRST_SWEEP_DELAY).await;
+    let system = frontend.as_system().exempt_from_quotas();
+    let task = BackgroundTask::RecordedResponses;
+    repair_periodically(&system, task, SWEEP_INTERVAL, || sweep(&system)).await;
+}
+
+async fn sweep(system: &Frontend) -> Result<(), Error> {
+    let mut swept = Ok(());
+    for digit in 0..16_u8 {
+        let digit = format!("{digit:x}");
+        swept = sweep_directory(system, &digit).await.and(swept);
+    }
+    swept
+}
+
+/// Writes nothing if the directory has no expired record.
+async fn sweep_directory(system: &Frontend, digit: &str) -> Result<(), Error> {
+    let mut listing = Listing {
+        start: key_of(digit, 0, ""),
+        end: key_of(digit, current_hour(system) - 1, ""),
+        limit: SWEPT_KEYS_MAX,
+        keys_only: true,
+        ..Listing::default()
+    };
+    // A restore may still be writing the records of its backup.
+    while listing.start < listing.end && system.unfinished_restore_count() == 0 {
+        let deadline = Instant::now() + system.options().timeout;
+        let page = system.list(&listing, Revision(0), deadline).await?;
+        let end = page.next.unwrap_or_else(|| listing.end.clone());
+        if !page.items.is_empty() {
+            let span = Span {
+                end: end.clone(),
+                ..below(&listing.start)
+            };
+            // The deletion is the only operation, so the router divides it if the records are too large.
+            let txn = TxnBuilder::new().operation(TxnOp::Remove(Remove {
+                span: Some(span),
+                ..Remove::default()
+            }));
+            system.execute(txn, None, deadline).await?;
+        }
+        listing.start = end;
+    }
+    Ok(())
 }

@@ -1,6 +1,7 @@
 //! The records under `/@request/`, which give idempotency keys to writes that are not a single transaction.
 
 use caucus_tests::http::Client;
+use caucus_tests::metrics::Scrape;
 use caucus_tests::{DevCluster, Options, kv};
 use serde_json::{Value, json};
 
@@ -10,7 +11,10 @@ const ROLE: &str = "/v1/roles/a";
 fn records_are_bounded_and_refuse_no_other_request() {
     let cluster = DevCluster::start(Options::nodes(1));
     let mut client = cluster.client(1);
-    first_record_of_an_hour_removes_expired_ones(&mut client);
+    // A cluster records responses only after its first write.
+    kv::put(&mut client, "/a", &json!(1));
+    client.delete(&kv::path("/a")).done();
+    assert!(is_recorded(&mut client, ("PUT", ROLE), &json!({})));
     reused_key_runs_a_different_request(&mut client);
     let user = ("PUT", "/v1/users/a");
     assert!(is_recorded(&mut client, user, &json!({})));
@@ -28,6 +32,7 @@ fn records_are_bounded_and_refuse_no_other_request() {
         "exists"
     );
     concurrent_retries_run_once(&cluster);
+    an_hour_holds_six_redeployments_of_ten_thousand_clients(&mut client);
     full_directories_admit_no_record(&mut client);
 }
 
@@ -48,18 +53,45 @@ fn stored_hours(client: &mut Client) -> Vec<u64> {
         .collect()
 }
 
-fn fill_hour(client: &mut Client, hour: u64) {
+/// Sets the usage of every directory in this hour and in the next one, which may begin during the test.
+fn set_used_bytes(client: &mut Client, bytes: u64) {
+    let hour = stored_hours(client).into_iter().min().expect("a record");
     for digit in 0..16 {
-        let key = format!("/@request/{digit:x}/{hour:08x}/bytes");
-        kv::put(client, &key, &json!(16 << 20));
+        for hour in [hour, hour + 1] {
+            let key = format!("/@request/{digit:x}/{hour:08x}/bytes");
+            kv::put(client, &key, &json!(bytes));
+        }
     }
 }
 
-fn first_record_of_an_hour_removes_expired_ones(client: &mut Client) {
-    fill_hour(client, 1);
-    assert!(is_recorded(client, ("PUT", ROLE), &json!({})));
-    let hours = stored_hours(client);
-    assert_eq!(hours.iter().filter(|hour| **hour == 1).count(), 15);
+fn used_bytes(client: &mut Client) -> u64 {
+    let items = kv::list(client, "/@request/");
+    items.iter().filter_map(|item| item["value"].as_u64()).sum()
+}
+
+/// The client makes every recorded call of the Python library once.
+fn an_hour_holds_six_redeployments_of_ten_thousand_clients(client: &mut Client) {
+    let (instance, schema) = ("/v1/services/web/web-1", "/v1/config/web?schema=true");
+    let (topic, consumer) = ("/v1/topics/web-1", "/v1/topics/web-1/consumers/c");
+    let seek = format!("{consumer}/seek");
+    let before = used_bytes(client);
+    for (method, path, body) in [
+        ("PUT", instance, json!({"address": "127.0.0.1", "port": 80})),
+        ("PUT", schema, json!({"type": "object"})),
+        ("PUT", topic, json!({"retention": {"messages_max": 1000}})),
+        ("PUT", consumer, json!({})),
+        ("POST", seek.as_str(), json!({"offset": 0})),
+        ("DELETE", consumer, Value::Null),
+        ("DELETE", topic, Value::Null),
+        ("DELETE", schema, Value::Null),
+        ("DELETE", instance, Value::Null),
+    ] {
+        assert!(is_recorded(client, (method, path), &body), "{path}");
+    }
+    let of_client = used_bytes(client) - before;
+    assert!(of_client > 9 * 512, "{of_client}");
+    set_used_bytes(client, of_client * 10_000 * 6 / 16);
+    assert!(is_recorded(client, ("PUT", "/v1/roles/c"), &json!({})));
 }
 
 fn reused_key_runs_a_different_request(client: &mut Client) {
@@ -92,9 +124,13 @@ fn concurrent_retries_run_once(cluster: &DevCluster) {
 }
 
 fn full_directories_admit_no_record(client: &mut Client) {
-    let hour = stored_hours(client).into_iter().max().expect("a record");
-    fill_hour(client, hour);
-    fill_hour(client, hour + 1);
+    let failures = |client: &mut Client| {
+        let task = [("task", "recorded_responses")];
+        Scrape::of(client).sum("caucus_node_task_failures_total", &task)
+    };
+    set_used_bytes(client, 32 << 20);
+    let before = failures(client);
     assert!(!is_recorded(client, ("PUT", "/v1/roles/b"), &json!({})));
+    assert!(failures(client) > before);
     assert!(is_recorded(client, ("PUT", ROLE), &json!({})));
 }

@@ -3,13 +3,16 @@
 use std::process::Command;
 use std::time::Duration;
 
+use bytes::Bytes;
 use caucus_api::shard::Put;
 use caucus_api::txn::TxnBuilder;
 use caucus_recipes::barriers;
 use caucus_recipes::config::{ConfigWatch, Path};
 use caucus_recipes::elections::{self, Candidacy};
+use caucus_recipes::responses;
 use caucus_recipes::services::{self, Health, Instance, Status, check};
-use caucus_router::Completion;
+use caucus_ring::Revision;
+use caucus_router::{Completion, Listing};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::disconnects::node::InProcessNode;
@@ -136,4 +139,53 @@ async fn a_configuration_watch_skips_a_change_of_metadata_alone() {
     let (changes, revision) = timeout(30 * STEP, watch.next()).await.unwrap().unwrap();
     assert!(changes[&path].record.is_some());
     assert_eq!(revision, revisions[2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn expired_responses_are_removed_in_chunks_without_a_request() {
+    let node = InProcessNode::start(&Default::default()).await;
+    let system = node.frontend.as_system();
+    let hour = (system.options().unix_ms)() / 3_600_000 + 1;
+    let key =
+        |digit: u8, hour: u64, id: u32| Bytes::from(format!("/@request/{digit:x}/{hour:08x}/{id}"));
+    let live = [key(0, hour - 1, 0), key(0, hour, 0), key(15, hour + 1, 0)];
+    let mut keys = Vec::from_iter((0..1200).map(|id| key(0, hour - 2, id)));
+    keys.push(key(15, 1, 0));
+    keys.extend(live.clone());
+    let mut filled = 0;
+    for keys in keys.chunks(500) {
+        let puts = keys
+            .iter()
+            .fold(TxnBuilder::new(), |txn, key| txn.put(key, Put::default()));
+        filled = system
+            .execute(puts, None, deadline())
+            .await
+            .unwrap()
+            .revision
+            .0;
+    }
+    tokio::spawn(responses::sweep_periodically(node.frontend.clone()));
+    sleep(70 * STEP).await;
+    let mut listing = Listing {
+        start: "/@request/".into(),
+        end: "/@request0".into(),
+        limit: 2000,
+        ..Listing::default()
+    };
+    let page = system
+        .list(&listing, Revision(0), deadline())
+        .await
+        .unwrap();
+    assert_eq!(
+        Vec::from_iter(page.items.into_iter().map(|it| it.key)),
+        live
+    );
+    let mut counts = Vec::new();
+    for revision in filled..=system.highest().0 {
+        listing.revision = Some(Revision(revision));
+        let page = system.list(&listing, Revision(0), deadline()).await;
+        counts.push(page.unwrap().items.len());
+    }
+    counts.dedup();
+    assert_eq!(counts, [1204, 704, 204, 4, 3]);
 }

@@ -102,7 +102,7 @@ impl ResponseRecorder {
                 Some((1.., _)) => return Ok(Some(slot)),
                 Some((0, expires_ms)) if now_ms < expires_ms => {}
                 Some(_) if !may_run_again => return Err(in_progress()),
-                Some(_) | None if !slot.has_room() => return Ok(None),
+                Some(_) | None if !slot.admit() => return Ok(None),
                 Some(_) | None => {
                     self.is_cluster_new =
                         may_run_again && slot.is_cluster_new(deadline).await.map_err(failed)?;

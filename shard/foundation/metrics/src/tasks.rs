@@ -51,6 +51,7 @@ tasks! {
     NodeState "node_state" "persists what the node needs after a restart",
     Oracle "oracle" "reserves and requests revisions",
     PlacementReport "placement_report" "reports to the placement group",
+    RecordedResponses "recorded_responses" "keeps room for recorded responses",
     RevisionTimes "revision_times" "records the times of revisions",
     Storage "storage" "reclaims space and verifies files",
     TopicRetention "topic_retention" "removes the old messages of topics",

@@ -35,7 +35,7 @@ use caucus_frontend::Frontend;
 use caucus_frontend::access::AuthCache;
 use caucus_frontend::etcd::EtcdOptions;
 use caucus_frontend::http::{HttpOptions, ServingNode};
-use caucus_frontend::recipes::{services, topics};
+use caucus_frontend::recipes::{responses, services, topics};
 use caucus_metrics::BackgroundTask;
 use caucus_node::{AutoRejoin, NodeHooks, NodeParts, NodeSettings, RunningNode, Serving};
 use caucus_peer::TcpNet;
@@ -336,6 +336,7 @@ async fn serve_clients(
         shutdown.clone(),
     ));
     let sweeper = tokio::spawn(topics::sweep_periodically(frontend.clone()));
+    let expiry = tokio::spawn(responses::sweep_periodically(frontend.clone()));
     let auth_warning = warn_if_unauthenticated(config.listen.client, roles.auth_cache.clone());
     let auth_warning = tokio::spawn(auth_warning);
     let number = here.node.node();
@@ -363,6 +364,7 @@ async fn serve_clients(
     auth_warning.abort();
     sampler.abort();
     sweeper.abort();
+    expiry.abort();
     for task in std::iter::once(checks).chain(trees) {
         if let Err(error) = task.await {
             tracing::warn!(%error, "a background task did not exit cleanly");
