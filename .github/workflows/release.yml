@@ -49,7 +49,7 @@ jobs:
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: deploy/local/release binaries target/dist
       - run: apt-get update && apt-get install -y --no-install-recommends mmdebstrap iproute2
-      - run: tests/install/run target/dist/*.deb
+      - run: tests/suites/install/run target/dist/*.deb
       - uses: actions/upload-artifact@v4
         with:
           name: binaries-${{ matrix.runner }}

@@ -1,4 +1,4 @@
-"""The contents of the dashboards. tests/monitoring/ needs an expectation for each query."""
+"""The contents of the dashboards. tests/suites/monitoring/ needs an expectation for each query."""
 
 from panels import column, graph, stat, table
 from queries import FAILURES, REQUESTS, ZOOKEEPER, ZOOKEEPER_ERRORS, Scope

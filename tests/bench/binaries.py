@@ -8,7 +8,7 @@ import pathlib
 import re
 import subprocess
 
-from harness.programs import CACHE, ROOT, Missing, asked, commit, jars, need, run
+from lib.pyharness.programs import CACHE, ROOT, Missing, asked, commit, jars, need, run
 
 HERE = pathlib.Path(__file__).resolve().parent
 ETCD = "go.etcd.io/etcd/server/v3"
@@ -16,7 +16,7 @@ COREDNS = "github.com/coredns/coredns"
 
 
 def etcd() -> pathlib.Path:
-    """The newest etcd, built from its Go module unless `tests/follow-etcd` has built that version."""
+    """The newest etcd, built from its Go module unless `tests/long/follow-etcd` has built that version."""
     built = CACHE.parent / f"etcd-v{version('etcd')}/etcd"
     return built if built.exists() else go_program("etcd", ETCD)
 

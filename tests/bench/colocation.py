@@ -10,9 +10,9 @@ import time
 
 from bench import binaries, load
 from bench.competitors import Etcd
-from harness import cli, machine, report
-from harness.cluster import Cluster
-from harness.system import System
+from lib.pyharness import cli, machine, report
+from lib.pyharness.cluster import Cluster
+from lib.pyharness.system import System
 
 TURN_S = 6
 MARGIN_S = 120

@@ -6,7 +6,7 @@ Every node writes to the same disk with its default durability: all systems sync
 import pathlib
 import socket
 
-from harness.system import HOST, NODES, System, fetch, free_ports
+from lib.pyharness.system import HOST, NODES, System, fetch, free_ports
 
 # The layouts of Caucus. They restore the server's defaults for the settings that `Cluster` changes.
 DEFAULT_SETTINGS = ["balance.auto=true", "node.memory_bytes=0"]

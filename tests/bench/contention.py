@@ -12,10 +12,10 @@ import statistics
 
 from bench import binaries, load
 from bench.competitors import Etcd
-from harness import cli, machine, report
-from harness.cluster import Cluster
-from harness.machine import Measurement
-from harness.system import System
+from lib.pyharness import cli, machine, report
+from lib.pyharness.cluster import Cluster
+from lib.pyharness.machine import Measurement
+from lib.pyharness.system import System
 
 KEYS = 8
 MARGIN_S = 120

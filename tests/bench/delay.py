@@ -5,7 +5,7 @@ import contextlib
 import threading
 from typing import Self
 
-from harness.system import HOST
+from lib.pyharness.system import HOST
 
 
 class DelayedLinks:

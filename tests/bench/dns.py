@@ -25,9 +25,9 @@ import urllib.request
 
 from bench import binaries
 from bench.competitors import Etcd
-from harness import cli, programs
-from harness.cluster import Cluster, dev_settings
-from harness.system import HOST, Failed, System, free_ports
+from lib.pyharness import cli, programs
+from lib.pyharness.cluster import Cluster, dev_settings
+from lib.pyharness.system import HOST, Failed, System, free_ports
 
 SERVICES = [f"s{number}" for number in range(100)]
 INSTANCES = 3

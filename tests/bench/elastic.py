@@ -27,10 +27,10 @@ from typing import Any
 from bench import load
 from bench.figures import Figure, figure_table
 from bench.pods import Store, latency_ms
-from harness import cli, machine, report
-from harness.cluster import Cluster, dev_settings, quantile_bound
-from harness.machine import MEBIBYTE, Measurement, note
-from harness.system import NODES, Failed
+from lib.pyharness import cli, machine, report
+from lib.pyharness.cluster import Cluster, dev_settings, quantile_bound
+from lib.pyharness.machine import MEBIBYTE, Measurement, note
+from lib.pyharness.system import NODES, Failed
 
 CLIENTS = 64
 VALUE_BYTES = 16 << 10

@@ -11,8 +11,8 @@ import time
 import urllib.parse
 import urllib.request
 
-from harness import cli
-from harness.cluster import Cluster, dev_settings
+from lib.pyharness import cli
+from lib.pyharness.cluster import Cluster, dev_settings
 
 GROUPS = 6
 KEYS = 24

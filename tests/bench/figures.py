@@ -2,7 +2,7 @@
 
 import dataclasses
 
-from harness.machine import Measurement
+from lib.pyharness.machine import Measurement
 
 Results = dict[str, Measurement]
 

@@ -34,9 +34,9 @@ from bench import binaries, load, pods
 from bench.competitors import Etcd
 from bench.delay import DelayedLinks
 from bench.figures import Figure, figure_table
-from harness import cli, machine, report
-from harness.cluster import COMMAND_TIMEOUT_S, REQUEST_TIMEOUT_S, Cluster
-from harness.system import NODES, REQUEST_ERRORS, Failed, System, await_condition
+from lib.pyharness import cli, machine, report
+from lib.pyharness.cluster import COMMAND_TIMEOUT_S, REQUEST_TIMEOUT_S, Cluster
+from lib.pyharness.system import NODES, REQUEST_ERRORS, Failed, System, await_condition
 
 SOURCES = ("etcd", "caucus")
 PROBE_KEY = "/probe/key"

@@ -14,10 +14,10 @@ import statistics
 from bench import binaries, load, publish, turns
 from bench.competitors import DEFAULT_SETTINGS, ONE_GROUP_SETTINGS, Etcd
 from bench.delay import DelayedLinks
-from harness import cli, machine, report
-from harness.cluster import Cluster
-from harness.machine import Measurement
-from harness.system import Failed, System
+from lib.pyharness import cli, machine, report
+from lib.pyharness.cluster import Cluster
+from lib.pyharness.machine import Measurement
+from lib.pyharness.system import Failed, System
 
 WORKLOADS = ("get", "put", "lock", "txn2")
 # Each key has its own directory, so the keys are spread over all groups.

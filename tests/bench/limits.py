@@ -14,9 +14,9 @@ import statistics
 
 from bench import load, tenancy
 from bench.figures import Figure, figure_table
-from harness import cli, machine, report
-from harness.cluster import Cluster
-from harness.system import Failed
+from lib.pyharness import cli, machine, report
+from lib.pyharness.cluster import Cluster
+from lib.pyharness.system import Failed
 
 GENEROUS = 1_000_000_000
 NAMES = ("caucus", "baseline")

@@ -6,8 +6,8 @@ import pathlib
 import subprocess
 from collections.abc import Iterator, Sequence
 
-from harness.machine import Measurement
-from harness.system import Failed, die_with_parent
+from lib.pyharness.machine import Measurement
+from lib.pyharness.system import Failed, die_with_parent
 
 
 @contextlib.contextmanager

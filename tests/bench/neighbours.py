@@ -27,9 +27,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 from bench import load, tenancy
 from bench.figures import Figure, figure_table
-from harness import cli, machine, report
-from harness.cluster import ALL_ROLES, Cluster
-from harness.system import Failed
+from lib.pyharness import cli, machine, report
+from lib.pyharness.cluster import ALL_ROLES, Cluster
+from lib.pyharness.system import Failed
 
 RATE = 150
 # The clients of each method. They keep the schedule through a stall of 0.2 s.

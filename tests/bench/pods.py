@@ -10,9 +10,9 @@ import time
 from collections.abc import Callable, Iterator
 
 from bench import load
-from harness.cluster import COMMAND_TIMEOUT_S, Cluster
-from harness.machine import Measurement, note
-from harness.system import Failed, System
+from lib.pyharness.cluster import COMMAND_TIMEOUT_S, Cluster
+from lib.pyharness.machine import Measurement, note
+from lib.pyharness.system import Failed, System
 
 PREFIX = "/registry"
 POD_BYTES = 10_000

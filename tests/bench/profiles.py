@@ -8,8 +8,8 @@ import signal
 import subprocess
 from collections.abc import Iterator
 
-from harness.programs import need
-from harness.system import STOP_TIMEOUT_S, Failed, System, die_with_parent
+from lib.pyharness.programs import need
+from lib.pyharness.system import STOP_TIMEOUT_S, Failed, System, die_with_parent
 
 PERMISSION_HINT = "run it as root, or with kernel.perf_event_paranoid at 1"
 # The first pattern that matches `THREAD [k or .] FUNCTION` applies.

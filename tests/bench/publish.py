@@ -9,8 +9,8 @@ import re
 from collections.abc import Sequence
 from typing import Any
 
-from harness import machine, programs, report
-from harness.system import Failed
+from lib.pyharness import machine, programs, report
+from lib.pyharness.system import Failed
 
 PAGE = programs.ROOT / "docs/reference/benchmarks.md"
 # The page and the marker of each section.

@@ -21,9 +21,9 @@ from concurrent.futures import ThreadPoolExecutor
 from bench.delay import DelayedLinks
 from bench.figures import Figure, figure_table
 from bench.partial.systems import retry
-from harness import cli, report
-from harness.cluster import REQUEST_TIMEOUT_S, Cluster
-from harness.system import Failed
+from lib.pyharness import cli, report
+from lib.pyharness.cluster import REQUEST_TIMEOUT_S, Cluster
+from lib.pyharness.system import Failed
 
 WRITERS = 12
 READER_PAUSE_MAX_S = 0.1

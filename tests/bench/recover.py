@@ -15,10 +15,10 @@ import subprocess
 import time
 from typing import Any
 
-from harness import cli
-from harness.cluster import Cluster
-from harness.machine import MEBIBYTE
-from harness.system import Failed
+from lib.pyharness import cli
+from lib.pyharness.cluster import Cluster
+from lib.pyharness.machine import MEBIBYTE
+from lib.pyharness.system import Failed
 
 PREFIX = "/recover/"
 DIRECTORIES = 100

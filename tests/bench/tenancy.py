@@ -2,8 +2,8 @@
 
 import re
 
-from harness import manual
-from harness.cluster import Cluster
+from lib.pyharness import manual
+from lib.pyharness.cluster import Cluster
 
 GUIDE = "docs/operate/sharing.md"
 # The limits of the guide's role for tenants, by their option of `caucus role set`.

@@ -20,10 +20,10 @@ import urllib.error
 import urllib.request
 from typing import Any
 
-from harness import cli, machine, report
-from harness.cluster import Cluster, dev_settings
-from harness.machine import MEBIBYTE, note
-from harness.system import NODES, Failed
+from lib.pyharness import cli, machine, report
+from lib.pyharness.cluster import Cluster, dev_settings
+from lib.pyharness.machine import MEBIBYTE, note
+from lib.pyharness.system import NODES, Failed
 
 TIMEOUT_S = 15
 # No connection is opened later than this after the start, so that a run ends within two minutes.

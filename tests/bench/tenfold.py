@@ -13,9 +13,9 @@ import shutil
 
 from bench import pods, publish
 from bench.figures import Figure, Results, figure_table
-from harness import cli, machine, report
-from harness.cluster import Cluster
-from harness.machine import MEBIBYTE, Measurement
+from lib.pyharness import cli, machine, report
+from lib.pyharness.cluster import Cluster
+from lib.pyharness.machine import MEBIBYTE, Measurement
 
 PHASES = ["points", "list", "compaction", "backup", "restart", "move"]
 GROWTH = 10

@@ -7,9 +7,9 @@ import pathlib
 import time
 from collections.abc import Callable, Mapping
 
-from harness import machine
-from harness.machine import Measurement, note
-from harness.system import System
+from lib.pyharness import machine
+from lib.pyharness.machine import Measurement, note
+from lib.pyharness.system import System
 
 DISTURBED_CORES = 0.2
 TICKS_PER_S = os.sysconf("SC_CLK_TCK")

@@ -7,9 +7,9 @@ The first interval warms the caches and can be ignored.
 import argparse
 
 from bench import load
-from harness import cli, machine
-from harness.cluster import ALL_ROLES, Cluster, dev_settings
-from harness.machine import MEBIBYTE
+from lib.pyharness import cli, machine
+from lib.pyharness.cluster import ALL_ROLES, Cluster, dev_settings
+from lib.pyharness.machine import MEBIBYTE
 
 INTERVALS = 6
 MARGIN_S = 120

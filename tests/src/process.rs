@@ -14,7 +14,7 @@ use crate::exits::{ExitMonitor, sent_signals};
 use crate::wait::{LIMIT, wait_for, wait_until};
 
 /// Returns the binary under test: the regular binary, or the planted binary if the environment selects a planted bug
-/// (`tests/planted`). `CAUCUS_TEST_BINARY` replaces the regular binary.
+/// (`tests/lib/hooks`). `CAUCUS_TEST_BINARY` replaces the regular binary.
 pub fn caucus() -> PathBuf {
     match std::env::var_os(caucus_planted::VARIABLE) {
         Some(_) => planted(),

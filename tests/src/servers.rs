@@ -68,7 +68,7 @@ impl Servers {
         Servers::launch(count, room, settings, None)
     }
 
-    /// Starts nodes whose threads pause at random (`tests/planted/README.md`). The cluster has three groups and no
+    /// Starts nodes whose threads pause at random (`tests/lib/hooks/README.md`). The cluster has three groups and no
     /// automatic rebalancing. The nodes bypass the [`Wires`], which saves CPU time.
     pub fn start_pausing(count: u32, seed: u64) -> Servers {
         Servers::launch(count, 0, "[balance]\nauto = false\n", Some(seed))

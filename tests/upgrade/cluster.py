@@ -11,8 +11,8 @@ import uuid
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from harness.cluster import Cluster, dev_settings
-from harness.system import NODES, Failed
+from lib.pyharness.cluster import Cluster, dev_settings
+from lib.pyharness.system import NODES, Failed
 from upgrade import znodes
 
 GROUPS = 4

@@ -4,7 +4,7 @@ import json
 import uuid
 from typing import Any
 
-from harness.system import Failed
+from lib.pyharness.system import Failed
 from upgrade.cluster import RELEASE_0_5_LEVEL, MixedCluster
 
 

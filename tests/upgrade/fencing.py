@@ -4,7 +4,7 @@ import pathlib
 import signal
 import subprocess
 
-from harness.system import Failed
+from lib.pyharness.system import Failed
 from upgrade.cluster import FINISHED_WITHIN_S, MixedCluster, eventually
 
 RECOVERY_LEVEL = 8

@@ -4,7 +4,7 @@ import json
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 
-from harness.system import Failed
+from lib.pyharness.system import Failed
 from upgrade.cluster import MixedCluster
 
 

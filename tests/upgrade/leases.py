@@ -6,7 +6,7 @@ import uuid
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
-from harness.system import Failed
+from lib.pyharness.system import Failed
 from upgrade.cluster import RELEASE_0_5_LEVEL, MixedCluster, eventually
 
 SHORT_TTL_S = 3

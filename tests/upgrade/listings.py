@@ -10,8 +10,8 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-from harness.cluster import COMMAND_TIMEOUT_S
-from harness.system import Failed
+from lib.pyharness.cluster import COMMAND_TIMEOUT_S
+from lib.pyharness.system import Failed
 from upgrade.cluster import RELEASE_0_5_LEVEL, MixedCluster, eventually
 from upgrade.leases import LONG_TTL_S
 from upgrade.transfers import PAUSE_S, encoded, put

@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
-from harness.system import Failed
+from lib.pyharness.system import Failed
 from upgrade.cluster import RELEASE_0_5_LEVEL, MixedCluster, eventually
 
 RELEASE_0_4_LEVEL = 12

@@ -5,7 +5,7 @@ import json
 import time
 from typing import Any
 
-from harness.system import Failed
+from lib.pyharness.system import Failed
 from upgrade.cluster import RELEASE_0_5_LEVEL, MixedCluster, eventually
 from upgrade.leases import prepare_lease_move
 

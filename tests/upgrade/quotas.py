@@ -1,6 +1,6 @@
 """Sets one quota more than older replicas store, and lists the quotas through every node."""
 
-from harness.system import Failed
+from lib.pyharness.system import Failed
 from upgrade.cluster import RELEASE_0_5_LEVEL, MixedCluster
 
 ACCOUNTS_LEVEL = 3

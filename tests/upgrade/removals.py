@@ -3,7 +3,7 @@
 import json
 import shutil
 
-from harness.system import Failed
+from lib.pyharness.system import Failed
 from upgrade.cluster import RELEASE_0_5_LEVEL, MixedCluster, eventually
 
 MEMBER_REMOVE_LEVEL = 12

@@ -3,7 +3,7 @@
 import json
 import uuid
 
-from harness.system import Failed
+from lib.pyharness.system import Failed
 from upgrade.cluster import RELEASE_0_5_LEVEL, MixedCluster
 
 RESTORE_LEVEL = 3

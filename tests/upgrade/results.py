@@ -2,7 +2,7 @@
 
 import json
 
-from harness.system import Failed
+from lib.pyharness.system import Failed
 from upgrade.cluster import RELEASE_0_5_LEVEL, MixedCluster
 
 

@@ -6,7 +6,7 @@ import urllib.request
 import uuid
 from collections.abc import Iterator
 
-from harness.system import Failed
+from lib.pyharness.system import Failed
 from upgrade.cluster import MixedCluster
 
 KEYS = 20

@@ -1,6 +1,6 @@
 """Discards the data that is set aside, a request that older nodes must never receive."""
 
-from harness.system import Failed
+from lib.pyharness.system import Failed
 from upgrade.cluster import MixedCluster
 
 

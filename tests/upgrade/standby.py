@@ -1,4 +1,4 @@
-"""Upgrades of a primary and its standby, with the operations and the rules of tests/failover."""
+"""Upgrades of a primary and its standby, with the operations and the rules of tests/suites/standby."""
 
 import functools
 import itertools
@@ -8,15 +8,15 @@ import signal
 import threading
 from collections.abc import Callable
 
-from failover import following, promotions
-from failover.checker import Violation
-from failover.sequence import finish
-from failover.stores import Caucus, Etcd, Store, default_etcd, eventually
-from failover.world import World, new_world
-from harness.cluster import Cluster
-from harness.exits import KEPT_LOGS
-from harness.system import Failed
-from harness.workers import worker_pool
+from lib.pyharness.cluster import Cluster
+from lib.pyharness.exits import KEPT_LOGS
+from lib.pyharness.system import Failed
+from lib.pyharness.workers import worker_pool
+from suites.standby import following, promotions
+from suites.standby.checker import Violation
+from suites.standby.sequence import finish
+from suites.standby.stores import Caucus, Etcd, Store, default_etcd, eventually
+from suites.standby.world import World, new_world
 
 JOBS = 4
 SHARD_NODE = 2

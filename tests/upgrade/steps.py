@@ -6,7 +6,7 @@ import signal
 import subprocess
 import time
 
-from harness.system import Failed
+from lib.pyharness.system import Failed
 from upgrade.cluster import MixedCluster
 from upgrade.conditions import check_conditions
 from upgrade.latches import check_latches

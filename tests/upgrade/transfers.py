@@ -9,7 +9,7 @@ import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Self
 
-from harness.system import REQUEST_ERRORS, Failed
+from lib.pyharness.system import REQUEST_ERRORS, Failed
 
 ACCOUNTS = 16
 BALANCE = 100

@@ -1,6 +1,6 @@
 """Requests the usage by user, which older nodes do not report."""
 
-from harness.system import Failed
+from lib.pyharness.system import Failed
 from upgrade.cluster import RELEASE_0_5_LEVEL, MixedCluster
 
 

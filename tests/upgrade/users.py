@@ -11,7 +11,7 @@ import signal
 import uuid
 from typing import Any
 
-from harness.system import Failed
+from lib.pyharness.system import Failed
 from upgrade import znodes
 from upgrade.cluster import RELEASE_0_5_LEVEL, MixedCluster, eventually
 

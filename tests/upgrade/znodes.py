@@ -5,7 +5,7 @@ import socket
 import struct
 from collections.abc import Callable, Iterator, Sequence
 
-from harness.system import Failed
+from lib.pyharness.system import Failed
 
 CREATE, GET_DATA, SET_DATA, GET_CHILDREN, AUTH = 1, 4, 5, 8, 100
 SEQUENTIAL = 2

@@ -34,7 +34,7 @@ caucus_fetch_package() {
 # and verify a newer toolchain, which is published as a Go module. This function puts that toolchain on PATH.
 caucus_install_go() {
     local required toolchain
-    required=$(sed -n 's/^go //p' tests/clients/go.mod)
+    required=$(sed -n 's/^go //p' tests/suites/clients/go.mod)
     toolchain=${XDG_CACHE_HOME:-$HOME/.cache}/caucus/go-$required
     caucus_has_go "$required" && return
     if [ ! -x "$toolchain/bin/go" ]; then
@@ -134,8 +134,8 @@ caucus_install_full_tools() {
     caucus_install_go || missing+=(Go)
     caucus_install_zookeeper || missing+=(ZooKeeper)
     /usr/bin/python3 -c 'import kazoo' 2>/dev/null || caucus_install python3-kazoo || missing+=(kazoo)
-    if caucus_install_java && CAUCUS_TEST_ZOOKEEPER=$(caucus_jars tests/clients/java) \
-        && CAUCUS_TEST_KAFKA=$(caucus_jars tests/clients/java/kafka); then
+    if caucus_install_java && CAUCUS_TEST_ZOOKEEPER=$(caucus_jars tests/suites/clients/java) \
+        && CAUCUS_TEST_KAFKA=$(caucus_jars tests/suites/clients/java/kafka); then
         export CAUCUS_TEST_ZOOKEEPER CAUCUS_TEST_KAFKA
     else
         missing+=("the Java clients")

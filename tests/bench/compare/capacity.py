@@ -12,8 +12,8 @@ from collections.abc import Sequence
 
 from bench import load
 from bench.figures import Results, ratio
-from harness.machine import Measurement
-from harness.system import Failed, System
+from lib.pyharness.machine import Measurement
+from lib.pyharness.system import Failed, System
 
 # The limit of `caucus bench kubernetes --nodes`.
 NODES_MAX = 200_000

@@ -16,7 +16,7 @@ from bench import publish
 from bench.compare import capacity, everyday, large, parts, protocols, tables, targets
 from bench.compare.comparison import Comparison
 from bench.figures import Figure, figure_table
-from harness import cli, report
+from lib.pyharness import cli, report
 
 WITHOUT_BINARY = "the default is a build of the shipped binary, which compiles Caucus twice"
 PARTS = {

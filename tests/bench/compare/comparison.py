@@ -14,10 +14,10 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from bench import binaries, load, publish, turns
 from bench.competitors import DEFAULT_SETTINGS, ONE_GROUP_SETTINGS, Etcd, Zookeeper
 from bench.figures import Results
-from harness import machine, programs
-from harness.cluster import Cluster
-from harness.machine import Measurement, note
-from harness.system import Failed, System
+from lib.pyharness import machine, programs
+from lib.pyharness.cluster import Cluster
+from lib.pyharness.machine import Measurement, note
+from lib.pyharness.system import Failed, System
 
 # The time that a workload may take beyond its duration: one workload first grants 100,000 leases.
 BENCH_MARGIN_S = 300

@@ -8,9 +8,9 @@ import time
 from bench import load, turns
 from bench.compare import targets
 from bench.compare.comparison import BENCH_MARGIN_S, Comparison
-from harness import machine
-from harness.machine import Measurement, note
-from harness.system import Failed, System
+from lib.pyharness import machine
+from lib.pyharness.machine import Measurement, note
+from lib.pyharness.system import Failed, System
 
 CLIENTS = 64
 # The servers are sampled this long after the load generator has started, so the samples exclude its connection setup.

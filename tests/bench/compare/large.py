@@ -13,10 +13,10 @@ from collections.abc import Callable, Iterator
 from bench import load, pods, turns
 from bench.competitors import Etcd
 from bench.pods import Store, latency_ms
-from harness import machine
-from harness.cluster import Cluster
-from harness.machine import MEBIBYTE, Measurement
-from harness.system import NODES
+from lib.pyharness import machine
+from lib.pyharness.cluster import Cluster
+from lib.pyharness.machine import MEBIBYTE, Measurement
+from lib.pyharness.system import NODES
 
 PODS = 150_000
 # Both systems run these phases, in turns. The fill always runs.

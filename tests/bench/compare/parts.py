@@ -6,9 +6,9 @@ import time
 from bench import profiles, publish, turns
 from bench.compare import capacity, large, targets
 from bench.compare.comparison import SETTLE_S, Comparison, Contender
-from harness import machine
-from harness.machine import Measurement, note
-from harness.system import System, tail
+from lib.pyharness import machine
+from lib.pyharness.machine import Measurement, note
+from lib.pyharness.system import System, tail
 
 CLIENTS_A_GROUP = 16
 # The number of keys with which a node's memory is measured.

@@ -5,8 +5,8 @@ from collections.abc import Iterator
 from bench.compare import capacity, targets
 from bench.compare.comparison import Comparison, Contender
 from bench.competitors import Etcd, Zookeeper
-from harness.machine import note
-from harness.system import Failed
+from lib.pyharness.machine import note
+from lib.pyharness.system import Failed
 
 WORKLOADS = [*targets.GRPC_WORKLOADS, "batch", "publish"]
 

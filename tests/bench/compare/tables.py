@@ -5,7 +5,7 @@ from typing import Any
 from bench import pods, turns
 from bench.compare import large, targets
 from bench.figures import Figure, Results, Row
-from harness.report import markdown
+from lib.pyharness.report import markdown
 
 # Each column's title, and the label of its results.
 COLUMNS = {"etcd": "etcd-grpc", "Caucus": "caucus-grpc", "Caucus, one group": "one-group-grpc",

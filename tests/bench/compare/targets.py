@@ -9,8 +9,8 @@ from collections.abc import Callable
 from typing import Any
 
 from bench.figures import Figure, Results, Row, ratio
-from harness.machine import MEBIBYTE
-from harness.system import NODES
+from lib.pyharness.machine import MEBIBYTE
+from lib.pyharness.system import NODES
 
 # Looks up one figure by the name of its measurement. Returns None if it is missing.
 Lookup = Callable[[str], float | None]

@@ -18,8 +18,8 @@ from bench.partial.faults import FAULTS, HANG_S, KINDS
 from bench.partial.network import enter_own_namespace
 from bench.partial.systems import IsolatedCaucus, IsolatedEtcd, IsolatedSystem
 from bench.partial.trials import Trial
-from harness import cli, machine, report
-from harness.programs import need
+from lib.pyharness import cli, machine, report
+from lib.pyharness.programs import need
 
 PARTS = (*FAULTS, "all-disks", "saturation")
 STATUS_BOUND_S = RESUME_BOUND_S = 10

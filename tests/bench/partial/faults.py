@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager
 
 from bench.partial.systems import NODES, PEER_PORT, IsolatedSystem
-from harness.system import Failed, die_with_parent
+from lib.pyharness.system import Failed, die_with_parent
 
 HANG_S = 2000
 KINDS = ("put", "get", "txn", "keepalive", "watch")

@@ -8,7 +8,7 @@ import sys
 import time
 from collections.abc import Iterator
 
-from harness.system import Failed, die_with_parent
+from lib.pyharness.system import Failed, die_with_parent
 
 # Set in the process that runs inside its own namespace.
 INSIDE = "PARTIAL_IN_NAMESPACE"

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Any
 
 from bench.partial.network import Network
-from harness.system import REQUEST_ERRORS, Failed, System, fetch
+from lib.pyharness.system import REQUEST_ERRORS, Failed, System, fetch
 
 NODES = range(1, 6)
 CLIENT_PORT, PEER_PORT = 7400, 7401

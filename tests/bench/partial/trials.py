@@ -13,7 +13,7 @@ from bench import load
 from bench.partial.clients import FAILURES, Traffic
 from bench.partial.faults import HANG_S, Fault, slow_syncs
 from bench.partial.systems import NODES, IsolatedCaucus, IsolatedSystem
-from harness.cluster import Cluster, dev_settings
+from lib.pyharness.cluster import Cluster, dev_settings
 
 INTERVAL_S = 0.2
 # Longer than the TTL of the leases, and than any bound.

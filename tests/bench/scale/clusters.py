@@ -13,10 +13,10 @@ from bench import binaries, load, profiles, publish
 from bench.competitors import Etcd
 from bench.scale.quotas import Quotas
 from bench.scale.results import LARGE, LAYOUTS, METHODS, ROLES, SMALL, Results, Series, Turn
-from harness import cli, machine, programs
-from harness.cluster import Cluster, metric_sum
-from harness.machine import note
-from harness.system import Failed, System, fetch
+from lib.pyharness import cli, machine, programs
+from lib.pyharness.cluster import Cluster, metric_sum
+from lib.pyharness.machine import note
+from lib.pyharness.system import Failed, System, fetch
 
 CLIENTS_PER_NODE = 64
 DIRECTORIES = 4096

@@ -28,7 +28,7 @@ from bench import publish
 from bench.scale.clusters import measure
 from bench.scale.results import CLIENTS, CONTROL, LARGE, LAYOUTS, METHODS, SMALL, WORKLOADS, Results, Series, read
 from bench.scale.tables import conditions, details, profile_table, published, require_writable, write
-from harness import cli, report
+from lib.pyharness import cli, report
 
 WITHOUT_BINARY = "not required with --known"
 GROWTH_MIN = {Series("cpu", "get", "hints"): 3.0, Series("cpu", "put", "grpc"): 3.0, Series("cpu", "get", "grpc"): 2.5}

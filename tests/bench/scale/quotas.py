@@ -6,7 +6,7 @@ import pathlib
 from collections.abc import Iterator, Sequence
 from typing import Self
 
-from harness.system import Failed
+from lib.pyharness.system import Failed
 
 SHARE = 0.1
 PERIOD_US = 10_000

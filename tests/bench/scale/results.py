@@ -6,8 +6,8 @@ import pathlib
 import statistics
 from typing import Any, NamedTuple
 
-from harness.cluster import ALL_ROLES
-from harness.system import Failed
+from lib.pyharness.cluster import ALL_ROLES
+from lib.pyharness.system import Failed
 
 WORKLOADS = ("put", "get")
 CLIENTS = {"grpc": "etcd's API", "http": "HTTP", "hints": "HTTP with hints"}

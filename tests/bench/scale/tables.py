@@ -7,8 +7,8 @@ from bench.scale import chart
 from bench.scale.clusters import CLIENTS_PER_NODE, DIRECTORIES, KEYS, VALUE_BYTES
 from bench.scale.quotas import SHARE
 from bench.scale.results import CLIENTS, CONTROL, LARGE, LAYOUTS, SMALL, WORKLOADS, Results, Series, Turn
-from harness import programs, report
-from harness.system import Failed
+from lib.pyharness import programs, report
+from lib.pyharness.system import Failed
 
 CAUCUS_CURVE, ETCD_CURVE = (SMALL, "6", LARGE), ("etcd-3", "etcd-5")
 

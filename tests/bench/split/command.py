@@ -18,10 +18,10 @@ import sys
 
 from bench.split import moves, shares
 from bench.split.workload import GROUPS, Finding
-from harness import cli, machine, programs, report
-from harness.cluster import Cluster
-from harness.machine import note
-from harness.system import REQUEST_ERRORS, Failed
+from lib.pyharness import cli, machine, programs, report
+from lib.pyharness.cluster import Cluster
+from lib.pyharness.machine import note
+from lib.pyharness.system import REQUEST_ERRORS, Failed
 
 PARTS = ("directory", "kubernetes", "kubernetes-prefix", "moves", "saturated")
 

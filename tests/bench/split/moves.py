@@ -9,8 +9,8 @@ from typing import Any
 from bench import load
 from bench.split.probes import Probes
 from bench.split.workload import DIRECTORY, GROUPS, KEYS, PRELOAD_TIMEOUT_S, WRITES_PER_S, Finding, bench, puts
-from harness.cluster import REQUEST_TIMEOUT_S, Cluster, quantile_bound
-from harness.system import Failed
+from lib.pyharness.cluster import REQUEST_TIMEOUT_S, Cluster, quantile_bound
+from lib.pyharness.system import Failed
 
 PAUSE_P99_MS_MAX = 100
 WATCH_LAG_MS_MAX = 300

@@ -10,9 +10,9 @@ import urllib.request
 from typing import Any
 
 from bench.split.workload import DIRECTORY
-from harness.cluster import REQUEST_TIMEOUT_S, Cluster
-from harness.machine import note
-from harness.system import REQUEST_ERRORS, Failed
+from lib.pyharness.cluster import REQUEST_TIMEOUT_S, Cluster
+from lib.pyharness.machine import note
+from lib.pyharness.system import REQUEST_ERRORS, Failed
 
 # The probes cause about half of the load. A measured pause can be longer than the real one by this interval.
 PROBE_INTERVAL_S = 0.01

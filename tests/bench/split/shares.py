@@ -8,9 +8,9 @@ import time
 from bench import load
 from bench.split.probes import Probes
 from bench.split.workload import DIRECTORY, KEYS, PRELOAD_TIMEOUT_S, WRITES_PER_S, Finding, bench, puts
-from harness.cluster import Cluster
-from harness.machine import note
-from harness.system import Failed, fetch
+from lib.pyharness.cluster import Cluster
+from lib.pyharness.machine import note
+from lib.pyharness.system import Failed, fetch
 
 # The writes per second that one node causes in `caucus bench kubernetes`, up to 5,000 nodes.
 WRITES_PER_KUBERNETES_NODE = 0.3

@@ -5,7 +5,7 @@ import dataclasses
 import subprocess
 
 from bench import load
-from harness.cluster import Cluster
+from lib.pyharness.cluster import Cluster
 
 GROUPS = 6
 KEYS = 20_000

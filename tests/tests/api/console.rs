@@ -5,7 +5,7 @@ use std::process::Command;
 
 use caucus_tests::{SecureCluster, process, report_skip, sources};
 
-/// The exit code of `tests/console/run` when npm or the browser is missing.
+/// The exit code of `tests/suites/console/run` when npm or the browser is missing.
 const MISSING: i32 = 77;
 
 #[test]
@@ -31,7 +31,7 @@ fn nodejs_etcd_client_works_with_tls_and_auth() {
 }
 
 fn script() -> PathBuf {
-    sources::root().join("tests/console/run")
+    sources::root().join("tests/suites/console/run")
 }
 
 fn run(command: &mut Command) {

@@ -5,13 +5,13 @@ use std::process::Command;
 
 use caucus_tests::{DevCluster, Options, report_skip, sources};
 
-/// The exit code of `tests/openapi/check` when schemathesis is unavailable.
+/// The exit code of `tests/suites/openapi/check` when schemathesis is unavailable.
 const MISSING: i32 = 77;
 
 #[test]
 fn responses_conform_to_the_openapi_specification() {
     let cluster = DevCluster::start(Options::nodes(1));
-    let check = sources::root().join("tests/openapi/check");
+    let check = sources::root().join("tests/suites/openapi/check");
     let url = format!("http://{}", cluster.address(1));
     let done = Command::new(check)
         .arg(url)

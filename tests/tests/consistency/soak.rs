@@ -1,4 +1,4 @@
-//! The soak test, which `tests/soak` runs for hours with fresh seeds and any mix of faults. By default it runs one
+//! The soak test, which `tests/long/soak` runs for hours with fresh seeds and any mix of faults. By default it runs one
 //! seed, which is useful to reproduce a run.
 //!
 //! - `SOAK_SECONDS`: the duration.

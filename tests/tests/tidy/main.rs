@@ -238,12 +238,12 @@ fn crates_use_only_allowed_dependencies() {
 fn directories_form_layers() {
     const LAYERS: [(&str, &str); 4] = [
         ("shard/foundation/", "shard/foundation/"),
-        ("shard/", "shard/ tests/planted"),
+        ("shard/", "shard/ tests/lib/hooks"),
         (
             "placement/",
-            "shard/foundation/ shard/engine shard/raft tests/planted",
+            "shard/foundation/ shard/engine shard/raft tests/lib/hooks",
         ),
-        ("router/", "shard/foundation/ router tests/planted"),
+        ("router/", "shard/foundation/ router tests/lib/hooks"),
     ];
     let manifest = |folder: &str| -> toml::Table {
         let text = std::fs::read_to_string(sources::root().join(folder).join("Cargo.toml"));

@@ -7,8 +7,7 @@ use std::process::Command;
 use caucus_tests::sources;
 use tempfile::TempDir;
 
-const COPIED: &str =
-    ".ci Cargo.toml deploy/local tests/strict tests/clients/go.mod tests/clients/java";
+const COPIED: &str = ".ci Cargo.toml deploy/local tests/tools/strict tests/suites/clients/go.mod tests/suites/clients/java";
 const UTILITIES: &str = "awk bash cat chmod cksum cp cut dirname env find flock grep head mkdir mktemp mv nproc paste rm \
                          sed sha256sum sort tail timeout touch tr wc";
 

@@ -44,7 +44,7 @@ fn setup(sandbox: &Sandbox, commands: &str) -> ScriptRun {
     ))
 }
 
-/// `tests/runner/tests/runner.rs` checks that the runner starts every test of these tiers once.
+/// `tests/tools/runner/tests/runner.rs` checks that the runner starts every test of these tiers once.
 #[test]
 fn the_gate_runs_the_test_command_strictly_and_without_a_filter() {
     let sandbox = ci_machine();
@@ -136,7 +136,7 @@ fn setup_compiles_cargo_deny_only_without_a_prebuilt_binary() {
     assert!(install().calls.is_empty());
 }
 
-/// `tests/runner/tests/runner.rs` checks that a skip or a failure fails the runner.
+/// `tests/tools/runner/tests/runner.rs` checks that a skip or a failure fails the runner.
 #[test]
 fn the_gate_fails_on_a_failure_in_any_step() {
     for (place, body) in [

@@ -9,7 +9,7 @@
 //! Variables that must agree with each other belong under one lock, or to one owner. State may be lock-free only in these
 //! forms:
 //!
-//! | form | examples | test in `tests/loom` |
+//! | form | examples | test in `tests/suites/loom` |
 //! |---|---|---|
 //! | an independent counter, flag or hint | ids, statistics, budgets, a route's leader, free disk space | none |
 //! | a value that only one owner, or the holder of a lock, replaces as a whole | the routing table, accounts, a node's replicas | none |

@@ -30,10 +30,10 @@ fn run(command: &mut Command) {
 
 /// Builds the Go test program and the latest etcdctl.
 fn programs() -> Result<(PathBuf, PathBuf), String> {
-    let checks = go::program("clients", ".")?;
+    let checks = go::program("suites/clients", ".")?;
     Ok((
         checks,
-        go::program("clients", "go.etcd.io/etcd/etcdctl/v3")?,
+        go::program("suites/clients", "go.etcd.io/etcd/etcdctl/v3")?,
     ))
 }
 
@@ -75,7 +75,7 @@ fn go_client_works_with_tls_and_auth() {
 
 #[test]
 fn old_client_without_a_valid_authority_is_served() {
-    let old = match go::program("clients/old", ".") {
+    let old = match go::program("suites/clients/old", ".") {
         Ok(built) => built,
         Err(why) => return report_skip(&why),
     };

@@ -10,7 +10,10 @@ use super::go;
 
 #[test]
 fn backups_are_stored_in_an_s3_bucket() {
-    let built = go::program("clients/s3", "github.com/versity/versitygw/cmd/versitygw");
+    let built = go::program(
+        "suites/clients/s3",
+        "github.com/versity/versitygw/cmd/versitygw",
+    );
     let program = match built {
         Ok(program) => program,
         Err(why) => return report_skip(&why),

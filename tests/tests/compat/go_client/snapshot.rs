@@ -31,7 +31,7 @@ impl Programs {
         let of_servers =
             |name: &str| go::program("bench/etcd", &format!("go.etcd.io/etcd/{name}/v3"));
         Ok(Programs {
-            etcdctl: go::program("clients", "go.etcd.io/etcd/etcdctl/v3")?,
+            etcdctl: go::program("suites/clients", "go.etcd.io/etcd/etcdctl/v3")?,
             etcdutl: of_servers("etcdutl")?,
             etcd: of_servers("server")?,
         })

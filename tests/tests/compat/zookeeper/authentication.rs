@@ -17,7 +17,7 @@ use crate::zookeeper::{SESSION_MS, address, real, run};
 
 const JAVA_PROGRAM: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
-    "/clients/java/Authentication.java"
+    "/suites/clients/java/Authentication.java"
 );
 
 /// The JAAS sections, each with a user name and a password.

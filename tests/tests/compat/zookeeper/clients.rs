@@ -7,7 +7,10 @@ use caucus_tests::{DevCluster, Options, parts, report_skip};
 
 use crate::zookeeper::{address, real};
 
-const RECIPES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/java/Recipes.java");
+const RECIPES: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/suites/clients/java/Recipes.java"
+);
 pub(crate) const PYTHON: &str = "/usr/bin/python3";
 
 /// A script that uses kazoo as a typical application does.

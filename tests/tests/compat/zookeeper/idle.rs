@@ -26,7 +26,7 @@ const TIMEOUT: Duration = Duration::from_millis(TIMEOUT_MS as u64);
 const EPHEMERAL: i32 = 1;
 const SEQUENTIAL: i32 = 2;
 
-const CURATOR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/java/Idle.java");
+const CURATOR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/suites/clients/java/Idle.java");
 const KAZOO: &str = r#"
 import sys
 from kazoo.client import KazooClient

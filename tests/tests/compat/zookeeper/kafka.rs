@@ -8,7 +8,10 @@ use caucus_tests::{DevCluster, Options, ports};
 
 use crate::zookeeper::{address, real};
 
-const WORK: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/java/kafka/Work.java");
+const WORK: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/suites/clients/java/kafka/Work.java"
+);
 
 /// Creates a topic, then produces and consumes messages.
 fn works(jars: &str, broker: &str, topic: &str) {

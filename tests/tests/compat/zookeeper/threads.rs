@@ -5,7 +5,10 @@ use caucus_tests::{DevCluster, Options};
 use crate::zookeeper::clients::java;
 use crate::zookeeper::{address, real};
 
-const THREADS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/java/Threads.java");
+const THREADS: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/suites/clients/java/Threads.java"
+);
 const EXPECTED: &str = "\
 zxids of creates: 300
 events follow the zxids: true

@@ -1,5 +1,5 @@
 //! The pause test: the nodes' threads sleep at random where they access shared state, while the keys in use change their
-//! groups. `tests/pauses/run` sets `PAUSES_SEED` and `PAUSES_SECONDS` for each of its rounds.
+//! groups. `tests/long/pauses` sets `PAUSES_SEED` and `PAUSES_SECONDS` for each of its rounds.
 
 mod clients;
 mod mixes;

@@ -41,8 +41,8 @@ fn trigger_line(point: &Point, action: &str) -> String {
 
 #[test]
 fn docs_list_every_fail_point() {
-    let path = sources::root().join("tests/planted/README.md");
-    let page = std::fs::read_to_string(path).expect("failed to read tests/planted/README.md");
+    let path = sources::root().join("tests/lib/hooks/README.md");
+    let page = std::fs::read_to_string(path).expect("failed to read tests/lib/hooks/README.md");
     let mut missing = Vec::new();
     for point in POINTS {
         let row = format!("| `{}` |", point.name());
@@ -56,6 +56,6 @@ fn docs_list_every_fail_point() {
     }
     assert!(
         missing.is_empty(),
-        "not in tests/planted/README.md: {missing:?}"
+        "not in tests/lib/hooks/README.md: {missing:?}"
     );
 }

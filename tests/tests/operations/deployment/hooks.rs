@@ -1,4 +1,4 @@
-//! The lifecycle hooks against the running nodes of `pods.rs`. `tests/helm/run` tests scale-downs, which need the pods' names.
+//! The lifecycle hooks against the running nodes of `pods.rs`. `tests/suites/helm/run` tests scale-downs, which need the pods' names.
 
 use std::fs;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! The Docker Compose and Kubernetes manifests. `tests/helm/lint` validates them against their schemas; these tests
+//! The Docker Compose and Kubernetes manifests. `tests/suites/helm/lint` validates them against their schemas; these tests
 //! check what a schema cannot.
 
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! Clients of each protocol disconnect at every await point of a request (`tests/cancellation/README.md`).
+//! Clients of each protocol disconnect at every await point of a request (`tests/lib/cancellation/README.md`).
 
 // The tests drive the future of a connection, so they assemble the server without its listener.
 #[path = "../../../src/dispatch.rs"]

@@ -1,6 +1,6 @@
-//! etcd's robustness suite (`tests/clients/robustness/`) judges a cluster under faults.
+//! etcd's robustness suite (`tests/suites/clients/robustness/`) judges a cluster under faults.
 //!
-//! `tests/robustness` sets these variables for longer runs:
+//! `tests/long/robustness` sets these variables for longer runs:
 //!
 //! - `ROBUSTNESS_RUNS`: the number of runs.
 //! - `ROBUSTNESS_SECONDS`: the minimum duration of a run, which always completes its last round of faults.
@@ -86,7 +86,7 @@ fn etcd_validators_reject_a_planted_bug() {
 
 fn program() -> &'static Result<PathBuf, String> {
     static PROGRAM: OnceLock<Result<PathBuf, String>> = OnceLock::new();
-    PROGRAM.get_or_init(|| go::program("clients/robustness", "."))
+    PROGRAM.get_or_init(|| go::program("suites/clients/robustness", "."))
 }
 
 fn setting(name: &str, default: u64) -> u64 {

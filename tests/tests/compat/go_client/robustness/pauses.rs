@@ -1,4 +1,4 @@
-//! etcd's validators judge nodes whose threads pause at random. `tests/pauses/run` sets `PAUSES_SEED` and `PAUSES_SECONDS`.
+//! etcd's validators judge nodes whose threads pause at random. `tests/long/pauses` sets `PAUSES_SEED` and `PAUSES_SECONDS`.
 
 use caucus_tests::layout::LayoutChanger;
 use caucus_tests::report_skip;

@@ -1,0 +1,1 @@
+"""Libraries that the tests share."""

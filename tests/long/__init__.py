@@ -1,0 +1,1 @@
+"""Long runs, which are outside both tiers."""

@@ -1,0 +1,45 @@
+"""The Rust SDK, which `driver.rs` calls."""
+
+import json
+from typing import Any
+
+from lib.pyharness.system import Failed
+from suites.conformance.programs import ClientError, Program
+
+# The public functions that each operation calls, directly or through the SDK.
+FUNCTIONS = {
+    "get": "Client::get Endpoints::send_for_json",
+    "get_bytes": "Client::get_bytes Endpoints::send",
+    "put": "Client::put Client::put_bytes",
+    "delete": "Client::delete",
+    "transact": "Client::txn Client::once",
+    "increment": "Client::once_for_text Endpoints::send_for_text",
+    "watch": "Client::watch",
+    "stream.next": "Watch::next Watch::next_line Watch::started TopicStream::next_line",
+    "topics.subscribe": "TopicStream::subscribe",
+    "topics.consume": "TopicStream::consume",
+    "lease": "Client::lease Endpoints::keep_alive",
+    "lease.is_alive": "",
+    "lease.wait_lost": "Lease::lost",
+    "lease.close": "Lease::revoke",
+    "lock": "Client::lock LockRequest::acquire Endpoints::send_each",
+    "campaign": "Client::election Campaign::lead",
+    "leader": "Campaign::leader",
+    "lock.is_held": "",
+    "lock.wait_lost": "Lock::lost Leadership::lost",
+    "lock.proclaim": "Leadership::proclaim Leadership::proclaim_as_written",
+    "lock.close": "Lock::release Leadership::resign",
+}
+
+
+class RustProgram(Program):
+    OPERATIONS = FUNCTIONS
+
+    async def call(self, operation: str, *arguments: Any, **named: Any) -> Any:
+        driver = self.children[0] if self.children else await self.spawn(self.options.driver, self.urls, self.options.timeout)
+        if not (line := await driver.ask(json.dumps({"operation": operation, "arguments": arguments} | named))):
+            raise Failed(f"the driver has exited: {(await driver.process.communicate())[1].decode()}")
+        reply = json.loads(line)
+        if "error" in reply:
+            raise ClientError(reply["error"], reply["is_unknown"])
+        return reply["result"]

@@ -1,0 +1,268 @@
+// @ts-check
+/** Unit tests for the console modules that need no browser. */
+
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+
+import { change, command } from '../../../router/console/src/assets/api.js';
+import { field, percent, shown, textOf, toBase64, utf8 } from '../../../router/console/src/assets/bytes.js';
+import { linePath } from '../../../router/console/src/assets/chart.js';
+import { diff, unifiedLines } from '../../../router/console/src/assets/diff.js';
+import { Editor } from '../../../router/console/src/assets/editor.js';
+import { escaped, escapedParts } from '../../../router/console/src/assets/escapes.js';
+import { RawJson, pretty, read } from '../../../router/console/src/assets/exact.js';
+import { KeyView } from '../../../router/console/src/assets/key.js';
+import { show as showLocks } from '../../../router/console/src/assets/locks.js';
+import { ALL_KEYS, Permissions, recipeDirectory } from '../../../router/console/src/assets/permissions.js';
+import { checkUnchanged, show as showQuotas } from '../../../router/console/src/assets/quotas.js';
+import { session, signOut } from '../../../router/console/src/assets/session.js';
+import { age, latency, rate } from '../../../router/console/src/assets/units.js';
+import { ConfigView } from '../../../router/console/src/assets/version.js';
+import { click, find, installDocument } from './dom.js';
+
+const { signal } = new AbortController();
+
+/** Returns a seeded generator of integers, which keeps a test deterministic. @param {number} seed */
+function generator(seed) {
+  return (/** @type {number} */ below) => {
+    seed = (seed * 48271) % 2147483647;
+    return seed % below;
+  };
+}
+
+test('raw JSON values are preserved exactly', () => {
+  const value = '{"b": 12345678901234567890123, "a": [1.10, "]\\"}"], "1": null}';
+  const found = read(`{"items":[{"key":"/a","value":${value} ,"revision":7},{"value":-0.50}],"more":false,"none":{}}`, [
+    'value',
+  ]);
+  assert.deepEqual(
+    found.items.map((/** @type {any} */ item) => item.value),
+    [new RawJson(value), new RawJson('-0.50')],
+  );
+  assert.equal(found.items[0].revision, 7);
+  assert.equal(found.more, false);
+  assert.throws(() => read('{"value": [1, 2', ['value']));
+});
+
+test('pretty-printing changes only whitespace', () => {
+  for (const json of ['{"a":[1,{},[],"x, {y"],"b":{"c":null}}', '[]', '"a"', '-1']) {
+    assert.equal(pretty(json), JSON.stringify(JSON.parse(json), null, 2));
+  }
+  assert.equal(pretty('[1.10]'), '[\n  1.10\n]');
+});
+
+test('both texts can be reconstructed from their diff', () => {
+  const next = generator(7);
+  const text = () => Array.from({ length: next(12) }, () => 'abcd'[next(4)]).join('\n');
+  for (let round = 0; round < 2000; round += 1) {
+    const [from, to] = [text(), text()];
+    const lines = diff(from, to);
+    const side = (/** @type {string} */ kind) =>
+      lines.filter((line) => line.kind === ' ' || line.kind === kind).map((line) => line.text);
+    assert.equal(side('-').join('\n'), from);
+    assert.equal(side('+').join('\n'), to);
+  }
+  const [one, other] = ['a', 'b'].map((mark) => Array.from({ length: 5000 }, (_, line) => mark + line).join('\n'));
+  assert.equal(diff(one, other).length, 10_000);
+});
+
+test('keys are bytes', () => {
+  const key = field({ key64: '/3g=' }, 'key');
+  assert.equal(textOf(key), null);
+  assert.equal(percent(key), '%ff%78');
+  assert.equal(shown(key), '\\xffx');
+  assert.equal(percent(field({ key: '/é ?' }, 'key')), '%2F%C3%A9%20%3F');
+});
+
+test('a chart has gaps where data is missing', () => {
+  const axis = { times: [10, 20, 30, 40, 70, 80], end: 100, span: 100, step: 10 };
+  assert.equal(linePath(axis, [1, 0, null, 1, 1, 1], 1).replace(/[^ML]/g, ''), 'MLMML');
+});
+
+test('rates and durations have units', () => {
+  assert.deepEqual([null, 0, 0.25, 999.9, 123_456].map(rate), ['–', '0', '0.25', '1k', '123k']);
+  assert.deepEqual([null, 0.8, 999.9, 1203].map(latency), ['–', '0.8 ms', '1 s', '1.2 s']);
+  assert.deepEqual([-5, 119_999, 120_000, 7_200_000, 3e8].map(age), ['0 s', '119 s', '2 min', '2 h', '3 days']);
+});
+
+test('the first directory contains the readable keys', () => {
+  /** @type {[object[], string][]} */
+  const cases = [
+    [ALL_KEYS, ''],
+    [[{ prefix: '/app/' }], '/app/'],
+    [[{ prefix: '/app/' }, { prefix: '/@lock/app/' }, { prefix: '/log/', access: 'write' }], '/app/'],
+    [[{ prefix: '/teams/a/' }, { prefix: '/teams/b/' }], '/teams/'],
+    [[{ prefix: '/app/web-' }], '/app/'],
+    [[{ key: '/app/mode' }], '/app/'],
+    [[{ from: '/app/m' }], ''],
+    [[{ prefix: '/@lock/app/' }], '/@lock/app/'],
+  ];
+  for (const [granted, home] of cases) {
+    const permissions = granted.map((permission) => ({ access: 'read', ...permission }));
+    assert.equal(shown(new Permissions('none', permissions).home()), home);
+  }
+});
+
+test('a recipe requires read permission on a whole object', () => {
+  const reads = (/** @type {string} */ prefix) => new Permissions('none', [{ access: 'read', prefix }]).canReadRecipe('lock');
+  assert.deepEqual(['', '/@lock/a', '/@lock/a/', '/@lock/a/b', '/a/'].map(reads), [true, true, true, false, false]);
+  assert.deepEqual(recipeDirectory('lock', 'a/b%2F'), utf8('/@lock/a%2Fb%252F/'));
+});
+
+test('publishing requires no write permission on schemas', () => {
+  const writes = [...'vhm'].map((part) => ({ access: 'write', prefix: `/@config/app/${part}/` }));
+  const publisher = new Permissions('none', [{ access: 'read', prefix: '/@config/' }, ...writes]);
+  assert.deepEqual([publisher.canPublish('app'), publisher.canPublish('other')], [true, false]);
+});
+
+test('effective permissions match a check of each permission', () => {
+  const next = generator(11);
+  const key = () => Buffer.from(Array.from({ length: 1 + next(3) }, () => [0, 47, 48, 255][next(4)]));
+  /** @param {Buffer} key @param {Buffer} prefix */
+  const startsWith = (key, prefix) => key.subarray(0, prefix.length).equals(prefix);
+  const permission = () => {
+    const [low, high] = [key(), key()].sort(Buffer.compare);
+    /** @type {(Record<string, any> & {has: (key: Buffer) => boolean})[]} */
+    const scopes = [
+      { key64: toBase64(low), has: (key) => key.equals(low) },
+      { prefix64: toBase64(high), has: (key) => startsWith(key, high) },
+      { from64: toBase64(low), to64: toBase64(high), has: (key) => key.compare(low) >= 0 && key.compare(high) < 0 },
+    ];
+    return { access: ['read', 'write', 'readwrite'][next(3)], ...scopes[next(3)] };
+  };
+  for (let round = 0; round < 5000; round += 1) {
+    const [granted, probe, prefix] = [Array.from({ length: next(6) }, permission), key(), key().subarray(1)];
+    const [reads, writes] = ['read', 'write'].map((word) =>
+      granted.some(({ access, has }) => access.includes(word) && has(probe)),
+    );
+    const effective = new Permissions('none', granted);
+    assert.equal(effective.canRead(probe), reads);
+    assert.equal(effective.canEdit(probe), reads && writes);
+    const ranges = effective.readable(prefix);
+    const isListed = ranges.some(({ start, end }) => probe.compare(start) >= 0 && (!end.length || probe.compare(end) < 0));
+    assert.equal(isListed, reads && startsWith(probe, prefix));
+    if (effective.canReadAll(prefix) && startsWith(probe, prefix)) assert.ok(reads);
+  }
+});
+
+test('invisible characters become escapes, and visible text stays', () => {
+  assert.equal(escaped('a\u202eb\x00\x1b\x85\u2066\n\t'), 'a\\u202eb\\u0000\\u001b\\u0085\\u2066\\n\\t');
+  assert.equal(escaped('\ufeffad\u200dminé\u00ad'), '\\ufeffad\\u200dminé\\u00ad');
+  assert.equal(escaped('a\u{e0041}\u{e0042}'), 'a\\udb40\\udc41\\udb40\\udc42');
+  for (const text of ['', 'Zürich 東京', '👩\u200d💻 ❤\ufe0f', 'می\u200cروم', 'a\\nb']) assert.equal(escaped(text), text);
+  assert.deepEqual(escapedParts('a\r\n\tb\rc\u200e\n', true), ['a\r\n\tb', '\\r', 'c', '\\u200e', '\n']);
+});
+
+test('a follower offers no edits', () => {
+  const permissions = new Permissions('admin', ALL_KEYS, true);
+  const key = utf8('/a');
+  assert.deepEqual([permissions.canRead(key), permissions.canEdit(key), permissions.canAdminister()], [true, false, false]);
+});
+
+test('a name never becomes an option or a second command', async (context) => {
+  assert.equal(command`caucus backup list ${'/a b;c'} ${2}`, "caucus backup list '/a b;c' 2");
+  for (const name of ['--prefix', utf8('-x'), 'a\0', Uint8Array.of(255)]) assert.equal(command`caucus kv del ${name}`, null);
+  installDocument(context);
+  new KeyView(utf8('--prefix'), signal, () => {}).drawn(() => {});
+  assert.doesNotMatch((await find('p', 'Command-line equivalent')).textContent, /caucus kv/);
+});
+
+test('a changed line is never a header of its diff', () => {
+  const kinds = unifiedLines('@@ -1 +1 @@\n---verbose\n+++count\n').map(({ kind }) => kind);
+  assert.deepEqual(kinds, ['…', '-', '+']);
+});
+
+/** @param {import('node:test').TestContext} context @param {(path: string, init: any) => unknown} respond */
+function serve(context, respond) {
+  context.mock.method(globalThis, 'fetch', async (/** @type {string} */ path, /** @type {any} */ init) =>
+    Response.json(respond(path, init)),
+  );
+}
+
+const page = (query = '') => ({ root: document.body, params: new URLSearchParams(query), signal, setTitle() {} });
+
+test('a draft depends on the version of its value', async (context) => {
+  serve(context, (path) => (path.includes('history') ? { versions: [{ version: 2 }] } : { value: 'old', version: 1 }));
+  const view = new ConfigView('app/a', 'app/', signal, () => {});
+  installDocument(context);
+  view.drawn();
+  await view.load();
+  await click('New version');
+  assert.deepEqual([view.edit?.form.text, view.edit?.version], ['old', 1]);
+});
+
+test('an edit keeps the lease of its revision', async (context) => {
+  serve(context, () => ({ revision: 8 }));
+  installDocument(context);
+  const draw = () => void view.editor?.drawn();
+  const view = Object.assign(new KeyView(utf8('/a'), signal, draw), { record: { revision: 7, lease: 'a' } });
+  view.buttons(draw);
+  await click('Edit');
+  await find('button', 'Save');
+  assert.deepEqual([view.editor?.found?.revision, view.editor?.found?.lease], ['8', '']);
+});
+
+test('a page of history is added once', async (context) => {
+  serve(context, () => ({ changes: [{ revision: 3 }] }));
+  const view = Object.assign(new KeyView(utf8('/a'), signal, () => {}), { below: 4 });
+  await Promise.all([view.older(), view.older()]);
+  assert.equal(view.changes.length, 1);
+});
+
+test('a forced release names the displayed token', async (context) => {
+  /** @type {unknown[]} */
+  const bodies = [];
+  serve(context, (_, { body }) => {
+    if (body) bodies.push(JSON.parse(body));
+    return { items: [], prefixes: [], holders: [{ key: 'k', token: 7, lease: 'a' }], waiters: [] };
+  });
+  installDocument(context);
+  void showLocks(page('name=a'));
+  await click('Force release');
+  (await find('dialog', 'Force-release the lock?')).close('yes');
+  await find('span', 'was released');
+  assert.deepEqual(bodies, [{ key: 'k', token: 7 }]);
+});
+
+test('a form does not overwrite a changed quota', async (context) => {
+  const quota = { prefix: '/a/', keys: 5 };
+  serve(context, () => ({ quotas: [quota] }));
+  await checkUnchanged(utf8('/a/'), { keys: 5 });
+  await checkUnchanged(utf8('/b/'));
+  await assert.rejects(checkUnchanged(utf8('/a/'), { keys: 4 }), /has changed/);
+  await assert.rejects(checkUnchanged(utf8('/a/')), /already has/);
+  installDocument(context);
+  void showQuotas(page());
+  await click('Edit');
+  quota.keys = 6;
+  await (await find('form', 'Save')).onsubmit({ preventDefault() {} });
+  await find('span', 'has changed');
+});
+
+test('a write that fails at a proxy has an unknown outcome', async (context) => {
+  const bodies = ['timeout', '{"message": "timeout"}', '{"outcome": "not_applied"}'];
+  context.mock.method(globalThis, 'fetch', async () => new Response(bodies.shift(), { status: 504 }));
+  for (const outcome of ['unknown', 'unknown', 'not_applied']) {
+    await assert.rejects(change('POST', '/v1/groups'), { status: 504, outcome });
+  }
+});
+
+test('a failed sign-out is reported', async (context) => {
+  context.mock.method(globalThis, 'fetch', () => Promise.reject(new TypeError('no connection')));
+  const report = context.mock.fn();
+  session.addEventListener('signouterror', report, { once: true });
+  await signOut();
+  assert.equal(report.mock.callCount(), 1);
+});
+
+test('a double click submits a form once', async (context) => {
+  installDocument(context);
+  const save = context.mock.fn();
+  for (const view of [new Editor(null, utf8('/a'), signal, () => {}), new ConfigView(null, 'app/', signal, () => {})]) {
+    Object.assign(view, { save, publish: save });
+    const submit = () => view.drawn().onsubmit(new Event('submit'));
+    await Promise.all([submit(), submit()]);
+    await submit();
+  }
+  assert.equal(save.mock.callCount(), 4);
+});
