@@ -8,6 +8,9 @@ x-node: &node
   restart: unless-stopped
   # Shutdown takes at most 3 s for leadership transfers, 5 s for clients and 60 s for storage.
   stop_grace_period: 90s
+  # Docker's default driver never rotates a log.
+  logging:
+    driver: local
   ulimits:
     nofile: 65536
   healthcheck:

@@ -17,6 +17,7 @@ put() { install -D --mode="$1" --no-target-directory "$2" "$tree/$3"; }
 
 put 755 "$binary" usr/bin/caucus
 put 644 systemd/caucus.toml etc/caucus/caucus.toml
+put 644 systemd/logrotate.conf etc/logrotate.d/caucus
 put 644 systemd/caucus.service usr/lib/systemd/system/caucus.service
 put 644 systemd/sysusers.conf usr/lib/sysusers.d/caucus.conf
 put 644 ../LICENSE usr/share/doc/caucus/copyright

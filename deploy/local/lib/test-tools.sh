@@ -96,8 +96,8 @@ caucus_jars() {
 
 # The deployment tests install the Debian package into a temporary root.
 caucus_install_packaging() {
-    command -v dpkg-shlibdeps >/dev/null && command -v systemd-analyze >/dev/null && return
-    caucus_install dpkg-dev systemd
+    command -v dpkg-shlibdeps >/dev/null && command -v systemd-analyze >/dev/null && [ -x /usr/sbin/logrotate ] && return
+    caucus_install dpkg-dev systemd logrotate
 }
 
 # The console tests run in a real browser.
@@ -141,7 +141,7 @@ caucus_install_full_tools() {
         missing+=("the Java clients")
     fi
     caucus_install_browser || missing+=("Chromium or npm")
-    caucus_install_packaging || missing+=("dpkg-dev or systemd")
+    caucus_install_packaging || missing+=("dpkg-dev, systemd or logrotate")
     caucus_report_missing "${missing[@]}"
 }
 

@@ -17,6 +17,8 @@ use super::{config, deployed, is_ready, plain, text};
 const DPKG: &str =
     "--force-script-chrootless --force-depends --force-not-root --force-bad-path --log=/dev/null";
 
+const LOGROTATE: &str = "/usr/sbin/logrotate";
+
 /// A scratch root directory in which dpkg installs packages.
 struct ScratchRoot {
     dir: TempDir,
@@ -111,7 +113,13 @@ fn uncommented(example: &str) -> String {
 
 #[test]
 fn the_package_keeps_configuration_and_data() {
-    if let Err(why) = programs::require(&["dpkg", "dpkg-shlibdeps", "systemd-sysusers", "strip"]) {
+    if let Err(why) = programs::require(&[
+        "dpkg",
+        "dpkg-shlibdeps",
+        "systemd-sysusers",
+        "strip",
+        LOGROTATE,
+    ]) {
         return report_skip(&why);
     }
     let machine = ScratchRoot::new();
@@ -142,9 +150,43 @@ fn the_package_keeps_configuration_and_data() {
         );
     });
 
+    rotation_loses_no_audit_line(&machine, port);
+
     machine.dpkg(&["--remove", "caucus"]);
     assert!(!machine.at("usr/bin/caucus").exists() && file.exists());
     machine.dpkg(&["--purge", "caucus"]);
     assert!(!machine.at("etc/caucus").exists() && !machine.at("usr/share").exists());
+    assert!(!machine.at("etc/logrotate.d/caucus").exists());
     assert!(data.join("IDENTITY").exists());
+}
+
+/// Runs logrotate with the installed rule, on a temporary directory and as the current user.
+fn rotation_loses_no_audit_line(machine: &ScratchRoot, port: u16) {
+    let logs = tempfile::tempdir().expect("failed to create a temporary directory");
+    let (logs, rule) = (logs.path(), text(&machine.at("etc/logrotate.d/caucus")));
+    let rule = rule
+        .replace("/var/log/caucus", plain(logs))
+        .replace("su caucus caucus", "");
+    let (rule_file, log) = (logs.join("rule"), logs.join("audit.jsonl"));
+    std::fs::write(&rule_file, rule).expect("failed to write the rule");
+    let file = machine.at("etc/caucus/caucus.toml");
+    let audited = format!("{}[audit]\nfile = {log:?}\n", text(&file));
+    std::fs::write(file, audited).expect("failed to write the configuration file");
+    machine.serve(port, |client| {
+        for key in ["/first", "/second"] {
+            kv::put(client, key, &json!(1));
+            wait_until("the audit line", LIMIT, || text(&log).contains(key));
+            let mut logrotate = Command::new(LOGROTATE);
+            logrotate
+                .args(["--force", "--state"])
+                .arg(logs.join("state"));
+            finish(logrotate.arg(&rule_file)).succeeds();
+        }
+        kv::put(client, "/third", &json!(1));
+    });
+    for (suffix, key) in [(".2.gz", "/first"), (".1", "/second"), ("", "/third")] {
+        let path = format!("{}{suffix}", log.display());
+        let lines = finish(Command::new("zcat").arg("--force").arg(path)).succeeds();
+        assert!(lines.lines().count() == 1 && lines.contains(key), "{lines}");
+    }
 }
