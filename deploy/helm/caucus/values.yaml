@@ -31,6 +31,9 @@ replication: 3
 
 # Each pod's volume. Fixed when the release is installed.
 persistence:
+  # With the default history and three nodes, 10Gi holds a mean of about 359 writes per second of 1 KB each, and 67 fewer for each
+  # GB of live data. One write per second takes 15 MB: four hours of history, and an hour of idempotency records of 150 bytes. The
+  # estimate leaves half of the volume for Raft logs, compactions and moves. A full volume refuses writes with `no_space`.
   size: 10Gi
   # Empty: the default storage class. "-": no class, for volumes that exist already.
   storageClass: ""

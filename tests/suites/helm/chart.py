@@ -4,6 +4,7 @@ import argparse
 import json
 import pathlib
 import re
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -180,6 +181,19 @@ def check_settings(helm: str) -> Iterator[str]:
             yield f"--set {setting}: expected an error with `{expected}`, but got {'none' if passes else output}"
 
 
+def check_write_rate(helm: str) -> Iterator[str]:
+    """The notes compute the rate that values.yaml states. `helm template` omits the notes, so a copy includes them in a manifest."""
+    [stated] = re.findall(r"about \d+ writes per second", (CHART / "values.yaml").read_text())
+    cases = {"replicaCount=3": stated, "replicaCount=6": "about 718 writes", "history.keepSeconds=0": "any write rate fills"}
+    with tempfile.TemporaryDirectory() as directory:
+        chart = pathlib.Path(directory, "caucus")
+        shutil.copytree(CHART, chart)
+        (chart / "templates/notes.yaml").write_text('notes: {{ include "caucus/templates/NOTES.txt" . | toJson }}')
+        for setting, expected in cases.items():
+            if expected not in run(helm, "template", "test", chart, "--set", setting, *OPTIONS)[1]:
+                yield f"--set {setting}: the notes lack `{expected}`"
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--validator", help="the program kubernetes-validate, which checks the rendered manifests")
@@ -191,6 +205,7 @@ def main() -> int:
     with tempfile.TemporaryDirectory() as directory:
         errors = [*check_plain_manifests(), *check_valid(helm, options.validator, pathlib.Path(directory))]
     errors += [*check_settings(helm), *check_empty(helm), *check_pinned_images(lambda values: render(helm, values))]
+    errors += check_write_rate(helm)
     for error in errors:
         print(f"chart: {error}", file=sys.stderr)
     return 1 if errors else 0
