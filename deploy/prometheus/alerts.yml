@@ -65,6 +65,14 @@ groups:
         annotations:
           summary: "A node has reached its connection limit"
           runbook_url: docs/operate/monitoring.md#caucusconnectionlimit
+      - alert: CaucusIdempotencyLimit
+        expr: max by (job) (max_over_time(caucus_cluster_problems{job="caucus",kind="idempotency_limit"}[2m])) == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A group is close to its limit on idempotency keys"
+          runbook_url: docs/operate/monitoring.md#caucusidempotencylimit
       - alert: CaucusHoldsOverridden
         expr: max by (job) (caucus_cluster_problems{job="caucus",kind="holds_overridden"}) == 1
         for: 10m

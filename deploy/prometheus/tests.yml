@@ -564,6 +564,23 @@ tests:
               runbook_url: docs/operate/monitoring.md#caucusconnectionlimit
   - interval: 15s
     input_series:
+      - series: 'caucus_cluster_problems{job="caucus",kind="idempotency_limit",instance="a:1"}'
+        values: "0x60 1x50 0 1x10"
+    alert_rule_test:
+      - eval_time: 14m
+        alertname: CaucusIdempotencyLimit
+        exp_alerts: []
+      - eval_time: 17m
+        alertname: CaucusIdempotencyLimit
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: caucus
+            exp_annotations:
+              summary: "A group is close to its limit on idempotency keys"
+              runbook_url: docs/operate/monitoring.md#caucusidempotencylimit
+  - interval: 15s
+    input_series:
       - series: 'caucus_cluster_problems{job="caucus",kind="holds_overridden",instance="a:1"}'
         values: "0x60 1x60"
     alert_rule_test:

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use caucus_api::shard::{Ingest, Ingested, MovedLease, RequestCursor};
 use caucus_api::{CommandBody, Failure, IngestStep, ReplyBody};
+use caucus_state::idempotency::list_requests;
 use caucus_state::values::pack_record;
 use tokio::time::{Instant, timeout_at};
 
@@ -88,9 +89,8 @@ pub(crate) async fn requests(
     let term = replica.confirm().await?;
     let (_, expired_before) = replica.idempotency_time(term);
     let published = replica.published.clone();
-    let reading = replica.blocking(move |_| {
-        caucus_state::list_requests(&published.view(), cursor, term, expired_before)
-    });
+    let reading =
+        replica.blocking(move |_| list_requests(&published.view(), cursor, term, expired_before));
     let page = reading.await?;
     let page = page.map_err(|error| Failure::Internal(error.to_string()))?;
     Ok(ReplyBody::RequestPage(Box::new(page)))

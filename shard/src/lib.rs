@@ -19,6 +19,7 @@ mod caller;
 mod compaction;
 mod conversion;
 mod failure;
+mod idempotency;
 mod ingest;
 mod lease;
 mod live_attempts;

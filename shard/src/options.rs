@@ -38,8 +38,8 @@ pub struct Options {
     /// The minimum retention of idempotency keys (`Idempotency-Key`).
     pub idempotency_window: Duration,
     /// The maximum number of idempotency keys per group. At the limit, new keys are rejected until old ones expire. The
-    /// copies that come with a key range do not count.
-    pub idempotency_keys_max: usize,
+    /// copies that come with a key range do not count. `None` sets no limit from format level 14.
+    pub idempotency_keys_max: Option<usize>,
     /// The rate limit, in bytes per second, for copying moving vnodes while they are still served.
     pub move_bytes_per_second: u64,
 }
@@ -62,7 +62,7 @@ impl Default for Options {
             slow_grant: Duration::from_micros(1500),
             reservation_timeout: Duration::from_secs(1),
             idempotency_window: Duration::from_secs(3600),
-            idempotency_keys_max: 100_000,
+            idempotency_keys_max: None,
             move_bytes_per_second: 128 << 20,
         }
     }

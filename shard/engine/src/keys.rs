@@ -19,6 +19,7 @@
 //!  12 ATTACHED lease u64 | key                               keys attached to a lease
 //!  13 OPEN     lease u64                                     remote leases open for attachment
 //!  14 VALUE    vnode u16 | escaped key | mod revision u64    large values, stored separately
+//!  15 IDEMPOTENCY_INDEX  session u64 | sequence u64          time of an IDEMPOTENT record
 //! Space::Log, storage id > 0
 //!   1 LOG_META record u8                                     vote, purged, ...
 //!   2 ENTRY    index u64                                     one log entry
@@ -76,6 +77,8 @@ pub mod state_kind {
     pub const OPEN: u8 = 13;
     /// Large values, by the revision that wrote them.
     pub const VALUE: u8 = 14;
+    /// The timestamps of idempotency records, by request id. Requires format level 14.
+    pub const IDEMPOTENCY_INDEX: u8 = 15;
 }
 
 /// The kind bytes of keys in [`Space::Log`](crate::Space::Log).
@@ -300,6 +303,16 @@ pub fn idempotent(storage: StorageId, time: u64, session: u64, sequence: u64) ->
         storage,
         state_kind::IDEMPOTENT,
         &[&time, &session, &sequence],
+    )
+}
+
+/// Returns the key under which the time of an [`idempotent`] key is stored.
+pub fn idempotency_index(storage: StorageId, session: u64, sequence: u64) -> Bytes {
+    let (session, sequence) = (session.to_be_bytes(), sequence.to_be_bytes());
+    key(
+        storage,
+        state_kind::IDEMPOTENCY_INDEX,
+        &[&session, &sequence],
     )
 }
 

@@ -70,8 +70,10 @@ fn key_kinds_are_stable() {
         s::CHANGES,
         s::ATTACHED,
         s::OPEN,
+        s::VALUE,
+        s::IDEMPOTENCY_INDEX,
     ];
-    assert_eq!(state, [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13]);
+    assert_eq!(state, [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15]);
     assert_eq!([log_kind::META, log_kind::ENTRY], [1, 2]);
     assert_eq!([node_kind::NODE, node_kind::POINTER], [1, 2]);
 }

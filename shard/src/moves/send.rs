@@ -433,6 +433,7 @@ impl<'a> Sender<'a> {
         mut copy: Departure,
         is_gentle: bool,
     ) -> Result<(Departure, Option<Content>), Failure> {
+        copy.advance_time(&self.mover.replica.published.view());
         let read = self
             .mover
             .replica

@@ -10,7 +10,6 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::Options;
 use crate::caller::Caller;
 use crate::failure::queue_is_full;
 use crate::lease::Lessor;
@@ -25,6 +24,7 @@ use crate::txn::TxnCoordinator;
 use crate::watch::FollowJob;
 use crate::write::job::{MarkedGrant, Step, WriteJob};
 use crate::write::no_op::changes_nothing;
+use crate::{Options, idempotency};
 
 /// The queues and handlers through which requests reach one replica.
 pub(crate) struct ReplicaHandle {
@@ -67,8 +67,10 @@ impl ReplicaHandle {
             return caller.fail(Failure::Moved { epoch: 0 });
         }
         let keys_max = options.idempotency_keys_max;
-        if checked.is_named && !self.replica.has_room_for_idempotency_key(keys_max) {
-            return caller.fail(queue_is_full("idempotency keys"));
+        if checked.is_named
+            && let Err(failure) = idempotency::admit(&self.replica, &write, keys_max)
+        {
+            return caller.fail(failure);
         }
         let may_skip = no_op_mode == NoOpMode::Skip;
         if (may_skip || checked.is_guess) && changes_nothing(group.id(), &view, &write) {

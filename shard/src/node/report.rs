@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use caucus_api::placement::{Contention, HandOver, KeyLoad, Load, VnodeLoad};
+use caucus_api::placement::{Contention, HandOver, IdempotencyLimit, KeyLoad, Load, VnodeLoad};
 use caucus_engine::keys;
 use caucus_engine::{Space, SpaceState};
 use caucus_raft::TRANSFER_TIMEOUT;
@@ -50,6 +50,34 @@ impl Shard {
             })
         });
         led.collect()
+    }
+
+    /// Returns the number of idempotency records in this node's replica of a group.
+    pub fn idempotency_records(&self, group: u32) -> usize {
+        let replicas = self.replicas();
+        replicas
+            .get(&group)
+            .map_or(0, |it| it.replica.published.view().names.count)
+    }
+
+    /// Returns the explicit limit on idempotency records, from format level 14.
+    pub fn idempotency_limit(&self) -> Option<IdempotencyLimit> {
+        let keys_max = self.options().idempotency_keys_max? as u64;
+        let threshold = (keys_max * IdempotencyLimit::NEARLY_FULL_PERCENT).div_ceil(100);
+        let replicas = self.replicas();
+        let nearly_full = replicas.values().map(|it| &it.replica).filter(|replica| {
+            let names = replica.published.view().names;
+            // A limit of 0 disables idempotency keys deliberately.
+            keys_max > 0
+                && replica.group.leadership().here
+                && (names.count - names.copies) as u64 >= threshold
+        });
+        self.supports(FormatLevel::Release0_6)
+            .then(|| IdempotencyLimit {
+                keys_max,
+                window_seconds: self.options().idempotency_window.as_secs(),
+                nearly_full_groups: nearly_full.map(|it| it.group.id()).collect(),
+            })
     }
 
     /// Returns the costliest lock conflicts since the last call.

@@ -288,6 +288,10 @@ impl Shard {
         Ok(())
     }
 
+    pub(super) fn options(&self) -> &Options {
+        &self.inner.parts.options
+    }
+
     fn new_replica(&self, group: Group, published: Arc<PublishedState>) -> Arc<LocalReplica> {
         let (clock, options) = (&self.inner.parts.clock, &self.inner.parts.options);
         let time = IdempotencyClock::new(clock.clone(), options.idempotency_window);
@@ -297,6 +301,7 @@ impl Shard {
             inflight: Arc::default(),
             freeze_gate: Default::default(),
             idempotency_clock: Mutex::new(time),
+            maps: self.inner.parts.maps.clone(),
             meters: self.inner.meters.clone(),
             throttle: self.inner.throttle.clone(),
         })
@@ -361,6 +366,9 @@ impl Shard {
         self.spawn_until(&removed, sequencer.run());
         self.spawn_until(&removed, txns.clone().recover());
         self.spawn_until(&removed, compaction::run(replica.clone()));
+        let ticks =
+            crate::idempotency::tick_while_idle(replica.clone(), options.idempotency_window);
+        self.spawn_until(&removed, ticks);
         self.spawn_until(&removed, watches.run(follow_queue));
         self.spawn_until(&removed, lessor.clone().run());
         self.spawn_until(&removed, lessor.clone().sweep_open_records());

@@ -1,19 +1,19 @@
 //! The clock by which a group expires idempotency keys.
 //!
 //! This clock must never run faster than real time, or a key would expire early and its request could execute twice.
-//! Wall clocks jump and differ, so none is used. A leader continues from the timestamp of the newest retained key, at
+//! Wall clocks jump and differ, so none is used. A leader continues from the time in the group's state, at
 //! the rate of its own monotonic clock. The time pauses between leaders, which only retains keys for longer.
 //!
 //! Why this suffices: if a key is stamped `t` at real time `r`, every later leader's time at `r2` is at most
-//! `t + (r2 - r)`. A leader anchors its clock at a key that was stamped before the anchoring, because an elected
+//! `t + (r2 - r)`. A leader anchors its clock at a time that was proposed before the anchoring, because an elected
 //! leader's log holds everything from earlier terms that can ever commit. By induction, the distance between two
 //! timestamps is at most the real time between them. A leader that has not applied its whole log anchors too low. It
-//! then expires keys later, and the state machine raises the timestamps of its keys to the newest retained one.
+//! then expires keys later, and the state machine raises the timestamps of its keys to the stored time.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use caucus_state::IdempotencyKeys;
+use caucus_state::idempotency::{indexed_time, is_indexed};
 
 /// A monotonic clock that returns the time since an arbitrary origin.
 pub type MonotonicClock = Arc<dyn Fn() -> Duration + Send + Sync>;
@@ -42,13 +42,17 @@ impl IdempotencyClock {
     }
 
     /// Returns, for an entry of this term, the timestamp of its idempotency keys and the time before which keys expire.
-    pub(crate) fn now(&mut self, term: u64, names: IdempotencyKeys) -> (u64, u64) {
+    /// `stored` is the time in the group's state.
+    pub(crate) fn now(&mut self, term: u64, stored: u64) -> (u64, u64) {
+        if is_indexed(stored) {
+            self.base = indexed_time(self.base);
+        }
         let clock = (self.clock)();
         let passed = clock.saturating_sub(self.origin).as_millis() as u64;
         let mut time = self.base.saturating_add(passed);
-        if term != self.term || names.newest > time {
-            (self.term, self.base, self.origin) = (term, names.newest, clock);
-            time = names.newest;
+        if term != self.term || stored > time {
+            (self.term, self.base, self.origin) = (term, stored, clock);
+            time = stored;
         }
         (time, time.saturating_sub(self.window.as_millis() as u64))
     }
@@ -63,15 +67,6 @@ mod tests {
 
     const WINDOW: Duration = Duration::from_secs(60);
 
-    fn names(newest: u64) -> IdempotencyKeys {
-        IdempotencyKeys {
-            count: usize::from(newest > 0),
-            copies: 0,
-            oldest: newest,
-            newest,
-        }
-    }
-
     /// Returns a leader's idempotency clock and its underlying clock in microseconds.
     fn time() -> (IdempotencyClock, Arc<AtomicU64>) {
         let clock = Arc::new(AtomicU64::new(7_000_000));
@@ -83,35 +78,43 @@ mod tests {
     #[test]
     fn group_time_advances_with_the_monotonic_clock() {
         let (mut time, clock) = time();
-        assert_eq!(time.now(1, names(0)), (0, 0));
+        assert_eq!(time.now(1, 0), (0, 0));
         for _ in 0..10_000 {
             clock.fetch_add(100, Ordering::Relaxed);
-            time.now(1, names(0));
+            time.now(1, 0);
         }
-        assert_eq!(time.now(1, names(0)), (1000, 0));
+        assert_eq!(time.now(1, 0), (1000, 0));
         clock.fetch_add(60_000_000, Ordering::Relaxed);
-        assert_eq!(time.now(1, names(900)), (61_000, 1000));
+        assert_eq!(time.now(1, 900), (61_000, 1000));
     }
 
     #[test]
-    fn new_leader_continues_from_the_newest_key() {
+    fn new_leader_continues_from_the_stored_time() {
         let (mut time, clock) = time();
-        assert_eq!(time.now(3, names(500_000)), (500_000, 440_000));
+        assert_eq!(time.now(3, 500_000), (500_000, 440_000));
         clock.fetch_add(1_000_000, Ordering::Relaxed);
-        assert_eq!(time.now(3, names(500_000)).0, 501_000);
+        assert_eq!(time.now(3, 500_000).0, 501_000);
         // The replica leads again. The time that passed on its clock between the terms does not count.
         clock.fetch_add(9_000_000_000, Ordering::Relaxed);
-        assert_eq!(time.now(5, names(500_500)), (500_500, 440_500));
+        assert_eq!(time.now(5, 500_500), (500_500, 440_500));
+    }
+
+    #[test]
+    fn the_change_to_level_14_loses_no_time() {
+        let (mut time, clock) = time();
+        assert_eq!(time.now(1, 500).0, 500);
+        clock.fetch_add(2_000, Ordering::Relaxed);
+        assert_eq!(time.now(1, indexed_time(500)).0, indexed_time(502));
     }
 
     #[test]
     fn lagging_clock_jumps_forward_and_never_back() {
         let (mut time, clock) = time();
-        assert_eq!(time.now(1, names(0)).0, 0);
+        assert_eq!(time.now(1, 0).0, 0);
         clock.fetch_add(2_000, Ordering::Relaxed);
-        assert_eq!(time.now(1, names(300)).0, 300);
+        assert_eq!(time.now(1, 300).0, 300);
         clock.fetch_add(2_000, Ordering::Relaxed);
-        assert_eq!(time.now(1, names(300)).0, 302);
-        assert_eq!(time.now(1, names(0)).0, 302);
+        assert_eq!(time.now(1, 300).0, 302);
+        assert_eq!(time.now(1, 0).0, 302);
     }
 }

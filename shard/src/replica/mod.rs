@@ -12,7 +12,9 @@ use caucus_api::shard::Command;
 use caucus_api::{CommandBody, Failure};
 use caucus_engine::{Engine, SpaceState};
 use caucus_raft::{Group, Leadership, Reply, run_blocking};
+use caucus_ring::{ClusterMap, FormatLevel};
 use caucus_state::PublishedState;
+use caucus_state::idempotency::indexed_time;
 use caucus_sync::{Mutex, watch};
 use prost::Message;
 use tokio::time::timeout;
@@ -33,6 +35,7 @@ pub(crate) struct LocalReplica {
     pub(crate) inflight: Arc<InFlight>,
     pub(crate) freeze_gate: FreezeGate,
     pub(crate) idempotency_clock: Mutex<IdempotencyClock>,
+    pub(crate) maps: watch::Receiver<Option<Arc<ClusterMap>>>,
     /// Shared by all groups of the node.
     pub(crate) meters: Arc<Meters>,
     /// Shared by all groups of the node.
@@ -86,22 +89,22 @@ impl LocalReplica {
 
     /// Returns, for an entry of this term, the timestamp of its idempotency keys and the time before which keys expire.
     pub(crate) fn idempotency_time(&self, term: u64) -> (u64, u64) {
+        let mut stored = self.published.view().names.time;
+        if self.indexes_requests() {
+            stored = indexed_time(stored);
+        }
         let mut time = self
             .idempotency_clock
             .lock()
             .expect("the mutex is not poisoned");
-        time.now(term, self.published.view().names)
+        time.now(term, stored)
     }
 
-    /// Whether another idempotency key fits. Expired keys do not count, because an entry evicts them before it
-    /// executes. Returns `true` on a follower, where the request is rejected later.
-    pub(crate) fn has_room_for_idempotency_key(&self, names_max: usize) -> bool {
-        let (names, leadership) = (self.published.view().names, self.group.leadership());
-        if names.count - names.copies < names_max || !leadership.here {
-            return true;
-        }
-        let (_, forget_before) = self.idempotency_time(leadership.term);
-        names_max > 0 && names.oldest < forget_before
+    /// Whether the cluster has the format level at which idempotency records take no memory.
+    pub(crate) fn indexes_requests(&self) -> bool {
+        let map = self.maps.borrow();
+        map.as_ref()
+            .is_some_and(|map| map.pending().supports(FormatLevel::Release0_6))
     }
 }
 

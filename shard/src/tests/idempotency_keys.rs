@@ -6,22 +6,28 @@ use bytes::Bytes;
 use caucus_api::shard::{
     CopiedRequests, Put, Request, RequestCursor, RequestId, RequestPage, Unit, Write,
 };
+use caucus_api::txn::TxnBuilder;
 use caucus_api::{Failure, IngestStep, ReplyBody, RequestBody, WriteAction};
+use caucus_ring::FormatLevel;
 use prost::Message;
 
-use super::support::{TestShardCluster, failure, outcome, value, without_oracle_timeout};
+use super::support::{TestShardCluster, failure, outcome, until, value, without_oracle_timeout};
 use crate::Options;
 
 const WINDOW: Duration = Duration::from_secs(60);
 const NAMES_MAX: usize = 3;
 
 async fn cluster() -> TestShardCluster {
+    cluster_at(FormatLevel::LATEST, WINDOW).await
+}
+
+async fn cluster_at(level: FormatLevel, window: Duration) -> TestShardCluster {
     let options = Options {
-        idempotency_window: WINDOW,
-        idempotency_keys_max: NAMES_MAX,
+        idempotency_window: window,
+        idempotency_keys_max: Some(NAMES_MAX),
         ..without_oracle_timeout()
     };
-    TestShardCluster::start(1, options).await
+    TestShardCluster::start_at(level.number(), 1, options).await
 }
 
 /// Builds a put with an idempotency key, from an unknown router session.
@@ -107,6 +113,63 @@ async fn full_table_accepts_a_key_once_its_oldest_has_expired() {
     assert!(matches!(refused, Failure::Busy(_)), "{refused:?}");
     cluster.pass(Duration::from_millis(1));
     outcome(cluster.call(named(&cluster, &key, "v", (99, 9))).await);
+    cluster.end().await;
+}
+
+#[tokio::test]
+async fn full_table_admits_retries_and_releases() {
+    for level in [FormatLevel::Release0_5, FormatLevel::Release0_6] {
+        let cluster = cluster_at(level, WINDOW).await;
+        let key = cluster.key(1, 0);
+        let put = |name| cluster.call(named(&cluster, &key, "v", (name, 9)));
+        let first = outcome(put(0).await);
+        for name in 1..NAMES_MAX as u64 {
+            outcome(put(name).await);
+        }
+        assert!(matches!(failure(put(99).await), Failure::Busy(_)));
+        assert_eq!(outcome(put(0).await), first);
+        let release = TxnBuilder::new()
+            .if_created(&key, first.revision)
+            .remove(&key)
+            .build();
+        let release = Write {
+            fingerprint: 9,
+            ..cluster.write(&key, WriteAction::Txn(release))
+        };
+        cluster
+            .call(cluster.request(RequestBody::Write(release.encode_to_vec().into())))
+            .await;
+        assert_eq!(value(cluster.call(cluster.get(&key)).await), None);
+
+        let limit = || cluster.nodes[&1].shard.idempotency_limit();
+        assert_eq!(limit().is_some(), level == FormatLevel::Release0_6);
+        cluster.publish_level(FormatLevel::Release0_6.number());
+        assert_eq!(limit().unwrap().nearly_full_groups, [1]);
+        assert_eq!(outcome(put(0).await), first);
+        cluster.end().await;
+    }
+}
+
+#[tokio::test]
+async fn an_idle_group_expires_its_records_across_a_restart() {
+    let window = Duration::from_millis(400);
+    let mut cluster = cluster_at(FormatLevel::LATEST, window).await;
+    let key = cluster.key(1, 0);
+    let first = outcome(cluster.call(named(&cluster, &key, "v", (1, 9))).await);
+    cluster.pass(window);
+    let age_ms = async || page(&cluster, RequestCursor::default()).await.requests[0].age_ms;
+    super::support::within("a tick", async { while age_ms().await < 400 {} }).await;
+    let engine = cluster.stop_node(1).await;
+    cluster.start_node(1, engine).await;
+    assert_eq!(
+        outcome(cluster.call(named(&cluster, &key, "v", (1, 9))).await),
+        first
+    );
+    cluster.pass(window / 10);
+    until("the expiry", || {
+        cluster.nodes[&1].shard.idempotency_records(1) == 0
+    })
+    .await;
     cluster.end().await;
 }
 

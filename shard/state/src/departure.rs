@@ -25,7 +25,8 @@ use prost::Message;
 
 use super::ReplicaView;
 use super::changes;
-use super::record::{self, DedupRecord, IdempotentRecord, SessionRecord, corrupt};
+use super::idempotency::{IdempotencyKeys, StoredRequest, is_indexed};
+use super::record::{self, DedupRecord, SessionRecord, corrupt};
 use super::scope::Routing;
 use super::values::{self, StoredRecord};
 
@@ -47,6 +48,8 @@ pub type LeaseGrantId = (u64, u64);
 struct PassSnapshot {
     /// The snapshot contains all changes up to this revision.
     through: u64,
+    /// The group's time in the snapshot.
+    time: u64,
     storage: keys::StorageId,
     snapshot: Arc<dyn Snapshot>,
 }
@@ -55,6 +58,7 @@ impl PassSnapshot {
     fn now(view: &ReplicaView) -> PassSnapshot {
         PassSnapshot {
             through: view.resolved,
+            time: view.names.time,
             storage: view.storage,
             snapshot: view.engine.snapshot(),
         }
@@ -73,6 +77,8 @@ pub struct Departure {
     /// The next log entry whose requests must be sent. `time` is the timestamp of the last idempotency key read.
     entry: u64,
     time: u64,
+    /// Provides the time from which the ages of idempotency records count.
+    names: IdempotencyKeys,
     /// The engine ranges that remain to be read.
     ranges: VecDeque<Range<Bytes>>,
     changes: VecDeque<MovedChange>,
@@ -130,6 +136,7 @@ impl Departure {
             after: None,
             entry: 0,
             time: 0,
+            names: view.names,
             changes: VecDeque::new(),
             leased: HashMap::new(),
             lease_keys: BTreeMap::new(),
@@ -143,6 +150,10 @@ impl Departure {
             return Ok(false);
         }
         let after = self.moment.through;
+        if is_indexed(self.moment.time) {
+            // Later records cannot be older, so the pass skips the tombstones of expired ones.
+            self.time = self.moment.time;
+        }
         self.moment = PassSnapshot::now(view);
         self.after = Some(after);
         let (storage, reader) = (self.moment.storage, &*self.moment.snapshot);
@@ -165,6 +176,11 @@ impl Departure {
                 .push_back(keys::kind_range(storage, state_kind::SESSION));
         }
         Ok(true)
+    }
+
+    /// Updates the time from which ages count, so that a long pass does not prolong the retention of idempotency records.
+    pub fn advance_time(&mut self, view: &ReplicaView) {
+        self.names = view.names;
     }
 
     /// Returns the next part, or `None` at the end of the pass. A gentle part holds fewer small records, so that its
@@ -330,7 +346,7 @@ impl Departure {
             }
             state_kind::CHANGES => self.note_changes(key, value),
             state_kind::DEDUP => self.requests(part, key, value),
-            state_kind::IDEMPOTENT => self.name(part, key, value),
+            state_kind::IDEMPOTENT => self.keyed_request(part, key, value),
             state_kind::LEASE => self.lease(part, key, value),
             state_kind::SESSION => session(part, storage, key, value),
             _ => Ok(()),
@@ -388,28 +404,27 @@ impl Departure {
                     outcome: Some(item.outcome),
                     fingerprint: 0,
                     results: item.results,
+                    age_ms: 0,
                 });
             }
         }
         Ok(())
     }
 
-    fn name(&mut self, part: &mut MovePart, key: &[u8], value: Bytes) -> Result<(), Error> {
-        let place = keys::parse_idempotent(self.moment.storage, key);
-        let (time, session, sequence) =
-            place.ok_or_else(|| corrupt("the key of an idempotency record"))?;
-        self.time = time;
-        let record = IdempotentRecord::decode(value).map_err(|_| corrupt("a name"))?;
-        if record.vnode == caucus_api::standby::ANY_VNODE || self.is_moving(record.vnode) {
-            part.add(record.results.len());
-            part.content.requests.push(MovedRequest {
-                session,
-                sequence,
-                vnode: record.vnode,
-                outcome: Some(record.outcome),
-                fingerprint: record.fingerprint,
-                results: record.results,
-            });
+    fn keyed_request(
+        &mut self,
+        part: &mut MovePart,
+        key: &[u8],
+        value: Bytes,
+    ) -> Result<(), Error> {
+        let stored = StoredRequest::decode(self.moment.storage, key, value)?;
+        self.time = stored.time;
+        let vnode = stored.record.vnode;
+        if (vnode == caucus_api::standby::ANY_VNODE || self.is_moving(vnode))
+            && let Some(request) = stored.export(&self.names)
+        {
+            part.add(request.results.len());
+            part.content.requests.push(request);
         }
         Ok(())
     }

@@ -59,8 +59,7 @@ pub mod digest;
 mod directories;
 mod engine_view;
 pub mod feed;
-mod idempotency_keys;
-mod idempotency_pages;
+pub mod idempotency;
 mod key_counts;
 pub mod leases;
 pub mod list;
@@ -93,8 +92,6 @@ mod write;
 mod write_cache;
 
 pub use engine_view::EngineView;
-pub use idempotency_keys::IdempotencyKeys;
-pub use idempotency_pages::list_requests;
 pub use key_counts::KeyCounts;
 pub use machine::moves::{MoveStep, last_left};
 pub use machine::offline::VnodeHolding;

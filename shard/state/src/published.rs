@@ -2,12 +2,14 @@
 
 use std::sync::{Arc, MutexGuard};
 
+use caucus_api::shard::RequestId;
 use caucus_ring::Vnode;
 use caucus_sync::atomic::{AtomicBool, Ordering};
 use caucus_sync::{Mutex, invariant, watch};
 use foldhash::HashMap;
 
 use crate::feed::{Feed, Since};
+use crate::idempotency::IdempotencyIndex;
 use crate::leases::LeaseTable;
 use crate::load::RequestCounters;
 use crate::prepared::PreparedTxns;
@@ -27,6 +29,7 @@ pub struct PublishedState {
     is_watched: AtomicBool,
     prepared: PreparedTxns,
     leases: LeaseTable,
+    pub(crate) requests: IdempotencyIndex,
     load: RequestCounters,
     removal_gate: RemovalGate,
     value_bytes: Mutex<HashMap<Vnode, u64>>,
@@ -48,6 +51,7 @@ impl PublishedState {
             is_watched: AtomicBool::new(true),
             prepared: PreparedTxns::default(),
             leases: LeaseTable::default(),
+            requests: IdempotencyIndex::default(),
             load: RequestCounters::default(),
             removal_gate: RemovalGate::default(),
             value_bytes: Mutex::default(),
@@ -90,6 +94,18 @@ impl PublishedState {
         if affects_expiry {
             self.leases.notify();
         }
+    }
+
+    /// Whether the replica stores an idempotency record for a request.
+    pub fn has_request(&self, id: &RequestId) -> Result<bool, caucus_engine::Error> {
+        let (view, id) = (self.view(), (id.session, id.sequence));
+        if view.names.count == 0 {
+            return Ok(false);
+        }
+        let time = view
+            .engine
+            .read(|reader| self.requests.get(reader, view.storage, id))?;
+        Ok(time.is_some())
     }
 
     /// Raises the resolved revision to one that was resolved by other means than the log.

@@ -69,6 +69,34 @@ pub(super) struct PositionRecord {
     /// The history floor if it is above `compacted`, which requires format level 12; otherwise 0.
     #[prost(uint64, tag = "5")]
     pub(super) history_floor: u64,
+    /// Requires format level 14.
+    #[prost(message, optional, tag = "6")]
+    pub(super) idempotency: Option<IdempotencyState>,
+}
+
+/// The group's time, and the totals of its indexed idempotency records.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(super) struct IdempotencyState {
+    #[prost(uint64, tag = "1")]
+    pub(super) time_ms: u64,
+    /// Records with an earlier timestamp have expired, even if they are still stored.
+    #[prost(uint64, tag = "2")]
+    pub(super) horizon_ms: u64,
+    #[prost(message, required, tag = "3")]
+    pub(super) queue: IdempotencyQueue,
+}
+
+/// The totals of some idempotency records.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(super) struct IdempotencyQueue {
+    #[prost(uint64, tag = "1")]
+    pub(super) count: u64,
+    /// The number of records with [`IdempotentRecord::is_copy`].
+    #[prost(uint64, tag = "2")]
+    pub(super) copies: u64,
+    /// No record has an earlier timestamp.
+    #[prost(uint64, tag = "3")]
+    pub(super) oldest: u64,
 }
 
 /// Returns the position of the state that a reader sees.
@@ -332,6 +360,31 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_encoding_of_the_idempotency_state_is_stable() {
+        let queue = IdempotencyQueue {
+            count: 3,
+            copies: 4,
+            oldest: 5,
+        };
+        let position = PositionRecord {
+            idempotency: Some(IdempotencyState {
+                time_ms: 1,
+                horizon_ms: 2,
+                queue,
+            }),
+            ..PositionRecord::default()
+        };
+        assert_eq!(
+            position.encode_to_vec(),
+            [50, 12, 8, 1, 16, 2, 26, 6, 8, 3, 16, 4, 24, 5]
+        );
+        assert_eq!(
+            keys::idempotency_index(1, 2, 3)[..],
+            *b"\0\0\0\x01\x0f\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x03"
+        );
+    }
+
+    #[test]
     fn encodings_are_stable() {
         let position = PositionRecord {
             highest: 300,
@@ -339,6 +392,7 @@ mod tests {
             compacted: 4,
             value_bytes: 0,
             history_floor: 0,
+            idempotency: None,
         };
         assert_eq!(position.encode_to_vec(), [8, 172, 2, 16, 5, 24, 4]);
         let with_floor = PositionRecord {

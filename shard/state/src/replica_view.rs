@@ -8,7 +8,7 @@ use caucus_engine::keys;
 use caucus_ring::{VnodeRanges, VnodeSet};
 
 use crate::engine_view::EngineView;
-use crate::idempotency_keys::IdempotencyKeys;
+use crate::idempotency::IdempotencyKeys;
 use crate::key_counts::KeyCounts;
 use crate::read_cache::{CachedRecords, ReadCache};
 use crate::scope::Scope;

@@ -107,7 +107,14 @@ fn warnings(seen: &Value) -> impl Iterator<Item = Finding> {
     let warnings = seen["warnings"].as_array().into_iter().flatten();
     warnings.map(|warning| {
         let text = |name: &str| warning[name].as_str().unwrap_or_default();
-        Finding::warning("cluster", text("problem"), text("advice"))
+        match text("kind") {
+            // A limit that the load does not approach must not change the exit code.
+            "idempotency_rate" => Finding::ok(
+                "idempotency",
+                format!("{}; {}", text("problem"), text("advice")),
+            ),
+            _ => Finding::warning("cluster", text("problem"), text("advice")),
+        }
     })
 }
 

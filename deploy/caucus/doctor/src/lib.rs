@@ -92,6 +92,7 @@ pub fn run(args: Args) -> Result<(), Fatal> {
 
 async fn examine(args: Args) -> Result<(), Fatal> {
     let settings = args.config.machine_settings()?;
+    let rate = settings.as_ref().and_then(|it| it.idempotency_rate.clone());
     let machine = settings.map(LocalMachine::of).transpose()?;
     let endpoints = match (&args.endpoints[..], &machine) {
         ([], Some(machine)) => vec![machine.endpoint()],
@@ -110,6 +111,7 @@ async fn examine(args: Args) -> Result<(), Fatal> {
     let spinner = progress::spinner("running the checks");
     let watch = Duration::from_secs(args.watch);
     let mut findings = cluster::examine(&cluster, watch).await?;
+    findings.extend(rate.map(|rate| finding::Finding::ok("configuration", rate)));
     // The machine is checked last, because the disk test affects the nodes on the same disk.
     if let Some(machine) = machine {
         findings.extend(machine.examine(args.tls).await);

@@ -217,6 +217,7 @@ mod tests {
             ("10.0.0.1:1", "http://10.0.0.1:1"),
         ] {
             let config = MachineSettings {
+                idempotency_rate: None,
                 data_dir: "data".into(),
                 client: listens.parse().expect("the address is valid"),
                 has_tls: false,

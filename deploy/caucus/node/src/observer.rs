@@ -19,6 +19,8 @@ pub struct GroupUsage {
     pub reads: f32,
     /// Keys written per second.
     pub writes: f32,
+    /// The number of stored idempotency records.
+    pub idempotency_records: usize,
 }
 
 /// The results of the node's last reports.

@@ -96,7 +96,10 @@ impl Reporter {
         context.activity.hot_keys.send_replace(load.keys.clone());
         if let Some(map) = self.serving.router.map() {
             let led = shard.led().into_iter().map(|led| led.group);
-            let usage = usage_by_group(load, map.owners(), led);
+            let mut usage = usage_by_group(load, map.owners(), led);
+            for (group, usage) in &mut usage {
+                usage.idempotency_records = shard.idempotency_records(*group);
+            }
             context.reported.send_modify(|it| it.usage = usage);
         }
     }
@@ -158,6 +161,11 @@ impl Reporter {
             stalled_watches: failing.watches,
             is_certificate_expired: (self.context.hooks.is_certificate_expired)(),
             reached_connection_limits: self.reached_connection_limits(),
+            idempotency_limit: self
+                .serving
+                .shard
+                .as_ref()
+                .and_then(|it| it.idempotency_limit()),
             set_aside_groups: self.set_aside_groups(),
             set_aside_bytes: self.set_aside_bytes(),
         };

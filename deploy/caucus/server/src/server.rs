@@ -59,6 +59,8 @@ pub struct ConfigArgs {
 /// The settings that `caucus doctor` checks against a node's machine.
 #[derive(Debug)]
 pub struct MachineSettings {
+    /// A description of the write rate that an explicit `idempotency.keys_max` allows.
+    pub idempotency_rate: Option<String>,
     /// The data directory.
     pub data_dir: PathBuf,
     /// The listen address for clients.
@@ -97,6 +99,7 @@ impl ConfigArgs {
             has_tls: config.tls.is_for_clients(),
             reserve_bytes: config.storage.free_space_reserve_bytes,
             files_wanted: config.files_wanted(),
+            idempotency_rate: config.idempotency.rate_warning(),
             data_dir: config.node.data_dir,
         }))
     }

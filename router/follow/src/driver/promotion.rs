@@ -27,7 +27,7 @@ use crate::{FollowError, FollowState, Phase, RivalStore, SourceError, SourceLeas
 /// The maximum time for catching up, during which the source still accepts writes.
 const CATCH_UP_MAX: Duration = Duration::from_secs(30);
 /// The maximum time for copying the idempotency records, during which the source still accepts writes.
-const REQUESTS_MAX: Duration = Duration::from_secs(300);
+const REQUESTS_MAX: Duration = Duration::from_secs(3600);
 /// The maximum time from the fence to the commit point.
 const FENCED_MAX: Duration = Duration::from_secs(10);
 /// The pauses in seconds before the checks of a stopped follower for late fences.
@@ -39,7 +39,7 @@ impl Work<'_> {
             let ready = timeout(CATCH_UP_MAX, self.prepare()).await;
             ready.or_else(|_| refused("the follower did not catch up in time"))??;
             let mut requests = RequestTransfer::default();
-            let copied = timeout(REQUESTS_MAX, self.copy_requests(&mut requests)).await;
+            let copied = timeout(REQUESTS_MAX, self.copy_most_requests(&mut requests)).await;
             copied.or_else(|_| refused("the idempotency records did not arrive in time"))??;
             self.admit_fence().await?;
             let drained = timeout(FENCED_MAX, self.drain(requests)).await;

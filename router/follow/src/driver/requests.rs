@@ -1,6 +1,7 @@
 //! Copies a primary's idempotency records in a planned promotion: most before the fence, and the rest behind it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use caucus_accounts::{FollowCommand, RequestIdentity};
 use caucus_api::IngestStep;
@@ -9,15 +10,20 @@ use caucus_api::standby::{ANY_VNODE, PrimaryRequests};
 use caucus_ring::wire::RuleEntry;
 use caucus_ring::{ClusterMap, GroupId, Vnode};
 use futures::future::try_join_all;
+use tokio::time::{Instant, timeout};
 
 use super::Work;
-use crate::error::FollowResult;
+use crate::error::{FollowResult, refused};
 use crate::ingester::{GroupSteps, owning_groups};
 
 /// The maximum number of records or incarnations in one log entry.
 const ENTRY_ITEMS_MAX: usize = 1000;
 /// The number of earlier records that are copied if every group must store all of them.
 const UNROUTED_MAX: usize = 100_000;
+/// No further round before the fence follows a round of this duration.
+const SHORT_ROUND: Duration = Duration::from_secs(1);
+/// The maximum wait for the changes that the records of a page acknowledge.
+const PAGE_WAIT_MAX: Duration = Duration::from_secs(300);
 
 /// The progress of one attempt's transfer.
 #[derive(Default)]
@@ -30,8 +36,22 @@ pub(super) struct RequestTransfer {
 }
 
 impl Work<'_> {
+    /// Copies records until a round is short, because the round behind the fence copies what was written during it.
+    pub(super) async fn copy_most_requests(self, transfer: &mut RequestTransfer) -> FollowResult {
+        let mut previous = Duration::MAX;
+        loop {
+            let begun = Instant::now();
+            self.copy_requests(transfer).await?;
+            let took = begun.elapsed();
+            if took < SHORT_ROUND || took > previous / 2 {
+                return Ok(());
+            }
+            previous = took;
+        }
+    }
+
     /// Copies the records that the transfer lacks, if both clusters have format level 13.
-    pub(super) async fn copy_requests(self, transfer: &mut RequestTransfer) -> FollowResult {
+    async fn copy_requests(self, transfer: &mut RequestTransfer) -> FollowResult {
         if !self.follower.has_level_13(self.task) {
             return Ok(());
         }
@@ -51,7 +71,9 @@ impl Work<'_> {
             true => 0,
             false => UNROUTED_MAX.div_ceil(index.groups.len()) as u32,
         };
-        let mut unfinished = index.groups;
+        // A moved record keeps its age, so it can lie behind the cursor of its new group. Its former group still lists it.
+        let mut unfinished = BTreeSet::from_iter(index.groups);
+        unfinished.extend(transfer.cursors.keys());
         transfer.identity = index.identity;
         while !unfinished.is_empty() {
             let mut reads = Vec::new();
@@ -72,7 +94,8 @@ impl Work<'_> {
                 requests.extend(page.requests);
             }
             // After an abort and a forced promotion, no record may acknowledge a lost write.
-            self.reach(last_revision(&requests)).await?;
+            let reached = timeout(PAGE_WAIT_MAX, self.reach(last_revision(&requests))).await;
+            reached.or_else(|_| refused("the follower did not catch up in time"))??;
             let mut groups = self.driver.groups.lock().await;
             let steps = transfer.distribute(requests, is_routed, groups.ingester.map());
             groups.ingester.run(steps, false).await?;

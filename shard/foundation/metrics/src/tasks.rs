@@ -44,6 +44,7 @@ tasks! {
     DnsCache "dns_cache" "copies the registry for DNS",
     Follower "follower" "copies the source of a follower",
     HealthCheck "health_check" "checks the instances of services",
+    IdempotencyExpiry "idempotency_expiry" "deletes the expired idempotency records of an idle group",
     LeaseExpiry "lease_expiry" "checkpoints leases, and ends the expired ones",
     LockQueue "lock_queue" "follows the queues of locks and elections",
     LogPurge "log_purge" "purges Raft logs",

@@ -75,11 +75,16 @@ pub enum FormatLevel {
     /// - Reconciliation: groups report the state that they share, and consistency checks compare it. A recovered catalog
     ///   adopts the replication factor, and defers its skip of revisions in follower mode.
     Release0_5 = 13,
+    /// The formats of release 0.6.0.
+    ///
+    /// - Requests: idempotency records have an index on disk, and keep their age in moves and promotions. A group stores
+    ///   its time, and deletes expired records in bounded steps. Nodes report their limit on these records.
+    Release0_6 = 14,
 }
 
 impl FormatLevel {
     /// The highest level that this release supports.
-    pub const LATEST: FormatLevel = FormatLevel::Release0_5;
+    pub const LATEST: FormatLevel = FormatLevel::Release0_6;
 
     /// The number that represents the level on disk and on the wire.
     pub const fn number(self) -> u32 {

@@ -169,7 +169,7 @@ impl GroupState {
             Some(IngestStep::Clear(revision)) => self.clear_for_copy(txn, revision)?,
             Some(IngestStep::Load(keys)) => self.load_copied(txn, routing, &keys)?,
             Some(IngestStep::Leases(updates)) => self.update_leases(txn, routing, updates),
-            Some(IngestStep::Requests(copied)) => self.copy_requests(txn, &copied),
+            Some(IngestStep::Requests(copied)) => self.copy_requests(txn, &copied)?,
             Some(IngestStep::End(_)) => self.ingest.record.is_following = false,
         }
         if planted::is(planted::STAGED_CHANGES_VISIBLE) && self.ingest.staged.is_some() {
@@ -302,17 +302,18 @@ impl GroupState {
         Ok(())
     }
 
-    fn copy_requests(&mut self, txn: &mut Txn, copied: &CopiedRequests) {
+    fn copy_requests(&mut self, txn: &mut Txn, copied: &CopiedRequests) -> Result<(), Error> {
         if copied.replaces {
-            self.idempotent.forget(txn, u64::MAX);
+            self.idempotent.clear(txn)?;
         }
-        let time = copied.time_ms.max(self.idempotent.names().newest);
+        self.idempotent.advance(copied.time_ms);
         for request in &copied.requests {
             // A retry would report unreadable results as a corruption of this replica.
             if TxnDone::decode(request.results.clone()).is_ok() {
-                self.idempotent.import(txn, time, request, true);
+                self.idempotent.import(txn, request, true)?;
             }
         }
+        Ok(())
     }
 
     fn update_leases(&mut self, txn: &mut Txn, routing: &Routing, updates: LeaseUpdates) {

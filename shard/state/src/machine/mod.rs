@@ -26,7 +26,7 @@ use prost::Message;
 use crate::changes;
 use crate::dedup::{self, Dedup, Forgotten, ITEMS_MAX};
 use crate::feed::FeedChange;
-use crate::idempotency_keys::IdempotencyTable;
+use crate::idempotency::IdempotencyTable;
 use crate::leases::LeaseChanges;
 use crate::ownership::Ownership;
 use crate::packing::PackedValues;
@@ -72,8 +72,6 @@ pub struct GroupState {
     packed: PackedValues,
     /// Whether the state has gained changes that have not passed through the feed.
     resets_feed: bool,
-    /// The timestamp of the entry that is being applied, in milliseconds.
-    time: u64,
     highest: u64,
     /// The compacted revision. Records replaced up to it are not retained.
     compacted: u64,
@@ -138,13 +136,12 @@ impl GroupState {
             cache: WriteCache::default(),
             attempts: TxnTable::default(),
             dedup: Dedup::new(0, ITEMS_MAX),
-            idempotent: IdempotencyTable::default(),
+            idempotent: IdempotencyTable::new(published.requests.clone()),
             arrivals: ArrivalsRecord::default(),
             cleared: None,
             ingest: ingest::IngestState::default(),
             packed: PackedValues::default(),
             resets_feed: false,
-            time: 0,
             highest: 0,
             compacted: 0,
             history_floor: 0,
@@ -224,9 +221,9 @@ impl GroupState {
                 txn.put(key, record.encode_to_vec());
             }
         }
-        // The clock of a leader that had not applied its whole log may lag.
-        self.time = batch.time_ms.max(self.idempotent.names().newest);
-        self.idempotent.forget(txn, batch.forget_before_ms);
+        self.idempotent.advance(batch.time_ms);
+        self.idempotent
+            .expire(txn, batch.forget_before_ms, batch.writes.len())?;
         let changed_before = self.changes.len();
         self.set_batch_rules(batch);
         let mut verdicts = Vec::with_capacity(batch.writes.len());
@@ -336,10 +333,10 @@ impl GroupState {
         if let Some(WriteAction::Put(put)) = &write.action
             && let Some(refusal) = self.lacks_lease(routing, put)
         {
-            return Ok(self.unless_duplicate(write, refusal));
+            return self.unless_duplicate(txn, write, refusal);
         }
         let id = write.id.unwrap_or_default();
-        if let Some(verdict) = self.seen(&id, write.fingerprint) {
+        if let Some(verdict) = self.seen(txn, &id, write.fingerprint)? {
             return Ok(verdict);
         }
         if revision <= self.highest && !planted::is(planted::OVERTAKEN_IS_APPLIED) {
@@ -370,7 +367,7 @@ impl GroupState {
             .effects(txn)
             .execute(vnode, write, revision, lease_grant)?;
         self.highest = revision;
-        self.remember(txn, &id, write.fingerprint, (vnode, outcome, Bytes::new()));
+        self.remember(txn, &id, write.fingerprint, (vnode, outcome, Bytes::new()))?;
         Ok(WriteVerdict::Done(outcome))
     }
 
@@ -437,7 +434,7 @@ impl StateMachine for GroupState {
             .load(state, |vnode| self.vnodes.is_here(vnode, b""))?;
         self.load_arrivals(state)?;
         self.load_ingest(state)?;
-        self.idempotent = IdempotencyTable::load(state)?;
+        self.idempotent.load(state, position.idempotency)?;
         (self.rescoped, self.resets_feed) = (true, true);
         self.changes.clear();
         Ok(())
@@ -518,6 +515,7 @@ impl StateMachine for GroupState {
             highest: self.highest,
             floor: self.dedup.floor(),
             compacted: self.compacted,
+            idempotency: self.idempotent.state(),
             value_bytes: self.vnodes.total_value_bytes(),
             history_floor: match self.history_floor > self.compacted {
                 true => self.history_floor,

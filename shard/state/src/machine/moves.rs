@@ -196,7 +196,7 @@ impl GroupState {
             let lease = moved.lease.clone().unwrap_or_default();
             self.import_lease(txn, vnode, moved.id, &lease)?;
         }
-        self.import_requests(txn, at, content, &vnodes);
+        self.import_requests(txn, at, content, &vnodes)?;
         Ok(MoveStep::Done)
     }
 
@@ -226,7 +226,7 @@ impl GroupState {
         at: Position,
         content: &Content,
         moving: &VnodeRanges,
-    ) {
+    ) -> Result<(), Error> {
         let mut forgotten = Forgotten::default();
         for progress in &content.sessions {
             if let Some(record) = self.dedup.progress(progress, &mut forgotten) {
@@ -241,10 +241,10 @@ impl GroupState {
             .requests
             .iter()
             .partition(|request| request.fingerprint != 0);
-        let time = content.time_ms.max(self.idempotent.names().newest);
+        self.idempotent.advance(content.time_ms);
         for request in named {
             let is_copy = moving.is_partial(Vnode(request.vnode as u16));
-            self.idempotent.import(txn, time, request, is_copy);
+            self.idempotent.import(txn, request, is_copy)?;
         }
         let items = others.into_iter().map(|request| DedupItem {
             session: request.session,
@@ -272,6 +272,7 @@ impl GroupState {
         }
         self.dedup.limit(&mut forgotten);
         forgotten.remove(txn);
+        Ok(())
     }
 
     /// Takes ownership of the vnodes of a move.

@@ -10,39 +10,49 @@ use prost::Message;
 
 use super::GroupState;
 use crate::dedup::DedupStatus;
-use crate::idempotency_keys::IdempotencyStatus;
-use crate::record::{DedupItem, corrupt};
+use crate::record::{DedupItem, IdempotentRecord, corrupt};
 use crate::verdict::{WriteRejection, WriteVerdict};
 
 impl GroupState {
     /// Returns the verdict for a duplicate or expired request id, or `None` for a new one.
-    pub(super) fn seen(&self, id: &RequestId, fingerprint: u64) -> Option<WriteVerdict> {
+    pub(super) fn seen(
+        &self,
+        txn: &Txn,
+        id: &RequestId,
+        fingerprint: u64,
+    ) -> Result<Option<WriteVerdict>, Error> {
         if fingerprint != 0 {
-            return match self.idempotent.look_up(id, fingerprint) {
-                IdempotencyStatus::Fresh => None,
-                IdempotencyStatus::Done(outcome) => Some(WriteVerdict::Done(outcome)),
-                IdempotencyStatus::Mismatch => {
-                    Some(WriteVerdict::Refused(WriteRejection::NameTaken))
-                }
-            };
+            let record = self.idempotent.get(txn, id)?;
+            return Ok(
+                record.map(|record| match record.fingerprint == fingerprint {
+                    true => WriteVerdict::Done(record.outcome),
+                    false => WriteVerdict::Refused(WriteRejection::NameTaken),
+                }),
+            );
         }
-        match self.dedup.look_up(id) {
+        Ok(match self.dedup.look_up(id) {
             DedupStatus::Done(outcome) => Some(WriteVerdict::Done(outcome)),
             DedupStatus::Expired => Some(WriteVerdict::Refused(WriteRejection::Expired)),
             DedupStatus::Fresh => None,
-        }
+        })
     }
 
     /// Returns the verdict for a rejection that precedes the duplicate check. A problem tells the sender that the request
     /// was never executed, and that it may use a new id, so a duplicate must get its outcome instead.
-    pub(super) fn unless_duplicate(&self, write: &Write, refusal: WriteRejection) -> WriteVerdict {
+    pub(super) fn unless_duplicate(
+        &self,
+        txn: &Txn,
+        write: &Write,
+        refusal: WriteRejection,
+    ) -> Result<WriteVerdict, Error> {
         if matches!(refusal, WriteRejection::Problem(_))
             && self.applies(FormatLevel::Release0_5)
-            && let Some(verdict) = self.seen(&write.id.unwrap_or_default(), write.fingerprint)
+            && let Some(verdict) =
+                self.seen(txn, &write.id.unwrap_or_default(), write.fingerprint)?
         {
-            return verdict;
+            return Ok(verdict);
         }
-        WriteVerdict::Refused(refusal)
+        Ok(WriteVerdict::Refused(refusal))
     }
 
     /// Records the outcome and the stored results of a request under its home vnode.
@@ -51,22 +61,28 @@ impl GroupState {
         txn: &mut Txn,
         id: &RequestId,
         fingerprint: u64,
-        done: (Vnode, Outcome, Bytes),
-    ) {
+        (home, outcome, results): (Vnode, Outcome, Bytes),
+    ) -> Result<(), Error> {
+        let vnode = u32::from(home.0);
         if fingerprint != 0 {
-            return self
-                .idempotent
-                .record(txn, self.time, id, fingerprint, done);
+            let record = IdempotentRecord {
+                vnode,
+                fingerprint,
+                outcome,
+                is_copy: false,
+                results,
+            };
+            return self.idempotent.record(txn, id, record);
         }
-        let (home, outcome, results) = done;
         let item = DedupItem {
             session: id.session,
             sequence: id.sequence,
-            vnode: u32::from(home.0),
+            vnode,
             outcome,
             results,
         };
         self.dedup.note(self.round_end, item);
+        Ok(())
     }
 
     /// Adds the stored results to the verdict of a duplicate transaction.
@@ -85,7 +101,7 @@ impl GroupState {
         let id = write.id.unwrap_or_default();
         let results = match write.fingerprint {
             0 => self.dedup.results(txn, &id)?,
-            _ => self.idempotent.results(txn, &id)?,
+            _ => self.idempotent.get(txn, &id)?.unwrap_or_default().results,
         };
         if results.is_empty() {
             return Ok(verdict);

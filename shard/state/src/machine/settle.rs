@@ -34,10 +34,10 @@ impl GroupState {
             return refused(WriteRejection::Moved);
         }
         if let Some(refusal) = self.lacks_leases(tree, &routing) {
-            return Ok(self.unless_duplicate(write, refusal));
+            return self.unless_duplicate(txn, write, refusal);
         }
         let id = write.id.unwrap_or_default();
-        if let Some(verdict) = self.seen(&id, write.fingerprint) {
+        if let Some(verdict) = self.seen(txn, &id, write.fingerprint)? {
             return Ok(verdict);
         }
         let refusal = self.check_conflicts(|| txn::read_write_set(tree), revision);
@@ -55,7 +55,7 @@ impl GroupState {
         let commit = CrossGroupCommit::new(prepare, prepare.attempt, revision, &path);
         self.attempts.commits.push(commit);
         let did = (home, outcome(revision), results);
-        self.remember(txn, &id, write.fingerprint, did);
+        self.remember(txn, &id, write.fingerprint, did)?;
         let decided = PreparedTxn {
             id: write.id,
             key: write.key.clone(),

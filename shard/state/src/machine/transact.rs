@@ -52,10 +52,10 @@ impl GroupState {
     ) -> Result<WriteVerdict, Error> {
         let (routing, vnodes) = match self.place(write, tree) {
             Ok(place) => place,
-            Err(refusal) => return Ok(self.unless_duplicate(write, refusal)),
+            Err(refusal) => return self.unless_duplicate(txn, write, refusal),
         };
         let id = write.id.unwrap_or_default();
-        if let Some(verdict) = self.seen(&id, write.fingerprint) {
+        if let Some(verdict) = self.seen(txn, &id, write.fingerprint)? {
             return Ok(verdict);
         }
         self.execute_alone(txn, &routing, &vnodes, (tree, Some(write)), revision)
@@ -140,7 +140,7 @@ impl GroupState {
         if let Some(write) = request {
             let results = std::mem::take(&mut written.results);
             let did = (routing.home_vnode(&write.key), outcome(revision), results);
-            self.remember(txn, &write.id.unwrap_or_default(), write.fingerprint, did);
+            self.remember(txn, &write.id.unwrap_or_default(), write.fingerprint, did)?;
         }
         let count = written.layers.as_ref().map_or(1, Vec::len) as u64;
         self.install(txn, (routing, tree), written, revision)?;
@@ -332,7 +332,9 @@ impl GroupState {
         };
         let is_new = self.attempts.get(attempt).is_none();
         let set = txn::read_write_set(tree);
-        if is_new && let Some(verdict) = self.prepare_blocker(write, prepare, &set, position) {
+        if is_new
+            && let Some(verdict) = self.prepare_blocker(txn, write, prepare, &set, position)?
+        {
             return Ok(verdict);
         }
         let part = match self.look(txn, &routing, &vnodes, tree, position) {
@@ -367,20 +369,21 @@ impl GroupState {
     /// Returns the verdict that prevents a new attempt from being prepared, if any.
     fn prepare_blocker(
         &self,
+        txn: &Txn,
         write: &Write,
         prepare: &Prepare,
         set: &ReadWriteSet,
         revision: u64,
-    ) -> Option<WriteVerdict> {
+    ) -> Result<Option<WriteVerdict>, Error> {
         let id = write.id.unwrap_or_default();
         if prepare.coordinator == self.group
-            && let Some(verdict) = self.seen(&id, write.fingerprint)
+            && let Some(verdict) = self.seen(txn, &id, write.fingerprint)?
         {
-            return Some(verdict);
+            return Ok(Some(verdict));
         }
         let refusal = self.check_conflicts(|| set, revision);
         let refusal = refusal.or_else(|| self.is_full());
-        refusal.map(WriteVerdict::Refused)
+        Ok(refusal.map(WriteVerdict::Refused))
     }
 
     pub(super) fn is_full(&self) -> Option<WriteRejection> {
@@ -432,7 +435,7 @@ impl GroupState {
             return Ok(WriteVerdict::Refused(WriteRejection::Overtaken));
         }
         let id = attempt.id.unwrap_or_default();
-        let seen = self.seen(&id, attempt.fingerprint);
+        let seen = self.seen(txn, &id, attempt.fingerprint)?;
         if seen.is_some() {
             // Since the Prepare, the request was executed by another attempt or abandoned by its session. An id
             // executes once, and its recorded outcome must be the same after a restart. The driver retries and then
@@ -444,7 +447,7 @@ impl GroupState {
         if let Some(routing) = self.routing.clone() {
             let home = routing.home_vnode(&attempt.key);
             let did = (home, outcome(revision), Bytes::new());
-            self.remember(txn, &id, attempt.fingerprint, did);
+            self.remember(txn, &id, attempt.fingerprint, did)?;
         }
         let path = decide.path.clone();
         // The leader's tasks must see the attempt as undecided until the decision is published.

@@ -15,6 +15,7 @@ mod generators;
 mod harness;
 mod historical_reads;
 mod history;
+mod idempotency;
 mod imported_znodes;
 mod ingest;
 mod journal;

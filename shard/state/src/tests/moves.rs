@@ -500,7 +500,7 @@ fn a_removal_step_keeps_the_marker_of_a_concurrent_take() {
     assert_eq!(changes::removed_through(engine, storage), Ok(9));
 }
 
-fn counted_group(group: u32, owned: std::ops::Range<u16>) -> (MoveGroup, Counter) {
+pub(super) fn counted_group(group: u32, owned: std::ops::Range<u16>) -> (MoveGroup, Counter) {
     let counter = Counter::default();
     let engine = Counting(Arc::new(MemoryEngine::new()), counter.clone());
     let rig = StateHarness::open(Arc::new(engine), 1, 1000, 0);

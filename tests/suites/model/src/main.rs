@@ -13,6 +13,7 @@ mod follower_reads;
 mod global_reads;
 mod history;
 mod holds;
+mod key_ages;
 mod latches;
 mod lease;
 mod lock_fairness;
@@ -62,7 +63,7 @@ macro_rules! families {
     };
 }
 
-families!(oracle store lease entries attempts requests ranges history feed marks revoke moves moved_leases replicas rollbacks routing_rules relocated_history settle recovery splits follower_reads global_reads lock_waits unnumbered_steps early_grants lock_fairness lock_places latches holds followed_changes promotion timelines read_waits);
+families!(oracle store lease entries attempts requests key_ages ranges history feed marks revoke moves moved_leases replicas rollbacks routing_rules relocated_history settle recovery splits follower_reads global_reads lock_waits unnumbered_steps early_grants lock_fairness lock_places latches holds followed_changes promotion timelines read_waits);
 
 fn main() {
     let filter = std::env::args().nth(1).unwrap_or_default();

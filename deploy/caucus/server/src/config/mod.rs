@@ -24,6 +24,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use caucus_api::placement::IdempotencyLimit;
 use caucus_frontend::recipes::services::Network;
 use caucus_placement::liveness;
 use caucus_placement::planner::PlannerLimits;
@@ -256,7 +257,24 @@ impl Balance {
 #[serde(deny_unknown_fields)]
 pub(crate) struct Idempotency {
     pub(crate) window_seconds: u64,
-    pub(crate) keys_max: usize,
+    /// -1 sets no limit.
+    pub(crate) keys_max: i64,
+}
+
+impl Idempotency {
+    /// Names the write rate that an explicit limit allows.
+    pub(crate) fn rate_warning(&self) -> Option<String> {
+        let limit = IdempotencyLimit {
+            keys_max: self.keys_max.try_into().ok()?,
+            window_seconds: self.window_seconds,
+            nearly_full_groups: Vec::new(),
+        };
+        Some(format!(
+            "{}; {}",
+            limit.describe(),
+            IdempotencyLimit::ADVICE
+        ))
+    }
 }
 
 /// etcd's API.

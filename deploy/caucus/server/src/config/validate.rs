@@ -159,7 +159,7 @@ impl Config {
             1,
             YEARS,
         )?;
-        within("idempotency.keys_max", idempotency.keys_max, 0, 10_000_000)?;
+        within("idempotency.keys_max", idempotency.keys_max, -1, 10_000_000)?;
         within(
             "etcd.txn_operations_max",
             self.etcd.txn_operations_max,

@@ -406,7 +406,7 @@ fn settings(config: &ValidatedConfig, data_dir: &DataDir) -> NodeSettings {
         raft: storage::raft_options(config),
         shard: caucus_shard::Options {
             idempotency_window: Duration::from_secs(config.idempotency.window_seconds),
-            idempotency_keys_max: config.idempotency.keys_max,
+            idempotency_keys_max: config.idempotency.keys_max.try_into().ok(),
             move_bytes_per_second: config.balance.bytes_per_second,
             read_cache_bytes: config.memory_plan().read_cache_bytes,
             scan_cores: (config.node.threads_wanted() / 2) as u32,

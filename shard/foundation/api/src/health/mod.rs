@@ -11,6 +11,7 @@
 mod alarms;
 mod following;
 mod holds;
+mod idempotency;
 mod problems;
 mod progress;
 mod redundancy;
@@ -129,6 +130,8 @@ kinds! {
     AuditFailing "audit_failing",
     /// A client port of a node has reached its connection limit.
     ConnectionLimit "connection_limit",
+    /// A group is close to an explicit limit on its idempotency records.
+    IdempotencyLimit "idempotency_limit",
     /// Replication or a promotion fails or is far behind.
     FollowerStalled "follower_stalled",
     /// This follower has no complete copy of its source.

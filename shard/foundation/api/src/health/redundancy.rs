@@ -95,6 +95,7 @@ impl<'a> View<'a> {
             .chain(self.paused_work())
             .chain(self.follower.warning())
             .chain(self.set_aside_data())
+            .chain(self.idempotency_rate())
             .collect()
     }
 

@@ -68,6 +68,7 @@ fn request(d: &mut StepChoices<'_>) -> MovedRequest {
         session: d.id(2),
         sequence: d.u64(),
         vnode: d.u32(),
+        age_ms: d.u64(),
         outcome: d.mostly(|d| Outcome {
             kind: d.code(6),
             revision: d.now,

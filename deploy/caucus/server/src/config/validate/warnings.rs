@@ -35,6 +35,7 @@ impl Config {
                 ));
             }
         }
+        warnings.extend(self.idempotency.rate_warning());
         warnings.extend(self.unused_settings());
         warnings.extend(self.tls.pipes().into_iter().map(|field| {
             format!("{field}: the file is a pipe, so its port reloads neither certificates nor revocation lists")
@@ -156,6 +157,7 @@ mod tests {
             ),
             ("traces.one_in=9", "traces.endpoint=http://h"),
             ("traces.endpoint=http://a:b@h", "traces.endpoint=http://h/@"),
+            ("idempotency.keys_max=100000", "idempotency.keys_max=-1"),
             ("log.filter=", "log.filter=off"),
         ] {
             assert_eq!(warned_fields(setting), setting.split('=').next().unwrap());

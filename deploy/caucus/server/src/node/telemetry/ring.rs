@@ -20,6 +20,8 @@ caucus_metrics::table! {
     READS = describe_gauge "caucus_group_read_rate" in Count by "group";
     /// Keys written per second in a led group, over 10 s
     WRITES = describe_gauge "caucus_group_write_rate" in Count by "group";
+    /// Stored idempotency records of a led group
+    RECORDS = describe_gauge "caucus_idempotency_records" in Count by "group";
     /// Groups with a membership change in progress, in this node's cluster map
     CHANGING = describe_gauge "caucus_placement_changing_groups" in Count;
     /// Vnodes of the running moves, in this node's cluster map
@@ -88,6 +90,10 @@ pub(super) fn add_led(
         WRITES,
         used.iter().map(|(id, it)| (*id, f64::from(it.writes))),
     );
+    let records = used
+        .iter()
+        .map(|(id, it)| (*id, it.idempotency_records as f64));
+    by_group(page, RECORDS, records);
 }
 
 fn by_group(page: &mut MetricsPage, name: &str, values: impl Iterator<Item = (u32, f64)>) {

@@ -1,14 +1,16 @@
 //! Lists a group's idempotency records for a standby (protocols.md §21).
 
-use caucus_api::shard::{MovedRequest, RequestCursor, RequestPage};
+use caucus_api::shard::{RequestCursor, RequestPage};
 use caucus_engine::{Direction, Error, Space, keys};
-use prost::Message;
 
+use super::{IdempotencyKeys, StoredRequest, indexed_time, is_indexed};
 use crate::ReplicaView;
-use crate::record::{IdempotentRecord, corrupt};
+use crate::record::corrupt;
 
-/// The maximum number of records in a page. The results in a record take at most 1 KiB.
-const PAGE_RECORDS_MAX: usize = 1000;
+/// The size at which a page ends.
+const PAGE_BYTES: usize = 1 << 20;
+/// The charge for a record in addition to its results, which limits a page to 4,096 records.
+const RECORD_BYTES: usize = 256;
 
 /// Returns the records from a cursor on, in the order of their timestamps. `term` is the leader's.
 pub fn list_requests(
@@ -23,37 +25,35 @@ pub fn list_requests(
         keys::parse_idempotent(storage, key)
             .ok_or_else(|| corrupt("the key of an idempotency record"))
     };
-    let mut next = (expired_before, 0, 0);
-    if cursor.term == term {
-        next = next.max((cursor.time_ms, cursor.session, cursor.sequence));
+    let horizon = view.names.horizon.max(indexed_time(expired_before));
+    let names = IdempotencyKeys {
+        horizon,
+        ..view.names
+    };
+    let mut next = (0, 0, 0);
+    if cursor.term == term || is_indexed(cursor.time_ms) {
+        next = (cursor.time_ms, cursor.session, cursor.sequence);
     } else if (1..view.names.count).contains(&(cursor.newest as usize)) {
         let mut scan = snapshot.scan(Space::State, &all.start, &all.end, Direction::Reverse)?;
         for _ in 1..cursor.newest {
             scan.next()?;
         }
         if let Some((key, _)) = scan.next()? {
-            next = next.max(position(&key)?);
+            next = position(&key)?;
         }
     }
     let start = keys::idempotent(storage, next.0, next.1, next.2);
     let mut scan = snapshot.scan(Space::State, &start, &all.end, Direction::Forward)?;
-    let (mut requests, mut more) = (Vec::new(), false);
+    let (mut requests, mut bytes, mut more) = (Vec::new(), 0, false);
     while let Some((key, value)) = scan.next()? {
         next = position(&key)?;
-        more = requests.len() == PAGE_RECORDS_MAX;
+        more = bytes >= PAGE_BYTES;
         if more {
             break;
         }
-        let record =
-            IdempotentRecord::decode(value).map_err(|_| corrupt("an idempotency record"))?;
-        requests.push(MovedRequest {
-            session: next.1,
-            sequence: next.2,
-            vnode: record.vnode,
-            outcome: Some(record.outcome),
-            fingerprint: record.fingerprint,
-            results: record.results,
-        });
+        let request = StoredRequest::decode(storage, &key, value)?.export(&names);
+        bytes += RECORD_BYTES + request.as_ref().map_or(0, |it| it.results.len());
+        requests.extend(request);
     }
     // A later request may get the last timestamp again, with a lower ID.
     let (time_ms, session, sequence) = if more { next } else { (next.0, 0, 0) };

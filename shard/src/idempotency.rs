@@ -1,0 +1,114 @@
+//! The leader's duties for idempotency records: their admission, and their expiry in an idle group (protocols.md §3).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use caucus_api::shard::{Batch, Txn, Write};
+use caucus_api::{CommandBody, Failure, LeaseStepKind, TxnOp, WriteAction};
+use caucus_metrics::BackgroundTask;
+use tokio::time::{Instant, sleep};
+
+use crate::failure::{engine_failure, queue_is_full};
+use crate::replica::LocalReplica;
+
+/// The default limit below format level 14, where each record takes memory.
+const LEGACY_KEYS_MAX: usize = 100_000;
+/// The longest interval between two ticks. A leader change prolongs the window by the time since the last entry.
+const TICK_INTERVAL_MAX: Duration = Duration::from_secs(10);
+/// A short window has this many ticks.
+const TICKS_PER_WINDOW: u32 = 20;
+
+/// Admits a write with an idempotency key. At the limit, only retries and releases pass.
+pub(crate) fn admit(
+    replica: &LocalReplica,
+    write: &Write,
+    keys_max: Option<usize>,
+) -> Result<(), Failure> {
+    let is_on_disk = replica.indexes_requests();
+    let Some(keys_max) = keys_max.or((!is_on_disk).then_some(LEGACY_KEYS_MAX)) else {
+        return Ok(());
+    };
+    let (names, leadership) = (replica.published.view().names, replica.group.leadership());
+    let count = names.count - names.copies;
+    // A follower rejects the request later.
+    if count < keys_max || !leadership.here {
+        return Ok(());
+    }
+    // An entry deletes expired records before it executes its writes.
+    let (_, horizon) = replica.idempotency_time(leadership.term);
+    let is_admitted = keys_max > 0 && names.has_expired(horizon)
+        || is_release(write) && (is_on_disk || count < 2 * keys_max)
+        || replica
+            .published
+            .has_request(&write.id.unwrap_or_default())
+            .map_err(engine_failure)?;
+    is_admitted
+        .then_some(())
+        .ok_or_else(|| queue_is_full("idempotency keys"))
+}
+
+/// Whether a write only removes keys and leases under a condition, as the release of a lock or a leadership does.
+fn is_release(write: &Write) -> bool {
+    let tree: Option<&Txn> = match &write.action {
+        Some(WriteAction::Txn(tree)) => Some(tree),
+        Some(WriteAction::Prepare(prepare)) => prepare.txn.as_ref(),
+        Some(_) | None => None,
+    };
+    let removes = |operation: &Option<TxnOp>| match operation {
+        Some(TxnOp::Remove(_)) => true,
+        Some(TxnOp::Lease(step)) => step.kind() == LeaseStepKind::Drop,
+        Some(_) | None => false,
+    };
+    tree.is_some_and(|tree| {
+        let mut operations = tree.then.iter().chain(&tree.otherwise);
+        !tree.compares.is_empty()
+            && !tree.then.is_empty()
+            && operations.all(|it| removes(&it.operation))
+    })
+}
+
+/// Proposes empty batches while the group has records and no writes. These ticks store the group's time, and delete the
+/// expired records. They need no free disk space.
+pub(crate) async fn tick_while_idle(replica: Arc<LocalReplica>, window: Duration) {
+    let interval = (window / TICKS_PER_WINDOW).min(TICK_INTERVAL_MAX);
+    let mut leadership = replica.group.watch_leadership();
+    loop {
+        let now = *leadership.borrow_and_update();
+        if now.here
+            && let Err(failure) = tick(&replica, now.term, interval).await
+        {
+            let group = replica.group.id();
+            BackgroundTask::IdempotencyExpiry.retries(format_args!("group {group}: {failure}"));
+        }
+        tokio::select! {
+            biased;
+            changed = leadership.changed() => if changed.is_err() { return },
+            () = sleep(interval), if now.here => {}
+        }
+    }
+}
+
+/// Proposes ticks until the stored time is recent and no expired record remains.
+async fn tick(replica: &LocalReplica, term: u64, interval: Duration) -> Result<(), Failure> {
+    // The first call of a term starts the clock.
+    let (time_ms, forget_before_ms) = replica.idempotency_time(term);
+    let recent = time_ms.saturating_sub(interval.as_millis() as u64 / 2);
+    loop {
+        let names = replica.published.view().names;
+        let is_due = names.count > 0 && names.time < recent || names.has_expired(names.horizon);
+        if !is_due || !replica.indexes_requests() {
+            return Ok(());
+        }
+        let batch = Batch {
+            time_ms,
+            forget_before_ms,
+            ..Batch::default()
+        };
+        let begun = Instant::now();
+        match replica.propose(term, CommandBody::Batch(batch)).await {
+            Ok(_) => sleep(begun.elapsed().min(interval)).await,
+            Err(_) if !replica.group.leadership().here => return Ok(()),
+            Err(failure) => return Err(failure),
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! The index from the ID of an idempotency record to its timestamp.
+
+use std::collections::HashMap;
+use std::sync::{Arc, MutexGuard};
+
+use caucus_engine::{Error, Reader, Space, keys};
+use caucus_raft::Txn;
+use caucus_sync::Mutex;
+
+use super::{IdempotencyId, is_indexed};
+use crate::record::corrupt;
+
+/// The index of one replica. Only the entries from below format level 14 are in memory, where clones share them.
+#[derive(Clone, Default)]
+pub(crate) struct IdempotencyIndex(Arc<Mutex<HashMap<IdempotencyId, u64>>>);
+
+impl IdempotencyIndex {
+    #[track_caller]
+    pub(super) fn in_memory(&self) -> MutexGuard<'_, HashMap<IdempotencyId, u64>> {
+        self.0.lock().expect("the mutex is not poisoned")
+    }
+
+    /// Returns the timestamp of a stored record, which may have expired.
+    pub(crate) fn get(
+        &self,
+        reader: &dyn Reader,
+        storage: keys::StorageId,
+        id: IdempotencyId,
+    ) -> Result<Option<u64>, Error> {
+        if let Some(time) = self.in_memory().get(&id) {
+            return Ok(Some(*time));
+        }
+        let stored = reader.get(Space::State, &keys::idempotency_index(storage, id.0, id.1))?;
+        let time = stored.map(|it| it[..].try_into().map(u64::from_be_bytes));
+        time.transpose()
+            .map_err(|_| corrupt("the index of an idempotency record"))
+    }
+
+    pub(super) fn insert(&self, txn: &mut Txn, id: IdempotencyId, time: u64) {
+        if is_indexed(time) {
+            let key = keys::idempotency_index(txn.storage(), id.0, id.1);
+            txn.put(key, time.to_be_bytes().to_vec());
+        } else {
+            self.in_memory().insert(id, time);
+        }
+    }
+
+    pub(super) fn remove(&self, txn: &mut Txn, id: IdempotencyId, time: u64) {
+        if is_indexed(time) {
+            return txn.delete(keys::idempotency_index(txn.storage(), id.0, id.1));
+        }
+        let mut entries = self.in_memory();
+        entries.remove(&id);
+        if entries.is_empty() {
+            entries.shrink_to_fit();
+        }
+    }
+}

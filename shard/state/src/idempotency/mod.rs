@@ -1,0 +1,109 @@
+//! The records of requests with a client's idempotency key, which a group retains for a time window (protocols.md §3).
+//!
+//! ```text
+//!  IDEMPOTENT         timestamp | session | sequence  ▶  home vnode, fingerprint, outcome, results
+//!  IDEMPOTENCY_INDEX  session | sequence              ▶  timestamp
+//! ```
+//!
+//! Time comes from the log, so every replica expires a record at the same entry. No record is evicted within its window,
+//! because a retry would then execute twice.
+//!
+//! At format level 14, the group's time advances by [`INDEXED_FROM_MS`]. The records from then on have an index on disk.
+//! Earlier records are not converted: their index stays in memory until they have expired.
+
+mod index;
+mod pages;
+mod queue;
+mod table;
+
+use bytes::Bytes;
+use caucus_api::shard::MovedRequest;
+use caucus_engine::{Error, keys};
+use prost::Message;
+
+pub(crate) use self::index::IdempotencyIndex;
+pub use self::pages::list_requests;
+pub(crate) use self::table::IdempotencyTable;
+use crate::record::{IdempotentRecord, corrupt};
+
+/// The origin of a group's time from format level 14. Earlier levels count from 0, and never reach it. The distance lets
+/// a new group give a timestamp to a record that is older than the group.
+pub const INDEXED_FROM_MS: u64 = 1 << 48;
+
+/// Converts a time of any format level to the time of level 14.
+pub fn indexed_time(time_ms: u64) -> u64 {
+    match time_ms < INDEXED_FROM_MS / 2 {
+        true => time_ms + INDEXED_FROM_MS,
+        false => time_ms,
+    }
+}
+
+/// Whether a time belongs to format level 14. The timestamp of an imported record can precede the origin.
+pub fn is_indexed(time_ms: u64) -> bool {
+    indexed_time(time_ms) == time_ms
+}
+
+/// A session and a sequence number, which together are the hash of an idempotency key.
+type IdempotencyId = (u64, u64);
+
+/// A summary of a replica's idempotency records. Times are in the group's milliseconds.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct IdempotencyKeys {
+    /// The number of stored records, including the expired ones that await their deletion.
+    pub count: usize,
+    /// The number of those records that came with a key range or from another cluster. Their former group has admitted
+    /// them, so they do not count toward the size limit.
+    pub copies: usize,
+    /// No record has an earlier timestamp. The value is 0 without records.
+    pub oldest: u64,
+    /// The group's time. Below format level 14, it is the timestamp of the newest record, or 0 without records.
+    pub time: u64,
+    /// Records with an earlier timestamp have expired. The value is 0 below format level 14, which deletes them at once.
+    pub horizon: u64,
+}
+
+impl IdempotencyKeys {
+    /// Whether a stored record has expired once the horizon is at least `horizon`.
+    pub fn has_expired(&self, horizon: u64) -> bool {
+        let horizon = horizon.max(self.horizon);
+        self.count > 0 && indexed_time(self.oldest) < indexed_time(horizon)
+    }
+}
+
+/// A record with the parts of its engine key.
+pub(crate) struct StoredRequest {
+    pub(crate) time: u64,
+    id: IdempotencyId,
+    pub(crate) record: IdempotentRecord,
+}
+
+impl StoredRequest {
+    pub(crate) fn decode(
+        storage: keys::StorageId,
+        key: &[u8],
+        value: Bytes,
+    ) -> Result<StoredRequest, Error> {
+        let place = keys::parse_idempotent(storage, key);
+        let (time, session, sequence) =
+            place.ok_or_else(|| corrupt("the key of an idempotency record"))?;
+        let record =
+            IdempotentRecord::decode(value).map_err(|_| corrupt("an idempotency record"))?;
+        let id = (session, sequence);
+        Ok(StoredRequest { time, id, record })
+    }
+
+    /// Returns the record for another group, unless it has expired. The age comes from the replicated time, because the
+    /// clock of a deposed leader can be ahead of its successor's timestamps.
+    pub(crate) fn export(self, group: &IdempotencyKeys) -> Option<MovedRequest> {
+        let time = indexed_time(self.time);
+        (time >= group.horizon).then(|| MovedRequest {
+            session: self.id.0,
+            sequence: self.id.1,
+            vnode: self.record.vnode,
+            outcome: Some(self.record.outcome),
+            fingerprint: self.record.fingerprint,
+            results: self.record.results,
+            age_ms: group.time.saturating_sub(time),
+        })
+    }
+}

@@ -1,0 +1,248 @@
+//! Stores, finds and expires the idempotency records of a group.
+
+use caucus_api::shard::{MovedRequest, RequestId};
+use caucus_engine::{Error, keys};
+use caucus_planted as planted;
+use caucus_raft::{StateView, Txn};
+use prost::Message;
+
+use super::{
+    INDEXED_FROM_MS, IdempotencyId, IdempotencyIndex, IdempotencyKeys, StoredRequest, indexed_time,
+    is_indexed,
+};
+use crate::record::{IdempotencyQueue, IdempotencyState, IdempotentRecord, corrupt};
+
+/// A batch deletes at most this many expired records of a queue, and two for each of its writes.
+const EXPIRED_MAX: usize = 500;
+/// An age of 35 years, which exceeds every window.
+const AGE_MS_MAX: u64 = 1 << 40;
+/// The approximate size on disk of a record's key and its index entry.
+const KEY_BYTES: u64 = 64;
+/// Freed bytes are declared in steps, because the engine reclaims space on a full disk only when the deletes pause.
+const FREED_STEP_BYTES: u64 = 4 << 20;
+
+/// The idempotency records of one group.
+#[derive(Default)]
+pub(crate) struct IdempotencyTable {
+    index: IdempotencyIndex,
+    /// Below format level 14, only the time is in use, and it is not stored.
+    state: IdempotencyState,
+    /// The records from below format level 14, and the newest of their timestamps.
+    legacy: IdempotencyQueue,
+    legacy_newest: u64,
+    undeclared_bytes: u64,
+}
+
+impl IdempotencyTable {
+    pub(crate) fn new(index: IdempotencyIndex) -> IdempotencyTable {
+        IdempotencyTable {
+            index,
+            ..IdempotencyTable::default()
+        }
+    }
+
+    /// Loads the table. Only the records from below format level 14 are read.
+    pub(crate) fn load(
+        &mut self,
+        view: &StateView,
+        state: Option<IdempotencyState>,
+    ) -> Result<(), Error> {
+        *self = IdempotencyTable::new(self.index.clone());
+        self.state = state.unwrap_or_default();
+        let at = |time| keys::idempotent(view.storage(), time, 0, 0);
+        let range = at(0)..at(INDEXED_FROM_MS / 2);
+        let (mut scan, mut entries) = (view.scan(&range)?, std::collections::HashMap::new());
+        while let Some((key, value)) = scan.next()? {
+            let stored = StoredRequest::decode(view.storage(), &key, value)?;
+            self.legacy.add(&stored);
+            self.legacy_newest = stored.time;
+            entries.insert(stored.id, stored.time);
+        }
+        if planted::is(planted::NAMES_FORGOTTEN_ON_RESTART) {
+            entries.clear();
+            self.state.horizon_ms = self.state.time_ms;
+        }
+        *self.index.in_memory() = entries;
+        Ok(())
+    }
+
+    /// Returns the state to store, from format level 14.
+    pub(crate) fn state(&self) -> Option<IdempotencyState> {
+        is_indexed(self.state.time_ms).then_some(self.state)
+    }
+
+    pub(crate) fn summary(&self) -> IdempotencyKeys {
+        let (legacy, indexed) = (self.legacy, self.state.queue);
+        let filled = [legacy, indexed].into_iter().filter(|it| it.count > 0);
+        let oldest = filled
+            .map(|it| it.oldest)
+            .min_by_key(|time| indexed_time(*time));
+        IdempotencyKeys {
+            count: (legacy.count + indexed.count) as usize,
+            copies: (legacy.copies + indexed.copies) as usize,
+            oldest: oldest.unwrap_or(0),
+            time: self.time(),
+            horizon: self.state.horizon_ms,
+        }
+    }
+
+    fn time(&self) -> u64 {
+        match self.state() {
+            Some(state) => state.time_ms,
+            None if self.legacy.count > 0 => self.legacy_newest,
+            None => 0,
+        }
+    }
+
+    /// Sets the time for the records of an entry. The clock of a leader that had not applied its whole log may lag.
+    pub(crate) fn advance(&mut self, time_ms: u64) {
+        self.state.time_ms = match is_indexed(time_ms) {
+            true => time_ms.max(indexed_time(self.time())),
+            false => time_ms.max(self.time()),
+        };
+    }
+
+    /// Expires the records before a time. From format level 14, the deletions are bounded, but outnumber the `writes`.
+    pub(crate) fn expire(
+        &mut self,
+        txn: &mut Txn,
+        before: u64,
+        writes: usize,
+    ) -> Result<(), Error> {
+        let expired = if self.state().is_some() {
+            let horizon = self.state.horizon_ms.max(before.min(self.state.time_ms));
+            self.state.horizon_ms = horizon;
+            let limit = EXPIRED_MAX + 2 * writes;
+            let mut expired = self.state.queue.take_before(txn, horizon, limit)?;
+            expired.extend(self.legacy.take_before(
+                txn,
+                horizon.saturating_sub(INDEXED_FROM_MS),
+                limit,
+            )?);
+            expired
+        } else {
+            self.legacy.take_before(txn, before, usize::MAX)?
+        };
+        expired.iter().for_each(|stored| self.remove(txn, stored));
+        Ok(())
+    }
+
+    /// Expires all records. From format level 14, the time jumps, so that every later import falls above the horizon.
+    pub(crate) fn clear(&mut self, txn: &mut Txn) -> Result<(), Error> {
+        let Some(state) = self.state() else {
+            return self.expire(txn, u64::MAX, 0);
+        };
+        self.state.time_ms = state.time_ms.saturating_add(AGE_MS_MAX);
+        self.expire(txn, state.time_ms.saturating_add(1), 0)
+    }
+
+    /// Returns the unexpired record of a request.
+    pub(crate) fn get(&self, txn: &Txn, id: &RequestId) -> Result<Option<IdempotentRecord>, Error> {
+        let stored = self.find(txn, (id.session, id.sequence))?;
+        Ok(stored
+            .filter(|it| self.is_live(it.time))
+            .map(|it| it.record))
+    }
+
+    /// Records an executed request, which has no unexpired record.
+    pub(crate) fn record(
+        &mut self,
+        txn: &mut Txn,
+        id: &RequestId,
+        record: IdempotentRecord,
+    ) -> Result<(), Error> {
+        let (id, time) = ((id.session, id.sequence), self.state.time_ms);
+        // The later deletion of an expired record with this ID would remove the new index entry.
+        if self.summary().has_expired(self.state.horizon_ms)
+            && let Some(expired) = self.find(txn, id)?
+        {
+            self.remove(txn, &expired);
+        }
+        self.insert(txn, &StoredRequest { time, id, record });
+        Ok(())
+    }
+
+    /// Records a request that another group executed. `is_copy` is set for the move of a key range.
+    pub(crate) fn import(
+        &mut self,
+        txn: &mut Txn,
+        request: &MovedRequest,
+        is_copy: bool,
+    ) -> Result<(), Error> {
+        let has_index = self.state().is_some();
+        let age_ms = if has_index {
+            request.age_ms.min(AGE_MS_MAX)
+        } else {
+            0
+        };
+        let (id, time) = (
+            (request.session, request.sequence),
+            self.state.time_ms - age_ms,
+        );
+        if !self.is_live(time) {
+            return Ok(());
+        }
+        let outcome = request.outcome.unwrap_or_default();
+        if let Some(known) = self.find(txn, id)? {
+            // A key can have expired and been used again while its vnode was in another group.
+            let is_superseded = has_index && known.record.outcome.revision < outcome.revision;
+            if self.is_live(known.time) && !is_superseded {
+                return Ok(());
+            }
+            self.remove(txn, &known);
+        }
+        let record = IdempotentRecord {
+            vnode: request.vnode,
+            fingerprint: request.fingerprint,
+            outcome,
+            is_copy: is_copy || request.vnode == caucus_api::standby::ANY_VNODE,
+            results: request.results.clone(),
+        };
+        self.insert(txn, &StoredRequest { time, id, record });
+        Ok(())
+    }
+
+    fn is_live(&self, time: u64) -> bool {
+        indexed_time(time) >= self.state.horizon_ms
+    }
+
+    fn find(&self, txn: &Txn, id: IdempotencyId) -> Result<Option<StoredRequest>, Error> {
+        let Some(time) = self.index.get(txn, txn.storage(), id)? else {
+            return Ok(None);
+        };
+        let key = keys::idempotent(txn.storage(), time, id.0, id.1);
+        let value = txn
+            .get(&key)?
+            .ok_or_else(|| corrupt("the index of an idempotency record"))?;
+        StoredRequest::decode(txn.storage(), &key, value).map(Some)
+    }
+
+    fn queue(&mut self, time: u64) -> &mut IdempotencyQueue {
+        match is_indexed(time) {
+            true => &mut self.state.queue,
+            false => &mut self.legacy,
+        }
+    }
+
+    fn insert(&mut self, txn: &mut Txn, stored: &StoredRequest) {
+        let StoredRequest { time, id, .. } = *stored;
+        let key = keys::idempotent(txn.storage(), time, id.0, id.1);
+        txn.put(key, stored.record.encode_to_vec());
+        self.index.insert(txn, id, time);
+        self.queue(time).add(stored);
+        if !is_indexed(time) {
+            self.legacy_newest = time;
+        }
+    }
+
+    fn remove(&mut self, txn: &mut Txn, stored: &StoredRequest) {
+        let StoredRequest { time, id, .. } = *stored;
+        txn.delete(keys::idempotent(txn.storage(), time, id.0, id.1));
+        self.index.remove(txn, id, time);
+        self.queue(time).remove(stored);
+        self.undeclared_bytes += KEY_BYTES + stored.record.encoded_len() as u64;
+        if self.undeclared_bytes >= FREED_STEP_BYTES {
+            txn.frees(std::mem::take(&mut self.undeclared_bytes));
+        }
+    }
+}
