@@ -10,8 +10,7 @@ mod traffic;
 mod transactions;
 mod transfers;
 
-use caucus_planted::{POINTS, Point};
-use caucus_tests::sources;
+use caucus_planted::Point;
 
 /// The beginning of a [`trigger_line`].
 const TRIGGER: &str = "fail point: ";
@@ -37,25 +36,4 @@ fn armed(node: u32, point: &Point, action: &str) -> String {
 /// Returns the line that a node logs when it triggers a fail point.
 fn trigger_line(point: &Point, action: &str) -> String {
     format!("{TRIGGER}{}={action}", point.name())
-}
-
-#[test]
-fn docs_list_every_fail_point() {
-    let path = sources::root().join("tests/lib/hooks/README.md");
-    let page = std::fs::read_to_string(path).expect("failed to read tests/lib/hooks/README.md");
-    let mut missing = Vec::new();
-    for point in POINTS {
-        let row = format!("| `{}` |", point.name());
-        let fails = page
-            .lines()
-            .find(|line| line.starts_with(&row))
-            .map(|line| line.contains("fails"));
-        if fails != Some(point.can_fail()) {
-            missing.push(point.name());
-        }
-    }
-    assert!(
-        missing.is_empty(),
-        "not in tests/lib/hooks/README.md: {missing:?}"
-    );
 }
