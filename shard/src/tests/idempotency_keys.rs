@@ -8,6 +8,7 @@ use caucus_api::shard::{
 };
 use caucus_api::txn::TxnBuilder;
 use caucus_api::{Failure, IngestStep, ReplyBody, RequestBody, WriteAction};
+use caucus_engine::SpaceState;
 use caucus_ring::FormatLevel;
 use prost::Message;
 
@@ -151,7 +152,7 @@ async fn full_table_admits_retries_and_releases() {
 }
 
 #[tokio::test]
-async fn an_idle_group_expires_its_records_across_a_restart() {
+async fn an_idle_group_expires_its_records_across_a_restart_and_on_a_full_disk() {
     let window = Duration::from_millis(400);
     let mut cluster = cluster_at(FormatLevel::LATEST, window).await;
     let key = cluster.key(1, 0);
@@ -165,6 +166,7 @@ async fn an_idle_group_expires_its_records_across_a_restart() {
         outcome(cluster.call(named(&cluster, &key, "v", (1, 9))).await),
         first
     );
+    cluster.nodes[&1].engine.set_space(SpaceState::Full);
     cluster.pass(window / 10);
     until("the expiry", || {
         cluster.nodes[&1].shard.idempotency_records(1) == 0
