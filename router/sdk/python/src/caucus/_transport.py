@@ -1,4 +1,4 @@
-"""Failover and retries across the endpoints of a cluster: the table "Client failover" in `docs/use/http-api.md`."""
+"""Failover and retries across the endpoints of a cluster: the section "Client failover" in `docs/use/retries.md`."""
 
 import asyncio
 import logging
