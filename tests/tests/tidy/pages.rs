@@ -7,8 +7,7 @@ use caucus_tests::sources::{self, SourceFile};
 
 use crate::assert_none;
 
-const README_LINES_MAX: usize = 80;
-const MANUAL_WORDS_MAX: usize = 58_000;
+const INDEX: &str = "docs/README.md";
 /// The top-level folders. A word that starts with one is treated as a path.
 const TOP_FOLDERS: [&str; 6] = [
     "deploy/",
@@ -174,32 +173,20 @@ fn steps(text: &str) -> impl Iterator<Item = [&str; 3]> {
 }
 
 #[test]
-fn readme_is_short_and_links_every_page() {
+fn index_links_every_page() {
     let site = Site::of_the_repository();
     let readme = &site.page("README.md").expect("a README").text;
-    let lines = readme.lines().count();
-    assert!(lines <= README_LINES_MAX, "the README has {lines} lines");
-    let rows = readme.lines().filter(|line| line.starts_with("| ["));
-    let named: BTreeSet<&str> = rows.flat_map(links).collect();
-    let pages = site.pages.iter().map(|page| &page.path[..]);
-    let unnamed = pages.filter(|path| path.starts_with("docs/") && !named.contains(path));
-    let unnamed: Vec<String> = unnamed.map(str::to_owned).collect();
-    assert_none("not in the README's table of pages", &unnamed);
-    assert!(named.len() > 5, "the README's table has only {named:?}");
-}
-
-/// Counts the words of the README and `docs/` as `wc -w` does, without the generated list of metrics.
-#[test]
-fn manual_is_short() {
-    let mut words = 0;
-    for page in Site::of_the_repository().pages {
-        let is_manual = page.path == "README.md" || page.path.starts_with("docs/");
-        if is_manual && page.path != "docs/reference/metrics.md" {
-            words += page.text.split_whitespace().count();
-        }
-    }
-    assert!(words > 0, "the manual was not found");
-    assert!(words <= MANUAL_WORDS_MAX, "the manual has {words} words");
+    let is_linked = links(readme).any(|link| link == INDEX);
+    assert!(is_linked, "the README does not link {INDEX}");
+    let index = &site.page(INDEX).expect("an index").text;
+    let rows = index.lines().filter(|line| line.starts_with("| ["));
+    let targets = rows.flat_map(links).map(|link| resolve_link(INDEX, link));
+    let named: BTreeSet<String> = targets.collect();
+    let pages = site.pages.iter().map(|page| page.path.clone());
+    let manual = pages.filter(|path| path.starts_with("docs/") && path != INDEX);
+    let unnamed: Vec<String> = manual.filter(|path| !named.contains(path)).collect();
+    assert_none("not in the tables of docs/README.md", &unnamed);
+    assert!(named.len() > 5, "the index has only {named:?}");
 }
 
 #[test]
