@@ -6,6 +6,7 @@ use std::time::Duration;
 use caucus_api::shard::{Batch, Txn, Write};
 use caucus_api::{CommandBody, Failure, LeaseStepKind, TxnOp, WriteAction};
 use caucus_metrics::BackgroundTask;
+use caucus_state::idempotency::is_indexed;
 use tokio::time::{Instant, sleep};
 
 use crate::failure::{engine_failure, queue_is_full};
@@ -76,6 +77,7 @@ pub(crate) async fn tick_while_idle(replica: Arc<LocalReplica>, window: Duration
         let now = *leadership.borrow_and_update();
         if now.here
             && let Err(failure) = tick(&replica, now.term, interval).await
+            && replica.group.leadership().here
         {
             let group = replica.group.id();
             BackgroundTask::IdempotencyExpiry.retries(format_args!("group {group}: {failure}"));
@@ -90,13 +92,24 @@ pub(crate) async fn tick_while_idle(replica: Arc<LocalReplica>, window: Duration
 
 /// Proposes ticks until the stored time is recent and no expired record remains.
 async fn tick(replica: &LocalReplica, term: u64, interval: Duration) -> Result<(), Failure> {
+    if !replica.indexes_requests() {
+        return Ok(());
+    }
+    let names = replica.published.view().names;
+    if names.count == 0 {
+        return Ok(());
+    }
+    if !is_indexed(names.time) {
+        // The time of earlier levels can go back in entries that are not applied yet.
+        replica.confirm().await?;
+    }
     // The first call of a term starts the clock.
     let (time_ms, forget_before_ms) = replica.idempotency_time(term);
     let recent = time_ms.saturating_sub(interval.as_millis() as u64 / 2);
     loop {
         let names = replica.published.view().names;
         let is_due = names.count > 0 && names.time < recent || names.has_expired(names.horizon);
-        if !is_due || !replica.indexes_requests() {
+        if !is_due {
             return Ok(());
         }
         let batch = Batch {
@@ -105,10 +118,7 @@ async fn tick(replica: &LocalReplica, term: u64, interval: Duration) -> Result<(
             ..Batch::default()
         };
         let begun = Instant::now();
-        match replica.propose(term, CommandBody::Batch(batch)).await {
-            Ok(_) => sleep(begun.elapsed().min(interval)).await,
-            Err(_) if !replica.group.leadership().here => return Ok(()),
-            Err(failure) => return Err(failure),
-        }
+        replica.propose(term, CommandBody::Batch(batch)).await?;
+        sleep(begun.elapsed().min(interval)).await;
     }
 }

@@ -1,5 +1,7 @@
 //! A primary's side of the transfer of idempotency records.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use caucus_api::shard::{RequestCursor, RequestPage};
 use caucus_api::standby::PrimaryRequests;
@@ -20,7 +22,10 @@ impl Follower {
             return Ok(PrimaryRequests::default());
         }
         let known = self.current_accounts().await?;
-        let groups = owning_groups(&map).map(|group| group.0).collect();
+        // An emptied group still lists its moved records, which can lie behind the standby's cursor in their new group.
+        let serving = map.groups().iter().filter(|group| group.state.can_serve());
+        let groups = BTreeSet::from_iter(serving.map(|group| group.id).chain(owning_groups(&map)));
+        let groups = groups.into_iter().map(|group| group.0).collect();
         Ok(PrimaryRequests {
             groups,
             vnodes: map.ring().vnodes(),

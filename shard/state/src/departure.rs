@@ -37,6 +37,8 @@ const COMPRESSION_MAX: usize = 4;
 /// The charge for an item in addition to its keys and values. It limits a part to about 500 items, because the target
 /// group applies no write while it imports them.
 const ITEM_BYTES: usize = 512;
+/// The charge for an idempotency record that the first pass reads and does not send.
+const SKIPPED_RECORD_BYTES: usize = 4;
 
 /// The maximum number of records in a part of a gentle copy.
 const GENTLE_RECORDS_MAX: usize = 200;
@@ -425,6 +427,9 @@ impl Departure {
         {
             part.add(request.results.len());
             part.content.requests.push(request);
+        } else if self.after.is_none() {
+            // The copy pauses only between parts, so a long scan must end its part too.
+            part.bytes += SKIPPED_RECORD_BYTES;
         }
         Ok(())
     }

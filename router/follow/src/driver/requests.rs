@@ -60,6 +60,10 @@ impl Work<'_> {
         if index.groups.is_empty() {
             return Ok(());
         }
+        // The last records of a removed group keep their age, so they can lie behind the cursor of their new group.
+        if transfer.cursors.keys().any(|it| !index.groups.contains(it)) {
+            *transfer = RequestTransfer::default();
+        }
         let mut groups = self.driver.groups.lock().await;
         if transfer.cursors.is_empty() {
             // Clients may have reused the IDs of this cluster's earlier records.
@@ -71,9 +75,7 @@ impl Work<'_> {
             true => 0,
             false => UNROUTED_MAX.div_ceil(index.groups.len()) as u32,
         };
-        // A moved record keeps its age, so it can lie behind the cursor of its new group. Its former group still lists it.
-        let mut unfinished = BTreeSet::from_iter(index.groups);
-        unfinished.extend(transfer.cursors.keys());
+        let mut unfinished = index.groups;
         transfer.identity = index.identity;
         while !unfinished.is_empty() {
             let mut reads = Vec::new();

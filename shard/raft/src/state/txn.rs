@@ -157,6 +157,18 @@ impl Reader for Txn {
         }
     }
 
+    fn multi_get(&self, space: Space, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, Error> {
+        let mut values = self.view.engine().multi_get(space, keys)?;
+        for (key, value) in keys.iter().zip(&mut values) {
+            if space == Space::State
+                && let Some(changed) = self.changes.get(&key[..])
+            {
+                value.clone_from(&changed.value);
+            }
+        }
+        Ok(values)
+    }
+
     /// Returns a scan that includes the changes made before it began.
     fn scan<'a>(
         &'a self,

@@ -36,6 +36,20 @@ impl IdempotencyIndex {
             .map_err(|_| corrupt("the index of an idempotency record"))
     }
 
+    /// Returns those of the IDs that have no record.
+    pub(super) fn absent(
+        &self,
+        txn: &Txn,
+        mut ids: Vec<IdempotencyId>,
+    ) -> Result<Vec<IdempotencyId>, Error> {
+        ids.sort_unstable();
+        let key = |id: &IdempotencyId| keys::idempotency_index(txn.storage(), id.0, id.1);
+        let stored = txn.multi_get(Space::State, &Vec::from_iter(ids.iter().map(key)))?;
+        let (mut stored, in_memory) = (stored.into_iter(), self.in_memory());
+        ids.retain(|id| stored.next() == Some(None) && !in_memory.contains_key(id));
+        Ok(ids)
+    }
+
     pub(super) fn insert(&self, txn: &mut Txn, id: IdempotencyId, time: u64) {
         if is_indexed(time) {
             let key = keys::idempotency_index(txn.storage(), id.0, id.1);

@@ -1,5 +1,6 @@
 //! Stores, finds and expires the idempotency records of a group.
 
+use bytes::Bytes;
 use caucus_api::shard::{MovedRequest, RequestId};
 use caucus_engine::{Error, keys};
 use caucus_planted as planted;
@@ -20,6 +21,17 @@ const AGE_MS_MAX: u64 = 1 << 40;
 const KEY_BYTES: u64 = 64;
 /// Freed bytes are declared in steps, because the engine reclaims space on a full disk only when the deletes pause.
 const FREED_STEP_BYTES: u64 = 4 << 20;
+/// A smaller batch looks up each ID separately.
+const PREFETCHED_WRITES_MIN: usize = 4;
+
+/// The fields of a `Write` that identify its idempotency key.
+#[derive(Message)]
+struct WriteHead {
+    #[prost(message, required, tag = "1")]
+    id: RequestId,
+    #[prost(uint64, tag = "7")]
+    fingerprint: u64,
+}
 
 /// The idempotency records of one group.
 #[derive(Default)]
@@ -31,6 +43,8 @@ pub(crate) struct IdempotencyTable {
     legacy: IdempotencyQueue,
     legacy_newest: u64,
     undeclared_bytes: u64,
+    /// IDs of the last batch that have no record.
+    absent: foldhash::HashSet<IdempotencyId>,
 }
 
 impl IdempotencyTable {
@@ -109,21 +123,39 @@ impl IdempotencyTable {
         before: u64,
         writes: usize,
     ) -> Result<(), Error> {
-        let expired = if self.state().is_some() {
-            let horizon = self.state.horizon_ms.max(before.min(self.state.time_ms));
-            self.state.horizon_ms = horizon;
-            let limit = EXPIRED_MAX + 2 * writes;
-            let mut expired = self.state.queue.take_before(txn, horizon, limit)?;
-            expired.extend(self.legacy.take_before(
-                txn,
-                horizon.saturating_sub(INDEXED_FROM_MS),
-                limit,
-            )?);
-            expired
-        } else {
-            self.legacy.take_before(txn, before, usize::MAX)?
-        };
+        if self.state().is_none() {
+            while self.legacy.count > 0 && self.legacy.oldest < before {
+                let expired = self.legacy.take_before(txn, before, EXPIRED_MAX)?;
+                expired.iter().for_each(|stored| self.remove(txn, stored));
+            }
+            return Ok(());
+        }
+        let horizon = self.state.horizon_ms.max(before.min(self.state.time_ms));
+        self.state.horizon_ms = horizon;
+        let (limit, legacy_horizon) = (
+            EXPIRED_MAX + 2 * writes,
+            horizon.saturating_sub(INDEXED_FROM_MS),
+        );
+        let mut expired = self.state.queue.take_before(txn, horizon, limit)?;
+        expired.extend(self.legacy.take_before(txn, legacy_horizon, limit)?);
         expired.iter().for_each(|stored| self.remove(txn, stored));
+        Ok(())
+    }
+
+    /// Looks up the IDs of a batch's encoded writes together, which costs the engine less than separate lookups.
+    pub(crate) fn prefetch(&mut self, txn: &Txn, writes: &[Bytes]) -> Result<(), Error> {
+        self.absent.clear();
+        if writes.len() < PREFETCHED_WRITES_MIN || self.state.queue.count == 0 {
+            return Ok(());
+        }
+        let heads = writes
+            .iter()
+            .filter_map(|it| WriteHead::decode(&it[..]).ok());
+        let keyed = heads.filter(|it| it.fingerprint != 0);
+        let ids = Vec::from_iter(keyed.map(|it| (it.id.session, it.id.sequence)));
+        if !ids.is_empty() {
+            self.absent.extend(self.index.absent(txn, ids)?);
+        }
         Ok(())
     }
 
@@ -207,6 +239,9 @@ impl IdempotencyTable {
     }
 
     fn find(&self, txn: &Txn, id: IdempotencyId) -> Result<Option<StoredRequest>, Error> {
+        if self.absent.contains(&id) {
+            return Ok(None);
+        }
         let Some(time) = self.index.get(txn, txn.storage(), id)? else {
             return Ok(None);
         };
@@ -228,6 +263,7 @@ impl IdempotencyTable {
         let StoredRequest { time, id, .. } = *stored;
         let key = keys::idempotent(txn.storage(), time, id.0, id.1);
         txn.put(key, stored.record.encode_to_vec());
+        self.absent.remove(&id);
         self.index.insert(txn, id, time);
         self.queue(time).add(stored);
         if !is_indexed(time) {

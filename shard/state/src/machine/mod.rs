@@ -224,6 +224,7 @@ impl GroupState {
         self.idempotent.advance(batch.time_ms);
         self.idempotent
             .expire(txn, batch.forget_before_ms, batch.writes.len())?;
+        self.idempotent.prefetch(txn, &batch.writes)?;
         let changed_before = self.changes.len();
         self.set_batch_rules(batch);
         let mut verdicts = Vec::with_capacity(batch.writes.len());
