@@ -6,6 +6,7 @@ clusters     nodes with TLS in network namespaces, and their clients
 world        the clusters, the history and the threads of a run
 kubernetes   the traffic of an API server
 zookeeper    the traffic of ZooKeeper sessions
+recipes      the traffic of applications that use the recipes
 careless     the operator's commands and faults
 resources    samples of the nodes' resource usage
 phases       the setup, the load and the final checks

@@ -16,11 +16,12 @@ from suites.standby.stores import PASSWORD
 
 PORTS = {"client": 7400, "peer": 7401, "zookeeper": 7402, "probes": 7403}
 TIMEOUT_S = 15
-# Caches and logs are small, so that the paced load fills them in the first quarter of an hour.
+# Caches and logs are small, so that the paced load fills them in the first quarter of an hour. All windows and caps that
+# can refuse a request keep their defaults.
 SETTINGS = (
     f"node.memory_bytes={512 * MEBIBYTE}", f"storage.block_cache_bytes={4 * MEBIBYTE}", f"storage.read_cache_bytes={MEBIBYTE}",
     f"storage.write_buffer_bytes={MEBIBYTE}", f"storage.write_buffers_bytes={4 * MEBIBYTE}", f"raft.log_bytes_max={MEBIBYTE}",
-    f"raft.log_bytes_kept={MEBIBYTE // 8}", f"raft.tail_bytes_max={MEBIBYTE // 8}", "idempotency.window_seconds=120",
+    f"raft.log_bytes_kept={MEBIBYTE // 8}", f"raft.tail_bytes_max={MEBIBYTE // 8}",
     "raft.election_timeout_ms_min=1200", "raft.election_timeout_ms_max=1500", "cluster.vnodes=64", "node.threads=4",
     "tls.cert=../tls/node.crt", "tls.key=../tls/node.key", "tls.peers=only", "tls.peer_cert=../tls/node.crt",
     "tls.peer_key=../tls/node.key", "tls.peer_ca=../tls/ca.crt")
@@ -80,15 +81,16 @@ class Client:
             self.connection.close()
         self.connection = None
 
-    def send(self, path: str, body: object) -> Iterator[bytes]:
+    def send(self, path: str, body: object, method: str = "POST", idempotency_key: str = "") -> Iterator[bytes]:
         if not self.connection or random.random() < 0.05:
             self.close()
             endpoint = random.choice(self.cluster.endpoints)
             self.connection = http.client.HTTPSConnection(endpoint, timeout=TIMEOUT_S, context=self.context)
         headers = {"authorization": self.token if path.startswith("/v3") else f"Bearer {self.token}"} if self.token else {}
+        headers |= {"idempotency-key": idempotency_key} if idempotency_key else {}
         subject = f"{path} on {self.connection.host}"
         try:
-            self.connection.request("POST" if body else "GET", path, json.dumps(body).encode() if body else None, headers)
+            self.connection.request(method if body else "GET", path, json.dumps(body).encode() if body else None, headers)
             with self.connection.getresponse() as response:
                 if response.status >= 300:
                     self.token = "" if response.status == 401 else self.token
@@ -98,12 +100,12 @@ class Client:
             self.close()
             raise Unavailable(f"{subject}: {error!r}") from error
 
-    def stream(self, path: str, body: object = None) -> Iterator[bytes]:
+    def stream(self, path: str, body: object = None, method: str = "POST", idempotency_key: str = "") -> Iterator[bytes]:
         """Sends a request once. Yields the lines of a watch, or else the whole body."""
         if not self.token:
             (session,) = self.send("/v3/auth/authenticate", {"name": self.user, "password": PASSWORD})
             self.token = json.loads(session)["token"]
-        return self.send(path, body)
+        return self.send(path, body, method, idempotency_key)
 
-    def call(self, path: str, body: object = None) -> Any:
-        return json.loads(b"".join(self.stream(path, body)))
+    def call(self, path: str, body: object = None, method: str = "POST", idempotency_key: str = "") -> Any:
+        return json.loads(b"".join(self.stream(path, body, method, idempotency_key)) or "null")

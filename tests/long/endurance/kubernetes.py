@@ -38,7 +38,10 @@ def list_keys(client: Client, prefix: str, floor: int = 0) -> Read:
         read.state |= state_of(page.get("kvs", []))
         if not page.get("more"):
             return read
-        request |= {"key": b64encode(b64decode(page["kvs"][-1]["key"]) + b"\0").decode(), "revision": read.revision}
+        start = b64decode(page["kvs"][-1]["key"]) + b"\0"
+        # The recipes' keys and an hour of recorded responses precede the znodes, and are no part of the state.
+        start = max(start, b"/@zk/")
+        request |= {"key": b64encode(start).decode(), "revision": read.revision}
 
 
 class ApiServer:

@@ -13,6 +13,7 @@ from long.endurance.careless import FAULTS, Operator, fault
 from long.endurance.checker import JOURNAL, Read
 from long.endurance.clusters import Client, SecureCluster
 from long.endurance.kubernetes import LEASED, ApiServer, Informer, list_keys, read_standby
+from long.endurance.recipes import PREFIXES, Application
 from long.endurance.resources import Resources
 from long.endurance.world import NODES, REGISTRY, ZNODES, World
 from long.endurance.zookeeper import EPHEMERAL, Sessions
@@ -22,7 +23,7 @@ from suites.standby.stores import PASSWORD
 LAST = f"{REGISTRY}last"
 WATCHES = (JOURNAL, "informer", "standby informer")
 # Each of these events must recur after every fault.
-PROGRESS = ("update", "list", "znode write", "standby read", *WATCHES)
+PROGRESS = ("update", "list", "znode write", "lock", "counter", "standby read", *WATCHES)
 
 
 def set_up(world: World) -> None:
@@ -30,7 +31,8 @@ def set_up(world: World) -> None:
     password.write_text(PASSWORD)
     world.insist(primary, "role", "set", "kube", "--readwrite", REGISTRY, "--compact")
     world.insist(primary, "role", "set", "zk", "--readwrite", "/@zk/")
-    for user in ("root", "kube", "zk"):
+    world.insist(primary, "role", "set", "app", *(f"--readwrite={prefix}" for prefix in PREFIXES))
+    for user in ("root", "kube", "zk", "app"):
         world.insist(primary, "user", "set", user, "--roles", user, "--new-password-from", password)
     primary.command("auth", "enable")
     primary.has_users = True
@@ -55,6 +57,7 @@ def load(world: World, resources: Resources, minutes: float) -> None:
     steps: list[tuple[Callable[[], None], float]] = [
         *((ApiServer(world, f"API server {it}").step, 0.2) for it in range(3)),
         *((Sessions(world, f"sessions {it}").step, 0.2) for it in range(2)),
+        *((Application(world, f"application-{it}").step, 0.3) for it in range(2)),
         (partial(read_standby, world, Client(world.standby, "root")), 1),
         (operator.step, 5 * pace), (operator.compact, 60 * pace), (resources.sample, max(3, 10 * pace))]
     threads = [world.repeat(step, pause_s, world.load_ended) for step, pause_s in steps]

@@ -39,7 +39,7 @@ class World:
         self.survivor = self.random("survivor").choice(NODES)
         self.history: list[Record] = []
         self.events = collections.Counter[str]()
-        # The highest revision that each protocol, each watch and the standby have returned.
+        # The highest revision that each protocol, each watch and the standby have returned, and the fencing tokens.
         self.reached = collections.Counter[str]()
         self.lock = threading.Lock()
         self.errors: list[str] = []
