@@ -274,7 +274,8 @@ def measure_copy(options: argparse.Namespace, folder: pathlib.Path) -> list[Figu
 
 def puts_per_cpu_s(options: argparse.Namespace, primary: Cluster, standby: Cluster | None, *arguments: object) -> float:
     before = machine.total_cpu_seconds(primary)
-    measured = load.run(options.caucus, primary.endpoints, "put", "--warmup", "0s", *arguments, timeout_s=COMMAND_TIMEOUT_S)
+    measured = load.run(options.caucus, primary.endpoints, "put", "--idempotency-keys", "--warmup", "0s", *arguments,
+                        timeout_s=COMMAND_TIMEOUT_S)
     if measured["errors"]:
         raise Failed(f"{measured['errors']} puts failed: {measured['first_error']}")
     last = Gateway(primary.endpoints[0]).put(PROBE_KEY)

@@ -206,6 +206,9 @@ class Comparison:
         clients = clients or (options.list_clients if workload == "list" else options.clients)
         if contender.target == "etcd-grpc":
             more = ["--connections", str(options.grpc_connections), *more]
+        # The client libraries send a key with each write. Batches accept none.
+        if contender.target == "caucus" and workload in ("put", "lock", "publish"):
+            more = ["--idempotency-keys", *more]
         if workload in ("batch", "publish"):
             more = ["--batch-size", "100", *more]
         if "--keys" not in more:

@@ -30,7 +30,7 @@ WARMUP_S = 0.3
 LEARNING_REQUESTS = 5 * DIRECTORIES
 # Under quotas, the queues need this much longer to fill.
 THROTTLED_WARMUP_S = 0.5
-TARGETS = {"grpc": ("--target", "etcd-grpc"), "http": (), "hints": ("--hints",)}
+TARGETS = {"grpc": ("--target", "etcd-grpc"), "http": ("--idempotency-keys",), "hints": ("--idempotency-keys", "--hints")}
 
 ORACLE_REQUESTS = "caucus_oracle_grant_seconds_count"
 # In Caucus, this gauge marks the leader of the placement group, which is the oracle.

@@ -1,6 +1,8 @@
-//! `caucus bench kubernetes` and `caucus bench pods` with a small cluster. Latencies depend on the machine, so only counts are asserted.
+//! `caucus bench` with a small cluster. Latencies depend on the machine, so only counts are asserted.
 
+use caucus_tests::metrics::Scrape;
 use caucus_tests::process::{run, run_at};
+use caucus_tests::wait::{LIMIT, wait_until};
 use caucus_tests::{DevCluster, Options, kv};
 use serde_json::Value;
 
@@ -81,6 +83,29 @@ fn the_pods_workload_counts_the_keys_of_each_operation() {
         assert_eq!(count("events"), count("keys") * watches, "{report}");
     }
     fails("fill --keys 1 --batch-size 1", "already exists");
+}
+
+#[test]
+fn each_keyed_put_stores_its_own_idempotency_record() {
+    let cluster = DevCluster::start(Options::nodes(1));
+    let mut preloaded = 0.0;
+    for options in [
+        "--idempotency-keys",
+        "--idempotency-keys --hints",
+        "--target rust-client",
+    ] {
+        // Only the preload writes, so the number of puts is exact.
+        let line =
+            format!("bench get {options} --keys 8 --clients 2 --warmup 0 --duration 200ms -o json");
+        let finished = run_at(&cluster.endpoints(), line.as_str());
+        let report: Value = serde_json::from_str(&finished.stdout).expect("a report");
+        assert_eq!(report["errors"], 0, "{report}");
+        assert_eq!(report["idempotency_keys"], true);
+        preloaded += 8.0;
+        wait_until(&line, LIMIT, || {
+            Scrape::of(&mut cluster.client(1)).sum("caucus_idempotency_records", &[]) == preloaded
+        });
+    }
 }
 
 #[test]

@@ -1,0 +1,1 @@
+"""Keyed writes to one group for longer than the idempotency window."""
