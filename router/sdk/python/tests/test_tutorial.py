@@ -64,7 +64,7 @@ class Terminals:
                 check=False,
             )
             assert done.returncode == 0, f"`{command}` failed: {done.stdout}{done.stderr}"
-            assert re.fullmatch(re.escape(output).replace("…", ".*"), done.stdout), f"`{command}` printed: {done.stdout}"
+            assert done.stdout == output, command
 
     def _start(self, arguments: list[str]) -> None:
         name = arguments[-1]
