@@ -1,19 +1,14 @@
 //! A complete node on the in-memory engine, without a peer port.
 
 use std::io;
-use std::num::NonZeroU32;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
 use caucus_cancellation::{CancellationChecker, ResourceGauges, SETTLE};
 use caucus_engine::memory::MemoryEngine;
 use caucus_frontend::Frontend;
-use caucus_node::{NodeHooks, NodeParts, NodeSettings, RunningNode, Serving};
+use caucus_node::{NodeParts, RunningNode, Serving};
 use caucus_peer::{Listener, Net, Socket};
-use caucus_placement::{Bootstrap, Voter};
-use caucus_ring::{ClusterMap, Roles};
-use caucus_router::RouterOptions;
 use futures::future::{BoxFuture, pending, ready};
 use tokio::io::{DuplexStream, duplex};
 use tokio::runtime::Handle;
@@ -21,7 +16,8 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-const ADDRESS: &str = "node:1";
+use crate::assembly::{ADDRESS, hooks, is_active, settings};
+
 const START_LIMIT: Duration = Duration::from_secs(60);
 
 pub(crate) struct InProcessNode {
@@ -68,61 +64,6 @@ impl InProcessNode {
 
     pub(crate) fn serving(&self) -> &Serving {
         &self.running.1
-    }
-}
-
-fn is_active(map: &ClusterMap) -> bool {
-    map.has_owners() && map.groups().iter().all(|group| group.state.can_serve())
-}
-
-fn settings() -> NodeSettings {
-    NodeSettings {
-        cluster_name: "test".to_owned(),
-        node: NonZeroU32::new(1),
-        rejoin_after_data_loss: false,
-        roles: Roles::ALL,
-        peer_addr: ADDRESS.to_owned(),
-        client_addr: "node:2".to_owned(),
-        zone: String::new(),
-        voters: vec![Voter {
-            replica: 1,
-            node: 1,
-            peer_addr: ADDRESS.to_owned(),
-        }],
-        seeds: vec![ADDRESS.to_owned()],
-        bootstrap: Bootstrap {
-            vnodes: 16,
-            groups: 2,
-            replication: 1,
-            initial_nodes: 1,
-            created_at_ms: 0,
-        },
-        raft: Default::default(),
-        shard: Default::default(),
-        router: RouterOptions {
-            unix_ms: || 1_790_000_000_000,
-            ..RouterOptions::default()
-        },
-        keeps: Default::default(),
-        liveness: Default::default(),
-        consistency: Default::default(),
-        limits: Default::default(),
-        leader_zone: String::new(),
-    }
-}
-
-fn hooks() -> NodeHooks {
-    let next = AtomicU8::new(1);
-    NodeHooks {
-        commit: "",
-        random: Arc::new(move |bytes: &mut [u8]| {
-            bytes.fill(next.fetch_add(1, Ordering::Relaxed));
-            Ok(())
-        }),
-        rejoin: None,
-        backup_failure: Arc::new(|| None),
-        is_certificate_expired: Arc::new(|| false),
-        reached_connection_limits: Arc::new(Vec::new),
     }
 }
 

@@ -13,17 +13,14 @@ use caucus_api::limits::TXN_KEYS_MAX;
 use caucus_api::shard::Put;
 use caucus_api::txn::TxnBuilder;
 use caucus_cancellation::{CancellationTrial, ResourceGauges, TrialError, TrialResult};
-use caucus_etcd_server::{EtcdOptions, Mount};
 use caucus_frontend::Frontend;
-use caucus_http::{Hooks, Server, ServerOptions};
+use caucus_http::Server;
 use futures::FutureExt as _;
 use tokio::time::{Instant, sleep};
-use tokio_util::sync::CancellationToken;
 
-use super::dispatch::Dispatch;
 use super::node::InProcessNode;
 use super::socket::{BlockingSocket, peer};
-use crate::support::NoFacts;
+pub(crate) use crate::assembly::server;
 
 const LIMIT: Duration = Duration::from_secs(10);
 
@@ -172,30 +169,6 @@ async fn check_table(table: &'static str) {
         points > table.split("\n\n").count(),
         "only {points} await points"
     );
-}
-
-pub(crate) fn server(frontend: &Frontend) -> Arc<Server> {
-    let (node, shutdown) = (Arc::new(NoFacts), CancellationToken::new());
-    let etcd = Mount::new(
-        frontend.clone(),
-        node,
-        EtcdOptions::default(),
-        shutdown.clone(),
-    );
-    let hooks = Hooks {
-        mounts: Box::new(Dispatch { etcd }),
-        metrics_text: Arc::new(String::new),
-        traces: Default::default(),
-        backups: None,
-    };
-    let options = ServerOptions {
-        header_read_timeout: LIMIT,
-        body_timeout: LIMIT,
-        streams_max: 1,
-        shutdown_grace: LIMIT,
-        origins: Vec::new(),
-    };
-    Arc::new(Server::new(frontend.clone(), hooks, options, shutdown))
 }
 
 async fn run_case(server: Arc<Server>, lines: &str, trial: Arc<CancellationTrial>) -> TrialResult {

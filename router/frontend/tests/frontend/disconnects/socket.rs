@@ -1,13 +1,15 @@
 //! A loopback connection. The client blocks the thread, so simulated time does not pass while bytes are in transit.
 
 use std::io::{self, ErrorKind, Read as _, Write as _};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
-use caucus_access::{CachedAuth, Peer};
+use caucus_access::Peer;
 use caucus_cancellation::SETTLE;
 use caucus_tls::Stream;
 use tokio::time::sleep;
+
+pub(crate) use crate::assembly::peer;
 
 pub(super) struct BlockingSocket {
     client: TcpStream,
@@ -50,15 +52,5 @@ impl BlockingSocket {
         let mut bytes = Vec::new();
         self.client.read_to_end(&mut bytes)?;
         Ok(bytes)
-    }
-}
-
-pub(crate) fn peer(address: SocketAddr) -> Peer {
-    Peer {
-        address,
-        certificate: None,
-        is_encrypted: false,
-        seen: CachedAuth::default(),
-        slot: Default::default(),
     }
 }

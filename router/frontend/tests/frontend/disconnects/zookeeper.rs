@@ -10,7 +10,7 @@ use caucus_zookeeper::{
     Acl, Code, ConnectRequest, Create, Path, Read, ReplyHeader, Request, SetData, SetWatches,
     Versioned, WatchOf, xid,
 };
-use caucus_zookeeper_server::{Options, Server};
+use caucus_zookeeper_server::Server;
 use futures::FutureExt as _;
 use futures::future::maybe_done;
 use tokio::time::timeout;
@@ -20,6 +20,7 @@ use tokio_util::task::TaskTracker;
 use super::node::InProcessNode;
 use super::requests::user_with_role;
 use super::socket::BlockingSocket;
+pub(crate) use crate::assembly::zookeeper_options as options;
 
 const EPHEMERAL: i32 = 1;
 const SEQUENTIAL: i32 = 2;
@@ -175,26 +176,4 @@ fn error_codes(mut received: Bytes) -> Vec<i32> {
         .iter_mut()
         .map(|it| ReplyHeader::read(it).unwrap());
     Vec::from_iter(headers.filter(|it| it.xid != xid::EVENT).map(|it| it.error))
-}
-
-pub(crate) fn options() -> Options {
-    let long = Duration::from_secs(600);
-    Options {
-        tree: "test".to_owned(),
-        session_timeout_min: long,
-        session_timeout_max: long,
-        connections_max: 1,
-        frame_bytes_max: 1 << 20,
-        super_digest: String::new(),
-        super_users: Vec::new(),
-        required_auth_schemes: Vec::new(),
-        kerberos: None,
-        has_sequential_reads: false,
-        expiry_interval: long,
-        four_letter_commands: Vec::new(),
-        port: 0,
-        data_dir: String::new(),
-        acceptor: Default::default(),
-        node: 1,
-    }
 }

@@ -6,13 +6,11 @@
 pub mod client;
 pub mod groups;
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use caucus_client::{AuthCache, LinksOptions, Maps, NodeLinks, PlacementClient};
 use caucus_frontend::Frontend;
-use caucus_frontend::etcd::{Database, NodeFacts};
 use caucus_frontend::http::traces::Traces;
 use caucus_frontend::http::{HttpOptions, ServingNode, start};
 use caucus_peer::{Hello, Peers, PeersOptions, TcpNet};
@@ -21,11 +19,11 @@ use caucus_ring::{
     ReplicaId, ReplicaRole, Roles, Rules,
 };
 use caucus_router::{Router, RouterOptions};
-use futures::future::BoxFuture;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use crate::assembly::NoFacts;
 use client::Client;
 use groups::MemoryGroups;
 
@@ -40,27 +38,6 @@ pub struct FrontendServer {
     addr: String,
     stop: CancellationToken,
     task: JoinHandle<()>,
-}
-
-/// A node without a database.
-pub struct NoFacts;
-
-impl NodeFacts for NoFacts {
-    fn node(&self) -> NodeId {
-        NODE
-    }
-
-    fn database(&self) -> Database {
-        Database::default()
-    }
-
-    fn scratch(&self) -> PathBuf {
-        std::env::temp_dir()
-    }
-
-    fn defragment(&self) -> BoxFuture<'static, Result<(), String>> {
-        Box::pin(async { Ok(()) })
-    }
 }
 
 /// Returns a map with groups `1..=GROUPS` on one node and vnodes assigned round-robin.
