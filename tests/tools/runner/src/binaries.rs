@@ -71,6 +71,7 @@ impl Artifact {
                 program: self.executable.clone(),
                 arguments: vec!["--exact".to_owned(), test, "--nocapture".to_owned()],
                 package: self.manifest_path.parent().map(PathBuf::from),
+                uses_cargo: false,
                 round: None,
             });
         Ok(tests.collect())

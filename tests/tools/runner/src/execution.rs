@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
 
-use crate::{LIMIT_VARIABLE, Options};
+use crate::{LIMIT_VARIABLE, Options, reaper};
 
 /// A test or a command.
 #[derive(Clone)]
@@ -20,6 +20,8 @@ pub(crate) struct TestJob {
     pub(crate) arguments: Vec<String>,
     /// The directory of a test's package.
     pub(crate) package: Option<PathBuf>,
+    /// Whether the job runs cargo, so that its CPU time is mostly compilation.
+    pub(crate) uses_cargo: bool,
     /// The number of this run, if the job is repeated.
     pub(crate) round: Option<u16>,
 }
@@ -36,6 +38,9 @@ pub(crate) struct FinishedJob {
     pub(crate) name: String,
     pub(crate) verdict: Verdict,
     pub(crate) duration: Duration,
+    /// The user and system time of all processes of the job.
+    pub(crate) cpu_time: Duration,
+    pub(crate) uses_cargo: bool,
     /// The file with the job's output.
     pub(crate) log: PathBuf,
 }
@@ -52,11 +57,14 @@ impl TestJob {
         // A job at a low priority first waits for all others.
         let limit = options.limit * if low_priority { 3 } else { 1 };
         let start = Instant::now();
-        let status = File::create(&log).and_then(|file| {
+        let result = File::create(&log).and_then(|file| {
             // The test ends with the runner, and its nodes end with the test.
             let mut command = options.priority(low_priority).command("setpriv");
             command
                 .args(["--pdeathsig", "KILL"])
+                // This path stays valid if cargo replaces the runner's file.
+                .arg(format!("/proc/{}/exe", std::process::id()))
+                .arg(reaper::OPTION)
                 .arg(&self.program)
                 .args(&self.arguments);
             if let Some(package) = &self.package {
@@ -69,21 +77,27 @@ impl TestJob {
         });
         let output = std::fs::read(&log).unwrap_or_default();
         FinishedJob {
+            cpu_time: result.as_ref().map_or(Duration::ZERO, |(_, time)| *time),
             verdict: judge(
-                status,
+                result.map(|(status, _)| status),
                 &String::from_utf8_lossy(&output),
                 limit,
                 options.is_strict,
             ),
             name: self.name,
+            uses_cargo: self.uses_cargo,
             duration: start.elapsed(),
             log,
         }
     }
 }
 
-/// Runs a command in a new process group, and then kills the rest of the group. Returns `None` after a timeout.
-fn run_within(command: &mut Command, limit: Duration) -> std::io::Result<Option<ExitStatus>> {
+/// Runs a command in a new process group, and then kills the rest of the group. Returns the exit status, which is
+/// `None` after a timeout, and the CPU time.
+fn run_within(
+    command: &mut Command,
+    limit: Duration,
+) -> std::io::Result<(Option<ExitStatus>, Duration)> {
     let mut child = command.process_group(0).spawn()?;
     let pid = Pid::from_child(&child);
     let (exited, exit) = mpsc::channel();
@@ -97,7 +111,8 @@ fn run_within(command: &mut Command, limit: Duration) -> std::io::Result<Option<
     std::thread::spawn(move || exited.send(wait().is_ok()));
     let is_in_time = exit.recv_timeout(limit).is_ok();
     kill_process_group(pid, Signal::KILL)?;
-    Ok(Some(child.wait()?).filter(|_| is_in_time))
+    let cpu_time = reaper::cpu_time(pid);
+    Ok((Some(child.wait()?).filter(|_| is_in_time), cpu_time?))
 }
 
 fn judge(

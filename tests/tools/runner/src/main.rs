@@ -17,6 +17,7 @@ mod binaries;
 mod execution;
 mod pools;
 mod priority;
+mod reaper;
 mod repetition;
 mod schedule;
 mod summary;
@@ -51,6 +52,11 @@ struct Options {
 }
 
 impl Options {
+    /// Returns the file that lists the duration and the CPU time of each finished test.
+    fn durations(&self) -> PathBuf {
+        self.logs.join("durations.txt")
+    }
+
     fn priority(&self, is_low: bool) -> Priority {
         if is_low {
             self.low_priority
@@ -61,8 +67,14 @@ impl Options {
 }
 
 fn main() -> ExitCode {
-    match options().and_then(|options| run(&options)) {
-        Ok(has_passed) => ExitCode::from(u8::from(!has_passed)),
+    let code = if std::env::args().nth(1).as_deref() == Some(reaper::OPTION) {
+        reaper::run().map_err(|error| format!("cannot run the test: {error}"))
+    } else {
+        let has_passed = options().and_then(|options| run(&options));
+        has_passed.map(|has_passed| ExitCode::from(u8::from(!has_passed)))
+    };
+    match code {
+        Ok(code) => code,
         Err(why) => {
             eprintln!("error: {why}");
             ExitCode::from(2)
@@ -108,6 +120,8 @@ fn run(options: &Options) -> Result<bool, String> {
     let schedule = Schedule::read(&options.schedule)?;
     let logs = std::fs::create_dir_all(&options.logs);
     logs.map_err(|error| format!("{}: {error}", options.logs.display()))?;
+    let durations = std::fs::write(options.durations(), "");
+    durations.map_err(|error| format!("{}: {error}", options.durations().display()))?;
     if let Some(repetition) = &options.repetition {
         return Ok(repetition.run(&schedule, options)?.print(options));
     }

@@ -101,7 +101,7 @@ impl<'a> Pools<'a> {
         while let Some(job) = self.next(pool) {
             let finished = job.run(low_priority, self.options);
             let mut state = self.lock();
-            state.summary.add(finished);
+            state.summary.add(finished, self.options);
             state.queues.entry(pool).or_default().running -= 1;
             self.changed.notify_all();
         }

@@ -112,6 +112,7 @@ impl Schedule {
             program: "bash".into(),
             arguments: [&["-c".to_owned(), line.clone(), name.clone()], options].concat(),
             package: None,
+            uses_cargo: with_cargo,
             round: None,
         });
         jobs.collect()

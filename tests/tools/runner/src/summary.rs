@@ -3,6 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
+use std::fs::File;
+use std::io::Write as _;
 use std::time::{Duration, Instant};
 
 use crate::Options;
@@ -37,7 +39,10 @@ impl Default for Summary {
 }
 
 impl Summary {
-    pub(crate) fn add(&mut self, job: FinishedJob) {
+    pub(crate) fn add(&mut self, job: FinishedJob, options: &Options) {
+        // An interrupted run keeps these lines. `print` sorts them, and reports a file that it cannot write.
+        let durations = File::options().append(true).open(options.durations());
+        let _ = durations.and_then(|mut file| writeln!(file, "{}", line(&job)));
         if job.verdict != Verdict::Passed || job.duration >= REPORTED_FROM {
             let (elapsed, done) = (self.start.elapsed().as_secs(), self.finished.len() + 1);
             let (minutes, seconds) = (elapsed / 60, elapsed % 60);
@@ -68,14 +73,18 @@ impl Summary {
                 }
             }
         }
-        let durations = options.logs.join("durations.txt");
+        let durations = options.durations();
         let all: String = self.finished.iter().map(|job| line(job) + "\n").collect();
         let written = std::fs::write(&durations, all).err();
         self.errors
             .extend(written.map(|error| format!("{}: {error}", durations.display())));
 
         println!("\n== Summary after {} s", self.start.elapsed().as_secs());
-        println!("{} lists the duration of each test.", durations.display());
+        self.print_cpu_time();
+        println!(
+            "{} lists the duration and the CPU time of each test.",
+            durations.display()
+        );
         if self.omitted > 0 {
             println!(
                 "`.ci/run --full` runs {} more tests and checks.",
@@ -97,6 +106,21 @@ impl Summary {
         failed == 0
     }
 
+    fn print_cpu_time(&self) {
+        let seconds = |uses_cargo: bool| {
+            let jobs = self
+                .finished
+                .iter()
+                .filter(|job| job.uses_cargo == uses_cargo);
+            jobs.map(|job| job.cpu_time).sum::<Duration>().as_secs()
+        };
+        println!(
+            "CPU time: {} s in tests, and {} s in commands that compile.",
+            seconds(false),
+            seconds(true)
+        );
+    }
+
     fn failures_by_test(&self) -> BTreeMap<&str, usize> {
         let mut failures = BTreeMap::new();
         for job in &self.finished {
@@ -115,8 +139,9 @@ fn line(job: &FinishedJob) -> String {
         Verdict::Failed(_) => "FAILED",
     };
     format!(
-        "{word:7} {:6.1} s  {}",
+        "{word:7} {:6.1} s {:7.2} CPU s  {}",
         job.duration.as_secs_f64(),
+        job.cpu_time.as_secs_f64(),
         job.name
     )
 }

@@ -148,6 +148,24 @@ fn a_test_that_runs_alone_waits_for_the_others_of_its_pool() {
 }
 
 #[test]
+fn cpu_time_includes_orphaned_processes() {
+    // The kernel ends the orphan after two seconds of CPU time, and `cat` waits for that.
+    let one = ("ONE", "( (ulimit -t 2; while :; do :; done) & ) | cat");
+    let output = run(SCHEDULE, &[], &[one]).output;
+    let (_, total) = output.split_once("CPU time: ").expect("a total");
+    assert!(
+        ["1 s", "2 s"].iter().any(|it| total.starts_with(it)),
+        "{output}"
+    );
+}
+
+#[test]
+fn a_test_that_dies_of_a_signal_fails() {
+    let killed = run(SCHEDULE, &[], &[("ONE", "kill -KILL $$")]);
+    killed.assert_ends(1, "exit status: 137", "5 passed, 1 failed, 0 skipped");
+}
+
+#[test]
 fn a_failed_build_fails_the_run() {
     let failed = run(SCHEDULE, &[], &[("BUILD", "exit 101")]);
     failed.assert_ends(
