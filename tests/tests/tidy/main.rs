@@ -38,7 +38,8 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("caucus-metrics", ""),
     ("caucus-model", ""),
     ("caucus-power", ""),
-    ("caucus-test-runner", ""),
+    ("caucus-sample", ""),
+    ("caucus-test-runner", "sample"),
     ("caucus-api", "accounts lineage ring"),
     ("caucus-raft", "engine metrics peer planted"),
     ("caucus-client", "accounts api metrics peer ring"),
@@ -275,10 +276,10 @@ fn directories_form_layers() {
     assert_none("dependencies against the layers", &wrong);
 }
 
-/// Returns the workspace crates in any dependency table. Every crate may use `sync`, and its tests the fuzz harness
-/// and the generator of names.
+/// Returns the workspace crates in any dependency table. Every crate may use `sync`, and its tests the fuzz harness,
+/// the generator of names and the sampler.
 fn uses(manifest: &toml::Table) -> BTreeSet<String> {
-    const FOR_TESTS: [&str; 2] = ["caucus-fuzz", "caucus-planted"];
+    const FOR_TESTS: [&str; 3] = ["caucus-fuzz", "caucus-planted", "caucus-sample"];
     let tables = ["dependencies", "dev-dependencies", "build-dependencies"];
     let tables = tables
         .iter()

@@ -23,6 +23,7 @@ const SKIP: &str = "echo 'SKIPPED, a test of the engine: no small disk' >&2";
 fn ci_machine() -> Sandbox {
     let sandbox = Sandbox::new();
     sandbox.script(".git/HEAD", "");
+    sandbox.command("git", "echo 00000000ff123456");
     sandbox.command("cargo", CARGO);
     sandbox.command("dpkg-query", "echo installed");
     sandbox.command("go", "echo go1.999.0");
@@ -33,7 +34,7 @@ fn ci_machine() -> Sandbox {
     sandbox.script("tests-of-cargo", "");
     sandbox.script(
         RUNNER,
-        r#"echo "runner strict=${CAUCUS_TEST_STRICT:-} commit-seeds=${CAUCUS_TEST_COMMIT_SEEDS:-} ${*:3}" >>"$HOME/calls""#,
+        r#"echo "runner strict=${CAUCUS_TEST_STRICT:-} seed=${CAUCUS_TEST_SEED:-} full=${CAUCUS_TEST_FULL:-} ${*:3}" >>"$HOME/calls""#,
     );
     sandbox
 }
@@ -49,13 +50,13 @@ fn setup(sandbox: &Sandbox, commands: &str) -> ScriptRun {
 fn the_gate_runs_the_test_command_strictly_and_without_a_filter() {
     let sandbox = ci_machine();
     for (command, options) in [
-        ("deploy/local/test", "strict= commit-seeds= "),
+        ("deploy/local/test", "strict= seed= full= "),
         (
             "deploy/local/test --repeat 5 api",
-            "strict= commit-seeds= --repeat 5 api ",
+            "strict= seed= full= --repeat 5 api ",
         ),
-        (".ci/run", "strict=1 commit-seeds=1 --lints "),
-        (".ci/run --full", "strict=1 commit-seeds=1 --lints --full "),
+        (".ci/run", "strict=1 seed=255 full= --lints "),
+        (".ci/run --full", "strict=1 seed=255 full=1 --lints --full "),
     ] {
         let run = sandbox.run(command).succeeds();
         assert_eq!(

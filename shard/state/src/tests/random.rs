@@ -27,13 +27,17 @@ pub(super) fn property<S: Strategy>(
     test: impl Fn(S::Value) -> Result<(), String>,
 ) {
     let chosen = std::env::var(SEED).ok().and_then(|seed| seed.parse().ok());
-    let seed = chosen.unwrap_or_else(|| xxhash_rust::xxh3::xxh3_64(name.as_bytes()));
+    let seed = chosen
+        .or_else(caucus_sample::seed)
+        .unwrap_or_else(|| xxhash_rust::xxh3::xxh3_64(name.as_bytes()));
     let limit = std::env::var(CASES_MAX)
         .ok()
         .and_then(|max| max.parse().ok());
-    let cases = cases.min(limit.unwrap_or(u32::MAX));
+    let cases = caucus_sample::count(cases).min(limit.unwrap_or(u32::MAX));
     if let Err(error) = search(seed, cases, strategy, test) {
-        panic!("{error}\nTo reproduce: {SEED}={seed} deploy/local/test --lib {name}");
+        panic!(
+            "{error}\nTo reproduce: CAUCUS_TEST_FULL=1 {SEED}={seed} deploy/local/test --lib {name}"
+        );
     }
 }
 

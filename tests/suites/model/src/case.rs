@@ -20,7 +20,7 @@ impl<M: TransitionSystem> CheckableModel for M {
 pub(crate) enum Expected {
     /// No violation exists.
     Holds,
-    /// No violation exists, but the state space is too large for the regular test run.
+    /// No violation exists, but the state space is too large even for the full tier.
     HoldsSlow,
     /// The search finds a violation whose message contains this text.
     Fails(&'static str),
@@ -53,8 +53,8 @@ impl ModelCase {
     }
 
     /// Runs the search and prints a summary line. Also prints the counterexample if it is unexpected or `trace` is set.
-    /// Returns whether the result is the expected one.
-    pub(crate) fn run(&self, bounds: Bounds, trace: bool) -> bool {
+    /// Returns whether the result is the expected one. Only a search that is not exhaustive may end at a bound.
+    pub(crate) fn run(&self, bounds: Bounds, is_exhaustive: bool, trace: bool) -> bool {
         let outcome = self.model.check(bounds);
         let wanted = match self.expected {
             Expected::Fails(part) => Some(part),
@@ -68,7 +68,7 @@ impl ModelCase {
             Some((what, _)) => (format!("fails: {what}"), is_wanted(what)),
             None if outcome.complete => ("holds".to_owned(), wanted.is_none()),
             None => {
-                let may_stop = matches!(self.expected, Expected::HoldsSlow);
+                let may_stop = !is_exhaustive || matches!(self.expected, Expected::HoldsSlow);
                 ("none found, bound hit".to_owned(), may_stop)
             }
         };

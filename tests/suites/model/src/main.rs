@@ -70,7 +70,7 @@ fn main() {
     let trace = std::env::var_os("TRACE").is_some();
     let mut wrong = 0;
     for case in cases().iter().filter(|case| case.name.contains(&filter)) {
-        wrong += usize::from(!case.run(case::bounds(), trace));
+        wrong += usize::from(!case.run(case::bounds(), true, trace));
     }
     if wrong > 0 {
         eprintln!("{wrong} cases had an unexpected result");
@@ -80,9 +80,16 @@ fn main() {
 
 #[cfg(test)]
 fn run(cases: &[ModelCase]) {
+    /// The fast tier explores only this many states of a case, which are those with the shortest paths.
+    const FAST_TIER_STATES_MAX: u64 = 100_000;
+
+    let (mut bounds, is_exhaustive) = (case::bounds(), caucus_sample::is_full());
+    if !is_exhaustive {
+        bounds.states = FAST_TIER_STATES_MAX;
+    }
     let wrong: Vec<&str> = cases
         .iter()
-        .filter(|case| !case.is_slow() && !case.run(case::bounds(), false))
+        .filter(|case| !case.is_slow() && !case.run(bounds, is_exhaustive, false))
         .map(|case| case.name)
         .collect();
     assert!(

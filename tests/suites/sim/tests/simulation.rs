@@ -55,20 +55,9 @@ fn sim(args: &[&str]) -> (bool, String) {
     (output.status.success(), text)
 }
 
-/// Derives a seed from the commit, so that every commit tries other seeds and its result is reproducible.
-fn commit_seed() -> u64 {
-    let head = Command::new("git").args(["rev-parse", "HEAD"]).output();
-    let commit = head.map(|head| head.stdout).unwrap_or_default();
-    let prefix: String = String::from_utf8_lossy(&commit).chars().take(10).collect();
-    u64::from_str_radix(&prefix, 16).expect("CAUCUS_TEST_COMMIT_SEEDS=1 needs git and a checkout")
-}
-
 #[test]
 fn sample_of_seeds_passes() {
-    let first = match std::env::var("CAUCUS_TEST_COMMIT_SEEDS").as_deref() {
-        Ok("1") => commit_seed().to_string(),
-        Ok(_) | Err(_) => FIRST.to_owned(),
-    };
+    let first = caucus_sample::seed().map_or(FIRST.to_owned(), |seed| seed.to_string());
     let (holds, output) = sim(&[
         "--from",
         &first,
@@ -119,7 +108,7 @@ fn a_recovery_keeps_the_best_copy_and_leaves_one_cluster() {
 /// A node must start a learner while no leader can confirm the removal of its old replicas (2928).
 #[test]
 fn recoveries_pass_their_regression_seeds() {
-    for seed in ["1381", "2001", "2193", "2569", "2748", "2928"] {
+    for seed in caucus_sample::of(["1381", "2001", "2193", "2569", "2748", "2928"]) {
         let (holds, output) = sim(&["--recovery", "--basic", "--seed", seed]);
         assert!(holds, "{output}");
     }
@@ -341,7 +330,7 @@ fn unknown_planted_bug_is_not_reported_as_found() {
 
 #[test]
 fn simulated_regression_seeds_pass() {
-    for (seed, what) in FAILED {
+    for (seed, what) in caucus_sample::of(FAILED) {
         let (holds, output) = sim(&["--from", &seed.to_string(), "--length", "300", "--basic"]);
         assert!(holds, "{what}: {output}");
     }
@@ -350,7 +339,7 @@ fn simulated_regression_seeds_pass() {
 /// The trace is identical byte for byte: every packet, fault and history line, with its timestamp.
 #[test]
 fn simulated_seed_reproduces_its_trace() {
-    for seed in ["1", "4", "9", "16", "25"] {
+    for seed in caucus_sample::of(["1", "4", "9", "16", "25"]) {
         let trace = || sim(&["--seed", seed, "--length", "20", "--trace"]).1;
         let (first, second) = (trace(), trace());
         assert!(

@@ -91,6 +91,12 @@ impl Summary {
                 self.omitted
             );
         }
+        if let Some(seed) = caucus_sample::seed() {
+            println!(
+                "{}={seed} repeats the sample of this run.",
+                caucus_sample::SEED_VARIABLE
+            );
+        }
         print!("{listed}");
         if let Some(repetition) = &options.repetition {
             for (name, failures) in self.failures_by_test() {
