@@ -1,0 +1,1 @@
+"""The test that opens the data directories of all releases."""
