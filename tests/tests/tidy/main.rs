@@ -13,6 +13,7 @@ mod sandbox;
 mod scripts;
 mod shared_state;
 mod skips;
+mod tiers;
 mod wording;
 
 use std::collections::{BTreeMap, BTreeSet};

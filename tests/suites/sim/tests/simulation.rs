@@ -8,8 +8,8 @@ use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
 
-/// The number of seeds in the fast tier.
-const SAMPLE_SEEDS: &str = "36";
+/// The number of seeds that follow the seed of the run, before sampling.
+const SAMPLE_SEEDS: u32 = 48;
 /// The first of the fixed seeds.
 const FIRST: &str = "1000";
 const SEEDS: &str = "200";
@@ -62,7 +62,7 @@ fn sample_of_seeds_passes() {
         "--from",
         &first,
         "--seeds",
-        SAMPLE_SEEDS,
+        &caucus_sample::count(SAMPLE_SEEDS).to_string(),
         "--length",
         LENGTH,
     ]);

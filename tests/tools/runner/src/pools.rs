@@ -78,8 +78,13 @@ impl<'a> Pools<'a> {
         std::mem::take(&mut pools.lock().summary)
     }
 
-    pub(crate) fn submit(&self, jobs: Vec<TestJob>) {
+    pub(crate) fn submit(&self, mut jobs: Vec<TestJob>) {
+        let all = jobs.len();
+        if !self.options.selection.full && self.options.repetition.is_none() {
+            jobs = self.schedule.sample(jobs);
+        }
         let mut state = self.lock();
+        state.summary.omitted += all - jobs.len();
         for job in jobs {
             let Some((pool, rank)) = self.schedule.place(&job.name, self.options.selection) else {
                 state.summary.omitted += 1;

@@ -44,6 +44,8 @@ struct ScheduleRule {
     lint: bool,
     #[serde(default)]
     alone: bool,
+    #[serde(default)]
+    sampled: bool,
 }
 
 /// The position of a test in the queue of its pool.
@@ -100,6 +102,19 @@ impl Schedule {
         };
         let is_selected = (selection.full || !rule.full) && (selection.lints || !rule.lint);
         is_selected.then_some((&rule.pool, rank))
+    }
+
+    /// Returns the tests of one binary, without those that the samples of this run omit.
+    pub(crate) fn sample(&self, jobs: Vec<TestJob>) -> Vec<TestJob> {
+        let (mut kept, mut matrices) = (Vec::new(), BTreeMap::<usize, Vec<TestJob>>::new());
+        for job in jobs {
+            match self.first_match(&job.name) {
+                (pattern, rule) if rule.sampled => matrices.entry(pattern).or_default().push(job),
+                _ => kept.push(job),
+            }
+        }
+        kept.extend(matrices.into_values().flat_map(caucus_sample::of));
+        kept
     }
 
     /// Returns the commands that take cargo's options, or the others. Cargo runs only one build at a time, so the first

@@ -20,7 +20,7 @@ pub(crate) struct Summary {
     finished: Vec<FinishedJob>,
     /// The number of selected tests so far.
     pub(crate) submitted: usize,
-    /// The number of tests that belong to another tier.
+    /// The number of tests that belong to another tier or sample.
     pub(crate) omitted: usize,
     /// The failures of the run itself.
     pub(crate) errors: Vec<String>,

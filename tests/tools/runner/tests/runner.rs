@@ -67,6 +67,7 @@ fn run(schedule: &str, options: &[&str], variables: &[(&str, &str)]) -> Run {
         .args(["-c", SCRIPT, runner, CARGO, BINARY, schedule])
         .args(options);
     command
+        .env_remove("CAUCUS_TEST_FULL")
         .env_remove("CAUCUS_TEST_STRICT")
         .envs(variables.iter().copied());
     let done = command.current_dir(&dir).output().expect("bash starts");
@@ -98,6 +99,24 @@ fn every_test_of_the_tier_runs_once() {
     full.assert_ends(0, "Summary", "8 passed, 0 failed, 0 skipped");
     full.calls.retain(|call| !FAST_TIER.contains(&&call[..]));
     assert_eq!(full.calls, ["api slow::one", "lint --release"]);
+}
+
+#[test]
+fn the_seed_selects_the_tests_of_a_sampled_rule() {
+    let sampled = r#"rules = [{ tests = ["my_lib "], pool = "all", sampled = true },"#;
+    let schedule = SCHEDULE.replace("rules = [", sampled);
+    let sample = |seed: u32| {
+        let fast = run(&schedule, &[], &[("CAUCUS_TEST_SEED", &seed.to_string())]);
+        fast.assert_ends(
+            0,
+            &format!("CAUCUS_TEST_SEED={seed} "),
+            "4 passed, 0 failed, 0 skipped",
+        );
+        fast.calls
+    };
+    let first = sample(0);
+    assert!((1..20).any(|seed| sample(seed) != first));
+    run(&schedule, &["--full"], &[]).assert_ends(0, "Summary", "7 passed, 0 failed, 0 skipped");
 }
 
 #[test]
