@@ -19,7 +19,7 @@ const CASES: u32 = 2_000;
 
 #[test]
 fn faulty_model_is_detected() {
-    for fault in ModelFault::ALL {
+    for fault in caucus_sample::of(ModelFault::ALL) {
         let strategy = (acts(), items_max());
         let find = || {
             search(SEED, CASES, &strategy, |(acts, items_max)| {

@@ -276,7 +276,7 @@ fn moves_depend_only_on_the_stored_state() {
     let name = "moves_depend_only_on_the_stored_state";
     let steps = prop::collection::vec(any::<u32>(), 1..120);
     let (cases, has_moved) = ((steps, items_max(), any::<[bool; 2]>()), Cell::new(false));
-    property(name, 100, &cases, |(steps, items_max, converts)| {
+    property(name, 400, &cases, |(steps, items_max, converts)| {
         let mut groups = [
             ReplicaPair::new(1, 0..8, items_max, converts[0]),
             ReplicaPair::new(2, 8..16, items_max, converts[1]),

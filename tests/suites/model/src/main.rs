@@ -81,7 +81,7 @@ fn main() {
 #[cfg(test)]
 fn run(cases: &[ModelCase]) {
     /// The fast tier explores only this many states of a case, which are those with the shortest paths.
-    const FAST_TIER_STATES_MAX: u64 = 100_000;
+    const FAST_TIER_STATES_MAX: u64 = 50_000;
 
     let (mut bounds, is_exhaustive) = (case::bounds(), caucus_sample::is_full());
     if !is_exhaustive {

@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 use serde_json::{Value, json};
 
 /// The number of seeds that follow the seed of the run, before sampling.
-const SAMPLE_SEEDS: u32 = 48;
+const SAMPLE_SEEDS: u32 = 36;
 /// The first of the fixed seeds.
 const FIRST: &str = "1000";
 const SEEDS: &str = "200";

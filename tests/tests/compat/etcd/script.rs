@@ -13,7 +13,7 @@ const SEEDS: std::ops::Range<u64> = 0..12;
 #[test]
 fn responses_match_etcd() {
     let cluster = DevCluster::start(Options::nodes(3));
-    for seed in SEEDS {
+    for seed in caucus_sample::of(SEEDS) {
         let Some(etcd) = real_etcd() else { return };
         run(async {
             let theirs = script::run(channel(etcd.address()), seed).await;
