@@ -25,7 +25,7 @@ use prost::Message;
 
 use super::ReplicaView;
 use super::changes;
-use super::idempotency::{IdempotencyKeys, StoredRequest, is_indexed};
+use super::idempotency::{IdempotencyKeys, RequestChunk, is_indexed};
 use super::record::{self, DedupRecord, SessionRecord, corrupt};
 use super::scope::Routing;
 use super::values::{self, StoredRecord};
@@ -419,17 +419,16 @@ impl Departure {
         key: &[u8],
         value: Bytes,
     ) -> Result<(), Error> {
-        let stored = StoredRequest::decode(self.moment.storage, key, value)?;
-        self.time = stored.time;
-        let vnode = stored.record.vnode;
-        if (vnode == caucus_api::standby::ANY_VNODE || self.is_moving(vnode))
-            && let Some(request) = stored.export(&self.names)
-        {
-            part.add(request.results.len());
-            part.content.requests.push(request);
-        } else if self.after.is_none() {
-            // The copy pauses only between parts, so a long scan must end its part too.
-            part.bytes += SKIPPED_RECORD_BYTES;
+        let chunk = RequestChunk::decode(self.moment.storage, key, value)?;
+        self.time = chunk.place.time;
+        for request in chunk.export(self.names) {
+            if request.vnode == caucus_api::standby::ANY_VNODE || self.is_moving(request.vnode) {
+                part.add(request.results.len());
+                part.content.requests.push(request);
+            } else if self.after.is_none() {
+                // The copy pauses only between parts, so a long scan must end its part too.
+                part.bytes += SKIPPED_RECORD_BYTES;
+            }
         }
         Ok(())
     }

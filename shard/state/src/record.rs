@@ -84,6 +84,9 @@ pub(super) struct IdempotencyState {
     pub(super) horizon_ms: u64,
     #[prost(message, required, tag = "3")]
     pub(super) queue: IdempotencyQueue,
+    /// The number of the last chunk, which wraps around.
+    #[prost(uint32, tag = "4")]
+    pub(super) last_chunk: u32,
 }
 
 /// The totals of some idempotency records.
@@ -256,6 +259,18 @@ pub(super) struct IdempotentRecord {
     /// The stored results of a transaction: an encoded `TxnDone`. Requires format level 13.
     #[prost(bytes = "bytes", tag = "5")]
     pub(super) results: Bytes,
+    /// The request's ID. Below format level 14, only the engine key stores it.
+    #[prost(fixed64, tag = "6")]
+    pub(super) session: u64,
+    #[prost(fixed64, tag = "7")]
+    pub(super) sequence: u64,
+}
+
+/// A chunk of idempotency records. Requires format level 14.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct IdempotentRecords {
+    #[prost(message, repeated, tag = "1")]
+    pub(super) records: Vec<IdempotentRecord>,
 }
 
 /// The progress of a session.
@@ -370,13 +385,25 @@ mod tests {
             idempotency: Some(IdempotencyState {
                 time_ms: 1,
                 horizon_ms: 2,
+                last_chunk: 6,
                 queue,
             }),
             ..PositionRecord::default()
         };
         assert_eq!(
             position.encode_to_vec(),
-            [50, 12, 8, 1, 16, 2, 26, 6, 8, 3, 16, 4, 24, 5]
+            [50, 14, 8, 1, 16, 2, 26, 6, 8, 3, 16, 4, 24, 5, 32, 6]
+        );
+        let records = vec![IdempotentRecord {
+            session: 1,
+            sequence: 2,
+            ..IdempotentRecord::default()
+        }];
+        assert_eq!(
+            IdempotentRecords { records }.encode_to_vec(),
+            [
+                10, 20, 26, 0, 49, 1, 0, 0, 0, 0, 0, 0, 0, 57, 2, 0, 0, 0, 0, 0, 0, 0
+            ]
         );
         assert_eq!(
             keys::idempotency_index(1, 2, 3)[..],

@@ -1,14 +1,19 @@
-//! The index from the ID of an idempotency record to its timestamp.
+//! The index from the ID of an idempotency record to its chunk.
 
 use std::collections::HashMap;
 use std::sync::{Arc, MutexGuard};
 
+use bytes::Buf;
 use caucus_engine::{Error, Reader, Space, keys};
 use caucus_raft::Txn;
 use caucus_sync::Mutex;
 
+use super::chunk::ChunkPlace;
 use super::{IdempotencyId, is_indexed};
 use crate::record::corrupt;
+
+/// The size of a timestamp and a chunk number.
+const PLACE_BYTES: usize = 12;
 
 /// The index of one replica. Only the entries from below format level 14 are in memory, where clones share them.
 #[derive(Clone, Default)]
@@ -20,20 +25,26 @@ impl IdempotencyIndex {
         self.0.lock().expect("the mutex is not poisoned")
     }
 
-    /// Returns the timestamp of a stored record, which may have expired.
+    /// Returns the place of a stored record, which may have expired.
     pub(crate) fn get(
         &self,
         reader: &dyn Reader,
         storage: keys::StorageId,
         id: IdempotencyId,
-    ) -> Result<Option<u64>, Error> {
-        if let Some(time) = self.in_memory().get(&id) {
-            return Ok(Some(*time));
+    ) -> Result<Option<ChunkPlace>, Error> {
+        if let Some(&time) = self.in_memory().get(&id) {
+            return Ok(Some(ChunkPlace { time, suffix: id }));
         }
-        let stored = reader.get(Space::State, &keys::idempotency_index(storage, id.0, id.1))?;
-        let time = stored.map(|it| it[..].try_into().map(u64::from_be_bytes));
-        time.transpose()
-            .map_err(|_| corrupt("the index of an idempotency record"))
+        let Some(mut stored) =
+            reader.get(Space::State, &keys::idempotency_index(storage, id.0, id.1))?
+        else {
+            return Ok(None);
+        };
+        if stored.len() != PLACE_BYTES {
+            return Err(corrupt("the index of an idempotency record"));
+        }
+        let (time, suffix) = (stored.get_u64(), (0, stored.get_u32().into()));
+        Ok(Some(ChunkPlace { time, suffix }))
     }
 
     /// Returns those of the IDs that have no record.
@@ -50,10 +61,14 @@ impl IdempotencyIndex {
         Ok(ids)
     }
 
-    pub(super) fn insert(&self, txn: &mut Txn, id: IdempotencyId, time: u64) {
+    pub(super) fn insert(&self, txn: &mut Txn, id: IdempotencyId, place: ChunkPlace) {
+        let (time, number) = (place.time, place.suffix.1 as u32);
         if is_indexed(time) {
             let key = keys::idempotency_index(txn.storage(), id.0, id.1);
-            txn.put(key, time.to_be_bytes().to_vec());
+            txn.put(
+                key,
+                [&time.to_be_bytes()[..], &number.to_be_bytes()[..]].concat(),
+            );
         } else {
             self.in_memory().insert(id, time);
         }

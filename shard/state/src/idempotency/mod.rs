@@ -1,8 +1,9 @@
 //! The records of requests with a client's idempotency key, which a group retains for a time window (protocols.md §3).
 //!
 //! ```text
-//!  IDEMPOTENT         timestamp | session | sequence  ▶  home vnode, fingerprint, outcome, results
-//!  IDEMPOTENCY_INDEX  session | sequence              ▶  timestamp
+//!  IDEMPOTENT         timestamp | 0 | chunk number    ▶  records: ID, home vnode, fingerprint, outcome, results
+//!  IDEMPOTENCY_INDEX  session | sequence              ▶  timestamp u64 | chunk number u32
+//!  IDEMPOTENT         timestamp | session | sequence  ▶  one record from below format level 14
 //! ```
 //!
 //! Time comes from the log, so every replica expires a record at the same entry. No record is evicted within its window,
@@ -11,20 +12,16 @@
 //! At format level 14, the group's time advances by [`INDEXED_FROM_MS`]. The records from then on have an index on disk.
 //! Earlier records are not converted: their index stays in memory until they have expired.
 
+mod chunk;
 mod index;
 mod pages;
 mod queue;
 mod table;
 
-use bytes::Bytes;
-use caucus_api::shard::MovedRequest;
-use caucus_engine::{Error, keys};
-use prost::Message;
-
+pub(crate) use self::chunk::RequestChunk;
 pub(crate) use self::index::IdempotencyIndex;
 pub use self::pages::list_requests;
 pub(crate) use self::table::IdempotencyTable;
-use crate::record::{IdempotentRecord, corrupt};
 
 /// The origin of a group's time from format level 14. Earlier levels count from 0, and never reach it. The distance lets
 /// a new group give a timestamp to a record that is older than the group.
@@ -67,43 +64,5 @@ impl IdempotencyKeys {
     pub fn has_expired(&self, horizon: u64) -> bool {
         let horizon = horizon.max(self.horizon);
         self.count > 0 && indexed_time(self.oldest) < indexed_time(horizon)
-    }
-}
-
-/// A record with the parts of its engine key.
-pub(crate) struct StoredRequest {
-    pub(crate) time: u64,
-    id: IdempotencyId,
-    pub(crate) record: IdempotentRecord,
-}
-
-impl StoredRequest {
-    pub(crate) fn decode(
-        storage: keys::StorageId,
-        key: &[u8],
-        value: Bytes,
-    ) -> Result<StoredRequest, Error> {
-        let place = keys::parse_idempotent(storage, key);
-        let (time, session, sequence) =
-            place.ok_or_else(|| corrupt("the key of an idempotency record"))?;
-        let record =
-            IdempotentRecord::decode(value).map_err(|_| corrupt("an idempotency record"))?;
-        let id = (session, sequence);
-        Ok(StoredRequest { time, id, record })
-    }
-
-    /// Returns the record for another group, unless it has expired. The age comes from the replicated time, because the
-    /// clock of a deposed leader can be ahead of its successor's timestamps.
-    pub(crate) fn export(self, group: &IdempotencyKeys) -> Option<MovedRequest> {
-        let time = indexed_time(self.time);
-        (time >= group.horizon).then(|| MovedRequest {
-            session: self.id.0,
-            sequence: self.id.1,
-            vnode: self.record.vnode,
-            outcome: Some(self.record.outcome),
-            fingerprint: self.record.fingerprint,
-            results: self.record.results,
-            age_ms: group.time.saturating_sub(time),
-        })
     }
 }

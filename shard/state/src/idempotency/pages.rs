@@ -3,13 +3,13 @@
 use caucus_api::shard::{RequestCursor, RequestPage};
 use caucus_engine::{Direction, Error, Space, keys};
 
-use super::{IdempotencyKeys, StoredRequest, indexed_time, is_indexed};
+use super::{IdempotencyKeys, RequestChunk, indexed_time, is_indexed};
 use crate::ReplicaView;
 use crate::record::corrupt;
 
 /// The size at which a page ends.
 const PAGE_BYTES: usize = 1 << 20;
-/// The charge for a record in addition to its results, which limits a page to 4,096 records.
+/// The charge for a record in addition to its results, which limits a page to about 4,000 records.
 const RECORD_BYTES: usize = 256;
 
 /// Returns the records from a cursor on, in the order of their timestamps. `term` is the leader's.
@@ -35,11 +35,12 @@ pub fn list_requests(
         next = (cursor.time_ms, cursor.session, cursor.sequence);
     } else if (1..view.names.count).contains(&(cursor.newest as usize)) {
         let mut scan = snapshot.scan(Space::State, &all.start, &all.end, Direction::Reverse)?;
-        for _ in 1..cursor.newest {
-            scan.next()?;
-        }
-        if let Some((key, _)) = scan.next()? {
+        let mut count = 0;
+        while count < cursor.newest as usize
+            && let Some((key, value)) = scan.next()?
+        {
             next = position(&key)?;
+            count += RequestChunk::decode(storage, &key, value)?.records.len();
         }
     }
     let start = keys::idempotent(storage, next.0, next.1, next.2);
@@ -51,9 +52,10 @@ pub fn list_requests(
         if more {
             break;
         }
-        let request = StoredRequest::decode(storage, &key, value)?.export(&names);
-        bytes += RECORD_BYTES + request.as_ref().map_or(0, |it| it.results.len());
-        requests.extend(request);
+        for request in RequestChunk::decode(storage, &key, value)?.export(names) {
+            bytes += RECORD_BYTES + request.results.len();
+            requests.push(request);
+        }
     }
     // A later request may get the last timestamp again, with a lower ID.
     let (time_ms, session, sequence) = if more { next } else { (next.0, 0, 0) };

@@ -3,31 +3,31 @@
 use caucus_engine::{Direction, Error, Reader, Space, keys};
 use caucus_raft::Txn;
 
-use super::StoredRequest;
-use crate::record::{IdempotencyQueue, corrupt};
+use super::RequestChunk;
+use crate::record::{IdempotencyQueue, IdempotentRecord, corrupt};
 
 impl IdempotencyQueue {
-    pub(super) fn add(&mut self, stored: &StoredRequest) {
-        if self.count == 0 || stored.time < self.oldest {
-            self.oldest = stored.time;
+    pub(super) fn add(&mut self, time: u64, record: &IdempotentRecord) {
+        if self.count == 0 || time < self.oldest {
+            self.oldest = time;
         }
         self.count += 1;
-        self.copies += u64::from(stored.record.is_copy);
+        self.copies += u64::from(record.is_copy);
     }
 
-    pub(super) fn remove(&mut self, stored: &StoredRequest) {
+    pub(super) fn remove(&mut self, record: &IdempotentRecord) {
         self.count -= 1;
-        self.copies -= u64::from(stored.record.is_copy);
+        self.copies -= u64::from(record.is_copy);
     }
 
-    /// Returns at most `limit` of the records before a time, which the caller must remove. The scan starts at the oldest
-    /// record, so it does not visit the tombstones of earlier calls.
+    /// Returns the chunks before a time until they have `limit` records. The caller must remove them. The scan starts at
+    /// the oldest record, so it does not visit the tombstones of earlier calls.
     pub(super) fn take_before(
         &mut self,
         txn: &Txn,
         before: u64,
         limit: usize,
-    ) -> Result<Vec<StoredRequest>, Error> {
+    ) -> Result<Vec<RequestChunk>, Error> {
         let mut expired = Vec::new();
         if self.count == 0 || self.oldest >= before {
             return Ok(expired);
@@ -35,16 +35,18 @@ impl IdempotencyQueue {
         let start = keys::idempotent(txn.storage(), self.oldest, 0, 0);
         let end = keys::kind_range(txn.storage(), keys::state_kind::IDEMPOTENT).end;
         let mut scan = txn.scan(Space::State, &start, &end, Direction::Forward)?;
-        for _ in 0..self.count {
+        let mut taken = 0;
+        while taken < self.count as usize {
             let (key, value) = scan
                 .next()?
                 .ok_or_else(|| corrupt("the count of the idempotency records"))?;
-            let stored = StoredRequest::decode(txn.storage(), &key, value)?;
-            self.oldest = stored.time;
-            if stored.time >= before || expired.len() == limit {
+            let chunk = RequestChunk::decode(txn.storage(), &key, value)?;
+            self.oldest = chunk.place.time;
+            if self.oldest >= before || taken >= limit {
                 break;
             }
-            expired.push(stored);
+            taken += chunk.records.len();
+            expired.push(chunk);
         }
         Ok(expired)
     }

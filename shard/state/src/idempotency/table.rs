@@ -7,18 +7,21 @@ use caucus_planted as planted;
 use caucus_raft::{StateView, Txn};
 use prost::Message;
 
+use super::chunk::ChunkPlace;
 use super::{
-    INDEXED_FROM_MS, IdempotencyId, IdempotencyIndex, IdempotencyKeys, StoredRequest, indexed_time,
+    INDEXED_FROM_MS, IdempotencyId, IdempotencyIndex, IdempotencyKeys, RequestChunk, indexed_time,
     is_indexed,
 };
 use crate::record::{IdempotencyQueue, IdempotencyState, IdempotentRecord, corrupt};
 
-/// A batch deletes at most this many expired records of a queue, and two for each of its writes.
+/// A batch deletes about this many expired records of a queue, and two for each of its writes.
 const EXPIRED_MAX: usize = 500;
 /// An age of 35 years, which exceeds every window.
 const AGE_MS_MAX: u64 = 1 << 40;
-/// The approximate size on disk of a record's key and its index entry.
-const KEY_BYTES: u64 = 64;
+/// The approximate size on disk of an index entry.
+const INDEX_BYTES: u64 = 32;
+/// The size of the records in a chunk, which keeps it out of the engine's blob files.
+const CHUNK_BYTES: usize = 1024;
 /// Freed bytes are declared in steps, because the engine reclaims space on a full disk only when the deletes pause.
 const FREED_STEP_BYTES: u64 = 4 << 20;
 /// A smaller batch looks up each ID separately.
@@ -42,6 +45,9 @@ pub(crate) struct IdempotencyTable {
     /// The records from below format level 14, and the newest of their timestamps.
     legacy: IdempotencyQueue,
     legacy_newest: u64,
+    /// The chunk that the current entry is filling, and the size of its records.
+    open: RequestChunk,
+    open_bytes: usize,
     undeclared_bytes: u64,
     /// IDs of the last batch that have no record.
     absent: foldhash::HashSet<IdempotencyId>,
@@ -67,10 +73,12 @@ impl IdempotencyTable {
         let range = at(0)..at(INDEXED_FROM_MS / 2);
         let (mut scan, mut entries) = (view.scan(&range)?, std::collections::HashMap::new());
         while let Some((key, value)) = scan.next()? {
-            let stored = StoredRequest::decode(view.storage(), &key, value)?;
-            self.legacy.add(&stored);
-            self.legacy_newest = stored.time;
-            entries.insert(stored.id, stored.time);
+            let chunk = RequestChunk::decode(view.storage(), &key, value)?;
+            self.legacy_newest = chunk.place.time;
+            for record in &chunk.records {
+                self.legacy.add(chunk.place.time, record);
+                entries.insert(record.id(), chunk.place.time);
+            }
         }
         if planted::is(planted::NAMES_FORGOTTEN_ON_RESTART) {
             entries.clear();
@@ -126,7 +134,7 @@ impl IdempotencyTable {
         if self.state().is_none() {
             while self.legacy.count > 0 && self.legacy.oldest < before {
                 let expired = self.legacy.take_before(txn, before, EXPIRED_MAX)?;
-                expired.iter().for_each(|stored| self.remove(txn, stored));
+                self.remove_chunks(txn, expired);
             }
             return Ok(());
         }
@@ -138,7 +146,7 @@ impl IdempotencyTable {
         );
         let mut expired = self.state.queue.take_before(txn, horizon, limit)?;
         expired.extend(self.legacy.take_before(txn, legacy_horizon, limit)?);
-        expired.iter().for_each(|stored| self.remove(txn, stored));
+        self.remove_chunks(txn, expired);
         Ok(())
     }
 
@@ -170,28 +178,27 @@ impl IdempotencyTable {
 
     /// Returns the unexpired record of a request.
     pub(crate) fn get(&self, txn: &Txn, id: &RequestId) -> Result<Option<IdempotentRecord>, Error> {
-        let stored = self.find(txn, (id.session, id.sequence))?;
-        Ok(stored
-            .filter(|it| self.is_live(it.time))
-            .map(|it| it.record))
+        let found = self.find(txn, (id.session, id.sequence))?;
+        Ok(found.and_then(|(place, record)| self.is_live(place.time).then_some(record)))
     }
 
     /// Records an executed request, which has no unexpired record.
-    pub(crate) fn record(
-        &mut self,
-        txn: &mut Txn,
-        id: &RequestId,
-        record: IdempotentRecord,
-    ) -> Result<(), Error> {
-        let (id, time) = ((id.session, id.sequence), self.state.time_ms);
+    pub(crate) fn record(&mut self, txn: &mut Txn, record: IdempotentRecord) -> Result<(), Error> {
         // The later deletion of an expired record with this ID would remove the new index entry.
         if self.summary().has_expired(self.state.horizon_ms)
-            && let Some(expired) = self.find(txn, id)?
+            && let Some((place, expired)) = self.find(txn, record.id())?
         {
-            self.remove(txn, &expired);
+            self.remove_record(txn, place, &expired)?;
         }
-        self.insert(txn, &StoredRequest { time, id, record });
+        self.insert(txn, self.state.time_ms, record);
         Ok(())
+    }
+
+    /// Writes the open chunk. Every entry that adds records must end with this call.
+    pub(crate) fn close_chunk(&mut self, txn: &mut Txn) {
+        if std::mem::take(&mut self.open_bytes) > 0 {
+            std::mem::take(&mut self.open).write(txn);
+        }
     }
 
     /// Records a request that another group executed. `is_copy` is set for the move of a key range.
@@ -215,22 +222,24 @@ impl IdempotencyTable {
             return Ok(());
         }
         let outcome = request.outcome.unwrap_or_default();
-        if let Some(known) = self.find(txn, id)? {
+        if let Some((place, known)) = self.find(txn, id)? {
             // A key can have expired and been used again while its vnode was in another group.
-            let is_superseded = has_index && known.record.outcome.revision < outcome.revision;
-            if self.is_live(known.time) && !is_superseded {
+            let is_superseded = has_index && known.outcome.revision < outcome.revision;
+            if self.is_live(place.time) && !is_superseded {
                 return Ok(());
             }
-            self.remove(txn, &known);
+            self.remove_record(txn, place, &known)?;
         }
         let record = IdempotentRecord {
+            session: request.session,
+            sequence: request.sequence,
             vnode: request.vnode,
             fingerprint: request.fingerprint,
             outcome,
             is_copy: is_copy || request.vnode == caucus_api::standby::ANY_VNODE,
             results: request.results.clone(),
         };
-        self.insert(txn, &StoredRequest { time, id, record });
+        self.insert(txn, time, record);
         Ok(())
     }
 
@@ -238,18 +247,24 @@ impl IdempotencyTable {
         indexed_time(time) >= self.state.horizon_ms
     }
 
-    fn find(&self, txn: &Txn, id: IdempotencyId) -> Result<Option<StoredRequest>, Error> {
+    fn find(
+        &self,
+        txn: &Txn,
+        id: IdempotencyId,
+    ) -> Result<Option<(ChunkPlace, IdempotentRecord)>, Error> {
         if self.absent.contains(&id) {
             return Ok(None);
         }
-        let Some(time) = self.index.get(txn, txn.storage(), id)? else {
+        let Some(place) = self.index.get(txn, txn.storage(), id)? else {
             return Ok(None);
         };
-        let key = keys::idempotent(txn.storage(), time, id.0, id.1);
-        let value = txn
-            .get(&key)?
-            .ok_or_else(|| corrupt("the index of an idempotency record"))?;
-        StoredRequest::decode(txn.storage(), &key, value).map(Some)
+        let records = match self.open_bytes > 0 && place == self.open.place {
+            true => self.open.records.clone(),
+            false => RequestChunk::read(txn, place)?.records,
+        };
+        let record = records.into_iter().find(|it| it.id() == id);
+        let record = record.ok_or_else(|| corrupt("the index of an idempotency record"))?;
+        Ok(Some((place, record)))
     }
 
     fn queue(&mut self, time: u64) -> &mut IdempotencyQueue {
@@ -259,24 +274,52 @@ impl IdempotencyTable {
         }
     }
 
-    fn insert(&mut self, txn: &mut Txn, stored: &StoredRequest) {
-        let StoredRequest { time, id, .. } = *stored;
-        let key = keys::idempotent(txn.storage(), time, id.0, id.1);
-        txn.put(key, stored.record.encode_to_vec());
-        self.absent.remove(&id);
-        self.index.insert(txn, id, time);
-        self.queue(time).add(stored);
+    fn insert(&mut self, txn: &mut Txn, time: u64, record: IdempotentRecord) {
+        let (id, bytes) = (record.id(), record.encoded_len());
         if !is_indexed(time) {
+            self.close_chunk(txn);
+            self.open.place = ChunkPlace { time, suffix: id };
             self.legacy_newest = time;
+        } else if time != self.open.place.time || self.open_bytes + bytes > CHUNK_BYTES {
+            self.close_chunk(txn);
+            self.state.last_chunk = self.state.last_chunk.wrapping_add(1);
+            let suffix = (0, self.state.last_chunk.into());
+            self.open.place = ChunkPlace { time, suffix };
+        }
+        self.absent.remove(&id);
+        self.index.insert(txn, id, self.open.place);
+        self.queue(time).add(time, &record);
+        self.open.records.push(record);
+        self.open_bytes += bytes;
+    }
+
+    fn remove_chunks(&mut self, txn: &mut Txn, chunks: Vec<RequestChunk>) {
+        for chunk in chunks {
+            txn.delete(chunk.place.key(txn.storage()));
+            for record in &chunk.records {
+                self.unindex(txn, chunk.place.time, record);
+            }
         }
     }
 
-    fn remove(&mut self, txn: &mut Txn, stored: &StoredRequest) {
-        let StoredRequest { time, id, .. } = *stored;
-        txn.delete(keys::idempotent(txn.storage(), time, id.0, id.1));
-        self.index.remove(txn, id, time);
-        self.queue(time).remove(stored);
-        self.undeclared_bytes += KEY_BYTES + stored.record.encoded_len() as u64;
+    fn remove_record(
+        &mut self,
+        txn: &mut Txn,
+        place: ChunkPlace,
+        record: &IdempotentRecord,
+    ) -> Result<(), Error> {
+        self.close_chunk(txn);
+        let mut chunk = RequestChunk::read(txn, place)?;
+        chunk.records.retain(|it| it.id() != record.id());
+        chunk.write(txn);
+        self.unindex(txn, place.time, record);
+        Ok(())
+    }
+
+    fn unindex(&mut self, txn: &mut Txn, time: u64, record: &IdempotentRecord) {
+        self.index.remove(txn, record.id(), time);
+        self.queue(time).remove(record);
+        self.undeclared_bytes += INDEX_BYTES + record.encoded_len() as u64;
         if self.undeclared_bytes >= FREED_STEP_BYTES {
             txn.frees(std::mem::take(&mut self.undeclared_bytes));
         }

@@ -313,6 +313,7 @@ impl GroupState {
                 self.idempotent.import(txn, request, true)?;
             }
         }
+        self.idempotent.close_chunk(txn);
         Ok(())
     }
 

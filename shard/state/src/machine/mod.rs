@@ -251,6 +251,7 @@ impl GroupState {
                 block_end = block_end.saturating_add(count.into());
             }
         }
+        self.idempotent.close_chunk(txn);
         self.packed.clear();
         changes::index(
             txn,

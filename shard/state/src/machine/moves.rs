@@ -246,6 +246,7 @@ impl GroupState {
             let is_copy = moving.is_partial(Vnode(request.vnode as u16));
             self.idempotent.import(txn, request, is_copy)?;
         }
+        self.idempotent.close_chunk(txn);
         let items = others.into_iter().map(|request| DedupItem {
             session: request.session,
             sequence: request.sequence,

@@ -70,9 +70,11 @@ impl GroupState {
                 fingerprint,
                 outcome,
                 is_copy: false,
+                session: id.session,
+                sequence: id.sequence,
                 results,
             };
-            return self.idempotent.record(txn, id, record);
+            return self.idempotent.record(txn, record);
         }
         let item = DedupItem {
             session: id.session,
