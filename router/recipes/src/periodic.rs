@@ -11,10 +11,11 @@ use tokio::time::sleep;
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Runs `repair` at once, and then at intervals unless the placement leader does. A failed run is retried sooner.
+/// Every router knows the repair from the format level `since`.
 pub(crate) async fn repair_periodically<E: Display, F: Future<Output = Result<(), E>>>(
     system: &Frontend,
     task: BackgroundTask,
-    interval: Duration,
+    (interval, since): (Duration, FormatLevel),
     repair: impl Fn() -> F,
 ) {
     loop {
@@ -22,19 +23,19 @@ pub(crate) async fn repair_periodically<E: Display, F: Future<Output = Result<()
         let is_repaired = system.check_primary().is_ok()
             && repair().await.map_err(|error| task.retries(error)).is_ok();
         sleep(if is_repaired { interval } else { RETRY_DELAY }).await;
-        while is_repaired && is_left_to_leader(system) {
+        while is_repaired && is_left_to_leader(system, since) {
             sleep(interval).await;
         }
     }
 }
 
-/// Whether another node leads the placement group and runs the repairs. Only the routers of 0.5.0 and later run them.
-fn is_left_to_leader(system: &Frontend) -> bool {
+/// Whether another node leads the placement group and runs the repairs.
+fn is_left_to_leader(system: &Frontend, since: FormatLevel) -> bool {
     let leader = NodeId(system.placement_facts().leader as u32);
     let Some(map) = system.map() else {
         return false;
     };
-    system.supports(FormatLevel::Release0_5)
+    system.supports(since)
         && system.local_node() != Some(leader)
         && map.node(leader).is_some_and(|node| node.roles.router)
 }

@@ -18,7 +18,7 @@ use caucus_api::range::RESPONSES;
 use caucus_api::shard::{Put, Remove, Span};
 use caucus_api::txn::{TxnBuilder, below};
 use caucus_metrics::BackgroundTask;
-use caucus_ring::Revision;
+use caucus_ring::{FormatLevel, Revision};
 use caucus_router::{Error, Listing};
 use prost::Message;
 use tokio::time::{Instant, sleep};
@@ -185,7 +185,13 @@ pub async fn sweep_periodically(frontend: Frontend) {
     sleep(FIRST_SWEEP_DELAY).await;
     let system = frontend.as_system().exempt_from_quotas();
     let task = BackgroundTask::RecordedResponses;
-    repair_periodically(&system, task, SWEEP_INTERVAL, || sweep(&system)).await;
+    repair_periodically(
+        &system,
+        task,
+        (SWEEP_INTERVAL, FormatLevel::Release0_6),
+        || sweep(&system),
+    )
+    .await;
 }
 
 async fn sweep(system: &Frontend) -> Result<(), Error> {
@@ -206,8 +212,24 @@ async fn sweep_directory(system: &Frontend, digit: &str) -> Result<(), Error> {
         keys_only: true,
         ..Listing::default()
     };
-    // A restore may still be writing the records of its backup.
-    while listing.start < listing.end && system.unfinished_restore_count() == 0 {
+    // A clock that is hours ahead must not remove live records, so a recent record has to confirm it.
+    let recent = Listing {
+        start: listing.end.clone(),
+        end: key_of(digit, u32::MAX.into(), ""),
+        limit: 1,
+        keys_only: true,
+        ..Listing::default()
+    };
+    let deadline = Instant::now() + system.options().timeout;
+    if system
+        .list(&recent, Revision(0), deadline)
+        .await?
+        .items
+        .is_empty()
+    {
+        return Ok(());
+    }
+    while listing.start < listing.end {
         let deadline = Instant::now() + system.options().timeout;
         let page = system.list(&listing, Revision(0), deadline).await?;
         let end = page.next.unwrap_or_else(|| listing.end.clone());

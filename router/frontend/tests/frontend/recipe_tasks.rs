@@ -148,7 +148,13 @@ async fn expired_responses_are_removed_in_chunks_without_a_request() {
     let hour = (system.options().unix_ms)() / 3_600_000 + 1;
     let key =
         |digit: u8, hour: u64, id: u32| Bytes::from(format!("/@request/{digit:x}/{hour:08x}/{id}"));
-    let live = [key(0, hour - 1, 0), key(0, hour, 0), key(15, hour + 1, 0)];
+    // No recent record confirms the clock in directory 7.
+    let live = [
+        key(0, hour - 1, 0),
+        key(0, hour, 0),
+        key(7, hour - 2, 0),
+        key(15, hour + 1, 0),
+    ];
     let mut keys = Vec::from_iter((0..1200).map(|id| key(0, hour - 2, id)));
     keys.push(key(15, 1, 0));
     keys.extend(live.clone());
@@ -187,5 +193,5 @@ async fn expired_responses_are_removed_in_chunks_without_a_request() {
         counts.push(page.unwrap().items.len());
     }
     counts.dedup();
-    assert_eq!(counts, [1204, 704, 204, 4, 3]);
+    assert_eq!(counts, [1205, 705, 205, 5, 4]);
 }

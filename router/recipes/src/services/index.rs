@@ -53,7 +53,13 @@ pub(super) fn update(service: &str, id: &str, lease: Option<u64>) -> TxnBuilder 
 /// Reconciles the index at once, and then at intervals.
 pub(super) async fn reconcile_periodically(system: &Frontend) {
     let task = BackgroundTask::HealthCheck;
-    repair_periodically(system, task, RECONCILE_INTERVAL, || reconcile(system)).await;
+    repair_periodically(
+        system,
+        task,
+        (RECONCILE_INTERVAL, caucus_ring::FormatLevel::Release0_5),
+        || reconcile(system),
+    )
+    .await;
 }
 
 async fn reconcile(system: &Frontend) -> Result<(), Error> {

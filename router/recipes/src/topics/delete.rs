@@ -210,7 +210,13 @@ pub async fn deleted(frontend: &Frontend, deadline: Instant) -> Result<Vec<Strin
 pub async fn sweep_periodically(frontend: Frontend) {
     let system = frontend.as_system();
     let task = BackgroundTask::TopicRetention;
-    repair_periodically(&system, task, SWEEP_INTERVAL, || sweep(&system)).await;
+    repair_periodically(
+        &system,
+        task,
+        (SWEEP_INTERVAL, caucus_ring::FormatLevel::Release0_5),
+        || sweep(&system),
+    )
+    .await;
 }
 
 async fn sweep(system: &Frontend) -> Result<(), Error> {
