@@ -98,7 +98,11 @@ impl<T: Reader + ?Sized> Reader for CountingStore<T> {
 
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, Error> {
         WorkCounter::Engine.add(1);
-        self.inner.get(space, key)
+        let value = self.inner.get(space, key)?;
+        if space == Space::State {
+            WorkCounter::State.add(key.len() + value.as_ref().map_or(0, Bytes::len));
+        }
+        Ok(value)
     }
 
     fn scan<'a>(
@@ -115,10 +119,10 @@ impl<T: Reader + ?Sized> Reader for CountingStore<T> {
             Direction::Reverse => [end, start],
         };
         let [position, limit] = bounds.map(Bytes::copy_from_slice);
-        let deleted = (space == Space::State).then_some(&*self.deleted);
         Ok(Box::new(CountingScan {
             inner,
-            deleted,
+            space,
+            deleted: &self.deleted,
             direction,
             position,
             limit,
@@ -128,7 +132,8 @@ impl<T: Reader + ?Sized> Reader for CountingStore<T> {
 
 struct CountingScan<'a> {
     inner: Box<dyn Scan + Send + 'a>,
-    deleted: Option<&'a DeletedKeys>,
+    space: Space,
+    deleted: &'a DeletedKeys,
     direction: Direction,
     position: Bytes,
     /// The bound at which the scan ends.
@@ -139,13 +144,18 @@ impl Scan for CountingScan<'_> {
     fn next(&mut self) -> Result<Option<(Bytes, Bytes)>, Error> {
         WorkCounter::Engine.add(1);
         let pair = self.inner.next()?;
+        if self.space == Space::Log {
+            return Ok(pair);
+        }
+        WorkCounter::State.add(pair.as_ref().map_or(0, |it| it.0.len() + it.1.len()));
         let reached = pair.as_ref().map_or(&self.limit, |it| &it.0);
         let passed = match self.direction {
             Direction::Forward => &self.position..reached,
             Direction::Reverse => reached..&self.position,
         };
-        if let Some(deleted) = self.deleted.filter(|_| !passed.is_empty()) {
-            WorkCounter::Tombstones.add(deleted.lock().unwrap().range::<Bytes, _>(passed).count());
+        if !passed.is_empty() {
+            let deleted = self.deleted.lock().unwrap();
+            WorkCounter::Tombstones.add(deleted.range::<Bytes, _>(passed).count());
         }
         self.position = reached.clone();
         Ok(pair)

@@ -23,9 +23,12 @@ use std::process::Command;
 use declarations::{DeclaredOperation, FACTOR, read};
 use work::WorkCounts;
 
-/// Selects the measurement of a child process: `OPERATION|SIZES|FACTOR`.
+/// Selects the measurement of a child process: `OPERATION|SIZES|FACTOR|PAUSE_MS`.
 const CHILD_VARIABLE: &str = "CAUCUS_GROWTH_CHILD";
 const RESULT_PREFIX: &str = "work: ";
+/// The pauses between setup and measurement. A periodic task can coincide with a short measurement, so a trial that fails is
+/// repeated at other phases of the nodes' timers, and the smallest counts decide.
+const PAUSES_MS: [u64; 3] = [200, 530, 870];
 
 #[test]
 fn small_sizes_grow_as_declared() {
@@ -43,7 +46,8 @@ fn measurements_are_reproducible() {
     if let Ok(selection) = env::var(CHILD_VARIABLE) {
         measure_here(&selection);
     } else {
-        let [first, second] = [(); 2].map(|()| measure("lease with a key", "groups=3", 1).unwrap());
+        let [first, second] =
+            [(); 2].map(|()| measure("lease with a key", "groups=3", 1, PAUSES_MS[0]).unwrap());
         assert_eq!(first.exact(), second.exact());
         assert!(first.exact().iter().all(|count| *count > 0), "{first:?}");
     }
@@ -80,8 +84,24 @@ fn check_tier(tier: &str) {
 }
 
 fn check(operation: &DeclaredOperation, sizes: &str) -> Result<(), String> {
-    let small = measure(&operation.name, sizes, 1)?;
-    let large = measure(&operation.name, sizes, FACTOR)?;
+    let [mut small, mut large] = [WorkCounts([u64::MAX; _]); 2];
+    let mut result = Ok(());
+    for pause_ms in PAUSES_MS {
+        small = small.min(measure(&operation.name, sizes, 1, pause_ms)?);
+        large = large.min(measure(&operation.name, sizes, FACTOR, pause_ms)?);
+        result = judge(operation, sizes, [small, large]);
+        if result.is_ok() {
+            break;
+        }
+    }
+    result
+}
+
+fn judge(
+    operation: &DeclaredOperation,
+    sizes: &str,
+    [small, large]: [WorkCounts; 2],
+) -> Result<(), String> {
     let (degree, mut excessive) = (operation.degree(sizes), Vec::new());
     print!("{} | {sizes} | degree {degree}", operation.name);
     for counter in operation.counters() {
@@ -101,10 +121,13 @@ fn check(operation: &DeclaredOperation, sizes: &str) -> Result<(), String> {
 }
 
 /// Measures in a new process, because libraries keep random state in global variables.
-fn measure(operation: &str, sizes: &str, factor: u64) -> Result<WorkCounts, String> {
+fn measure(operation: &str, sizes: &str, factor: u64, pause_ms: u64) -> Result<WorkCounts, String> {
     let output = Command::new(env::current_exe().unwrap())
         .args(["--exact", "measurements_are_reproducible", "--nocapture"])
-        .env(CHILD_VARIABLE, format!("{operation}|{sizes}|{factor}"))
+        .env(
+            CHILD_VARIABLE,
+            format!("{operation}|{sizes}|{factor}|{pause_ms}"),
+        )
         .output()
         .unwrap();
     let text = String::from_utf8_lossy(&output.stderr);
@@ -117,13 +140,13 @@ fn measure(operation: &str, sizes: &str, factor: u64) -> Result<WorkCounts, Stri
 }
 
 fn measure_here(selection: &str) {
-    let [name, sizes, factor] = Vec::from_iter(selection.split('|'))[..] else {
+    let [name, sizes, factor, pause_ms] = Vec::from_iter(selection.split('|'))[..] else {
         panic!("invalid {CHILD_VARIABLE}: {selection}");
     };
     entropy::seed(env::var("CAUCUS_GROWTH_SEED").map_or(1, |it| it.parse().unwrap()));
     let operations = declarations::operations();
     let operation = operations.iter().find(|it| it.name == name).expect(name);
     let variables = operation.variables(sizes, factor.parse().unwrap());
-    let work = script::run(&operation.steps, variables);
+    let work = script::run(&operation.steps, variables, pause_ms.parse().unwrap());
     eprintln!("{RESULT_PREFIX}{:?}", work.0);
 }

@@ -24,7 +24,11 @@ struct ScriptRunner {
 }
 
 /// Runs the steps on a new cluster, and returns the work of those after `measure`.
-pub(crate) fn run(steps: &[String], variables: BTreeMap<String, String>) -> WorkCounts {
+pub(crate) fn run(
+    steps: &[String],
+    variables: BTreeMap<String, String>,
+    pause_ms: u64,
+) -> WorkCounts {
     let freezes = FreezeRecorder::default();
     let _recording = metrics::set_default_local_recorder(&freezes);
     let mut runner = ScriptRunner::start(variables);
@@ -32,7 +36,7 @@ pub(crate) fn run(steps: &[String], variables: BTreeMap<String, String>) -> Work
     let (setup, measured) = steps.split_at(start.expect("the script has the step `measure`"));
     setup.iter().for_each(|line| runner.run_line(line));
     // The followers apply the setup meanwhile.
-    runner.sleep(200);
+    runner.sleep(pause_ms);
     runner.cluster.timeline.clear();
     measured[1..].iter().for_each(|line| runner.run_line(line));
     runner.cluster.tick(1);

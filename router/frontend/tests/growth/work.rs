@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WorkCounter {
     Engine,
+    State,
     Log,
     Peer,
     Client,
@@ -14,12 +15,13 @@ pub(crate) enum WorkCounter {
     Allocated,
 }
 
-const COUNTERS: usize = 6;
+const COUNTERS: usize = 7;
 static TOTALS: [AtomicU64; COUNTERS] = [const { AtomicU64::new(0) }; COUNTERS];
 
 impl WorkCounter {
     pub(crate) const ALL: [Self; COUNTERS] = [
         Self::Engine,
+        Self::State,
         Self::Log,
         Self::Peer,
         Self::Client,
@@ -41,7 +43,7 @@ impl WorkCounter {
         match self {
             Self::Engine | Self::Tombstones => 30,
             Self::Log => 6,
-            Self::Peer | Self::Client => 2 << 10,
+            Self::State | Self::Peer | Self::Client => 2 << 10,
             Self::Allocated => 64 << 10,
         }
     }
@@ -61,6 +63,10 @@ impl WorkCounts {
 
     pub(crate) fn since(self, earlier: Self) -> Self {
         Self(std::array::from_fn(|at| self.0[at] - earlier.0[at]))
+    }
+
+    pub(crate) fn min(self, other: Self) -> Self {
+        Self(std::array::from_fn(|at| self.0[at].min(other.0[at])))
     }
 
     pub(crate) fn max(self, other: Self) -> Self {
