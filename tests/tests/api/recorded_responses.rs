@@ -71,7 +71,10 @@ fn used_bytes(client: &mut Client) -> u64 {
 
 /// The client makes every recorded call of the Python library once.
 fn an_hour_holds_six_redeployments_of_ten_thousand_clients(client: &mut Client) {
-    let (instance, schema) = ("/v1/services/web/web-1", "/v1/config/web?schema=true");
+    let (instance, schema) = (
+        "/v1/services/web/web-1",
+        "/v1/config/web/prod/limits?schema=true",
+    );
     let (topic, consumer) = ("/v1/topics/web-1", "/v1/topics/web-1/consumers/c");
     let seek = format!("{consumer}/seek");
     let before = used_bytes(client);
