@@ -8,7 +8,6 @@ use caucus_engine::keys;
 use caucus_ring::{VnodeRanges, VnodeSet};
 
 use crate::engine_view::EngineView;
-use crate::idempotency::IdempotencyKeys;
 use crate::key_counts::KeyCounts;
 use crate::read_cache::{CachedRecords, ReadCache};
 use crate::scope::Scope;
@@ -77,6 +76,22 @@ pub struct Hashed {
     pub term: u64,
     /// The hash.
     pub hash: u128,
+}
+
+/// A summary of a replica's idempotency records. Times are in the group's milliseconds.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct IdempotencyKeys {
+    /// The number of stored records, including the expired ones that await their deletion.
+    pub count: usize,
+    /// The number of those records that came with a key range or from another cluster. Their former group has admitted
+    /// them, so they do not count toward the size limit.
+    pub copies: usize,
+    /// No record has an earlier timestamp. The value is 0 without records.
+    pub oldest: u64,
+    /// The group's time. Below format level 14, it is the timestamp of the newest record, or 0 without records.
+    pub time: u64,
+    /// Records with an earlier timestamp have expired. The value is 0 below format level 14, which deletes them at once.
+    pub horizon: u64,
 }
 
 impl ReplicaView {

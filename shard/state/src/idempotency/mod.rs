@@ -22,6 +22,7 @@ pub(crate) use self::chunk::RequestChunk;
 pub(crate) use self::index::IdempotencyIndex;
 pub use self::pages::list_requests;
 pub(crate) use self::table::IdempotencyTable;
+pub use crate::replica_view::IdempotencyKeys;
 
 /// The origin of a group's time from format level 14. Earlier levels count from 0, and never reach it. The distance lets
 /// a new group give a timestamp to a record that is older than the group.
@@ -42,22 +43,6 @@ pub fn is_indexed(time_ms: u64) -> bool {
 
 /// A session and a sequence number, which together are the hash of an idempotency key.
 type IdempotencyId = (u64, u64);
-
-/// A summary of a replica's idempotency records. Times are in the group's milliseconds.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct IdempotencyKeys {
-    /// The number of stored records, including the expired ones that await their deletion.
-    pub count: usize,
-    /// The number of those records that came with a key range or from another cluster. Their former group has admitted
-    /// them, so they do not count toward the size limit.
-    pub copies: usize,
-    /// No record has an earlier timestamp. The value is 0 without records.
-    pub oldest: u64,
-    /// The group's time. Below format level 14, it is the timestamp of the newest record, or 0 without records.
-    pub time: u64,
-    /// Records with an earlier timestamp have expired. The value is 0 below format level 14, which deletes them at once.
-    pub horizon: u64,
-}
 
 impl IdempotencyKeys {
     /// Whether a stored record has expired once the horizon is at least `horizon`.
