@@ -57,11 +57,12 @@ fn measurements_are_reproducible() {
 fn the_sizing_page_agrees_with_the_declarations() {
     const PAGE: &str = "../../../../docs/operate/sizing.md";
     let page = read(PAGE);
-    let (_, rest) = page.split_once("<!-- growth: begin -->").unwrap();
-    let (found, _) = rest.split_once("<!-- growth: end -->").unwrap();
+    let (head, rest) = page.split_once("<!-- growth: begin -->").unwrap();
+    let (found, tail) = rest.split_once("<!-- growth: end -->").unwrap();
     let expected = verdict::tables(&declarations::operations(), &verdict::violations());
     if env::var_os("WRITE_PAGES").is_some() {
-        std::fs::write(declarations::path(PAGE), page.replace(found, &expected)).unwrap();
+        let page = format!("{head}<!-- growth: begin -->{expected}<!-- growth: end -->{tail}");
+        std::fs::write(declarations::path(PAGE), page).unwrap();
     } else {
         assert_eq!(found, expected, "run this test with WRITE_PAGES=1");
     }
