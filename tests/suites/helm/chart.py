@@ -182,7 +182,7 @@ def check_settings(helm: str) -> Iterator[str]:
 
 
 def check_write_rate(helm: str) -> Iterator[str]:
-    """The notes compute the rate that values.yaml states. `helm template` omits the notes, so a copy includes them in a manifest."""
+    """The notes compute the rate that values.yaml states. `helm template` omits the notes, so a copy renders them."""
     [stated] = re.findall(r"about \d+ writes per second", (CHART / "values.yaml").read_text())
     cases = {"replicaCount=3": stated, "replicaCount=6": "about 718 writes", "history.keepSeconds=0": "any write rate fills"}
     with tempfile.TemporaryDirectory() as directory:
