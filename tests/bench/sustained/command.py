@@ -53,7 +53,8 @@ class Monitor:
         found: list[tuple[str, str]] = []
         for endpoint in self.cluster.endpoints:
             with contextlib.suppress(*REQUEST_ERRORS):
-                found += re.findall(r'\ncaucus_idempotency_records{.*group="(\d+)".*} (\S+)', fetch(f"http://{endpoint}/metrics"))
+                page = fetch(f"http://{endpoint}/metrics")
+                found += re.findall(r'\ncaucus_group_idempotency_records{.*group="(\d+)".*} (\S+)', page)
         highest = dict(sorted((int(group), float(value)) for group, value in found))
         return " ".join(f"{group}:{value:,.0f}" for group, value in highest.items()) or "-"
 

@@ -103,7 +103,8 @@ fn each_keyed_put_stores_its_own_idempotency_record() {
         assert_eq!(report["idempotency_keys"], true);
         preloaded += 8.0;
         wait_until(&line, LIMIT, || {
-            Scrape::of(&mut cluster.client(1)).sum("caucus_idempotency_records", &[]) == preloaded
+            Scrape::of(&mut cluster.client(1)).sum("caucus_group_idempotency_records", &[])
+                == preloaded
         });
     }
 }

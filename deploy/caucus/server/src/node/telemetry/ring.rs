@@ -21,7 +21,7 @@ caucus_metrics::table! {
     /// Keys written per second in a led group, over 10 s
     WRITES = describe_gauge "caucus_group_write_rate" in Count by "group";
     /// Stored idempotency records of a led group
-    RECORDS = describe_gauge "caucus_idempotency_records" in Count by "group";
+    RECORDS = describe_gauge "caucus_group_idempotency_records" in Count by "group";
     /// Groups with a membership change in progress, in this node's cluster map
     CHANGING = describe_gauge "caucus_placement_changing_groups" in Count;
     /// Vnodes of the running moves, in this node's cluster map
