@@ -37,8 +37,8 @@ const COMPRESSION_MAX: usize = 4;
 /// The charge for an item in addition to its keys and values. It limits a part to about 500 items, because the target
 /// group applies no write while it imports them.
 const ITEM_BYTES: usize = 512;
-/// The charge for an idempotency record that the first pass reads and does not send.
-const SKIPPED_RECORD_BYTES: usize = 4;
+/// The charge for an idempotency record that the first pass reads, whether or not it sends it.
+const SCANNED_RECORD_BYTES: usize = 4;
 
 /// The maximum number of records in a part of a gentle copy.
 const GENTLE_RECORDS_MAX: usize = 200;
@@ -421,13 +421,14 @@ impl Departure {
     ) -> Result<(), Error> {
         let chunk = RequestChunk::decode(self.moment.storage, key, value)?;
         self.time = chunk.place.time;
+        if self.after.is_none() {
+            // The copy pauses only between parts, so a long scan must end its part too.
+            part.bytes += chunk.records.len() * SCANNED_RECORD_BYTES;
+        }
         for request in chunk.export(self.names) {
             if request.vnode == caucus_api::standby::ANY_VNODE || self.is_moving(request.vnode) {
                 part.add(request.results.len());
                 part.content.requests.push(request);
-            } else if self.after.is_none() {
-                // The copy pauses only between parts, so a long scan must end its part too.
-                part.bytes += SKIPPED_RECORD_BYTES;
             }
         }
         Ok(())

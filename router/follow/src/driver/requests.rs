@@ -30,8 +30,8 @@ const PAGE_WAIT_MAX: Duration = Duration::from_secs(300);
 pub(super) struct RequestTransfer {
     /// The position in each of the primary's groups.
     cursors: BTreeMap<u32, RequestCursor>,
-    /// The IDs of the records that all groups have received.
-    unrouted: BTreeSet<(u64, u64)>,
+    /// The IDs and revisions of the records that all groups have received. An expired ID can be used again.
+    unrouted: BTreeSet<(u64, u64, u64)>,
     identity: Option<RequestIdentity>,
 }
 
@@ -143,6 +143,7 @@ impl RequestTransfer {
         let all: BTreeSet<GroupId> = owning_groups(map).collect();
         let mut shares: BTreeMap<GroupId, Vec<MovedRequest>> = BTreeMap::new();
         for mut request in requests {
+            let revision = request.outcome.unwrap_or_default().revision;
             let groups: BTreeSet<GroupId> = if is_routed && request.vnode < map.ring().vnodes() {
                 let vnode = Vnode(request.vnode as u16);
                 let ranges = map
@@ -154,7 +155,10 @@ impl RequestTransfer {
                     .map(|it| it.group)
                     .chain([map.owner(vnode)])
                     .collect()
-            } else if self.unrouted.insert((request.session, request.sequence)) {
+            } else if self
+                .unrouted
+                .insert((request.session, request.sequence, revision))
+            {
                 request.vnode = ANY_VNODE;
                 all.clone()
             } else {

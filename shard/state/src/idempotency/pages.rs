@@ -52,10 +52,13 @@ pub fn list_requests(
         if more {
             break;
         }
-        for request in RequestChunk::decode(storage, &key, value)?.export(names) {
-            bytes += RECORD_BYTES + request.results.len();
-            requests.push(request);
-        }
+        let chunk = RequestChunk::decode(storage, &key, value)?;
+        bytes += chunk
+            .records
+            .iter()
+            .map(|it| RECORD_BYTES + it.results.len())
+            .sum::<usize>();
+        requests.extend(chunk.export(names));
     }
     // A later request may get the last timestamp again, with a lower ID.
     let (time_ms, session, sequence) = if more { next } else { (next.0, 0, 0) };
