@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  source leader                                         destination leader
-//!    Adopt ──────────────────────────────────────────▶     clears the vnodes
+//!    Adopt ──────────────────────────────────────────▶     clears the vnodes, or returns a checkpoint
 //!    Content, Content, … (vnodes still served) ──────▶     imports the data
 //!    Freeze: the source stops serving the vnodes
 //!    Content, complete ──────────────────────────────▶
@@ -16,6 +16,7 @@
 //! the restart takes effect.
 
 mod compacted;
+mod leases;
 mod pace;
 mod receive;
 mod rules;

@@ -3,14 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use caucus_api::shard::move_call::Call;
 use caucus_api::shard::move_stepped::Result as Stepped;
-use caucus_api::shard::{Content, MoveCall, MoveStepped, RequestId, Take, Write};
+use caucus_api::shard::{Adopt, Content, MoveCall, MoveStepped, RequestId, Take, Write};
 use caucus_api::{CommandBody, Failure, ReplyBody, WriteAction};
-use caucus_state::MoveStep;
+use caucus_state::{MoveStep, copy_checkpoint};
 use caucus_sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use crate::failure::engine_failure;
 use crate::replica::LocalReplica;
 use crate::throttle::Urgency;
 use crate::txn::TxnCoordinator;
@@ -85,30 +87,23 @@ impl MoveReceiver {
     ) -> Result<ReplyBody, Failure> {
         let begun = Instant::now();
         let stepped = timeout_at(deadline, self.step(request, deadline)).await;
-        let stepped = stepped.unwrap_or(Err(Failure::Deadline { unknown: true }))?;
+        let (stepped, checkpoint) = stepped.unwrap_or(Err(Failure::Deadline { unknown: true }))?;
         let throttle = &self.replica.throttle;
         let pause = throttle.pause_after(begun.elapsed(), Urgency::Low);
         Ok(ReplyBody::MoveStepped(MoveStepped {
             result: stepped.into(),
             pause_ms: u32::try_from(pause.as_millis()).unwrap_or(u32::MAX),
+            checkpoint,
         }))
     }
 
-    async fn step(&self, request: MoveCall, deadline: Instant) -> Result<Stepped, Failure> {
-        match request.call {
-            Some(Call::Adopt(adopt)) => {
-                let term = self.replica.confirm().await?;
-                let sender = adopt.sender;
-                let adopted = self
-                    .replica
-                    .propose(term, CommandBody::Adopt(adopt))
-                    .await?;
-                let stepped = stepped(adopted.take());
-                if stepped == Stepped::Done {
-                    self.parts.begin(sender);
-                }
-                Ok(stepped)
-            }
+    async fn step(
+        &self,
+        request: MoveCall,
+        deadline: Instant,
+    ) -> Result<(Stepped, Bytes), Failure> {
+        let stepped = match request.call {
+            Some(Call::Adopt(adopt)) => return self.adopt(adopt).await,
             Some(Call::Content(content)) => self.propose_content(content).await,
             Some(Call::Take(number)) => match self.txns.take_vnodes(number, deadline).await {
                 Ok(()) => Ok(Stepped::Done),
@@ -116,7 +111,27 @@ impl MoveReceiver {
                 Err(failure) => Err(failure),
             },
             None => Err(Failure::Invalid("unknown move step".to_owned())),
+        };
+        Ok((stepped?, Bytes::new()))
+    }
+
+    /// Accepts a new sender, and returns the checkpoint at which it continues, if any.
+    async fn adopt(&self, adopt: Adopt) -> Result<(Stepped, Bytes), Failure> {
+        let term = self.replica.confirm().await?;
+        let entry = CommandBody::Adopt(adopt.clone());
+        let stepped = stepped(self.replica.propose(term, entry).await?.take());
+        if stepped == Stepped::Done {
+            self.parts.begin(adopt.sender);
         }
+        if stepped != Stepped::Done || !adopt.resumes {
+            return Ok((stepped, Bytes::new()));
+        }
+        let view = self.replica.published.view();
+        let kept = copy_checkpoint(&*view.engine.snapshot(), view.storage, &adopt);
+        Ok((
+            stepped,
+            kept.map_err(engine_failure)?.ok_or(Failure::Conflict)?,
+        ))
     }
 
     /// Proposes a part. No leadership confirmation is needed, because only the leader can commit the entry.

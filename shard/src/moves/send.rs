@@ -1,26 +1,26 @@
 //! The source side of a vnode move.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
+use bytes::Bytes;
 use caucus_api::placement::move_report::Step;
 use caucus_api::placement::move_status::State;
 use caucus_api::shard::move_call::Call;
 use caucus_api::shard::move_stepped::Result as Stepped;
-use caucus_api::shard::{Adopt, Content, Freeze, LeaseStep, MoveCall, MoveStepped, Txn};
-use caucus_api::txn::lease_step;
-use caucus_api::{CommandBody, Failure, LeaseStepKind, ProblemKind, ReplyBody, RequestBody, TxnOp};
+use caucus_api::shard::{Adopt, Content, Freeze, MoveCall, MoveStepped};
+use caucus_api::{CommandBody, Failure, ReplyBody, RequestBody};
 use caucus_metrics::BackgroundTask;
 use caucus_planted as planted;
-use caucus_ring::{ClusterMap, VnodeMove, VnodeRanges};
+use caucus_ring::{ClusterMap, FormatLevel, VnodeMove, VnodeRanges};
 use caucus_state::MovingKeys;
-use caucus_state::departure::{Departure, LeaseGrantId, unpacked_bytes};
+use caucus_state::departure::{CopyCheckpoint, Departure, unpacked_bytes};
 use caucus_sync::atomic::Ordering;
-use futures::future::join_all;
+use prost::Message;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::leases::LeaseRegistrations;
 use super::pace::CopyPace;
 use super::{Mover, REQUEST_TIMEOUT, RETRY_DELAY, no_placement};
 use crate::failure::engine_failure;
@@ -52,8 +52,6 @@ const GATE_WAIT_MAX: Duration = Duration::from_secs(2);
 const GATE_BACKOFF: Duration = Duration::from_secs(15);
 /// The backoff after a move was aborted because the destination lacks disk space.
 const NO_SPACE_PAUSE: Duration = Duration::from_secs(10);
-/// The maximum number of leases registered in one transaction.
-const LEASES_MAX: usize = 500;
 /// The maximum number of parts in flight while the vnodes are frozen, or while the copy is behind.
 const PARTS_MAX: usize = 4;
 /// After a copy has fallen behind, another part of the same vnodes is copied at full speed if it starts within this time.
@@ -64,7 +62,6 @@ const REPORT_EVERY: Duration = Duration::from_secs(10);
 /// One move, driven by the source group's leader.
 pub(super) struct Sender<'a> {
     mover: &'a Mover,
-    map: &'a ClusterMap,
     term: u64,
     number: u64,
     known: &'a VnodeMove,
@@ -78,8 +75,9 @@ pub(super) struct Sender<'a> {
     is_busy: bool,
     /// The in-flight parts, which resolve to their result and latency.
     sent: JoinSet<(Result<MoveStepped, Failure>, Duration)>,
-    /// Leases whose home groups know that the destination has keys attached to them.
-    registered: BTreeSet<LeaseGrantId>,
+    leases: LeaseRegistrations<'a>,
+    /// The group's voters when this sender began, if its parts carry checkpoints.
+    voters: Option<Vec<u64>>,
 }
 
 impl<'a> Sender<'a> {
@@ -92,7 +90,6 @@ impl<'a> Sender<'a> {
     ) -> Sender<'a> {
         Sender {
             mover,
-            map,
             term,
             number,
             known,
@@ -101,7 +98,8 @@ impl<'a> Sender<'a> {
             pace: None,
             is_busy: false,
             sent: JoinSet::new(),
-            registered: BTreeSet::new(),
+            leases: LeaseRegistrations::new(&mover.txns, map, known),
+            voters: None,
         }
     }
 
@@ -186,7 +184,7 @@ impl<'a> Sender<'a> {
             }
             (copy, _) = self.pass(copy, false).await?;
             self.arrived(0).await?;
-            let is_ready = self.register(&copy).await && !has_lock_holder;
+            let is_ready = self.leases.register(&copy).await && !has_lock_holder;
             if is_ready || Instant::now() >= deadline {
                 return Ok((copy, Some(gate)));
             }
@@ -238,7 +236,7 @@ impl<'a> Sender<'a> {
     async fn complete(&mut self) -> Result<(), Failure> {
         planted::at(planted::MOVE_FLIPPED);
         // The destination has all data, unless another source leader has restarted the copy in the meantime.
-        while self.call_leader(Call::Take(self.number)).await? != Stepped::Done {
+        while self.call_leader(Call::Take(self.number)).await?.result() != Stepped::Done {
             let copy = self.copy_while_serving().await?;
             self.finish(copy).await?;
         }
@@ -263,8 +261,8 @@ impl<'a> Sender<'a> {
         }
     }
 
-    /// Copies most of the data while the vnodes are served.
-    async fn copy_while_serving(&mut self) -> Result<Departure, Failure> {
+    /// Becomes the destination's sender, and returns the checkpoint of the copy that it has kept.
+    async fn adopt(&mut self, resumes: bool) -> Result<Bytes, Failure> {
         self.name = self.mover.next_sender(self.term);
         self.part = 0;
         // Parts that were sent under the previous sender id are obsolete.
@@ -273,18 +271,49 @@ impl<'a> Sender<'a> {
             r#move: self.number,
             vnodes: self.known.vnodes.to_packed().into(),
             sender: self.name,
+            resumes,
         };
-        while self.call_leader(Call::Adopt(adopt.clone())).await? != Stepped::Done {}
-        planted::at(planted::MOVE_ADOPTED);
+        loop {
+            let answer = self.call_leader(Call::Adopt(adopt.clone())).await?;
+            if answer.result() == Stepped::Done {
+                planted::at(planted::MOVE_ADOPTED);
+                return Ok(answer.checkpoint);
+            }
+        }
+    }
+
+    /// Starts the first pass, and returns whether it resumes the copy of an earlier sender.
+    async fn begin_copy(&mut self) -> Result<(Departure, bool), Failure> {
         let replica = &self.mover.replica;
-        let (published, view) = (&replica.published, replica.published.view());
-        let routing = view.scope.routing.clone();
-        let routing = routing.ok_or(Failure::Moved { epoch: 0 })?;
-        let groups = (replica.group.id(), self.known.to.0);
-        let vnodes = self.known.vnodes.clone();
-        let mut copy = Departure::new(vnodes, routing, groups, &view);
-        self.pace = Some(CopyPace::new(view.highest, self.was_behind()));
-        drop(view);
+        let is_supported = self.mover.txns.supports(FormatLevel::Release0_6);
+        let members = replica.group.members().filter(|_| is_supported);
+        self.voters = members.map(|it| Vec::from_iter(it.voters));
+        let (number, groups) = (self.number, (replica.group.id(), self.known.to.0));
+        let mut may_resume = self.voters.is_some();
+        loop {
+            let kept = self.adopt(std::mem::take(&mut may_resume)).await?;
+            let view = replica.published.view();
+            let routing = view.scope.routing.clone();
+            let routing = routing.ok_or(Failure::Moved { epoch: 0 })?;
+            let mut copy = Departure::new(self.known.vnodes.clone(), routing, groups, &view);
+            if kept.is_empty() {
+                return Ok((copy, false));
+            }
+            if let Ok(checkpoint) = CopyCheckpoint::decode(kept)
+                && Some(&checkpoint.voters) == self.voters.as_ref()
+                && copy.resume(checkpoint).map_err(engine_failure)?
+            {
+                tracing::info!(number, "resuming the copy of a vnode move");
+                return Ok((copy, true));
+            }
+        }
+    }
+
+    /// Copies most of the data while the vnodes are served.
+    async fn copy_while_serving(&mut self) -> Result<Departure, Failure> {
+        let (mut copy, mut is_resumed) = self.begin_copy().await?;
+        let published = &self.mover.replica.published;
+        self.pace = Some(CopyPace::new(published.view().highest, self.was_behind()));
         // A gentle copy may have failed because it outlasted the history, so a repeated one yields less.
         let is_repeated =
             self.mover.last_copied.swap(self.number, Ordering::Relaxed) == self.number;
@@ -299,9 +328,11 @@ impl<'a> Sender<'a> {
                 .await?;
             self.arrived(0).await?;
             let is_quick = self.end_pass();
-            let is_registered = self.register(&copy).await;
+            let is_registered = self.leases.register(&copy).await;
             // The frozen pass copies what changes during the last served one, so passes continue while they shrink.
             let is_short = bytes <= SMALL_PASS_BYTES || bytes <= LAST_BYTES && bytes > before / 2;
+            // A resumed pass says nothing about the changes since its checkpoint.
+            let is_short = !std::mem::take(&mut is_resumed) && is_short;
             before = bytes;
             let highest = published.view().highest;
             self.is_busy = (self.pace.as_mut()).is_some_and(|it| it.is_serving_writes(highest));
@@ -375,7 +406,7 @@ impl<'a> Sender<'a> {
                 self.send(earlier).await?;
             }
         }
-        if !self.register(&copy).await {
+        if !self.leases.register(&copy).await {
             return Err(Failure::Conflict);
         }
         let end = copy.end().map_err(engine_failure)?;
@@ -419,10 +450,13 @@ impl<'a> Sender<'a> {
             let is_gentle = may_yield && self.pace.as_mut().is_some_and(yields);
             let part;
             (copy, part) = self.read_part(copy, is_gentle).await?;
-            let Some(content) = part else {
+            let Some(mut content) = part else {
                 return Ok((copy, bytes));
             };
             bytes += unpacked_bytes(&content);
+            if let Some(voters) = self.voters.clone() {
+                content.checkpoint = copy.checkpoint(voters).encode_to_vec().into();
+            }
             self.send(content).await?;
         }
     }
@@ -500,67 +534,13 @@ impl<'a> Sender<'a> {
     }
 
     /// Sends a step to the destination. For any step except Take, `Refused` means that another sender drives the move.
-    async fn call_leader(&self, call: Call) -> Result<Stepped, Failure> {
+    async fn call_leader(&self, call: Call) -> Result<MoveStepped, Failure> {
         let is_take = matches!(call, Call::Take(_));
         let answer = call_leader(&self.mover.txns, self.known.to.0, call).await?;
         match answer.result() {
             Stepped::Refused if !is_take => Err(Failure::Conflict),
-            stepped => Ok(stepped),
+            Stepped::Refused | Stepped::Done | Stepped::More => Ok(answer),
         }
-    }
-
-    /// Registers the destination with the home groups of leases that have keys in the moving vnodes. Returns `false` if
-    /// a registration failed, for example because the lease is ending.
-    async fn register(&mut self, copy: &Departure) -> bool {
-        let mut homes: BTreeMap<u32, Vec<LeaseGrantId>> = BTreeMap::new();
-        for lease in copy.leases().difference(&self.registered) {
-            let home = self.map.owner(self.map.ring().lease_vnode(lease.0));
-            if home != self.known.to {
-                homes.entry(home.0).or_default().push(*lease);
-            }
-        }
-        let groups = homes.iter();
-        let done = join_all(groups.map(|(home, leases)| self.register_live(*home, leases))).await;
-        self.registered.extend(done.into_iter().flatten());
-        let mut wanted = homes.values().flatten();
-        wanted.all(|lease| self.registered.contains(lease))
-    }
-
-    /// Returns the registered leases. One ending lease fails its batch, whose leases are then registered concurrently: in
-    /// sequence, they would take so long that the next pass would find ending leases again.
-    async fn register_live(&self, home: u32, leases: &[LeaseGrantId]) -> Vec<LeaseGrantId> {
-        let mut registered = Vec::new();
-        for batch in leases.chunks(LEASES_MAX) {
-            if self.register_at(home, batch).await {
-                registered.extend_from_slice(batch);
-                continue;
-            }
-            let done = join_all(batch.chunks(1).map(|one| self.register_at(home, one))).await;
-            let results = batch.iter().zip(done);
-            registered.extend(results.filter_map(|(lease, is_done)| is_done.then_some(*lease)));
-        }
-        registered
-    }
-
-    async fn register_at(&self, home: u32, leases: &[LeaseGrantId]) -> bool {
-        let steps = leases.iter().map(|(id, grant)| {
-            let step = LeaseStep {
-                group: self.known.to.0,
-                grant: *grant,
-                ..lease_step(LeaseStepKind::Register, *id)
-            };
-            TxnOp::Lease(step).into()
-        });
-        let register = Txn {
-            then: steps.collect(),
-            ..Txn::default()
-        };
-        let deadline = Instant::now() + REQUEST_TIMEOUT;
-        let done = self.mover.txns.run_txn_in(home, register, deadline).await;
-        // After the flip, only the destination can delete the keys of an ended lease, so the copy must not wait for that.
-        let skips_ended = self.known.is_flipped && leases.len() == 1;
-        let is_harmless = |kind: ProblemKind| skips_ended && kind == ProblemKind::LeaseNotFound;
-        done.is_ok_and(|done| done.problem.is_none_or(|it| is_harmless(it.kind())))
     }
 }
 

@@ -146,6 +146,7 @@ async fn a_copy_that_arrives_after_its_abort_is_deleted() {
         r#move: ENDED_MOVE,
         vnodes: VnodeSet::single(vnode).to_packed().into(),
         sender: 1,
+        resumes: false,
     });
     assert_eq!(apply_step(&cluster, adopt).await, Some(MoveStep::Done));
     let target = cluster.nodes[&1].shard.published(1);
@@ -204,6 +205,7 @@ async fn the_retry_of_a_failed_cleanup_resumes_deletions() {
         r#move: RETRIED_MOVE,
         vnodes: VnodeSet::single(vnode).to_packed().into(),
         sender: 1,
+        resumes: false,
     });
     assert_eq!(apply_step(&cluster, adopt).await, Some(MoveStep::Done));
     until("the deletion", || {

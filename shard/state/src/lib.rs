@@ -93,7 +93,7 @@ mod write_cache;
 
 pub use engine_view::EngineView;
 pub use key_counts::KeyCounts;
-pub use machine::moves::{MoveStep, last_left};
+pub use machine::moves::{MoveStep, copy_checkpoint, last_left};
 pub use machine::offline::VnodeHolding;
 pub use machine::{GroupState, NO_REVISION, layout, rules};
 pub use moving_keys::MovingKeys;

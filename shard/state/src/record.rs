@@ -217,6 +217,9 @@ pub(super) struct Arrival {
     /// The highest history floor that came with the parts.
     #[prost(uint64, tag = "7")]
     pub(super) history_floor: u64,
+    /// The checkpoint of the last part. Always empty below format level 14.
+    #[prost(bytes = "bytes", tag = "8")]
+    pub(super) checkpoint: Bytes,
 }
 
 /// The request ids that one log entry executed, with their outcomes.

@@ -93,7 +93,7 @@ impl GroupState {
         (has_left && leases::is_at_home_here(put)).then_some(WriteRejection::Problem(problem))
     }
 
-    /// Clears the vnodes of an incoming move.
+    /// Clears the vnodes of an incoming move, or passes its unfinished copy on to a new sender.
     pub(super) fn adopt(&mut self, txn: &mut Txn, adopt: &Adopt) -> Result<MoveStep, Error> {
         let Ok(vnodes) = VnodeRanges::from_packed(&adopt.vnodes) else {
             return Ok(MoveStep::Refused);
@@ -109,6 +109,15 @@ impl GroupState {
             return Ok(MoveStep::Refused);
         }
         if (last.0, last.1) == requested && last.2 != NO_ROOM {
+            return Ok(MoveStep::Done);
+        }
+        if let [known] = &mut self.arrivals.arrivals[..]
+            && adopt.resumes
+            && known.number == adopt.r#move
+            && !known.checkpoint.is_empty()
+        {
+            (known.sender, known.next) = (adopt.sender, 0);
+            self.store_arrivals(txn);
             return Ok(MoveStep::Done);
         }
         // Only one incoming move runs at a time, so the leftovers of an earlier one are discarded.
@@ -164,6 +173,7 @@ impl GroupState {
         }
         arrival.next = content.number + 1;
         arrival.is_complete = content.complete;
+        arrival.checkpoint = Bytes::copy_from_slice(&content.checkpoint);
         arrival.compacted = arrival.compacted.max(content.compacted);
         arrival.history_floor = arrival.history_floor.max(content.history_floor);
         let vnodes = VnodeRanges::from_packed(&arrival.vnodes).unwrap_or_default();
@@ -484,6 +494,17 @@ fn arrivals(reader: &dyn Reader, storage: keys::StorageId) -> Result<ArrivalsRec
 /// Returns the last move in which the group lost vnodes in the state that a reader sees, or 0 if none.
 pub fn last_left(reader: &dyn Reader, storage: keys::StorageId) -> Result<u64, Error> {
     arrivals(reader, storage).map(|record| record.left)
+}
+
+/// Returns the checkpoint of the copy that an Adopt has started or kept, or `None` if its sender has been replaced.
+pub fn copy_checkpoint(
+    reader: &dyn Reader,
+    storage: keys::StorageId,
+    adopt: &Adopt,
+) -> Result<Option<Bytes>, Error> {
+    let mut known = arrivals(reader, storage)?.arrivals.into_iter();
+    let own = known.find(|it| (it.number, it.sender) == (adopt.r#move, adopt.sender));
+    Ok(own.map(|it| it.checkpoint))
 }
 
 /// Returns the first `max` records of a range.

@@ -180,6 +180,7 @@ pub(super) fn adopt(moved: &VnodeSet, sender: u64) -> CommandBody {
         r#move: MOVE,
         vnodes: moved.to_packed().into(),
         sender,
+        resumes: false,
     })
 }
 

@@ -138,6 +138,7 @@ impl RandomMove {
             r#move: number,
             vnodes: keys.to_packed().into(),
             sender: 1,
+            resumes: false,
         });
         assert_eq!(groups[1 - source].advance(adopt), MoveStep::Done);
         let (routing, ids) = (

@@ -113,6 +113,7 @@ impl SplitGroups {
             r#move,
             vnodes: vnodes.clone(),
             sender,
+            resumes: false,
         };
         assert_eq!(target.moves(CommandBody::Adopt(adopt)), MoveStep::Done);
         let routing = published.view().scope.routing.clone().unwrap();

@@ -49,6 +49,7 @@ impl TestMove {
                     r#move,
                     vnodes: self.keys.to_packed().into(),
                     sender: 1,
+                    resumes: false,
                 })),
                 1 => target.append(CommandBody::Content(Content {
                     r#move,
@@ -109,6 +110,7 @@ fn copy_and_take([source, target, _]: &mut [TestDisk; 3], keys: VnodeRanges) {
         r#move: 7,
         vnodes: keys.to_packed().into(),
         sender: 1,
+        resumes: false,
     }));
     let mut departure = source.departure(keys, (1, 2));
     let parts = [

@@ -179,6 +179,7 @@ fn vnode_move_commands() {
         r#move: 7,
         vnodes: vnodes.clone(),
         sender: 3,
+        resumes: false,
     };
     let content = Content {
         r#move: 7,

@@ -9,8 +9,10 @@
 //! Parts carry state, not operations, so sending an item twice is harmless. A pass starts with the changes above the
 //! feed's position at the previous pass, because everything applied later lies above that position.
 
+mod checkpoint;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -23,6 +25,7 @@ use caucus_planted as planted;
 use caucus_ring::{Vnode, VnodeRanges};
 use prost::Message;
 
+pub use self::checkpoint::CopyCheckpoint;
 use super::ReplicaView;
 use super::changes;
 use super::idempotency::{IdempotencyKeys, RequestChunk, is_indexed};
@@ -37,7 +40,7 @@ const COMPRESSION_MAX: usize = 4;
 /// The charge for an item in addition to its keys and values. It limits a part to about 500 items, because the target
 /// group applies no write while it imports them.
 const ITEM_BYTES: usize = 512;
-/// The charge for an idempotency record that the first pass reads, whether or not it sends it.
+/// The charge for a record that the first pass reads, but may not send.
 const SCANNED_RECORD_BYTES: usize = 4;
 
 /// The maximum number of records in a part of a gentle copy.
@@ -76,6 +79,10 @@ pub struct Departure {
     moment: PassSnapshot,
     /// The revision up to which earlier passes sent changes; `None` in the first pass.
     after: Option<u64>,
+    /// The revisions whose history this pass sends. A resumed pass leaves the newer ones to the next pass.
+    history: RangeInclusive<u64>,
+    /// The position of the parts read so far.
+    progress: CopyCheckpoint,
     /// The next log entry whose requests must be sent. `time` is the timestamp of the last idempotency key read.
     entry: u64,
     time: u64,
@@ -134,6 +141,12 @@ impl Departure {
             vnodes,
             routing,
             groups,
+            progress: CopyCheckpoint {
+                revision: moment.through,
+                key: Bytes::from_static(&[state_kind::CURRENT]),
+                ..CopyCheckpoint::default()
+            },
+            history: 0..=u64::MAX,
             moment,
             after: None,
             entry: 0,
@@ -142,6 +155,35 @@ impl Departure {
             changes: VecDeque::new(),
             leased: HashMap::new(),
             lease_keys: BTreeMap::new(),
+        }
+    }
+
+    /// Limits the unread first pass to what a checkpoint lacks. Returns `false` if the copy must restart, because the
+    /// changes since the checkpoint were compacted.
+    pub fn resume(&mut self, mut checkpoint: CopyCheckpoint) -> Result<bool, Error> {
+        let (storage, reader) = (self.moment.storage, &*self.moment.snapshot);
+        // The earlier sender may have applied more entries than this replica.
+        checkpoint.revision = checkpoint.revision.min(self.moment.through);
+        if changes::removed_through(reader, storage)? > checkpoint.revision {
+            return Ok(false);
+        }
+        let mut ranges = VecDeque::from([keys::kind_range(storage, state_kind::ATTACHED)]);
+        for range in self.ranges.drain(..) {
+            let remainder = checkpoint.remainder(reader, storage, range)?;
+            ranges.extend(Some(remainder).filter(|it| !it.is_empty()));
+        }
+        self.history = record::position(reader, storage)?.compacted..=checkpoint.revision;
+        (self.moment.through, self.time) = (checkpoint.revision, checkpoint.time);
+        (self.ranges, self.progress) = (ranges, checkpoint);
+        Ok(true)
+    }
+
+    /// Returns the checkpoint that holds once all parts read so far have arrived.
+    pub fn checkpoint(&self, voters: Vec<u64>) -> CopyCheckpoint {
+        CopyCheckpoint {
+            time: self.time,
+            voters,
+            ..self.progress.clone()
         }
     }
 
@@ -157,7 +199,8 @@ impl Departure {
             self.time = self.moment.time;
         }
         self.moment = PassSnapshot::now(view);
-        self.after = Some(after);
+        (self.after, self.history) = (Some(after), after + 1..=u64::MAX);
+        (self.progress.revision, self.progress.key) = (after, Bytes::new());
         let (storage, reader) = (self.moment.storage, &*self.moment.snapshot);
         if changes::removed_through(reader, storage)? > after {
             return Ok(false);
@@ -280,16 +323,7 @@ impl Departure {
         record: Bytes,
     ) -> Result<(), Error> {
         let stored = StoredRecord::decode(vnode, record.clone())?;
-        let previous = match (stored.record.lease, stored.record.lease_grant) {
-            (0, _) => self.leased.remove(&key[..]),
-            lease => {
-                *self.lease_keys.entry(lease).or_default() += 1;
-                self.leased.insert(Box::from(&key[..]), lease)
-            }
-        };
-        if let Some(keys) = previous.and_then(|lease| self.lease_keys.get_mut(&lease)) {
-            *keys -= 1;
-        }
+        self.note_lease(&key, &stored);
         part.add(key.len() + record.len());
         let packed_value = self.packed_value(part, &key, &stored)?;
         part.content.keys.push(MovedKey {
@@ -300,12 +334,46 @@ impl Departure {
         Ok(())
     }
 
+    fn note_lease(&mut self, key: &[u8], stored: &StoredRecord) {
+        let previous = match (stored.record.lease, stored.record.lease_grant) {
+            (0, _) => self.leased.remove(key),
+            lease => {
+                *self.lease_keys.entry(lease).or_default() += 1;
+                self.leased.insert(Box::from(key), lease)
+            }
+        };
+        if let Some(keys) = previous.and_then(|lease| self.lease_keys.get_mut(&lease)) {
+            *keys -= 1;
+        }
+    }
+
+    /// Notes the lease of a key that an earlier sender may have copied.
+    fn recall_lease(&mut self, part: &mut MovePart, attachment: &[u8]) -> Result<(), Error> {
+        let storage = self.moment.storage;
+        let (_, key) = super::leases::parse_attached(storage, attachment)?;
+        let vnode = self.routing.vnode(key);
+        part.bytes += SCANNED_RECORD_BYTES;
+        if self.vnodes.contains(vnode, key) {
+            let at = keys::current(storage, vnode.0, key);
+            let record = self.moment.snapshot.get(Space::State, &at)?;
+            self.note_lease(
+                key,
+                &StoredRecord::decode(vnode, record.unwrap_or_default())?,
+            );
+        }
+        Ok(())
+    }
+
     fn past(
         &self,
         part: &mut MovePart,
         (vnode, key, until): (Vnode, Bytes, u64),
         record: Bytes,
     ) -> Result<(), Error> {
+        if !self.history.contains(&until) {
+            part.bytes += SCANNED_RECORD_BYTES;
+            return Ok(());
+        }
         part.add(key.len() + record.len());
         let stored = StoredRecord::decode(vnode, record.clone())?;
         let packed_value = self.packed_value(part, &key, &stored)?;
@@ -334,7 +402,12 @@ impl Departure {
 
     fn record(&mut self, part: &mut MovePart, key: &Bytes, value: Bytes) -> Result<(), Error> {
         let storage = self.moment.storage;
-        match key[size_of::<keys::StorageId>()] {
+        let kind = key[size_of::<keys::StorageId>()];
+        if self.after.is_none() && kind != state_kind::ATTACHED {
+            self.progress.key = key.slice(size_of::<keys::StorageId>()..);
+        }
+        match kind {
+            state_kind::ATTACHED => self.recall_lease(part, key),
             state_kind::CURRENT => {
                 let named = keys::parse_current(storage, key);
                 let (vnode, named) = named.ok_or_else(|| corrupt("the key of a record"))?;
@@ -357,13 +430,15 @@ impl Departure {
 
     fn note_changes(&mut self, key: &[u8], value: Bytes) -> Result<(), Error> {
         let first = changes::first_revision(self.moment.storage, key)?;
+        let sent = first.saturating_sub(1).min(self.moment.through);
+        self.progress.revision = self.progress.revision.max(sent);
         let record = changes::changed(value)?;
         for of_revision in record
             .changes
             .chunk_by(|one, other| one.offset == other.offset)
         {
             let revision = first + of_revision[0].offset;
-            if self.after.is_some_and(|after| revision <= after) {
+            if !self.history.contains(&revision) {
                 continue;
             }
             let is_moving = |key: &[u8]| self.vnodes.contains(self.routing.vnode(key), key);
