@@ -84,6 +84,7 @@ pub use batch::{Op, OpAnswer};
 pub use caucus_client::PlacementError;
 pub use completion::Completion;
 pub use error::{Denial, Error, NODE_OF_TREE, Outcome, Reason};
+pub use fan_out::lag::WatchLag;
 pub use granted::PlacementFacts;
 pub use hint::NodeHint;
 pub use idempotency_key::IdempotencyKey;

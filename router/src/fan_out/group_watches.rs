@@ -9,12 +9,15 @@ use caucus_api::interests::Interests;
 use caucus_api::shard::{Interest, Span};
 use caucus_ring::{Vnode, VnodeRanges};
 
+use super::backlog::EventBacklog;
 use super::event::{Event, WatchUpdate};
 use super::pacing::PollIntervals;
-use super::sender::{Offered, WatchSender};
+use super::sender::{MergeSignal, Offered, WatchSender};
 
-/// The size of the keys after which a follow request takes no further span. Watched keys can be far larger than stored ones.
-const UPDATE_BYTES_MAX: usize = 4 << 20;
+/// The size of the keys after which a request takes no further span. Watched keys can be far larger than stored ones.
+pub(crate) const UPDATE_BYTES_MAX: usize = 4 << 20;
+/// The maximum number of spans in one request.
+pub(crate) const SPAN_UPDATES_MAX: usize = 10_000;
 
 /// The id of a group watch, which a follower never reuses.
 pub(crate) type GroupWatchId = u64;
@@ -38,7 +41,7 @@ pub(crate) struct GroupWatchSpec {
 }
 
 /// The lowest revision at which a group watch may start.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum StartBound {
     /// The group's history floor, for a revision that a client chose.
     Floor,
@@ -52,6 +55,9 @@ struct GroupWatch {
     spec: GroupWatchSpec,
     /// Whether the follower forwards the leader's events to this watch. Otherwise the watch is catching up.
     synced: bool,
+    /// Whether the follower reached a requested revision while the watch was catching up.
+    owes_progress: bool,
+    backlog: Option<Box<EventBacklog>>,
     /// The events queued for the next delivery.
     ready: Vec<Arc<Event>>,
 }
@@ -188,6 +194,8 @@ impl GroupWatches {
         let group_watch = GroupWatch {
             spec,
             synced: false,
+            owes_progress: false,
+            backlog: None,
             ready: Vec::new(),
         };
         self.all.insert(id, group_watch);
@@ -273,13 +281,32 @@ impl GroupWatches {
         watched.is_some_and(|watched| watched.since_turn <= answered + 1)
     }
 
-    /// Marks a group watch as synced. It receives only events above `at`, the revision that it has read on its own,
-    /// which may be ahead of the follower.
-    pub(crate) fn set_synced(&mut self, id: GroupWatchId, at: u64) {
-        if let Some(group_watch) = self.all.get_mut(&id) {
-            group_watch.spec.after = group_watch.spec.after.max(at);
-            group_watch.synced = true;
+    /// Marks a registered group watch as synced, or returns the revision up to which it must first read the history.
+    /// The watch has read up to `at`, which may be ahead of the follower's `position`.
+    pub(crate) fn promote(&mut self, id: GroupWatchId, at: u64, position: u64) -> Option<u64> {
+        let watch = self.all.get_mut(&id)?;
+        let live_after = watch.backlog.as_ref().map_or(position, |it| it.after);
+        if at >= live_after {
+            let events = watch
+                .backlog
+                .take()
+                .map_or_else(Vec::new, |it| it.above(at));
+            (watch.spec.after, watch.synced) = (watch.spec.after.max(at), true);
+            if events.is_empty() || watch.offer(events, position) != Offered::Full {
+                watch.spec.sender.signal(MergeSignal::Synced, position);
+                return None;
+            }
         }
+        Some(
+            watch
+                .backlog
+                .get_or_insert_with(|| EventBacklog::new(position))
+                .after,
+        )
+    }
+
+    pub(crate) fn owes_progress(&self, id: GroupWatchId) -> bool {
+        self.all.get(&id).is_some_and(|it| it.owes_progress)
     }
 
     pub(crate) fn is_synced(&self, id: GroupWatchId) -> bool {
@@ -344,10 +371,14 @@ impl GroupWatches {
                         continue;
                     };
                     let own = &group_watch.spec.span.vnodes;
-                    if !group_watch.synced || event.revision <= group_watch.spec.after {
+                    if event.revision <= group_watch.spec.after {
                         continue;
                     }
                     if !same_vnodes && !receives(own) {
+                        continue;
+                    }
+                    if !group_watch.synced {
+                        group_watch.backlog.take_if(|backlog| !backlog.push(event));
                         continue;
                     }
                     if group_watch.ready.is_empty() {
@@ -378,16 +409,18 @@ impl GroupWatches {
         (full, gone)
     }
 
-    /// Sends a progress notification to the given group watches. Returns those whose queues are full, as
-    /// [`deliver`](Self::deliver) does.
+    /// Sends a progress notification to the given group watches, once they are synced. Returns those whose queues are
+    /// full, as [`deliver`](Self::deliver) does.
     pub(crate) fn deliver_position(
         &mut self,
         group_watches: &[GroupWatchId],
         through: u64,
     ) -> Vec<GroupWatchId> {
         let is_full = |id: &GroupWatchId| {
-            let synced = self.all.get_mut(id).filter(|it| it.synced);
-            synced.is_some_and(|it| it.offer(Vec::new(), through) == Offered::Full)
+            self.all.get_mut(id).is_some_and(|it| {
+                it.owes_progress = !it.synced;
+                it.synced && it.offer(Vec::new(), through) == Offered::Full
+            })
         };
         group_watches.iter().copied().filter(is_full).collect()
     }
@@ -401,169 +434,4 @@ fn without_vnodes(span: &Span) -> Span {
 }
 
 #[cfg(test)]
-mod tests {
-    use tokio::sync::mpsc;
-
-    use super::*;
-
-    fn event(revision: u64) -> Arc<Event> {
-        Arc::new(Event {
-            revision,
-            key: Bytes::from_static(b"k"),
-            record: None,
-            previous: None,
-            event_order: 0,
-        })
-    }
-
-    fn deliver(group_watches: &mut GroupWatches, events: &[Arc<Event>], through: u64) {
-        group_watches.deliver(events, through, &|_| Some(Vnode(7)));
-    }
-
-    fn range(vnodes: &[u16], sender: WatchSender) -> GroupWatchSpec {
-        let vnodes: caucus_ring::VnodeSet = vnodes.iter().copied().map(Vnode).collect();
-        GroupWatchSpec {
-            span: Span {
-                range: true,
-                vnodes: vnodes.to_packed().into(),
-                ..Span::default()
-            },
-            ..spec(sender, 0)
-        }
-    }
-
-    #[test]
-    fn range_watch_ignores_events_outside_its_vnodes() {
-        let (messages, mut queue) = mpsc::unbounded_channel();
-        let mut group_watches = GroupWatches::default();
-        let sender = |watch| WatchSender::new((watch, 1), 2, messages.clone());
-        // This watch receives vnode 7 from another group, which owned it when the watch was opened.
-        group_watches.add(1, range(&[3, 5], sender(1)));
-        group_watches.add(2, spec(sender(2), 0));
-        group_watches.set_synced(1, 0);
-        group_watches.set_synced(2, 0);
-        deliver(&mut group_watches, &[event(4)], 4);
-        assert_eq!(queue.try_recv().unwrap().watch, 2);
-        assert!(queue.try_recv().is_err());
-    }
-
-    #[test]
-    fn watches_receive_only_their_own_vnodes_during_a_move() {
-        let (messages, mut queue) = mpsc::unbounded_channel();
-        let mut group_watches = GroupWatches::default();
-        let sender = |watch| WatchSender::new((watch, 1), 2, messages.clone());
-        group_watches.add(1, range(&[3, 5], sender(1)));
-        // This watch was opened after vnode 7 moved here.
-        group_watches.add(2, range(&[3, 5, 7], sender(2)));
-        let unsent = group_watches.take_unsent(10, 1).add;
-        let span = unsent[0].span.clone().unwrap_or_default();
-        assert_eq!(
-            vnodes(&span.vnodes).vnodes().len(),
-            3,
-            "the leader receives the union of the vnodes"
-        );
-        group_watches.set_synced(1, 0);
-        group_watches.set_synced(2, 0);
-        deliver(&mut group_watches, &[event(4)], 4);
-        assert_eq!(queue.try_recv().unwrap().watch, 2);
-        assert!(
-            queue.try_recv().is_err(),
-            "the first watch receives the event from another group"
-        );
-        // Vnode 7 moves away.
-        let moved = group_watches.take_moved(|span| !vnodes(&span.vnodes).contains(Vnode(7), b"k"));
-        assert_eq!(moved.len(), 1);
-        assert!(moved[0].1 && group_watches.spec(1).is_some());
-        let unsent = group_watches.take_unsent(10, 2).add;
-        let span = unsent[0].span.clone().unwrap_or_default();
-        assert_eq!(vnodes(&span.vnodes).vnodes().len(), 2);
-    }
-
-    fn spec(sender: WatchSender, after: u64) -> GroupWatchSpec {
-        GroupWatchSpec {
-            span: Span {
-                start: Bytes::from_static(b"k"),
-                ..Span::default()
-            },
-            rules: 0,
-            previous: false,
-            after,
-            start_bound: None,
-            poll_interval: Duration::ZERO,
-            sender,
-        }
-    }
-
-    #[test]
-    fn events_read_during_catch_up_are_not_delivered_again() {
-        let (messages, mut queue) = mpsc::unbounded_channel();
-        let mut group_watches = GroupWatches::default();
-        let group_watch = 1;
-        group_watches.add(1, spec(WatchSender::new((1, 1), 2, messages), 3));
-        assert!(
-            !group_watches.is_registered(group_watch, 4),
-            "the span is not registered yet"
-        );
-        let unsent = group_watches.take_unsent(10, 5);
-        assert_eq!(unsent.add.len(), 1);
-        assert!(group_watches.is_registered(group_watch, 4));
-        deliver(&mut group_watches, &[event(4)], 4);
-        assert!(queue.try_recv().is_err(), "the watch is not synced");
-        // The watch has read up to 6, while the follower has received only up to 4.
-        group_watches.set_synced(group_watch, 6);
-        deliver(&mut group_watches, &[event(5), event(6)], 6);
-        assert!(queue.try_recv().is_err());
-        deliver(&mut group_watches, &[event(7)], 8);
-        let unsent = queue.try_recv().unwrap().update;
-        let events = vec![event(7)];
-        assert_eq!(unsent, WatchUpdate::Events { events, through: 8 });
-    }
-
-    #[test]
-    fn watches_on_the_same_span_share_one_registration() {
-        let (messages, _queue) = mpsc::unbounded_channel();
-        let sender = WatchSender::new((1, 1), 2, messages);
-        let mut group_watches = GroupWatches::default();
-        let (first, second, third) = (1, 2, 3);
-        group_watches.add(first, spec(sender.clone(), 0));
-        group_watches.add(second, spec(sender.clone(), 0));
-        assert_eq!(group_watches.take_unsent(10, 1).add.len(), 1);
-        let previous = GroupWatchSpec {
-            previous: true,
-            ..spec(sender, 0)
-        };
-        group_watches.add(third, previous);
-        let more = group_watches.take_unsent(10, 2);
-        assert!(
-            more.add[0].previous,
-            "the interest now includes the previous record"
-        );
-        group_watches.remove(first);
-        group_watches.remove(third);
-        assert!(!group_watches.has_unsent());
-        group_watches.resend_all();
-        assert!(
-            !group_watches.is_registered(second, 2),
-            "a new leader has no registrations"
-        );
-        assert_eq!(group_watches.take_unsent(10, 3).add.len(), 1);
-        assert!(group_watches.is_registered(second, 2));
-        group_watches.remove(second);
-        let changes = group_watches.take_unsent(10, 3);
-        assert_eq!((changes.add.len(), changes.remove.len()), (0, 1));
-        assert!(group_watches.is_empty());
-    }
-
-    #[test]
-    fn large_spans_are_divided_among_requests() {
-        let (messages, _queue) = mpsc::unbounded_channel();
-        let mut group_watches = GroupWatches::default();
-        for id in 0..3_u8 {
-            let mut large = spec(WatchSender::new((1, 1), 2, messages.clone()), 0);
-            large.span.start = vec![id; UPDATE_BYTES_MAX / 2].into();
-            group_watches.add(id.into(), large);
-        }
-        let sent = [1, 2].map(|turn| group_watches.take_unsent(10, turn).add.len());
-        assert_eq!(sent, [2, 1]);
-    }
-}
+mod tests;

@@ -1,8 +1,13 @@
 //! The fan-out of a group's events to its watches: their buffers, and the commands of the task that feeds them. `watch`
 //! contains that task and all network requests.
 
+mod backlog;
+pub(crate) mod command;
 pub(crate) mod event;
+pub(crate) mod frontier;
 pub(crate) mod group_watches;
+pub(crate) mod history_queues;
+pub(crate) mod lag;
 pub(crate) mod pacing;
 pub(crate) mod sender;
 
@@ -11,30 +16,13 @@ use std::collections::{BTreeSet, HashMap};
 use caucus_ring::GroupId;
 use caucus_sync::atomic::{AtomicU64, Ordering};
 use caucus_sync::{Mutex, watch};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 
-use self::group_watches::{GroupWatchId, GroupWatchSpec};
-
-/// A command to a group's follower. Each group watch has only a few commands pending, so the number of group watches
-/// bounds the queue.
-pub(crate) enum Command {
-    Add(GroupWatchId, GroupWatchSpec),
-    /// A group watch has caught up to a revision.
-    Promote(GroupWatchId, u64, oneshot::Sender<Promoted>),
-    /// A group watch requests a progress notification at a granted revision.
-    Reach(GroupWatchId, u64),
-    Remove(GroupWatchId),
-}
-
-/// The response to a group watch that has caught up to a revision.
-pub(crate) enum Promoted {
-    /// The follower forwards the leader's events to the group watch from now on.
-    Synced,
-    /// The follower is ahead, at this position.
-    Behind(u64),
-    /// The watched keys have moved to another group.
-    Moved,
-}
+pub(crate) use self::command::{Command, Promoted};
+use self::frontier::SharedFrontiers;
+use self::group_watches::GroupWatchId;
+use self::history_queues::HistoryQueues;
+use self::lag::LagTable;
 
 /// The followers of all groups, created on demand.
 #[derive(Default)]
@@ -44,6 +32,9 @@ pub(crate) struct GroupFollowers {
     pub(crate) followers: Mutex<HashMap<GroupId, mpsc::UnboundedSender<Command>>>,
     /// The groups whose watches make no progress.
     pub(crate) stalled: watch::Sender<BTreeSet<GroupId>>,
+    pub(crate) frontiers: SharedFrontiers,
+    pub(crate) history: HistoryQueues,
+    pub(crate) lag: LagTable,
 }
 
 impl GroupFollowers {

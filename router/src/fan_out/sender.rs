@@ -30,7 +30,19 @@ pub struct WatchMessage {
     pub(crate) from: u64,
     /// Whether the watch ended only because its keys moved, as in [`GroupWatchEnd`].
     pub(crate) has_moved: bool,
+    pub(crate) signal: Option<MergeSignal>,
     pub(crate) credit: Option<Credit>,
+}
+
+/// The meaning of a message without events that only a merger receives.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum MergeSignal {
+    /// The group watch receives live events from this position, so its group's frontier applies to it.
+    Synced,
+    /// The group watch receives no live events above this position.
+    Unsynced,
+    /// The followers of all groups have reached this position.
+    Frontier,
 }
 
 impl WatchMessage {
@@ -43,6 +55,7 @@ impl WatchMessage {
             serial: 0,
             from: 0,
             has_moved: false,
+            signal: None,
             credit: None,
         }
     }
@@ -81,8 +94,8 @@ pub(crate) struct WatchSender {
     credits: Arc<Semaphore>,
     /// A semaphore without permits, which is closed with the watch.
     open: Arc<Semaphore>,
-    /// The maximum time to wait for a stalled consumer.
-    stall_max: Duration,
+    /// Whether the consumer is a merger.
+    is_merged: bool,
 }
 
 /// The result of offering an update.
@@ -110,7 +123,7 @@ impl WatchSender {
             messages,
             credits: Arc::new(Semaphore::new(CREDITS as usize)),
             open: Arc::new(Semaphore::new(0)),
-            stall_max: STALL_MAX,
+            is_merged: false,
         }
     }
 
@@ -119,10 +132,10 @@ impl WatchSender {
         WatchSender { from, ..self }
     }
 
-    /// Disables the stall timeout, for a consumer that waits for other groups to catch up.
-    pub(crate) fn without_stall_timeout(self) -> WatchSender {
+    /// Marks the consumer as a merger, which receives signals, and may wait indefinitely for other groups.
+    pub(crate) fn for_merger(self) -> WatchSender {
         WatchSender {
-            stall_max: Duration::MAX,
+            is_merged: true,
             ..self
         }
     }
@@ -141,8 +154,13 @@ impl WatchSender {
     /// Waits for credits and sends an update. Returns `Full` if the consumer stalls.
     pub(crate) async fn send(&self, update: WatchUpdate) -> Offered {
         let cost = cost(&update);
+        let stall_max = if self.is_merged {
+            Duration::MAX
+        } else {
+            STALL_MAX
+        };
         let acquired = tokio::select! {
-            acquired = timeout(self.stall_max, self.credits.acquire_many(cost)) => acquired,
+            acquired = timeout(stall_max, self.credits.acquire_many(cost)) => acquired,
             () = self.closed() => return Offered::Gone,
         };
         match acquired {
@@ -150,6 +168,23 @@ impl WatchSender {
             Ok(Err(_)) | Err(_) => return Offered::Full,
         }
         self.pass(update, cost)
+    }
+
+    /// Sends a signal if the consumer is a merger. A signal needs no credits.
+    pub(crate) fn signal(&self, signal: MergeSignal, through: u64) {
+        if self.is_merged {
+            let events = Vec::new();
+            self.post(
+                WatchUpdate::Events { events, through },
+                false,
+                Some(signal),
+                None,
+            );
+        }
+    }
+
+    pub(crate) fn is_gone(&self) -> bool {
+        self.messages.is_closed()
     }
 
     /// Records that the consumer has closed this watch, although its other watches may continue.
@@ -171,10 +206,16 @@ impl WatchSender {
             of: self.credits.clone(),
             cost,
         };
-        self.post(update, false, Some(credit))
+        self.post(update, false, None, Some(credit))
     }
 
-    fn post(&self, update: WatchUpdate, has_moved: bool, credit: Option<Credit>) -> Offered {
+    fn post(
+        &self,
+        update: WatchUpdate,
+        has_moved: bool,
+        signal: Option<MergeSignal>,
+        credit: Option<Credit>,
+    ) -> Offered {
         let message = WatchMessage {
             watch: self.watch,
             serial: self.serial,
@@ -182,6 +223,7 @@ impl WatchSender {
             has_moved,
             group: self.group,
             update,
+            signal,
             credit,
         };
         match self.messages.send(message) {
@@ -194,7 +236,7 @@ impl WatchSender {
     pub(crate) fn end(&self, ending: impl Into<GroupWatchEnd>) {
         let GroupWatchEnd { end, has_moved } = ending.into();
         // The send fails only if the consumer is gone.
-        self.post(WatchUpdate::Ended(end), has_moved, None);
+        self.post(WatchUpdate::Ended(end), has_moved, None, None);
     }
 }
 

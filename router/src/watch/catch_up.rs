@@ -1,18 +1,21 @@
-//! Catch-up: a group watch reads history on its own until it reaches its follower's position.
+//! Catch-up: a group watch takes pages of history, at its consumer's pace, until its follower has the remaining events.
 
-use std::sync::Arc;
+use std::pin::pin;
 
-use caucus_api::shard::Interest;
 use caucus_planted as planted;
 use caucus_ring::GroupId;
+use futures::FutureExt;
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
 
-use crate::attempt::RequestError;
-use crate::fan_out::event::{End, Event, GroupWatchEnd, WatchUpdate};
-use crate::fan_out::group_watches::{GroupWatchId, GroupWatchSpec, StartBound};
+use super::history_reader::HistoryReader;
+use crate::Router;
+use crate::fan_out::event::{End, GroupWatchEnd, WatchUpdate};
+use crate::fan_out::group_watches::{GroupWatchId, GroupWatchSpec};
+use crate::fan_out::history_queues::{HistoryLane, PageRequest, ReplayedPage};
+use crate::fan_out::lag::LagGuard;
 use crate::fan_out::sender::Offered;
 use crate::fan_out::{Command, Promoted};
-use crate::{Reason, Router};
 
 /// A group watch that is reading history.
 pub(super) struct CatchUp {
@@ -42,34 +45,41 @@ impl CatchUp {
         });
     }
 
-    /// Fails if the watch cannot start at its revision.
-    async fn check_start(&self) -> Result<(), End> {
-        if self.spec.start_bound.is_none() || planted::is(planted::COMPACTION_NOT_TOLD) {
-            return Ok(());
-        }
-        let below_floor = self.spec.start_bound == Some(StartBound::Compacted);
-        match self.router.compacted(self.group, below_floor).await {
-            Ok(revision) if self.spec.after + 1 < revision => {
-                planted::at(planted::WATCH_COMPACTED);
-                Err(End::Compacted { revision })
-            }
-            // The following read detects a removed group again.
-            Ok(_) | Err(RequestError::Stale { .. }) => Ok(()),
-            Err(RequestError::Failed(error)) => Err(end(error, self.spec.after)),
-        }
+    /// Waits for a shared read after revision `at`.
+    async fn read(
+        &self,
+        lane: HistoryLane,
+        at: u64,
+        through: u64,
+    ) -> Result<ReplayedPage, GroupWatchEnd> {
+        let (reply, page) = oneshot::channel();
+        let request = PageRequest {
+            span: self.spec.span.clone(),
+            previous: self.spec.previous,
+            at,
+            through,
+            served_at: Instant::now(),
+            reply,
+        };
+        HistoryReader::submit(&self.router, self.group, lane, request);
+        page.await.unwrap_or_else(|_| Err(lagging(at)))
+    }
+
+    fn count_as_behind(&self) -> LagGuard<'_> {
+        self.router.shared.followers.lag.enter(self.group)
     }
 
     /// Reads history until the group watch is synced or removed. Fails if the watch must end.
     async fn run(&self, marks: bool) -> Result<(), GroupWatchEnd> {
-        self.check_start().await?;
-        let (mut at, rules) = (self.spec.after, self.spec.rules);
-        if marks {
-            self.deliver(Vec::new(), (at, at)).await?;
+        let (mut at, mut lag) = (self.spec.after, self.count_as_behind());
+        if let Some(bound) = self.spec.start_bound
+            && !planted::is(planted::COMPACTION_NOT_TOLD)
+        {
+            self.read(HistoryLane::Start(bound), at, at).await?;
         }
-        let interest = Interest {
-            span: Some(self.spec.span.clone()),
-            previous: self.spec.previous,
-        };
+        if marks {
+            lag = self.deliver((Vec::new(), at), at, lag).await?;
+        }
         loop {
             let (reply_sender, promoted) = oneshot::channel();
             let promote = Command::Promote(self.group_watch, at, reply_sender);
@@ -84,26 +94,34 @@ impl CatchUp {
                 through > at,
                 "a watch must read the history only while it is behind the live watches (protocols.md §7)"
             );
-            let read = self
-                .router
-                .replay(self.group, rules, &interest, (at, through));
-            let read = read.await.map_err(|failed| match failed {
-                RequestError::Stale { .. } => GroupWatchEnd::moved(at + 1),
-                RequestError::Failed(error) => end(error, at).into(),
-            })?;
-            self.deliver(read.events, (at, read.position)).await?;
-            at = read.position;
+            let lane = HistoryLane::of_pages(self.spec.rules, through - at);
+            let (events, position) = self.read(lane, at, through).await?;
+            lag = self.deliver((events, position), at, lag).await?;
+            at = position;
         }
     }
 
-    async fn deliver(
-        &self,
-        events: Vec<Arc<Event>>,
-        (after, through): (u64, u64),
-    ) -> Result<(), GroupWatchEnd> {
-        let update = WatchUpdate::Events { events, through };
-        match self.spec.sender.send(update).await {
-            Offered::Taken => Ok(()),
+    /// Passes on the page after a revision. The watch does not count as behind while it waits for its consumer.
+    async fn deliver<'a>(
+        &'a self,
+        (events, through): ReplayedPage,
+        after: u64,
+        lag: LagGuard<'a>,
+    ) -> Result<LagGuard<'a>, GroupWatchEnd> {
+        let mut send = pin!(
+            self.spec
+                .sender
+                .send(WatchUpdate::Events { events, through })
+        );
+        let (offered, lag) = match send.as_mut().now_or_never() {
+            Some(offered) => (offered, lag),
+            None => {
+                drop(lag);
+                (send.await, self.count_as_behind())
+            }
+        };
+        match offered {
+            Offered::Taken => Ok(lag),
             Offered::Full | Offered::Gone => Err(lagging(after)),
         }
     }
@@ -111,18 +129,4 @@ impl CatchUp {
 
 fn lagging(at: u64) -> GroupWatchEnd {
     End::Lagging { resume: at + 1 }.into()
-}
-
-fn end(error: crate::Error, at: u64) -> End {
-    match error.reason {
-        Reason::Compacted { revision } => End::Compacted {
-            // Nodes of an earlier release keep no events of the compacted revision itself, and reject that revision
-            // too.
-            revision: revision.max(at + 2),
-        },
-        Reason::Unavailable(_) | Reason::Busy(_) | Reason::Deadline => {
-            End::Lagging { resume: at + 1 }
-        }
-        reason => End::Refused(reason.to_string()),
-    }
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use caucus_api::shard::{Follow, Followed, Interest, List, NoOpMode, Replay};
 use caucus_api::{Failure, ReplyBody, RequestBody};
 use caucus_client::Pending;
-use caucus_ring::{GroupId, NodeId};
+use caucus_ring::{ClusterMap, GroupId, NodeId};
 use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -150,16 +150,20 @@ impl Router {
         std::future::pending().await
     }
 
-    /// Reads the events of a group after revision `after`. All revisions up to `through` are known to be applied.
+    /// Reads the events of a group after revision `after`. All revisions up to `through` are known to be applied. Also
+    /// returns a map with the routing rules of the read.
     pub(super) async fn replay(
         &self,
         group: GroupId,
         rules: u64,
-        interest: &Interest,
+        interests: Vec<Interest>,
         (after, through): (u64, u64),
-    ) -> Result<FollowResponse, RequestError> {
+    ) -> Result<(FollowResponse, Arc<ClusterMap>), RequestError> {
+        let map = self.table().map(|table| table.map().clone());
+        let map = map.filter(|map| map.rules().version() == rules);
+        let map = map.ok_or(RequestError::Stale { is_unknown: false })?;
         let body = RequestBody::Replay(Replay {
-            interests: vec![interest.clone()],
+            interests,
             after,
             through,
         });
@@ -170,6 +174,7 @@ impl Router {
             Some(ReplyBody::Followed(followed)) => follow_response(followed),
             Some(_) | None => None,
         }
+        .map(|page| (page, map))
         .ok_or_else(|| RequestError::Failed(unexpected_reply(Outcome::Read)))
     }
 

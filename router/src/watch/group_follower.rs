@@ -1,6 +1,6 @@
 //! The per-group watch task, which follows the group's leader and forwards its events to group watches.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use caucus_api::shard::{Follow, Span};
@@ -12,17 +12,14 @@ use tokio::time::{Instant, sleep_until};
 
 use super::catch_up::CatchUp;
 use super::follow::{FollowResponse, PendingFollow, WatchError};
+use super::progress_requests::ProgressRequests;
 use crate::Router;
 use crate::fan_out::event::GroupWatchEnd;
-use crate::fan_out::group_watches::{GroupWatchId, GroupWatchSpec, GroupWatches};
-use crate::fan_out::sender::CREDIT_BYTES;
+use crate::fan_out::group_watches::{GroupWatchId, GroupWatchSpec, GroupWatches, SPAN_UPDATES_MAX};
+use crate::fan_out::sender::{CREDIT_BYTES, MergeSignal};
 use crate::fan_out::{Command, GroupFollowers, Promoted};
 use crate::router::WeakRouter;
 
-/// The maximum number of span updates in one follow request.
-const SPAN_UPDATES_MAX: usize = 10_000;
-/// The maximum mean number of pending progress requests per group watch.
-const PROGRESS_REQUESTS_MAX: usize = 16;
 /// The delay between attempts to find the leader.
 const PAUSE: Duration = Duration::from_millis(50);
 /// The first delay while keys are moving, which grows up to [`PAUSE`]. It holds up all watches of the group.
@@ -51,6 +48,7 @@ impl GroupFollowers {
             turn: 0,
             answered: 0,
             position: None,
+            frontier: 0,
             pending_follows: VecDeque::new(),
             requested_reach: 0,
             in_session: false,
@@ -60,7 +58,9 @@ impl GroupFollowers {
             paced_from: None,
             move_pause: MOVE_PAUSE_MIN,
             promoting: Vec::new(),
-            reaching: BTreeSet::new(),
+            unregistered: BTreeMap::new(),
+            reviewed: (0, 0, 0),
+            reaching: ProgressRequests::default(),
             progress_at: Instant::now(),
             is_stalled: false,
         };
@@ -84,6 +84,8 @@ struct GroupFollower {
     answered: u64,
     /// The revision up to which all events have been forwarded to the synced group watches, or `None` if not yet known.
     position: Option<u64>,
+    /// The highest position so far. A new session starts no lower, because mergers may have received it.
+    frontier: u64,
     /// The in-flight requests with their sequence numbers. There are at most two: the second makes the leader respond
     /// to the first immediately.
     pending_follows: VecDeque<(u64, PendingFollow)>,
@@ -100,8 +102,11 @@ struct GroupFollower {
     paced_from: Option<Instant>,
     move_pause: Duration,
     promoting: Vec<Promoting>,
-    /// Requested progress revisions with their group watches, some of which may have been removed.
-    reaching: BTreeSet<(u64, GroupWatchId)>,
+    /// The promotions that wait for the leader.
+    unregistered: BTreeMap<GroupWatchId, Promoting>,
+    /// The values of `turn`, `answered` and `rules` at their last review.
+    reviewed: (u64, u64, u64),
+    reaching: ProgressRequests,
     /// The last time at which the position advanced, or had no reason to.
     progress_at: Instant,
     is_stalled: bool,
@@ -156,6 +161,10 @@ impl GroupFollower {
     fn review_progress(&mut self, router: &Router) {
         let is_stalled =
             !self.group_watches.is_empty() && self.progress_at.elapsed() >= STALLED_AFTER;
+        if is_stalled || self.is_stalled {
+            let stall = is_stalled.then_some((self.group_watches.len(), self.progress_at));
+            router.shared.followers.lag.set_stalled(self.group, stall);
+        }
         if std::mem::replace(&mut self.is_stalled, is_stalled) == is_stalled {
             return;
         }
@@ -189,19 +198,15 @@ impl GroupFollower {
                 });
             }
             Command::Reach(group_watch, revision) => {
-                self.reaching.insert((revision, group_watch));
-                if self.reaching.len() > PROGRESS_REQUESTS_MAX * self.group_watches.len() {
-                    self.reaching
-                        .retain(|(_, id)| self.group_watches.spec(*id).is_some());
-                    self.reaching = first_and_last(&self.reaching);
-                }
+                self.reaching
+                    .add(group_watch, revision, &self.group_watches);
             }
+            Command::Advance(request) => self.reaching.add_frontier(request),
             Command::Remove(group_watch) => {
                 if let Some(spec) = self.group_watches.remove(group_watch) {
                     spec.sender.close();
                 }
-                self.promoting
-                    .retain(|other| other.group_watch != group_watch);
+                self.unregistered.remove(&group_watch);
             }
         }
     }
@@ -223,7 +228,7 @@ impl GroupFollower {
         if self.group_watches.is_empty() {
             // The leader will drop this router's session. No events are needed until the next watch is added.
             self.pending_follows.clear();
-            self.reaching.clear();
+            self.reaching.clear_watches();
             self.in_session = false;
             self.position = None;
             return;
@@ -251,8 +256,9 @@ impl GroupFollower {
 
     /// Returns the earliest time of the next request. Only a poll that merely waits for events is paced.
     fn next_request_at(&self) -> Instant {
-        let is_plain_poll =
-            self.in_session && self.reaching.is_empty() && !self.group_watches.has_unsent();
+        let is_plain_poll = self.in_session
+            && self.reaching.highest().is_none()
+            && !self.group_watches.has_unsent();
         let paced_from = self.paced_from.filter(|_| is_plain_poll);
         let paced = paced_from.map(|sent| sent + self.group_watches.poll_interval());
         paced.map_or(self.not_before, |paced| paced.max(self.not_before))
@@ -260,7 +266,7 @@ impl GroupFollower {
 
     /// Returns the highest requested progress revision above the position, or 0.
     fn reach(&self) -> u64 {
-        let reach = self.reaching.last().map(|(revision, _)| *revision);
+        let reach = self.reaching.highest();
         let reach = reach.filter(|reach| Some(*reach) > self.position);
         reach.unwrap_or(0)
     }
@@ -319,7 +325,7 @@ impl GroupFollower {
     }
 
     /// `map` is the map of the request, because newer routing rules may assign the events to unwatched vnodes.
-    fn on_response(&mut self, turn: u64, response: FollowResponse, map: &ClusterMap) {
+    fn on_response(&mut self, turn: u64, mut response: FollowResponse, map: &ClusterMap) {
         caucus_sync::invariant!(
             turn > self.answered,
             "the responses of a leader must be handled once and in order (protocols.md §7)"
@@ -330,9 +336,12 @@ impl GroupFollower {
             self.progress_at = Instant::now();
         }
         let Some(before) = self.position else {
-            self.position = Some(response.position);
-            return;
+            self.frontier = self.frontier.max(response.position);
+            self.position = Some(self.frontier);
+            return self.notify_progress();
         };
+        // The leader's session may have started below the frontier.
+        response.events.retain(|event| event.revision > before);
         let sizes = response.events.iter().map(|event| event.size());
         if sizes.sum::<usize>() >= CREDIT_BYTES {
             self.paced_from = None;
@@ -344,7 +353,7 @@ impl GroupFollower {
         };
         let watches = &mut self.group_watches;
         let (full, gone) = watches.deliver(&response.events, through, &vnode);
-        self.position = Some(through);
+        (self.position, self.frontier) = (Some(through), through);
         for group_watch in gone {
             watches.remove(group_watch);
         }
@@ -357,30 +366,18 @@ impl GroupFollower {
         let Some(position) = self.position else {
             return;
         };
-        if self
-            .reaching
-            .first()
-            .is_none_or(|(first, _)| *first > position)
-        {
-            return;
-        }
-        let later = self.reaching.split_off(&(position + 1, 0));
-        let reached = std::mem::replace(&mut self.reaching, later);
-        let mut replies = Vec::new();
-        for (revision, group_watch) in reached {
-            if self.group_watches.is_synced(group_watch) {
-                replies.push(group_watch);
-            } else if self.group_watches.spec(group_watch).is_some() {
-                // A group watch that is still catching up has not reached the position.
-                self.reaching.insert((revision, group_watch));
-            }
-        }
-        let full = self.group_watches.deliver_position(&replies, position);
+        let reached = self.reaching.take_reached(position);
+        self.deliver_position(&reached, position);
+        self.reaching.report_frontier(self.group.0, position);
+    }
+
+    fn deliver_position(&mut self, group_watches: &[GroupWatchId], position: u64) {
+        let full = self.group_watches.deliver_position(group_watches, position);
         // The requests are no longer pending, so these notifications must not be dropped.
         self.catch_up(&full, position, true);
     }
 
-    /// Demotes slow group watches to catch up on their own after revision `from`. With `marks`, each first receives a
+    /// Demotes slow group watches to catch up after revision `from`. With `marks`, each first receives a
     /// progress notification.
     fn catch_up(&self, group_watches: &[GroupWatchId], from: u64, marks: bool) {
         if group_watches.is_empty() {
@@ -395,6 +392,7 @@ impl GroupFollower {
                     !self.group_watches.is_synced(*group_watch),
                     "a live watch must not also read the history (protocols.md §7)"
                 );
+                spec.sender.signal(MergeSignal::Unsynced, from);
                 router.shared.metrics.watch_demoted.increment(1);
                 // The start revision was checked when the watch began.
                 let spec = GroupWatchSpec {
@@ -414,43 +412,39 @@ impl GroupFollower {
         }
     }
 
-    /// Marks the group watches that have caught up as synced, and sends the others the position to reach.
+    fn review_unregistered(&mut self) {
+        self.reviewed = (self.turn, self.answered, self.rules);
+        let waiting = std::mem::take(&mut self.unregistered);
+        self.promoting.extend(waiting.into_values());
+    }
+
+    /// Marks the group watches that have caught up as synced, and sends the others the revision to reach.
     fn promote(&mut self) {
-        let group_watches = &self.group_watches;
-        let is_there = |one: &mut Promoting| group_watches.spec(one.group_watch).is_some();
-        let there: Vec<Promoting> = self.promoting.extract_if(.., is_there).collect();
-        for moved in std::mem::replace(&mut self.promoting, there) {
-            // A closed group watch has dropped its receiver.
-            let _ = moved.reply_sender.send(Promoted::Moved);
+        if self.reviewed != (self.turn, self.answered, self.rules) {
+            self.review_unregistered();
         }
-        let Some(position) = self.position else {
-            return;
-        };
-        let mut synced = false;
         for promoting in std::mem::take(&mut self.promoting) {
-            if !self
-                .group_watches
-                .is_registered(promoting.group_watch, self.answered)
+            let (id, watches) = (promoting.group_watch, &mut self.group_watches);
+            let outcome = match self
+                .position
+                .filter(|_| watches.is_registered(id, self.answered))
             {
-                self.promoting.push(promoting);
-                continue;
-            }
-            let up_to_date = promoting.at >= position;
-            if up_to_date {
-                self.group_watches
-                    .set_synced(promoting.group_watch, promoting.at);
-                synced = true;
-            }
-            let outcome = match up_to_date {
-                true => Promoted::Synced,
-                false => Promoted::Behind(position),
+                Some(position) => {
+                    let behind = watches.promote(id, promoting.at, position);
+                    if watches.owes_progress(id) {
+                        self.deliver_position(&[id], position);
+                    }
+                    behind.map_or(Promoted::Synced, Promoted::Behind)
+                }
+                None if watches.spec(id).is_none() => Promoted::Moved,
+                None => {
+                    self.unregistered.insert(id, promoting);
+                    continue;
+                }
             };
             if promoting.reply_sender.send(outcome).is_err() {
-                self.group_watches.remove(promoting.group_watch);
+                self.group_watches.remove(id);
             }
-        }
-        if synced {
-            self.notify_progress();
         }
     }
 
@@ -458,6 +452,7 @@ impl GroupFollower {
         self.pending_follows.clear();
         self.in_session = false;
         self.not_before = Instant::now() + PAUSE;
+        self.review_unregistered();
         match error {
             WatchError::Compacted => {
                 // A watch may start above the compaction, so each one restarts and checks its own history.
@@ -498,14 +493,6 @@ impl GroupFollower {
     }
 }
 
-/// Returns two progress requests of each group watch. The last covers the others, and the first prevents starvation.
-fn first_and_last(requests: &BTreeSet<(u64, GroupWatchId)>) -> BTreeSet<(u64, GroupWatchId)> {
-    let (mut has_first, mut has_last) = (BTreeSet::new(), BTreeSet::new());
-    let first = requests.iter().filter(|(_, id)| has_first.insert(*id));
-    let last = requests.iter().rev().filter(|(_, id)| has_last.insert(*id));
-    first.chain(last).copied().collect()
-}
-
 /// Notifies synced group watches that their keys have moved. Unsynced ones detect the move themselves.
 fn end_moved(gone: Vec<(GroupWatchSpec, bool)>, position: u64) {
     for (spec, _) in gone.into_iter().filter(|(_, is_synced)| *is_synced) {
@@ -531,17 +518,5 @@ async fn next(
             error = router.failure(second) => Err(error),
         },
         _ => std::future::pending().await,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn merged_progress_requests_keep_both_ends_of_each_watch() {
-        let requests = BTreeSet::from([(5, 1), (6, 1), (6, 2), (7, 1), (8, 1)]);
-        let expected = BTreeSet::from([(5, 1), (6, 2), (8, 1)]);
-        assert_eq!(first_and_last(&requests), expected);
     }
 }

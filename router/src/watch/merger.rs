@@ -4,21 +4,20 @@
 //! credits is therefore paused, and later catches up from history. The slowest group watch has no waiting events, so it
 //! always makes progress.
 //!
-//! Lagging groups are asked for progress notifications in *rounds*. One round runs at a time, and the next one starts
-//! after the watch's pacing interval, or as soon as a group watch is running out of credits.
+//! A synced group watch sends nothing while it has no events. The shared frontier stands in for its position, so that an
+//! event costs a merger no work for each group. The frontier arrives through the same queue as the events that it covers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 use caucus_planted as planted;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep_until};
 
 use crate::fan_out::Command;
 use crate::fan_out::event::{End, Event, GroupWatchEnd, WatchUpdate};
+use crate::fan_out::frontier::ProgressDemand;
 use crate::fan_out::group_watches::GroupWatchId;
-use crate::fan_out::sender::{Credit, Offered, WatchMessage, WatchSender};
+use crate::fan_out::sender::{Credit, MergeSignal, Offered, WatchMessage, WatchSender};
 
 /// The maximum number of pending progress requests. Beyond it, a new request merges with the highest one.
 const WANTED_MAX: usize = 16;
@@ -46,11 +45,17 @@ pub(super) struct Merger {
     /// The lowest position of an input whose keys have moved. The other groups reach it before the watch resumes,
     /// because the last delivery of an idle watch may be compacted.
     moved_at: Option<u64>,
-    /// The revision that the last round has requested.
-    requested: u64,
-    /// The minimum time between the starts of two rounds.
-    interval: Duration,
-    next_round_at: Instant,
+    /// The entries of `positions` to which the frontier does not apply.
+    unsynced: BTreeSet<(u64, u32)>,
+    /// The revision that all synced inputs have reached.
+    frontier: u64,
+    rounds: mpsc::UnboundedSender<ProgressDemand>,
+    own_queue: WatchSender,
+    /// The lowest revision for which the frontier is awaited, and the highest one that has been demanded.
+    awaited: Option<u64>,
+    demanded: u64,
+    /// Whether an input is running out of credits.
+    is_urgent: bool,
 }
 
 /// Buffered events by revision, and the credits that they hold, keyed by the last revision of each message.
@@ -62,7 +67,12 @@ struct MergeBuffer {
 
 impl Merger {
     /// Creates a merger without inputs, which delivers the events above revision `after`.
-    pub(super) fn new(sender: WatchSender, after: u64, interval: Duration) -> Merger {
+    pub(super) fn new(
+        sender: WatchSender,
+        after: u64,
+        rounds: mpsc::UnboundedSender<ProgressDemand>,
+        own_queue: WatchSender,
+    ) -> Merger {
         Merger {
             parts: BTreeMap::new(),
             positions: BTreeSet::new(),
@@ -71,9 +81,13 @@ impl Merger {
             delivered: after,
             wanted: BTreeSet::new(),
             moved_at: None,
-            requested: 0,
-            interval,
-            next_round_at: Instant::now(),
+            unsynced: BTreeSet::new(),
+            frontier: 0,
+            rounds,
+            own_queue,
+            awaited: None,
+            demanded: 0,
+            is_urgent: false,
         }
     }
 
@@ -91,6 +105,7 @@ impl Merger {
         };
         self.parts.insert(group, input);
         self.positions.insert((self.delivered, group));
+        self.unsynced.insert((self.delivered, group));
     }
 
     /// Runs until the watch ends. `wants` receives the revisions of progress requests.
@@ -112,7 +127,6 @@ impl Merger {
                     // The watch was closed.
                     None => return,
                 },
-                () = sleep_until(self.next_round_at), if self.next_round().is_some() => None,
             };
             if let Err(ending) = message.map_or(Ok(()), |message| self.take(message)) {
                 return self.sender.end(ending);
@@ -128,30 +142,58 @@ impl Merger {
     }
 
     fn take(&mut self, message: WatchMessage) -> Result<(), GroupWatchEnd> {
-        let (events, through) = match message.update {
-            WatchUpdate::Events { events, through } => (events, through),
+        let (events, through, signal) = match message.update {
+            WatchUpdate::Events { events, through } => (events, through, message.signal),
             WatchUpdate::Ended(End::Lagging { resume }) if message.has_moved => {
                 let resume = planted::unless(planted::IDLE_WATCH_REWOUND, resume, self.delivered);
                 let through = resume.saturating_sub(1);
-                self.moved_at = Some(self.moved_at.map_or(through, |at| at.min(through)));
-                self.next_round_at = Instant::now();
-                (Vec::new(), through)
+                self.note_move(message.group, through);
+                (Vec::new(), through, Some(MergeSignal::Unsynced))
             }
             // This group may be ahead of the merged stream, so the watch resumes from the merged position.
             WatchUpdate::Ended(End::Lagging { .. }) => return Err(self.lagging()),
             WatchUpdate::Ended(end) => return Err(end.into()),
         };
-        if !events.is_empty() && message.credit.as_ref().is_some_and(Credit::is_scarce) {
-            self.next_round_at = Instant::now();
+        if signal == Some(MergeSignal::Frontier) {
+            self.frontier = through;
+            self.awaited.take_if(|awaited| *awaited <= through);
+            return Ok(());
         }
+        self.is_urgent |=
+            !events.is_empty() && message.credit.as_ref().is_some_and(Credit::is_scarce);
         self.pending.add(events, message.credit);
-        let part = self.parts.get_mut(&message.group);
-        if let Some(part) = part.filter(|part| part.position < through) {
-            self.positions.remove(&(part.position, message.group));
-            self.positions.insert((through, message.group));
-            part.position = through;
+        let new = (through.max(self.position(message.group)), message.group);
+        if let Some(part) = self.parts.get_mut(&message.group) {
+            let old = (std::mem::replace(&mut part.position, new.0), message.group);
+            self.positions.remove(&old);
+            self.positions.insert(new);
+            let was_unsynced = self.unsynced.remove(&old);
+            if signal.map_or(was_unsynced, |it| it == MergeSignal::Unsynced) {
+                self.unsynced.insert(new);
+            }
         }
         Ok(())
+    }
+
+    /// Returns the revision up to which a group has delivered all events.
+    fn position(&self, group: u32) -> u64 {
+        let own = self.parts.get(&group).map_or(0, |part| part.position);
+        match self.unsynced.contains(&(own, group)) {
+            true => own,
+            false => own.max(self.frontier),
+        }
+    }
+
+    /// Asks the other groups to reach the position of a move. The frontier cannot, because the source's follower may stop.
+    fn note_move(&mut self, source: u32, at: u64) {
+        if self.moved_at.is_none() {
+            let others = self.parts.iter().filter(|(group, _)| **group != source);
+            for (_, part) in others.filter(|(_, part)| part.position < at) {
+                // A closed channel means that the router is shutting down.
+                let _ = part.follower.send(Command::Reach(part.group_watch, at));
+            }
+        }
+        self.moved_at = Some(self.moved_at.map_or(at, |earlier| earlier.min(at)));
     }
 
     fn lagging(&self) -> GroupWatchEnd {
@@ -165,7 +207,12 @@ impl Merger {
             true => self.positions.last(),
             false => self.positions.first(),
         };
+        let unsynced = self
+            .unsynced
+            .first()
+            .map_or(u64::MAX, |(position, _)| *position);
         let through = through.map_or(0, |(position, _)| *position);
+        let through = through.max(self.frontier.min(unsynced));
         caucus_sync::invariant!(
             self.parts.is_empty() || through >= self.delivered,
             "the position of a merged watch must never decrease (protocols.md §7)"
@@ -183,8 +230,8 @@ impl Merger {
             planted::any()
                 || events.last().is_none_or(|last| self
                     .parts
-                    .values()
-                    .all(|part| part.position >= last.revision)),
+                    .keys()
+                    .all(|group| self.position(*group) >= last.revision)),
             "an event must wait until all groups have reached it (protocols.md §7)"
         );
         let later = self.wanted.split_off(&through.saturating_add(1));
@@ -206,27 +253,33 @@ impl Merger {
         }
     }
 
-    /// Returns the revision of the next round, if the last round is complete and a group still lags.
-    fn next_round(&self) -> Option<u64> {
-        let (slowest, _) = *self.positions.first()?;
-        let newest = self.pending.events.keys().next_back();
-        let wanted = self.moved_at.or(newest.max(self.wanted.last()).copied())?;
-        (self.requested <= slowest && slowest < wanted).then_some(wanted)
-    }
-
-    /// Starts the next round if it is due.
+    /// Demands the progress that the buffered events and the progress requests need.
     fn request_progress(&mut self) {
-        let Some(wanted) = self.next_round() else {
+        let (above, is_urgent) = (self.frontier + 1, std::mem::take(&mut self.is_urgent));
+        let mut events = self.pending.events.range(above..).map(|(at, _)| at);
+        let mut wanted = self.wanted.range(above..);
+        let ends = [
+            events.next(),
+            events.next_back(),
+            wanted.next(),
+            wanted.next_back(),
+        ];
+        let ends = ends.into_iter().flatten().copied();
+        let Some((first, target)) = ends.clone().min().zip(ends.max()) else {
             return;
         };
-        let now = Instant::now();
-        if now < self.next_round_at {
-            return;
-        }
-        (self.requested, self.next_round_at) = (wanted, now + self.interval);
-        for part in self.parts.values().filter(|part| part.position < wanted) {
+        let waiter = self.awaited.is_none_or(|awaited| first < awaited).then(|| {
+            self.awaited = Some(first);
+            (first, self.own_queue.clone())
+        });
+        if waiter.is_some() || is_urgent || target > self.demanded {
+            self.demanded = target;
             // A closed channel means that the router is shutting down.
-            let _ = part.follower.send(Command::Reach(part.group_watch, wanted));
+            let _ = self.rounds.send(ProgressDemand {
+                target,
+                is_urgent,
+                waiter,
+            });
         }
     }
 }
@@ -262,142 +315,4 @@ impl MergeBuffer {
 }
 
 #[cfg(test)]
-mod tests {
-    use bytes::Bytes;
-    use tokio::time::sleep;
-
-    use super::*;
-
-    const INTERVAL: Duration = Duration::from_millis(50);
-    const MOMENT: Duration = Duration::from_millis(1);
-
-    /// A running merger of the groups 1 and 2. The group watch ids are the group numbers.
-    struct MergerRig {
-        inputs: [WatchSender; 2],
-        commands: mpsc::UnboundedReceiver<Command>,
-        merged: mpsc::UnboundedReceiver<WatchMessage>,
-        _wants: mpsc::UnboundedSender<u64>,
-    }
-
-    impl MergerRig {
-        fn start() -> MergerRig {
-            let ((outlet, merged), (inlet, messages)) =
-                (mpsc::unbounded_channel(), mpsc::unbounded_channel());
-            let (follower, commands) = mpsc::unbounded_channel();
-            let (wants, wanted) = mpsc::unbounded_channel();
-            let mut merger = Merger::new(WatchSender::new((1, 1), 0, outlet), 0, INTERVAL);
-            let inputs = [1, 2].map(|group| {
-                merger.add(group, follower.clone(), group.into());
-                WatchSender::new((1, 1), group, inlet.clone())
-            });
-            tokio::spawn(merger.run(messages, wanted));
-            MergerRig {
-                inputs,
-                commands,
-                merged,
-                _wants: wants,
-            }
-        }
-
-        /// Group 1 sends an event, and group 2 a progress notification.
-        fn send(&self, group: usize, revision: u64) {
-            let event = Arc::new(Event {
-                revision,
-                key: Bytes::new(),
-                record: None,
-                previous: None,
-                event_order: 0,
-            });
-            let update = WatchUpdate::Events {
-                events: Vec::from_iter((group == 1).then_some(event)),
-                through: revision,
-            };
-            assert_eq!(self.inputs[group - 1].offer(update), Offered::Taken);
-        }
-
-        /// Waits, and returns the progress requests and the revisions of the delivered events.
-        async fn after(&mut self, time: Duration) -> (Vec<(u64, u64)>, Vec<u64>) {
-            sleep(time).await;
-            let (mut requests, mut revisions) = (Vec::new(), Vec::new());
-            while let Ok(Command::Reach(group_watch, revision)) = self.commands.try_recv() {
-                requests.push((group_watch, revision));
-            }
-            while let Ok(message) = self.merged.try_recv() {
-                if let WatchUpdate::Events { events, .. } = message.update {
-                    revisions.extend(events.iter().map(|event| event.revision));
-                }
-            }
-            (requests, revisions)
-        }
-    }
-
-    #[test]
-    fn order_within_a_revision_does_not_depend_on_arrival() {
-        let event = |(key, event_order): (&'static str, u32)| {
-            Arc::new(Event {
-                revision: 7,
-                key: key.into(),
-                record: None,
-                previous: None,
-                event_order,
-            })
-        };
-        let parts = [[("d", 0), ("b", 1)], [("c", 0), ("a", 2)]];
-        for arrival in [[0, 1], [1, 0]] {
-            let mut buffer = MergeBuffer::default();
-            for part in arrival {
-                buffer.add(parts[part].map(event).into(), None);
-            }
-            let keys: Vec<Bytes> = buffer.up_to(7).iter().map(|it| it.key.clone()).collect();
-            assert_eq!(keys, ["c", "d", "b", "a"]);
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn events_within_an_interval_share_a_round() {
-        let mut rig = MergerRig::start();
-        rig.send(1, 10);
-        assert_eq!(rig.after(MOMENT).await, (vec![(2, 10)], vec![]));
-        rig.send(2, 10);
-        rig.send(1, 11);
-        rig.send(1, 12);
-        assert_eq!(rig.after(MOMENT).await, (vec![], vec![10]));
-        assert_eq!(rig.after(INTERVAL).await, (vec![(2, 12)], vec![]));
-        rig.send(1, 13);
-        let during_a_round = rig.after(2 * INTERVAL).await;
-        assert_eq!(during_a_round, (vec![], vec![]));
-        rig.send(2, 12);
-        assert_eq!(rig.after(MOMENT).await, (vec![(2, 13)], vec![11, 12]));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn an_idle_watch_resumes_at_the_position_of_the_move() {
-        for (other_moves, resume) in [(false, 91), (true, 81)] {
-            let mut rig = MergerRig::start();
-            rig.inputs[0].end(GroupWatchEnd::moved(91));
-            assert_eq!(rig.after(MOMENT).await, (vec![(2, 90)], vec![]));
-            match other_moves {
-                true => rig.inputs[1].end(GroupWatchEnd::moved(81)),
-                false => rig.send(2, 95),
-            }
-            let message = rig.merged.recv().await.unwrap();
-            assert!(message.has_moved);
-            let expected = End::Lagging { resume };
-            assert!(matches!(message.update, WatchUpdate::Ended(end) if end == expected));
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn round_starts_early_before_the_credits_run_out() {
-        let mut rig = MergerRig::start();
-        rig.send(1, 10);
-        rig.send(2, 10);
-        assert_eq!(rig.after(MOMENT).await, (vec![(2, 10)], vec![10]));
-        for revision in 11..18 {
-            rig.send(1, revision);
-            assert_eq!(rig.after(MOMENT).await, (vec![], vec![]));
-        }
-        rig.send(1, 18);
-        assert_eq!(rig.after(MOMENT).await, (vec![(2, 18)], vec![]));
-    }
-}
+mod tests;

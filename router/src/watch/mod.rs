@@ -8,13 +8,13 @@
 //! ```
 //!
 //! A *group watch* is a watch within one group. It is *synced* when the follower forwards the leader's events to it. A
-//! new group watch, or one with a slow consumer, first *catches up*: it reads history from the group's index in pages,
-//! at the consumer's pace, until it reaches the follower's position. Buffers are therefore bounded, and no event is
+//! new group watch, or one with a slow consumer, first *catches up*: it takes pages of history, which `history_reader` reads
+//! for many watches at once, until it reaches the live events. Buffers are therefore bounded, and no event is
 //! lost unless it is compacted.
 //!
 //! A watch on one directory is a single group watch. A watch across groups must order its events: revision r is
-//! delivered once all of its groups have reached r. An idle group is prompted for a progress notification (`reach`).
-//! Only one request is in flight at a time, so waiting watches share it, and `pacing` limits the rate of these rounds.
+//! delivered once all of its groups have reached r. Watches across the same groups share the rounds that ask idle
+//! groups for progress (`frontier`), and `pacing` limits their rate.
 //!
 //! A watch with a client-chosen start revision is rejected if that revision is compacted, even if it would miss no
 //! event. Any other watch fails as compacted only if it has missed an event.
@@ -22,7 +22,10 @@
 mod catch_up;
 mod follow;
 mod group_follower;
+mod history_reader;
 mod merger;
+mod progress_requests;
+mod replay_batch;
 #[cfg(test)]
 mod tests;
 mod watches;

@@ -1,5 +1,7 @@
 //! Watch tests against a router with mock groups, whose leaders hold each request open until the next one arrives.
 
+mod crowds;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,6 +40,10 @@ struct MockLeaderState {
     is_earlier: bool,
     open: Option<(u64, ReplyTo)>,
     questions: usize,
+    /// The number of Replay and List requests.
+    reads: usize,
+    /// If present, the maximum number of revisions in a page of history.
+    page: Option<u64>,
     /// The next request is refused as moved, and the open one stays open.
     refuses_next: bool,
     /// The failure of the next List request.
@@ -79,7 +85,12 @@ impl MockLeaderState {
             let revision = self.compacted;
             return ReplyBody::Error(Failure::Compacted { revision }.into());
         }
-        self.followed(after)
+        let mut body = self.followed(after);
+        if let (ReplyBody::Followed(followed), Some(page)) = (&mut body, self.page) {
+            followed.position = self.position.min(after + page);
+            followed.events.retain(|it| it.revision <= after + page);
+        }
+        body
     }
 }
 
@@ -94,6 +105,7 @@ impl Groups for MockLeader {
             unanswered.push(reply);
             return;
         }
+        played.reads += usize::from(!matches!(request.body, Some(RequestBody::Follow(_))));
         let body = match request.body.expect("a question") {
             RequestBody::Follow(follow) => {
                 played.questions += 1;

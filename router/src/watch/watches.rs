@@ -16,6 +16,7 @@ use super::merger::Merger;
 use crate::fan_out::Command;
 use crate::fan_out::event::End;
 use crate::fan_out::group_watches::{GroupWatchId, GroupWatchSpec, StartBound};
+use crate::fan_out::lag::WatchLag;
 use crate::fan_out::pacing;
 use crate::fan_out::sender::{WatchMessage, WatchSender};
 use crate::{Error, Outcome, Router};
@@ -101,6 +102,11 @@ struct GroupWatch {
 }
 
 impl Router {
+    /// Returns how many watches are behind, and for how long.
+    pub fn watch_lag(&self) -> WatchLag {
+        self.shared.followers.lag.summary()
+    }
+
     /// Creates an empty set of watches.
     pub fn watches(&self) -> Watches {
         let (senders, messages) = mpsc::unbounded_channel();
@@ -350,9 +356,16 @@ impl Watches {
         let (inlet, messages) = mpsc::unbounded_channel();
         let interval = pacing::interval(spans.groups.len()).max(self.interval_min);
         let merged = WatchSender::new(name, 0, self.senders.clone());
-        let mut merger = Merger::new(merged, after, interval);
+        let followers = &self.router.shared.followers;
+        let groups = spans
+            .groups
+            .iter()
+            .map(|(id, _)| (id.0, followers.of(&self.router, *id)));
+        let rounds = followers.frontiers.of(groups.collect(), interval);
+        let own_queue = WatchSender::new(name, 0, inlet.clone()).for_merger();
+        let mut merger = Merger::new(merged, after, rounds, own_queue);
         for (group, span) in spans.groups {
-            let sender = WatchSender::new(name, group.0, inlet.clone()).without_stall_timeout();
+            let sender = WatchSender::new(name, group.0, inlet.clone()).for_merger();
             let place = (spans.rules, group, span);
             let group_watch = self.group_watch(place, spec, (after, interval), sender)?;
             merger.add(group.0, group_watch.follower, group_watch.id);

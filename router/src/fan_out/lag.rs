@@ -1,0 +1,71 @@
+//! The group watches that are behind their groups.
+
+use std::collections::BTreeMap;
+use std::sync::MutexGuard;
+use std::time::Duration;
+
+use caucus_ring::GroupId;
+use caucus_sync::Mutex;
+use tokio::time::Instant;
+
+/// The watches of a router that wait for history, or for a stalled group. A slow consumer causes no lag.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct WatchLag {
+    /// Their number. A watch counts once for each group in which it is behind.
+    pub behind: usize,
+    /// The longest time for which one of them has been behind.
+    pub oldest: Duration,
+}
+
+#[derive(Default)]
+struct LagEntries {
+    last_guard: u64,
+    catching_up: BTreeMap<u64, (GroupId, Instant)>,
+    /// The number of all group watches of each stalled group, and the time of its last progress.
+    stalled: BTreeMap<GroupId, (usize, Instant)>,
+}
+
+#[derive(Default)]
+pub(crate) struct LagTable(Mutex<LagEntries>);
+
+/// Counts a group watch as behind until it is dropped.
+pub(crate) struct LagGuard<'a>(&'a LagTable, u64);
+
+impl Drop for LagGuard<'_> {
+    fn drop(&mut self) {
+        self.0.lock().catching_up.remove(&self.1);
+    }
+}
+
+impl LagTable {
+    fn lock(&self) -> MutexGuard<'_, LagEntries> {
+        self.0.lock().expect("the mutex is not poisoned")
+    }
+
+    pub(crate) fn enter(&self, group: GroupId) -> LagGuard<'_> {
+        let mut entries = self.lock();
+        entries.last_guard += 1;
+        let id = entries.last_guard;
+        entries.catching_up.insert(id, (group, Instant::now()));
+        LagGuard(self, id)
+    }
+
+    pub(crate) fn set_stalled(&self, group: GroupId, stall: Option<(usize, Instant)>) {
+        match stall {
+            Some(stall) => self.lock().stalled.insert(group, stall),
+            None => self.lock().stalled.remove(&group),
+        };
+    }
+
+    pub(crate) fn summary(&self) -> WatchLag {
+        let (entries, now, mut lag) = (self.lock(), Instant::now(), WatchLag::default());
+        let count = |group: &GroupId| usize::from(!entries.stalled.contains_key(group));
+        let catching_up = entries.catching_up.values();
+        let catching_up = catching_up.map(|(group, since)| (count(group), *since));
+        for (count, since) in catching_up.chain(entries.stalled.values().copied()) {
+            lag.behind += count;
+            lag.oldest = lag.oldest.max(now - since);
+        }
+        lag
+    }
+}

@@ -1,0 +1,97 @@
+//! Tests of many watches that catch up together.
+
+use std::collections::BTreeMap;
+
+use super::*;
+
+/// Returns the event revisions of each watch, or `None` if it has ended as compacted.
+async fn drain(watches: &mut Watches) -> BTreeMap<u64, Option<Vec<u64>>> {
+    let (mut all, quiet) = (BTreeMap::new(), Duration::from_millis(200));
+    while let Ok(message) = tokio::time::timeout(quiet, watches.next()).await {
+        let own = all.entry(message.watch).or_insert(Some(Vec::new()));
+        match message.update {
+            WatchUpdate::Events { events, .. } => {
+                own.as_mut()
+                    .unwrap()
+                    .extend(events.iter().map(|it| it.revision));
+            }
+            WatchUpdate::Ended(end) => {
+                assert!(matches!(end, End::Compacted { .. }), "{end:?}");
+                *own = None;
+            }
+        }
+    }
+    all
+}
+
+/// Returns a history of ten pages.
+fn paged() -> MockLeaderState {
+    MockLeaderState {
+        changes: (1..=20).map(|number| number * 50).collect(),
+        position: 1000,
+        page: Some(100),
+        ..MockLeaderState::default()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_thousand_watches_share_their_reads_and_keep_their_own_positions() {
+    for (compacted, strict) in [(0, true), (600, true), (600, false)] {
+        let (mut watches, leader) = play(MockLeaderState {
+            compacted,
+            is_earlier: true,
+            ..paged()
+        });
+        for from in 1..=1000 {
+            open(&mut watches, from, from, strict).await;
+        }
+        let all = drain(&mut watches).await;
+        for from in 1..=1000 {
+            let own = paged().changes.into_iter().filter(|it| *it >= from);
+            assert_eq!(
+                all[&from],
+                (from > compacted).then(|| own.collect()),
+                "{from}"
+            );
+        }
+        let reads = leader.0.lock().unwrap().reads;
+        assert!(reads <= 30, "{reads} reads");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_very_old_watch_does_not_hold_back_a_recent_one() {
+    let (mut watches, leader) = play(MockLeaderState {
+        changes: vec![100_000],
+        position: 100_000,
+        ..paged()
+    });
+    for watch in 0..10 {
+        open(&mut watches, watch, 1, false).await;
+    }
+    open(&mut watches, 10, 99_990, false).await;
+    assert_eq!(watches.next().await.watch, 10);
+    assert!(leader.0.lock().unwrap().reads <= 5);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shared_page_gives_each_watch_only_its_own_keys() {
+    let (mut watches, leader) = play(past());
+    let spans = [
+        ("/a/b/other", None),
+        ("/a/b/", Some("/a/b0")),
+        ("/a/b/key", None),
+    ];
+    for (watch, (start, end)) in (0..).zip(spans) {
+        let spec = WatchSpec {
+            start: start.into(),
+            end: end.map(Bytes::from),
+            from: Some(Revision(5)),
+            ..WatchSpec::default()
+        };
+        watches.open(watch, &spec, Instant::now()).await.unwrap();
+    }
+    let all = Vec::from_iter(drain(&mut watches).await.into_values().flatten());
+    assert_eq!(all, [vec![], vec![5, 9], vec![5, 9]]);
+    assert_eq!(leader.0.lock().unwrap().reads, 1);
+}
