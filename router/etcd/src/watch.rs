@@ -30,7 +30,7 @@ use tokio::time::{Instant, sleep_until};
 use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use self::create::EtcdWatchOptions;
+use self::create::{ConfirmedRevision, EtcdWatchOptions};
 use self::pace::WatchProgressState;
 use self::progress::{StreamProgress, Update};
 use super::oracle::OracleLoss;
@@ -68,6 +68,7 @@ impl Watch for EtcdServices {
             request_stream: Some(request.into_inner()),
             open: HashMap::new(),
             next_id: 0,
+            confirmed: None,
             answers: VecDeque::new(),
             progress: StreamProgress::default(),
             every,
@@ -96,6 +97,7 @@ struct EtcdWatchStream {
     open: HashMap<i64, OpenEtcdWatch>,
     /// The next candidate for an automatically assigned watch id.
     next_id: i64,
+    confirmed: Option<ConfirmedRevision>,
     answers: VecDeque<WatchResponse>,
     progress: StreamProgress,
     /// The interval between checks for idle watches. `next_look` is the time of the next check.
@@ -170,15 +172,29 @@ impl EtcdWatchStream {
         }
     }
 
-    async fn create(&mut self, create: WatchCreateRequest) -> Result<(), Status> {
-        let deadline = self.deadline();
+    /// Reads the current revision from the oracle, for a watch with this start revision.
+    async fn confirm(&mut self, start: i64, deadline: Instant) -> Result<Revision, Status> {
         // A watch from now on must start after the writes that the followed store has acknowledged.
-        if create.start_revision == 0 && self.etcd.frontend.may_follow() {
+        if start == 0 && self.etcd.frontend.may_follow() {
             self.etcd.catch_up(deadline).await?;
         }
-        let current = self.etcd.frontend.granted(deadline).await;
-        let current = current.map_err(interrupted)?;
-        let wanted = EtcdWatchOptions::read(&create, current).and_then(|wanted| {
+        let granted = self.etcd.frontend.granted(deadline).await;
+        let (revision, at) = (granted.map_err(interrupted)?, Instant::now());
+        self.confirmed = Some(ConfirmedRevision { revision, at });
+        Ok(revision)
+    }
+
+    async fn create(&mut self, create: WatchCreateRequest) -> Result<(), Status> {
+        let (deadline, start) = (self.deadline(), create.start_revision);
+        let (highest, now) = (self.etcd.frontend.highest(), Instant::now());
+        let reused = self.confirmed.and_then(|it| it.reuse(start, highest, now));
+        let current = match reused {
+            Some(current) => current,
+            None => self.confirm(start, deadline).await?,
+        };
+        let wanted = EtcdWatchOptions::read(&create, current).and_then(|mut wanted| {
+            // A compaction may have passed the reused revision.
+            wanted.spec.strict |= reused.is_some();
             if create.watch_id != 0 && self.open.contains_key(&create.watch_id) {
                 return Err(CancelReason::DuplicateId.to_string());
             }

@@ -1,11 +1,34 @@
 //! Parses watch creation requests.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use caucus_etcd::etcdserverpb::WatchCreateRequest;
 use caucus_etcd::etcdserverpb::watch_create_request::FilterType;
 use caucus_etcd::{Refusal, check};
 use caucus_ring::Revision;
 use caucus_router::watch::{Event, WatchSpec};
+use tokio::time::Instant;
+
+/// The time for which the resuming watches of a stream share a response of the oracle.
+const REUSE_MAX: Duration = Duration::from_millis(100);
+
+/// The oracle's last response to a stream. Clients resume their watches one by one, so a request for each would add up.
+#[derive(Clone, Copy)]
+pub(super) struct ConfirmedRevision {
+    pub(super) revision: Revision,
+    pub(super) at: Instant,
+}
+
+impl ConfirmedRevision {
+    /// Returns the current revision for a watch that resumes after a known revision. Any other watch needs the oracle.
+    /// `highest` is the highest revision that the node has seen.
+    pub(super) fn reuse(self, start: i64, highest: Revision, now: Instant) -> Option<Revision> {
+        let known = self.revision.max(highest);
+        let after = u64::try_from(start).ok()?.checked_sub(1)?;
+        (after <= known.0 && now < self.at + REUSE_MAX).then_some(known)
+    }
+}
 
 /// The options of a watch, as requested by the client.
 pub(super) struct EtcdWatchOptions {
@@ -93,6 +116,24 @@ mod tests {
             wanted.spec.from.map_or(0, |from| from.0),
             wanted.spec.strict,
         ))
+    }
+
+    #[test]
+    fn only_resuming_watches_share_an_oracle_response() {
+        let (revision, at) = (Revision(9), Instant::now());
+        let confirmed = ConfirmedRevision { revision, at };
+        for (start, highest, expected) in [
+            (1, 5, Some(9)),
+            (10, 5, Some(9)),
+            (11, 12, Some(12)),
+            (11, 5, None),
+            (0, 5, None),
+            (-1, 5, None),
+        ] {
+            let reused = confirmed.reuse(start, Revision(highest), at);
+            assert_eq!(reused, expected.map(Revision), "{start}");
+        }
+        assert_eq!(confirmed.reuse(1, revision, at + REUSE_MAX), None);
     }
 
     #[test]

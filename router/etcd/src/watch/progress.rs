@@ -88,8 +88,11 @@ impl StreamProgress {
             return;
         };
         round.behind -= usize::from(removed.position < round.target);
-        self.held.retain(|(_, update)| update.watch != watch);
-        self.held_bytes = self.held.iter().map(|(_, update)| update.size()).sum();
+        // Only a watch beyond the target has held updates.
+        if removed.position > round.target {
+            self.held.retain(|(_, update)| update.watch != watch);
+            self.held_bytes = self.held.iter().map(|(_, update)| update.size()).sum();
+        }
         self.finish_rounds();
     }
 
