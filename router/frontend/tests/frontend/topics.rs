@@ -8,7 +8,9 @@ use caucus_api::txn::{TxnBuilder, reads_only};
 use caucus_api::{Failure, ProblemKind, ReplyBody, RequestBody, TxnOp, TxnOpAnswer, WriteAction};
 use caucus_client::AuthCache;
 use caucus_frontend::Frontend;
-use caucus_recipes::topics::{self, Policy, StartOffset, TopicGeneration};
+use caucus_recipes::topics::{
+    self, Policy, StartOffset, Subscription, TopicDelivery, TopicGeneration,
+};
 use prost::Message;
 use tokio::time::Instant;
 
@@ -133,6 +135,23 @@ async fn a_read_loads_only_the_publication_that_it_returns() {
         let topic = topic.lock().unwrap();
         assert_eq!((topic.listed_keys, topic.listed_values), (keys, 1));
     }
+}
+
+#[tokio::test]
+async fn a_subscription_reads_a_backlog_once_and_in_bounded_steps() {
+    let (frontend, topic, deadline) = CountedTopic::start(400);
+    let opened = Subscription::open(&frontend, "t", StartOffset::First, deadline);
+    let (mut subscription, mut delivered) = (opened.await.unwrap(), 0);
+    while delivered < 2000 {
+        let TopicDelivery::Messages(messages) = subscription.next().await.unwrap() else {
+            panic!("the subscription has a gap at {delivered}");
+        };
+        assert!(messages.len() <= 250);
+        assert!(topic.lock().unwrap().listed_values * 400 <= delivered + 1200);
+        delivered += messages.len();
+        assert_eq!(subscription.position().offset, delivered as u64);
+    }
+    assert_eq!(topic.lock().unwrap().listed_keys, 5);
 }
 
 #[tokio::test]

@@ -88,6 +88,22 @@ impl TopicView {
         count: usize,
         deadline: Instant,
     ) -> Result<Vec<StoredMessage>, Error> {
+        let mut messages = self
+            .batches(frontend, topic, offset, count, deadline)
+            .await?;
+        messages.truncate(count);
+        Ok(messages)
+    }
+
+    /// Like [`messages`](Self::messages), but keeps the rest of the last batch, so that the next read needs no search.
+    pub(super) async fn batches(
+        &self,
+        frontend: &Frontend,
+        topic: &str,
+        offset: u64,
+        count: usize,
+        deadline: Instant,
+    ) -> Result<Vec<StoredMessage>, Error> {
         let end = self.next.min(offset.saturating_add(count as u64));
         let listing = self.listing(topic, offset..end, PAGE);
         let mut items = frontend.list(&listing, Revision(0), deadline).await?.items;
@@ -103,7 +119,6 @@ impl TopicView {
             let page = frontend.list(&listing, Revision(0), deadline).await?;
             messages = self.decode(topic, &page.items, offset)?;
         }
-        messages.truncate(count);
         Ok(messages)
     }
 

@@ -12,6 +12,11 @@ use super::view::{TopicGeneration, TopicView};
 use super::{Error, StartOffset, inside, offset_of};
 use crate::mirror::{ended, prefix_range, watch_after};
 
+/// The number of messages after which a catch-up read takes no further publication.
+const READ_AHEAD: usize = 1000;
+/// The maximum number of messages per delivery. Its caller encodes them without yielding, which delays all other requests.
+const DELIVERY_MAX: usize = 250;
+
 /// The position of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TopicPosition {
@@ -55,7 +60,7 @@ impl TopicPosition {
         }
         let expected = ahead.iter().zip(offset..u64::MAX);
         let run = expected.take_while(|(it, at)| it.generation == generation && it.offset == *at);
-        let count = run.count();
+        let count = run.take(DELIVERY_MAX).count();
         self.offset += count as u64;
         Some(TopicDelivery::Messages(ahead.drain(..count).collect()))
     }
@@ -143,8 +148,16 @@ impl Subscription {
         }
     }
 
+    /// Returns the position after all deliveries so far.
+    pub fn position(&self) -> TopicPosition {
+        self.position
+    }
+
     /// Returns the next available messages, or the gap before them. This method is cancellation safe.
     pub async fn next(&mut self) -> Result<TopicDelivery, Error> {
+        if self.ahead.len() >= DELIVERY_MAX {
+            tokio::task::yield_now().await;
+        }
         loop {
             if let Some(delivery) = self.position.advance(&mut self.ahead) {
                 return Ok(delivery);
@@ -166,7 +179,7 @@ impl Subscription {
                 self.stage = Stage::catch_up(view, self.position, 0);
             }
             Stage::CatchUp(view, offset) if *offset < view.next => {
-                let read = view.messages(frontend, topic, *offset, usize::MAX, deadline);
+                let read = view.batches(frontend, topic, *offset, READ_AHEAD, deadline);
                 let messages = read.await?;
                 *offset = messages.last().map_or(view.next, |last| last.offset + 1);
                 self.ahead.extend(messages);
