@@ -86,7 +86,7 @@ pub use self::metrics::describe as describe_metrics;
 pub(crate) use self::passwords::Passwords;
 pub use self::passwords::is_verifiable;
 pub(crate) use self::principal::{CallerIdentity, Principal};
-pub use self::progress::PendingProgress;
+pub use self::progress::{PendingProgress, ProgressTimer};
 pub use self::quotas::QuotaObserver;
 pub use self::restore::RestoredMetadata;
 pub use self::role_filter::{ReadScope, RoleFilter};

@@ -11,7 +11,7 @@ use caucus_router::Error;
 use caucus_sync::Mutex;
 use caucus_sync::atomic::{AtomicU32, Ordering};
 use futures::future::BoxFuture;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 use crate::Frontend;
 
@@ -56,6 +56,47 @@ impl PendingProgress {
         let answer = requested.await;
         self.0 = None;
         answer
+    }
+}
+
+/// Periodically returns a recent revision, which an idle watch must reach to keep its position recent.
+pub struct ProgressTimer {
+    every: Duration,
+    next_at: Instant,
+    pending: PendingProgress,
+}
+
+impl ProgressTimer {
+    /// The default interval.
+    pub const INTERVAL: Duration = Duration::from_secs(10);
+
+    /// Starts a timer with this interval.
+    pub fn new(every: Duration) -> ProgressTimer {
+        ProgressTimer {
+            every,
+            next_at: Instant::now() + every,
+            pending: PendingProgress::default(),
+        }
+    }
+
+    /// Returns a granted revision after the next interval in which the oracle responds. Cancel safe.
+    pub async fn next(&mut self, frontend: &Frontend) -> Revision {
+        loop {
+            if !self.pending.is_in_flight() {
+                sleep_until(self.next_at).await;
+                self.next_at = Instant::now() + self.every;
+                self.pending.request_progress(frontend, self.every);
+            }
+            if let Some(revision) = self.pending.answer().await {
+                return revision;
+            }
+        }
+    }
+}
+
+impl Default for ProgressTimer {
+    fn default() -> ProgressTimer {
+        ProgressTimer::new(ProgressTimer::INTERVAL)
     }
 }
 

@@ -25,7 +25,9 @@ use super::stream::{self, NDJSON};
 /// The keepalive interval, which prevents proxies from closing an idle stream.
 pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
-const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
+pub(crate) const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
+/// The response header with the position at which a stream starts.
+const START_ID: HeaderName = HeaderName::from_static("caucus-start-id");
 /// nginx and compatible proxies buffer a response unless this header is `no`.
 const BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
 
@@ -43,6 +45,25 @@ impl Framing {
         match self {
             Framing::Events => "text/event-stream",
             Framing::Lines => NDJSON,
+        }
+    }
+}
+
+/// The point up to which a stream is complete, and after which a client can resume it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct StreamPosition {
+    /// The value for `Last-Event-ID`.
+    pub(crate) id: i64,
+    /// For a topic, the generation to which the ID belongs.
+    pub(crate) generation: Option<u64>,
+}
+
+impl StreamPosition {
+    /// Returns the position after all changes up to a revision.
+    pub(crate) fn revision(revision: u64) -> StreamPosition {
+        StreamPosition {
+            id: revision.cast_signed(),
+            generation: None,
         }
     }
 }
@@ -127,11 +148,20 @@ impl Frames {
         }
     }
 
-    /// Writes a keepalive.
-    fn alive(&mut self) {
-        match self.form {
-            Framing::Events => self.out.extend_from_slice(b": alive\n\n"),
-            Framing::Lines => self.message("alive", None, |_| {}),
+    /// Writes a keepalive. An ID without data sets the last event ID of an `EventSource`, and dispatches no event.
+    fn alive(&mut self, position: Option<StreamPosition>) {
+        match (self.form, position) {
+            (Framing::Events, None) => self.out.extend_from_slice(b": alive\n\n"),
+            (Framing::Events, Some(position)) => {
+                let _ = writeln!(self.out, ": alive\nid: {}\n", position.id);
+            }
+            (Framing::Lines, None) => self.message("alive", None, |_| {}),
+            (Framing::Lines, Some(position)) => self.message("alive", None, |object| {
+                object.integer("id", position.id);
+                if let Some(generation) = position.generation {
+                    object.number("generation", generation);
+                }
+            }),
         }
     }
 
@@ -144,8 +174,11 @@ impl Frames {
         self.ended = true;
     }
 
-    /// Writes the final message for a node shutdown.
-    fn shut_down(&mut self) {
+    /// Writes the latest position and the final message for a node shutdown.
+    fn shut_down(&mut self, position: Option<StreamPosition>) {
+        if position.is_some() {
+            self.alive(position);
+        }
         let detail = "this node is shutting down; resume from the last id on another node";
         self.end(&Problem::new(Code::Unavailable, detail), |_| {});
     }
@@ -161,6 +194,12 @@ pub(crate) trait MessageSource: Send + 'static {
     /// called again, so it must be cancel safe.
     fn waits(&self) -> bool {
         true
+    }
+
+    /// Returns the position up to which all messages have been written. It is `None` if the stream cannot be resumed, or
+    /// while an initial state is incomplete, even after `next` was cancelled.
+    fn position(&self) -> Option<StreamPosition> {
+        None
     }
 }
 
@@ -183,9 +222,9 @@ impl<S: MessageSource> StreamingResponse<S> {
                 result = self.source.next(&mut self.frames) => if let Err(problem) = result {
                     self.frames.end(&problem, |_| {});
                 },
-                () = self.shutdown.cancelled() => self.frames.shut_down(),
+                () = self.shutdown.cancelled() => self.frames.shut_down(self.source.position()),
                 error = &mut self.unreadable => self.frames.end(&Problem::from(error), |_| {}),
-                () = sleep_until(alive), if waits => self.frames.alive(),
+                () = sleep_until(alive), if waits => self.frames.alive(self.source.position()),
             }
         }
         self.frames.take()
@@ -196,13 +235,19 @@ impl<S: MessageSource> StreamingResponse<S> {
 /// node shuts down, or `unreadable` reports that a follower has abandoned its copy.
 /// `revision` sets the `Caucus-Revision` header.
 pub(crate) fn respond(
-    frames: Frames,
+    mut frames: Frames,
     revision: Option<Revision>,
     shutdown: &CancellationToken,
     unreadable: BoxFuture<'static, Error>,
     source: impl MessageSource,
 ) -> Response<Body> {
     let media_type = frames.form.media_type();
+    // The header must not cover messages that follow it.
+    let start = source.position().filter(|_| frames.len() == 0);
+    // An `EventSource` cannot read headers. A reader of NDJSON can, and may rely on its first line.
+    if start.is_some() && frames.form == Framing::Events {
+        frames.alive(start);
+    }
     let streaming = StreamingResponse {
         source,
         frames,
@@ -223,6 +268,9 @@ pub(crate) fn respond(
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(media_type));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     headers.insert(BUFFERING, HeaderValue::from_static("no"));
+    if let Some(start) = start {
+        headers.insert(START_ID, HeaderValue::from(start.id));
+    }
     if let Some(revision) = revision {
         reply::set_revision(headers, revision);
     }
@@ -231,6 +279,8 @@ pub(crate) fn respond(
 
 #[cfg(test)]
 mod tests {
+    use futures::StreamExt as _;
+
     use super::*;
 
     struct Silent;
@@ -238,6 +288,62 @@ mod tests {
     impl MessageSource for Silent {
         async fn next(&mut self, _: &mut Frames) -> Result<(), Problem> {
             std::future::pending().await
+        }
+    }
+
+    /// A source whose position advances by one for each wait.
+    struct Advancing(Option<u64>);
+
+    impl MessageSource for Advancing {
+        async fn next(&mut self, _: &mut Frames) -> Result<(), Problem> {
+            self.0 = self.0.map(|revision| revision + 1);
+            std::future::pending().await
+        }
+
+        fn position(&self) -> Option<StreamPosition> {
+            self.0.map(StreamPosition::revision)
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_idle_stream_reports_its_position_without_an_event() {
+        let events = [": alive\nid: 7\n\n", ": alive\nid: 8\n\n", ": alive\nid: "];
+        let lines = [
+            "{\"event\":\"alive\",\"id\":8}\n",
+            "{\"event\":\"alive\",\"id\":9}\n",
+            "{\"event\":\"alive\",\"id\":",
+        ];
+        let unresumable = [": alive\n\n", ": alive\n\n", "event: end"];
+        for (form, start, [first, second, last]) in [
+            (Framing::Events, Some(7), events),
+            (Framing::Lines, Some(7), lines),
+            (Framing::Events, None, unresumable),
+        ] {
+            let (shutdown, never) = (CancellationToken::new(), std::future::pending::<Error>());
+            let answer = respond(
+                Frames::new(form),
+                None,
+                &shutdown,
+                Box::pin(never),
+                Advancing(start),
+            );
+            assert_eq!(
+                answer.headers().get(START_ID),
+                start.map(HeaderValue::from).as_ref()
+            );
+            let mut chunks = answer.into_body().into_data_stream();
+            assert_eq!(chunks.next().await.unwrap().unwrap(), first);
+            assert_eq!(chunks.next().await.unwrap().unwrap(), second);
+            shutdown.cancel();
+            assert!(
+                chunks
+                    .next()
+                    .await
+                    .unwrap()
+                    .unwrap()
+                    .starts_with(last.as_bytes())
+            );
+            assert!(chunks.next().await.is_none());
         }
     }
 

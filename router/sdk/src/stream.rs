@@ -26,6 +26,13 @@ pub(crate) struct MessageHead {
     more: bool,
 }
 
+/// The position in a heartbeat. The ID -1 of a topic does not parse, because the request already selects that start.
+#[derive(Deserialize)]
+struct HeartbeatPosition {
+    id: u64,
+    generation: Option<u64>,
+}
+
 /// A stream of JSON lines that retries transient failures without a time limit.
 #[derive(Debug)]
 pub struct ResumingStream {
@@ -35,6 +42,7 @@ pub struct ResumingStream {
     /// The generation of a topic to which the position belongs.
     pub(crate) generation: Option<u64>,
     resumes_at_start: bool,
+    resumes_at_heartbeats: bool,
     lines: Option<Lines>,
     connections: u64,
     /// The endpoint of the last attempt.
@@ -56,6 +64,7 @@ impl ResumingStream {
             last: None,
             generation: None,
             resumes_at_start,
+            resumes_at_heartbeats: false,
             lines: None,
             connections: 0,
             index: 0,
@@ -63,6 +72,13 @@ impl ResumingStream {
             retries: RetryState::new(),
             fragments: Vec::new(),
         }
+    }
+
+    /// Makes heartbeats advance the position, so that an idle stream resumes without reading old history.
+    #[must_use]
+    pub fn with_heartbeat_positions(mut self) -> ResumingStream {
+        self.resumes_at_heartbeats = true;
+        self
     }
 
     /// Sets the ID of the message after which the next connection starts.
@@ -127,7 +143,13 @@ impl ResumingStream {
             let head =
                 head.map_err(|why| lines.cut(format!("a message is not valid JSON: {why}")))?;
             match head.event.as_str() {
-                "alive" => {}
+                "alive" => {
+                    if self.resumes_at_heartbeats
+                        && let Ok(position) = serde_json::from_slice::<HeartbeatPosition>(&line)
+                    {
+                        (self.last, self.generation) = (Some(position.id), position.generation);
+                    }
+                }
                 "end" => {
                     let problem = serde_json::from_slice(&line).unwrap_or_default();
                     return Err(Error::Refused(problem).into());

@@ -375,3 +375,23 @@ async fn a_subscription_resumes_in_its_generation_and_reports_a_refused_offset()
     assert!(heads[1].contains("from=5") && heads[1].contains("caucus-generation: 2"));
     assert!(heads[4].contains("last-event-id: 7") && heads[4].contains("caucus-generation: 3"));
 }
+
+#[tokio::test]
+async fn a_stream_resumes_at_a_heartbeat_only_on_request() {
+    let idle = "{\"event\":\"alive\",\"id\":-1}\n{\"event\":\"alive\",\"id\":7,\"generation\":3}\n{\"event\":\"alive\"}\n";
+    for is_requested in [false, true] {
+        let node = NodeStub::start(200, vec![response(200, idle), response(200, CHANGE)]).await;
+        let endpoints = client_of(&[&node]).endpoints().clone();
+        let mut stream = crate::ResumingStream::new(endpoints, "/v1/watch".to_owned(), false);
+        if is_requested {
+            stream = stream.with_heartbeat_positions();
+        }
+        assert_eq!(
+            stream.next_line().await.unwrap(),
+            CHANGE.trim_end().as_bytes()
+        );
+        for header in ["last-event-id: 7\r\n", "caucus-generation: 3\r\n"] {
+            assert_eq!(node.heads()[1].contains(header), is_requested);
+        }
+    }
+}

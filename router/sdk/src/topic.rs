@@ -75,7 +75,8 @@ impl TopicStream {
     fn new(endpoints: Arc<Endpoints>, topic: &str, rest: &str) -> TopicStream {
         let path = path_of(topic);
         TopicStream {
-            stream: ResumingStream::new(endpoints.clone(), format!("{path}/{rest}"), false),
+            stream: ResumingStream::new(endpoints.clone(), format!("{path}/{rest}"), false)
+                .with_heartbeat_positions(),
             endpoints,
             path,
             expected: None,

@@ -30,10 +30,10 @@ pub struct Watch {
 impl Watch {
     pub(crate) fn new(client: Client, prefix: &str, from: Option<u64>) -> Watch {
         let (endpoints, prefix) = (client.endpoints().clone(), encoded(prefix));
-        // Without progress notifications, a long-idle watch would resume from a revision that has been compacted.
+        // The heartbeats of releases up to 0.5.0 have no position, so an idle watch also needs progress notifications.
         let path = format!("/v1/watch?prefix={prefix}&progress={PROGRESS_S}");
         let mut watch = Watch {
-            stream: ResumingStream::new(endpoints.clone(), path, false),
+            stream: ResumingStream::new(endpoints.clone(), path, false).with_heartbeat_positions(),
             endpoints,
             prefix,
             start: from.map(|from| from.saturating_sub(1)),

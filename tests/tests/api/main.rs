@@ -16,6 +16,7 @@ mod locks;
 mod malformed_records;
 mod openapi;
 mod packages;
+mod positions;
 mod recorded_responses;
 mod recorded_retries;
 mod refusals;

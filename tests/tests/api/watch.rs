@@ -204,6 +204,10 @@ fn server_sent_events(cluster: &DevCluster, client: &mut Client) {
     let mut stream = opened.expect("the node responds").expect("a stream");
     let put = kv::put(client, "/s/1/k", &json!({"a": "b"}));
     let mut line = || stream.expect_line();
+    assert_eq!(line(), ": alive");
+    let start: u64 = line()["id: ".len()..].parse().expect("a position");
+    assert!(Some(start) < put["revision"].as_u64());
+    assert_eq!(line(), "");
     // A progress notification may arrive first.
     let id = loop {
         let id = line();

@@ -21,7 +21,8 @@ pub(crate) async fn follow(
     output: OutputFormat,
 ) -> Result<(), Fatal> {
     let endpoints = Arc::new(cluster.connect()?);
-    let mut stream = ResumingStream::new(endpoints, path.to_owned(), false);
+    let mut stream =
+        ResumingStream::new(endpoints, path.to_owned(), false).with_heartbeat_positions();
     loop {
         let message = Message::read(&stream.next_line().await?)?;
         if !has_reader(output.print_message(&message.text))? {

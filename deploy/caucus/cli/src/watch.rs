@@ -98,7 +98,8 @@ enum OutputFormat {
 pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
     let mut left = args.count.unwrap_or(u64::MAX);
     let endpoints = Arc::new(args.cluster.connect()?);
-    let mut stream = ResumingStream::new(endpoints, path(&args), !args.initial);
+    let mut stream =
+        ResumingStream::new(endpoints, path(&args), !args.initial).with_heartbeat_positions();
     let mut state = InitialStateBuffer::default();
     loop {
         let message = Message::read(&stream.next_line().await?)?;
@@ -163,7 +164,7 @@ fn path(args: &Args) -> String {
         .with("glob", args.glob.as_ref())
         .with("depth", args.depth)
         .flag("changed=true", args.changed);
-    // Always request progress notifications. An idle watch would otherwise resume from a compacted revision.
+    // The heartbeats of releases up to 0.5.0 have no position, so an idle watch also needs progress notifications.
     path.with("progress", args.progress.or(Some(PROGRESS_S))).0
 }
 

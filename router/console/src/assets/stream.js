@@ -32,6 +32,7 @@ export async function follow(path, signal, listener) {
   let pause = PAUSE_MIN;
   listener.state('connecting');
   while (!signal.aborted) {
+    let received = 0;
     try {
       const end = await once(
         path,
@@ -39,7 +40,9 @@ export async function follow(path, signal, listener) {
         last,
         (message) => {
           if (message.id) last = message.id;
-          pause = PAUSE_MIN;
+          received += 1;
+          // Even a stream that fails at once starts with its position.
+          if (message.event || received > 1) pause = PAUSE_MIN;
           if (message.event) listener.message(message);
         },
         (revision) => {

@@ -30,7 +30,8 @@ const ABOUT: &str = "Every node serves every request. Unknown query parameters a
  whether the same request may succeed later. The `Caucus-Revision` response header is the store revision \
  at which the response is valid. `Caucus-Hint` names the node that serves a key without forwarding. `Caucus-Ignored` names the \
  fields of a write that had no effect. For a streaming response (`text/event-stream` or \
- `application/x-ndjson`, selected by `Accept`), the schema describes one event or line.";
+ `application/x-ndjson`, selected by `Accept`), the schema describes one event or line. `Caucus-Start-Id` is the position at \
+ which a resumable stream starts.";
 
 async fn document(call: HttpCall<'_>) -> Result<Answer, Problem> {
     static DOCUMENT: OnceLock<String> = OnceLock::new();
@@ -108,7 +109,12 @@ fn describe() -> Value {
 }
 
 fn alive() -> Value {
-    let alive = message("alive", fields());
+    let id = json!({
+        "type": "integer",
+        "format": "int64",
+        "description": "The position of a resumable stream, for the header `Last-Event-ID`.",
+    });
+    let alive = message("alive", fields().has("id?", id).numbers("generation?"));
     named(alive, "Alive")
 }
 

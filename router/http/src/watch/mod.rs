@@ -7,28 +7,30 @@
 //! Each message holds all changes of one revision, and that revision is the message's ID. A client that reconnects with
 //! `Last-Event-ID` receives every later message, or a compaction error. With `initial`, the stream starts with a
 //! snapshot of the keys at one revision, and later changes follow without a gap. With `Caucus-Fragments`, a large revision
-//! spans several messages, and only the last one has the ID.
+//! spans several messages, and only the last one has the ID. Heartbeats carry the position of an idle watch.
 //!
 //! A slow client delays only itself: nothing is read for it until it consumes the stream. If it stalls for too long,
 //! the stream ends with a revision to resume from.
 
 mod filter;
+mod notifications;
 mod request;
 mod write;
 
 use axum::body::Body;
-use caucus_access::{Frontend, PendingProgress, Watches};
+use caucus_access::{Frontend, ProgressTimer, Watches};
 use caucus_api::holders::has_leased_key;
 use caucus_api::limits::PAGE_KEYS_MAX;
 use caucus_ring::Revision;
 use caucus_router::watch::{WatchMessage, WatchUpdate};
 use caucus_router::{Error, Listing};
 use http::Response;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 
+use self::notifications::NotificationSchedule;
 use self::request::HttpWatchRequest;
 use super::call::HttpCall;
-use super::frames::{self, Frames, KEEPALIVE_INTERVAL, MessageSource};
+use super::frames::{self, Frames, MessageSource, StreamPosition};
 use super::openapi::{self, Operation, fields, message, word};
 use super::problem::{Code, Problem};
 
@@ -101,6 +103,10 @@ impl MessageSource for HttpWatch {
     fn waits(&self) -> bool {
         self.request.initial.is_none()
     }
+
+    fn position(&self) -> Option<StreamPosition> {
+        self.position.map(StreamPosition::revision)
+    }
 }
 
 /// The state of a watch response.
@@ -111,13 +117,16 @@ struct HttpWatch {
     request: HttpWatchRequest,
     /// The number of keys that the snapshot has sent.
     sent: u64,
-    next_progress: Instant,
-    pending_progress: PendingProgress,
+    /// The revision up to which all changes are written, once the watch can be resumed.
+    position: Option<u64>,
+    timer: ProgressTimer,
+    notifications: NotificationSchedule,
 }
 
 impl HttpWatch {
     fn new(frontend: &Frontend, requested: HttpWatchRequest) -> HttpWatch {
-        let (now, mut watches) = (Instant::now(), frontend.watches());
+        let (notifications, tick) = NotificationSchedule::new(requested.progress);
+        let mut watches = frontend.watches();
         watches.end_at_gaps();
         if requested.requires_leader {
             watches.require_progress();
@@ -126,8 +135,9 @@ impl HttpWatch {
             frontend: frontend.clone(),
             watches,
             sent: 0,
-            next_progress: requested.progress.map_or(now, |every| now + every),
-            pending_progress: PendingProgress::default(),
+            position: None,
+            timer: ProgressTimer::new(tick),
+            notifications,
             request: requested,
         }
     }
@@ -154,6 +164,7 @@ impl HttpWatch {
             self.frontend.check_granted(before, deadline).await?;
         }
         let from = self.watches.open(WATCH, spec, deadline).await?;
+        self.position = self.id(from.0 - 1);
         Ok(Revision(from.0 - 1))
     }
 
@@ -178,7 +189,8 @@ impl HttpWatch {
             Some(start) => self.request.initial = Some(Listing { start, ..listing }),
             None => {
                 self.watches.open(WATCH, spec, deadline).await?;
-                frames.message("synced", self.id(page.revision.0), |object| {
+                self.position = self.id(page.revision.0);
+                frames.message("synced", self.position, |object| {
                     object.number("revision", page.revision.0);
                     object.number("items", self.sent);
                 });
@@ -189,6 +201,7 @@ impl HttpWatch {
 
     /// Waits until at least one message is written.
     async fn changes(&mut self, frames: &mut Frames) {
+        let refreshes = self.position.is_some() || self.request.progress.is_some();
         while frames.len() == 0 {
             tokio::select! {
                 message = self.watches.next() => {
@@ -199,18 +212,16 @@ impl HttpWatch {
                         next = has_room.then(|| self.watches.try_next()).flatten();
                     }
                 }
-                () = sleep_until(self.next_progress), if self.request.progress.is_some() => {
-                    self.request_progress();
+                revision = self.timer.next(&self.frontend), if refreshes => {
+                    if self.notifications.tick() || self.position < Some(revision.0) {
+                        self.watches.reach(WATCH, revision);
+                    }
                 }
-                // If the oracle request failed, the watch keeps its previous target revision.
-                revision = self.pending_progress.answer() => if let Some(revision) = revision {
-                    self.watches.reach(WATCH, revision);
-                },
             }
         }
     }
 
-    fn take(&self, message: WatchMessage, frames: &mut Frames) {
+    fn take(&mut self, message: WatchMessage, frames: &mut Frames) {
         let HttpWatchRequest { spec, filter, .. } = &self.request;
         let (events, through) = match message.update {
             WatchUpdate::Events { events, through } => (events, through),
@@ -239,19 +250,12 @@ impl HttpWatch {
                 });
             }
         }
+        self.position = self.position.max(self.id(through));
         // An empty update answers a progress request: no more events follow at or below `through`.
-        if events.is_empty() && self.request.progress.is_some() && !spec.by_group {
+        if events.is_empty() && self.notifications.take_update() && !spec.by_group {
             frames.message("progress", Some(through), |object| {
                 object.number("revision", through);
             });
         }
-    }
-
-    /// Requests a progress notification, which is sent once the watch passes the latest granted revision.
-    fn request_progress(&mut self) {
-        let every = self.request.progress.unwrap_or(KEEPALIVE_INTERVAL);
-        self.next_progress = Instant::now() + every;
-        self.pending_progress
-            .request_progress(&self.frontend, every);
     }
 }

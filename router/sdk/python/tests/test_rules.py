@@ -72,6 +72,32 @@ def test_an_unreadable_message_ends_a_stream(lines: bytes, monkeypatch: pytest.M
         first_keys(scripted(200, lines))
 
 
+@pytest.mark.parametrize(("kind", "position"), [("watch", 7), ("config", 7), ("topic", 7), ("topic", -1)])
+def test_a_stream_resumes_at_its_last_heartbeat(kind: str, position: int) -> None:
+    requests: asyncio.Queue[web.BaseRequest] = asyncio.Queue()
+    state = b'{"event":"state","entries":[],"revision":2}\n'
+    heartbeats = b'{"event":"alive","id":%d,"generation":3}\n{"event":"alive"}\n' % position
+
+    async def handle(request: web.BaseRequest) -> web.Response:
+        if request.path.startswith("/v1/"):
+            requests.put_nowait(request)
+        return web.Response(body=state + heartbeats)
+
+    async def main() -> None:
+        async with RawTestServer(handle, host=HOST) as server, AsyncClient(f"{HOST}:{server.port}") as client:
+            if kind == "watch":
+                await client.watch("", from_revision=3)
+            elif kind == "config":
+                await client.config.watch("app/")
+            else:
+                await client.topics.consume("t", "c")
+            _, resumed = [await asyncio.wait_for(requests.get(), TIMEOUT) for _ in range(2)]
+            assert resumed.headers.get("Last-Event-ID") == (None if position < 0 else "7")
+            assert resumed.headers.get("Caucus-Generation") == ("3" if kind == "topic" else None)
+
+    asyncio.run(main())
+
+
 def test_a_write_that_never_connected_is_not_applied() -> None:
     # The listener never completes the TLS handshake.
     with (

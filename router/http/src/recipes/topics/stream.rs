@@ -4,11 +4,12 @@ use bytes::Bytes;
 use caucus_recipes::topics::{
     self, Error, StartOffset, StoredMessage, Subscription, TopicDelivery, TopicPosition,
 };
+use caucus_ring::FormatLevel;
 
 use super::messages::write_message;
 use super::{begin, generation};
 use crate::call::HttpCall;
-use crate::frames::{self, Frames, MessageSource};
+use crate::frames::{self, Frames, MessageSource, StreamPosition};
 use crate::problem::Problem;
 use crate::reply::Streamed;
 
@@ -46,8 +47,12 @@ pub(super) async fn begin_at(call: HttpCall<'_>, topic: &str) -> Result<Streamed
     Ok(stream(&call, subscription))
 }
 
-/// Returns the offset after the last message that a resuming client received.
+/// Returns the offset after the last message that a resuming client received. The ID -1 precedes offset 0.
 fn resumed(call: &HttpCall<'_>) -> Result<Option<u64>, Problem> {
+    let id = call.parts.headers.get(frames::LAST_EVENT_ID);
+    if id.is_some_and(|id| id == "-1") {
+        return Ok(Some(0));
+    }
     Ok(frames::last_event_id(call.parts)?.map(|last| last + 1))
 }
 
@@ -55,6 +60,7 @@ fn stream(call: &HttpCall<'_>, subscription: Subscription) -> Streamed {
     let subscribed = Subscribed {
         subscription,
         key: call.params.get("key").map(Bytes::copy_from_slice),
+        allows_negative_id: call.frontend.supports(FormatLevel::Release0_6),
     };
     let frames = Frames::requested(call.parts);
     frames::respond(
@@ -71,6 +77,8 @@ struct Subscribed {
     subscription: Subscription,
     /// Delivers only messages with this key.
     key: Option<Bytes>,
+    /// Whether all nodes accept the ID -1. An `EventSource` does not reconnect after a refusal.
+    allows_negative_id: bool,
 }
 
 impl MessageSource for Subscribed {
@@ -99,5 +107,12 @@ impl MessageSource for Subscribed {
             });
         }
         Ok(())
+    }
+
+    fn position(&self) -> Option<StreamPosition> {
+        let TopicPosition { generation, offset } = self.subscription.position();
+        let id = i64::try_from(offset).ok()? - 1;
+        let generation = Some(generation.0);
+        (id >= 0 || self.allows_negative_id).then_some(StreamPosition { id, generation })
     }
 }

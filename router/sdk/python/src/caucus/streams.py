@@ -72,6 +72,11 @@ class Source(ABC, Generic[T]):
     def reconnected(self) -> None:
         """Discards the state that belongs to the previous connection."""
 
+    def advance(self, heartbeat: Fields) -> None:
+        """Takes the position of a heartbeat. A source without a position starts again after a reconnect."""
+        if self.last_id is not None:
+            self.last_id = heartbeat["id"]
+
     async def skip_gap(self, error: ServerError) -> bool:
         """Advances the position if the server has rejected it, and returns whether the stream can continue."""
         return False
@@ -177,7 +182,7 @@ class AsyncStream(AsyncResource, Generic[T]):
         while True:
             try:
                 async with liveness.limit(response.endpoint, None):
-                    message = await _skip_heartbeats(response)
+                    message = await _skip_heartbeats(response, self._source)
             except TimeoutError:
                 raise RequestTimeoutError(f"{response.context} failed: the node is not responding or not ready") from None
             if message.get("event") == "end":
@@ -186,13 +191,15 @@ class AsyncStream(AsyncResource, Generic[T]):
                 await self._deliver(item)
 
 
-async def _skip_heartbeats(response: Response) -> Fields:
+async def _skip_heartbeats(response: Response, source: Source[T]) -> Fields:
     """An isolated node also sends heartbeats, so they must not restart its probes."""
     while True:
         async with asyncio.timeout(SILENCE_MAX):
             message = await response.next_message()
         if message.get("event") != "alive":
             return message
+        if "id" in message:
+            source.advance(message)
 
 
 async def _connect(transport: Transport, source: Source[T]) -> Response:

@@ -78,6 +78,9 @@ class _MessageSource(Source[Message]):
         self._resume_at(decoded.offset + 1, message)
         return [decoded]
 
+    def advance(self, heartbeat: Fields) -> None:
+        self._resume_at(heartbeat["id"] + 1, heartbeat)
+
     def _resume_at(self, offset: int, message: Fields) -> None:
         self.request.headers = _headers(message.get("generation"))
         # No ID precedes offset 0.

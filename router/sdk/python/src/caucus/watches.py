@@ -10,7 +10,7 @@ from caucus.records import Record, read_record
 from caucus.streams import Source
 
 PROGRESS_SECONDS = 10
-"""Without progress notifications, an idle watch would resume from a revision that has been compacted."""
+"""The heartbeats of releases up to 0.5.0 have no position, so an idle watch also needs progress notifications."""
 
 
 @dataclass(frozen=True)
