@@ -24,6 +24,7 @@ from upgrade.set_aside import check_set_aside
 from upgrade.topics import check_gap
 from upgrade.transfers import Transfers
 from upgrade.usage import check_usage
+from upgrade.watches import check_resumed_watches
 from upgrade.znodes import surviving_sessions
 
 REFUSED_WITHIN_S = 30
@@ -68,6 +69,7 @@ def check_requests(cluster: MixedCluster, node: int, level: int) -> None:
     """Sends the requests whose format or effect depends on the level, through a node of the new release."""
     check_conditions(cluster, node, level)
     check_latches(cluster)
+    check_resumed_watches(cluster, node)
     check_plans(cluster, node, level)
     check_listings(cluster, node, level)
     check_lease_ends(cluster, node)
