@@ -1,5 +1,7 @@
 //! The set of watches on one group, and event dispatch to them.
 
+pub(crate) mod read_ahead;
+
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;

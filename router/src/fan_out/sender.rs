@@ -183,6 +183,15 @@ impl WatchSender {
         }
     }
 
+    pub(crate) fn is_merged(&self) -> bool {
+        self.is_merged
+    }
+
+    /// Whether the consumer has taken all updates, so that it accepts one of any size.
+    pub(crate) fn is_drained(&self) -> bool {
+        self.credits.available_permits() == CREDITS as usize && !self.is_gone()
+    }
+
     pub(crate) fn is_gone(&self) -> bool {
         self.messages.is_closed()
     }

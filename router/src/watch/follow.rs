@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::attempt::{RequestError, RouteTarget, Sent, learn};
 use crate::fan_out::event::{Event, read};
+use crate::fan_out::group_watches::read_ahead::HeldPage;
 use crate::retry::{AttemptError, Retry};
 use crate::router::unexpected_reply;
 use crate::{Error, Outcome, Reason, Router};
@@ -60,6 +61,7 @@ pub(super) struct FollowResponse {
     pub(super) position: u64,
     /// Whether the leader knows that the position should be higher.
     pub(super) is_held: bool,
+    pub(super) held: Option<Box<HeldPage>>,
 }
 
 impl Router {
@@ -261,5 +263,9 @@ fn follow_response(followed: Followed) -> Option<FollowResponse> {
         events: read(followed.events)?,
         position: followed.position,
         is_held: followed.is_held,
+        held: match followed.hold {
+            Some(hold) => Some(HeldPage::decode(*hold)?),
+            None => None,
+        },
     })
 }

@@ -15,6 +15,7 @@ use super::follow::{FollowResponse, PendingFollow, WatchError};
 use super::progress_requests::ProgressRequests;
 use crate::Router;
 use crate::fan_out::event::GroupWatchEnd;
+use crate::fan_out::group_watches::read_ahead::ReadAhead;
 use crate::fan_out::group_watches::{GroupWatchId, GroupWatchSpec, GroupWatches, SPAN_UPDATES_MAX};
 use crate::fan_out::sender::{CREDIT_BYTES, MergeSignal};
 use crate::fan_out::{Command, GroupFollowers, Promoted};
@@ -45,6 +46,7 @@ impl GroupFollowers {
             watcher: router.session_number(),
             to_self: sender.downgrade(),
             group_watches: GroupWatches::default(),
+            read_ahead: ReadAhead::default(),
             turn: 0,
             answered: 0,
             position: None,
@@ -79,6 +81,7 @@ struct GroupFollower {
     watcher: u64,
     to_self: mpsc::WeakUnboundedSender<Command>,
     group_watches: GroupWatches,
+    read_ahead: ReadAhead,
     /// The sequence numbers of the last request sent and of the last one that got a response.
     turn: u64,
     answered: u64,
@@ -250,6 +253,7 @@ impl GroupFollower {
         let mut follow = self.build_request(turn);
         follow.partial = self.sending_all && self.group_watches.has_unsent();
         follow.reach = reach;
+        follow.ahead_after = self.read_ahead.take_request();
         self.sending_all = follow.partial;
         self.send(router, follow);
     }
@@ -358,6 +362,11 @@ impl GroupFollower {
             watches.remove(group_watch);
         }
         self.catch_up(&full, before, false);
+        if let Some(page) = &response.held {
+            let watches = &mut self.group_watches;
+            self.read_ahead
+                .advance(watches, page, through, &|key| map.vnode(key));
+        }
         self.notify_progress();
     }
 

@@ -1,6 +1,7 @@
 //! Watch tests against a router with mock groups, whose leaders hold each request open until the next one arrives.
 
 mod crowds;
+mod holds;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,6 +53,8 @@ struct MockLeaderState {
     second_group: Option<Arc<MockLeader>>,
     /// The `reach` of the last request.
     reach: u64,
+    /// The `ahead_after` of the last request.
+    ahead_after: Option<u64>,
     /// If present, the requests that get no response.
     unanswered: Option<Vec<ReplyTo>>,
 }
@@ -109,7 +112,7 @@ impl Groups for MockLeader {
         let body = match request.body.expect("a question") {
             RequestBody::Follow(follow) => {
                 played.questions += 1;
-                played.reach = follow.reach;
+                (played.reach, played.ahead_after) = (follow.reach, follow.ahead_after);
                 if std::mem::take(&mut played.refuses_next) {
                     let moved = ReplyBody::Error(Failure::Moved { epoch: 0 }.into());
                     return answer(request.call, reply, moved);

@@ -6,12 +6,15 @@ use bytes::Bytes;
 use caucus_api::shard::{
     Command, Compact, Follow, Followed, Interest, Record, Replay, Reply, Request, Span, Txn,
 };
+use caucus_api::txn::TxnBuilder;
 use caucus_api::{CommandBody, Failure, ReplyBody, RequestBody, WriteAction};
 use caucus_engine::{Space, WriteBatch, keys};
+use caucus_ring::FormatLevel;
 use caucus_state::feed::Since;
 use caucus_state::layout;
 use prost::Message;
 
+use super::lock_queue::assert_prepared;
 use super::support::{TestShardCluster, failure, outcome, until, without_oracle_timeout};
 use super::transactions::place;
 
@@ -316,6 +319,69 @@ async fn prepared_transaction_holds_back_later_changes() {
             (later, text("later"), None)
         ]
     );
+    cluster.end().await;
+}
+
+/// Leaves a transaction undecided in group 1, which compares key 0, and deletes key 1 in its second branch.
+/// Returns the revision of a change to key 2, which the transaction holds back.
+async fn hold_a_change(cluster: &TestShardCluster) -> u64 {
+    let [read, written, free] = [0, 1, 2].map(|number| cluster.key(1, number));
+    cluster.block_status_queries();
+    let txn = TxnBuilder::new()
+        .if_there(&read)
+        .otherwise()
+        .remove(&written);
+    let prepare = cluster.prepare_step((1, &cluster.key(2, 0)), txn, [1000; 2], true);
+    assert_prepared(cluster.call(prepare).await);
+    outcome(cluster.call(cluster.put(&free, "held")).await).revision
+}
+
+#[tokio::test(start_paused = true)]
+async fn lasting_hold_is_reported_from_level_14() {
+    for level in [FormatLevel::Release0_5, FormatLevel::Release0_6] {
+        let cluster = TestShardCluster::start_at(level.number(), 1, without_oracle_timeout()).await;
+        let held = hold_a_change(&cluster).await;
+        let mut watcher = MockWatchRouter::new();
+        let begin = watcher.begin(vec![all_of(&cluster, 1)]);
+        let mut poll = cluster.send(1, cluster.request(begin));
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        assert!(poll.is_open(), "a short hold causes no response");
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        let response = followed(poll.reply().await);
+        assert!(response.is_held && response.position < held);
+        let expected = (level == FormatLevel::Release0_6).then_some(held);
+        assert_eq!(response.hold.map(|hold| hold.highest), expected);
+        cluster.end().await;
+    }
+}
+
+#[tokio::test]
+async fn held_changes_are_read_ahead_after_a_restart() {
+    let mut cluster = TestShardCluster::one().await;
+    let held = hold_a_change(&cluster).await;
+    let engine = cluster.stop_node(1).await;
+    cluster.start_node(1, engine).await;
+    cluster.leader(1).await;
+    let mut watcher = MockWatchRouter::new();
+    let begin = watcher.begin(vec![all_of(&cluster, 1)]);
+    let position = followed(cluster.call(cluster.request(begin)).await).position;
+    let ahead = watcher.next(Follow {
+        ahead_after: Some(position),
+        ..Follow::default()
+    });
+    let response = followed(cluster.call(cluster.request(ahead)).await);
+    assert_eq!((response.position, response.events.len()), (position, 0));
+    let hold = response.hold.unwrap();
+    assert_eq!((hold.after, hold.through), (position, hold.highest));
+    assert!(hold.events.iter().map(|it| it.revision).eq([held]));
+    let prepared = hold.prepared.into_iter().map(|it| (it.start, it.floor));
+    assert_eq!(Vec::from_iter(prepared), [(cluster.key(1, 1), position)]);
+
+    cluster.unlock(1, &cluster.key(2, 0), 1000).await;
+    let next = watcher.next(Follow::default());
+    let response = followed(cluster.call(cluster.request(next)).await);
+    assert_eq!(seen(&response), [(held, text("held"), None)]);
+    assert_eq!(response.hold, None);
     cluster.end().await;
 }
 

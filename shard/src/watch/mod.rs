@@ -10,6 +10,7 @@
 //! small. If the two get out of sync, the router resends all interests. An event is sent to a router once, however many
 //! of its clients watch the key.
 
+mod hold;
 mod past;
 mod resolve;
 mod server;
@@ -18,4 +19,4 @@ mod session;
 pub(crate) use past::past;
 pub(crate) use resolve::resolve_up_to;
 pub(crate) use server::WatchServer;
-pub(crate) use session::{FollowJob, interests, wants};
+pub(crate) use session::{FollowJob, interests};

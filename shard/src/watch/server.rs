@@ -12,9 +12,10 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use super::hold::HoldReport;
 use super::past::past;
 use super::resolve::resolve_up_to;
-use super::session::{FollowJob, PendingPoll, Unserved, WatcherSession, interests, wants};
+use super::session::{FollowJob, PendingPoll, Unserved, WatcherSession, interests};
 use crate::replica::LocalReplica;
 use crate::scans::Scans;
 
@@ -30,12 +31,17 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 /// The result of a background task.
 enum WatchTaskResult {
     Marked(Result<(), Failure>),
-    /// A history read, with its watcher and its sequence number.
-    Read(u64, u64, Result<PastEvents, Failure>),
+    /// A history read, with its watcher, its sequence number and the scope of its view.
+    Read(u64, u64, Result<(PastEvents, Arc<Scope>), Failure>),
 }
 
-/// The events of a history read, the revision that they reach, and the scope of their view.
-type PastEvents = (Vec<Event>, u64, Arc<Scope>);
+/// The result of a history read.
+enum PastEvents {
+    /// The session's next events, and the revision that they reach.
+    Resolved(Vec<Event>, u64),
+    /// A page of held changes, which does not advance the session.
+    Ahead(HoldReport),
+}
 
 /// The state of the watch task.
 pub(crate) struct WatchServer {
@@ -103,6 +109,7 @@ impl WatchServer {
             caller: job.caller,
             until: now + WAIT_MAX.min(Duration::from_millis(u64::from(follow.wait_ms))),
             reach: follow.reach,
+            ahead_after: follow.ahead_after,
         };
         let view = self.replica.published.view();
         let added = match interests(&view.scope, &follow.add, job.rules_version) {
@@ -166,12 +173,12 @@ impl WatchServer {
         let Some(session) = self.sessions.get_mut(&watcher) else {
             return;
         };
-        match session.serve(&self.replica, now) {
+        let ahead_after = match session.serve(&self.replica, now) {
             Ok(()) => return,
-            Err(Unserved::Older) => {}
+            Err(Unserved::Older) => None,
+            Err(Unserved::Ahead(after)) => Some(after),
             Err(Unserved::Moved) => return self.lose(watcher),
-        }
-        // The changes are no longer in memory.
+        };
         if planted::is(planted::COMPACTION_NOT_TOLD) {
             session.at = session.at.max(self.replica.published.view().compacted);
         }
@@ -189,9 +196,18 @@ impl WatchServer {
             let read = replica.blocking(move |_| {
                 let _permit = permit;
                 let view = reader.published.view();
-                let wants = |key: &[u8], vnode| wants(&interests, key, vnode);
-                let (events, position) = past(&view, &wants, (after, view.resolved))?;
-                Ok((events, position, view.scope.clone()))
+                let events = if let Some(after) = ahead_after {
+                    // The page and the prepared writes must come from the same view.
+                    let page = past(&view, &interests, (after, view.highest))?;
+                    let mut report = HoldReport::of(&view);
+                    (report.hold.after, report.hold.through) = (after, page.position);
+                    report.hold.events = page.events;
+                    PastEvents::Ahead(report)
+                } else {
+                    let page = past(&view, &interests, (after, view.resolved))?;
+                    PastEvents::Resolved(page.events, page.position)
+                };
+                Ok((events, view.scope.clone()))
             });
             let stopped = |_| {
                 Err(Failure::Internal(
@@ -237,16 +253,19 @@ impl WatchServer {
                     return;
                 }
                 match read {
-                    Ok((.., scope)) if !session.is_here(&scope) => self.lose(watcher),
-                    Ok((events, position, _)) => {
+                    Ok((_, scope)) if !session.is_here(&scope) => return self.lose(watcher),
+                    Ok((PastEvents::Resolved(events, position), _)) => {
                         session.at = position;
                         // An empty page is reported too, because the router restarts a silent session.
                         session.respond(&self.replica, events);
-                        if let Some(job) = session.deferred.take() {
-                            self.take(job);
-                        }
+                    }
+                    Ok((PastEvents::Ahead(report), _)) => {
+                        session.respond_with(&self.replica, Vec::new(), Some(report));
                     }
                     Err(failure) => session.fail(failure),
+                }
+                if let Some(job) = session.deferred.take() {
+                    self.take(job);
                 }
             }
             None => {}
@@ -259,7 +278,7 @@ impl WatchServer {
             .sessions
             .values()
             .filter(|session| session.reading.is_none());
-        let untils = waiting.filter_map(|s| s.waiting.as_ref()).map(|w| w.until);
+        let untils = waiting.filter_map(WatcherSession::deadline);
         let far = Instant::now() + WAIT_MAX;
         untils.min().unwrap_or(far)
     }

@@ -11,6 +11,7 @@ use caucus_state::Scope;
 use caucus_state::feed::Since;
 use tokio::time::Instant;
 
+use super::hold::{HoldReport, HoldReports};
 use crate::caller::Caller;
 use crate::replica::LocalReplica;
 
@@ -31,12 +32,15 @@ pub(super) struct PendingPoll {
     pub(super) until: Instant,
     /// The poll completes once the position reaches this revision; 0 means that it waits for events.
     pub(super) reach: u64,
+    /// The revision after which the router wants to read ahead.
+    pub(super) ahead_after: Option<u64>,
 }
 
 impl PendingPoll {
     pub(super) fn answer(self, followed: Followed) {
-        let position = followed.position;
-        self.caller.answer(ReplyBody::Followed(followed), position);
+        let ahead = followed.hold.as_ref().map_or(0, |hold| hold.through);
+        let revision = followed.position.max(ahead);
+        self.caller.answer(ReplyBody::Followed(followed), revision);
     }
 }
 
@@ -53,6 +57,8 @@ pub(crate) struct WatchInterest {
 pub(super) enum Unserved {
     /// The changes are no longer in memory.
     Older,
+    /// The poll requests the held changes after this revision.
+    Ahead(u64),
     /// Some watched keys have left this group.
     Moved,
 }
@@ -76,6 +82,8 @@ pub(super) struct WatcherSession {
     pub(super) deferred: Option<FollowJob>,
     /// The time of the last poll.
     pub(super) last_poll: Instant,
+    /// Present while undecided transactions hold changes back.
+    hold: Option<HoldReports>,
 }
 
 impl WatcherSession {
@@ -97,7 +105,14 @@ impl WatcherSession {
             reading: None,
             deferred: None,
             last_poll: now,
+            hold: None,
         }
+    }
+
+    /// Returns the time at which the pending poll completes without events.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        let until = self.waiting.as_ref()?.until;
+        Some(self.hold.as_ref().map_or(until, |hold| hold.due.min(until)))
     }
 
     /// Adds and removes interests.
@@ -148,7 +163,7 @@ impl WatcherSession {
         let Some(waiting) = &self.waiting else {
             return Ok(());
         };
-        let (reach, until) = (waiting.reach, waiting.until);
+        let (reach, until, ahead_after) = (waiting.reach, waiting.until, waiting.ahead_after);
         let (view, since) = replica.published.changes_since(self.at);
         if !self.is_here(&view.scope) {
             return Err(Unserved::Moved);
@@ -157,13 +172,22 @@ impl WatcherSession {
         // An idle watch must learn at once that it has passed a compaction, or it could not resume elsewhere.
         let has_passed = self.reported < view.compacted && view.compacted <= self.at;
         let reached = has_passed || (reach > 0 && self.at >= reach);
-        if events.is_empty() && !reached && now < until {
+        let is_idle = events.is_empty() && !reached;
+        self.hold = HoldReports::update(self.hold.take(), replica, &view, now);
+        if let Some(after) = ahead_after.filter(|after| *after < view.highest)
+            && is_idle
+            && self.hold.is_some()
+        {
+            return Err(Unserved::Ahead(after));
+        }
+        let reports = self.hold.as_ref().is_some_and(|hold| hold.due <= now);
+        if is_idle && !reports && now < until {
             return Ok(());
         }
-        match events.is_empty() && !reached && replica.group.lacks_quorum() {
+        match is_idle && replica.group.lacks_quorum() {
             // Another replica may lead by now.
             true => self.fail(Failure::NotLeader { leader: None }),
-            false => self.respond(replica, events),
+            false => self.respond_with(replica, events, reports.then(|| HoldReport::of(&view))),
         }
         Ok(())
     }
@@ -208,6 +232,16 @@ impl WatcherSession {
 
     /// Completes the pending poll with these events.
     pub(super) fn respond(&mut self, replica: &LocalReplica, events: Vec<Event>) {
+        self.respond_with(replica, events, None);
+    }
+
+    /// Completes the pending poll with these events, and with the report of a hold.
+    pub(super) fn respond_with(
+        &mut self,
+        replica: &LocalReplica,
+        events: Vec<Event>,
+        report: Option<HoldReport>,
+    ) {
         caucus_sync::invariant!(
             events.last().is_none_or(|last| last.revision <= self.at),
             "the position of a response must cover its events (protocols.md §7)"
@@ -218,7 +252,11 @@ impl WatcherSession {
             }
             self.reported = self.at;
             let is_held = || replica.published.is_holding() || replica.group.is_stalled();
+            let hold = self.hold.as_mut().zip(report);
+            let hold =
+                hold.map(|(it, report)| it.send(report, self.interests.len(), Instant::now()));
             waiting.answer(Followed {
+                hold,
                 is_held: events.is_empty() && is_held(),
                 events,
                 position: self.at,

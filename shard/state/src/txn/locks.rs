@@ -13,7 +13,7 @@ use std::hash::BuildHasher;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use caucus_api::range::prefix_end;
+use caucus_api::range::{prefix_end, successor};
 use caucus_planted as planted;
 use foldhash::HashMap;
 use smallvec::SmallVec;
@@ -139,6 +139,14 @@ impl ReadWriteSet {
                 .ranges
                 .iter()
                 .any(|range| range.writes && range.meets(start, end))
+    }
+
+    /// Returns the keys that may be written, as half-open ranges.
+    pub(super) fn written_ranges(&self) -> impl Iterator<Item = (Bytes, Bytes)> {
+        let keys = self.keys.iter().filter(|(_, writes)| **writes);
+        let ranges = self.ranges.iter().filter(|range| range.writes);
+        keys.map(|(key, _)| (key.clone(), successor(key)))
+            .chain(ranges.map(|range| (range.start.clone(), range.end.clone())))
     }
 
     /// Whether two sets conflict: one writes what the other accesses.

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use caucus_api::shard::PreparedRange;
 use caucus_planted as planted;
 
 use super::ReadWriteSet;
@@ -66,6 +67,14 @@ impl ReadBlockers {
             counts && at.is_none_or(|at| at > it.floor) && conflicts(&it.set)
         });
         found.map(|(blocker, _)| blocker)
+    }
+
+    /// Returns the keys that the holders may write in any branch. The ranges may overlap.
+    pub fn written_ranges(&self) -> impl Iterator<Item = PreparedRange> {
+        self.held.iter().flat_map(|(blocker, _)| {
+            let (ranges, floor) = (blocker.set.written_ranges(), blocker.floor);
+            ranges.map(move |(start, end)| PreparedRange { start, end, floor })
+        })
     }
 
     /// Whether a holder has locks.
