@@ -1,7 +1,8 @@
 //! A set of keys and ranges with a fast lookup of the spans that contain a key.
 //!
 //! Keys are looked up in a hash table. So are prefixes, with one lookup per distinct prefix length; there are few
-//! lengths, however many prefixes exist. Other ranges are scanned linearly.
+//! lengths, however many prefixes exist. Other ranges are grouped by the common prefix of their bounds, and only the
+//! groups that match a key are scanned.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -11,12 +12,16 @@ use crate::range::prefix_end;
 use crate::shard::Span;
 use crate::txn::{below, only};
 
+/// Ranges with their values, by the common prefix of their bounds.
+type RangesByPrefix<T> = HashMap<Bytes, Vec<(Bytes, Bytes, T)>>;
+
 /// A set of keys and ranges, each with a value.
 #[derive(Debug, Clone)]
 pub struct Interests<T> {
     keys: HashMap<Bytes, T>,
     prefixes: BTreeMap<usize, HashMap<Bytes, T>>,
-    ranges: Vec<(Bytes, Bytes, T)>,
+    ranges: BTreeMap<usize, RangesByPrefix<T>>,
+    range_count: usize,
 }
 
 impl<T> Default for Interests<T> {
@@ -24,7 +29,8 @@ impl<T> Default for Interests<T> {
         Interests {
             keys: HashMap::new(),
             prefixes: BTreeMap::new(),
-            ranges: Vec::new(),
+            ranges: BTreeMap::new(),
+            range_count: 0,
         }
     }
 }
@@ -33,7 +39,7 @@ impl<T> Interests<T> {
     /// Returns the number of spans.
     pub fn len(&self) -> usize {
         let prefixes: usize = self.prefixes.values().map(HashMap::len).sum();
-        self.keys.len() + prefixes + self.ranges.len()
+        self.keys.len() + prefixes + self.range_count
     }
 
     /// Returns whether the set is empty.
@@ -50,7 +56,9 @@ impl<T> Interests<T> {
                 prefixes.get_mut(&span.start)
             }
             SpanShape::Range => {
-                let mut all = self.ranges.iter_mut();
+                let prefix = common_prefix(span);
+                let groups = self.ranges.get_mut(&prefix.len())?;
+                let mut all = groups.get_mut(prefix)?.iter_mut();
                 let found = all.find(|(start, end, _)| *start == span.start && *end == span.end);
                 found.map(|(_, _, value)| value)
             }
@@ -73,7 +81,13 @@ impl<T> Interests<T> {
             }
             SpanShape::Range => {
                 let end = Bytes::copy_from_slice(&span.end);
-                self.ranges.push((start, end, value));
+                let prefix = start.slice(..common_prefix(span).len());
+                let groups = self.ranges.entry(prefix.len()).or_default();
+                let group = groups
+                    .entry(prefix)
+                    .or_insert_with(|| Vec::with_capacity(1));
+                group.push((start, end, value));
+                self.range_count += 1;
             }
         }
     }
@@ -92,10 +106,21 @@ impl<T> Interests<T> {
                 removed
             }
             SpanShape::Range => {
-                let mut all = self.ranges.iter();
+                let prefix = common_prefix(span);
+                let groups = self.ranges.get_mut(&prefix.len())?;
+                let group = groups.get_mut(prefix)?;
+                let mut all = group.iter();
                 let at =
                     all.position(|(start, end, _)| *start == span.start && *end == span.end)?;
-                Some(self.ranges.swap_remove(at).2)
+                let removed = group.swap_remove(at).2;
+                if group.is_empty() {
+                    groups.remove(prefix);
+                }
+                if groups.is_empty() {
+                    self.ranges.remove(&prefix.len());
+                }
+                self.range_count -= 1;
+                Some(removed)
             }
         }
     }
@@ -114,7 +139,9 @@ impl<T> Interests<T> {
                 found(value);
             }
         }
-        for (start, end, value) in &self.ranges {
+        let lengths = self.ranges.range(..=key.len());
+        let groups = lengths.filter_map(|(length, groups)| groups.get(&key[..*length]));
+        for (start, end, value) in groups.flatten() {
             if key >= &start[..] && (end.is_empty() || key < &end[..]) {
                 found(value);
             }
@@ -126,7 +153,8 @@ impl<T> Interests<T> {
         let keys = self.keys.iter().map(|(key, value)| (only(key), value));
         let prefixes = self.prefixes.values().flatten();
         let prefixes = prefixes.map(|(prefix, value)| (below(prefix), value));
-        let ranges = self.ranges.iter().map(|(start, end, value)| {
+        let ranges = self.ranges.values().flat_map(HashMap::values).flatten();
+        let ranges = ranges.map(|(start, end, value)| {
             let span = Span {
                 start: start.clone(),
                 end: end.clone(),
@@ -151,6 +179,12 @@ fn shape(span: &Span) -> SpanShape {
         true if is_prefix(&span.start, &span.end) => SpanShape::Prefix,
         true => SpanShape::Range,
     }
+}
+
+/// Returns the common prefix of a range's bounds, with which all of its keys begin.
+fn common_prefix(span: &Span) -> &[u8] {
+    let pairs = span.start.iter().zip(span.end.iter());
+    &span.start[..pairs.take_while(|(start, end)| start == end).count()]
 }
 
 /// Returns whether a range covers exactly the keys with some prefix.
@@ -207,6 +241,25 @@ mod tests {
             3,
             "three of the ranges are prefixes"
         );
+    }
+
+    #[test]
+    fn disjoint_ranges_are_not_scanned_together() {
+        let mut interests = Interests::default();
+        let span = |number: u32| Span {
+            start: format!("/{number:04}a").into(),
+            end: format!("/{:04}a", number + 1).into(),
+            ..range(b"", b"")
+        };
+        (0..1000).for_each(|number| interests.insert(&span(number), number));
+        let mut groups = interests.ranges.values().flat_map(HashMap::values);
+        assert!(groups.all(|group| group.len() < 10));
+        for number in (0..1000).rev() {
+            assert_eq!(found(&interests, &span(number).start), [number]);
+            assert_eq!(interests.remove(&span(number)), Some(number));
+            assert_eq!(interests.len(), number as usize);
+        }
+        assert!(interests.is_empty());
     }
 
     #[test]
