@@ -312,7 +312,7 @@ impl Reads {
                 let budget = (set.has_ranges() && !evaluate.guess).then(|| job.budget());
                 evaluation::evaluate(evaluate, budget, rules_version, view, scanned)?
             }
-            ReadRequest::Replay(request) => replay(request, rules_version, view),
+            ReadRequest::Replay(request) => replay(request, rules_version, view, scanned),
         };
         // These refusals come last, because they apply only to keys that the group owns.
         let below_floor = matches!(&job.what, ReadRequest::List(list) if list.below_floor);
@@ -441,13 +441,13 @@ fn replay(
     replay: &Replay,
     rules_version: u64,
     view: &ReplicaView,
+    scanned: &mut u64,
 ) -> Result<(ReplyBody, u64), Failure> {
     let interests = watch::interests(&view.scope, &replay.interests, rules_version)?;
     let through = replay.through.max(view.resolved);
-    let wants = |key: &[u8], vnode| watch::wants(&interests, key, vnode);
-    let between = (replay.after, through);
-    let past = watch::past(view, &wants, between)?;
-    let (events, position) = past;
+    let page = watch::past(view, &interests, (replay.after, through))?;
+    *scanned = page.scanned_bytes;
+    let (events, position) = (page.events, page.position);
     let followed = Followed {
         events,
         position,

@@ -17,6 +17,7 @@ use super::generators::LEASES;
 use super::harness::StateHarness;
 use super::history::{GeneratedHistory, KEYS, owned};
 use super::model::{ModelChange, reads_wait};
+use super::narrow_history::assert_narrow_reads_match;
 use crate::feed::Since;
 
 /// Returns an error with both values unless they are equal.
@@ -174,7 +175,7 @@ pub(super) fn check_history(rig: &StateHarness, history: &GeneratedHistory) -> R
         reader,
         storage,
         routing: scope.routing.as_ref().unwrap(),
-        wants: &|_, _| Some(true),
+        wants: &|_| Some(true),
         between: 0..model.highest,
         bytes_max: usize::MAX,
         looked_max: usize::MAX,
@@ -186,6 +187,7 @@ pub(super) fn check_history(rig: &StateHarness, history: &GeneratedHistory) -> R
         events_through(u64::MAX).collect::<Vec<_>>(),
         "the change index"
     );
+    assert_narrow_reads_match(rig, 1);
     Ok(())
 }
 

@@ -18,7 +18,7 @@ fn history(group: &MoveGroup) -> Vec<(u32, Bytes)> {
         reader: &**view.engine(),
         storage: view.storage(),
         routing: scope.routing.as_ref().unwrap(),
-        wants: &|_, _| Some(false),
+        wants: &|_| Some(false),
         between: 0..100,
         bytes_max: usize::MAX,
         looked_max: usize::MAX,

@@ -290,7 +290,7 @@ impl HistoryFixture {
                 reader,
                 storage,
                 routing: scope.routing.as_ref().unwrap(),
-                wants: &|_, _| Some(true),
+                wants: &|_| Some(true),
                 between: after..self.revision,
                 bytes_max: usize::MAX,
                 looked_max: usize::MAX,

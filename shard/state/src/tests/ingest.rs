@@ -92,7 +92,7 @@ impl DrivenGroup {
             reader: &**view.engine(),
             storage: view.storage(),
             routing: scope.routing.as_ref().unwrap(),
-            wants: &|_, _| Some(true),
+            wants: &|_| Some(true),
             between: 10..100,
             bytes_max: usize::MAX,
             looked_max: usize::MAX,

@@ -23,6 +23,7 @@ mod malformed;
 mod model;
 mod move_overlaps;
 mod moves;
+mod narrow_history;
 mod pods;
 mod prepared;
 mod random;

@@ -390,7 +390,7 @@ fn changes_compacted_by_the_destination_count_as_removed() {
         reader,
         storage,
         routing: scope.routing.as_ref().unwrap(),
-        wants: &|_, _| Some(true),
+        wants: &|_| Some(true),
         between: 19..40,
         bytes_max: usize::MAX,
         looked_max: usize::MAX,

@@ -21,6 +21,7 @@ use prost::Message;
 
 use super::harness::StateHarness;
 use super::moves::{MoveGroup, key, lease, put, vnode};
+use super::narrow_history::assert_narrow_reads_match;
 use super::random::{items_max, property};
 use crate::departure::Departure;
 use crate::{AppliedBatch, MoveStep, WriteVerdict};
@@ -308,6 +309,9 @@ fn moves_depend_only_on_the_stored_state() {
                     groups[index].write(revision, &write);
                 }
             }
+        }
+        for group in &groups {
+            assert_narrow_reads_match(&group.running.rig, 4);
         }
         has_moved.set(has_moved.get() || groups[1].running.rig.published.view().taken > 0);
         groups

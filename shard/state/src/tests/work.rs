@@ -336,7 +336,7 @@ fn history_and_watch_replay_cost_what_they_return() {
             reader: &**view.engine(),
             storage: 1,
             routing: scope.routing.as_ref().unwrap(),
-            wants: &|key, _| key.starts_with(DIRECTORY).then_some(false),
+            wants: &|key| key.starts_with(DIRECTORY).then_some(false),
             between: 100..105,
             bytes_max: usize::MAX,
             looked_max: usize::MAX,

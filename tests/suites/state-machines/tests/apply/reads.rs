@@ -67,7 +67,7 @@ pub(crate) fn everything(reader: &dyn Reader, view: &ReplicaView) {
         reader,
         storage: 1,
         routing: view.scope.routing.as_ref().unwrap(),
-        wants: &|_, _| Some(true),
+        wants: &|_| Some(true),
         between: view.compacted..view.highest.max(view.compacted),
         bytes_max: 4 << 20,
         looked_max: 1000,

@@ -14,21 +14,20 @@
 //! kept, so that a watch may start there. Earlier releases remove those too, along with the record at revision 0, so a
 //! missing record implies that they are gone.
 
+mod narrow;
+mod query;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
-use caucus_api::shard::{CrossGroupCommit, Event, MovedChange};
+use caucus_api::shard::{CrossGroupCommit, MovedChange};
 use caucus_engine::{Direction, Error, Reader, Space, WriteBatch, keys};
-use caucus_planted as planted;
 use caucus_raft::Txn;
-use caucus_ring::Vnode;
 use prost::Message;
 
+pub use self::query::{HistoryPage, HistoryQuery};
 use super::record::{self, corrupt};
-use super::scope::Routing;
-use super::values::StoredRecord;
-use super::versions::{self, ReadAt};
 use crate::feed::FeedChange;
 use crate::removal_gate::RemovalGate;
 
@@ -314,104 +313,13 @@ pub fn changed(stored: Bytes) -> Result<ChangesRecord, Error> {
     ChangesRecord::decode(stored).map_err(|_| corrupt("a change index record"))
 }
 
-/// A query for historical changes.
-pub struct HistoryQuery<'a> {
-    /// The engine or snapshot to read.
-    pub reader: &'a dyn Reader,
-    /// The replica's storage ID.
-    pub storage: keys::StorageId,
-    /// The mapping from keys to vnodes.
-    pub routing: &'a Routing,
-    /// Returns `None` for a key to skip, and otherwise whether to include the previous record.
-    pub wants: &'a (dyn Fn(&[u8], Vnode) -> Option<bool> + Sync),
-    /// The revisions to read, excluding the start and including the end. All must be applied.
-    pub between: Range<u64>,
-    /// The scan stops after this many bytes of events.
-    pub bytes_max: usize,
-    /// The scan stops after examining this many changes, including skipped ones.
-    pub looked_max: usize,
-}
-
-impl HistoryQuery<'_> {
-    /// Returns events in revision order, and the revision up to which they are complete.
-    pub fn read(&self) -> Result<(Vec<Event>, u64), Error> {
-        let (after, through) = (self.between.start, self.between.end);
-        let first = record_start(self.reader, self.storage, after.saturating_add(1))?;
-        let start = keys::changes(self.storage, first);
-        let end = keys::changes(self.storage, through.saturating_add(1));
-        let mut scan = self
-            .reader
-            .scan(Space::State, &start, &end, Direction::Forward)?;
-        let mut events: Vec<Event> = Vec::new();
-        let (mut bytes, mut looked) = (0, 0);
-        let mut last = after;
-        while let Some((key, stored)) = scan.next()? {
-            let first = first_revision(self.storage, &key)?;
-            for change in changed(stored)?.changes {
-                let revision = first.saturating_add(change.offset);
-                if revision <= after || revision > through {
-                    continue;
-                }
-                if revision > last {
-                    if bytes >= self.bytes_max || looked >= self.looked_max {
-                        return Ok((events, last));
-                    }
-                    last = revision;
-                }
-                looked += 1;
-                let vnode = self.routing.vnode(&change.key);
-                if let Some(with_previous) = (self.wants)(&change.key, vnode) {
-                    let event = self.event(revision, vnode, change, with_previous)?;
-                    if event.record.is_empty() && planted::is(planted::DELETES_NOT_REPLAYED) {
-                        continue;
-                    }
-                    bytes += event.key.len() + event.record.len() + event.previous.len();
-                    events.push(event);
-                }
-            }
-        }
-        Ok((events, through))
-    }
-
-    fn event(
-        &self,
-        revision: u64,
-        vnode: Vnode,
-        change: ChangedKey,
-        with_previous: bool,
-    ) -> Result<Event, Error> {
-        let key = change.key;
-        let at = ReadAt::Revision(revision);
-        let record = versions::get(self.reader, self.storage, vnode, &key, at)?;
-        let previous = match with_previous {
-            true => {
-                let past = keys::history(self.storage, vnode.0, &key, revision);
-                self.reader.get(Space::State, &past)?
-            }
-            false => None,
-        };
-        let whole = |stored| {
-            let record =
-                StoredRecord::decode(vnode, stored)?.load(self.reader, self.storage, &key)?;
-            Ok::<Bytes, Error>(record.encode_to_vec().into())
-        };
-        let previous = previous.map(whole).transpose()?;
-        Ok(Event {
-            revision,
-            key,
-            record: record.map_or_else(Bytes::new, |record| record.encode_to_vec().into()),
-            previous: previous.unwrap_or_default(),
-            event_order: change.event_order,
-        })
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
     use caucus_engine::memory::MemoryEngine;
     use caucus_raft::StateView;
+    use caucus_ring::Vnode;
 
     use super::*;
 
