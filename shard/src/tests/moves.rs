@@ -1,12 +1,15 @@
-//! Tests of vnode moves beside lock holders and leases.
+//! Tests of vnode moves beside lock holders, leases and leader changes.
 
 use bytes::Bytes;
 use caucus_api::shard::lease_call::Call;
-use caucus_api::shard::{Adopt, Command, Freeze, LeaseCall, LeaseIds, Purge, Put, Remove, Unit};
+use caucus_api::shard::move_call::Call as MoveRequest;
+use caucus_api::shard::{
+    Adopt, Command, Freeze, LeaseCall, LeaseIds, MoveCall, Purge, Put, Remove, Unit,
+};
 use caucus_api::txn::{TxnBuilder, lease_step, only};
 use caucus_api::{CommandBody, Failure, LeaseStepKind, ReplyBody, RequestBody, TxnOp, WriteAction};
 use caucus_ring::VnodeSet;
-use caucus_state::MoveStep;
+use caucus_state::{MoveStep, copy_checkpoint};
 use prost::Message;
 
 use super::lock_queue::assert_prepared;
@@ -259,4 +262,74 @@ async fn a_list_of_leases_does_not_cover_frozen_vnodes() {
     })
     .await;
     cluster.end().await;
+}
+
+/// The keys of an interrupted copy, which need several parts.
+const COPIED_KEYS: usize = 600;
+
+/// Restarts the node after the first part of a copy. Returns the stored checkpoint and all delivered steps of the move.
+async fn interrupt_copy(level: u32) -> (Bytes, Vec<MoveRequest>) {
+    let mut cluster = TestShardCluster::start_at(level, 1, without_oracle_timeout()).await;
+    let prefix = cluster.key(1, 0);
+    let key = |number: usize| Bytes::from([&prefix[..], number.to_string().as_bytes()].concat());
+    for number in 0..COPIED_KEYS {
+        outcome(cluster.call(cluster.put(&key(number), "v")).await);
+    }
+    let (sender, mut steps) = tokio::sync::mpsc::unbounded_channel();
+    let (blocked, mut interruption) = tokio::sync::mpsc::unbounded_channel();
+    cluster.reach.gate(move |_, body| {
+        let RequestBody::Move(MoveCall { call: Some(call) }) = body else {
+            return true;
+        };
+        let is_later_part = matches!(call, MoveRequest::Content(it) if it.number > 0);
+        let is_blocked = is_later_part && blocked.send(()).is_ok();
+        if !is_blocked {
+            _ = sender.send(call.clone());
+        }
+        !is_blocked
+    });
+    cluster.start_move(1, &prefix);
+    within("the second part", interruption.recv()).await;
+    let mut delivered = vec![steps.try_recv().unwrap()];
+    let MoveRequest::Adopt(adopt) = &delivered[0] else {
+        panic!("{delivered:?}");
+    };
+    let stored = {
+        let target = cluster.nodes[&1].shard.published(2);
+        let view = target.view();
+        copy_checkpoint(&*view.engine.snapshot(), view.storage, adopt)
+    };
+    let engine = cluster.stop_node(1).await;
+    drop(interruption);
+    cluster.start_node(1, engine).await;
+    until("the replica", || cluster.nodes[&1].shard.led().len() == 2).await;
+    let target = cluster.nodes[&1].shard.published(2);
+    until("the move", || target.view().taken == 1).await;
+    for number in 0..COPIED_KEYS {
+        assert_eq!(cluster.read_of(2, &key(number)).await, text("v"));
+    }
+    cluster.end().await;
+    delivered.extend(std::iter::from_fn(|| steps.try_recv().ok()));
+    (stored.unwrap().unwrap(), delivered)
+}
+
+#[tokio::test]
+async fn a_new_leader_resumes_a_copy_only_at_format_level_14() {
+    for (level, resumes) in [(13, false), (14, true)] {
+        let (stored, steps) = interrupt_copy(level).await;
+        assert_eq!(!stored.is_empty(), resumes);
+        let mut keys = Vec::new();
+        for step in steps {
+            match step {
+                MoveRequest::Adopt(adopt) => assert_eq!(adopt.resumes, resumes),
+                MoveRequest::Content(part) => {
+                    assert_eq!(!part.checkpoint.is_empty(), resumes && !part.urgent);
+                    keys.push(part.keys.len());
+                }
+                MoveRequest::Take(_) => {}
+            }
+        }
+        let repeated = if resumes { 1 } else { keys[0] };
+        assert_eq!(keys.iter().sum::<usize>(), COPIED_KEYS + repeated);
+    }
 }

@@ -29,6 +29,7 @@ mod prepared;
 mod random;
 mod random_moves;
 mod results;
+mod resumed_moves;
 mod rules;
 mod series;
 mod splits;

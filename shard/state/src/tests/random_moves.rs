@@ -1,7 +1,7 @@
 //! A property test of moves between two groups, whose steps interleave with writes, leases, transactions and compactions.
 //!
 //! One replica of each group is rebuilt from its stored state after every entry, which exposes any state that is only in
-//! memory. The entries are those of format level 13.
+//! memory. The entries are those of the latest format level.
 
 use std::any::Any;
 use std::cell::Cell;
@@ -23,8 +23,8 @@ use super::harness::StateHarness;
 use super::moves::{MoveGroup, key, lease, put, vnode};
 use super::narrow_history::assert_narrow_reads_match;
 use super::random::{items_max, property};
-use crate::departure::Departure;
-use crate::{AppliedBatch, MoveStep, WriteVerdict};
+use crate::departure::{CopyCheckpoint, Departure};
+use crate::{AppliedBatch, MoveStep, WriteVerdict, copy_checkpoint};
 
 /// The keys of vnodes 3 and 4, which move, and of vnode 9, which stays in the second group.
 static KEYS: LazyLock<[Bytes; 5]> =
@@ -119,6 +119,7 @@ struct RandomMove {
     source: usize,
     keys: VnodeRanges,
     departure: Departure,
+    sender: u64,
     next_part: u64,
     phase: RandomMovePhase,
 }
@@ -152,6 +153,7 @@ impl RandomMove {
             source,
             keys,
             departure,
+            sender: 1,
             next_part: 0,
             phase: RandomMovePhase::FirstPass,
         }
@@ -160,11 +162,37 @@ impl RandomMove {
     fn send(&mut self, target: &mut ReplicaPair, content: Content) {
         target.advance(CommandBody::Content(Content {
             r#move: self.number,
-            sender: 1,
+            sender: self.sender,
             number: self.next_part,
             ..content
         }));
         self.next_part += 1;
+    }
+
+    /// Continues with a new sender, as after a leader change.
+    fn resume(&mut self, groups: &mut [ReplicaPair; 2]) {
+        (self.sender, self.next_part) = (self.sender + 1, 0);
+        let adopt = Adopt {
+            r#move: self.number,
+            vnodes: self.keys.to_packed().into(),
+            sender: self.sender,
+            resumes: true,
+        };
+        let target = &mut groups[1 - self.source];
+        target.advance(CommandBody::Adopt(adopt.clone()));
+        let state = target.rebuilt.rig.view();
+        let kept = copy_checkpoint(&**state.engine(), state.storage(), &adopt);
+        let kept = kept.unwrap().unwrap();
+        let view = groups[self.source].rebuilt.rig.published.view();
+        let (routing, ids) = (
+            view.scope.routing.clone().unwrap(),
+            [(1, 2), (2, 1)][self.source],
+        );
+        self.departure = Departure::new(self.keys.clone(), routing, ids, &view);
+        let checkpoint = (!kept.is_empty()).then(|| CopyCheckpoint::decode(kept).unwrap());
+        if checkpoint.is_some_and(|it| !self.departure.resume(it).unwrap()) {
+            self.abort(groups);
+        }
     }
 
     fn abort(&mut self, groups: &mut [ReplicaPair; 2]) {
@@ -218,6 +246,11 @@ impl RandomMove {
                 return groups[group].advance(CommandBody::Purge(purge)) == MoveStep::Done;
             }
             _ if *bits % 16 == 15 => self.abort(groups),
+            (RandomMovePhase::FirstPass, _) if *bits % 16 >= 11 => self.resume(groups),
+            (RandomMovePhase::FirstPass, Some(mut content)) => {
+                content.checkpoint = self.departure.checkpoint(vec![1]).encode_to_vec().into();
+                self.send(&mut groups[target], content);
+            }
             (_, Some(content)) => self.send(&mut groups[target], content),
             (RandomMovePhase::FirstPass, None) => self.freeze(groups),
             (RandomMovePhase::LastPass, None) => {
