@@ -84,6 +84,24 @@ impl Caller {
         self.answer_as_of(revision, position, body);
     }
 
+    /// Delays the reply by the simulated time of the scan that starts now, and holds the scan's permit until then.
+    pub(crate) fn after_simulated_scan(
+        mut self,
+        clock: fn() -> std::time::Duration,
+        permit: impl Send + 'static,
+    ) -> Caller {
+        let (reply_to, start) = (self.reply, clock());
+        self.reply = Box::new(move |reply| {
+            let scan = tokio::time::sleep(clock() - start);
+            tokio::spawn(async move {
+                scan.await;
+                drop(permit);
+                reply_to(reply);
+            });
+        });
+        self
+    }
+
     /// Replies at exactly this revision.
     pub(crate) fn answer_as_of(self, revision: u64, position: Option<Position>, body: ReplyBody) {
         (self.reply)(Reply {

@@ -22,6 +22,8 @@ pub struct Options {
     pub scan_cores: u32,
     /// The wall clock, in ms of Unix time. Only the `mtime` of znodes depends on it.
     pub unix_ms: Option<fn() -> u64>,
+    /// A clock that only reads of history advance. The simulator sets it, and a scan then lasts as long as it measures.
+    pub simulated_scan_time: Option<fn() -> Duration>,
     /// The maximum number of in-flight log entries per group.
     pub entries_in_flight_max: usize,
     /// While an entry is in flight, the next batch waits for this many writes or for `pipelined_bytes_min`.
@@ -55,6 +57,7 @@ impl Default for Options {
             long_reads_max: std::thread::available_parallelism().map_or(2, NonZeroUsize::get),
             scan_cores: 1,
             unix_ms: None,
+            simulated_scan_time: None,
             entries_in_flight_max: 2,
             pipelined_writes_min: 64,
             pipelined_bytes_min: 512 << 10,

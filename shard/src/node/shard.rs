@@ -304,6 +304,7 @@ impl Shard {
             maps: self.inner.parts.maps.clone(),
             meters: self.inner.meters.clone(),
             throttle: self.inner.throttle.clone(),
+            simulated_scan_time: options.simulated_scan_time,
         })
     }
 

@@ -40,6 +40,8 @@ pub(crate) struct LocalReplica {
     pub(crate) meters: Arc<Meters>,
     /// Shared by all groups of the node.
     pub(crate) throttle: Arc<Throttle>,
+    /// See [`Options::simulated_scan_time`](crate::Options::simulated_scan_time).
+    pub(crate) simulated_scan_time: Option<fn() -> std::time::Duration>,
 }
 
 impl LocalReplica {
@@ -64,7 +66,13 @@ impl LocalReplica {
     ) -> Result<T, Failure> {
         let engine = self.group.view().engine();
         let shared = engine.clone();
+        let simulated = self.simulated_scan_time.map(|clock| (clock, clock()));
         let done = run_blocking(engine.as_ref(), move || work(shared.as_ref())).await;
+        if let Some((clock, start)) = simulated
+            && clock() > start
+        {
+            tokio::time::sleep(clock() - start).await;
+        }
         done.map_err(|error| Failure::Internal(error.to_string()))
     }
 

@@ -119,7 +119,10 @@ impl Replay<'_> {
     /// candidate is chosen, because real time constrains it least.
     fn place_removals(&mut self, history: &History) {
         let mut taken: HashSet<u64> = self.at.values().copied().collect();
-        for (_, revision, key) in unseen::watched_deletions(history) {
+        // A watch that starts late can report a deletion before another watch reports an earlier one.
+        let mut deletions = Vec::from_iter(unseen::watched_deletions(history));
+        deletions.sort_by_key(|(_, revision, _)| *revision);
+        for (_, revision, key) in deletions {
             if taken.contains(&revision) {
                 continue;
             }

@@ -30,6 +30,8 @@ const REPEAT_DELAY_MAX: u64 = 1500;
 const KEYS: u64 = 2;
 /// The maximum number of attempts of a request with an idempotency key while its outcome is unknown.
 const ATTEMPTS_MAX: usize = 4;
+/// The key of the last write of a run.
+pub(crate) const LAST_KEY: &str = "/p/0/r0";
 
 pub(crate) struct Client {
     scene: Arc<Scene>,
@@ -223,7 +225,7 @@ impl Client {
     /// Performs a write that all watchers see. Returns its revision if it succeeded.
     pub(crate) async fn write_last(&mut self) -> Option<u64> {
         let value = self.scene.recorder.value();
-        self.run(Vec::new(), vec![json!(["w", "/p/0/r0", value])])
+        self.run(Vec::new(), vec![json!(["w", LAST_KEY, value])])
             .await
     }
 

@@ -63,6 +63,7 @@ async fn check(
 
     sleep(Duration::from_millis(random.u64(0..500))).await;
     let floor = router.granted(deadline()).await.ok()?;
+    scene.requested_floor.fetch_max(floor.0, Relaxed);
     if router.raise_floor(floor, false, deadline()).await.is_ok() {
         scene.floor.fetch_max(floor.0, Relaxed);
     }

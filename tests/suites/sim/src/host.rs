@@ -15,7 +15,7 @@ use bytes::Bytes;
 use caucus_access::AuthCache;
 use caucus_engine::keys::{self, log_kind};
 use caucus_engine::memory::MemoryEngine;
-use caucus_engine::{Direction, Engine as _, Reader as _, Space, WriteBatch};
+use caucus_engine::{Direction, Engine, Reader as _, Space, WriteBatch};
 use caucus_node::{Error, NodeHooks, NodeParts, NodeSettings, RunningNode};
 use caucus_ring::NodeId;
 use caucus_router::Router;
@@ -23,6 +23,7 @@ use tokio::runtime::{Builder, Handle, Runtime};
 use tokio_util::sync::CancellationToken;
 
 use crate::entropy;
+use crate::scan_time::TimedStore;
 use crate::wire::{HostId, SimNetwork};
 
 /// The start time of every simulation, in ms of Unix time.
@@ -311,12 +312,17 @@ impl Host {
         (self.paused_ms, self.rest, self.is_paused) = (0, 0, false);
         let net = self.wire.net(self.id);
         let identity = self.identity.lock().expect("the mutex is not poisoned");
+        let engine = Arc::new(self.engine.clone());
+        let engine: Arc<dyn Engine> = match self.settings.shard.simulated_scan_time {
+            Some(_) => Arc::new(TimedStore(engine)),
+            None => engine,
+        };
         let parts = NodeParts {
             settings: NodeSettings {
                 node: identity.node,
                 ..self.settings.clone()
             },
-            engine: Arc::new(self.engine.clone()),
+            engine,
             marks: None,
             cluster_id: identity.cluster_id.clone(),
             storage_id: self.storage_id.clone(),

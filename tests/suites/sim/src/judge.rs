@@ -57,6 +57,7 @@ pub(crate) fn end(world: &mut SimWorld) {
             "the cluster did not recover after all faults were healed: {standing}"
         ));
     }
+    crate::crowds::check(world);
     let watches = world.watches;
     let arrived = |world: &SimWorld| world.scene.arrived.load(Ordering::Relaxed) >= watches;
     if !world.wait(LIMIT, arrived) {

@@ -23,7 +23,7 @@ const TICK: Duration = Duration::from_millis(10);
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The rare paths that a long run must reach, by their names in the summary.
-const RARE_PATHS: [&str; 7] = [
+const RARE_PATHS: [&str; 9] = [
     "early-grant",
     "reservation",
     "completed-colocation",
@@ -31,6 +31,8 @@ const RARE_PATHS: [&str; 7] = [
     "completed-merge",
     "recover-group",
     "recovered",
+    "crowd",
+    "compacted-watch",
 ];
 /// The number of seeds from which a run is long.
 const LONG_RUN_SEEDS: u64 = 200;

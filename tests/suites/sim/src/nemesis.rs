@@ -190,8 +190,8 @@ impl Nemesis {
             SimFaultKind::StaleOracle => self.make_oracle_stale(world),
             SimFaultKind::DuplicateSteps => Some(self.duplicate_steps(world)),
             SimFaultKind::OracleMinority => self.isolate_oracle(world),
-            // `group_recovery` runs this fault alone.
-            SimFaultKind::RecoverGroup => None,
+            // These faults have their own schedules.
+            SimFaultKind::RecoverGroup | SimFaultKind::Crowd => None,
             SimFaultKind::Wipe | SimFaultKind::Rot if will_rot || !may_damage(world) => None,
             SimFaultKind::Rot => self.force_lag(world),
             SimFaultKind::FailedWrite => {
@@ -266,7 +266,7 @@ impl Nemesis {
             Cancellation => unreachable!("no plan has this fault"),
             Rot | LostVotes | YoungLeader | Deposed | NoMajority | OracleMinority
             | DelayedStepDown | SlowLinks | StaleOracle | DuplicateSteps | RecoverGroup
-            | FailedWrite => unreachable!("targeted faults are started by `begin`"),
+            | FailedWrite | Crowd => unreachable!("targeted faults are started by `begin`"),
         }
         world.wire.cut_all(&cuts);
         Some(StartedFault {
@@ -343,7 +343,7 @@ fn end(world: &mut SimWorld, fault: &Active, random: &mut fastrand::Rng) {
             CutOneWay | CutPair | Isolate | DelayedStepDown | SlowLinks | StaleOracle
             | DuplicateSteps | Contention | OracleMinority | Storm | Reset | TransferLeadership
             | Compact | MoveReplica | MoveVnodes | Split | SetRule | RecoverGroup | BackUp
-            | Hold | Cancellation => {}
+            | Hold | Crowd | Cancellation => {}
         }
     }
     restore_network(world, fault.kind);
@@ -482,7 +482,7 @@ async fn transfer(group: &caucus_raft::Group, to: u64, nodes: &[Arc<Host>]) {
 }
 
 /// Compacts history up to `kept` revisions before the latest one.
-fn compact(world: &SimWorld, host: HostId, kept: u64) {
+pub(crate) fn compact(world: &SimWorld, host: HostId, kept: u64) {
     let Some(alive) = world.hosts[host].alive() else {
         return;
     };

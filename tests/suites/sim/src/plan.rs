@@ -12,6 +12,8 @@ const MORE: u64 = 3_122_047;
 const MOVES: u64 = 7_340_033;
 /// The salt for [`SimPlan::extended`].
 const EXTENDED: u64 = 10_485_767;
+/// The multiples of this number have crowds. No regression seed with an extended plan is among them.
+const CROWD_SEEDS: u64 = 8;
 
 /// All parameters that a seed determines before the run. Times are in ms.
 #[derive(Debug, Clone)]
@@ -145,13 +147,21 @@ impl SimPlan {
         self.has_awkward_names = true;
         let drawn = SimFaultKind::EXTENDED.into_iter();
         let drawn = drawn.filter(|(_, one_in)| random.u8(0..*one_in) == 0);
-        drawn.fold(self, |plan, (kind, _)| plan.with(kind))
+        let plan = drawn.fold(self, |plan, (kind, _)| plan.with(kind));
+        match plan.seed.is_multiple_of(CROWD_SEEDS) {
+            true => plan.with(SimFaultKind::Crowd),
+            false => plan,
+        }
     }
 
     /// Adds a fault kind if the plan does not have it yet.
     pub(crate) fn with(mut self, kind: SimFaultKind) -> SimPlan {
         if !self.kinds.contains(&kind) && kind != SimFaultKind::Cancellation {
             self.kinds.push(kind);
+        }
+        if kind == SimFaultKind::Crowd && self.has_crowds() {
+            // A paused coordinator leaves its transactions prepared in the other groups.
+            self = self.with(SimFaultKind::Split).with(SimFaultKind::Pause);
         }
         self.has_plain |= kind == SimFaultKind::SlowLinks;
         if matches!(kind, SimFaultKind::SlowLinks | SimFaultKind::StaleOracle) {
@@ -172,6 +182,12 @@ impl SimPlan {
     /// Whether the run includes a group recovery.
     pub(crate) fn recovers_groups(&self) -> bool {
         self.kinds.contains(&SimFaultKind::RecoverGroup)
+    }
+
+    /// Whether the run has crowds. A recovery may lose delivered events, and watches invalidate a stale oracle's grants.
+    pub(crate) fn has_crowds(&self) -> bool {
+        let has = |kind| self.kinds.contains(&kind);
+        has(SimFaultKind::Crowd) && !has(SimFaultKind::StaleOracle) && !self.recovers_groups()
     }
 
     fn large_enough(mut self) -> SimPlan {
@@ -274,6 +290,7 @@ mod tests {
         for seed in [5002, 5020, 5035, 30046, 30301, 30327] {
             let kinds = SimPlan::basic(seed, 1000).extended().kinds;
             assert!(!kinds.contains(&SimFaultKind::FailedWrite), "{seed}");
+            assert!(!kinds.contains(&SimFaultKind::Crowd), "{seed}");
         }
     }
 

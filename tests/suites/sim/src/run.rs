@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use crate::cancellation;
 use crate::careless;
+use crate::crowds;
 use crate::entropy;
 use crate::fairness::{self, FairnessOptions, SteadyLoad};
 use crate::faults::SimFaultKind;
@@ -170,6 +171,7 @@ fn simulate(order: &RunOptions) -> SeedReport {
     }
     trace.record_event(0, format!("{plan:?}"));
     let mut world = SimWorld::new(plan, trace);
+    crowds::install(&mut world);
     let names: Vec<&str> = world.plan.kinds.iter().map(|kind| kind.name()).collect();
     let rates = world.plan.rates.iter().any(|rate| *rate != 1000);
     // The time-based checkers must know about clock drift.
@@ -234,6 +236,7 @@ fn inject_until(
     while world.now < end && world.wrong.is_empty() {
         nemesis.act(world);
         recoveries.act(world);
+        crowds::disturb(world);
         world.step();
         look(world);
     }

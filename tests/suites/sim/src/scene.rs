@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use crate::backups::Saved;
 use crate::contention::ContentionBursts;
+use crate::crowds::Crowds;
 use crate::plan::SimPlan;
 use crate::wire::SimNetwork;
 
@@ -35,6 +36,9 @@ pub(crate) struct Scene {
     /// Each writer that a split has started holds a clone.
     pub(crate) split_writers: Arc<()>,
     pub(crate) contention: ContentionBursts,
+    pub(crate) crowds: Crowds,
+    /// The highest floor that a client has requested.
+    pub(crate) requested_floor: AtomicU64,
     /// The highest floor that a compaction has acknowledged.
     pub(crate) floor: AtomicU64,
     /// The highest revision of any physical compaction that has started.
@@ -54,6 +58,8 @@ impl Scene {
             ledger: crate::ledger::Ledger::default(),
             split_writers: Arc::default(),
             contention: ContentionBursts::default(),
+            crowds: Crowds::default(),
+            requested_floor: AtomicU64::new(0),
             floor: AtomicU64::new(0),
             discarded: AtomicU64::new(0),
         })

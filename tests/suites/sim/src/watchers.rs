@@ -160,7 +160,7 @@ fn take(scene: &Scene, watch: &mut SimWatchState, received: WatchUpdate) -> bool
 }
 
 /// Converts an event to the history format. Lists are skipped, because their readers check them.
-fn shown(event: &Event) -> Option<Value> {
+pub(crate) fn shown(event: &Event) -> Option<Value> {
     let key = std::str::from_utf8(&event.key).expect("ours");
     let value = read_value(key, event.record.as_ref());
     (!is_list(key)).then(|| json!([event.revision, key, value]))

@@ -20,7 +20,7 @@ use crate::trace::{self, Trace};
 use crate::voters::Voters;
 use crate::watchers::{self, SimWatchState};
 use crate::wire::{HostId, SimNetwork, address};
-use crate::{lessees, lockers, plain, stale_oracle, takers};
+use crate::{lessees, lockers, plain, scan_time, stale_oracle, takers};
 
 /// The number of clients per front that run the plain workload.
 const PLAIN: u64 = 3;
@@ -269,7 +269,12 @@ pub(crate) fn settings(plan: &SimPlan, id: HostId) -> NodeSettings {
             append_bytes_max: plan.tuning.append_bytes_max,
             ..caucus_raft::Options::default()
         },
-        shard: plan.tuning.shard.clone(),
+        shard: caucus_shard::Options {
+            simulated_scan_time: plan
+                .has_crowds()
+                .then_some(scan_time::total as fn() -> Duration),
+            ..plan.tuning.shard.clone()
+        },
         router: RouterOptions {
             timeout: Duration::from_secs(3),
             unix_ms,

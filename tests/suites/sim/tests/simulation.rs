@@ -12,6 +12,8 @@ use serde_json::{Value, json};
 const SAMPLE_SEEDS: u32 = 36;
 /// The first of the fixed seeds.
 const FIRST: &str = "1000";
+/// A seed whose plan guarantees the liveness phase: its three nodes keep their disks and their replicas.
+const LIVENESS_SEED: &str = "1006";
 const SEEDS: &str = "200";
 /// The simulated duration of each seed, in seconds.
 const LENGTH: &str = "60";
@@ -67,8 +69,20 @@ fn sample_of_seeds_passes() {
         LENGTH,
     ]);
     assert!(holds && output.contains(" 0 failed"), "{output}");
-    assert!(output.contains("lasting-"), "no liveness phase: {output}");
     assert!(output.contains("fairness"), "no fairness phase: {output}");
+    // Every sampled seed may have a fault that rules out the liveness phase.
+    if !output.contains("lasting-") {
+        let (holds, output) = sim(&["--seed", LIVENESS_SEED, "--length", LENGTH]);
+        assert!(holds, "{output}");
+        assert!(output.contains("lasting-"), "no liveness phase: {output}");
+    }
+}
+
+#[test]
+fn simulated_seeds_pass_with_crowds() {
+    let seeds = ["--from", FIRST, "--seeds", "6", "--length", "30"];
+    let (holds, output) = sim(&[&seeds[..], &["--basic", "--with", "crowd"]].concat());
+    assert!(holds && output.contains("compacted-watch"), "{output}");
 }
 
 #[test]
