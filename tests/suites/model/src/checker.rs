@@ -31,6 +31,23 @@ pub(crate) trait TransitionSystem: Sync {
     }
 }
 
+/// The effect of an action on a state.
+type StateChange<'a, S> = &'a dyn Fn(&mut S);
+
+/// Returns a function that appends a successor of `state` to `out`. It takes a guard, the action and its effect.
+pub(crate) fn steps<A, S: Copy>(
+    state: &S,
+    out: &mut Vec<(A, S)>,
+) -> impl FnMut(bool, A, StateChange<'_, S>) {
+    move |is_enabled, action, change| {
+        if is_enabled {
+            let mut next = *state;
+            change(&mut next);
+            out.push((action, next));
+        }
+    }
+}
+
 /// The bounds of a search.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Bounds {

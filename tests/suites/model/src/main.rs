@@ -25,15 +25,20 @@ mod moves;
 mod oracle;
 mod promotion;
 mod ranges;
+mod read_ahead;
 mod read_waits;
 mod recovery;
 mod relocated_history;
 mod replicas;
 mod requests;
+mod resumed_copy;
+mod revisions;
 mod revoke;
 mod rollbacks;
 mod routing_rules;
 mod settle;
+mod shared_catch_up;
+mod shared_frontier;
 mod splits;
 mod store;
 mod timelines;
@@ -63,7 +68,7 @@ macro_rules! families {
     };
 }
 
-families!(oracle store lease entries attempts requests key_ages ranges history feed marks revoke moves moved_leases replicas rollbacks routing_rules relocated_history settle recovery splits follower_reads global_reads lock_waits unnumbered_steps early_grants lock_fairness lock_places latches holds followed_changes promotion timelines read_waits);
+families!(oracle store lease entries attempts requests key_ages ranges history feed marks revoke moves moved_leases replicas rollbacks routing_rules relocated_history settle recovery splits follower_reads global_reads lock_waits unnumbered_steps early_grants lock_fairness lock_places latches holds followed_changes promotion timelines read_waits shared_catch_up shared_frontier read_ahead resumed_copy);
 
 fn main() {
     let filter = std::env::args().nth(1).unwrap_or_default();
