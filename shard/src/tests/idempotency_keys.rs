@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_api::shard::{
-    CopiedRequests, Put, Request, RequestCursor, RequestId, RequestPage, Unit, Write,
+    CopiedRequests, Ingest, MovedRequest, Put, Request, RequestCursor, RequestId, RequestPage,
+    Unit, Write,
 };
 use caucus_api::txn::TxnBuilder;
 use caucus_api::{Failure, IngestStep, ReplyBody, RequestBody, WriteAction};
@@ -214,4 +215,36 @@ async fn a_successor_recognizes_the_retries_of_its_primary() {
     let retried = outcome(standby.call(named(&standby, &key, "two", (1, 5))).await);
     assert_eq!(retried, late);
     assert_eq!(value(standby.call(standby.get(&key)).await).unwrap(), "own");
+}
+
+#[tokio::test]
+async fn a_standby_stores_a_repeated_record_once_and_keeps_its_disk_reserve() {
+    let standby = cluster_at(FormatLevel::LATEST, WINDOW).await;
+    let record = MovedRequest {
+        session: 1,
+        fingerprint: 5,
+        vnode: caucus_api::standby::ANY_VNODE,
+        ..MovedRequest::default()
+    };
+    let step = Some(IngestStep::Requests(CopiedRequests {
+        requests: vec![record; 2],
+        ..CopiedRequests::default()
+    }));
+    super::ingest::ingest(&standby, 1, 0, Some(IngestStep::Begin(Unit {}))).await;
+    for number in [2, 3] {
+        super::ingest::ingest(&standby, number, 0, step.clone()).await;
+    }
+    let stored = page(&standby, RequestCursor::default()).await;
+    assert_eq!(stored.requests.len(), 1);
+
+    standby.nodes[&1].engine.set_space(SpaceState::Low);
+    let body = RequestBody::Ingest(Ingest {
+        driver: 1,
+        number: 4,
+        step,
+        ..Ingest::default()
+    });
+    let refusal = failure(standby.call(standby.request(body)).await);
+    assert!(matches!(refusal, Failure::NoSpace(_)), "{refusal}");
+    standby.end().await;
 }

@@ -8,7 +8,7 @@ use caucus_api::IngestStep;
 use caucus_api::shard::{CopiedRequests, MovedRequest, RequestCursor};
 use caucus_api::standby::{ANY_VNODE, PrimaryRequests};
 use caucus_ring::wire::RuleEntry;
-use caucus_ring::{ClusterMap, GroupId, Vnode};
+use caucus_ring::{ClusterMap, FormatLevel, GroupId, Vnode};
 use futures::future::try_join_all;
 use tokio::time::{Instant, timeout};
 
@@ -18,8 +18,12 @@ use crate::ingester::{GroupSteps, owning_groups};
 
 /// The maximum number of records or incarnations in one log entry.
 const ENTRY_ITEMS_MAX: usize = 1000;
-/// The number of earlier records that are copied if every group must store all of them.
-const UNROUTED_MAX: usize = 100_000;
+/// A batch ends at this number of records, summed over the receiving groups.
+const BATCH_ITEMS_MAX: usize = 64_000;
+/// The number of broadcast records that a transfer remembers.
+const BROADCASTS_MAX: usize = 100_000;
+/// The number of earlier records that are broadcast below format level 14, where each takes memory in every group.
+const LEGACY_RECORDS_MAX: usize = 100_000;
 /// No further round before the fence follows a round of this duration.
 const SHORT_ROUND: Duration = Duration::from_secs(1);
 /// The maximum wait for the changes that the records of a page acknowledge.
@@ -30,20 +34,22 @@ const PAGE_WAIT_MAX: Duration = Duration::from_secs(300);
 pub(super) struct RequestTransfer {
     /// The position in each of the primary's groups.
     cursors: BTreeMap<u32, RequestCursor>,
-    /// The IDs and revisions of the records that all groups have received. An expired ID can be used again.
-    unrouted: BTreeSet<(u64, u64, u64)>,
+    /// The revisions and IDs of the newest records that all groups have received. After an earlier promotion, each of the
+    /// primary's groups lists the same records. This cache only saves work, because a group ignores a duplicate.
+    broadcasts: BTreeSet<(u64, u64, u64)>,
     identity: Option<RequestIdentity>,
 }
 
 impl Work<'_> {
     /// Copies records until a round is short, because the round behind the fence copies what was written during it.
+    /// Further rounds are useless once they stop getting shorter.
     pub(super) async fn copy_most_requests(self, transfer: &mut RequestTransfer) -> FollowResult {
         let mut previous = Duration::MAX;
         loop {
             let begun = Instant::now();
             self.copy_requests(transfer).await?;
             let took = begun.elapsed();
-            if took < SHORT_ROUND || took > previous / 2 {
+            if took < SHORT_ROUND || took >= previous {
                 return Ok(());
             }
             previous = took;
@@ -70,10 +76,15 @@ impl Work<'_> {
             groups.ingester.forget_requests().await?;
         }
         let is_routed = routes_alike(&index, groups.ingester.map());
+        let is_on_disk = groups
+            .ingester
+            .map()
+            .pending()
+            .supports(FormatLevel::Release0_6);
         drop(groups);
-        let newest = match is_routed {
+        let newest = match is_routed || is_on_disk {
             true => 0,
-            false => UNROUTED_MAX.div_ceil(index.groups.len()) as u32,
+            false => LEGACY_RECORDS_MAX.div_ceil(index.groups.len()) as u32,
         };
         let mut unfinished = index.groups;
         transfer.identity = index.identity;
@@ -98,9 +109,12 @@ impl Work<'_> {
             // After an abort and a forced promotion, no record may acknowledge a lost write.
             let reached = timeout(PAGE_WAIT_MAX, self.reach(last_revision(&requests))).await;
             reached.or_else(|_| refused("the follower did not catch up in time"))??;
-            let mut groups = self.driver.groups.lock().await;
-            let steps = transfer.distribute(requests, is_routed, groups.ingester.map());
-            groups.ingester.run(steps, false).await?;
+            let mut requests = requests.into_iter();
+            while !requests.as_slice().is_empty() {
+                let mut groups = self.driver.groups.lock().await;
+                let steps = transfer.next_batch(&mut requests, is_routed, groups.ingester.map());
+                groups.ingester.run(steps, false).await?;
+            }
         }
         Ok(())
     }
@@ -133,17 +147,31 @@ fn last_revision(requests: &[MovedRequest]) -> u64 {
 }
 
 impl RequestTransfer {
-    /// Assigns each record to all groups that its retry may reach. A record names its vnode, but not its key.
-    fn distribute(
+    /// Returns `false` if the record is known to have been broadcast. An expired ID can recur with another revision.
+    fn note_broadcast(&mut self, request: &MovedRequest) -> bool {
+        let revision = request.outcome.unwrap_or_default().revision;
+        let is_new = self
+            .broadcasts
+            .insert((revision, request.session, request.sequence));
+        if self.broadcasts.len() > BROADCASTS_MAX {
+            self.broadcasts.pop_first();
+        }
+        is_new
+    }
+
+    /// Assigns the next records to all groups that their retries may reach. A record names its vnode, but not its key.
+    fn next_batch(
         &mut self,
-        requests: Vec<MovedRequest>,
+        requests: &mut impl Iterator<Item = MovedRequest>,
         is_routed: bool,
         map: &ClusterMap,
     ) -> GroupSteps {
         let all: BTreeSet<GroupId> = owning_groups(map).collect();
         let mut shares: BTreeMap<GroupId, Vec<MovedRequest>> = BTreeMap::new();
-        for mut request in requests {
-            let revision = request.outcome.unwrap_or_default().revision;
+        let mut items = 0;
+        while items < BATCH_ITEMS_MAX
+            && let Some(mut request) = requests.next()
+        {
             let groups: BTreeSet<GroupId> = if is_routed && request.vnode < map.ring().vnodes() {
                 let vnode = Vnode(request.vnode as u16);
                 let ranges = map
@@ -155,15 +183,13 @@ impl RequestTransfer {
                     .map(|it| it.group)
                     .chain([map.owner(vnode)])
                     .collect()
-            } else if self
-                .unrouted
-                .insert((request.session, request.sequence, revision))
-            {
+            } else if self.note_broadcast(&request) {
                 request.vnode = ANY_VNODE;
                 all.clone()
             } else {
                 continue;
             };
+            items += groups.len();
             for group in groups {
                 shares.entry(group).or_default().push(request.clone());
             }
@@ -178,5 +204,23 @@ impl RequestTransfer {
         shares
             .map(|(group, share)| (group, share.chunks(ENTRY_ITEMS_MAX).map(step).collect()))
             .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{BROADCASTS_MAX, MovedRequest, RequestTransfer};
+
+    #[test]
+    fn the_broadcast_cache_is_bounded_and_skips_only_duplicates() {
+        let mut transfer = RequestTransfer::default();
+        let mut request = MovedRequest::default();
+        for revision in 0..BROADCASTS_MAX as u64 + 10 {
+            request.outcome.get_or_insert_default().revision = revision;
+            assert!(transfer.note_broadcast(&request));
+            assert!(!transfer.note_broadcast(&request));
+        }
+        assert!(transfer.note_broadcast(&MovedRequest::default()));
+        assert_eq!(transfer.broadcasts.len(), BROADCASTS_MAX);
     }
 }

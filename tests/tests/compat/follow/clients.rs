@@ -60,6 +60,39 @@ fn a_round_trip_of_failovers_keeps_retries_and_history() {
     }
 }
 
+/// One group's records exceed both a page and that group's share of the 100,000 records that level 13 copies.
+#[test]
+fn a_failover_to_another_ring_keeps_the_oldest_idempotency_key() {
+    let [first, second] = ["cluster.groups=32", "cluster.vnodes=1024"].map(|setting| {
+        let cluster = DevCluster::start(Options::nodes(1).set(setting));
+        run(&cluster, "cluster status --wait --wait-timeout 60").succeeds();
+        cluster
+    });
+    let path = kv::path("/busy/key");
+    let put = ("PUT", path.as_str());
+    let send =
+        |cluster: &DevCluster, name: &str| cluster.client(1).send_as(name, put, &json!(1)).done();
+    let oldest = send(&first, "oldest");
+    std::thread::scope(|scope| {
+        for writer in 0..32 {
+            let mut client = first.client(1);
+            scope.spawn(move || {
+                for number in 0..135 {
+                    client
+                        .send_as(&format!("{writer}-{number}"), put, &json!(2))
+                        .done();
+                }
+            });
+        }
+    });
+    let newest = send(&first, "newest");
+    assert_ne!(oldest, newest);
+    follow_primary(&second, &first);
+    run(&second, "follow promote --yes").succeeds();
+    assert_eq!(send(&second, "oldest"), oldest);
+    assert_eq!(send(&second, "newest"), newest);
+}
+
 #[test]
 fn a_deposed_primary_confirms_nothing_and_keeps_its_keys_readable() {
     let (first, second) = (new_cluster(1), new_cluster(1));
