@@ -73,6 +73,16 @@ groups:
         annotations:
           summary: "A group is close to its limit on idempotency keys"
           runbook_url: docs/operate/monitoring.md#caucusidempotencylimit
+      - alert: CaucusWatchesLag
+        expr: >-
+          caucus_router_watch_lag_seconds{job="caucus"} >= 10
+          unless on (job, instance) max_over_time(caucus_cluster_status{job="caucus",status="unavailable"}[2m]) == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Watches on {{ $labels.instance }} are behind"
+          runbook_url: docs/operate/monitoring.md#caucuswatcheslag
       - alert: CaucusHoldsOverridden
         expr: max by (job) (caucus_cluster_problems{job="caucus",kind="holds_overridden"}) == 1
         for: 10m

@@ -579,6 +579,36 @@ tests:
             exp_annotations:
               summary: "A group is close to its limit on idempotency keys"
               runbook_url: docs/operate/monitoring.md#caucusidempotencylimit
+  # Node b catches up quickly, and an outage explains the lag of node c.
+  - interval: 15s
+    input_series:
+      - series: 'caucus_router_watch_lag_seconds{job="caucus",instance="a:1"}'
+        values: "9x60 15+15x10 0x10"
+      - series: 'caucus_router_watch_lag_seconds{job="caucus",instance="b:1"}'
+        values: "0x66 15 30 0x10"
+      - series: 'caucus_router_watch_lag_seconds{job="caucus",instance="c:1"}'
+        values: "0+15x80"
+      - series: 'caucus_cluster_status{job="caucus",status="unavailable",instance="a:1"}'
+        values: "0x80"
+      - series: 'caucus_cluster_status{job="caucus",status="unavailable",instance="c:1"}'
+        values: "1x80"
+    alert_rule_test:
+      - eval_time: 14m
+        alertname: CaucusWatchesLag
+        exp_alerts: []
+      - eval_time: 17m
+        alertname: CaucusWatchesLag
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: caucus
+              instance: "a:1"
+            exp_annotations:
+              summary: "Watches on a:1 are behind"
+              runbook_url: docs/operate/monitoring.md#caucuswatcheslag
+      - eval_time: 19m
+        alertname: CaucusWatchesLag
+        exp_alerts: []
   - interval: 15s
     input_series:
       - series: 'caucus_cluster_problems{job="caucus",kind="holds_overridden",instance="a:1"}'

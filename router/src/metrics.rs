@@ -17,6 +17,10 @@ caucus_metrics::table! {
     ROUTER_WATCHES_DEMOTED_TOTAL = describe_counter "caucus_router_watches_demoted_total" in Count;
     /// Groups whose watches on this node have made no progress for 5 s
     ROUTER_STALLED_WATCH_GROUPS = describe_gauge "caucus_router_stalled_watch_groups" in Count;
+    /// Watches that wait for history or for a stalled group, counted once per group
+    ROUTER_LAGGING_WATCHES = describe_gauge "caucus_router_lagging_watches" in Count;
+    /// Longest time for which a lagging watch has been behind; 0 if there is none
+    ROUTER_WATCH_LAG = describe_gauge "caucus_router_watch_lag_seconds" in Seconds;
     /// Key change events delivered to watches
     ROUTER_WATCH_EVENTS_TOTAL = describe_counter "caucus_router_watch_events_total" in Count;
     /// Groups that this node has recovered from the loss of their quorum
@@ -32,6 +36,8 @@ pub(crate) struct RouterMetrics {
     pub(crate) watch_demoted: Counter,
     pub(crate) watch_events: Counter,
     pub(crate) stalled_watch_groups: Gauge,
+    pub(crate) lagging_watches: Gauge,
+    pub(crate) watch_lag: Gauge,
 }
 
 impl RouterMetrics {
@@ -44,6 +50,8 @@ impl RouterMetrics {
             watch_demoted: counter!(ROUTER_WATCHES_DEMOTED_TOTAL),
             watch_events: counter!(ROUTER_WATCH_EVENTS_TOTAL),
             stalled_watch_groups: gauge!(ROUTER_STALLED_WATCH_GROUPS),
+            lagging_watches: gauge!(ROUTER_LAGGING_WATCHES),
+            watch_lag: gauge!(ROUTER_WATCH_LAG),
         }
     }
 

@@ -288,10 +288,13 @@ impl Router {
         }
     }
 
-    /// Sets the gauge of the map's epoch.
+    /// Sets the gauges of the map's epoch and of the watch lag.
     pub fn record_gauges(&self) {
         let epoch = self.map().map_or(0, |map| map.epoch().0);
-        self.shared.metrics.epoch.set(epoch as f64);
+        let (metrics, lag) = (&self.shared.metrics, self.watch_lag());
+        metrics.epoch.set(epoch as f64);
+        metrics.lagging_watches.set(lag.behind as f64);
+        metrics.watch_lag.set(lag.oldest.as_secs_f64());
     }
 
     /// Returns the routing table of the latest map.

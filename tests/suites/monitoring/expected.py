@@ -52,6 +52,8 @@ def load(clients: Clients) -> Iterator[Expected]:
     yield Expected("Open watches", WATCHES, r"[\d.:]+")
     yield Expected("Open watches", 1, "ZooKeeper .*")
     yield Expected("Lagging watches", 0)
+    yield Expected("Watch lag", (0, 1), combine=max)
+    yield Expected("Slow watch consumers", 0)
     yield Expected("Leases", clients.leases)
     # The node also renews the leases of the waiters, and that of the ZooKeeper session once per second.
     yield Expected("Keepalives", near(RATES["keepalive"] + WAITERS + 1))

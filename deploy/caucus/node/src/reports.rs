@@ -4,13 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use caucus_api::placement::{
-    Contact, HealthSummary, Leads, Load, NodeStatus, ReplicaReport, Report, Reported,
+    Contact, HealthSummary, LaggingWatches, Leads, Load, NodeStatus, ReplicaReport, Report,
+    Reported,
 };
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_engine::{SpaceState, Stats};
 use caucus_metrics::BackgroundTask;
 use caucus_raft::Group;
 use caucus_ring::{FormatLevel, GroupId, NodeId};
+use caucus_router::WatchLag;
 use caucus_shard::Shard;
 use caucus_sync::atomic::{AtomicBool, Ordering};
 use tokio::time::Instant;
@@ -159,6 +161,7 @@ impl Reporter {
             failing_reads: failing.reads,
             failing_writes: failing.writes,
             stalled_watches: failing.watches,
+            lagging_watches: self.lagging_watches(),
             is_certificate_expired: (self.context.hooks.is_certificate_expired)(),
             reached_connection_limits: self.reached_connection_limits(),
             idempotency_limit: self
@@ -171,6 +174,11 @@ impl Reporter {
         };
         self.add_corrupt_replicas(&mut about);
         about
+    }
+
+    fn lagging_watches(&self) -> Option<LaggingWatches> {
+        let router = &self.serving.router;
+        reportable_lag(&router.watch_lag(), router.map()?.pending().level)
     }
 
     fn set_aside_bytes(&self) -> u64 {
@@ -305,9 +313,26 @@ fn reportable_limits(reached: Vec<String>, level: u32) -> Vec<String> {
     }
 }
 
+/// Returns the watch lag that a report may contain at a format level.
+fn reportable_lag(lag: &WatchLag, level: u32) -> Option<LaggingWatches> {
+    let (behind, oldest_ms) = (lag.behind as u64, lag.oldest.as_millis() as u64);
+    let is_reported = behind > 0 && level >= FormatLevel::Release0_6.number();
+    is_reported.then_some(LaggingWatches { behind, oldest_ms })
+}
+
 #[cfg(test)]
 mod tests {
-    use super::reportable_limits;
+    use super::{Duration, WatchLag, reportable_lag, reportable_limits};
+
+    #[test]
+    fn watch_lag_is_reported_only_from_level_14() {
+        let lag = WatchLag {
+            behind: 3,
+            oldest: Duration::from_secs(2),
+        };
+        let report = |level| reportable_lag(&lag, level).map(|it| (it.behind, it.oldest_ms));
+        assert_eq!([13, 14].map(report), [None, Some((3, 2000))]);
+    }
 
     #[test]
     fn connection_limits_are_reported_only_from_level_13() {

@@ -86,6 +86,7 @@ fn cluster() -> Value {
         .list("problems", problem.named("ClusterProblem"))
         .list("warnings?", warning.named("ClusterWarning"))
         .has("tolerates?", tolerates)
+        .has("watch_lag?", fields().numbers("behind oldest_ms"))
         .has("replication?", replication.list("resizing", number()))
         .has("follow?", crate::follow::described_summary())
         .texts("cluster_id")

@@ -19,10 +19,14 @@ pub(super) fn describe(seen: &ObservedCluster) -> Value {
     };
     let warning =
         |it: &HealthWarning| json!({ "kind": it.kind, "problem": it.problem, "advice": it.advice });
-    json!({
+    let mut health = json!({
         "status": Status::of(&problems).name(),
         "problems": Value::from_iter(problems.iter().map(problem)),
         "warnings": Value::from_iter(view.warnings().iter().map(warning)),
         "tolerates": { "nodes": tolerance.nodes, "zones": tolerance.zones },
-    })
+    });
+    if let Some(lag) = view.watch_lag() {
+        health["watch_lag"] = json!({ "behind": lag.behind, "oldest_ms": lag.oldest_ms });
+    }
+    health
 }

@@ -76,10 +76,10 @@ pub(super) async fn status(target: &ClientArgs, wait: &WaitArgs) -> Result<(), F
         form @ (OutputFormat::Json | OutputFormat::Yaml) => {
             let fields = ["status", "problems", "warnings", "tolerates", "epoch"];
             let fields = fields.map(|name| (name.to_owned(), cluster[name].clone()));
-            let follow = cluster
-                .get("follow")
-                .map(|it| ("follow".to_owned(), it.clone()));
-            form.print(&Value::from_iter(fields.into_iter().chain(follow)))?;
+            let optional = ["follow", "watch_lag"]
+                .into_iter()
+                .filter_map(|name| Some((name.to_owned(), cluster.get(name)?.clone())));
+            form.print(&Value::from_iter(fields.into_iter().chain(optional)))?;
         }
     }
     is_healthy(&cluster).then_some(()).ok_or(Fatal::silent(1))

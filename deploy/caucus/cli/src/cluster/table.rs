@@ -77,7 +77,8 @@ fn shorten_cluster(cluster: &mut Value) {
         cluster["placement"] = placement;
         // Further lines and tables would confuse scripts.
         if let Some(fields) = cluster.as_object_mut() {
-            fields.retain(|name, _| !["warnings", "tolerates", "replication"].contains(&&**name));
+            let omitted = ["warnings", "tolerates", "replication", "watch_lag"];
+            fields.retain(|name, _| !omitted.contains(&&**name));
         }
     }
     list(cluster, "groups").for_each(shorten_item);

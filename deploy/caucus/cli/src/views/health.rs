@@ -27,6 +27,9 @@ pub(super) fn status(v: &mut CommandView<'_>) {
             v.hint("It tolerates the failure of {tolerates.nodes node} or {tolerates.zones zone}.")
         }
     }
+    if v.response["watch_lag"].is_object() {
+        v.hint("Lagging watches: {watch_lag.behind}, the oldest for {watch_lag.oldest_ms} ms.");
+    }
     if let Some(line) = super::follow::summary(v.response) {
         v.screen.paragraph(Tone::Warning, &line);
     }

@@ -21,6 +21,7 @@ mod stop;
 #[cfg(test)]
 mod tests;
 mod view;
+mod watch_lag;
 mod work;
 
 pub use caucus_accounts::AlarmKind;

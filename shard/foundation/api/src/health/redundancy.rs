@@ -96,6 +96,7 @@ impl<'a> View<'a> {
             .chain(self.follower.warning())
             .chain(self.set_aside_data())
             .chain(self.idempotency_rate())
+            .chain(self.lasting_watch_lag())
             .collect()
     }
 

@@ -11,7 +11,9 @@ use caucus_ring::{
 };
 
 use super::{Access, HealthProblem, Kind, Status, View};
-use crate::placement::{Contact, HealthSummary, NodeReport, NodeStatus, ReplicaReport};
+use crate::placement::{
+    Contact, HealthSummary, LaggingWatches, NodeReport, NodeStatus, ReplicaReport,
+};
 
 const GROUP: GroupId = GroupId(1);
 
@@ -229,6 +231,32 @@ fn a_connection_limit_does_not_prevent_the_restart_that_raises_it() {
     assert_eq!(Status::of(&problems), Status::Degraded);
     assert_eq!(problems[2].kind, Kind::ConnectionLimit);
     assert_eq!(reports.reasons_not_to_stop(3), "");
+}
+
+#[test]
+fn lasting_watch_lag_is_a_warning_that_blocks_no_restart() {
+    let (map, mut reports) = (map(3), Reports::healthy(3));
+    let lag = |behind, oldest_ms| Some(LaggingWatches { behind, oldest_ms });
+    let shown = |reports: &Reports| {
+        let view = View::new(&map, Some(&reports.0));
+        let warnings = view.warnings().into_iter().map(|it| it.problem);
+        (view.watch_lag(), String::from_iter(warnings))
+    };
+    reports.about(1).lagging_watches = lag(100, 999);
+    assert_eq!(shown(&reports), (None, String::new()));
+    reports.about(2).lagging_watches = lag(1, 9999);
+    assert_eq!(shown(&reports), (lag(1, 9999), String::new()));
+
+    reports.about(2).lagging_watches = lag(1, 10_000);
+    reports.about(3).lagging_watches = lag(4, 61_500);
+    let both = "5 watches are behind on nodes 2, 3, the oldest for 61 s";
+    assert_eq!(shown(&reports), (lag(5, 61_500), both.to_owned()));
+    assert!(reports.problems().is_empty());
+    assert_eq!(reports.reasons_not_to_stop(1), "");
+
+    reports.node(3).silent_ms = 5000;
+    let one = "1 watch is behind on node 2, the oldest for 10 s";
+    assert_eq!(shown(&reports), (lag(1, 10_000), one.to_owned()));
 }
 
 #[test]
