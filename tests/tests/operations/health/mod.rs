@@ -4,6 +4,7 @@ mod probes;
 mod rolling_restart;
 mod states;
 mod surfaces;
+mod watch_lag;
 
 use std::path::{Path, PathBuf};
 
