@@ -18,7 +18,7 @@ use super::AuthAction;
 use super::limits::WatchPermit;
 use crate::event_gaps::{GapTracker, WatchedHistory};
 use crate::metrics::WATCHES;
-use crate::{Frontend, StepDemand, Upkeep};
+use crate::{Frontend, StepCharge, StepDemand, Upkeep};
 
 /// The interval at which paused watches look for a raised limit.
 const PAUSE_STEP: Duration = Duration::from_secs(1);
@@ -88,6 +88,17 @@ impl Frontend {
     pub async fn check_watch(&self, spec: &WatchSpec, deadline: Instant) -> Result<(), Error> {
         drop(self.acquire_watch_permit(false)?);
         self.allow(read_of(&spec.start, spec.end.as_ref()), deadline)
+            .await
+    }
+
+    /// Authorizes and admits the scan of a range, for a watcher that shares the result with others.
+    pub async fn admit_shared_scan(
+        &self,
+        start: &Bytes,
+        end: &Bytes,
+        deadline: Instant,
+    ) -> Result<StepCharge, Error> {
+        self.enter_step(read_of(start, Some(end)), StepDemand::Scan, deadline)
             .await
     }
 

@@ -122,6 +122,24 @@ impl Frames {
         std::mem::take(&mut self.out).into()
     }
 
+    /// Writes messages that are encoded once for all watchers of an object. `name` identifies them among `results`.
+    pub(crate) fn shared(
+        &mut self,
+        results: caucus_recipes::SharedResults<'_>,
+        name: &'static str,
+        write: impl FnOnce(&mut Frames),
+    ) {
+        let encoded = results.encoded(name, self.form.media_type(), || {
+            let mut frames = Frames::new(self.form);
+            write(&mut frames);
+            frames.out
+        });
+        match self.out.is_empty() {
+            true => self.out = std::sync::Arc::unwrap_or_clone(encoded),
+            false => self.out.extend_from_slice(&encoded),
+        }
+    }
+
     /// Writes a message with an event name, an optional ID for resuming, and the given fields.
     pub(crate) fn message(
         &mut self,

@@ -47,6 +47,17 @@ pub(crate) async fn scan_prefix(
     visit: impl FnMut(Item),
 ) -> Result<Revision, Error> {
     let revision = frontend.granted(deadline).await?;
+    scan_prefix_at(frontend, prefix, revision, deadline, visit).await
+}
+
+/// Like [`scan_prefix`], at a given revision.
+pub(crate) async fn scan_prefix_at(
+    frontend: &Frontend,
+    prefix: &Bytes,
+    revision: Revision,
+    deadline: Instant,
+    visit: impl FnMut(Item),
+) -> Result<Revision, Error> {
     let (start, end) = prefix_range(prefix);
     let listing = Listing {
         start,
@@ -63,6 +74,8 @@ pub(crate) struct RangeChanges {
     watches: Watches,
     /// The events that were received but not yet returned.
     ahead: VecDeque<Arc<Event>>,
+    /// The revision up to which all events were received.
+    through: u64,
 }
 
 impl RangeChanges {
@@ -79,6 +92,7 @@ impl RangeChanges {
         Ok(RangeChanges {
             watches,
             ahead: VecDeque::new(),
+            through: after.0,
         })
     }
 
@@ -97,19 +111,49 @@ impl RangeChanges {
 
     /// Returns the next revision and its events. Cancel safe.
     pub(crate) async fn next(&mut self) -> Result<(Revision, Vec<Arc<Event>>), Error> {
-        while self.ahead.is_empty() {
+        loop {
+            if let Some(changes) = self.step().await? {
+                return Ok(changes);
+            }
+        }
+    }
+
+    /// Returns the revision up to which all events were returned.
+    pub(crate) fn position(&self) -> Revision {
+        Revision(
+            self.ahead
+                .front()
+                .map_or(self.through, |it| it.revision - 1),
+        )
+    }
+
+    /// Makes the position advance to a granted revision, even without an event.
+    pub(crate) fn reach(&mut self, revision: Revision) {
+        if revision.0 > self.through {
+            self.watches.reach(0, revision);
+        }
+    }
+
+    /// Like [`next`](Self::next), but returns `None` after a progress notification.
+    pub(crate) async fn step(&mut self) -> Result<Option<(Revision, Vec<Arc<Event>>)>, Error> {
+        if self.ahead.is_empty() {
             match self.watches.next().await.update {
-                WatchUpdate::Events { events, .. } => self.ahead.extend(events),
+                WatchUpdate::Events { events, through } => {
+                    self.ahead.extend(events);
+                    self.through = self.through.max(through);
+                }
                 WatchUpdate::Ended(end) => return Err(ended(end)),
             }
         }
-        let revision = self.ahead.front().map_or(0, |event| event.revision);
+        let Some(revision) = self.ahead.front().map(|event| event.revision) else {
+            return Ok(None);
+        };
         let of_it = |event: &Arc<Event>| event.revision == revision;
         let mut events = Vec::new();
         while self.ahead.front().is_some_and(of_it) {
             events.extend(self.ahead.pop_front());
         }
-        Ok((Revision(revision), events))
+        Ok(Some((Revision(revision), events)))
     }
 }
 
@@ -168,7 +212,7 @@ impl Mirror {
 }
 
 /// Copies a listed key and its value, because the slices would pin their page for the lifetime of the mirror.
-fn mirrored(item: Item) -> Option<(Bytes, Record)> {
+pub(crate) fn mirrored(item: Item) -> Option<(Bytes, Record)> {
     let mut record = item.record?;
     record.value = Bytes::copy_from_slice(&record.value);
     Some((Bytes::copy_from_slice(&item.key), record))

@@ -94,6 +94,33 @@ fn undiscoverable_instances(cluster: &DevCluster, client: &mut Client) {
     }
 }
 
+#[test]
+fn a_watch_of_changes_sends_only_the_changed_instances() {
+    let cluster = DevCluster::start(Options::nodes(1));
+    let mut client = cluster.client(1);
+    let mut send = |method: &str, path: &str, body: &serde_json::Value| {
+        let path = format!("/v1/services/web/{path}");
+        assert_eq!(client.send(method, &path, body).status, 204);
+    };
+    let instance = json!({"address": "127.0.0.1", "port": 80, "ttl": 600});
+    send("PUT", "one", &instance);
+    let mut seen = NdjsonMessages::open(&cluster.address(1), "/v1/services/web/watch?changes");
+    assert_eq!(seen.expect_next()["event"], "instances");
+    send("PUT", "two", &instance);
+    send("POST", "one/heartbeat", &json!({"status": "warning"}));
+    for (id, status) in [("two", "passing"), ("one", "warning")] {
+        let message = seen.expect_next();
+        assert_eq!(message["event"], "changed");
+        assert_eq!(count(&message["instances"]), 1);
+        assert_eq!(message["instances"][0]["id"], id);
+        assert_eq!(message["instances"][0]["status"], status);
+    }
+    assert_eq!(client.delete("/v1/services/web/one").status, 204);
+    let message = seen.expect_next();
+    assert_eq!(message["instances"], json!([]));
+    assert_eq!(message["removed"], json!(["one"]));
+}
+
 /// Without heartbeats, an instance first becomes critical and is then removed.
 fn turns_critical_then_expires(seen: &mut NdjsonMessages) {
     let statuses = |seen: &mut NdjsonMessages| {

@@ -203,6 +203,11 @@ impl StepCharge {
         self.result = Some((returned_bytes as u64, 0));
     }
 
+    /// Ends a scan that has returned and scanned this many bytes.
+    pub fn finish_scan(mut self, returned_bytes: usize, scanned_bytes: u64) {
+        self.result = Some((returned_bytes as u64, scanned_bytes));
+    }
+
     /// Ends a step, and passes its result on.
     #[inline]
     pub(crate) fn settle<T: MeteredResult, E>(mut self, result: Result<T, E>) -> Result<T, E> {

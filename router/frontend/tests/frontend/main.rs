@@ -29,6 +29,7 @@ mod recovery_steps;
 mod redirects;
 mod schemas;
 mod serializable;
+mod shared_watches;
 mod support;
 mod topics;
 mod user_limits;

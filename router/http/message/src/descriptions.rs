@@ -24,6 +24,11 @@ const PARAMS: &[(&str, Schema, &str)] = &[
     ("below", from_one, "the `below` value of the previous page"),
     ("by", text, "the dimension to aggregate by"),
     ("changed", flag, "skip puts that do not change the value"),
+    (
+        "changes",
+        flag,
+        "after the first list, send only the instances that changed",
+    ),
     ("comment", text, "the reason for the publication"),
     (
         "consistency",

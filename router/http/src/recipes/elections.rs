@@ -214,11 +214,13 @@ impl MessageSource for Observer {
     async fn next(&mut self, frames: &mut Frames) -> Result<(), Problem> {
         let (revision, leader) = Observer::next(self).await?;
         let name = if leader.is_some() { "leader" } else { "none" };
-        frames.message(name, Some(revision.0), |object| {
-            if let Some(leader) = leader {
-                write_candidate(object, &leader);
-            }
-            object.number("at", revision.0);
+        frames.shared(self.results(), name, |frames| {
+            frames.message(name, Some(revision.0), |object| {
+                if let Some(leader) = leader {
+                    write_candidate(object, &leader);
+                }
+                object.number("at", revision.0);
+            });
         });
         Ok(())
     }

@@ -163,10 +163,12 @@ fn write_member(object: &mut ObjectWriter<'_>, member: &GroupMember) {
 async fn watch(call: HttpCall<'_>, group: &str) -> Result<Streamed, Problem> {
     let watch = MemberWatch::open(call.frontend, group, call.deadline).await?;
     let mut frames = Frames::requested(call.parts);
-    let (members, revision) = (watch.members(), watch.revision().0);
-    frames.message("members", Some(revision), |object| {
-        object.objects("members", &members, write_member);
-        object.number("revision", revision);
+    frames.shared(watch.results(), "members", |frames| {
+        let (members, revision) = (watch.members(), watch.revision().0);
+        frames.message("members", Some(revision), |object| {
+            object.objects("members", &members, write_member);
+            object.number("revision", revision);
+        });
     });
     Ok(frames::respond(
         frames,
@@ -181,17 +183,19 @@ impl MessageSource for MemberWatch {
     async fn next(&mut self, frames: &mut Frames) -> Result<(), Problem> {
         let events = MemberWatch::next(self).await?;
         let revision = self.revision().0;
-        for event in &events {
-            let (name, member) = match event {
-                MemberEvent::Joined(member) => ("joined", member),
-                MemberEvent::Changed(member) => ("changed", member),
-                MemberEvent::Left(member) => ("left", member),
-            };
-            frames.message(name, Some(revision), |object| {
-                write_member(object, member);
-                object.number("revision", revision);
-            });
-        }
+        frames.shared(self.results(), "events", |frames| {
+            for event in events.iter() {
+                let (name, member) = match event {
+                    MemberEvent::Joined(member) => ("joined", member),
+                    MemberEvent::Changed(member) => ("changed", member),
+                    MemberEvent::Left(member) => ("left", member),
+                };
+                frames.message(name, Some(revision), |object| {
+                    write_member(object, member);
+                    object.number("revision", revision);
+                });
+            }
+        });
         Ok(())
     }
 }

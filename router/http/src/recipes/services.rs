@@ -113,11 +113,14 @@ pub(crate) fn operations() -> Vec<Operation> {
         openapi::get(
             "watch_instances",
             watch,
-            "Streams all instances after each change",
+            "Streams the instances of a service",
         )
         .handler(self::watch)
-        .query(TIMEOUT)
-        .streams([message("instances", all().numbers("revision"))]),
+        .query(&["timeout", "changes"])
+        .streams([
+            message("instances", all().numbers("revision")),
+            message("changed", all().list("removed", text()).numbers("revision")),
+        ]),
         openapi::get("get_instance", INSTANCE, "Returns an instance")
             .handler(get)
             .query(TIMEOUT)
@@ -313,6 +316,7 @@ fn write_instance(object: &mut ObjectWriter<'_>, found: &Registered) {
 }
 
 async fn watch(call: HttpCall<'_>, service: &str) -> Result<Streamed, Problem> {
+    let sends_changes = call.params.flag("changes")?;
     let watch = ServiceWatch::open(call.frontend, service, call.deadline).await?;
     let mut frames = Frames::requested(call.parts);
     write_all(&mut frames, &watch);
@@ -321,22 +325,47 @@ async fn watch(call: HttpCall<'_>, service: &str) -> Result<Streamed, Problem> {
         None,
         call.shutdown,
         call.frontend.until_unreadable(),
-        watch,
+        InstanceStream {
+            watch,
+            sends_changes,
+        },
     ))
 }
 
 fn write_all(frames: &mut Frames, watch: &ServiceWatch) {
-    let (instances, revision) = watch.instances();
-    frames.message("instances", Some(revision.0), |object| {
-        object.objects("instances", &instances, write_instance);
-        object.number("revision", revision.0);
+    frames.shared(watch.results(), "instances", |frames| {
+        let (instances, revision) = watch.instances();
+        frames.message("instances", Some(revision.0), |object| {
+            object.objects("instances", &instances, write_instance);
+            object.number("revision", revision.0);
+        });
     });
 }
 
-impl MessageSource for ServiceWatch {
+struct InstanceStream {
+    watch: ServiceWatch,
+    /// Whether the messages after the first contain only the changed instances.
+    sends_changes: bool,
+}
+
+impl MessageSource for InstanceStream {
     async fn next(&mut self, frames: &mut Frames) -> Result<(), Problem> {
-        self.changed().await?;
-        write_all(frames, self);
+        let change = self.watch.changed().await?;
+        if !self.sends_changes {
+            write_all(frames, &self.watch);
+            return Ok(());
+        }
+        frames.shared(self.watch.results(), "changed", |frames| {
+            let (updated, removed) = self.watch.difference(&change);
+            let revision = self.watch.revision().0;
+            frames.message("changed", Some(revision), |object| {
+                object.objects("instances", &updated, write_instance);
+                json::array(object.field("removed"), &removed, |out, id| {
+                    json::text(out, id)
+                });
+                object.number("revision", revision);
+            });
+        });
         Ok(())
     }
 }

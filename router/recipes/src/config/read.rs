@@ -9,12 +9,14 @@ use caucus_api::shard::{RangeRead, Record, Span};
 use caucus_api::txn::{TxnBuilder, below};
 use caucus_ring::Revision;
 use caucus_router::Listing;
+use prost::Message;
 use tokio::time::Instant;
 
 use super::path::Path;
 use super::stored::{Meta, VersionPolicy};
 use super::{Error, KIND};
 use crate::key_in;
+use crate::sharing::ReadCost;
 
 /// The maximum number of values in an effective configuration.
 const EFFECTIVE_MAX: usize = PAGE_KEYS_MAX;
@@ -167,6 +169,20 @@ pub async fn list(
     revision: Option<Revision>,
     deadline: Instant,
 ) -> Result<Listed, caucus_router::Error> {
+    let listed = list_with_cost(frontend, prefix, after, limit, revision, deadline);
+    Ok(listed.await?.0)
+}
+
+/// Like [`list`], and also returns the cost of the reads.
+pub(super) async fn list_with_cost(
+    frontend: &Frontend,
+    prefix: &Path,
+    after: Option<&Path>,
+    limit: usize,
+    revision: Option<Revision>,
+    deadline: Instant,
+) -> Result<(Listed, ReadCost), caucus_router::Error> {
+    let mut cost = ReadCost::default();
     let (start, end) = prefix.span();
     let mut listing = Listing {
         start: after.map_or(start, Path::after),
@@ -180,6 +196,8 @@ pub async fn list(
     let mut bytes = 0;
     loop {
         let page = frontend.list(&listing, Revision(0), deadline).await?;
+        cost.returned += page.items.iter().map(Message::encoded_len).sum::<usize>();
+        cost.scanned += page.scanned_bytes;
         for (key, record) in page
             .items
             .into_iter()
@@ -200,11 +218,12 @@ pub async fn list(
                     entries.pop();
                 }
                 entries.truncate(limit);
-                return Ok(Listed {
+                let listed = Listed {
                     entries,
                     more: cut || next.is_some(),
                     revision: page.revision,
-                });
+                };
+                return Ok((listed, cost));
             }
         }
     }

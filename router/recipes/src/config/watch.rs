@@ -1,15 +1,23 @@
 //! Watches the publications under a path.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use caucus_access::Frontend;
+use bytes::Bytes;
+use caucus_access::{Frontend, ProgressTimer};
 use caucus_api::shard::Record;
 use caucus_ring::Revision;
 use tokio::time::Instant;
 
+use super::KIND;
 use super::path::Path;
+use super::read::{Listed, list_with_cost};
 use super::stored::Meta;
-use crate::RangeChanges;
+use crate::sharing::{SharedRead, SharedWork};
+use crate::{RangeChanges, SharedResults};
+
+/// The maximum number of values in a page of a snapshot.
+const PAGE_VALUES_MAX: usize = 1000;
 
 /// The change that a publication made to a path.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -22,8 +30,12 @@ pub struct ConfigChange {
 
 /// A watch on the publications of one value, or of all values under a prefix.
 pub struct ConfigWatch {
-    namespace: String,
+    path: Path,
     changes: RangeChanges,
+    work: SharedWork,
+    progress: ProgressTimer,
+    /// The revision of the start, the snapshot or the last returned publication.
+    revision: Revision,
 }
 
 impl ConfigWatch {
@@ -35,24 +47,101 @@ impl ConfigWatch {
         deadline: Instant,
     ) -> Result<ConfigWatch, caucus_router::Error> {
         Ok(ConfigWatch {
-            namespace: path.namespace().to_owned(),
+            path: path.clone(),
             changes: RangeChanges::open(frontend, path.span(), after, deadline).await?,
+            work: SharedWork::join(frontend, KIND, path.span()),
+            progress: ProgressTimer::default(),
+            revision: after,
         })
+    }
+
+    /// Starts again at the latest granted revision.
+    pub async fn restart(&mut self, deadline: Instant) -> Result<(), caucus_router::Error> {
+        let frontend = &self.work.frontend;
+        let at = frontend.granted(deadline).await?;
+        self.changes = RangeChanges::open(frontend, self.path.span(), at, deadline).await?;
+        self.revision = at;
+        Ok(())
+    }
+
+    /// Returns the page of a snapshot that follows `after`. The first page selects a revision at or after the watch's
+    /// start, which must be granted, and the watch continues after that revision.
+    pub async fn page(
+        &mut self,
+        after: Option<&Path>,
+        deadline: Instant,
+    ) -> Result<Arc<Listed>, caucus_router::Error> {
+        let (path, at) = (&self.path, self.revision.0);
+        let revisions = at..=if after.is_some() { at } else { u64::MAX };
+        let load = |system: Frontend, revision: Revision| async move {
+            let listed = list_with_cost(
+                &system,
+                path,
+                after,
+                PAGE_VALUES_MAX,
+                Some(revision),
+                deadline,
+            );
+            let (listed, cost) = listed.await?;
+            let value = Arc::new(Listed { revision, ..listed });
+            Ok(SharedRead {
+                value,
+                revision,
+                cost,
+            })
+        };
+        let listed: Arc<Listed> = self
+            .work
+            .read(revisions, cursor(after), deadline, load)
+            .await?;
+        self.revision = listed.revision;
+        Ok(listed)
+    }
+
+    /// Returns the results that this watch shares with others for its last publication, or for the page after a path.
+    pub fn results(&self, after: Option<&Path>) -> SharedResults<'_> {
+        self.work.results(self.revision, 0, cursor(after))
+    }
+
+    /// Returns the revision up to which all publications were returned. It advances while `next` waits.
+    pub fn position(&self) -> Revision {
+        self.revision.max(self.changes.position())
     }
 
     /// Returns the next publication's changes, in path order. Cancel safe.
     pub async fn next(
         &mut self,
-    ) -> Result<(BTreeMap<Path, ConfigChange>, Revision), caucus_router::Error> {
+    ) -> Result<(Arc<BTreeMap<Path, ConfigChange>>, Revision), caucus_router::Error> {
         loop {
-            let (revision, events) = self.changes.next().await?;
-            let keys = events.iter().map(|it| (&it.key[..], it.record.as_ref()));
-            let changes = value_changes(&self.namespace, keys);
+            self.work.trim();
+            let (revision, events) = tokio::select! {
+                biased;
+                changes = self.changes.next() => changes?,
+                granted = self.progress.next(&self.work.frontend) => {
+                    self.changes.reach(granted);
+                    continue;
+                }
+            };
+            if revision <= self.revision {
+                continue;
+            }
+            self.revision = revision;
+            let changes = self.results(None).computed("changes", || {
+                let keys = events.iter().map(|it| (&it.key[..], it.record.as_ref()));
+                let sizes = keys.clone().map(|(key, record)| {
+                    size_of::<ConfigChange>() + key.len() + record.map_or(0, |it| it.value.len())
+                });
+                (value_changes(self.path.namespace(), keys), sizes.sum())
+            });
             if !changes.is_empty() {
                 return Ok((changes, revision));
             }
         }
     }
+}
+
+fn cursor(after: Option<&Path>) -> Bytes {
+    after.map(Path::after).unwrap_or_default()
 }
 
 /// Pairs each changed value with its metadata. A restore or a direct write can change the metadata alone.

@@ -1,5 +1,7 @@
 //! Observes leader changes.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use caucus_access::Frontend;
 use caucus_api::shard::Record;
@@ -7,12 +9,13 @@ use caucus_ring::Revision;
 use caucus_router::Error;
 use tokio::time::Instant;
 
-use super::{ElectionCandidate, WaitQueue};
-use crate::Mirror;
+use super::{ElectionCandidate, KIND, WaitQueue};
+use crate::SharedResults;
+use crate::sharing::SharedMirror;
 
 /// Reports the current leader and its value, then every change in order.
 pub struct Observer {
-    mirror: Mirror,
+    mirror: SharedMirror<Record>,
     /// The create and mod revisions of the last reported leader, or zeros for none.
     reported: (u64, u64),
 }
@@ -24,7 +27,8 @@ impl Observer {
         queue: &WaitQueue,
         deadline: Instant,
     ) -> Result<Observer, Error> {
-        let mirror = Mirror::open(frontend, &queue.prefix, deadline).await?;
+        let mirror =
+            SharedMirror::open(frontend, KIND, queue.prefix.clone(), parse, deadline).await?;
         frontend.check_current(deadline).await?;
         Ok(Observer {
             mirror,
@@ -43,21 +47,35 @@ impl Observer {
             self.mirror.next().await?;
         }
         self.reported = self.mark();
-        let leader = self.first().map(|(key, record)| ElectionCandidate {
-            key: key.clone(),
-            record: record.clone(),
-        });
-        Ok((self.mirror.revision(), leader))
+        Ok((self.mirror.revision(), Arc::unwrap_or_clone(self.leader())))
     }
 
-    fn first(&self) -> Option<(&Bytes, &Record)> {
-        let candidates = self.mirror.keys().iter();
-        candidates.min_by_key(|(_, record)| record.create_revision)
+    /// Returns the results that this watch shares with others at its current revision.
+    pub fn results(&self) -> SharedResults<'_> {
+        self.mirror.results()
+    }
+
+    fn leader(&self) -> Arc<Option<ElectionCandidate>> {
+        self.results().computed("leader", || {
+            let entries = self.mirror.entries().iter();
+            let candidates = entries.filter_map(|it| Some((it, it.value.as_ref()?)));
+            let first = candidates.min_by_key(|(_, record)| record.create_revision);
+            let leader = first.map(|(entry, record)| ElectionCandidate {
+                key: entry.key.clone(),
+                record: record.clone(),
+            });
+            (leader, first.map_or(0, |(entry, _)| entry.bytes))
+        })
     }
 
     fn mark(&self) -> (u64, u64) {
-        self.first().map_or((0, 0), |(_, record)| {
-            (record.create_revision, record.mod_revision)
-        })
+        match &*self.leader() {
+            Some(leader) => (leader.record.create_revision, leader.record.mod_revision),
+            None => (0, 0),
+        }
     }
+}
+
+fn parse(_: usize, _: &Bytes, record: &Record) -> Option<Record> {
+    Some(record.clone())
 }

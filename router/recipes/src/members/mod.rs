@@ -4,6 +4,8 @@
 //! A member is a key in the group's directory. Its create revision is a unique number that orders the members, so the
 //! first member can act as the leader.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use caucus_access::{Frontend, LeaseSlot, Upkeep};
 use caucus_api::ProblemKind;
@@ -15,8 +17,9 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::queue::{read_in_order, release_entry};
+use super::sharing::{SharedMirror, StateTransition};
 use super::stored::encode;
-use super::{Mirror, Written, directory, key_in};
+use super::{SharedResults, Written, directory, key_in};
 
 /// The `kind` segment of the recipe's directory.
 const KIND: &str = "member";
@@ -82,8 +85,8 @@ fn put(metadata: &Written, own_lease: bool, lease: u64) -> Put {
     encode(&stored, lease)
 }
 
-fn read(group: &str, key: &[u8], record: &Record) -> Option<GroupMember> {
-    let id = key.strip_prefix(&directory(KIND, group)[..])?;
+fn read(prefix_length: usize, key: &Bytes, record: &Record) -> Option<GroupMember> {
+    let id = key.get(prefix_length..)?;
     let stored: MemberRecord = serde_json::from_slice(&record.value).ok()?;
     Some(GroupMember {
         id: String::from_utf8(id.to_vec()).ok()?,
@@ -239,16 +242,16 @@ pub async fn list(
     group: &str,
     deadline: Instant,
 ) -> Result<(Vec<GroupMember>, Revision), Error> {
-    let (items, revision) = read_in_order(frontend, &directory(KIND, group), 0, deadline).await?;
+    let prefix = directory(KIND, group);
+    let (items, revision) = read_in_order(frontend, &prefix, 0, deadline).await?;
     let items = items.into_iter();
-    let members = items.filter_map(|item| read(group, &item.key, item.record.as_ref()?));
+    let members = items.filter_map(|item| read(prefix.len(), &item.key, item.record.as_ref()?));
     Ok((members.collect(), revision))
 }
 
 /// A watch on the members of a group.
 pub struct MemberWatch {
-    group: String,
-    mirror: Mirror,
+    mirror: SharedMirror<GroupMember>,
 }
 
 /// A membership change.
@@ -269,19 +272,15 @@ impl MemberWatch {
         group: &str,
         deadline: Instant,
     ) -> Result<MemberWatch, caucus_router::Error> {
-        let mirror = Mirror::open(frontend, &directory(KIND, group), deadline).await?;
+        let mirror =
+            SharedMirror::open(frontend, KIND, directory(KIND, group), read, deadline).await?;
         frontend.check_current(deadline).await?;
-        Ok(MemberWatch {
-            group: group.to_owned(),
-            mirror,
-        })
+        Ok(MemberWatch { mirror })
     }
 
     /// Returns the members in join order.
     pub fn members(&self) -> Vec<GroupMember> {
-        let keys = self.mirror.keys().iter();
-        let members = keys.filter_map(|(key, record)| read(&self.group, key, record));
-        let mut members: Vec<GroupMember> = members.collect();
+        let mut members = Vec::from_iter(self.mirror.entries().values().cloned());
         members.sort_by_key(|member| member.joined);
         members
     }
@@ -291,25 +290,33 @@ impl MemberWatch {
         self.mirror.revision()
     }
 
-    /// Returns the changes of the next revision. Cancel safe.
-    pub async fn next(&mut self) -> Result<Vec<MemberEvent>, caucus_router::Error> {
-        let events = self.mirror.next().await?;
-        let read = |key: &[u8], record: &Option<Record>| read(&self.group, key, record.as_ref()?);
-        let changes = events.into_iter().flat_map(|(event, before)| {
-            let before = read(&event.key, &before);
-            let now = read(&event.key, &event.record);
-            match (before, now) {
-                (None, Some(now)) => vec![MemberEvent::Joined(now)],
-                (Some(before), None) => vec![MemberEvent::Left(before)],
-                (Some(before), Some(now)) if before.joined == now.joined => {
-                    vec![MemberEvent::Changed(now)]
-                }
-                (Some(before), Some(now)) => {
-                    vec![MemberEvent::Left(before), MemberEvent::Joined(now)]
-                }
-                (None, None) => Vec::new(),
-            }
-        });
-        Ok(changes.collect())
+    /// Returns the results that this watch shares with others at its current revision.
+    pub fn results(&self) -> SharedResults<'_> {
+        self.mirror.results()
     }
+
+    /// Returns the changes of the next revision. Cancel safe.
+    pub async fn next(&mut self) -> Result<Arc<Vec<MemberEvent>>, caucus_router::Error> {
+        let transition = self.mirror.next().await?;
+        let compute = || (member_events(&transition), transition.bytes);
+        Ok(self.results().computed("events", compute))
+    }
+}
+
+fn member_events(transition: &StateTransition<GroupMember>) -> Vec<MemberEvent> {
+    let changes = transition.changes.iter().flat_map(|change| {
+        let [before, now] = change.each_ref().map(|it| it.as_ref()?.value.clone());
+        match (before, now) {
+            (None, Some(now)) => vec![MemberEvent::Joined(now)],
+            (Some(before), None) => vec![MemberEvent::Left(before)],
+            (Some(before), Some(now)) if before.joined == now.joined => {
+                vec![MemberEvent::Changed(now)]
+            }
+            (Some(before), Some(now)) => {
+                vec![MemberEvent::Left(before), MemberEvent::Joined(now)]
+            }
+            (None, None) => Vec::new(),
+        }
+    });
+    changes.collect()
 }

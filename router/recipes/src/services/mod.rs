@@ -24,7 +24,7 @@ pub use self::instance::{Health, Instance, InstanceCheck, Probe, Status};
 pub use self::networks::Network;
 pub use self::register::{deregister, heartbeat, register};
 pub use self::registry::{InstanceUpdate, RegistryChange, RegistryScan, RegistryWatch, key_range};
-pub use self::show::{Registered, ServiceWatch, show, show_instance};
+pub use self::show::{Registered, ServiceChange, ServiceWatch, show, show_instance};
 
 use bytes::Bytes;
 

@@ -1,23 +1,20 @@
 //! Streams the publications under a path.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use caucus_access::Frontend;
-use caucus_recipes::config::{self, ConfigChange, ConfigWatch, Path};
+use caucus_recipes::config::{ConfigChange, ConfigWatch, Path};
 use caucus_ring::Revision;
 use caucus_router::{Error, Reason};
 use tokio::time::Instant;
 
 use super::show::{write_entry, write_meta};
 use crate::call::HttpCall;
-use crate::frames::{self, Frames, MessageSource};
+use crate::frames::{self, Frames, MessageSource, StreamPosition};
 use crate::problem::Problem;
 use crate::reply::Streamed;
 
 pub(super) const PARAMS: &[&str] = &["timeout", "watch"];
-
-/// The maximum number of values per `state` message.
-const STATE_MAX: usize = 1000;
 
 pub(super) async fn begin(call: HttpCall<'_>, path: Path) -> Result<Streamed, Problem> {
     let (_, deadline) = call.query(PARAMS)?;
@@ -28,12 +25,8 @@ pub(super) async fn begin(call: HttpCall<'_>, path: Path) -> Result<Streamed, Pr
     let at = resumed.unwrap_or(granted);
     let watching = Watching {
         watch: ConfigWatch::open(call.frontend, &path, at, deadline).await?,
-        path,
-        frontend: call.frontend.clone(),
-        state: resumed.is_none().then_some(State {
-            at: Some(at),
-            after: None,
-        }),
+        timeout: call.frontend.options().timeout,
+        state: resumed.is_none().then(State::default),
     };
     let frames = Frames::requested(call.parts);
     Ok(frames::respond(
@@ -50,53 +43,42 @@ pub(super) async fn begin(call: HttpCall<'_>, path: Path) -> Result<Streamed, Pr
 /// the current values again.
 struct Watching {
     watch: ConfigWatch,
-    path: Path,
-    frontend: Frontend,
+    /// The timeout per page of the snapshot.
+    timeout: Duration,
     /// The position in the snapshot; `None` once the snapshot is complete.
     state: Option<State>,
 }
 
 /// The position in a snapshot that is being sent.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct State {
-    /// The snapshot's revision. `None` starts a new snapshot, because the next events were compacted.
-    at: Option<Revision>,
+    /// Whether the watch must start again, because its next events were compacted.
+    is_compacted: bool,
     /// The last path sent.
     after: Option<Path>,
 }
 
 impl Watching {
-    /// Sends the next page of the snapshot.
+    /// Sends the next page of the snapshot. The state stays set meanwhile, so an interrupted snapshot has no position.
     async fn send_state(&mut self, state: State, frames: &mut Frames) -> Result<(), Error> {
-        let deadline = Instant::now() + self.frontend.options().timeout;
-        let at = match state.at {
-            Some(at) => at,
-            None => {
-                let at = self.frontend.granted(deadline).await?;
-                self.watch = ConfigWatch::open(&self.frontend, &self.path, at, deadline).await?;
-                at
-            }
-        };
-        let listed = config::list(
-            &self.frontend,
-            &self.path,
-            state.after.as_ref(),
-            STATE_MAX,
-            Some(at),
-            deadline,
-        );
-        let listed = listed.await?;
+        let (deadline, after) = (Instant::now() + self.timeout, state.after.as_ref());
+        if state.is_compacted {
+            self.watch.restart(deadline).await?;
+        }
+        let listed = self.watch.page(after, deadline).await?;
         // Only the last message has an ID, because a partial snapshot cannot be resumed.
-        let id = (!listed.more).then_some(at.0);
-        frames.message("state", id, |object| {
-            object.objects("entries", &listed.entries, write_entry);
-            match id {
-                Some(at) => object.number("revision", at),
-                None => object.boolean("more", true),
-            }
+        let id = (!listed.more).then_some(listed.revision.0);
+        frames.shared(self.watch.results(after), "state", |frames| {
+            frames.message("state", id, |object| {
+                object.objects("entries", &listed.entries, write_entry);
+                match id {
+                    Some(at) => object.number("revision", at),
+                    None => object.boolean("more", true),
+                }
+            });
         });
         self.state = listed.more.then(|| State {
-            at: Some(at),
+            is_compacted: false,
             after: listed.entries.last().map(|entry| entry.path.clone()),
         });
         Ok(())
@@ -105,17 +87,30 @@ impl Watching {
 
 impl MessageSource for Watching {
     async fn next(&mut self, frames: &mut Frames) -> Result<(), Problem> {
-        if let Some(state) = self.state.take() {
-            return Ok(self.send_state(state, frames).await?);
+        if let Some(state) = self.state.clone() {
+            // The box keeps this large future out of the memory of an idle stream.
+            return Ok(Box::pin(self.send_state(state, frames)).await?);
         }
         match self.watch.next().await {
-            Ok((changes, revision)) => write_changes(frames, &changes, revision),
+            Ok((changes, revision)) => {
+                frames.shared(self.watch.results(None), "published", |frames| {
+                    write_changes(frames, &changes, revision);
+                })
+            }
             Err(error) if matches!(error.reason, Reason::Compacted { .. }) => {
-                self.state = Some(State::default());
+                self.state = Some(State {
+                    is_compacted: true,
+                    after: None,
+                });
             }
             Err(error) => return Err(error.into()),
         }
         Ok(())
+    }
+
+    fn position(&self) -> Option<StreamPosition> {
+        let position = StreamPosition::revision(self.watch.position().0);
+        self.state.is_none().then_some(position)
     }
 
     fn waits(&self) -> bool {
