@@ -129,6 +129,15 @@ def test_a_modified_list_hides_no_change(client: Client) -> None:
         assert watch.next(TIMEOUT) == []
 
 
+def test_a_service_watch_delivers_complete_and_independent_lists(client: Client) -> None:
+    services = client.services
+    with services.register("lists", "b", "127.0.0.1", 80, tags=["blue"]), services.watch("lists") as watch:
+        watch.next(TIMEOUT)[0].tags.clear()
+        with services.register("lists", "a", "127.0.0.1", 81):
+            assert [(found.id, found.tags) for found in watch.next(TIMEOUT)] == [("a", []), ("b", ["blue"])]
+        assert watch.next(TIMEOUT) == services.instances("lists")
+
+
 def test_the_cluster_runs_a_health_check(client: Client, node: Cluster) -> None:
     port = int(node.endpoints[0].rpartition(":")[2])
     with client.services.register("checked", "one", "127.0.0.1", port, check=caucus.HealthCheck(http="/healthz", interval=1)):

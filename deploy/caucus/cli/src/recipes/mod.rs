@@ -15,6 +15,7 @@ mod leases;
 mod locks;
 mod process_tree;
 mod request;
+mod service_watch;
 mod services;
 mod supervision;
 mod topics;

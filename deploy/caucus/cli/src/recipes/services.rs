@@ -172,7 +172,7 @@ pub(super) async fn run(command: Command, target: &RecipeArgs) -> Result<(), Fat
         }
         Command::Watch { service } => {
             let path = format!("{}/watch", at(&service));
-            return target.follow(&path, None).await;
+            return super::service_watch::run(target, &path).await;
         }
     };
     target.send_and_print(request).await

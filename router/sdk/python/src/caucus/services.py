@@ -1,9 +1,10 @@
 """Service registration and discovery."""
 
 import asyncio
+import json
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
-from dataclasses import asdict, dataclass, fields
+from dataclasses import asdict, dataclass, fields, replace
 from typing import Any, Literal
 
 from caucus import _clock
@@ -42,6 +43,35 @@ class HealthCheck:
 
 def _read_instances(message: Fields) -> list[Instance]:
     return [Instance(**{field.name: found[field.name] for field in fields(Instance)}) for found in message["instances"]]
+
+
+class _InstanceSource(StateSource[list[Instance]]):
+    """Builds complete lists from the first list and the later changes."""
+
+    def __init__(self, path: str) -> None:
+        super().__init__(Request("GET", path), ("instances", "changed"), self._apply)
+        # The application can modify a delivered instance, so each list is decoded from text.
+        self._known: dict[str, str] = {}
+
+    def reconnected(self) -> None:
+        self.request = replace(self.request, query={"changes": True})
+
+    async def skip_gap(self, error: ServerError) -> bool:
+        """Requests complete lists from a node before 0.6, which rejects `changes`."""
+        if error.code != "unknown_query_parameter" or not self.request.query:
+            return False
+        self.request = replace(self.request, query={})
+        return True
+
+    def _apply(self, message: Fields) -> list[Instance]:
+        if not self.request.query:
+            return _read_instances(message)
+        if message["event"] == "instances":
+            self._known.clear()
+        for removed in message.get("removed", ()):
+            self._known.pop(removed, None)
+        self._known.update((found["id"], json.dumps(found)) for found in message["instances"])
+        return _read_instances({"instances": [json.loads(text) for _, text in sorted(self._known.items())]})
 
 
 @checked_methods
@@ -148,5 +178,4 @@ class AsyncServices(Api):
     @opens
     async def watch(self, service: str) -> AsyncStream[list[Instance]]:
         """Streams the current instances, and the full list again after each change."""
-        request = Request("GET", f"/v1/services/{segment(service)}/watch")
-        return await open_stream(self._transport, StateSource(request, ("instances",), _read_instances))
+        return await open_stream(self._transport, _InstanceSource(f"/v1/services/{segment(service)}/watch"))
