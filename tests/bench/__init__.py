@@ -11,4 +11,5 @@ publish        writes the figures of one build into the manual
 python_client  load through the Python client
 tenancy        users and their limits
 turns          alternates the systems, and repeats disturbed turns
+watch_stream   a gRPC client of etcd's Watch service
 """

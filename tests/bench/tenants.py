@@ -13,13 +13,12 @@ import contextlib
 import functools
 import json
 import resource
-import socket
-import struct
 import time
 import urllib.error
 import urllib.request
 from typing import Any
 
+from bench.watch_stream import WatchStream, create_request
 from lib.pyharness import cli, machine, report
 from lib.pyharness.cluster import Cluster, dev_settings
 from lib.pyharness.machine import MEBIBYTE, note
@@ -32,52 +31,18 @@ SETUP_THREADS = 8
 BATCH = 64
 IDLE_S = 2
 PASSWORD = "benchmark"
-PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
-DATA, HEADERS, RST_STREAM, SETTINGS, PING, GOAWAY = 0, 1, 3, 4, 6, 7
-END_STREAM, ACK, END_HEADERS = 1, 1, 4
-
-
-def frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
-    return len(payload).to_bytes(3) + struct.pack(">BBI", kind, flags, stream) + payload
-
-
-def short(data: bytes) -> bytes:
-    """Prefixes a length, which has the same encoding in HPACK and in protobuf if it is small."""
-    assert len(data) < 127
-    return bytes([len(data)]) + data
 
 
 def value_of(tenant: str) -> str:
     return f"the value of {tenant}."
 
 
-class Watch:
+class Watch(WatchStream):
     """An HTTP/2 connection with one watch on a tenant's prefix."""
 
     def __init__(self, endpoint: str, tenant: str, token: str) -> None:
-        host, port = endpoint.split(":")
+        super().__init__(endpoint, [create_request(f"/{tenant}/", f"/{tenant}0")], TIMEOUT_S, token)
         self.tenant = tenant
-        self.socket = socket.create_connection((host, int(port)), TIMEOUT_S)
-        self.input = self.socket.makefile("rb", 1024)
-        fields = {":method": "POST", ":scheme": "http", ":path": "/etcdserverpb.Watch/Watch", ":authority": endpoint,
-                  "content-type": "application/grpc", "te": "trailers", "token": token}
-        block = b"".join(b"\0" + short(name.encode()) + short(value.encode()) for name, value in fields.items())
-        # A `WatchRequest` with `create_request.key` and `create_request.range_end`.
-        message = b"\x0a" + short(b"\x0a" + short(f"/{tenant}/".encode()) + b"\x12" + short(f"/{tenant}0".encode()))
-        self.socket.sendall(PREFACE + frame(SETTINGS, 0, 0) + frame(HEADERS, END_HEADERS, 1, block)
-                            + frame(DATA, 0, 1, struct.pack(">BI", 0, len(message)) + message))
-
-    def receive(self) -> bytes:
-        """Returns the next DATA frame."""
-        while len(head := self.input.read(9)) == 9:
-            kind, flags, payload = head[3], head[4], self.input.read(int.from_bytes(head[:3]))
-            if kind == DATA:
-                return payload
-            if kind in {RST_STREAM, GOAWAY} or (kind == HEADERS and flags & END_STREAM):
-                break
-            if kind in {SETTINGS, PING} and not flags & ACK:
-                self.socket.sendall(frame(kind, ACK, 0, payload if kind == PING else b""))
-        raise ConnectionError("the node has refused or ended the watch")
 
 
 # The connections of this client process.
