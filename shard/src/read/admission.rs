@@ -66,7 +66,12 @@ impl Reads {
         };
         match admitted {
             Ok(permit) => {
-                job.permit = Some(permit);
+                match (self.replica.simulated_scan_time, &job.what) {
+                    (Some(clock), ReadRequest::Replay(_)) => {
+                        job.caller = job.caller.after_simulated_scan(clock, permit);
+                    }
+                    _ => job.permit = Some(permit),
+                }
                 Some(job)
             }
             Err(failure) => {
