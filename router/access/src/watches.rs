@@ -92,7 +92,7 @@ impl Frontend {
     }
 
     /// Authorizes and admits the scan of a range, for a watcher that shares the result with others.
-    pub async fn admit_shared_scan(
+    pub async fn admit_snapshot(
         &self,
         start: &Bytes,
         end: &Bytes,

@@ -164,9 +164,6 @@ pub(crate) struct Mirror {
     revision: Revision,
 }
 
-/// An event and the key's previous record.
-type MirrorChange = (Arc<Event>, Option<Record>);
-
 impl Mirror {
     /// Loads all keys under `prefix` at the latest granted revision.
     pub(crate) async fn open(
@@ -195,19 +192,17 @@ impl Mirror {
         self.revision
     }
 
-    /// Applies and returns the changes of the next revision. Cancel safe.
-    pub(crate) async fn next(&mut self) -> Result<Vec<MirrorChange>, Error> {
+    /// Applies the changes of the next revision. Cancel safe.
+    pub(crate) async fn next(&mut self) -> Result<(), Error> {
         let (revision, events) = self.changes.next().await?;
-        let events = events.into_iter().map(|event| {
-            let before = match &event.record {
+        for event in events {
+            match &event.record {
                 Some(record) => self.keys.insert(event.key.clone(), record.clone()),
                 None => self.keys.remove(&event.key),
             };
-            (event, before)
-        });
-        let changed = events.collect();
+        }
         self.revision = revision;
-        Ok(changed)
+        Ok(())
     }
 }
 
