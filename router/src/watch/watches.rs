@@ -182,8 +182,8 @@ impl Watches {
             pauses: self.pauses,
         };
         self.open.insert(watch, opened);
-        if let Some(stalled) = self.stalled.as_mut().filter(|it| !it.borrow().is_empty()) {
-            stalled.mark_changed();
+        if let Some(groups) = self.stalled.as_ref().map(|it| it.borrow().clone()) {
+            self.end_stalled(&groups, self.open.get_key_value(&watch).into_iter());
         }
         Ok(from)
     }
@@ -413,15 +413,19 @@ impl Watches {
                 Ok(()) = stalled.changed() => stalled.borrow_and_update().clone(),
                 message = self.messages.recv() => return message,
             };
-            self.end_stalled(&groups);
+            self.end_stalled(&groups, self.open.iter());
         }
         self.messages.recv().await
     }
 
     /// Ends the watches that depend on one of these groups, after the updates that are already queued.
-    fn end_stalled(&self, groups: &BTreeSet<GroupId>) {
+    fn end_stalled<'a>(
+        &self,
+        groups: &BTreeSet<GroupId>,
+        watches: impl Iterator<Item = (&'a u64, &'a OpenWatch)>,
+    ) {
         let is_stalled = |spans: Spans| spans.groups.iter().any(|(id, _)| groups.contains(id));
-        for (watch, open) in self.open.iter().filter(|_| !groups.is_empty()) {
+        for (watch, open) in watches.take_while(|_| !groups.is_empty()) {
             let mut kept = VnodeRanges::new();
             if let WatchSources::GroupWatches(known) = &open.open {
                 known.iter().for_each(|it| kept.union_with(&it.vnodes));

@@ -31,6 +31,9 @@ pub struct CopyCheckpoint {
     /// The voters of the source group. A recovery, which may discard copied writes, changes them.
     #[prost(uint64, repeated, tag = "4")]
     pub voters: Vec<u64>,
+    /// The copied change index may lack the changes below this revision.
+    #[prost(uint64, tag = "5")]
+    pub(super) compacted: u64,
 }
 
 /// Returns the place of a key's kind in the first pass. The key has no storage ID.

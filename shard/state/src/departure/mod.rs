@@ -143,6 +143,7 @@ impl Departure {
             groups,
             progress: CopyCheckpoint {
                 revision: moment.through,
+                compacted: view.compacted,
                 key: Bytes::from_static(&[state_kind::CURRENT]),
                 ..CopyCheckpoint::default()
             },
@@ -172,7 +173,8 @@ impl Departure {
             let remainder = checkpoint.remainder(reader, storage, range)?;
             ranges.extend(Some(remainder).filter(|it| !it.is_empty()));
         }
-        self.history = record::position(reader, storage)?.compacted..=checkpoint.revision;
+        checkpoint.compacted = checkpoint.compacted.max(self.progress.compacted);
+        self.history = checkpoint.compacted..=checkpoint.revision;
         (self.moment.through, self.time) = (checkpoint.revision, checkpoint.time);
         (self.ranges, self.progress) = (ranges, checkpoint);
         Ok(true)
@@ -354,6 +356,7 @@ impl Departure {
         let vnode = self.routing.vnode(key);
         part.bytes += SCANNED_RECORD_BYTES;
         if self.vnodes.contains(vnode, key) {
+            part.bytes += ITEM_BYTES / 8;
             let at = keys::current(storage, vnode.0, key);
             let record = self.moment.snapshot.get(Space::State, &at)?;
             self.note_lease(
