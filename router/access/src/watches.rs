@@ -91,15 +91,18 @@ impl Frontend {
             .await
     }
 
-    /// Authorizes and admits the scan of a range, for a watcher that shares the result with others.
+    /// Like [`admit_shared_scan`](Self::admit_shared_scan), for the first state of a watched range.
     pub async fn admit_snapshot(
         &self,
         start: &Bytes,
         end: &Bytes,
         deadline: Instant,
-    ) -> Result<StepCharge, Error> {
-        self.enter_step(read_of(start, Some(end)), StepDemand::Scan, deadline)
-            .await
+    ) -> Result<Option<StepCharge>, Error> {
+        let charge = self
+            .admit_shared_scan(read_of(start, Some(end)), deadline)
+            .await?;
+        self.check_readable()?;
+        Ok(charge)
     }
 
     pub(super) fn accounts_version(&self) -> u64 {

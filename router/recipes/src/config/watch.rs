@@ -73,9 +73,9 @@ impl ConfigWatch {
     ) -> Result<Arc<Listed>, caucus_router::Error> {
         let (path, at) = (&self.path, self.revision.0);
         let revisions = at..=if after.is_some() { at } else { u64::MAX };
-        let load = |system: Frontend, revision: Revision| async move {
+        let load = |frontend: Frontend, revision: Revision| async move {
             let listed = list_with_cost(
-                &system,
+                &frontend,
                 path,
                 after,
                 PAGE_VALUES_MAX,
