@@ -257,7 +257,7 @@ pub async fn fetch(
         });
         let turn = free.map_or(until, |free| free.min(until));
         tokio::select! {
-            changed = watched.next() => { _ = changed?; }
+            changed = watched.next() => changed?,
             () = sleep_until(turn) => {}
             () = stop_waiting.cancelled() => return Ok(none),
         }
