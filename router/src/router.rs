@@ -17,6 +17,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
 use crate::fan_out::GroupFollowers;
+use crate::fan_out::lag::WatchLag;
 use crate::metrics::RouterMetrics;
 use crate::retention::AutoCompaction;
 use crate::route::RoutingTable;
@@ -286,6 +287,11 @@ impl Router {
                 "unexpected response type".to_owned(),
             )),
         }
+    }
+
+    /// Returns how many watches are behind, and for how long.
+    pub fn watch_lag(&self) -> WatchLag {
+        self.shared.followers.lag.summary()
     }
 
     /// Sets the gauges of the map's epoch and of the watch lag.

@@ -16,7 +16,6 @@ use super::merger::Merger;
 use crate::fan_out::Command;
 use crate::fan_out::event::End;
 use crate::fan_out::group_watches::{GroupWatchId, GroupWatchSpec, StartBound};
-use crate::fan_out::lag::WatchLag;
 use crate::fan_out::pacing;
 use crate::fan_out::sender::{WatchMessage, WatchSender};
 use crate::{Error, Outcome, Router};
@@ -102,11 +101,6 @@ struct GroupWatch {
 }
 
 impl Router {
-    /// Returns how many watches are behind, and for how long.
-    pub fn watch_lag(&self) -> WatchLag {
-        self.shared.followers.lag.summary()
-    }
-
     /// Creates an empty set of watches.
     pub fn watches(&self) -> Watches {
         let (senders, messages) = mpsc::unbounded_channel();

@@ -50,5 +50,8 @@ pub(crate) fn past(
         bytes_max: ANSWER_BYTES_MAX,
         looked_max: SCANNED_MAX,
     };
-    query.read_watched(interests, view).map_err(engine_failure)
+    let local = view.scope.owned.within(&view.occupied);
+    query
+        .read_watched(interests, &local)
+        .map_err(engine_failure)
 }

@@ -15,11 +15,11 @@ use caucus_api::interests::Interests;
 use caucus_api::scan_cost;
 use caucus_api::shard::Span;
 use caucus_engine::{Direction, Error, Space, keys};
-use caucus_ring::{Vnode, route_range};
+use caucus_ring::{Vnode, VnodeRanges, route_range};
 
 use super::query::{BYTES_PER_COST, ChangeScan, HistoryPage, HistoryQuery};
 use crate::record::corrupt;
-use crate::{ReplicaView, values};
+use crate::values;
 
 /// The cost of starting a search, in skipped changes.
 const START_COST: usize = 16;
@@ -32,20 +32,20 @@ const REVISION_BYTES: usize = 32;
 
 impl HistoryQuery<'_> {
     /// Reads a page from the whole index or through the versions of the watched keys, whichever is cheaper. Every
-    /// wanted key must be in `interests` and in the scope of `view`. The reader must be a snapshot of that view.
+    /// wanted key must be in `interests` and in `local`, the owned vnodes that have data in the reader's snapshot.
     pub fn read_watched<T>(
         &self,
         interests: &Interests<T>,
-        view: &ReplicaView,
+        local: &VnodeRanges,
     ) -> Result<HistoryPage, Error> {
-        self.read_paced(interests, view, 1)
+        self.read_paced(interests, local, 1)
     }
 
     /// Multiplies the costs of the search by `pace`. At 0, the search always finishes first.
     pub(crate) fn read_paced<T>(
         &self,
         interests: &Interests<T>,
-        view: &ReplicaView,
+        local: &VnodeRanges,
         pace: usize,
     ) -> Result<HistoryPage, Error> {
         let mut search = RevisionSearch {
@@ -56,7 +56,7 @@ impl HistoryQuery<'_> {
             bytes: 0,
             through: self.between.end,
         };
-        match search.run(interests, view) {
+        match search.run(interests, local) {
             Ok(()) => search
                 .index
                 .finish_with(search.revisions.into_keys(), search.through),
@@ -91,11 +91,10 @@ struct RevisionSearch<'a> {
 }
 
 impl RevisionSearch<'_> {
-    fn run<T>(&mut self, interests: &Interests<T>, view: &ReplicaView) -> Result<(), SearchStop> {
+    fn run<T>(&mut self, interests: &Interests<T>, local: &VnodeRanges) -> Result<(), SearchStop> {
         // The known costs come first, so a search that cannot win reads nothing.
         self.spend(START_COST + SEEK_COST * interests.len())?;
         let routing = self.query.routing;
-        let local = view.scope.owned.within(&view.occupied);
         let mut parts: Vec<(Vnode, Span)> = Vec::new();
         for (span, _) in interests.iter() {
             if !span.range {

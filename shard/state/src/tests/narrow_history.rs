@@ -49,7 +49,8 @@ fn pages(
             bytes_max,
             looked_max,
         };
-        let page = query.read_paced(&interests, &view, pace).unwrap();
+        let local = view.scope.owned.within(&view.occupied);
+        let page = query.read_paced(&interests, &local, pace).unwrap();
         assert!(between.start < page.position && page.position <= between.end);
         between.start = page.position;
         pages.push(page);
