@@ -272,7 +272,8 @@ pub(crate) fn respond(
         shutdown: shutdown.child_token(),
         unreadable,
     };
-    let body = unfold(Some(streaming), |streaming| async {
+    // Without the box, the future would have room for two copies of the state.
+    let body = unfold(Some(Box::new(streaming)), |streaming| async {
         let mut streaming = streaming?;
         let chunk = streaming.next().await;
         let continues = !streaming.frames.has_ended();

@@ -94,7 +94,8 @@ async fn begin(call: HttpCall<'_>) -> Result<Response<Body>, Problem> {
 impl MessageSource for HttpWatch {
     async fn next(&mut self, frames: &mut Frames) -> Result<(), Problem> {
         match self.request.initial.take() {
-            Some(listing) => self.state(listing, frames).await?,
+            // Without the box, every idle watch would hold the memory of this large future.
+            Some(listing) => Box::pin(self.state(listing, frames)).await?,
             None => self.changes(frames).await,
         }
         Ok(())
