@@ -186,7 +186,9 @@ impl EtcdWatchStream {
 
     async fn create(&mut self, create: WatchCreateRequest) -> Result<(), Status> {
         let (deadline, start) = (self.deadline(), create.start_revision);
-        let (highest, now) = (self.etcd.frontend.highest(), Instant::now());
+        // The header must not be below an event that this stream has delivered.
+        let delivered = Revision(self.progress.floor());
+        let (highest, now) = (self.etcd.frontend.highest().max(delivered), Instant::now());
         let reused = self.confirmed.and_then(|it| it.reuse(start, highest, now));
         let current = match reused {
             Some(current) => current,

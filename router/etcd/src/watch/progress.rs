@@ -111,6 +111,11 @@ impl StreamProgress {
         self.requests.push_back(granted);
     }
 
+    /// Returns a granted revision that no sent update exceeds.
+    pub(super) fn floor(&self) -> u64 {
+        self.floor
+    }
+
     /// Whether the store has reached the start of a watch, given that it has reached `granted`.
     pub(super) fn has_started(&self, watch: i64, granted: u64) -> bool {
         let watch = self.watches.get(&watch);

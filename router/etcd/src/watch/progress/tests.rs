@@ -217,3 +217,17 @@ fn no_schedule_moves_a_watch_backwards_or_loses_an_event() {
     let notifications: u32 = (0..500).map(run_schedule).sum();
     assert!(notifications > 5000, "{notifications}");
 }
+
+#[test]
+fn the_floor_covers_sent_updates_but_no_future_start() {
+    let mut progress = StreamProgress::default();
+    progress.add(1, 3, 5);
+    progress.add(2, 100, 5);
+    let update = Update {
+        watch: 1,
+        events: Vec::new(),
+        revision: 9,
+    };
+    progress.advance(update, true, Instant::now());
+    assert_eq!(progress.floor(), 9);
+}
