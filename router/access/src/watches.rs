@@ -105,6 +105,16 @@ impl Frontend {
         Ok(charge)
     }
 
+    /// Fails if the principal has lost access to a range since [`admit_snapshot`](Self::admit_snapshot).
+    pub async fn check_snapshot(
+        &self,
+        start: &Bytes,
+        end: &Bytes,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        self.allow_step(read_of(start, Some(end)), deadline).await
+    }
+
     pub(super) fn accounts_version(&self) -> u64 {
         let known = self.shared.auth_cache.now();
         known.as_ref().map_or(0, |known| known.accounts().version())
