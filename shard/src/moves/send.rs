@@ -313,7 +313,9 @@ impl<'a> Sender<'a> {
     async fn copy_while_serving(&mut self) -> Result<Departure, Failure> {
         let (mut copy, mut is_resumed) = self.begin_copy().await?;
         let published = &self.mover.replica.published;
-        self.pace = Some(CopyPace::new(published.view().highest, self.was_behind()));
+        // If each new leader began gently, a copy that is catching up would lose what the previous one has gained.
+        let is_behind = self.was_behind() || copy.is_catching_up();
+        self.pace = Some(CopyPace::new(published.view().highest, is_behind));
         // A gentle copy may have failed because it outlasted the history, so a repeated one yields less.
         let is_repeated =
             self.mover.last_copied.swap(self.number, Ordering::Relaxed) == self.number;

@@ -10,8 +10,9 @@
 //! feed's position at the previous pass, because everything applied later lies above that position.
 
 mod checkpoint;
+mod part;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
@@ -26,25 +27,21 @@ use caucus_ring::{Vnode, VnodeRanges};
 use prost::Message;
 
 pub use self::checkpoint::CopyCheckpoint;
+use self::part::{ITEM_BYTES, MovePart};
+pub use self::part::{has_many_records, unpacked_bytes};
 use super::ReplicaView;
 use super::changes;
 use super::idempotency::{IdempotencyKeys, RequestChunk, is_indexed};
 use super::record::{self, DedupRecord, SessionRecord, corrupt};
 use super::scope::Routing;
-use super::values::{self, StoredRecord};
+use super::values::StoredRecord;
 
-/// The target size of a part.
-const PART_BYTES: usize = 256 << 10;
-/// A part holds at most this multiple of `PART_BYTES` in unpacked values, which the rate limit counts.
+/// A part holds at most this multiple of its target size in unpacked values, which the rate limit counts.
 const COMPRESSION_MAX: usize = 4;
-/// The charge for an item in addition to its keys and values. It limits a part to about 500 items, because the target
-/// group applies no write while it imports them.
-const ITEM_BYTES: usize = 512;
 /// The charge for a record that the first pass reads, but may not send.
 const SCANNED_RECORD_BYTES: usize = 4;
-
-/// The maximum number of records in a part of a gentle copy.
-const GENTLE_RECORDS_MAX: usize = 200;
+/// The maximum memory for the keys that a later pass has sent.
+const SENT_KEYS_BYTES_MAX: usize = 8 << 20;
 
 /// A lease id and its grant revision, because an id may be granted again.
 pub type LeaseGrantId = (u64, u64);
@@ -57,6 +54,9 @@ struct PassSnapshot {
     time: u64,
     storage: keys::StorageId,
     snapshot: Arc<dyn Snapshot>,
+    /// Recent keys whose current record was sent for a change, and their memory.
+    sent_keys: HashSet<Box<[u8]>>,
+    sent_keys_bytes: usize,
 }
 
 impl PassSnapshot {
@@ -66,7 +66,21 @@ impl PassSnapshot {
             time: view.names.time,
             storage: view.storage,
             snapshot: view.engine.snapshot(),
+            sent_keys: HashSet::new(),
+            sent_keys_bytes: 0,
         }
+    }
+
+    /// Notes that a key's current record is sent. Returns `false` if this pass is known to have sent it before.
+    fn mark_sent(&mut self, key: &[u8]) -> bool {
+        if self.sent_keys.contains(key) {
+            return false;
+        }
+        if self.sent_keys_bytes >= SENT_KEYS_BYTES_MAX {
+            (self.sent_keys, self.sent_keys_bytes) = (HashSet::new(), 0);
+        }
+        self.sent_keys_bytes += key.len() + 2 * size_of::<Box<[u8]>>();
+        self.sent_keys.insert(Box::from(key))
     }
 }
 
@@ -95,23 +109,6 @@ pub struct Departure {
     leased: HashMap<Box<[u8]>, LeaseGrantId>,
     /// The number of those keys by lease, so that the work during the freeze does not grow with the keys.
     lease_keys: BTreeMap<LeaseGrantId, usize>,
-}
-
-#[derive(Default)]
-struct MovePart {
-    content: Content,
-    bytes: usize,
-    is_gentle: bool,
-}
-
-impl MovePart {
-    fn is_full(&self) -> bool {
-        self.bytes >= PART_BYTES || self.is_gentle && has_many_records(&self.content)
-    }
-
-    fn add(&mut self, bytes: usize) {
-        self.bytes += bytes + ITEM_BYTES;
-    }
 }
 
 impl Departure {
@@ -178,6 +175,11 @@ impl Departure {
         (self.moment.through, self.time) = (checkpoint.revision, checkpoint.time);
         (self.ranges, self.progress) = (ranges, checkpoint);
         Ok(true)
+    }
+
+    /// Whether this sender or an earlier one has finished the first pass.
+    pub fn is_catching_up(&self) -> bool {
+        self.progress.key.is_empty()
     }
 
     /// Returns the checkpoint that holds once all parts read so far have arrived.
@@ -303,8 +305,10 @@ impl Departure {
             let storage = self.moment.storage;
             let vnode = self.routing.vnode(key);
             let snapshot = self.moment.snapshot.clone();
-            let now = snapshot.get(Space::State, &keys::current(storage, vnode.0, key))?;
-            self.current(part, (vnode, key.clone()), now.unwrap_or_default())?;
+            if self.moment.mark_sent(key) {
+                let now = snapshot.get(Space::State, &keys::current(storage, vnode.0, key))?;
+                self.current(part, (vnode, key.clone()), now.unwrap_or_default())?;
+            }
             let past = keys::history(storage, vnode.0, key, revision);
             if change.replaces
                 && let Some(record) = snapshot.get(Space::State, &past)?
@@ -552,24 +556,6 @@ impl Departure {
         }
         Ok(false)
     }
-}
-
-/// Whether the cost of importing a part lies in its number of records, rather than in its bytes.
-pub fn has_many_records(content: &Content) -> bool {
-    // A change costs about half as much as a record.
-    content.keys.len() + content.past.len() + content.changes.len() / 2 >= GENTLE_RECORDS_MAX
-}
-
-/// The size of a part with its values unpacked. Rate limits and metrics use it, so they do not depend on compression.
-pub fn unpacked_bytes(content: &Content) -> usize {
-    let keys = content.keys.iter().map(|k| (&k.record, &k.packed_value));
-    let past = content.past.iter().map(|p| (&p.record, &p.packed_value));
-    let separate = keys.chain(past).filter(|(_, packed)| !packed.is_empty());
-    let saved = separate.map(|(head, packed)| {
-        let value_bytes = values::summary(head).unwrap_or_default().value_bytes;
-        (value_bytes as usize).saturating_sub(packed.len())
-    });
-    content.encoded_len() + saved.sum::<usize>()
 }
 
 fn session(

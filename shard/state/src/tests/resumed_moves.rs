@@ -344,3 +344,24 @@ fn a_copy_restarts_if_its_checkpoint_is_compacted() {
         it.run(|_| false);
     }
 }
+
+#[test]
+fn later_pass_sends_the_current_record_of_a_hot_key_once() {
+    let mut moving = InterruptedMove::start();
+    assert!(moving.send_part() && moving.change_leaders());
+    assert!(!moving.copy.is_catching_up());
+    while moving.send_part() {}
+    moving.write_batches(20, 30);
+    moving.start_next_pass(false);
+    assert!(moving.send_part() && moving.change_leaders());
+    assert!(moving.copy.is_catching_up());
+    while moving.send_part() {}
+    moving.start_next_pass(false);
+    let (mut keys, mut changes) = (0, 0);
+    while let Some(part) = moving.copy.read(true).unwrap() {
+        keys += part.keys.len();
+        changes += part.changes.len();
+    }
+    assert_eq!(keys, 20);
+    assert!(changes > 200, "{changes}");
+}
