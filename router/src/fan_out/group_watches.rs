@@ -2,7 +2,7 @@
 
 pub(crate) mod read_ahead;
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -85,9 +85,9 @@ struct WatchedSpan {
     /// The span, without vnodes.
     span: Span,
     group_watches: HashSet<GroupWatchId>,
-    /// The vnode sets that the watches expect in this group, keyed by their packed form. The sets differ only for
-    /// watches opened before a vnode move.
-    vnodes: BTreeMap<Bytes, ExpectedVnodes>,
+    /// The vnode sets that the watches expect in this group. The sets differ only for watches opened before a vnode
+    /// move, so nearly every span has one.
+    vnodes: Vec<ExpectedVnodes>,
     previous: bool,
     /// The number of the request that registers the span with the leader. 0 means a request before the last response,
     /// or that the span is still waiting to be sent.
@@ -96,6 +96,7 @@ struct WatchedSpan {
 
 /// A vnode set that some group watches expect in this group.
 struct ExpectedVnodes {
+    packed: Bytes,
     vnodes: VnodeRanges,
     /// The number of those group watches.
     by: usize,
@@ -106,17 +107,32 @@ impl WatchedSpan {
     /// leader sends the events of all watches, but a watch routed by an older map gets the same key's events from
     /// another group.
     fn receives(&self, packed: &Bytes, vnode: Vnode, key: &[u8]) -> bool {
-        let known = self.vnodes.get(packed);
+        let known = self.vnodes.iter().find(|it| it.packed == packed);
         known.is_some_and(|known| known.vnodes.contains(vnode, key))
+    }
+
+    /// Counts a group watch with this vnode set, and returns whether the set is new.
+    fn add_vnodes(&mut self, packed: &Bytes) -> bool {
+        if let Some(known) = self.vnodes.iter_mut().find(|it| it.packed == packed) {
+            known.by += 1;
+            return false;
+        }
+        self.vnodes.reserve_exact(1);
+        self.vnodes.push(ExpectedVnodes {
+            packed: packed.clone(),
+            vnodes: vnodes(packed),
+            by: 1,
+        });
+        true
     }
 
     /// Returns the interest to register with the leader.
     fn interest(&self) -> Interest {
         let vnodes = match self.vnodes.len() {
-            1 => self.vnodes.keys().next().cloned().unwrap_or_default(),
+            1 => self.vnodes[0].packed.clone(),
             _ => {
                 let mut all = VnodeRanges::new();
-                let sets = self.vnodes.values();
+                let sets = self.vnodes.iter();
                 sets.for_each(|known| all.union_with(&known.vnodes));
                 all.to_packed().into()
             }
@@ -183,13 +199,7 @@ impl GroupWatches {
         }
         let watched = self.interests.get_mut(&span).expect("the span is present");
         watched.group_watches.insert(id);
-        let known = watched.vnodes.entry(spec.span.vnodes.clone());
-        let known = known.or_insert_with_key(|packed| ExpectedVnodes {
-            vnodes: vnodes(packed),
-            by: 0,
-        });
-        known.by += 1;
-        if known.by == 1 || spec.previous && !watched.previous {
+        if watched.add_vnodes(&spec.span.vnodes) || spec.previous && !watched.previous {
             self.unsent.insert(span);
         }
         watched.previous |= spec.previous;
@@ -209,10 +219,14 @@ impl GroupWatches {
         let span = &group_watch.spec.span;
         if let Some(watched) = self.interests.get_mut(span) {
             watched.group_watches.remove(&id);
-            if let Some(known) = watched.vnodes.get_mut(&span.vnodes) {
+            if let Some(known) = watched
+                .vnodes
+                .iter_mut()
+                .find(|it| it.packed == span.vnodes)
+            {
                 known.by -= 1;
                 if known.by == 0 {
-                    watched.vnodes.remove(&span.vnodes);
+                    watched.vnodes.retain(|it| it.by > 0);
                     self.unsent.insert(without_vnodes(span));
                 }
             }
@@ -230,8 +244,8 @@ impl GroupWatches {
     ) -> Vec<(GroupWatchSpec, bool)> {
         let mut gone = HashSet::new();
         for (_, watched) in self.interests.iter() {
-            let sets = watched.vnodes.keys().map(|vnodes| Span {
-                vnodes: vnodes.clone(),
+            let sets = watched.vnodes.iter().map(|known| Span {
+                vnodes: known.packed.clone(),
                 ..watched.span.clone()
             });
             let left: HashSet<Bytes> = sets
@@ -365,7 +379,7 @@ impl GroupWatches {
                 let receives = |packed: &Bytes| {
                     vnode.is_none_or(|vnode| watched.receives(packed, vnode, &event.key))
                 };
-                if same_vnodes && !watched.vnodes.keys().all(receives) {
+                if same_vnodes && !receives(&watched.vnodes[0].packed) {
                     return;
                 }
                 for id in &watched.group_watches {
