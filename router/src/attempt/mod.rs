@@ -345,9 +345,13 @@ impl Router {
         }
     }
 
-    /// Returns whether the latest map shows the group as removed, with its data moved to other groups.
+    /// Returns whether the latest map shows the group as removed, with its data moved to other groups. Keys that were
+    /// routed before the first data group existed have left the placement group in the same way.
     pub(crate) fn is_gone(&self, group: GroupId) -> bool {
-        self.table().is_some_and(|table| table.map().is_gone(group))
+        self.table().is_some_and(|table| match group {
+            GroupId::PLACEMENT => table.map().has_owners(),
+            _ => table.map().is_gone(group),
+        })
     }
 
     /// Backs off before a request bound to a fixed map is rebuilt with the latest map. Returns an error if the request

@@ -95,3 +95,21 @@ async fn a_shared_page_gives_each_watch_only_its_own_keys() {
     assert_eq!(all, [vec![], vec![5, 9], vec![5, 9]]);
     assert_eq!(leader.0.lock().unwrap().reads, 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn watches_opened_before_the_first_data_group_receive_its_events() {
+    let maps = Maps::default();
+    let (mut watches, _leader) = play_with(past(), maps.clone());
+    let (mut empty, mut formed) = (map().content().clone(), map().content().clone());
+    (empty.epoch, formed.epoch) = (Epoch(2), Epoch(3));
+    empty.groups.clear();
+    empty.owners.fill(GroupId::PLACEMENT);
+    maps.publish(Arc::new(ClusterMap::new(empty).unwrap()));
+    open(&mut watches, 1, 5, true).await;
+    open(&mut watches, 2, 5, false).await;
+    assert_eq!(drain(&mut watches).await, BTreeMap::new());
+    maps.publish(Arc::new(ClusterMap::new(formed).unwrap()));
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    let expected = [1, 2].map(|watch| (watch, Some(vec![5, 9])));
+    assert_eq!(drain(&mut watches).await, BTreeMap::from(expected));
+}
