@@ -28,6 +28,8 @@ type TrialFn<'a> = &'a (dyn Fn(Arc<CancellationTrial>) -> BoxFuture<'static, Tri
 pub struct CancellationChecker {
     /// The last await point at which an operation is cancelled. By default, there is no limit.
     pub point_max: usize,
+    /// Whether an operation is dropped only after its queued requests were sent. Otherwise the links discard them.
+    pub sends_first: bool,
     router: Router,
     nodes: Vec<Arc<Host>>,
     runtimes: Vec<Handle>,
@@ -43,6 +45,7 @@ impl CancellationChecker {
         let (nodes, runtimes): (Vec<_>, Vec<_>) = nodes.into_iter().unzip();
         CancellationChecker {
             point_max: usize::MAX,
+            sends_first: false,
             idle_tasks: count_tasks(&runtimes),
             router,
             nodes,
@@ -83,6 +86,7 @@ impl CancellationChecker {
             let trial = Arc::new(CancellationTrial {
                 name: format!("trial{}x", self.trials),
                 point,
+                sends_first: self.sends_first,
                 nodes: self.nodes.clone(),
                 before: Default::default(),
                 has_reached_point: Default::default(),

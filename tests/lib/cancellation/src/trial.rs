@@ -15,6 +15,8 @@ use crate::records::StoredRecords;
 pub const SETTLE: Duration = Duration::from_millis(100);
 /// The time after which an operation that does not end, such as a stream, is dropped.
 const OPERATION_LIMIT: Duration = Duration::from_secs(2);
+/// A pause in which the links send their queued requests.
+const SEND_PAUSE: Duration = Duration::from_millis(1);
 
 /// The failure of a case.
 #[derive(Debug)]
@@ -35,6 +37,8 @@ pub struct CancellationTrial {
     pub name: String,
     /// The number of the `Pending` after which the operation is dropped, or 0 to let it complete.
     pub point: usize,
+    /// Whether the queued requests of the operation are sent before it is dropped.
+    pub(crate) sends_first: bool,
     pub(crate) nodes: Vec<Arc<Host>>,
     /// The records before the operation.
     pub(crate) before: OnceLock<StoredRecords>,
@@ -49,7 +53,7 @@ impl CancellationTrial {
         let is_first = self.before.set(self.records()).is_ok();
         assert!(is_first, "a case abandons one operation");
         let (mut operation, mut passed) = (Box::pin(operation), 0);
-        let counting = poll_fn(move |context| {
+        let counting = poll_fn(|context| {
             if let Poll::Ready(output) = operation.as_mut().poll(context) {
                 return Poll::Ready(Some(output));
             }
@@ -60,7 +64,13 @@ impl CancellationTrial {
             self.has_reached_point.store(true, Ordering::Relaxed);
             Poll::Ready(None)
         });
-        timeout(OPERATION_LIMIT, counting).await.ok().flatten()
+        if let Some(output) = timeout(OPERATION_LIMIT, counting).await.ok().flatten() {
+            return Some(output);
+        }
+        if self.sends_first {
+            sleep(SEND_PAUSE).await;
+        }
+        None
     }
 
     pub(crate) fn records(&self) -> StoredRecords {

@@ -30,7 +30,9 @@ use crate::census::{CensusCluster, CensusOptions};
 const NODES: usize = 3;
 /// The number of cases in the sample of a seed.
 const SAMPLE_CASES: usize = 2;
-/// The time limit of a case with all its trials, in ms.
+/// A link discards an abandoned request that it has not sent, so each await point has two outcomes.
+const PASSES: [(bool, &str); 2] = [(true, "after the send"), (false, "before the send")];
+/// The time limit of one pass of a case with all its trials, in ms.
 const CASE_LIMIT: u64 = 300_000;
 const CHECK_INTERVAL: u64 = 100;
 
@@ -77,7 +79,7 @@ fn simulate(seed: u64, host: usize, cases: Vec<CancellationCase>) -> Result<usiz
     let alive = cluster.hosts[host].alive().ok_or("a node has stopped")?;
     let checker = CancellationChecker::new(alive.router.clone(), nodes.collect(), gauges.clone());
     let frontend = Frontend::new(alive.router, alive.auth_cache, None);
-    let checks_max = cases.len() as u64 * CASE_LIMIT / CHECK_INTERVAL;
+    let checks_max = (cases.len() * PASSES.len()) as u64 * CASE_LIMIT / CHECK_INTERVAL;
     let outcome: Arc<OnceLock<Result<usize, String>>> = Arc::default();
     let result = outcome.clone();
     cluster.hosts[host].spawn(async move {
@@ -108,9 +110,13 @@ async fn run_cases(
             let frontend = frontend.clone();
             run(TrialClient { frontend, trial })
         };
-        match checker.check(name, &case).await? {
-            0 => return Err(format!("`{name}` has no await point")),
-            points => total += points,
+        for (sends_first, pass) in PASSES {
+            checker.sends_first = sends_first;
+            let checked = checker.check(name, &case).await;
+            match checked.map_err(|why| format!("{why} ({pass})"))? {
+                0 => return Err(format!("`{name}` has no await point")),
+                points => total += points,
+            }
         }
     }
     Ok(total)

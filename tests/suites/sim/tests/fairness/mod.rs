@@ -44,7 +44,9 @@ fn add_functions(directory: &Path, names: &mut BTreeSet<String>) {
         let mut owner = "";
         for line in text.lines() {
             if line.starts_with("impl") {
-                owner = identifier(line.rsplit(' ').nth(1).unwrap_or_default());
+                // A type parameter has one letter.
+                let mut words = line.rsplit(' ').map(identifier);
+                owner = words.find(|word| word.len() > 1).unwrap_or_default();
             } else if let Some(rest) = line.strip_prefix("    pub async fn ") {
                 names.insert(format!("{owner}::{}", identifier(rest)));
             } else if let Some(rest) = line.strip_prefix("pub async fn ") {
