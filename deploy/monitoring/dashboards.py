@@ -38,6 +38,7 @@ SIZE, READS, WRITES = (highest(f"caucus_group_{name}", "group") for name in ("si
 MOVING, QUEUED = (CLUSTER.in_map(f"caucus_placement_{name}_vnodes") for name in ("moving", "queued"))
 UP, DRAINING = NODES.series("up"), NODES.series("caucus_node_draining")
 REPLICAS = NODES.series("caucus_raft_replicas")
+CPU = graph("CPU", "Cores in use.", "percentunit", {"{{instance}}": rate("process_cpu_seconds_total")})
 
 OVERVIEW = [
     stat("Status", "The worst status that `caucus cluster status` reports through any node; unavailable if all are down.",
@@ -92,8 +93,7 @@ OVERVIEW = [
           {"{{instance}}": f"increase({NODES.series('caucus_raft_leader_changes_total')}[{NODES.window}])"}),
     graph("Stopped replicas", "A value above 0 means that a replica detected corrupt data.", "short",
           {"{{instance}}": NODES.stopped_replicas()}),
-    graph("CPU", "Cores in use.", "percentunit",
-          {"{{instance}}": rate("process_cpu_seconds_total")}),
+    CPU,
     graph("Memory", "Resident memory.", "bytes",
           {"{{instance}}": NODES.series("process_resident_memory_bytes")}),
     graph("Follower phase", "The phase in follower mode. An ordinary cluster is a primary.", "short",
@@ -130,6 +130,29 @@ LATENCY = [
            "reads {{instance}}": NODES.series("caucus_shard_read_queue_requests")}),
     graph("Retries", "Router retries, by reason.", "reqps",
           {"{{reason}}": rate("caucus_router_retries_total", "reason")}),
+]
+
+QUEUE_DELAY, SHED = "caucus_overload_queue_delay_seconds", "caucus_overload_shed_requests_total"
+
+
+def shed(causes: str) -> dict[str, str]:
+    matcher = f'cause=~"{causes}"'
+    return {"{{queue}} {{cause}}": f"sum by (queue, cause) ({NODES.rate(SHED, matcher)})"}
+
+
+OVERLOAD = [
+    graph("Queueing delay by queue, p99", "Time that requests wait before their work begins.", "s",
+          {"{{queue}}": NODES.quantile(0.99, QUEUE_DELAY, "queue")}),
+    graph("Queueing delay by node, p99", "A single slow node indicates a hot group, or unevenly spread clients.", "s",
+          {"{{instance}}": NODES.quantile(0.99, QUEUE_DELAY, "instance")}),
+    graph("Refused requests", "The request would have missed its deadline, or the queue was full.", "reqps", shed("delay|full")),
+    graph("Dropped requests", "The deadline passed in the queue, or the caller left.", "reqps", shed("expired|abandoned")),
+    graph("Shed requests by node", "Refused and dropped requests.", "reqps", {"{{instance}}": rate(SHED)}),
+    CPU,
+    graph("Suppressed retries", "Retries and hedged requests beyond the router's budget. Elections also cause some.", "reqps",
+          {"{{instance}}": rate("caucus_overload_suppressed_retries_total")}),
+    graph("Shared listings", "Listings that shared one read. A peak means that many clients list the same keys.", "reqps",
+          {"{{instance}}": rate("caucus_overload_shared_listings_total")}),
 ]
 
 RING = [
@@ -209,6 +232,7 @@ WATCHES_AND_LEASES = [
 DASHBOARDS = {
     "cluster": ("cluster", OVERVIEW),
     "latency": ("latency", LATENCY),
+    "overload": ("overload", OVERLOAD),
     "ring": ("ring and rebalancing", RING),
     "storage": ("storage", STORAGE),
     "watches-and-leases": ("watches and leases", WATCHES_AND_LEASES),

@@ -175,6 +175,19 @@ groups:
         annotations:
           summary: "The p99 request latency is {{ $value | humanizeDuration }}"
           runbook_url: docs/operate/monitoring.md#caucusslowrequests
+      - alert: CaucusOverloaded
+        # Patient clients and ZooKeeper clients are delayed, but not refused. Requests also expire during an outage.
+        expr: >-
+          (sum by (job, instance, queue) (rate(caucus_overload_shed_requests_total{job="caucus",cause!="abandoned"}[2m])) > 1
+          or sum by (job, instance, queue) (rate(caucus_overload_queue_delay_seconds_count{job="caucus"}[2m])
+          - ignoring (le) rate(caucus_overload_queue_delay_seconds_bucket{job="caucus",le="0.5"}[2m])) > 1)
+          unless on (job, instance) caucus_cluster_status{job="caucus",status="unavailable"} == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The {{ $labels.queue }} queue of node {{ $labels.instance }} delays or sheds requests"
+          runbook_url: docs/operate/monitoring.md#caucusoverloaded
       - alert: CaucusSlowDisk
         expr: instance:caucus_raft_log_sync_seconds:p99_rate5m > 0.25
         for: 10m

@@ -910,3 +910,48 @@ tests:
       - eval_time: 38m
         alertname: CaucusTaskFailing
         exp_alerts: []
+  - interval: 30s
+    input_series:
+      - series: 'caucus_overload_shed_requests_total{job="caucus",instance="refusing:1",queue="admission",cause="delay"}'
+        values: "0+100x20 2000x10"
+      - series: 'caucus_cluster_status{job="caucus",instance="refusing:1",status="unavailable"}'
+        values: "0x30"
+      - series: 'caucus_overload_queue_delay_seconds_count{job="caucus",instance="slow:1",queue="read"}'
+        values: "0+1000x30"
+      - series: 'caucus_overload_queue_delay_seconds_bucket{job="caucus",instance="slow:1",queue="read",le="0.5"}'
+        values: "0+900x20 19000+1000x9"
+      - series: 'caucus_overload_queue_delay_seconds_count{job="caucus",instance="fast:1",queue="read"}'
+        values: "0+1000x30"
+      - series: 'caucus_overload_queue_delay_seconds_bucket{job="caucus",instance="fast:1",queue="read",le="0.5"}'
+        values: "0+999x30"
+      - series: 'caucus_overload_shed_requests_total{job="caucus",instance="burst:1",queue="admission",cause="delay"}'
+        values: "0x14 90000x15"
+      - series: 'caucus_overload_shed_requests_total{job="caucus",instance="cancelling:1",queue="read",cause="abandoned"}'
+        values: "0+100x30"
+      - series: 'caucus_overload_shed_requests_total{job="caucus",instance="outage:1",queue="read",cause="expired"}'
+        values: "0+100x30"
+      - series: 'caucus_cluster_status{job="caucus",instance="outage:1",status="unavailable"}'
+        values: "1x30"
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: CaucusOverloaded
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: caucus
+              instance: refusing:1
+              queue: admission
+            exp_annotations:
+              summary: "The admission queue of node refusing:1 delays or sheds requests"
+              runbook_url: docs/operate/monitoring.md#caucusoverloaded
+          - exp_labels:
+              severity: warning
+              job: caucus
+              instance: slow:1
+              queue: read
+            exp_annotations:
+              summary: "The read queue of node slow:1 delays or sheds requests"
+              runbook_url: docs/operate/monitoring.md#caucusoverloaded
+      - eval_time: 13m
+        alertname: CaucusOverloaded
+        exp_alerts: []

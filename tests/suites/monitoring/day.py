@@ -56,7 +56,7 @@ class Day:
         self.cluster.command("rebalance", "pause")
         self.checker.settle("known load", lambda: self.steady(
             *expected.internals(), Expected("Rebalancing paused", 1), Expected("Split directories", 0),
-            Expected("History records removed", 0)))
+            Expected("History records removed", 0), *expected.no_overload()))
         self.cluster.command("rebalance", "resume")
 
     def move(self) -> None:

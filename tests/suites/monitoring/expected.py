@@ -125,3 +125,13 @@ def internals() -> Iterator[Expected]:
     yield Expected("Requests by user", 0)
     yield Expected("Bytes by user", 0)
     yield Expected("Watch catch-up reads", (0, WAITERS))
+
+
+def no_overload() -> Iterator[Expected]:
+    for title in ("Queueing delay by queue, p99", "Queueing delay by node, p99"):
+        yield Expected(title, FAST, combine=max)
+    yield Expected("Refused requests", 0)
+    yield Expected("Suppressed retries", 0)
+    # Only the waiters of locks list keys, and leave before their response.
+    for title in ("Dropped requests", "Shed requests by node", "Shared listings"):
+        yield Expected(title, (0, WAITERS))

@@ -14,7 +14,7 @@ const LIMIT: Duration = Duration::from_secs(30);
 const PUTS: u64 = 40;
 
 /// The families that every node with all three roles exports.
-const FAMILIES: [(&str, &str); 61] = [
+const FAMILIES: [(&str, &str); 63] = [
     // Request counts and latency, by route and status code.
     ("caucus_http_requests_total", "counter"),
     ("caucus_http_request_duration_seconds", "histogram"),
@@ -49,6 +49,8 @@ const FAMILIES: [(&str, &str); 61] = [
     ("caucus_shard_write_queue_requests", "gauge"),
     ("caucus_shard_read_queue_requests", "gauge"),
     ("caucus_router_open_requests", "gauge"),
+    ("caucus_overload_queue_delay_seconds", "histogram"),
+    ("caucus_overload_shed_requests_total", "counter"),
     // RocksDB.
     ("caucus_engine_disk_bytes", "gauge"),
     ("caucus_engine_wal_bytes", "gauge"),
@@ -141,6 +143,7 @@ fn every_documented_family_is_exported_and_accurate() {
             assert!(scrape.sum(name, &[]) > 0.0, "node {node}: {name}");
         }
     }
+    check_overload_metrics(&scrapes);
     check_etcd_metrics(&cluster, &scrapes);
     cluster
         .nodes()
@@ -189,6 +192,24 @@ fn check_documented_metrics(scrape: &Scrape) {
         let labels = sample.labels.keys().map(String::as_str);
         let labels = labels.filter(|label| *label != "le").collect();
         assert_eq!(rows.get(family), Some(&(&**kind, labels)), "{family}");
+    }
+}
+
+/// The queues record their waits, and refuse no request of a sequential client.
+fn check_overload_metrics(scrapes: &[Scrape]) {
+    let all = |name: &str, label: (&str, &str)| -> f64 {
+        scrapes.iter().map(|it| it.sum(name, &[label])).sum()
+    };
+    for queue in ["write", "read"] {
+        let rounds = all(
+            "caucus_overload_queue_delay_seconds_count",
+            ("queue", queue),
+        );
+        assert!(rounds >= PUTS as f64, "{queue}: {rounds} rounds");
+    }
+    for cause in ["delay", "full"] {
+        let refused = all("caucus_overload_shed_requests_total", ("cause", cause));
+        assert_eq!(refused, 0.0, "{cause}");
     }
 }
 
@@ -348,6 +369,7 @@ fn clients_cannot_increase_label_cardinality() {
         .flat_map(|sample| sample.labels.keys().cloned())
         .collect();
     let known = [
+        "cause",
         "code",
         "commit",
         "direction",
@@ -357,6 +379,7 @@ fn clients_cannot_increase_label_cardinality() {
         "method",
         "phase",
         "protocol",
+        "queue",
         "reason",
         "result",
         "route",

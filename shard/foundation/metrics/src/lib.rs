@@ -11,6 +11,7 @@
 //! metrics::counter!(WRITES, "result" => "done").increment(1);
 //! ```
 
+pub mod overload;
 pub mod tasks;
 pub mod text;
 

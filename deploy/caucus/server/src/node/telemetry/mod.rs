@@ -121,6 +121,7 @@ pub(super) fn install(
         .map_err(|error| format!("cannot install the metrics recorder: {error}"))?;
     describe_all();
     caucus_metrics::tasks::register();
+    caucus_metrics::overload::register();
     caucus_tls::on_reload_failure(|| BackgroundTask::CertificateReload.count_failure());
     gauge!(BUILD, "version" => env!("CARGO_PKG_VERSION"), "commit" => commit).set(1.0);
     tokio::spawn(keep_up(recorder.clone()));
@@ -157,7 +158,7 @@ pub(super) fn install(
 }
 
 /// Registers the unit and description of every metric, and returns all metrics.
-fn describe_all() -> [&'static [Metric]; 20] {
+fn describe_all() -> [&'static [Metric]; 21] {
     [
         caucus_frontend::metrics::describe(),
         caucus_frontend::zookeeper::describe_metrics(),
@@ -179,6 +180,7 @@ fn describe_all() -> [&'static [Metric]; 20] {
         ring::describe(),
         state::describe(),
         caucus_metrics::tasks::describe(),
+        caucus_metrics::overload::describe(),
     ]
 }
 
@@ -225,4 +227,45 @@ fn record_engine(stats: &Stats) {
     counter!(SYNCS_TOTAL).absolute(stats.syncs);
     counter!(SYNC_REQUESTS_TOTAL).absolute(stats.sync_requests);
     counter!(BACKGROUND_ERRORS).absolute(stats.background_errors);
+}
+
+#[cfg(test)]
+mod tests {
+    use caucus_metrics::overload::{self, RequestQueue, ShedCause};
+    use caucus_metrics::text::sum;
+
+    use super::*;
+
+    #[test]
+    fn overload_series_start_at_zero_and_separate_queues_and_causes() {
+        let builder = PrometheusBuilder::new().set_buckets(&SECONDS);
+        let recorder = builder.expect("there are buckets").build_recorder();
+        let causes = [
+            (ShedCause::Delay, "delay", 1),
+            (ShedCause::Full, "full", 2),
+            (ShedCause::Expired, "expired", 3),
+            (ShedCause::Abandoned, "abandoned", 4),
+        ];
+        metrics::with_local_recorder(&recorder, || {
+            overload::register();
+            RequestQueue::Read.record_delay(Duration::from_millis(400));
+            RequestQueue::Read.record_delay(Duration::from_millis(600));
+            for (cause, _, count) in causes {
+                (0..count).for_each(|_| RequestQueue::Read.count_shed(cause));
+            }
+        });
+        let text = recorder.handle().render();
+        for (_, cause, count) in causes {
+            let name = "caucus_overload_shed_requests_total";
+            let shed = |queue| sum(&text, name, &[("queue", queue), ("cause", cause)]);
+            assert_eq!(shed("read"), Some(f64::from(count)), "{cause}");
+            assert_eq!(shed("write"), Some(0.0), "{cause}");
+        }
+        let name = "caucus_overload_queue_delay_seconds_bucket";
+        let waits = |queue, bound| sum(&text, name, &[("queue", queue), ("le", bound)]);
+        // The alert CaucusOverloaded selects this bucket.
+        assert_eq!(waits("read", "0.5"), Some(1.0));
+        assert_eq!(waits("read", "+Inf"), Some(2.0));
+        assert_eq!(waits("write", "+Inf"), Some(0.0));
+    }
 }

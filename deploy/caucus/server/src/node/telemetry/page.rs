@@ -18,7 +18,7 @@ const HEAD: &str = "# Metrics\n\nEach node exposes these metrics at `/metrics` i
  at the node's last start.\n";
 
 /// The heading of each section, and the name prefixes of its metrics.
-const PARTS: [(&str, &[&str]); 17] = [
+const PARTS: [(&str, &[&str]); 18] = [
     ("Health", &["caucus_cluster_"]),
     ("HTTP", &["caucus_http_"]),
     ("etcd's API", &["caucus_etcd_"]),
@@ -26,6 +26,7 @@ const PARTS: [(&str, &[&str]); 17] = [
     ("Configuration", &["caucus_config_"]),
     ("Services", &["caucus_services_", "caucus_dns_"]),
     ("Limits", &["caucus_limits_"]),
+    ("Overload", &["caucus_overload_"]),
     ("Router", &["caucus_router_"]),
     ("Groups", &["caucus_shard_", "caucus_group_"]),
     ("Raft", &["caucus_raft_"]),
@@ -45,11 +46,12 @@ const PARTS: [(&str, &[&str]); 17] = [
 ];
 
 /// The description of each label. Label values are bounded, so clients cannot increase the cardinality.
-const LABELS: [(&str, &str); 27] = [
+const LABELS: [(&str, &str); 28] = [
     ("call", "the method of etcd's API, such as `Range`"),
     (
         "cause",
-        "what a leader was waiting for: `disk`, `apply`, `core`, `port`, `oracle`, `quorum`",
+        "why a request was [shed](../operate/overload.md#metrics), or what a leader was waiting for: \
+         `disk`, `apply`, `core`, `port`, `oracle`, `quorum`",
     ),
     (
         "code",
@@ -78,6 +80,10 @@ const LABELS: [(&str, &str); 27] = [
     ("port", "`client`, `peer`"),
     ("prefix", "a prefix that has a quota"),
     ("protocol", "`http`, `etcd`, `zookeeper`"),
+    (
+        "queue",
+        "the [queue](../operate/overload.md#metrics) of a request",
+    ),
     ("reason", "the cause of a termination or a retry"),
     ("result", "the outcome: `done`, `failed`, …"),
     (
