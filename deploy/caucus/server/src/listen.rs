@@ -5,13 +5,15 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use rustix::io::Errno;
-use tokio::net::{TcpListener, UdpSocket};
+use tokio::net::{TcpListener, TcpSocket, UdpSocket};
 use tokio::time::{Instant, sleep};
 
 /// The time for which an address in use is retried. Its holder may be an exiting process or a short outgoing connection, and a
 /// supervisor does not restart the node after this error.
 const IN_USE_WAIT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// The kernel lowers this backlog to its maximum, `net.core.somaxconn`. Tokio's default of 128 overflows when a fleet reconnects.
+const BACKLOG: u32 = i32::MAX.unsigned_abs();
 
 /// An error in binding a port.
 #[derive(Debug, thiserror::Error)]
@@ -36,7 +38,18 @@ impl Error {
 
 /// Listens on `address`, which comes from the configuration field `field`.
 pub(crate) async fn listen(field: &str, address: SocketAddr) -> Result<TcpListener, Error> {
-    bind(field, address, TcpListener::bind).await
+    bind(field, address, open_listener).await
+}
+
+async fn open_listener(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = match address {
+        SocketAddr::V4(_) => TcpSocket::new_v4()?,
+        SocketAddr::V6(_) => TcpSocket::new_v6()?,
+    };
+    // A restarted node must bind its port while its old connections are in `TIME_WAIT`.
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
 }
 
 /// Like [`listen`], for UDP.
@@ -97,6 +110,20 @@ mod tests {
         };
         let (bound, ()) = tokio::join!(listen("listen.peer", address), release);
         assert_eq!(bound.unwrap().local_addr().unwrap(), address);
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn the_backlog_holds_a_burst_of_connections() {
+        let kernel_max = std::fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap();
+        let burst = kernel_max.trim().parse::<usize>().unwrap().min(300);
+        let listener = listen("listen.client", "127.0.0.1:0".parse().unwrap()).await;
+        let listener = listener.unwrap();
+        let address = listener.local_addr().unwrap();
+        // Nothing accepts, so a connection beyond the backlog times out.
+        let connect = || std::net::TcpStream::connect_timeout(&address, IN_USE_WAIT).ok();
+        let connections: Vec<_> = std::iter::from_fn(connect).take(burst).collect();
+        assert_eq!(connections.len(), burst);
     }
 
     #[tokio::test]
