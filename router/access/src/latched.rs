@@ -15,14 +15,14 @@ use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
 use caucus_accounts::Access;
 use caucus_router::{LatchMode, LatchProgress};
-use caucus_sync::watch;
+use caucus_sync::{Backoff, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::limits::LatchShare;
 use crate::{AuthAction, Frontend};
 
-/// The first interval after which a waiter reads again, because it may no longer need to write. The interval doubles.
-const REREAD_AFTER: Duration = Duration::from_millis(250);
+/// The intervals after which a waiter reads again, because it may no longer need to write. Jitter would only add reads.
+const REREADS: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(3600));
 /// A waiter gives up with this fraction of its time left. Otherwise an overloaded queue would grant every latch too late.
 const RESERVE_DIVISOR: u32 = 8;
 /// The number of attempts without a pause. Repeated conflicts come from writers that bypass the queue.
@@ -43,7 +43,7 @@ pub struct LatchedUpdate {
     /// Whether the attempt was not allowed to write.
     is_deferred: bool,
     attempts: u32,
-    reread_after: Duration,
+    waits: u32,
     wait_until: Instant,
     deadline: Instant,
 }
@@ -86,7 +86,7 @@ impl Frontend {
             was_held: false,
             is_deferred: false,
             attempts: 0,
-            reread_after: REREAD_AFTER,
+            waits: 0,
             wait_until: deadline - left / RESERVE_DIVISOR,
             deadline,
         }
@@ -103,7 +103,7 @@ impl LatchedUpdate {
         self.system = (is_deferred && is_authorized).then(|| self.caller.as_system());
         self.attempts += u32::from(!is_deferred);
         if self.attempts > IMMEDIATE_ATTEMPTS {
-            sleep(PAUSE).await;
+            sleep(Backoff::jitter(PAUSE)).await;
         }
         self.was_held = is_held(&self.progress.borrow());
         let limit = match self.was_held {
@@ -125,8 +125,9 @@ impl LatchedUpdate {
         if self.was_held {
             return true;
         }
-        let until = self.wait_until.min(Instant::now() + self.reread_after);
-        self.reread_after = self.reread_after.saturating_mul(2);
+        let interval = REREADS.ceiling(self.waits);
+        let until = self.wait_until.min(Instant::now() + interval);
+        self.waits += 1;
         // The progress below tells the outcome of the wait.
         drop(timeout_at(until, self.progress.wait_for(is_held)).await);
         self.is_deferred = match *self.progress.borrow() {

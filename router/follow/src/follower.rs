@@ -12,7 +12,7 @@ use caucus_api::placement::operate::Operation;
 use caucus_client::{AuthCache, AuthSnapshot};
 use caucus_ring::{ClusterMap, Epoch, FormatLevel};
 use caucus_router::Router;
-use caucus_sync::Mutex;
+use caucus_sync::{Backoff, Mutex};
 use prost::Message;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -135,10 +135,9 @@ impl Follower {
 
     /// Waits until the frontier has reached a revision. The caller sets the time limit.
     pub async fn reach(&self, revision: u64) -> Result<(), FollowError> {
-        let mut pause = FRONTIER_POLL_MIN;
+        let mut backoff = Backoff::gradual(FRONTIER_POLL_MIN, FRONTIER_POLL_MAX);
         while self.router.highest().0 < revision && self.frontier().await? < revision {
-            sleep(pause).await;
-            pause = FRONTIER_POLL_MAX.min(pause * 3 / 2);
+            sleep(backoff.next_delay()).await;
         }
         Ok(())
     }

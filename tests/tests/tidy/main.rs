@@ -2,6 +2,7 @@
 //! `cycles` checks module dependencies, `pages` and `error_codes` the documentation, `skips` skipped tests, `profiles`
 //! cargo's build plans, and `scripts` the build and CI scripts.
 
+mod backoff;
 mod cycles;
 mod discarded_errors;
 mod error_codes;

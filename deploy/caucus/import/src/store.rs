@@ -18,6 +18,7 @@ use caucus_etcd::etcdserverpb::{
     RangeResponse, SnapshotRequest,
 };
 use caucus_etcd::mvccpb::KeyValue;
+use caucus_sync::Backoff;
 use caucus_tls::{ClientFiles, Connector, Stream, root_cause};
 use http::Uri;
 use hyper_util::rt::TokioIo;
@@ -132,7 +133,8 @@ impl EtcdStore {
         retry_period: Duration,
         send: &impl AsyncFn(Channel) -> Result<T, Status>,
     ) -> Result<T, Status> {
-        let (begun, mut pause, mut attempts) = (Instant::now(), PAUSE_MIN, 0);
+        let (begun, mut attempts) = (Instant::now(), 0);
+        let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
         loop {
             let at = self.at.load(Ordering::Relaxed);
             let status = match Box::pin(send(self.channel(at))).await {
@@ -144,8 +146,7 @@ impl EtcdStore {
             if attempts >= self.channels.len() && begun.elapsed() >= retry_period {
                 return Err(status);
             }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     }
 

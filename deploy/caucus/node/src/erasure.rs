@@ -11,6 +11,7 @@ use caucus_engine::{Engine, Error, Space, SpaceState, WriteBatch, keys};
 use caucus_metrics::BackgroundTask;
 use caucus_raft::run_blocking;
 use caucus_ring::{FormatLevel, GroupId, NodeId};
+use caucus_sync::Backoff;
 use tokio::time::{sleep, timeout};
 
 use crate::context::NodeContext;
@@ -25,7 +26,7 @@ const POLL_EVERY: Duration = Duration::from_millis(250);
 const WAIT_MAX: Duration = Duration::from_secs(60);
 /// The assumed throughput of a defragmentation, which determines the length of a node's turn.
 const REWRITE_BYTES_PER_MS: u64 = 16_000;
-/// The pause after a failure, which doubles up to the maximum.
+/// The limits of the backoff after a failure.
 const RETRY_MIN: Duration = Duration::from_secs(10);
 const RETRY_MAX: Duration = Duration::from_secs(3600);
 
@@ -37,7 +38,8 @@ pub(crate) async fn run(context: Arc<NodeContext>, node: NodeId, maps: Maps) {
         .get(Space::State, &keys::node(ERASED))
         .unwrap_or_default();
     let stored = stored.and_then(|bytes| bytes.first_chunk::<8>().copied());
-    let (mut erased, mut pause) = (stored.map_or(0, u64::from_be_bytes), RETRY_MIN);
+    let mut erased = stored.map_or(0, u64::from_be_bytes);
+    let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
     await_level_13(&maps).await;
     loop {
         let epoch = context.last_known.erasure_epoch_after(erased).await;
@@ -50,13 +52,13 @@ pub(crate) async fn run(context: Arc<NodeContext>, node: NodeId, maps: Maps) {
         match erase(&context, epoch).await {
             Ok(()) => {
                 tracing::info!("erased the obsolete secrets of follower mode");
-                (erased, pause) = (epoch, RETRY_MIN);
+                erased = epoch;
+                backoff.reset();
             }
             Err(error) => {
                 BackgroundTask::Storage
                     .failed(format_args!("cannot erase the source's secrets: {error}"));
-                sleep(pause).await;
-                pause = RETRY_MAX.min(pause * 2);
+                sleep(backoff.next_delay()).await;
             }
         }
     }

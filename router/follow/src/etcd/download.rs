@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use caucus_sync::Backoff;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -17,8 +18,8 @@ pub(super) struct DetachedDownload<V, T> {
     task: JoinSet<Result<T, SourceError>>,
     /// The last error, and the earliest time of the next attempt.
     failure: Option<(SourceError, Instant)>,
-    /// The pause after the next failure.
-    pause: Duration,
+    /// The number of failures in a row.
+    failures: u32,
 }
 
 impl<V, T> Default for DetachedDownload<V, T> {
@@ -27,7 +28,7 @@ impl<V, T> Default for DetachedDownload<V, T> {
             version: None,
             task: JoinSet::new(),
             failure: None,
-            pause: Duration::ZERO,
+            failures: 0,
         }
     }
 }
@@ -54,10 +55,13 @@ impl<V: PartialEq, T: Send + 'static> DetachedDownload<V, T> {
         let joined = self.task.join_next().await.expect("the set has a task");
         let result = joined.unwrap_or_else(|why| Err(SourceError::Unavailable(why.to_string())));
         match &result {
-            Ok(_) => (self.failure, self.pause) = (None, Duration::ZERO),
+            Ok(_) => (self.failure, self.failures) = (None, 0),
             Err(error) => {
-                self.failure = Some((error.clone(), Instant::now() + self.pause));
-                self.pause = (self.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX);
+                // Only one node downloads, so jitter would only add downloads.
+                let ceiling = |retries| Backoff::new(PAUSE_MIN, PAUSE_MAX).ceiling(retries);
+                let pause = self.failures.checked_sub(1).map_or(Duration::ZERO, ceiling);
+                self.failure = Some((error.clone(), Instant::now() + pause));
+                self.failures += 1;
             }
         }
         result

@@ -1,6 +1,6 @@
-//! The types through which a node's threads share state, and the [`invariant!`] macro.
+//! The types through which a node's threads share state, the [`Backoff`] of retry loops, and the [`invariant!`] macro.
 //!
-//! Each type has the API of its namesake in `std`, `arc_swap` or `tokio`. It calls [`pause_point`] before every access and
+//! Each wrapper has the API of its namesake in `std`, `arc_swap` or `tokio`. It calls [`pause_point`] before every access and
 //! after every store, so that a test can suspend a thread between any two accesses. Without the feature `pauses`, the
 //! wrappers compile to the original types.
 //!
@@ -17,6 +17,7 @@
 //! | one variable that several threads update on a hot path | `Latest`, `FailureStreak`, `Overdue` | one for each source file |
 
 pub mod atomic;
+mod backoff;
 mod invariant;
 mod locks;
 mod pause;
@@ -25,6 +26,7 @@ mod swap;
 pub mod watch;
 
 pub use arc_swap::Guard;
+pub use backoff::Backoff;
 pub use invariant::{invariant_failed, is_invariant_failure};
 pub use locks::{Mutex, RwLock};
 pub use pause::pause_point;

@@ -9,6 +9,7 @@ use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 use std::time::Duration;
 
+use caucus_sync::Backoff;
 use rustix::process::{
     Pid, Signal, WaitOptions, getpid, getppid, kill_process, set_child_subreaper,
     set_parent_process_death_signal, wait,
@@ -135,13 +136,12 @@ impl ProcessTree {
 
     /// Kills processes until none remains.
     pub(super) async fn kill(&mut self) {
-        let mut pause = SCAN_PAUSE;
+        let mut backoff = Backoff::new(SCAN_PAUSE, SCAN_PAUSE_MAX);
         loop {
             self.signal_all(Signal::KILL);
-            if timeout(pause, self.emptied()).await.is_ok() {
+            if timeout(backoff.next_delay(), self.emptied()).await.is_ok() {
                 return;
             }
-            pause = SCAN_PAUSE_MAX.min(pause * 2);
         }
     }
 
