@@ -232,7 +232,7 @@ impl Frontend {
     }
 
     /// Verifies a password and returns a token with its expiry in Unix seconds. Returns `None` if authentication is
-    /// disabled.
+    /// disabled. The call waits for a place in a full queue of hashes, because etcd's Go client does not retry a refusal.
     pub async fn sign_in(
         &self,
         name: &str,
@@ -244,8 +244,9 @@ impl Frontend {
         if !accounts.is_on() {
             return Ok(None);
         }
-        let checked = self.shared.passwords.check(accounts, name, password).await;
-        let denial = match checked {
+        let passwords = &self.shared.passwords;
+        let checked = passwords.check(accounts, name, password, Some(deadline));
+        let denial = match checked.await {
             Ok(Some(_)) => match self.token(accounts, name) {
                 Some(token) => return Ok(Some(token)),
                 None => Denial::BadPassword,

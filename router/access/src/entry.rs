@@ -9,7 +9,7 @@ use base64::prelude::BASE64_STANDARD;
 use caucus_accounts::Accounts;
 use caucus_client::AuthSnapshot;
 use caucus_router::Denial;
-use caucus_sync::Mutex;
+use caucus_sync::{Backoff, Mutex};
 use http::header::{AUTHORIZATION, COOKIE as COOKIES};
 use http::{HeaderMap, HeaderValue};
 use tokio::time::{Instant, sleep};
@@ -147,7 +147,7 @@ impl Frontend {
                 return Principal::Anonymous(Denial::NotSignedIn);
             }
             if !auth_cache.refresh(deadline).await {
-                sleep(RETRY_DELAY).await;
+                sleep(Backoff::jitter(RETRY_DELAY)).await;
             }
         };
         let Some(shown) = shown(headers) else {
@@ -183,7 +183,8 @@ impl Frontend {
             }
             PresentedCredentials::Password(name, password) => (name, password),
         };
-        match self.shared.passwords.check(accounts, name, password).await {
+        let checked = self.shared.passwords.check(accounts, name, password, None);
+        match checked.await {
             Ok(Some(since)) => Principal::User {
                 name: name.as_str().into(),
                 since: Some(since),

@@ -3,20 +3,26 @@
 //! New hashes use Argon2. Users that were imported from etcd keep their bcrypt hashes until their passwords change.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, MutexGuard};
 
 use argon2::password_hash::{PasswordHash, PasswordHasher as _, PasswordVerifier as _, SaltString};
 use argon2::{Argon2, Params};
 use aws_lc_rs::{hmac, rand};
 use caucus_accounts::Accounts;
+use caucus_metrics::overload::{RequestQueue, ShedCause};
 use caucus_sync::Mutex;
-use tokio::sync::Semaphore;
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, Shared, WeakShared};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::spawn_blocking;
+use tokio::time::{Instant, timeout_at};
 
 /// The maximum number of concurrent hashes. Each uses one core and 19 MiB for tens of milliseconds.
 const CONCURRENCY_MAX: usize = 2;
-/// The maximum number of running and queued hashes. Further requests are rejected.
+/// The maximum number of running and queued hashes. Checks of identical credentials share one of these places.
 const WAITING_MAX: usize = 256;
+/// The maximum number of checks that wait for a hash or for a place. Each full KiB of credentials counts as another check.
+const CALLERS_MAX: usize = 32_768;
 /// The capacity of the cache of verified passwords.
 const REMEMBERED_MAX: usize = 10_000;
 /// The maximum password length.
@@ -35,10 +41,17 @@ const DUMMY_HASH: &str =
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct HashQueueFull;
 
+/// The HMAC of a name and a password, with the version of that user's stored password.
+type CredentialsId = ([u8; 32], Option<u64>);
+type PasswordCheck = BoxFuture<'static, Result<Option<u64>, HashQueueFull>>;
+
 #[derive(Debug)]
 pub(crate) struct Passwords {
     turns: Arc<Semaphore>,
     waiting: Arc<Semaphore>,
+    callers: Semaphore,
+    /// The checks that have a place. A check keeps its place until it ends, or until its last caller leaves.
+    pending: Mutex<HashMap<CredentialsId, WeakShared<PasswordCheck>>>,
     /// Verified passwords, as an HMAC under the cluster's secret, with their password version. The cache saves a hash
     /// per request for clients that always send a password.
     verified: Arc<Mutex<HashMap<[u8; 32], u64>>>,
@@ -49,6 +62,8 @@ impl Default for Passwords {
         Passwords {
             turns: Arc::new(Semaphore::new(CONCURRENCY_MAX)),
             waiting: Arc::new(Semaphore::new(WAITING_MAX)),
+            callers: Semaphore::new(CALLERS_MAX),
+            pending: Mutex::new(HashMap::new()),
             verified: Arc::default(),
         }
     }
@@ -69,23 +84,56 @@ impl Passwords {
     }
 
     /// Verifies a user's password. Returns the password version, or `None` if the user or the password is wrong.
+    ///
+    /// If the queue is full, the check waits for a place until `wait_until`, or fails at once without that time.
     pub(crate) async fn check(
         &self,
         accounts: &Accounts,
         name: &str,
         password: &str,
+        wait_until: Option<Instant>,
     ) -> Result<Option<u64>, HashQueueFull> {
         let user = accounts.user(name).filter(|user| !user.password.is_empty());
         let since = user.map(|user| user.since);
         let mark = mark(accounts, name, password);
-        if since.is_some() && self.verified().get(&mark) == since.as_ref() {
+        let is_verified = || since.is_some() && self.verified().get(&mark) == since.as_ref();
+        if is_verified() {
+            return Ok(since);
+        }
+        let weight = u32::try_from(1 + (name.len() + password.len()) / 1024).unwrap_or(u32::MAX);
+        let caller = self.callers.try_acquire_many(weight);
+        let _caller = caller.map_err(|_| shed(ShedCause::Full))?;
+        let id = (mark, since);
+        let joined = self.pending().get(&id).and_then(WeakShared::upgrade);
+        if let Some(check) = joined {
+            return check.await;
+        }
+        let place = self.place(wait_until).await;
+        // An identical check may have ended during the wait.
+        if is_verified() {
             return Ok(since);
         }
         let hash = user.map_or(DUMMY_HASH, |user| &user.password).to_owned();
-        let password = password.to_owned();
-        let cache = self.verified.clone();
-        // The cache is used within the turn, so queued requests share a hash, and a retry finds an abandoned result.
-        self.compute(move || {
+        self.join_or_start(id, place, hash, password.to_owned())?
+            .await
+    }
+
+    /// Returns the pending check of these credentials, or else starts one in `place`.
+    fn join_or_start(
+        &self,
+        id: CredentialsId,
+        place: Result<OwnedSemaphorePermit, ShedCause>,
+        hash: String,
+        password: String,
+    ) -> Result<Shared<PasswordCheck>, HashQueueFull> {
+        let mut pending = self.pending();
+        if let Some(check) = pending.get(&id).and_then(WeakShared::upgrade) {
+            return Ok(check);
+        }
+        let place = place.map_err(shed)?;
+        let ((mark, since), cache) = (id, self.verified.clone());
+        // The cache is used within the turn, so a retry finds the result of an abandoned check.
+        let work = move || {
             let lock = || cache.lock().expect("the mutex is not poisoned");
             if since.is_some() && lock().get(&mark) == since.as_ref() {
                 return since;
@@ -98,8 +146,13 @@ impl Passwords {
             }
             verified.insert(mark, since);
             Some(since)
-        })
-        .await
+        };
+        let check = run_in_turn(self.turns.clone(), place, work)
+            .boxed()
+            .shared();
+        pending.retain(|_, check| check.upgrade().is_some());
+        pending.extend(check.downgrade().map(|weak| (id, weak)));
+        Ok(check)
     }
 
     /// Runs a fast credential check in the hash queue. A failure costs one hash, so guessing is as slow as with `check`.
@@ -122,20 +175,49 @@ impl Passwords {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, HashQueueFull> {
-        let _place = self.waiting.try_acquire().map_err(|_| HashQueueFull)?;
-        let turn = self.turns.clone().acquire_owned();
-        let turn = turn.await.map_err(|_| HashQueueFull)?;
-        let done = spawn_blocking(move || {
-            // Hold the permit until the work finishes, even if the caller is cancelled.
-            let _turn = turn;
-            work()
-        });
-        done.await.map_err(|_| HashQueueFull)
+        let place = self.place(None).await.map_err(shed)?;
+        run_in_turn(self.turns.clone(), place, work).await
     }
 
-    fn verified(&self) -> std::sync::MutexGuard<'_, HashMap<[u8; 32], u64>> {
+    /// Takes a place in the queue. Callers that wait receive their places in arrival order.
+    async fn place(&self, wait_until: Option<Instant>) -> Result<OwnedSemaphorePermit, ShedCause> {
+        let places = self.waiting.clone();
+        let Some(deadline) = wait_until else {
+            return places.try_acquire_owned().map_err(|_| ShedCause::Full);
+        };
+        let place = timeout_at(deadline, places.acquire_owned()).await;
+        place.ok().and_then(Result::ok).ok_or(ShedCause::Expired)
+    }
+
+    fn pending(&self) -> MutexGuard<'_, HashMap<CredentialsId, WeakShared<PasswordCheck>>> {
+        self.pending.lock().expect("the mutex is not poisoned")
+    }
+
+    fn verified(&self) -> MutexGuard<'_, HashMap<[u8; 32], u64>> {
         self.verified.lock().expect("the mutex is not poisoned")
     }
+}
+
+/// Waits for a turn, and runs blocking work on another thread.
+async fn run_in_turn<T: Send + 'static>(
+    turns: Arc<Semaphore>,
+    _place: OwnedSemaphorePermit,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, HashQueueFull> {
+    let queued = Instant::now();
+    let turn = turns.acquire_owned().await.map_err(|_| HashQueueFull)?;
+    RequestQueue::Password.record_delay(queued.elapsed());
+    let done = spawn_blocking(move || {
+        // Hold the permit until the work finishes, even if the caller is cancelled.
+        let _turn = turn;
+        work()
+    });
+    done.await.map_err(|_| HashQueueFull)
+}
+
+fn shed(cause: ShedCause) -> HashQueueFull {
+    RequestQueue::Password.count_shed(cause);
+    HashQueueFull
 }
 
 /// Whether a hash has a known algorithm and an acceptable cost.
@@ -178,6 +260,8 @@ fn mark(accounts: &Accounts, name: &str, password: &str) -> [u8; 32] {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use caucus_accounts::{Change, NewUser};
 
     use super::*;
@@ -197,6 +281,94 @@ mod tests {
         }
     }
 
+    /// Returns accounts in which the user `a` has this password. Each of `earlier_users` raises the password's version.
+    fn accounts_with(password: &str, earlier_users: &[&str]) -> Accounts {
+        let hash = bcrypt::hash_with_salt(password, 4, [7; 16]).expect("the cost is valid");
+        let mut accounts = Accounts::default();
+        for name in earlier_users.iter().copied().chain(["a"]) {
+            let (name, password) = (
+                name.to_owned(),
+                hash.format_for_version(bcrypt::Version::TwoA),
+            );
+            let change = Change::AddUser(NewUser { name, password });
+            accounts.apply(change).expect("the user is new");
+        }
+        accounts
+    }
+
+    /// Polls a check once, and requires that it waits.
+    fn waiting<F: Future>(check: F) -> impl Future<Output = F::Output> {
+        let mut check = Box::pin(tokio::task::coop::unconstrained(check));
+        assert!(check.as_mut().now_or_never().is_none());
+        check
+    }
+
+    #[tokio::test]
+    async fn identical_credentials_share_a_place_that_outlasts_its_first_caller() {
+        let (passwords, accounts) = (Passwords::default(), accounts_with("right", &[]));
+        let changed = accounts_with("other", &["b"]);
+        let turns = passwords.turns.acquire_many(CONCURRENCY_MAX as u32).await;
+        let first = waiting(passwords.check(&accounts, "a", "right", None));
+        let cases = [
+            (&accounts, "right", Some(1)),
+            (&accounts, "wrong", None),
+            (&changed, "right", None),
+        ];
+        let mut crowd = Vec::new();
+        for (accounts, password, expected) in cases.repeat(2 * WAITING_MAX) {
+            crowd.push((
+                waiting(passwords.check(accounts, "a", password, None)),
+                expected,
+            ));
+        }
+        drop(first);
+        assert_eq!(passwords.waiting.available_permits(), WAITING_MAX - 3);
+        drop(turns);
+        for (check, expected) in crowd {
+            assert_eq!(check.await, Ok(expected));
+        }
+        assert_eq!(passwords.waiting.available_permits(), WAITING_MAX);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_login_waits_for_a_place_until_its_deadline() {
+        let (passwords, accounts) = (Passwords::default(), accounts_with("right", &[]));
+        let check = |wait_until| passwords.check(&accounts, "a", "right", wait_until);
+        let places = passwords.waiting.acquire_many(WAITING_MAX as u32).await;
+        let (begun, second) = (Instant::now(), Duration::from_secs(1));
+        assert_eq!(check(None).now_or_never(), Some(Err(HashQueueFull)));
+        let patient = waiting(check(Some(begun + 60 * second)));
+        assert_eq!(check(Some(begun + second)).await, Err(HashQueueFull));
+        assert_eq!(begun.elapsed().as_secs(), 1);
+        drop(places);
+        assert_eq!(patient.await, Ok(Some(1)));
+    }
+
+    #[tokio::test]
+    async fn abandoned_and_waiting_checks_have_bounded_state() {
+        let (passwords, accounts) = (Passwords::default(), accounts_with("right", &[]));
+        let _turns = passwords.turns.acquire_many(CONCURRENCY_MAX as u32).await;
+        for guess in 0..2 * WAITING_MAX {
+            drop(waiting(passwords.check(
+                &accounts,
+                "a",
+                &guess.to_string(),
+                None,
+            )));
+        }
+        assert_eq!(passwords.pending().len(), 1);
+        assert_eq!(passwords.waiting.available_permits(), WAITING_MAX);
+
+        let _others = passwords
+            .callers
+            .try_acquire_many(CALLERS_MAX as u32 - 2)
+            .unwrap();
+        let (long, until) = ("x".repeat(1024), Instant::now() + Duration::from_secs(60));
+        let _last = waiting(passwords.check(&accounts, "a", &long, Some(until)));
+        let refused = passwords.check(&accounts, "a", "right", Some(until));
+        assert_eq!(refused.now_or_never(), Some(Err(HashQueueFull)));
+    }
+
     #[tokio::test]
     async fn a_queued_check_uses_the_result_of_an_earlier_one() {
         let (passwords, mut accounts) = (Passwords::default(), Accounts::default());
@@ -205,7 +377,7 @@ mod tests {
         let change = Change::AddUser(NewUser { name, password });
         accounts.apply(change).expect("the user is new");
         let turns = passwords.turns.acquire_many(CONCURRENCY_MAX as u32).await;
-        let mut queued = Box::pin(passwords.check(&accounts, "a", "word"));
+        let mut queued = Box::pin(passwords.check(&accounts, "a", "word", None));
         assert!(futures::FutureExt::now_or_never(queued.as_mut()).is_none());
         passwords.verified().insert(mark(&accounts, "a", "word"), 1);
         drop(turns);
@@ -233,12 +405,12 @@ mod tests {
             .apply(Change::AddUser(bare))
             .expect("the user is new");
         // An abandoned check still fills the cache.
-        _ = futures::FutureExt::now_or_never(passwords.check(&accounts, "a", "pass word"));
+        _ = futures::FutureExt::now_or_never(passwords.check(&accounts, "a", "pass word", None));
         drop(passwords.turns.acquire_many(CONCURRENCY_MAX as u32).await);
         assert_eq!(passwords.verified().drain().count(), 1);
         // The second iteration hits the cache.
         for _ in 0..2 {
-            let check = |name, password| passwords.check(&accounts, name, password);
+            let check = |name, password| passwords.check(&accounts, name, password, None);
             assert_eq!(check("a", "pass word").await, Ok(Some(1)));
             assert_eq!(check("a", "pass wor").await, Ok(None));
             assert_eq!(check("b", "").await, Ok(None));
