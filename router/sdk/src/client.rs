@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use caucus_sync::Backoff;
 use caucus_tls::ClientFiles;
 use hyper::Method;
 use hyper::header::{CONTENT_TYPE, HeaderName};
@@ -16,7 +17,7 @@ use crate::endpoints::{Ask, BadEndpoint, Endpoints, Error, Problem, none_if};
 use crate::{Campaign, Lease, LockRequest, Watch, clock, encoded};
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
-/// The delay before re-entering a queue after losing the position in it.
+/// The longest delay before re-entering a queue after losing the position in it.
 const PLACE_PAUSE: Duration = Duration::from_millis(100);
 /// The requests that may enter a queue without a wait. A refusal removes its entry, so the retry of a lost refusal gets
 /// `session_expired`, and only a new request learns the result.
@@ -236,7 +237,9 @@ impl Client {
                 _ => false,
             };
             match outcome {
-                Err(error) if reenters(&error) => tokio::time::sleep(PLACE_PAUSE).await,
+                Err(error) if reenters(&error) => {
+                    tokio::time::sleep(Backoff::jitter(PLACE_PAUSE)).await
+                }
                 answer => return self.endpoints.read(&answer?),
             }
         }

@@ -32,7 +32,7 @@ use tokio::time::timeout;
 
 pub use self::request::{Ask, BadHeader};
 pub use self::retry::BatchRetries;
-pub(crate) use self::retry::{Backoff, EndpointFailure, RetryState};
+pub(crate) use self::retry::{EndpointFailure, ROUND_BACKOFF, RetryState};
 use crate::address::{Address, UrlCredentials};
 use crate::hints::{HintPolicy, Hints};
 use crate::liveness::{EndpointLiveness, HttpClient};
@@ -329,12 +329,17 @@ impl Endpoints {
 
     /// Sends a request to one endpoint, without retries.
     pub async fn attempt(&self, index: usize, request: &Ask) -> Result<Bytes, Error> {
-        let exchange = self.exchange(index, request);
+        let exchange = self.exchange(index, request, self.timeout.saturating_add(request.wait));
         Ok(self.in_time(index, request, exchange).await?)
     }
 
-    async fn exchange(&self, index: usize, request: &Ask) -> Result<Bytes, EndpointFailure> {
-        let answer = self.begin(index, request).await?;
+    async fn exchange(
+        &self,
+        index: usize,
+        request: &Ask,
+        limit: Duration,
+    ) -> Result<Bytes, EndpointFailure> {
+        let answer = self.begin(index, request, Some(limit)).await?;
         Ok(self.whole(index, answer.into_body()).await?)
     }
 
@@ -355,7 +360,7 @@ impl Endpoints {
     ) -> Result<Response<Incoming>, EndpointFailure> {
         tokio::select! {
             biased;
-            outcome = self.in_time(index, request, self.begin(index, request)) => outcome,
+            outcome = self.in_time(index, request, self.begin(index, request, None)) => outcome,
             reason = self.liveness.failure(index), if request.is_repeatable() => {
                 Err(self.no_answer(index, reason.to_owned(), false).into())
             }
@@ -378,10 +383,12 @@ impl Endpoints {
         }
     }
 
+    /// `limit` is the time for which the client waits. A stream has none, because its body outlasts the timeout.
     fn http_request(
         &self,
         base: &str,
         http_request: &Ask,
+        limit: Option<Duration>,
     ) -> Result<Request<Full<Bytes>>, InvalidUri> {
         let mut request = Request::new(Full::new(http_request.body.clone()));
         *request.method_mut() = http_request.method.clone();
@@ -389,6 +396,10 @@ impl Endpoints {
         if let Some(authorization) = &self.authorization {
             let headers = request.headers_mut();
             headers.insert(AUTHORIZATION, authorization.clone());
+        }
+        if let Some(limit_ms) = limit.and_then(|it| u64::try_from(it.as_millis()).ok()) {
+            let headers = request.headers_mut();
+            headers.insert("caucus-client-timeout-ms", HeaderValue::from(limit_ms));
         }
         *request.uri_mut() = format!("{base}{}", http_request.path).parse()?;
         Ok(request)
@@ -399,8 +410,9 @@ impl Endpoints {
         &self,
         index: usize,
         http_request: &Ask,
+        limit: Option<Duration>,
     ) -> Result<Response<Incoming>, EndpointFailure> {
-        let request = self.http_request(&self.bases[index], http_request);
+        let request = self.http_request(&self.bases[index], http_request, limit);
         let request = request.map_err(|error| {
             let reason = match self.bases[index].len() + http_request.path.len() > URL_BYTES_MAX {
                 true => URL_TOO_LONG.to_owned(),

@@ -6,7 +6,7 @@ use hyper::Method;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::endpoints::Backoff;
+use crate::endpoints::ROUND_BACKOFF;
 use crate::{Ask, Client, Error, Lease, ResumingStream, clock, encoded};
 
 /// The longest TTL. The value repeats `caucus_api::limits::LEASE_TTL_S_MAX`.
@@ -66,7 +66,7 @@ impl HoldGuard {
         request: impl Fn(Duration) -> Ask,
         release_path: String,
     ) -> Result<HoldGuard, Error> {
-        let (started, mut backoff) = (Instant::now(), Backoff::default());
+        let (started, mut backoff) = (Instant::now(), ROUND_BACKOFF);
         loop {
             let (sent, left) = (clock::now(), wait.saturating_sub(started.elapsed()));
             let held = client.turn(left, &request).await?;
@@ -93,7 +93,7 @@ impl HoldGuard {
                     if !is_outage || started.elapsed() >= wait {
                         return Err(error);
                     }
-                    sleep(backoff.pause()).await;
+                    sleep(backoff.next_delay()).await;
                 }
             }
         }

@@ -103,6 +103,36 @@ async fn the_error_code_selects_the_next_attempt() {
 }
 
 #[tokio::test]
+async fn a_request_sends_its_deadline_unless_it_is_a_stream() {
+    let node = NodeStub::start(200, vec![response(200, DONE)]).await;
+    let client = client_of(&[&node]);
+    let read = Ask::new(Method::GET, "/v1/kv/a".to_owned()).wait(LIMIT);
+    client.endpoints().send(&read).await.unwrap();
+    client.endpoints().download(&read).await.unwrap();
+    let sent_ms = |head: &str| {
+        let (_, rest) = head.split_once("caucus-client-timeout-ms: ")?;
+        rest.lines().next()?.parse::<u64>().ok()
+    };
+    let heads = node.heads();
+    assert!((60_001..=120_000).contains(&sent_ms(&heads[0]).unwrap()));
+    assert_eq!(sent_ms(&heads[1]), None);
+}
+
+#[tokio::test]
+async fn a_write_without_a_key_is_retried_after_busy_only_if_it_was_not_applied() {
+    for (outcome, requests) in [("not_applied", 2), ("unknown", 1)] {
+        let busy = json!({"code": "busy", "retryable": true, "outcome": outcome}).to_string();
+        let node = NodeStub::start(200, vec![response(503, &busy), response(200, DONE)]).await;
+        let write = Ask::new(Method::POST, "/v1/txn".to_owned());
+        let sent = client_of(&[&node]).endpoints().send(&write).await;
+        assert_eq!(
+            (sent.is_ok(), node.heads().len()),
+            (requests == 2, requests)
+        );
+    }
+}
+
+#[tokio::test]
 async fn only_a_retry_after_an_unknown_outcome_meets_its_own_effect() {
     let gone = response(404, r#"{"code":"lease_not_found"}"#);
     for (first, expected) in [

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
+use caucus_sync::Backoff;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use hyper::body::Incoming;
 use hyper::{Method, Response};
@@ -17,7 +18,7 @@ use crate::liveness::{ISOLATED, UNRESPONSIVE};
 
 /// The longest wait for a keepalive response before the next endpoint is tried as well.
 const HEDGE_DELAY_MAX: Duration = Duration::from_secs(1);
-/// The pause after a keepalive has failed at all endpoints.
+/// The longest pause after a keepalive has failed at all endpoints.
 const KEEPALIVE_PAUSE: Duration = Duration::from_millis(100);
 
 /// The result of sending a request to one endpoint.
@@ -127,7 +128,7 @@ impl Endpoints {
         }
         tokio::select! {
             biased;
-            outcome = self.exchange(index, request) => FailoverAttempt::Ended(outcome),
+            outcome = self.exchange(index, request, left) => FailoverAttempt::Ended(outcome),
             () = sleep(left) => FailoverAttempt::Abandoned(timed_out(limit, false)),
             // Any other request has an unknown outcome once it is abandoned, so it gets its full timeout.
             reason = self.liveness.failure(index), if request.is_repeatable() => {
@@ -163,7 +164,7 @@ impl Endpoints {
                     return Err(error);
                 }
                 Err(error) if error.is_retryable() && started.elapsed() < limit => {
-                    sleep(KEEPALIVE_PAUSE).await
+                    sleep(Backoff::jitter(KEEPALIVE_PAUSE)).await
                 }
                 outcome => return outcome.map(|body| (sent, body)),
             }

@@ -1,6 +1,7 @@
 //! Requests that follow a hint, and the probes that identify the endpoints.
 
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Limited};
@@ -70,8 +71,9 @@ impl Endpoints {
             return HintedAttempt::Unanswered { is_sent: false };
         };
         let mut is_sent = false;
-        let exchange = self.hinted_exchange(index, request, &mut is_sent);
-        match timeout(Hints::REQUEST_TIMEOUT.min(self.timeout), exchange).await {
+        let limit = Hints::REQUEST_TIMEOUT.min(self.timeout);
+        let exchange = self.hinted_exchange(index, request, limit, &mut is_sent);
+        match timeout(limit, exchange).await {
             Ok(Some(outcome)) => HintedAttempt::Answered(outcome),
             Ok(None) | Err(_) => {
                 self.suspend_hints(index);
@@ -85,6 +87,7 @@ impl Endpoints {
         &self,
         index: usize,
         request: &Ask,
+        limit: Duration,
         is_sent: &mut bool,
     ) -> Option<Result<Bytes, EndpointFailure>> {
         let (base, responded) = {
@@ -95,7 +98,7 @@ impl Endpoints {
         if request.method != Method::GET && responded.is_none_or(|at| at.elapsed() >= FRESH) {
             probe(&self.client, &base).await?;
         }
-        let http_request = self.http_request(&base, request).ok()?;
+        let http_request = self.http_request(&base, request, Some(limit)).ok()?;
         *is_sent = true;
         let response = self.client.request(http_request).await;
         let response = response.inspect_err(|error| *is_sent = !error.is_connect());

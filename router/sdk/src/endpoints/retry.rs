@@ -2,10 +2,10 @@
 //!
 //! The Python client has the same rules in `_transport.py`.
 
-use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
 use bytes::Bytes;
+use caucus_sync::Backoff;
 use hyper::Method;
 use hyper::header::RETRY_AFTER;
 use hyper::http::response::Parts;
@@ -14,26 +14,10 @@ use tokio::time::{Instant, sleep};
 
 use super::{Ask, Endpoints, Error, problem};
 
-const PAUSE_MIN: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// The pauses between rounds of attempts.
+pub(crate) const ROUND_BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(200), Duration::from_secs(2));
 pub(super) const UNKNOWN_SUFFIX: &str = "; an earlier attempt may have been applied";
-
-/// The pauses between rounds of attempts, which grow exponentially and have jitter.
-#[derive(Debug, Default)]
-pub(crate) struct Backoff {
-    rounds: u32,
-}
-
-impl Backoff {
-    /// Returns the pause after another failed round.
-    pub(crate) fn pause(&mut self) -> Duration {
-        self.rounds = self.rounds.saturating_add(1);
-        let longest = PAUSE_MAX.min(PAUSE_MIN * 2_u32.pow(self.rounds.min(10)));
-        // The standard library seeds its hashers randomly.
-        let percent = 50 + RandomState::new().hash_one(self.rounds) % 51;
-        longest * percent as u32 / 100
-    }
-}
 
 /// The point at which a request starts no further attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -109,6 +93,10 @@ impl EndpointFailure {
 
     pub(super) fn is_response(&self) -> bool {
         self.error.code().is_some()
+    }
+
+    fn is_busy(&self) -> bool {
+        self.error.code() == Some("busy")
     }
 
     fn is_unsent(&self) -> bool {
@@ -226,7 +214,7 @@ impl RetryState {
             count: 0,
             is_batch: false,
             rejections: 0,
-            backoff: Backoff::default(),
+            backoff: ROUND_BACKOFF,
             is_unknown: false,
             last_sent: None,
         }
@@ -291,22 +279,35 @@ impl RetryState {
             usize::from(failure.is_tls() || (failure.is_unsent() && !awaits_cluster));
         let is_misconfigured =
             !has_untried && self.rejections == self.failures && !endpoints.liveness.has_responded();
-        let is_safe = self.is_batch || request.is_repeatable() || failure.is_unsent();
+        let has_no_effect = failure.is_unsent() || (failure.is_busy() && failure.is_not_applied);
+        let is_safe = self.is_batch || request.is_repeatable() || has_no_effect;
         if is_misconfigured || !is_safe {
             return None;
         }
         let pause = match ends_round {
-            true => self.backoff.pause().max(failure.retry_after),
+            true => self.backoff.next_delay().max(failure.retry_after),
             false => Duration::ZERO,
         };
+        // An overloaded cluster needs a pause after every refusal. That pause never costs a request its next attempt.
+        if failure.is_busy() || rule == RetryRule::SameNode {
+            let longer = pause.max(Backoff::jitter_above(failure.retry_after));
+            if self.is_within_limit(endpoints, request, longer) {
+                return Some(longer);
+            }
+        }
+        let is_within_limit = self.is_within_limit(endpoints, request, pause);
+        (is_within_limit || (has_untried && !failure.is_response())).then_some(pause)
+    }
+
+    /// Whether the request may start an attempt after this pause.
+    fn is_within_limit(&self, endpoints: &Endpoints, request: &Ask, pause: Duration) -> bool {
         let due = self.started.elapsed() + pause;
-        let is_within_limit = match request.retry_limit {
+        match request.retry_limit {
             RetryLimit::Timeout => due < endpoints.timeout.saturating_add(request.wait),
             RetryLimit::Time(time) => due < time,
-            RetryLimit::Rounds(rounds) => self.backoff.rounds < rounds,
+            RetryLimit::Rounds(rounds) => self.backoff.retries() < rounds,
             RetryLimit::Stream => true,
-        };
-        (is_within_limit || (has_untried && !failure.is_response())).then_some(pause)
+        }
     }
 
     fn final_error(&mut self, request: &Ask, failure: EndpointFailure) -> Error {
@@ -319,5 +320,52 @@ impl RetryState {
             }
         }
         error
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::endpoints::Problem;
+
+    /// Returns the pauses, in seconds, of many reads whose first of two endpoints responds with `Retry-After: 100`.
+    fn first_pauses(code: &str, timeout_s: u64) -> BTreeSet<u64> {
+        let urls = ["127.0.0.1:1".to_owned(), "127.0.0.1:2".to_owned()];
+        let endpoints = Endpoints::new(&urls, Duration::from_secs(timeout_s)).unwrap();
+        let request = Ask::new(Method::GET, "/v1/kv/a".to_owned());
+        let problem = Problem {
+            code: code.to_owned(),
+            detail: String::new(),
+            retryable: true,
+        };
+        let failure = EndpointFailure {
+            retry_after: Duration::from_secs(100),
+            ..EndpointFailure::from(Error::Refused(problem))
+        };
+        let rule = failure.rule(&request);
+        let pause = |_| RetryState::new().pause(&endpoints, &request, &failure, rule);
+        (0..200)
+            .map(pause)
+            .map(|it| it.unwrap().as_secs())
+            .collect()
+    }
+
+    #[test]
+    fn a_refusal_pauses_for_retry_after_with_jitter() {
+        for code in ["busy", "limit_reached"] {
+            let pauses = first_pauses(code, 1000);
+            assert!(pauses.len() > 10, "{code}: {pauses:?}");
+            assert!(pauses.iter().all(|it| (100..=150).contains(it)));
+        }
+    }
+
+    #[test]
+    fn jitter_delays_no_failover_and_costs_no_attempt() {
+        assert_eq!(first_pauses("unavailable", 1000), BTreeSet::from([0]));
+        assert_eq!(first_pauses("busy", 50), BTreeSet::from([0]));
+        let pauses = first_pauses("limit_reached", 125);
+        assert!(pauses.iter().all(|it| (100..125).contains(it)));
     }
 }

@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import math
 import random
 import time
 from collections.abc import Awaitable, Callable, Coroutine
@@ -36,6 +37,12 @@ def backoff(failures: int) -> float:
     return min(_PAUSE_MIN * 2.0 ** min(failures, 10), _PAUSE_MAX) * random.uniform(0.5, 1)
 
 
+def overload_pause(error: CaucusError) -> float:
+    """Returns `Retry-After` plus up to half of it, so that refused clients return apart. Other errors return 0."""
+    is_refusal = isinstance(error, LimitError) or (isinstance(error, ServerError) and error.code == "busy")
+    return error.retry_after * random.uniform(1, 1.5) if is_refusal else 0
+
+
 def _server_timeout(timeout: float) -> float:
     """Returns the server's timeout for one attempt, which leaves time for an attempt at another node."""
     return min(timeout * 0.4, _SERVER_TIMEOUT_MAX)
@@ -46,8 +53,10 @@ def _attempt_timeout(timeout: float) -> float:
     return _server_timeout(timeout) * 1.25
 
 
-def _with_timeout(request: Request, timeout: float) -> Request:
-    return replace(request, headers=request.headers | {"Caucus-Timeout": f"{_server_timeout(timeout):.3f}"})
+def _with_timeout(request: Request, timeout: float, remaining: float = math.inf) -> Request:
+    """The server's timeout never exceeds the time for which the client still waits."""
+    seconds = max(min(_server_timeout(timeout), remaining), 0.001)
+    return replace(request, headers=request.headers | {"Caucus-Timeout": f"{seconds:.3f}"})
 
 
 async def _unread(response: Response) -> Response:
@@ -132,16 +141,18 @@ class Transport:
         return await self._retry(request, _unread, time.monotonic() + self.timeout)
 
     async def _retry(self, request: Request, read: Callable[[Response], Awaitable[T]], deadline: float) -> T:
-        request, count = _with_timeout(request, self.timeout), len(self.pool.bases)
-        failures, tls_failures = 0, 0
+        count, failures, tls_failures = len(self.pool.bases), 0, 0
         unknown: CaucusError | None = None
         while True:
             endpoint, hinted = self._current, self._hints.route(request.key)
             if hinted is self._hints.configured[endpoint]:
                 hinted = None
+            remaining = min(deadline - time.monotonic(), REQUEST_TIMEOUT if hinted else math.inf)
+            # A stream uses its timeout after the deadline of its opening.
+            request = _with_timeout(request, self.timeout, math.inf if read is _unread else remaining)
             try:
                 if hinted:
-                    return await self._hinted_attempt(hinted, request, read, deadline - time.monotonic())
+                    return await self._hinted_attempt(hinted, request, read, remaining)
                 if unknown and request.is_destructive and not await self._records_responses(endpoint, deadline):
                     break
                 seconds = min(deadline - time.monotonic(), _attempt_timeout(self.timeout) + request.remaining_wait())
@@ -165,8 +176,12 @@ class Transport:
                     self.leave(endpoint)
                 pause = max(error.retry_after, backoff(failures // count)) if is_limited or failures % count == 0 else 0
                 is_misconfigured = tls_failures == count and not self.liveness.has_responded
-                if is_misconfigured or time.monotonic() + pause + min(_PAUSE_MIN, self.timeout / 10) >= deadline:
+                pause_max = deadline - time.monotonic() - min(_PAUSE_MIN, self.timeout / 10)
+                if is_misconfigured or pause >= pause_max:
                     raise
+                # An overloaded cluster needs a pause after every refusal. That pause never costs a request its next attempt.
+                if pause < (longer := overload_pause(error)) < pause_max:
+                    pause = longer
                 log.debug("%s; retrying in %.2f s", error, pause)
             await asyncio.sleep(pause)
         raise unknown
@@ -212,7 +227,7 @@ class Transport:
     ) -> T:
         started, delivery = time.monotonic(), Delivery()
         try:
-            async with asyncio.timeout(min(seconds, REQUEST_TIMEOUT, _attempt_timeout(self.timeout))):
+            async with asyncio.timeout(min(seconds, _attempt_timeout(self.timeout))):
                 # As in `_attempt`, a write goes only to a node that responds.
                 if request.is_write and started - target.responded >= FRESH:
                     await self._probe(target)
@@ -269,7 +284,7 @@ class Transport:
                     if not (isinstance(error, CaucusError) and error.transient):
                         raise error
                     log.debug("%s; retrying", error)
-                    await asyncio.sleep(min(delay, max(error.retry_after, _PAUSE_MIN)))
+                    await asyncio.sleep(min(delay, max(error.retry_after, backoff(0))))
         finally:
             await cancel(attempts)
 

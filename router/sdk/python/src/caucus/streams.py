@@ -13,7 +13,7 @@ from caucus._encoding import Fields
 from caucus._http import Response
 from caucus._request import Request
 from caucus._tasks import cancel
-from caucus._transport import Transport, backoff, log
+from caucus._transport import Transport, backoff, log, overload_pause
 from caucus.errors import CaucusError, LimitError, RequestTimeoutError, ServerError, from_problem
 from caucus.resources import AsyncResource
 
@@ -175,7 +175,7 @@ class AsyncStream(AsyncResource, Generic[T]):
                     self._transport.leave(self._response.endpoint)
                 self._disconnect()
                 failures = failures + 1 if time.monotonic() - started < SILENCE_MAX else 0
-                await asyncio.sleep(max(backoff(failures), error.retry_after))
+                await asyncio.sleep(max(backoff(failures), error.retry_after, overload_pause(error)))
 
     async def _read(self, response: Response) -> None:
         liveness = self._transport.liveness
