@@ -6,6 +6,7 @@ use std::time::Duration;
 use caucus_api::placement::BlockedWork;
 use caucus_planted as planted;
 use caucus_ring::NodeId;
+use caucus_sync::Backoff;
 
 use super::inventory::{WorkState, unfinished};
 use crate::catalog::Catalog;
@@ -15,8 +16,7 @@ use crate::scheduler::{Decision, Health};
 /// The maximum number of causes in the status.
 const REPORTED_MAX: usize = 20;
 /// A rollback frees the space of its replica, so without a backoff the same node would be chosen again at once.
-const OVERFLOW_BACKOFF_MIN: Duration = Duration::from_secs(10);
-const OVERFLOW_BACKOFF_MAX: Duration = Duration::from_secs(600);
+const OVERFLOW_BACKOFF: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_secs(600));
 /// The slowest copy that counts as proceeding, unless a rate limit explains it.
 const COPY_BYTES_PER_SECOND_MIN: u64 = 1 << 20;
 /// Sizes are those on disk, and rate limits apply to uncompressed data.
@@ -70,6 +70,7 @@ struct DiskOverflow {
     change: u64,
     at: Duration,
     backoff: Duration,
+    count: u32,
 }
 
 #[derive(Debug, Default)]
@@ -131,8 +132,8 @@ impl WorkTracker {
             {
                 let last = self.overflows.entry(node).or_default();
                 if change.number > last.change {
-                    last.backoff =
-                        (last.backoff * 2).clamp(OVERFLOW_BACKOFF_MIN, OVERFLOW_BACKOFF_MAX);
+                    last.backoff = OVERFLOW_BACKOFF.ceiling(last.count);
+                    last.count += 1;
                     (last.change, last.at) = (change.number, now);
                 }
             }

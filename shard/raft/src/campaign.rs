@@ -25,8 +25,8 @@
 use std::time::Duration;
 
 use caucus_engine::SpaceState;
-use caucus_sync::Mutex;
 use caucus_sync::atomic::{AtomicU64, Ordering};
+use caucus_sync::{Backoff, Mutex};
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::TransferLeaderRequest;
 use tokio::time::Instant;
@@ -38,8 +38,8 @@ use crate::wire;
 /// The time allowed for persisting a vote, including a preceding sync. It is also how long a leader accepts proposals
 /// without an acknowledged append.
 pub(crate) const SLOW_DISK_TIMEOUT: Duration = Duration::from_secs(4);
-/// The maximum number of times that the backoff after a failed election doubles.
-const DOUBLINGS_MAX: u64 = 3;
+/// The longest backoff after a failed election, as a multiple of the first.
+const BACKOFF_FACTOR_MAX: u32 = 8;
 /// The number of turns that a replica skips while it is unfit to lead. In a group of up to five, every other voter gets
 /// a turn in that time.
 const UNFIT_TURNS: u32 = 6;
@@ -166,9 +166,11 @@ impl Turns {
         }
     }
 
-    /// Returns the backoff after a failed election that followed `before` other failed ones.
+    /// Returns the backoff after a failed election that followed `before` other failed ones. Jitter would make the
+    /// voters' turns overlap.
     fn pause_after(&self, before: u64) -> Duration {
-        self.pause * (1 << before.min(DOUBLINGS_MAX))
+        let backoff = Backoff::new(self.pause, self.pause * BACKOFF_FACTOR_MAX);
+        backoff.ceiling(u32::try_from(before).unwrap_or(u32::MAX))
     }
 
     /// Returns whether it is the turn of `replica` among the remaining voters, `over` after the first turn began. Each

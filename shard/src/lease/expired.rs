@@ -13,6 +13,7 @@ use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use caucus_metrics::BackgroundTask;
+use caucus_sync::Backoff;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::ending::LeaseToEnd;
@@ -95,7 +96,7 @@ impl Lessor {
 
     /// Ends one lease, retrying with backoff.
     async fn end_alone(&self, term: u64, lease: LeaseToEnd) {
-        let (mut again, mut limit) = (RETRY_DELAY, STEP_WAIT);
+        let (mut backoff, mut limit) = (Backoff::new(RETRY_DELAY, BATCH_TIMEOUT), STEP_WAIT);
         while self.with(term, |_| ()).is_some() {
             let groups = self.groups_of(lease);
             let permit = match self.outages.admit(&self.single_permits, groups).await {
@@ -127,8 +128,7 @@ impl Lessor {
                         .retries(format_args!("lease {id:x} of group {group}: {failure}"));
                 }
             }
-            sleep(again).await;
-            again = (2 * again).min(BATCH_TIMEOUT);
+            sleep(backoff.next_delay()).await;
         }
         self.settle();
     }
