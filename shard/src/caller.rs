@@ -11,8 +11,9 @@ pub(crate) struct Caller {
     call: u64,
     /// The highest revision that the caller has seen.
     pub(crate) at_least: u64,
-    /// The arrival time and the phase timings so far; `None` if the caller did not request timings.
-    timing: Option<(Instant, Timing)>,
+    pub(crate) arrived: Instant,
+    /// The phase timings so far; `None` if the caller did not request timings.
+    timing: Option<Timing>,
     /// Timings are returned only if the request takes at least this many microseconds.
     timed_from_us: u32,
     reply: ReplyTo,
@@ -31,7 +32,8 @@ impl Caller {
         Caller {
             call: request.call,
             at_least: request.at_least,
-            timing: (request.timed_from_us > 0).then(|| (Instant::now(), Timing::default())),
+            arrived: Instant::now(),
+            timing: (request.timed_from_us > 0).then(Timing::default),
             timed_from_us: request.timed_from_us,
             reply,
             gone: None,
@@ -54,15 +56,15 @@ impl Caller {
 
     /// Records the time at which the request was dequeued.
     pub(crate) fn taken(&mut self, now: Instant) {
-        if let Some((since, timing)) = &mut self.timing {
-            timing.taken_us = micros(*since, now);
+        if let Some(timing) = &mut self.timing {
+            timing.taken_us = micros(self.arrived, now);
         }
     }
 
     /// Records the time at which the request got its revision.
     pub(crate) fn ordered(&mut self, now: Instant) {
-        if let Some((since, timing)) = &mut self.timing {
-            timing.ordered_us = micros(*since, now);
+        if let Some(timing) = &mut self.timing {
+            timing.ordered_us = micros(self.arrived, now);
         }
     }
 
@@ -112,8 +114,8 @@ impl Caller {
             read_mark: self.read_mark,
             early_grant: self.early_grant,
             scanned_bytes: self.scanned_bytes,
-            timing: self.timing.and_then(|(since, timing)| {
-                let answered_us = micros(since, Instant::now());
+            timing: self.timing.and_then(|timing| {
+                let answered_us = micros(self.arrived, Instant::now());
                 let timing = Timing {
                     answered_us,
                     ..timing

@@ -9,6 +9,8 @@
 //!  compaction, conversion  background work on stored data
 //!  watch                   the feed of changes
 //!  write, scans            queued writes and their revisions; the scan budget
+//!  short_scans             the threads of short reads
+//!  queue_load              admission by queueing delay
 //!  replica                 the Raft group, its published state and its in-flight writes
 //!  throttle                the share of time that foreground requests leave to background work
 //! ```
@@ -28,11 +30,13 @@ mod moves;
 mod node;
 mod options;
 mod other_groups;
+mod queue_load;
 mod read;
 mod replica;
 mod reporter;
 mod scans;
 mod sequencer;
+mod short_scans;
 #[cfg(test)]
 mod tests;
 mod throttle;

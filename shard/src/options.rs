@@ -10,7 +10,7 @@ pub struct Options {
     pub batch_writes_max: usize,
     /// The maximum bytes of writes per log entry. The first write is always included.
     pub batch_bytes_max: usize,
-    /// The capacity of a group's sequencer queue.
+    /// The capacity of each lane of a group's sequencer queue.
     pub queue_writes_max: usize,
     /// The maximum number of reads waiting for a group's leadership confirmation.
     pub queue_reads_max: usize,

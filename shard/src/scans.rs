@@ -1,7 +1,8 @@
 //! Admission control for the scans of a node.
 //!
 //! ```text
-//!  short reads on a thread ────────────────────────────▶ threads
+//!  reads of many vnodes ─▶ FIFO queue ──────────────────▶ threads
+//!  deferred listings ────▶ FIFO queue ──────────────────▶ threads
 //!  long listings ────────▶ FIFO queue ─▶ pause if busy ─▶ threads
 //!  history and replays ──▶ FIFO queue ─▶ pause if busy ─▶ threads
 //! ```
@@ -21,6 +22,7 @@ use std::time::Duration;
 
 use caucus_api::Failure;
 use caucus_api::shard::List;
+use caucus_metrics::overload::{RequestQueue, ShedCause};
 use caucus_sync::Mutex;
 use caucus_sync::atomic::{AtomicU32, Ordering};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -28,6 +30,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::Options;
 use crate::metrics::Meters;
+use crate::short_scans::ShortScans;
 use crate::throttle::{BUSY_WINDOW, Throttle, Urgency};
 
 /// The maximum number of waiting scans per class.
@@ -52,6 +55,10 @@ const SHORT_PAGE_BYTES: u32 = 512 << 10;
 pub(crate) enum Class {
     /// On an async worker.
     Inline,
+    /// On an async worker whose round has spent its budget, so only a few records may be read.
+    Cheap,
+    /// A listing that was not cheap. It runs like a short read, on threads of its own.
+    Deferred,
     /// On a blocking thread, without pacing.
     Short,
     /// A listing that exceeded the inline budget.
@@ -90,7 +97,8 @@ const HISTORY: Rate = Rate {
 
 /// The scan budget that all groups of a node share.
 pub(crate) struct Scans {
-    short: Arc<Semaphore>,
+    short: ShortScans,
+    pub(crate) deferred: ShortScans,
     listings: Arc<ScanQueue>,
     history: Arc<ScanQueue>,
     paged: Mutex<VecDeque<u64>>,
@@ -115,7 +123,8 @@ impl Scans {
             })
         };
         Scans {
-            short: Arc::new(Semaphore::new(options.long_reads_max)),
+            short: ShortScans::new(options.long_reads_max),
+            deferred: ShortScans::new(options.long_reads_max),
             listings: queue(LISTINGS, Failure::too_many_listings()),
             history: queue(HISTORY, Failure::Busy("history reads".to_owned())),
             paged: Mutex::default(),
@@ -125,20 +134,16 @@ impl Scans {
 
     /// Waits for a thread, without pacing.
     pub(crate) async fn admit_short(&self) -> Permit {
-        Permit {
-            _thread: acquire(&self.short).await,
-            charge: None,
-            is_short: false,
-            bytes: 0,
-        }
+        Permit::unpaced(acquire(&self.short.threads).await)
     }
 
     /// Waits until a read may run. Dropping the future leaves the queue.
     pub(crate) async fn admit(&self, class: Class, deadline: Instant) -> Result<Permit, Failure> {
         match class {
-            Class::Inline | Class::Short => timeout_at(deadline, self.admit_short())
-                .await
-                .map_err(|_| Failure::Deadline { unknown: false }),
+            Class::Inline | Class::Cheap | Class::Short => {
+                self.short.admit(deadline).await.map(Permit::unpaced)
+            }
+            Class::Deferred => self.deferred.admit(deadline).await.map(Permit::unpaced),
             Class::Listing => self.listings.admit(deadline).await,
             Class::History => self.history.admit(deadline).await,
         }
@@ -172,6 +177,15 @@ pub(crate) struct Permit {
 }
 
 impl Permit {
+    fn unpaced(thread: OwnedSemaphorePermit) -> Permit {
+        Permit {
+            _thread: thread,
+            charge: None,
+            is_short: false,
+            bytes: 0,
+        }
+    }
+
     /// Returns the request for a short page, if the node requires one and the sender allows it.
     pub(crate) fn shorten(&self, list: &List) -> Option<List> {
         let is_longer = list.bytes_max == 0 || list.bytes_max > SHORT_PAGE_BYTES;
@@ -216,20 +230,26 @@ struct ScanPace {
 
 impl ScanQueue {
     async fn admit(self: &Arc<Self>, deadline: Instant) -> Result<Permit, Failure> {
-        let left = deadline.saturating_duration_since(Instant::now());
+        let arrived = Instant::now();
+        let left = deadline.saturating_duration_since(arrived);
         if left.is_zero() {
             return Err(Failure::Deadline { unknown: false });
         }
         let (_place, ahead) = ScanQueueSlot::take(self);
         let expected = lock(&self.pace).delay * ahead;
         let give_up = deadline - (left / 10).min(MARGIN_MAX);
-        if ahead < WAITING_MAX
-            && expected <= left
-            && let Ok(permit) = timeout_at(give_up, self.turn()).await
-        {
+        let cause = if ahead >= WAITING_MAX {
+            ShedCause::Full
+        } else if expected > left {
+            ShedCause::Delay
+        } else if let Ok(permit) = timeout_at(give_up, self.turn()).await {
+            RequestQueue::Scan.record_delay(arrived.elapsed());
             self.meters.scans_admitted.increment(1);
             return Ok(permit);
-        }
+        } else {
+            ShedCause::Expired
+        };
+        RequestQueue::Scan.count_shed(cause);
         self.meters.scans_rejected.increment(1);
         Err(self.rejection.clone())
     }

@@ -7,6 +7,7 @@ use caucus_api::shard::{
     Attached, AttachedKey, AttachedTo, Lease, LeaseCall, LeaseNow, Leases, Outcome,
 };
 use caucus_api::{Failure, LeaseStepKind, ReplyBody, limits};
+use caucus_metrics::overload::{RequestQueue, ShedCause};
 use caucus_planted as planted;
 use caucus_ring::FormatLevel;
 use caucus_state::txn::ReadWriteSet;
@@ -40,7 +41,12 @@ impl Lessor {
         if let Err(failure) = self.check(&call, rules_version) {
             return caller.fail(failure);
         }
-        let Ok(permit) = self.calls.clone().try_acquire_owned() else {
+        let permits = match matches!(call, Call::KeepAlive(_)) {
+            true => &self.keepalives,
+            false => &self.calls,
+        };
+        let Ok(permit) = permits.clone().try_acquire_owned() else {
+            RequestQueue::Lease.count_shed(ShedCause::Full);
             return caller.fail(Failure::Busy("lease requests".to_owned()));
         };
         let this = self.clone();
@@ -96,6 +102,7 @@ impl Lessor {
             }
             _ => self.replica.confirm().await?,
         };
+        self.await_turn(&call, deadline).await?;
         // Check again: the leases may have moved before the confirmation.
         self.check(&call, rules_version)?;
         let (answer, request) = match &call {
@@ -129,6 +136,19 @@ impl Lessor {
             self.check(&call, rules_version)?;
         }
         Ok(answer)
+    }
+
+    /// Lets other tasks run between two listings, and drops an expired request. A late keepalive still saves its lease.
+    async fn await_turn(&self, call: &Call, deadline: Instant) -> Result<(), Failure> {
+        if matches!(call, Call::List(_)) {
+            let _turn = self.listing.lock().await;
+            tokio::task::yield_now().await;
+        }
+        if matches!(call, Call::KeepAlive(_)) || Instant::now() < deadline {
+            return Ok(());
+        }
+        RequestQueue::Lease.count_shed(ShedCause::Expired);
+        Err(Failure::Deadline { unknown: false })
     }
 
     /// Renews a lease. Returns `None` if the lease does not exist.

@@ -49,8 +49,8 @@ const ENDINGS_MAX: usize = 1;
 const SINGLE_ENDINGS_MAX: usize = 64;
 /// The maximum number of concurrent checkpoints per group.
 const CHECKPOINTS_MAX: usize = 256;
-/// The maximum number of concurrent requests from routers.
-const CALLS_MAX: usize = 16_384;
+/// The maximum number of concurrent keepalives, and that of other requests from routers.
+pub(crate) const CALLS_MAX: usize = 16_384;
 /// The delay before a retry.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The timeout of one step through the log.
@@ -73,6 +73,9 @@ pub(crate) struct Lessor {
     outages: Arc<outages::OutageProbes>,
     checkpoints: Semaphore,
     calls: Arc<Semaphore>,
+    keepalives: Arc<Semaphore>,
+    /// Held by the next listing of all leases while it yields to other tasks.
+    listing: tokio::sync::Mutex<()>,
 }
 
 impl Lessor {
@@ -89,6 +92,8 @@ impl Lessor {
             outages: Arc::default(),
             checkpoints: Semaphore::new(CHECKPOINTS_MAX),
             calls: Arc::new(Semaphore::new(CALLS_MAX)),
+            keepalives: Arc::new(Semaphore::new(CALLS_MAX)),
+            listing: tokio::sync::Mutex::default(),
         })
     }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use caucus_api::shard::{Hashed, NoOpMode, ReadMode, Request, Unit};
 use caucus_api::{Failure, ReplyBody, RequestBody};
+use caucus_metrics::overload::{RequestQueue, ShedCause};
 use caucus_raft::Leadership;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -24,14 +25,17 @@ use crate::txn::TxnCoordinator;
 use crate::watch::FollowJob;
 use crate::write::job::{MarkedGrant, Step, WriteJob};
 use crate::write::no_op::changes_nothing;
+use crate::write::queue::WriteSender;
 use crate::{Options, idempotency};
 
 /// The queues and handlers through which requests reach one replica.
 pub(crate) struct ReplicaHandle {
     pub(crate) replica: Arc<LocalReplica>,
     pub(crate) txns: TxnCoordinator,
-    pub(crate) writes: mpsc::Sender<WriteJob>,
+    pub(crate) writes: WriteSender,
     pub(crate) reads: mpsc::Sender<ReadJob>,
+    /// Probes and queries for the outcome of a transaction, which have rounds of their own.
+    pub(crate) liveness_reads: mpsc::Sender<ReadJob>,
     /// Serves unconfirmed reads, which bypass the read queue.
     pub(crate) reading: Arc<Reads>,
     pub(crate) local_reads: LocalReads,
@@ -66,6 +70,9 @@ impl ReplicaHandle {
         if checked.step.is_none() && view.is_frozen(&write.key, write.rules_version) {
             return caller.fail(Failure::Moved { epoch: 0 });
         }
+        if let Err(failure) = self.writes.admit(&write, deadline) {
+            return caller.fail(failure);
+        }
         let keys_max = options.idempotency_keys_max;
         if checked.is_named
             && let Err(failure) = idempotency::admit(&self.replica, &write, keys_max)
@@ -82,6 +89,7 @@ impl ReplicaHandle {
             keys: checked.keys,
             step: checked.step.clone(),
             session: checked.session,
+            is_liveness: write.is_liveness(),
             term: None,
             encoded,
             revisions: caucus_state::txn::revision_count(&write),
@@ -107,8 +115,12 @@ impl ReplicaHandle {
 
     /// Queues a read that requires leadership confirmation.
     pub(crate) fn read(&self, request: Request, deadline: Instant, caller: Caller) {
+        let queue = match request.is_liveness() {
+            true => &self.liveness_reads,
+            false => &self.reads,
+        };
         if let Some(job) = read_job(request, deadline, caller) {
-            enqueue(&self.reads, job);
+            enqueue(queue, job);
         }
     }
 
@@ -170,6 +182,7 @@ impl ReplicaHandle {
 
 fn enqueue(queue: &mpsc::Sender<ReadJob>, job: ReadJob) {
     if let Err(full) = queue.try_send(job) {
+        RequestQueue::Read.count_shed(ShedCause::Full);
         full.into_inner().caller.fail(queue_is_full("reads"));
     }
 }

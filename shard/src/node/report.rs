@@ -99,7 +99,7 @@ impl Shard {
         let leases = replicas.values().map(|handle| handle.lessor.counted());
         metrics::leases().set(leases.sum::<usize>() as f64);
         let (writes, reads) = metrics::queues();
-        writes.set(full(|handle| handle.writes.max_capacity() - handle.writes.capacity()) as f64);
+        writes.set(full(|handle| handle.writes.queued()) as f64);
         reads.set(full(|handle| handle.reads.max_capacity() - handle.reads.capacity()) as f64);
     }
 

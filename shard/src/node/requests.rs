@@ -214,12 +214,11 @@ pub(super) fn needs_no_quorum(body: &RequestBody) -> bool {
     }
 }
 
-pub(super) fn deadline_of(request: &Request) -> Instant {
-    let wait = match request.deadline_ms {
+pub(super) fn timeout_of(request: &Request) -> Duration {
+    match request.deadline_ms {
         0 => DEADLINE_DEFAULT,
         ms => Duration::from_millis(u64::from(ms)),
-    };
-    Instant::now() + wait
+    }
 }
 
 #[cfg(test)]

@@ -45,7 +45,7 @@ use crate::sequencer::{LockQueue, Sequencer, Sessions};
 use crate::throttle::{Foreground, Throttle};
 use crate::txn::TxnCoordinator;
 use crate::watch::{FollowJob, WatchServer};
-use crate::write::job::WriteJob;
+use crate::write::queue::WriteQueue;
 use crate::write::revisions::Revisions;
 use crate::{Options, RevisionSource, compaction, conversion, ingest};
 
@@ -312,7 +312,7 @@ impl Shard {
         &self,
         replica: &Arc<LocalReplica>,
         txns: &TxnCoordinator,
-        queue: mpsc::Receiver<WriteJob>,
+        queue: WriteQueue,
         contention: &Arc<ContentionTable>,
     ) -> Sequencer {
         let options = &self.inner.parts.options;
@@ -337,8 +337,9 @@ impl Shard {
 
     fn start_tasks(&self, replica: Arc<LocalReplica>) {
         let options = &self.inner.parts.options;
-        let (writes, write_queue) = mpsc::channel(options.queue_writes_max);
+        let (writes, write_queue) = WriteQueue::new(options.queue_writes_max);
         let (reads, read_queue) = mpsc::channel(options.queue_reads_max);
+        let (liveness_reads, liveness_queue) = mpsc::channel(options.queue_reads_max);
         let (follows, follow_queue) = mpsc::channel(options.queue_reads_max);
         let (scans, others) = (&self.inner.scans, &self.inner.parts.others);
         let driven = Arc::new(LiveAttempts::default());
@@ -356,6 +357,7 @@ impl Shard {
         let sequencer = self.new_sequencer(&replica, &txns, write_queue, &contention);
         let reading = Arc::new(Reads {
             pages: Pages::default(),
+            round_bytes: AtomicU64::new(0),
             replica: replica.clone(),
             waiting: Arc::new(Semaphore::new(read::WAITING_MAX)),
             scans: scans.clone(),
@@ -374,6 +376,7 @@ impl Shard {
         self.spawn_until(&removed, lessor.clone().run());
         self.spawn_until(&removed, lessor.clone().sweep_open_records());
         self.spawn_until(&removed, reading.clone().run(read_queue));
+        self.spawn_until(&removed, reading.clone().run(liveness_queue));
         let (local_reads, rounds) = LocalReads::new(&reading, options.queue_reads_max);
         self.spawn_until(&removed, rounds);
         self.follow_changes(&replica, &txns, &removed);
@@ -385,6 +388,7 @@ impl Shard {
             txns,
             writes,
             reads,
+            liveness_reads,
             reading,
             local_reads,
             follows,
@@ -462,7 +466,7 @@ impl Shard {
             return caller.fail(Failure::NoReplica);
         };
         let leadership = handle.replica.group.leadership();
-        let deadline = requests::deadline_of(&request);
+        let deadline = caller.arrived + requests::timeout_of(&request);
         let no_op_mode = request.no_op_mode();
         match request.body {
             // Any replica can serve its hash.

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use caucus_api::shard::{Outcome, ReadIndex, Span};
 use caucus_api::{Failure, ReplyBody, RequestBody};
+use caucus_metrics::overload::RequestQueue;
 use caucus_planted as planted;
 use caucus_raft::Backing;
 use tokio::sync::{Semaphore, mpsc};
@@ -80,7 +81,7 @@ impl Reads {
     async fn run_rounds(self: Arc<Self>, mut queue: mpsc::Receiver<ReadJob>) {
         let (mut jobs, mut rejects_until) = (Vec::new(), Instant::now());
         while gather(&mut queue, &mut jobs).await {
-            let mut is_current = false;
+            let (mut is_current, delay) = (false, jobs[0].caller.arrived.elapsed());
             if Instant::now() >= rejects_until {
                 let request = self.read_index_request(&jobs);
                 is_current = self.catch_up(request).await.is_ok();
@@ -88,13 +89,16 @@ impl Reads {
                     rejects_until = Instant::now() + BACKOFF;
                 }
             }
+            if is_current {
+                RequestQueue::Read.record_delay(delay);
+                self.replica.meters.local_reads.increment(jobs.len() as u64);
+                self.serve_round(&mut jobs, Vec::new()).await;
+                continue;
+            }
             let now = Instant::now();
             for mut job in jobs.drain(..) {
                 job.caller.taken(now);
-                match is_current {
-                    true => self.serve_local_state(job),
-                    false => job.caller.fail(Failure::NotLeader { leader: None }),
-                }
+                job.caller.fail(Failure::NotLeader { leader: None });
             }
         }
     }

@@ -23,6 +23,7 @@ use caucus_api::shard::{
 };
 use caucus_api::{Failure, ReplyBody, limits};
 use caucus_engine::Reader;
+use caucus_metrics::overload::RequestQueue;
 use caucus_planted as planted;
 use caucus_raft::{ConfirmError, run_blocking};
 use caucus_ring::Vnode;
@@ -31,6 +32,7 @@ use caucus_state::paging::Pages;
 use caucus_state::txn::ReadWriteSet;
 use caucus_state::versions::{self, Needs, ReadAt};
 use caucus_state::{COPY_LOCK, ReplicaView, Scope};
+use caucus_sync::atomic::AtomicU64;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;
 
@@ -120,6 +122,8 @@ pub(crate) struct Reads {
     pub(crate) replica: Arc<LocalReplica>,
     pub(crate) waiting: Arc<Semaphore>,
     pub(crate) pages: Pages<Scope>,
+    /// The bytes that the current round has scanned on async workers.
+    pub(crate) round_bytes: AtomicU64,
     /// Shared by all groups of the node.
     pub(crate) scans: Arc<Scans>,
     /// Reaches this group's leader from a follower.
@@ -133,6 +137,7 @@ impl Reads {
         let mut jobs = Vec::new();
         while gather(&mut queue, &mut jobs).await {
             self.replica.meters.read_round.record(jobs.len() as f64);
+            let delay = jobs[0].caller.arrived.elapsed();
             // Collected after the reads arrived, so the waits cover all writes that were in flight then.
             let mut waits: Vec<InFlightWait> =
                 jobs.iter().map(|job| self.wait_for(&job.what)).collect();
@@ -142,12 +147,9 @@ impl Reads {
                         jobs.extend(std::iter::from_fn(|| queue.try_recv().ok()));
                         waits.resize_with(jobs.len(), InFlightWait::default);
                     }
-                    let now = Instant::now();
-                    for (mut job, wait) in jobs.drain(..).zip(waits) {
-                        job.caller.taken(now);
-                        job.confirmed_term = term;
-                        self.serve_when_settled(job, wait);
-                    }
+                    RequestQueue::Read.record_delay(delay);
+                    jobs.iter_mut().for_each(|job| job.confirmed_term = term);
+                    self.serve_round(&mut jobs, waits).await;
                 }
                 Err(error) => {
                     let failure = confirm_failure(error);
@@ -233,6 +235,9 @@ impl Reads {
                     Err(_) => return self.fail(job, blocked_by_transaction()),
                 }
             }
+            if let Some(cause) = job.obsolete(Instant::now()) {
+                return self.shed(job, cause);
+            }
             let stopped = if job.class == Class::Inline {
                 self.serve(job)
             } else {
@@ -269,11 +274,8 @@ impl Reads {
             Some(barrier) if pinned.is_some_and(|at| at < view.highest) => barrier.position,
             Some(_) | None => view.position(),
         });
-        let mut scanned = 0;
-        let executed = self.execute(&job, pinned, &view, &mut scanned);
-        job.caller.scanned_bytes += scanned;
-        match executed {
-            None => return Some(job.into_long()),
+        match self.execute_within_budget(&mut job, pinned, &view) {
+            None => return Some(job),
             Some(Ok((body, revision))) => {
                 self.replica.meters.read.increment(1);
                 job.charge(&body);

@@ -54,7 +54,7 @@ impl Reads {
                 return this.fail(job, failure);
             }
             let engine = this.replica.group.view().engine().clone();
-            // A listing that exceeds the inline budget is admitted a second time.
+            // A listing that exceeds its budget is admitted again.
             while let Some(admitted) = this.admit(job).await {
                 let this = this.clone();
                 let answer = move || this.answer_unconfirmed(admitted);
@@ -135,11 +135,9 @@ impl Reads {
             self.fail(job, Failure::Invalid(why.to_owned()));
             return None;
         }
-        let mut scanned = 0;
-        let executed = self.execute(&job, None, &self.replica.published.view(), &mut scanned);
-        job.caller.scanned_bytes += scanned;
+        let executed = self.execute_within_budget(&mut job, None, &self.replica.published.view());
         match executed {
-            None => return Some(job.into_long()),
+            None => return Some(job),
             Some(Ok((body, _))) => {
                 self.replica.meters.read.increment(1);
                 let revision = at.unwrap_or(job.caller.at_least);

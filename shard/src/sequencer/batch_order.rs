@@ -108,6 +108,7 @@ mod tests {
                     keys: WriteKeys::Many(set),
                     step: step.clone(),
                     session: place,
+                    is_liveness: false,
                     term: None,
                     encoded: Bytes::new(),
                     revisions: 1,

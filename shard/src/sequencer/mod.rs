@@ -43,7 +43,7 @@ use caucus_state::txn::ReadWriteSet;
 use caucus_state::{NO_REVISION, WriteKeys};
 use caucus_sync::Mutex;
 use prost::Message;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Duration, Instant, timeout};
 use tokio_util::sync::DropGuard;
 
@@ -55,6 +55,7 @@ use crate::replica::LocalReplica;
 use crate::replica::inflight::InFlightTicket;
 use crate::txn::TxnCoordinator;
 use crate::write::job::{Step, WriteJob};
+use crate::write::queue::WriteQueue;
 use crate::write::revisions::Revisions;
 
 /// The maximum bytes that an entry may replace while disk space is low. Replaced records are retained for a while, and
@@ -102,7 +103,7 @@ struct Slot {
 /// The sequencer task and its dependencies.
 pub(crate) struct Sequencer {
     pub(crate) replica: Arc<LocalReplica>,
-    pub(crate) queue: mpsc::Receiver<WriteJob>,
+    pub(crate) queue: WriteQueue,
     pub(crate) locks: LockQueue,
     pub(crate) txns: TxnCoordinator,
     pub(crate) revisions: Revisions,
@@ -134,7 +135,7 @@ impl Sequencer {
             let gathered = Gathered::new(first, &mut jobs, &mut ready);
             self.gather(&slots, gathered, follows_cleanup).await;
             self.batching.record(jobs.len());
-            fail_late(&mut jobs, || Failure::Deadline { unknown: false });
+            self.queue.close_batch(&mut jobs);
             let leadership = self.replica.group.leadership();
             if !leadership.here {
                 let leader = leadership.leader;
@@ -187,11 +188,11 @@ impl Sequencer {
         loop {
             self.batching.collect().await;
             self.locks.release(gathered.ready);
-            let queued = self.queue.len().min(self.options.batch_writes_max);
+            let queued = self.queue.queued().min(self.options.batch_writes_max);
             gathered.jobs.reserve(queued);
+            let now = Instant::now();
             while !gathered.is_full(&self.options)
-                && let Some(job) =
-                    (gathered.ready.pop_front()).or_else(|| self.queue.try_recv().ok())
+                && let Some(job) = (gathered.ready.pop_front()).or_else(|| self.queue.try_recv(now))
             {
                 gathered.take(job, &self.options);
             }
@@ -294,6 +295,15 @@ impl Sequencer {
         }
     }
 
+    /// Returns the number of writes in a full pipeline of such batches, or `None` for a small batch, whose cost is mostly
+    /// fixed.
+    fn pipeline_writes(&self, jobs: &[WriteJob]) -> Option<u32> {
+        let bytes = || jobs.iter().map(|job| job.encoded.len()).sum::<usize>();
+        let is_large = jobs.len() >= self.options.pipelined_writes_min
+            || bytes() >= self.options.pipelined_bytes_min;
+        is_large.then_some((jobs.len() * self.options.entries_in_flight_max) as u32)
+    }
+
     /// Proposes an entry with its granted revisions. `slot` is its in-flight slot.
     async fn propose(
         &mut self,
@@ -325,6 +335,8 @@ impl Sequencer {
         match answer {
             Ok(answer) => {
                 let invitation = self.invitation(term, &jobs);
+                let (load, backlog) = (self.queue.load.clone(), self.pipeline_writes(&jobs));
+                let shortest_timeout = jobs.iter().map(WriteJob::timeout).min();
                 tokio::spawn(async move {
                     let (mut jobs, result) = answered(jobs, answer).await;
                     if let (Some(invitation), [Some(job)], Ok(_)) =
@@ -332,9 +344,12 @@ impl Sequencer {
                     {
                         invitation.attach_to(job);
                     }
-                    meters
-                        .entry_seconds
-                        .record(proposed.elapsed().as_secs_f64());
+                    let latency = proposed.elapsed();
+                    meters.entry_seconds.record(latency.as_secs_f64());
+                    load.served(backlog.and_then(|writes| latency.checked_div(writes)));
+                    if jobs.iter().any(Option::is_none) {
+                        load.missed(shortest_timeout.unwrap_or_default());
+                    }
                     finish(jobs, result, ticket, &txns, &meters);
                     drop(slot);
                 });

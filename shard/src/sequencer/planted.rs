@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use tokio::time::Instant;
+
 use super::Sequencer;
 use crate::write::job::{Step, WriteJob};
 
@@ -14,7 +16,7 @@ impl Sequencer {
     /// Adds writes to a batch whose revisions were already requested.
     pub(super) fn join_late(&mut self, jobs: &mut Vec<WriteJob>) {
         if caucus_planted::is(caucus_planted::JOINS_AFTER_ASK) {
-            jobs.extend((0..LATE_MAX).map_while(|_| self.queue.try_recv().ok()));
+            jobs.extend((0..LATE_MAX).map_while(|_| self.queue.try_recv(Instant::now())));
         }
     }
 
@@ -29,7 +31,7 @@ impl Sequencer {
             return jobs;
         }
         tokio::time::sleep(LATE_GRANT).await;
-        let queued = std::iter::from_fn(|| self.queue.try_recv().ok());
+        let queued = std::iter::from_fn(|| self.queue.try_recv(Instant::now()));
         let (mut commits, others): (Vec<_>, Vec<_>) =
             queued.partition(|job| matches!(job.step, Some(Step::End { commits: true, .. })));
         for job in others {

@@ -17,6 +17,7 @@ mod oracle;
 mod oracle_outage;
 mod order;
 mod other_groups;
+mod overload;
 mod read_waits;
 mod reads;
 mod replicas;

@@ -263,6 +263,7 @@ impl TxnCoordinator {
             keys: WriteKeys::Nothing,
             step: Some(Step::Forget),
             session: 0,
+            is_liveness: false,
             term: None,
             encoded: forget.encode_to_vec().into(),
             revisions: 1,
@@ -274,10 +275,11 @@ impl TxnCoordinator {
 
     /// Queues a step that finishes work in the state. Only a full queue needs a task, which waits for space.
     fn send_step(&self, job: WriteJob) {
-        let Err(full) = self.parts.writes.try_send(job) else {
+        let Err(full) = self.parts.writes.lane(&job).try_send(job) else {
             return;
         };
-        let (job, writes) = (full.into_inner(), self.parts.writes.clone());
+        let job = full.into_inner();
+        let writes = self.parts.writes.lane(&job).clone();
         tokio::spawn(async move {
             match tokio::time::timeout_at(job.deadline, writes.reserve_owned()).await {
                 Ok(Ok(place)) => _ = place.send(job),

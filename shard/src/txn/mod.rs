@@ -28,6 +28,7 @@ use std::sync::{Arc, MutexGuard};
 use bytes::Bytes;
 use caucus_api::shard::{Reply, RequestId, Txn, TxnDone, Write};
 use caucus_api::{Failure, ReplyBody, RequestBody, WriteAction};
+use caucus_metrics::overload::{RequestQueue, ShedCause};
 use caucus_planted as planted;
 use caucus_ring::{ClusterMap, FormatLevel};
 use caucus_state::WriteKeys;
@@ -47,6 +48,7 @@ use crate::other_groups::OtherGroups;
 use crate::read::{ReadJob, ReadRequest};
 use crate::replica::LocalReplica;
 use crate::write::job::{MarkedGrant, Step, WriteJob};
+use crate::write::queue::WriteSender;
 use crate::write::revisions::Revisions;
 use crate::write::seniority::{RetryMemory, TxnAge};
 
@@ -67,7 +69,7 @@ struct Inner {
     replica: Arc<LocalReplica>,
     others: Arc<dyn OtherGroups>,
     driven: Arc<LiveAttempts>,
-    writes: mpsc::Sender<WriteJob>,
+    writes: WriteSender,
     reads: mpsc::Sender<ReadJob>,
     maps: watch::Receiver<Option<Arc<ClusterMap>>>,
     names: AttemptIds,
@@ -82,7 +84,7 @@ impl TxnCoordinator {
         replica: Arc<LocalReplica>,
         others: Arc<dyn OtherGroups>,
         driven: Arc<LiveAttempts>,
-        writes: mpsc::Sender<WriteJob>,
+        writes: WriteSender,
         reads: mpsc::Sender<ReadJob>,
         revisions: Revisions,
         maps: watch::Receiver<Option<Arc<ClusterMap>>>,
@@ -127,7 +129,8 @@ impl TxnCoordinator {
 
     /// Queues a write, which then gets a new revision.
     pub(crate) fn send(&self, job: WriteJob) {
-        if let Err(full) = self.parts.writes.try_send(job) {
+        if let Err(full) = self.parts.writes.lane(&job).try_send(job) {
+            RequestQueue::Write.count_shed(ShedCause::Full);
             full.into_inner().caller.fail(queue_is_full("writes"));
         }
     }
@@ -216,6 +219,8 @@ impl TxnCoordinator {
         let job = WriteJob {
             caller,
             keys,
+            // An internal write that is not a transaction step maintains a lease.
+            is_liveness: step.is_none(),
             step,
             session: 0,
             term,
@@ -226,7 +231,7 @@ impl TxnCoordinator {
             early_grant,
         };
         // Wait for queue space, because the step finishes work that is already in the state.
-        let sent = timeout_at(deadline, self.parts.writes.send(job)).await;
+        let sent = timeout_at(deadline, self.parts.writes.lane(&job).send(job)).await;
         if !matches!(sent, Ok(Ok(()))) {
             return Err(Failure::Deadline { unknown: false });
         }
@@ -299,6 +304,7 @@ impl TxnCoordinator {
         let (caller, answer) = Caller::here();
         let job = ReadJob::new(caller, rules_version, what, deadline);
         if self.parts.reads.try_send(job).is_err() {
+            RequestQueue::Read.count_shed(ShedCause::Full);
             return Err(queue_is_full("reads"));
         }
         body(answer.await.ok().inspect(|reply| self.add_cost(reply)))

@@ -14,6 +14,7 @@ use std::pin::{Pin, pin};
 
 use caucus_api::shard::{Abort, Operation, Part, Prepare, Problem, Settle, Txn, Unit, Write};
 use caucus_api::{Failure, ReplyBody, RequestBody, WriteAction};
+use caucus_metrics::overload::{RequestQueue, ShedCause};
 use caucus_planted as planted;
 use caucus_ring::FormatLevel;
 use caucus_state::WriteKeys;
@@ -58,12 +59,17 @@ impl TxnCoordinator {
         guess: bool,
     ) {
         let Ok(place) = self.parts.driving.clone().try_acquire_owned() else {
+            RequestQueue::Transaction.count_shed(ShedCause::Full);
             let busy = Failure::Busy("cross-group transactions".to_owned());
             return job.caller.fail(busy);
         };
         let this = self.metered();
         tokio::spawn(async move {
             let begun = Instant::now();
+            if job.deadline <= begun {
+                RequestQueue::Transaction.count_shed(ShedCause::Expired);
+                return job.caller.fail(Failure::Deadline { unknown: false });
+            }
             let id = write.id.unwrap_or_default();
             let mut age = this.ages().remove(id).unwrap_or_default();
             let end = this

@@ -17,6 +17,8 @@ pub(crate) struct WriteJob {
     /// The write's role in a transaction, as far as the sequencer needs it.
     pub(crate) step: Option<Step>,
     pub(crate) session: u64,
+    /// Whether the write [passes ordinary ones](Write::is_liveness) in the queue.
+    pub(crate) is_liveness: bool,
     /// The only term in which the write may be sequenced, if restricted.
     pub(crate) term: Option<u64>,
     pub(crate) encoded: Bytes,
@@ -47,6 +49,11 @@ pub(crate) type MarkedGrant = (Box<EarlyGrant>, Box<ReadMark>);
 pub(crate) const KEY_ORDERED: u64 = u64::MAX;
 
 impl WriteJob {
+    /// Returns the time from the write's arrival to its deadline.
+    pub(crate) fn timeout(&self) -> Duration {
+        self.deadline.saturating_duration_since(self.caller.arrived)
+    }
+
     /// Returns the time at which the write leaves the lock queue. A participant's Prepare leaves before its deadline:
     /// an overloaded queue would otherwise pass the lock only to attempts that are about to be aborted.
     pub(crate) fn wait_deadline(&self) -> Instant {

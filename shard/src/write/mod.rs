@@ -2,5 +2,6 @@
 
 pub(crate) mod job;
 pub(crate) mod no_op;
+pub(crate) mod queue;
 pub(crate) mod revisions;
 pub(crate) mod seniority;

@@ -11,6 +11,8 @@ use tokio_util::sync::CancellationToken;
 
 /// The bytes that a scan may read on an async worker, and between two checks of its deadline.
 const STEP_BYTES: usize = 512 << 10;
+/// The bytes that a scan may read on an async worker while larger scans must wait.
+const CHEAP_BYTES: usize = 4 << 10;
 /// Added for each record, so that many small records cost as much as their processing does.
 const RECORD_OVERHEAD_BYTES: usize = 64;
 
@@ -49,6 +51,14 @@ impl Budget {
             gone: None,
             step_bytes: 0,
             scanned_bytes: 0,
+        }
+    }
+
+    /// Creates an inline budget that suffices only for a few records.
+    pub fn cheap() -> Budget {
+        Budget {
+            step_bytes: STEP_BYTES - CHEAP_BYTES,
+            ..Budget::inline()
         }
     }
 

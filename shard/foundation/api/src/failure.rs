@@ -5,6 +5,8 @@ use crate::shard::{Error, error::Code};
 
 /// The queue name of [`Failure::too_many_listings`]. It is sent between nodes, so the text must not change.
 const LISTINGS: &str = "long listings";
+/// The cause in [`Failure::overloaded`]. It is sent between nodes, so the text must not change.
+const OVERLOADED: &str = "the group is overloaded";
 /// The cause in [`Failure::compacted_during_read`]. It is sent between nodes, so the text must not change.
 const COMPACTED: &str = "the revision was compacted";
 /// The end of the cause in [`Failure::leader_short_of_space`]. It is sent between nodes, so the text must not change.
@@ -86,6 +88,16 @@ impl Failure {
     /// Whether this is [`Failure::too_many_listings`]. Unlike other full queues, that one does not drain within a retry.
     pub fn is_too_many_listings(&self) -> bool {
         matches!(self, Failure::Busy(queue) if queue == LISTINGS)
+    }
+
+    /// The replica refused the request before any work, because its queue is too long for the request's deadline.
+    pub fn overloaded() -> Failure {
+        Failure::Busy(OVERLOADED.to_owned())
+    }
+
+    /// Whether this is [`Failure::overloaded`]. A retry within the same deadline would only add load.
+    pub fn is_overloaded(&self) -> bool {
+        matches!(self, Failure::Busy(cause) if cause == OVERLOADED)
     }
 
     /// A compaction passed the revision of a read-only transaction. A retry reads at a newer revision.

@@ -44,6 +44,7 @@ pub mod holds;
 pub mod interests;
 pub mod latches;
 pub mod limits;
+mod liveness;
 pub mod quota;
 pub mod range;
 pub mod recovery;
