@@ -158,6 +158,8 @@ struct StallSamples {
     quorum: QuorumWait,
     /// Whether no quorum has accepted a heartbeat within the limit.
     lacks_quorum: bool,
+    /// Whether the node is shutting down.
+    is_stopping: bool,
     /// The time for which only the core has been waited for. It counts samples, because a paused process has not hung.
     core_hang: Duration,
 }
@@ -173,6 +175,11 @@ impl Stalls {
         // Every append calls this, and the read lock is cheaper.
         let is_new = *self.abandoned_term.borrow() < term;
         is_new && self.abandoned_term.send_if_modified(raise)
+    }
+
+    /// Counts the replica as unresponsive from its next sample. If all nodes stop at once, no client port accepts keepalives.
+    pub(crate) fn set_stopping(&self) {
+        self.lock().is_stopping = true;
     }
 
     /// Returns the longest recent stall.
@@ -238,7 +245,9 @@ impl Stalls {
     /// `own` is the longest stall whose cause is not the quorum.
     fn review_responsiveness(&self, own: Option<Stall>, limit: Duration) {
         let longest = own.max(stall(StallCause::Quorum, self.confirmation.since()));
-        let is_unresponsive = self.lacks_quorum() || longest.is_some_and(|it| it.lasted >= limit);
+        let is_stopping = self.lock().is_stopping;
+        let is_unresponsive =
+            is_stopping || self.lacks_quorum() || longest.is_some_and(|it| it.lasted >= limit);
         let change = |was: &mut bool| std::mem::replace(was, is_unresponsive) != is_unresponsive;
         self.is_unresponsive.send_if_modified(change);
     }
@@ -306,6 +315,14 @@ impl StallSamples {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stopping_replica_is_unresponsive() {
+        let stalls = Stalls::default();
+        stalls.set_stopping();
+        stalls.review_responsiveness(None, Duration::from_secs(1));
+        assert!(*stalls.is_unresponsive.borrow());
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_slow_quorum_makes_its_leader_unresponsive_only_without_confirmations() {

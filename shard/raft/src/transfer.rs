@@ -168,8 +168,9 @@ impl Group {
         }
     }
 
-    /// Stops this replica from campaigning, because its node is shutting down.
+    /// Stops this replica from campaigning and from expiring leases, because its node is shutting down.
     pub(crate) fn stop_campaigning(&self) {
+        self.log.stalls.set_stopping();
         self.transfer_gate
             .is_campaigning_disabled
             .store(true, Ordering::Relaxed);

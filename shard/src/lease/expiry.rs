@@ -275,6 +275,8 @@ impl ExpiryQueue {
             return KeepAliveResult::Gone;
         }
         live.is_extended = false;
+        // Only the acknowledgement needs the log. The lease must not expire while its keepalive waits for it.
+        live.until = live.until.max(arrived + live.ttl);
         if live.busy {
             return KeepAliveResult::Busy;
         }
@@ -282,7 +284,6 @@ impl ExpiryQueue {
             live.busy = true;
             return KeepAliveResult::Renew { grant: live.grant };
         }
-        live.until = live.until.max(arrived + live.ttl);
         KeepAliveResult::Renewed { ttl: live.ttl }
     }
 
@@ -397,7 +398,7 @@ mod tests {
         let (mut expiry, begun) = expiry(&[(7, lease(3, 8))]);
         let checkpoint = |rest| Some((7, Due::Checkpoint { grant: 3, rest }));
         assert_eq!(expiry.next_due(begun + 4 * S), checkpoint(4 * S));
-        assert_eq!(expiry.keep_alive(7, begun + 4 * S), KeepAliveResult::Busy);
+        assert_eq!(expiry.keep_alive(7, begun), KeepAliveResult::Busy);
         expiry.checkpointed(7, 3, Some(4 * S));
         assert_eq!(expiry.next_due(begun + 6 * S), checkpoint(2 * S));
         expiry.checkpointed(7, 3, Some(2 * S));
@@ -416,7 +417,16 @@ mod tests {
             KeepAliveResult::Renew { grant: 3 }
         );
         assert!(!expiry.renewed(7, 3, begun + 12 * S, false));
-        assert_eq!(expiry.rest(7, begun + 12 * S), Some(3 * S));
+        assert_eq!(expiry.rest(7, begun + 12 * S), Some(8 * S));
+    }
+
+    #[test]
+    fn a_keepalive_behind_a_slow_checkpoint_prevents_the_expiry() {
+        let (mut expiry, begun) = expiry(&[(7, lease(3, 10))]);
+        assert!(expiry.next_due(begun + 5 * S).is_some());
+        assert_eq!(expiry.keep_alive(7, begun + 6 * S), KeepAliveResult::Busy);
+        expiry.checkpointed(7, 3, Some(5 * S));
+        assert_eq!(expiry.next_due(begun + 11 * S), None);
     }
 
     #[test]
