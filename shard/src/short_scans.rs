@@ -48,6 +48,7 @@ impl ShortScans {
         let mut waiter = ThreadWaiter {
             queue: self,
             since: Instant::now(),
+            deadline,
             has_started: false,
         };
         let Ok(Ok(thread)) = timeout_at(deadline, self.threads.clone().acquire_owned()).await
@@ -68,6 +69,7 @@ impl ShortScans {
 struct ThreadWaiter<'a> {
     queue: &'a ShortScans,
     since: Instant,
+    deadline: Instant,
     has_started: bool,
 }
 
@@ -90,9 +92,10 @@ impl ThreadWaiter<'_> {
 
 impl Drop for ThreadWaiter<'_> {
     fn drop(&mut self) {
-        // A cancellation counts too, because a caller's timeout can end just before the deadline here.
-        if !self.has_started {
-            self.queue.load.missed(self.since.elapsed());
+        let timeout = self.deadline.saturating_duration_since(self.since);
+        // A late cancellation counts too, because a caller's timeout can end just before the deadline here.
+        if !self.has_started && self.since.elapsed() >= timeout * 3 / 4 {
+            self.queue.load.missed(timeout);
         }
         if self.queue.waiting.fetch_sub(1, Ordering::Relaxed) == 1 {
             *self.queue.sample() = None;

@@ -41,7 +41,7 @@ impl Lessor {
         if let Err(failure) = self.check(&call, rules_version) {
             return caller.fail(failure);
         }
-        let permits = match matches!(call, Call::KeepAlive(_)) {
+        let permits = match matches!(call, Call::KeepAlive(_) | Call::Show(_)) {
             true => &self.keepalives,
             false => &self.calls,
         };

@@ -49,7 +49,7 @@ const ENDINGS_MAX: usize = 1;
 const SINGLE_ENDINGS_MAX: usize = 64;
 /// The maximum number of concurrent checkpoints per group.
 const CHECKPOINTS_MAX: usize = 256;
-/// The maximum number of concurrent keepalives, and that of other requests from routers.
+/// The maximum number of concurrent keepalives and lookups, and that of other requests from routers.
 pub(crate) const CALLS_MAX: usize = 16_384;
 /// The delay before a retry.
 const RETRY_DELAY: Duration = Duration::from_millis(200);

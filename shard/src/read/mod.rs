@@ -23,7 +23,7 @@ use caucus_api::shard::{
 };
 use caucus_api::{Failure, ReplyBody, limits};
 use caucus_engine::Reader;
-use caucus_metrics::overload::RequestQueue;
+use caucus_metrics::overload::{RequestQueue, ShedCause};
 use caucus_planted as planted;
 use caucus_raft::{ConfirmError, run_blocking};
 use caucus_ring::Vnode;
@@ -205,6 +205,7 @@ impl Reads {
             }
         }
         let Ok(place) = self.waiting.clone().try_acquire_owned() else {
+            RequestQueue::Read.count_shed(ShedCause::Full);
             return self.fail(job, Failure::Busy("blocked reads".to_owned()));
         };
         let this = self.clone();

@@ -20,6 +20,7 @@ use std::sync::Arc;
 
 use caucus_api::shard::{Evaluate, Part, Resolve, Txn, TxnDone, Unit};
 use caucus_api::{Failure, ReplyBody, RequestBody};
+use caucus_metrics::overload::{RequestQueue, ShedCause};
 use caucus_raft::run_blocking;
 use caucus_state::txn::{self, ExecError, View};
 use caucus_state::versions::ReadAt;
@@ -43,6 +44,7 @@ impl Reads {
             job = long;
         }
         let Ok(place) = self.waiting.clone().try_acquire_owned() else {
+            RequestQueue::Read.count_shed(ShedCause::Full);
             return self.fail(job, Failure::Busy("blocked reads".to_owned()));
         };
         let this = self.clone();

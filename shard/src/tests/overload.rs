@@ -118,8 +118,9 @@ async fn probes_and_keepalives_pass_full_queues() {
     };
     let [_, read] = [(); 2].map(|()| cluster.send(1, cluster.get(&key)));
     let probe = cluster.send(1, cluster.list(b"", b"\0"));
+    let missing = cluster.lease_id(1, 1);
     for _ in 0..CALLS_MAX {
-        lease(Call::Show(LeaseIds::default()));
+        lease(Call::Revoke(missing));
     }
     let list = lease(Call::List(Unit {}));
     let keepalive = lease(Call::KeepAlive(LeaseIds { ids: vec![id] }));

@@ -7,6 +7,7 @@
 use bytes::Bytes;
 use caucus_api::shard::{TxnDone, Unit, Write};
 use caucus_api::{Failure, ReplyBody, WriteAction};
+use caucus_metrics::overload::{RequestQueue, ShedCause};
 use prost::Message;
 use tokio::time::Instant;
 
@@ -19,6 +20,7 @@ impl TxnCoordinator {
     /// reports.
     pub(crate) fn read_only(&self, mut job: WriteJob, unsure: bool) {
         let Ok(place) = self.parts.waiting.clone().try_acquire_owned() else {
+            RequestQueue::Transaction.count_shed(ShedCause::Full);
             return job
                 .caller
                 .fail(Failure::Busy("read-only transactions".to_owned()));

@@ -6,6 +6,18 @@ use crate::shard::lease_call::Call;
 use crate::shard::{List, Operation, Request, Txn, Write};
 use crate::{LeaseStepKind, RequestBody, TxnOp, WriteAction};
 
+/// The prefixes of the keys by which recipes coordinate their clients, and of recorded responses.
+const COORDINATION: [&str; 6] = [
+    "/@barrier/",
+    "/@election/",
+    "/@lock/",
+    "/@member/",
+    "/@request/",
+    "/@service/",
+];
+/// The maximum number of operations in a client's liveness write.
+const OPERATIONS_MAX: usize = 4;
+
 impl Request {
     /// Calls [`RequestBody::is_liveness`].
     pub fn is_liveness(&self) -> bool {
@@ -17,9 +29,10 @@ impl RequestBody {
     /// Whether this is a liveness request. An encoded write never is; see [`Write::is_liveness`].
     pub fn is_liveness(&self) -> bool {
         match self {
+            // A user's keepalive first looks up the owner of its lease.
             RequestBody::Lease(lease) => matches!(
                 lease.call,
-                Some(Call::KeepAlive(_) | Call::Revoke(_) | Call::RevokeChecked(_))
+                Some(Call::KeepAlive(_) | Call::Show(_) | Call::Revoke(_) | Call::RevokeChecked(_))
             ),
             RequestBody::List(list) => is_probe(list),
             body => matches!(body, RequestBody::ReadIndex(_) | RequestBody::CheckTxn(_)),
@@ -33,33 +46,54 @@ fn is_probe(list: &List) -> bool {
 }
 
 impl Write {
-    /// Whether the write resumes a session, or is one of the steps by which leaders maintain leases.
+    /// Whether the write resumes a session, releases a recipe's entry, or is a leader's step on a lease.
     pub fn is_liveness(&self) -> bool {
         match &self.action {
-            Some(WriteAction::Txn(txn)) => matches!(&txn.then[..], [only] if is_attach(only)),
+            Some(WriteAction::Txn(txn)) => {
+                txn.otherwise.is_empty()
+                    && (1..=OPERATIONS_MAX).contains(&txn.then.len())
+                    && txn.then.iter().all(resumes_or_releases)
+            }
             action => matches!(action, Some(WriteAction::Own(_))),
         }
     }
 
-    /// Whether an overloaded group may refuse the write. A delete may release a lock, the later steps of a transaction
+    /// Whether an overloaded group may refuse the write. A delete may release a lock, the steps after a Prepare
     /// finish admitted work, and ZooKeeper's protocol has no error for overload.
     pub fn is_sheddable(&self) -> bool {
         match &self.action {
             Some(WriteAction::Txn(txn)) => may_put(txn),
             Some(WriteAction::Prepare(prepare)) => prepare.txn.as_ref().is_some_and(may_put),
-            action => matches!(action, Some(WriteAction::Put(_))),
+            action => matches!(action, Some(WriteAction::Put(_))) && !coordinates(&self.key),
         }
     }
 }
 
-fn is_attach(operation: &Operation) -> bool {
-    matches!(&operation.operation, Some(TxnOp::Lease(step)) if step.kind() == LeaseStepKind::Attach)
+fn coordinates(key: &[u8]) -> bool {
+    COORDINATION
+        .iter()
+        .any(|prefix| key.starts_with(prefix.as_bytes()))
+}
+
+fn resumes_or_releases(operation: &Operation) -> bool {
+    match &operation.operation {
+        Some(TxnOp::Lease(step)) => {
+            matches!(step.kind(), LeaseStepKind::Attach | LeaseStepKind::Drop)
+        }
+        Some(TxnOp::Remove(remove)) => remove
+            .span
+            .as_ref()
+            .is_some_and(|span| !span.range && coordinates(&span.start)),
+        Some(_) | None => false,
+    }
 }
 
 fn may_put(txn: &Txn) -> bool {
     let mut operations = txn.then.iter().chain(&txn.otherwise);
     operations.any(|operation| match &operation.operation {
-        Some(TxnOp::Place(_) | TxnOp::Change(_) | TxnOp::Sequence(_)) => true,
+        Some(TxnOp::Place(place)) => !coordinates(&place.key),
+        Some(TxnOp::Change(change)) => !coordinates(&change.key),
+        Some(TxnOp::Sequence(sequence)) => !coordinates(&sequence.prefix),
         Some(TxnOp::Txn(inner)) => may_put(inner),
         Some(TxnOp::Range(_) | TxnOp::Remove(_) | TxnOp::Lease(_) | TxnOp::Znodes(_)) | None => {
             false
@@ -76,11 +110,14 @@ mod tests {
     use crate::txn::{TxnBuilder, lease_step};
 
     #[test]
-    fn only_lease_steps_have_priority_and_only_puts_are_shed() {
+    fn lease_steps_and_releases_have_priority_and_only_ordinary_puts_are_shed() {
         let (key, new) = (Bytes::from_static(b"key"), TxnBuilder::new);
         let txn = |txn: TxnBuilder| WriteAction::Txn(txn.build());
         let attach = || new().lease(lease_step(LeaseStepKind::Attach, 1));
+        let lock = Bytes::from_static(b"/@lock/a/1");
         for (action, expected) in [
+            (txn(new().remove(&lock).drop(1)), (true, false)),
+            (txn(new().put(&lock, Put::default())), (false, false)),
             (txn(attach()), (true, false)),
             (WriteAction::Own(Txn::default()), (true, false)),
             (txn(attach().put(&key, Put::default())), (false, true)),
