@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use caucus_access::{Frontend, Peer};
+use caucus_access::{AdmissionPermit, Frontend, Peer};
 use caucus_api::shard::ZnodeId;
 use caucus_router::LeaseError;
 use caucus_zookeeper::{Code, Request, WatchOf, ZkResponse};
@@ -146,24 +146,53 @@ impl Client {
         if let Some(refused) = self.unauthenticated(&run) {
             return Box::pin(async move { (run, Ok(self.refuse_unauthenticated(refused).await)) });
         }
-        let deadline = self.deadline();
-        // A full queue hides the client's pings, so only timely responses keep the session alive.
-        self.frontend.bound_waits(self.session.session_timeout / 3);
         match run {
             ZkBatch::Reads(_) => Box::pin(async move {
+                let (permit, deadline) = self.admit(&run).await;
                 let ran = self.read_all(run.requests(), seen, deadline).await;
+                if let Some(permit) = permit {
+                    permit.finish(ran.is_ok());
+                }
                 (run, self.after_events(ran, deadline).await)
             }),
             ZkBatch::Writes(_) => Box::pin(async move {
+                let (permit, deadline) = self.admit(&run).await;
                 let ran = self.write_all(run.requests(), deadline).await;
+                if let Some(permit) = permit {
+                    permit.finish(ran.is_ok());
+                }
                 (run, self.after_events(ran, deadline).await)
             }),
+            // These requests maintain a session and its watches, and skip the gate. The expensive ones have their own queues.
             ZkBatch::Alone(_) => Box::pin(async move {
+                let deadline = self.start_clock();
                 let request = &run.requests()[0];
                 let ran = refused_on_error(request, self.alone(request, seen, deadline).await);
-                (run, self.after_events(ran, deadline).await)
+                // A restoration of watches can outlast the first deadline.
+                (run, self.after_events(ran, self.deadline()).await)
             }),
         }
+    }
+
+    /// Waits at the node's gate, and returns the batch's deadline. A connection runs one batch at a time, so priority
+    /// cannot reorder its requests.
+    async fn admit(&self, batch: &ZkBatch) -> (Option<AdmissionPermit<'_>>, Instant) {
+        // A single deletion may release a lock.
+        if matches!(batch.requests(), [only] if matches!(only.request, Request::Delete(_))) {
+            self.tree.gate.wait_priority().await;
+            return (None, self.start_clock());
+        }
+        let permit = self.tree.gate.wait().await;
+        // A wait at a user's own limit is no load.
+        let permit = (!self.frontend.has_cost_limit()).then_some(permit);
+        (permit, self.start_clock())
+    }
+
+    /// Returns the deadline of a batch that starts now.
+    fn start_clock(&self) -> Instant {
+        // A wait at a user's limit also delays the session's later requests, which may release locks.
+        self.frontend.bound_waits(self.session.session_timeout / 3);
+        self.deadline()
     }
 
     /// Returns a result once all watch events up to the revisions in its responses and missed events have been queued,

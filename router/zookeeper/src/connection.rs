@@ -180,15 +180,24 @@ impl ZkConnection {
                 return Ok(());
             }
             let (has_room, takes_events) = (self.has_room(), self.may_write() && !is_finishing);
+            // A full queue hides the client's pings. While the node causes the delay, it acts as if they arrived.
+            let is_paused = !has_room && self.wire.out.is_empty() && !self.wire.is_input_closed;
+            let timeout = self.client.session.session_timeout;
+            let hidden_ping = is_paused.then(|| sleep_until(last_activity + timeout / 4));
             tokio::select! {
                 biased;
                 moved = self.wire.transfer(has_room) => {
                     let moved = moved?;
-                    // A full queue hides the client's pings, so its download proves that it is alive.
+                    // Behind a full queue, a download proves that the client is alive.
                     if moved.has_received || (moved.has_sent && !has_room) {
                         last_activity = Instant::now();
-                        self.place.record_message(last_activity).await;
+                        self.record_activity(last_activity).await?;
                     }
+                }
+                Some(()) = OptionFuture::from(hidden_ping) => {
+                    last_activity = Instant::now();
+                    self.record_activity(last_activity).await?;
+                    self.pings += 1;
                 }
                 Some((ran, took)) = OptionFuture::from(self.run.as_mut().map(RunningZkBatch::finish)) => {
                     self.run = None;
@@ -202,6 +211,22 @@ impl ZkConnection {
                 timer.as_mut().reset(self.check_timeouts(last_activity)?);
             }
         }
+    }
+
+    /// Waits until the lease covers a message. The batch continues, because other sessions may share its reads.
+    async fn record_activity(&mut self, now: Instant) -> Result<(), ZkFailure> {
+        let (ran, took) = {
+            let mut covered = pin!(self.place.record_message(now));
+            let finished = tokio::select! {
+                biased;
+                () = &mut covered => return Ok(()),
+                Some(finished) = OptionFuture::from(self.run.as_mut().map(RunningZkBatch::finish)) => finished,
+            };
+            self.run = None;
+            covered.await;
+            finished
+        };
+        self.finish_batch(ran.1?, took)
     }
 
     fn check_timeouts(&self, last_activity: Instant) -> Result<Instant, ZkFailure> {

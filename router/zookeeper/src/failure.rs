@@ -17,8 +17,10 @@ pub(super) enum ZkFailure {
     Code(Code),
     /// The connection is closed without a response. The client reconnects and determines the request's outcome itself.
     Disconnect(String),
-    /// Like `Disconnect`, because the store is unavailable or overloaded.
+    /// Like `Disconnect`, because the store is unavailable.
     Store(String),
+    /// The store is overloaded. A read is repeated until its deadline, and anything else fails as with `Store`.
+    Busy(String),
     /// Full disks have refused a write. A client's request gets an error code, and anything else fails as with `Store`.
     NoSpace(String),
     /// A compaction up to this revision has overtaken a read, which starts again.
@@ -31,9 +33,10 @@ impl std::fmt::Display for ZkFailure {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             ZkFailure::Code(code) => write!(f, "error code {code:?}"),
-            ZkFailure::Disconnect(why) | ZkFailure::Store(why) | ZkFailure::NoSpace(why) => {
-                f.write_str(why)
-            }
+            ZkFailure::Disconnect(why)
+            | ZkFailure::Store(why)
+            | ZkFailure::Busy(why)
+            | ZkFailure::NoSpace(why) => f.write_str(why),
             ZkFailure::Compacted(revision) => {
                 write!(f, "history below revision {revision} has been compacted")
             }
@@ -47,7 +50,10 @@ impl ZkFailure {
     pub(super) fn is_server_error(&self) -> bool {
         matches!(
             self,
-            ZkFailure::Store(_) | ZkFailure::NoSpace(_) | ZkFailure::Compacted(_)
+            ZkFailure::Store(_)
+                | ZkFailure::Busy(_)
+                | ZkFailure::NoSpace(_)
+                | ZkFailure::Compacted(_)
         )
     }
 
@@ -68,6 +74,7 @@ impl ZkFailure {
             ZkFailure::Code(_)
             | ZkFailure::Disconnect(_)
             | ZkFailure::Store(_)
+            | ZkFailure::Busy(_)
             | ZkFailure::NoSpace(_)
             | ZkFailure::Compacted(_) => {
                 log_disconnect(protocol, from, &format!("{stage}{self}"));
@@ -99,6 +106,7 @@ impl From<Error> for ZkFailure {
             Reason::NoSpace(_) if error.outcome == Outcome::NotApplied => {
                 ZkFailure::NoSpace(error.to_string())
             }
+            Reason::Busy(_) => ZkFailure::Busy(error.to_string()),
             Reason::Compacted { revision } => ZkFailure::Compacted(*revision),
             Reason::Alarm(AlarmKind::NoSpace) => ZkFailure::Code(Code::QuotaExceeded),
             Reason::Alarm(AlarmKind::Corrupt) => ZkFailure::Code(Code::NotReadOnly),

@@ -108,10 +108,14 @@ async fn session(
     // A handshake has no error codes, so only the log can name the followed store.
     let is_primary = tree.frontend.check_primary();
     is_primary.map_err(|error| ZkFailure::Disconnect(error.to_string()))?;
-    tree.found(deadline).await?;
     match connect_request.session.cast_unsigned() {
-        0 => tree.open(session_timeout, deadline).await.map(Some),
+        0 => {
+            tree.found(deadline).await?;
+            tree.open(session_timeout, deadline).await.map(Some)
+        }
+        // A resumption reads nothing, because a read would wait behind those of other clients.
         id => {
+            tree.check_format_level()?;
             let password = connect_request.password.as_deref();
             // Copy, because the session would pin a request of any size.
             let secret = Bytes::copy_from_slice(password.unwrap_or_default());

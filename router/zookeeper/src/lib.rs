@@ -16,6 +16,7 @@
 
 mod acl;
 mod built_in;
+mod children;
 mod client;
 mod connection;
 mod disconnect;

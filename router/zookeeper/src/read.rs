@@ -1,26 +1,28 @@
 //! Read operations. Each request reads one revision: its result holds at every revision from `shown` to `at`.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use caucus_access::AuthAction;
-use caucus_api::range::prefix_end;
-use caucus_api::shard::{Directory, Item, ReadMode, Record, Znode};
+use caucus_api::shard::{Directory, ReadMode, Record, Znode, ZnodeAcl};
 use caucus_api::znode::{self, permission};
 use caucus_planted as planted;
 use caucus_ring::Revision;
-use caucus_router::{Listing, Page, Read};
+use caucus_router::Read;
+use caucus_sync::Backoff;
 use caucus_zookeeper::{Code, MultiStepResult, Request, Stat, ZkResponse};
 use futures::future::{BoxFuture, try_join, try_join_all};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 use super::acl;
 use super::client::{Client, ZkReadResult};
 use super::failure::ZkFailure;
 use super::stat::stat;
 use super::usage;
-use super::watches::ZkWatchKind;
+use super::watches::{ZkWatchKind, ZnodeSummary};
 
-/// The number of children listed per page.
-const PAGE: usize = 10_000;
+/// The delays before a read that an overloaded group has refused is repeated.
+const BUSY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 /// The number of reads of one request that execute concurrently.
 const STEPS_MAX: usize = 64;
 /// The maximum size of the data, names and ACLs in the response to a `multiRead`.
@@ -28,7 +30,7 @@ const MULTI_READ_BYTES_MAX: usize = 64 << 20;
 
 /// The state that a read observes.
 #[derive(Clone, Copy)]
-enum ZkReadPoint {
+pub(super) enum ZkReadPoint {
     /// The latest state, which is not older than this revision.
     Latest(u64),
     /// The state at exactly this revision.
@@ -36,7 +38,7 @@ enum ZkReadPoint {
 }
 
 impl ZkReadPoint {
-    fn exact(self) -> Option<Revision> {
+    pub(super) fn exact(self) -> Option<Revision> {
         match self {
             ZkReadPoint::Latest(_) => None,
             ZkReadPoint::At(revision) => Some(Revision(revision)),
@@ -45,7 +47,7 @@ impl ZkReadPoint {
 }
 
 /// A znode as it was read.
-struct LoadedZnode {
+pub(super) struct LoadedZnode {
     record: Record,
     znode: Znode,
     directory: Option<Directory>,
@@ -132,16 +134,27 @@ impl Client {
         deadline: Instant,
     ) -> BoxFuture<'a, Result<ZkReadResult, ZkFailure>> {
         Box::pin(async move {
+            let mut backoff = BUSY_BACKOFF;
             loop {
                 let (mut at, mut shown) = (u64::MAX, 0);
                 let answer = self.answer(request, point, deadline, (&mut at, &mut shown));
-                let answer = match (answer.await, point) {
+                let answer = answer.await;
+                let answer = match (answer, point) {
                     (Ok(answer), _) => Ok(answer),
                     (Err(ZkFailure::Code(code)), _) => Err(code),
                     (Err(ZkFailure::Compacted(oldest)), ZkReadPoint::Latest(seen))
                         if oldest > seen =>
                     {
                         point = ZkReadPoint::Latest(oldest);
+                        continue;
+                    }
+                    // The protocol has no error that clients retry, and a reconnect would add load.
+                    (Err(busy @ ZkFailure::Busy(_)), _) => {
+                        let retry_at = Instant::now() + backoff.next_delay();
+                        if retry_at >= deadline {
+                            return Err(busy);
+                        }
+                        sleep_until(retry_at).await;
                         continue;
                     }
                     (Err(cut), _) => return Err(cut),
@@ -181,12 +194,11 @@ impl Client {
         match request {
             Request::GetChildren(_) | Request::GetChildren2(_) => {
                 let children = self.children(path, point, deadline, (at, shown));
-                let (names, node) = Box::pin(children).await?;
-                let names = names.into_iter().map(|name| text(&name)).collect();
-                return Ok(match request {
-                    Request::GetChildren(_) => ZkResponse::Names(names),
-                    _ => ZkResponse::Children(names, node),
-                });
+                let listed = Box::pin(children).await?;
+                let stat = listed
+                    .stat
+                    .filter(|_| matches!(request, Request::GetChildren2(_)));
+                return Ok(ZkResponse::EncodedChildren(listed.names, stat));
             }
             Request::GetEphemerals(_) => {
                 let (names, revision) = Box::pin(self.ephemerals(path, point, deadline)).await?;
@@ -292,17 +304,27 @@ impl Client {
         Ok(ZkResponse::Multi(done.collect()))
     }
 
-    /// Returns the stat of a znode and whether its ACL allows reading, and sets the revisions as in a [`ZkReadResult`].
-    pub(super) async fn stat_and_access(
+    /// Reads the stat and the ACL of a znode, at revision `seen` or later.
+    pub(super) async fn summary(
         &self,
         path: &str,
         seen: u64,
         deadline: Instant,
-        revisions: (&mut u64, &mut u64),
-    ) -> Result<(Stat, bool), ZkFailure> {
-        let point = ZkReadPoint::Latest(seen);
-        let node = self.node(path, point, deadline, revisions).await?;
-        Ok((node.stat(), self.may(&node.znode, permission::READ).is_ok()))
+    ) -> Result<ZnodeSummary, ZkFailure> {
+        let (point, mut summary) = (ZkReadPoint::Latest(seen), ZnodeSummary::default());
+        let revisions = (&mut summary.at, &mut summary.shown);
+        let found = self.node(path, point, deadline, revisions).await;
+        match found {
+            Ok(node) => (summary.stat, summary.acl) = (Some(node.stat()), node.znode.acl),
+            // No znode has a path that the store refuses.
+            Err(ZkFailure::Code(Code::NoNode | Code::BadArguments)) => {}
+            Err(failure) => return Err(failure),
+        }
+        Ok(summary)
+    }
+
+    pub(super) fn may_read(&self, acl: &[ZnodeAcl]) -> bool {
+        self.is_super() || znode::allows(acl, &self.ids, permission::READ)
     }
 
     /// Builds the response for a znode that was read, after checking its ACL.
@@ -337,7 +359,7 @@ impl Client {
     /// Returns the mode of a read, and the revision that it must reflect. Even a sequential read is never older than its
     /// connection, or than an event that this node has dispatched: its client may have received that event, and a new
     /// watch would miss it.
-    fn source(&self, point: ZkReadPoint) -> (ReadMode, Revision) {
+    pub(super) fn source(&self, point: ZkReadPoint) -> (ReadMode, Revision) {
         let ZkReadPoint::Latest(seen) = point else {
             return (ReadMode::Leader, Revision(0));
         };
@@ -349,7 +371,7 @@ impl Client {
         (ReadMode::Sequential, Revision(at_least))
     }
 
-    async fn node(
+    pub(super) async fn node(
         &self,
         path: &str,
         point: ZkReadPoint,
@@ -396,62 +418,6 @@ impl Client {
         let directory = system.get_at(below, false, at, revision, deadline);
         let (own, directory) = try_join(own, directory).await?;
         Ok((Read { revision, ..own }, directory.record))
-    }
-
-    /// Returns the names of a znode's children and its stat.
-    async fn children(
-        &self,
-        path: &str,
-        point: ZkReadPoint,
-        deadline: Instant,
-        (at, shown): (&mut u64, &mut u64),
-    ) -> Result<(Vec<Bytes>, Stat), ZkFailure> {
-        let path = named(path)?;
-        let prefix = znode::directory(&self.tree.root, path.as_bytes());
-        let (mode, at_least) = self.source(point);
-        let mut listing = Listing {
-            revision: point.exact(),
-            mode,
-            end: prefix_end(&prefix).unwrap_or_default(),
-            start: prefix.clone(),
-            limit: PAGE,
-            keys_only: true,
-            delimiter: Bytes::from_static(b"/"),
-            prefix_length: prefix.len(),
-            beside: znode::key(&self.tree.root, path.as_bytes()),
-            ..Listing::default()
-        };
-        let (first, (znode, record)) = loop {
-            let mut page = self.frontend.list(&listing, at_least, deadline).await?;
-            if let Some(found) = parted(page.beside.take().map(|record| *record)) {
-                break (page, found);
-            }
-            // The deletion may be newer than the page's revision. Only a read of the znode has an exact revision.
-            self.node(path, point, deadline, (at, shown)).await?;
-        };
-        let Page {
-            items,
-            mut next,
-            revision,
-            ..
-        } = first;
-        (*at, *shown) = (revision.0, record.mod_revision);
-        self.may(&znode, permission::READ)?;
-        let mut names = Vec::new();
-        let mut directory = None;
-        collect(items, &prefix, &mut names, &mut directory);
-        // Read the remaining pages at the first page's revision.
-        listing.revision = Some(revision);
-        listing.beside = Bytes::new();
-        while let Some(start) = next {
-            listing.start = start;
-            let page = self.frontend.list(&listing, Revision(0), deadline).await?;
-            next = page.next;
-            collect(page.items, &prefix, &mut names, &mut directory);
-        }
-        let (directory_at, directory) = directory.unwrap_or_default();
-        *shown = record.mod_revision.max(directory_at);
-        Ok((names, stat(&record, &znode, directory.as_ref())))
     }
 
     /// Returns the session's ephemeral znodes, and their revision.
@@ -502,8 +468,8 @@ impl Client {
 /// Returns the approximate memory that the variable part of a response takes.
 fn response_bytes(response: &ZkResponse) -> usize {
     match response {
-        ZkResponse::Data(Some(data), _) => data.len(),
-        ZkResponse::Names(names) | ZkResponse::Children(names, _) => {
+        ZkResponse::Data(Some(data), _) | ZkResponse::EncodedChildren(data, _) => data.len(),
+        ZkResponse::Names(names) => {
             size_of_val(&names[..]) + names.iter().map(String::len).sum::<usize>()
         }
         ZkResponse::Acl(acl, _) => {
@@ -514,7 +480,7 @@ fn response_bytes(response: &ZkResponse) -> usize {
 }
 
 /// Returns the path if a znode can have it. As in ZooKeeper, the empty path means the root.
-fn named(path: &str) -> Result<&str, Code> {
+pub(super) fn named(path: &str) -> Result<&str, Code> {
     match path {
         "" | "/" => Ok("/"),
         path if path.starts_with('/') && !path.ends_with('/') && !path.contains('\0') => Ok(path),
@@ -528,7 +494,7 @@ fn is_built_in_empty(path: &str, znode: &Znode) -> bool {
     path == "/zookeeper/config" || (path == "/zookeeper/quota" && znode.version == 0)
 }
 
-fn parted(record: Option<Record>) -> Option<(Znode, Record)> {
+pub(super) fn parted(record: Option<Record>) -> Option<(Znode, Record)> {
     let mut record = record?;
     Some((*record.znode.take()?, record))
 }
@@ -536,34 +502,6 @@ fn parted(record: Option<Record>) -> Option<(Znode, Record)> {
 /// Converts a path to text. Clients send paths as UTF-8.
 fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
-}
-
-/// Collects child names from a listing. The first key is the directory's own record.
-fn collect(
-    items: Vec<Item>,
-    prefix: &Bytes,
-    names: &mut Vec<Bytes>,
-    directory: &mut Option<(u64, Option<Directory>)>,
-) {
-    for item in items {
-        if item.key == *prefix {
-            let record = item.record.unwrap_or_default();
-            *directory = Some((record.mod_revision, record.directory.map(|known| *known)));
-            continue;
-        }
-        let name = item.key.slice(prefix.len()..);
-        if let Some(child) = name.strip_suffix(b"/")
-            && caucus_planted::is(caucus_planted::CHILD_LISTED_TWICE)
-            && names.last().is_some_and(|last| last[..] != *child)
-        {
-            names.push(name.slice(..child.len()));
-        }
-        // A folded prefix stands for the descendants of a child, which has its own key. A name that starts with a zero
-        // byte is internal.
-        if !name.ends_with(b"/") && name.first() != Some(&0) {
-            names.push(name);
-        }
-    }
 }
 
 #[cfg(test)]

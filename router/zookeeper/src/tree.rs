@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_access::Frontend;
+use caucus_access::{AdmissionGate, Frontend};
 use caucus_api::shard::{ZnodeStep, Znodes, ZnodesDone};
 use caucus_api::txn::TxnBuilder;
 use caucus_api::znode::TOO_OLD;
@@ -29,6 +29,7 @@ const DIVIDED: Code = Code::Unimplemented;
 pub(super) struct ZnodeTree {
     /// The node's own frontend, which is not bound to a client.
     pub(super) frontend: Frontend,
+    pub(super) gate: AdmissionGate,
     pub(super) options: Options,
     /// The prefix of all keys of the tree.
     pub(super) root: Bytes,
@@ -47,6 +48,7 @@ impl ZnodeTree {
         ZnodeTree {
             lane: Arc::new(TreeWatch::new(&frontend, root.clone())),
             root,
+            gate: frontend.extension::<AdmissionGate>().clone(),
             frontend,
             options,
             sessions: Sessions::default(),
@@ -85,11 +87,16 @@ impl ZnodeTree {
         Ok(zxid.min(self.frontend.granted(deadline).await?.0))
     }
 
+    pub(super) fn check_format_level(&self) -> Result<(), ZkFailure> {
+        match self.frontend.supports(FormatLevel::ZooKeeper) {
+            true => Ok(()),
+            false => Err(ZkFailure::Disconnect(TOO_OLD.to_owned())),
+        }
+    }
+
     /// Creates the built-in znodes if they are missing, and returns a revision at which they exist.
     pub(super) async fn found(&self, deadline: Instant) -> Result<u64, ZkFailure> {
-        if !self.frontend.supports(FormatLevel::ZooKeeper) {
-            return Err(ZkFailure::Disconnect(TOO_OLD.to_owned()));
-        }
+        self.check_format_level()?;
         let top = znode::key(&self.root, b"/");
         let frontend = self.frontend.as_system();
         let there = frontend.get(top, true, Revision(0), deadline).await?;

@@ -9,19 +9,25 @@ use caucus_metrics::BackgroundTask;
 use caucus_ring::Revision;
 use caucus_router::watch::{Event, WatchSpec, WatchUpdate};
 use caucus_sync::{Mutex, PublishedU64, watch};
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
+use super::cache::{ZnodeCaches, ZnodeSummary};
 use super::changes;
 use super::table::ZkWatchTable;
 
 /// The id of the single underlying watch.
 const WATCH: u64 = 0;
+/// The maximum number of connections that restore watches at once.
+const RESTORATIONS_MAX: usize = 4;
 
 /// The watch of a tree, with the table of client watches.
 pub(crate) struct TreeWatch {
     frontend: Frontend,
     root: Bytes,
     table: Mutex<ZkWatchTable>,
+    caches: Mutex<ZnodeCaches>,
+    pub(super) restorations: Semaphore,
     opening: tokio::sync::Mutex<()>,
     /// The revision up to which all events have been dispatched.
     through: watch::Sender<u64>,
@@ -37,6 +43,8 @@ impl TreeWatch {
             frontend: frontend.as_system(),
             root,
             table: Mutex::new(ZkWatchTable::new()),
+            caches: Mutex::default(),
+            restorations: Semaphore::new(RESTORATIONS_MAX),
             opening: tokio::sync::Mutex::default(),
             through: watch::channel(0).0,
             dispatched: PublishedU64::default(),
@@ -52,6 +60,21 @@ impl TreeWatch {
     /// Locks the table of client watches.
     pub(crate) fn table(&self) -> MutexGuard<'_, ZkWatchTable> {
         self.table.lock().expect("the mutex is not poisoned")
+    }
+
+    /// Locks the caches. A caller that needs the table too locks the table first.
+    pub(crate) fn caches(&self) -> MutexGuard<'_, ZnodeCaches> {
+        self.caches.lock().expect("the mutex is not poisoned")
+    }
+
+    /// Shares the further listings of a path if the tree watch is running, and counts the size of a cached one.
+    pub(crate) fn track_listing(&self, path: &str, cached: Option<&ZnodeSummary>) {
+        let (table, mut caches) = (self.table(), self.caches());
+        if table.is_running() && (cached.is_some() || !caches.listings.is_tracked(path)) {
+            caches
+                .listings
+                .track(path, cached.map_or(0, ZnodeSummary::bytes));
+        }
     }
 
     /// Starts the tree watch unless it is running. No change after a subsequent read is missed.
@@ -76,6 +99,7 @@ impl TreeWatch {
         let from = watches.open(WATCH, &spec, deadline).await?;
         let before = from.0.saturating_sub(1);
         self.dispatched.raise(before);
+        *self.caches() = ZnodeCaches::default();
         self.through.send_replace(before);
         let mut wants = self.wanted.subscribe();
         wants.mark_changed();
@@ -113,6 +137,7 @@ impl TreeWatch {
         }
         // Events may have been lost. Disconnect the watchers, so that they reconnect and restore their watches.
         self.table().stop();
+        *self.caches() = ZnodeCaches::default();
     }
 
     fn deliver(&self, events: &[Arc<Event>]) {
@@ -120,6 +145,7 @@ impl TreeWatch {
         if let Some(last) = events.last() {
             self.dispatched.raise(last.revision);
         }
+        self.caches().invalidate(&self.root, events);
         if table.len() == 0 {
             return;
         }

@@ -15,6 +15,7 @@
 //!   one. Merging the held events with the responses by revision ensures both, because no read is older than an earlier
 //!   response.
 
+mod cache;
 mod changes;
 mod lane;
 mod principal;
@@ -24,6 +25,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 
+pub(super) use cache::ZnodeSummary;
 pub(super) use lane::TreeWatch;
 pub(super) use queue::{Notification, ZkBatchEvents};
 pub(super) use table::{PendingZkWatch, WatchSubscriber, ZkWatchKind};

@@ -1,26 +1,39 @@
 //! Restores a client's watches after a reconnect, and reports the changes that it missed.
+//!
+//! One read barrier makes the node's cache of stats current for the whole request. Only the paths that the cache lacks are
+//! read, once for all sessions. The cache outlives a connection, so a repeated request does not repeat these reads.
 
+use bytes::Bytes;
 use caucus_access::{AuthAction, Upkeep};
 use caucus_accounts::Access;
 use caucus_api::znode;
+use caucus_metrics::overload::RequestQueue;
 use caucus_planted as planted;
 use caucus_zookeeper::{Code, EventType, SetWatches, SetWatches2, Stat, ZkResponse, xid};
 use futures::stream::{StreamExt as _, TryStreamExt as _, iter};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
-use super::{Notification, ZkWatchKind};
+use super::{Notification, ZkWatchKind, ZnodeSummary};
 use crate::client::{Client, PendingZkReply, ZkBatchResult};
 use crate::failure::ZkFailure;
 use crate::pipeline::PipelinedRequest;
+use crate::read::named;
 
 /// The maximum number of znodes checked concurrently.
 const LOOKS_MAX: usize = 64;
-/// The maximum number of checks in memory. Each is far larger than its path in the request.
-const PREPARED_MAX: usize = 4096;
+/// The number of watches that a connection restores before the next connection has its turn.
+const TURN_WATCHES: usize = 1024;
 
 /// Clients ignore the error code of `setWatches`, so only a closed connection shows that watches are missing.
 fn not_restored(error: impl std::fmt::Display) -> ZkFailure {
     ZkFailure::Disconnect(format!("cannot restore the watches: {error}"))
+}
+
+fn read_failed(failure: ZkFailure) -> ZkFailure {
+    match matches!(failure, ZkFailure::Code(_)) {
+        true => not_restored(failure),
+        false => failure,
+    }
 }
 
 /// The state that a client had read when it set a watch.
@@ -65,9 +78,7 @@ impl Client {
         persistent: Option<&SetWatches2>,
         deadline: Instant,
     ) -> Result<ZkBatchResult, ZkFailure> {
-        let restored = self
-            .restore_watches(once.clone(), request.bytes, deadline)
-            .await;
+        let restored = self.restore_watches(once, request.bytes, deadline).await;
         let restored = restored.and_then(|(missed, seen)| {
             persistent.map_or(Ok(()), |set| self.restore_persistent(set, seen))?;
             Ok(missed)
@@ -96,7 +107,7 @@ impl Client {
     /// Restores the one-time watches, and returns the events to send before the response, with the client's clamped zxid.
     async fn restore_watches(
         &self,
-        set: SetWatches,
+        set: &SetWatches,
         bytes: usize,
         deadline: Instant,
     ) -> Result<(Vec<Notification>, u64), ZkFailure> {
@@ -112,26 +123,38 @@ impl Client {
         let zxid = set.seen.max(0).cast_unsigned();
         let clamped = self.tree.clamp_zxid(zxid, deadline).await;
         let zxid = clamped.map_err(|error| ZkFailure::Store(error.to_string()))?;
-        let seen = zxid.cast_signed();
         // The missed events precede those that arrive from now on.
         self.reader.events.hold();
-        let all = [
-            (WatchedState::Data, set.data),
-            (WatchedState::Absence, set.exist),
-            (WatchedState::Children, set.child),
-        ];
-        let all = all
-            .into_iter()
-            .flat_map(|(of, paths)| paths.into_iter().map(move |path| (of, path)));
-        let mut all = Vec::from_iter(all).into_iter();
+        let mut all = Vec::new();
+        for (of, paths) in [
+            (WatchedState::Data, &set.data),
+            (WatchedState::Absence, &set.exist),
+            (WatchedState::Children, &set.child),
+        ] {
+            all.extend(paths.chunks(TURN_WATCHES).map(|some| (of, some)));
+        }
+        let Some((_, first)) = all.first() else {
+            return Ok((Vec::new(), zxid));
+        };
+        self.tree.lane.table().reserve(&system.reader, first.len());
+        let root = system
+            .summary("/", zxid, deadline)
+            .await
+            .map_err(read_failed)?;
+        let barrier = root.at.max(zxid);
+        let reached = timeout_at(deadline, self.tree.lane.reach(barrier)).await;
+        reached.map_err(|_| ZkFailure::Store("timed out waiting for watch events".to_owned()))?;
         let mut notifications = Vec::new();
-        while let Some(first) = all.next() {
-            let mut looks = Vec::new();
-            for (of, path) in std::iter::once(first).chain(all.by_ref().take(PREPARED_MAX - 1)) {
-                looks.push(self.restore_watch(&system, of, path, seen, deadline));
-            }
-            let missed: Vec<_> = iter(looks).buffered(LOOKS_MAX).try_collect().await?;
-            notifications.extend(missed.into_iter().flatten());
+        for (of, paths) in all {
+            let turn = RestorationTurn {
+                client: self,
+                system: &system,
+                of,
+                paths,
+                seen: zxid,
+                barrier,
+            };
+            notifications.extend(turn.run().await?);
         }
         Ok((notifications, zxid))
     }
@@ -150,69 +173,163 @@ impl Client {
         }
         Ok(())
     }
+}
 
-    async fn restore_watch(
-        &self,
-        system: &Client,
-        of: WatchedState,
-        path: String,
-        seen: i64,
-        deadline: Instant,
-    ) -> Result<Option<Notification>, ZkFailure> {
-        let lane = &self.tree.lane;
-        let watch = lane.table().add_pending(&system.reader, &path, of.kind());
-        let watch = watch.map_err(|error| self.over_limit(&error))?;
-        let (mut at, mut shown) = (seen.cast_unsigned(), 0);
-        let key = match of {
-            WatchedState::Data | WatchedState::Absence => {
-                znode::key(&self.tree.root, path.as_bytes())
-            }
-            WatchedState::Children => znode::directory(&self.tree.root, path.as_bytes()),
-        };
-        let allowed = self
-            .frontend
-            .allow(AuthAction::Key(Access::Read, &key), deadline);
-        let found = match allowed.await {
-            Ok(()) => {
-                Box::pin(system.stat_and_access(
-                    &path,
-                    seen.cast_unsigned(),
-                    deadline,
-                    (&mut at, &mut shown),
-                ))
-                .await
-            }
-            Err(error) => Err(error.into()),
-        };
-        let is_hidden = matches!(found, Ok((_, false)) | Err(ZkFailure::Code(Code::NoAuth)));
-        if is_hidden && planted::is(planted::UNREADABLE_WATCH_DROPPED) {
-            lane.table().give_up(&self.reader, watch);
-            return Ok(None);
+/// A missed event, with the index of its path.
+type MissedZkEvent = (usize, Notification);
+
+/// The watches that a connection restores in one turn.
+struct RestorationTurn<'a> {
+    client: &'a Client,
+    system: &'a Client,
+    of: WatchedState,
+    paths: &'a [String],
+    /// The client's zxid.
+    seen: u64,
+    /// A revision that the request has read, and that the tree watch has reached.
+    barrier: u64,
+}
+
+impl RestorationTurn<'_> {
+    /// Restores the watches, and returns the missed events in the order of their paths.
+    async fn run(&self) -> Result<Vec<Notification>, ZkFailure> {
+        let queued = Instant::now();
+        // The wait has no deadline: the connection responds to pings, and a reconnect would only join the queue again.
+        let turn = self.client.tree.lane.restorations.acquire().await;
+        let turn = turn.map_err(not_restored)?;
+        RequestQueue::Zookeeper.record_delay(queued.elapsed());
+        // Cached paths need no wait, so a crowd would otherwise occupy the runtime ahead of pings and handshakes.
+        tokio::task::yield_now().await;
+        let (allowed, denied): (Vec<_>, Vec<_>) = (0..self.paths.len()).partition(|index| {
+            let key = self.key(&self.paths[*index]);
+            let verdict = self
+                .client
+                .frontend
+                .judge(&AuthAction::Key(Access::Read, &key));
+            matches!(verdict, Some(Ok(())))
+        });
+        let mut missed = Vec::new();
+        let uncached = self.restore_cached(allowed, &mut missed)?;
+        missed.extend(self.restore_each(uncached).await?);
+        // A denial waits for a refresh of the accounts, which must not delay other connections.
+        drop(turn);
+        missed.extend(self.restore_each(denied).await?);
+        missed.sort_by_key(|(index, _)| *index);
+        Ok(missed.into_iter().map(|(_, event)| event).collect())
+    }
+
+    /// Returns the key whose read permission covers a watch.
+    fn key(&self, path: &str) -> Bytes {
+        let (root, path) = (&self.client.tree.root, path.as_bytes());
+        match self.of {
+            WatchedState::Data | WatchedState::Absence => znode::key(root, path),
+            WatchedState::Children => znode::directory(root, path),
         }
-        let missed = match found {
-            Ok((stat, _)) => of.since(seen, Some(&stat)),
-            // No znode has a path that the store refuses.
-            Err(ZkFailure::Code(Code::NoNode | Code::BadArguments)) => of.since(seen, None),
-            // The watch remains, and each delivery checks the permission. A disconnect would repeat at every reconnect.
-            Err(ZkFailure::Code(Code::NoAuth)) => None,
-            Err(refusal @ ZkFailure::Code(_)) => return Err(not_restored(refusal)),
-            Err(failure) => return Err(failure),
-        };
-        match missed {
-            Some(what) => {
-                lane.table().give_up(&self.reader, watch);
-                // As on an open connection, a change consumes the watch even if the ACL hides the event.
-                Ok((!is_hidden).then(|| Notification {
-                    revision: shown,
-                    sequence: 0,
-                    what,
-                    path: path.into(),
-                }))
+    }
+
+    /// Restores the watches of cached znodes, and returns the others. The table's lock excludes any event meanwhile.
+    fn restore_cached(
+        &self,
+        indexes: Vec<usize>,
+        missed: &mut Vec<MissedZkEvent>,
+    ) -> Result<Vec<usize>, ZkFailure> {
+        let lane = &self.client.tree.lane;
+        let (mut table, caches) = (lane.table(), lane.caches());
+        let mut uncached = Vec::new();
+        for index in indexes {
+            let path = &self.paths[index];
+            match caches.stats.get(path).map(|now| self.compare(path, now)) {
+                None => uncached.push(index),
+                Some(RestoredWatch::Consumed(event)) => missed.extend(event.map(|it| (index, it))),
+                Some(RestoredWatch::ActiveAbove(revision)) => {
+                    let added = table.add(&self.system.reader, path, self.of.kind(), revision);
+                    added.map_err(|error| self.client.over_limit(&error))?;
+                }
             }
-            None => {
-                lane.table().settle(&self.reader, watch, at);
+        }
+        Ok(uncached)
+    }
+
+    async fn restore_each(&self, indexes: Vec<usize>) -> Result<Vec<MissedZkEvent>, ZkFailure> {
+        let mut looks = Vec::new();
+        for index in indexes {
+            looks.push(self.restore_one(index));
+        }
+        let missed: Vec<_> = iter(looks).buffered(LOOKS_MAX).try_collect().await?;
+        Ok(missed.into_iter().flatten().collect())
+    }
+
+    async fn restore_one(&self, index: usize) -> Result<Option<MissedZkEvent>, ZkFailure> {
+        let (client, path) = (self.client, &self.paths[index]);
+        let (lane, deadline) = (&client.tree.lane, client.deadline());
+        let watch = lane
+            .table()
+            .add_pending(&self.system.reader, path, self.of.kind());
+        let watch = watch.map_err(|error| client.over_limit(&error))?;
+        let restored = match Box::pin(self.read(path, deadline)).await {
+            // The watch remains, and each delivery checks the permission. A disconnect would repeat at every reconnect.
+            Err(ZkFailure::Code(Code::NoAuth)) => {
+                match planted::is(planted::UNREADABLE_WATCH_DROPPED) {
+                    true => RestoredWatch::Consumed(None),
+                    false => RestoredWatch::ActiveAbove(self.seen),
+                }
+            }
+            restored => restored.map_err(read_failed)?,
+        };
+        match restored {
+            RestoredWatch::Consumed(event) => {
+                lane.table().give_up(&client.reader, watch);
+                Ok(event.map(|it| (index, it)))
+            }
+            RestoredWatch::ActiveAbove(revision) => {
+                lane.table().settle(&client.reader, watch, revision);
                 Ok(None)
             }
         }
     }
+
+    /// Reads the znode of a pending watch, or waits for the same read of another session.
+    async fn read(&self, path: &str, deadline: Instant) -> Result<RestoredWatch, ZkFailure> {
+        let (lane, key) = (&self.client.tree.lane, self.key(path));
+        let action = AuthAction::Key(Access::Read, &key);
+        self.client.frontend.allow(action, deadline).await?;
+        let Ok(name) = named(path) else {
+            return Ok(self.compare(path, &ZnodeSummary::default()));
+        };
+        let slot = lane.caches().stats.tracked_slot(name);
+        let read = async {
+            let at_least = self.barrier.max(lane.dispatched());
+            let summary = self.system.summary(name, at_least, deadline).await?;
+            lane.caches().stats.track(name, summary.bytes());
+            Ok::<_, ZkFailure>(summary)
+        };
+        let now = slot.get_or_try_init(|| read).await?;
+        Ok(self.compare(path, now))
+    }
+
+    fn compare(&self, path: &str, now: &ZnodeSummary) -> RestoredWatch {
+        if planted::is(planted::UNREADABLE_WATCH_DROPPED) && !self.client.may_read(&now.acl) {
+            return RestoredWatch::Consumed(None);
+        }
+        let at = now.at.max(self.barrier);
+        let Some(what) = self.of.since(self.seen.cast_signed(), now.stat.as_ref()) else {
+            return RestoredWatch::ActiveAbove(at);
+        };
+        // As on an open connection, a change consumes the watch even if the ACL hides the event.
+        RestoredWatch::Consumed(self.client.may_read(&now.acl).then(|| Notification {
+            // The time of a deletion is unknown.
+            revision: if now.stat.is_some() { now.shown } else { at },
+            sequence: 0,
+            what,
+            path: path.into(),
+        }))
+    }
+}
+
+/// The state of a watch after the comparison with its znode.
+enum RestoredWatch {
+    /// Changes above this revision trigger the watch.
+    ActiveAbove(u64),
+    /// The client has missed a change, and receives the event if it may read the znode.
+    Consumed(Option<Notification>),
 }

@@ -249,6 +249,22 @@ impl ZkWatchTable {
         all.take(limit).collect()
     }
 
+    fn connection(&mut self, reader: &WatchSubscriber) -> &mut ConnectionWatches {
+        let entry = self.known.entry(reader.number);
+        entry.or_insert_with(|| ConnectionWatches {
+            reader: reader.clone(),
+            watches: HashMap::new(),
+        })
+    }
+
+    /// Prepares for the watches of a connection, which the end of the tree watch closes from now on.
+    pub(super) fn reserve(&mut self, reader: &WatchSubscriber, watches: usize) {
+        match self.is_running {
+            true => self.connection(reader).watches.reserve(watches),
+            false => reader.events.fail(ENDED),
+        }
+    }
+
     /// Adds an active watch for events above revision `seen`, and holds its events for the response.
     pub(crate) fn add(
         &mut self,
@@ -341,13 +357,7 @@ impl ZkWatchTable {
             Some((path, _)) => path.clone(),
             None => Arc::from(path),
         };
-        let known = self
-            .known
-            .entry(reader.number)
-            .or_insert_with(|| ConnectionWatches {
-                reader: reader.clone(),
-                watches: HashMap::new(),
-            });
+        let known = self.connection(reader);
         let watches = known.watches.entry(path.clone()).or_default();
         let is_same = |watch: &ZkWatch| watch.kind == kind && watch.pending.is_none();
         if pending_id.is_none() && watches.iter().any(is_same) {

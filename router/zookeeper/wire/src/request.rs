@@ -210,6 +210,8 @@ pub enum ZkResponse {
     Names(Vec<String>),
     /// The response to `getChildren2`.
     Children(Vec<String>, Stat),
+    /// `Names`, or `Children` if there is a stat, with names that the server has already encoded. Decoding never returns it.
+    EncodedChildren(Bytes, Option<Stat>),
     /// The response to `getAllChildrenNumber`.
     Number(i32),
     /// The response to `whoAmI`.
@@ -259,6 +261,13 @@ impl ZkResponse {
             ZkResponse::Children(names, stat) => {
                 names.write(out);
                 stat.write(out);
+            }
+            ZkResponse::EncodedChildren(names, stat) => {
+                out.reserve(names.len() + size_of::<Stat>());
+                out.extend_from_slice(names);
+                if let Some(stat) = stat {
+                    stat.write(out);
+                }
             }
             ZkResponse::Number(number) => number.write(out),
             ZkResponse::Who(who) => who.write(out),

@@ -9,6 +9,7 @@ mod clients;
 mod connections;
 mod differential;
 mod guarantees;
+mod herds;
 mod idle;
 mod import;
 mod import_files;

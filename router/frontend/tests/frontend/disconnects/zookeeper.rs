@@ -40,8 +40,8 @@ async fn abandoned_zookeeper_requests_leave_nothing() {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_wait_at_a_cost_limit_ends_long_before_the_session() {
+/// Sends requests that wait at a cost limit, and returns the output of half a session timeout.
+async fn output_at_a_cost_limit(requests: &[Request]) -> Bytes {
     let node = InProcessNode::start(&Default::default()).await;
     let role = r#"{"limits": {"bytes_per_s": 1}, "permissions": [{"prefix": "/", "access": "readwrite"}]}"#;
     user_with_role(&node, role).await.charge_bytes(|| 1 << 20);
@@ -50,12 +50,28 @@ async fn a_wait_at_a_cost_limit_ends_long_before_the_session() {
     let server = Server::new(node.frontend.clone(), options);
     let (mut socket, stream, mut peer) = BlockingSocket::connect().unwrap();
     peer.certificate = Some("ann".into());
-    let writes = encode(&[create("/a", 0), create("/b", 0)]);
-    socket.send(&[handshake(), writes].concat()).await.unwrap();
+    socket
+        .send(&[handshake(), encode(requests)].concat())
+        .await
+        .unwrap();
     let serving = server.serve_connection(stream, peer, CancellationToken::new());
     assert!(timeout(session / 2, serving.boxed()).await.is_err());
-    let errors = error_codes(socket.received().unwrap().into());
-    assert_eq!(errors, [Code::QuotaExceeded.number(); 2]);
+    socket.received().unwrap().into()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_wait_at_a_cost_limit_ends_long_before_the_session() {
+    let output = output_at_a_cost_limit(&[create("/a", 0), create("/b", 0)]).await;
+    assert_eq!(error_codes(output), [Code::QuotaExceeded.number(); 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_paused_connection_gets_ping_responses_and_keeps_its_order() {
+    let requests = vec![Request::GetData(Read::default()); 1300];
+    let output = output_at_a_cost_limit(&requests).await;
+    let xids = Vec::from_iter(reply_headers(output).iter().map(|it| it.xid));
+    assert_eq!(xids[..2], [xid::PING, 1]);
+    assert!(xids[1..].is_sorted(), "{xids:?}");
 }
 
 /// Returns the requests of each case, whose session owns a znode. The case without requests abandons the handshake.
@@ -165,8 +181,12 @@ pub(crate) fn encode(requests: &[Request]) -> Vec<u8> {
     out
 }
 
-/// Returns the error code of each response after that of the handshake.
-fn error_codes(mut received: Bytes) -> Vec<i32> {
+fn error_codes(received: Bytes) -> Vec<i32> {
+    Vec::from_iter(reply_headers(received).iter().map(|it| it.error))
+}
+
+/// Returns the header of each response after that of the handshake.
+fn reply_headers(mut received: Bytes) -> Vec<ReplyHeader> {
     let mut messages = Vec::new();
     while !received.is_empty() {
         let length = received.get_u32() as usize;
@@ -175,5 +195,5 @@ fn error_codes(mut received: Bytes) -> Vec<i32> {
     let headers = messages[1..]
         .iter_mut()
         .map(|it| ReplyHeader::read(it).unwrap());
-    Vec::from_iter(headers.filter(|it| it.xid != xid::EVENT).map(|it| it.error))
+    Vec::from_iter(headers.filter(|it| it.xid != xid::EVENT))
 }
