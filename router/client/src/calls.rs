@@ -52,6 +52,13 @@ impl CallTable {
         number(index, slot.generation)
     }
 
+    /// Whether a request is in flight.
+    pub(crate) fn contains(&self, call: u64) -> bool {
+        let index = call as u32;
+        let slot = self.slots.get(index as usize);
+        slot.is_some_and(|slot| number(index, slot.generation) == call && slot.waiting.is_some())
+    }
+
     /// Removes a request. Returns `None` if it is not in flight.
     pub(crate) fn remove(&mut self, call: u64) -> Option<oneshot::Sender<CallResult>> {
         let index = call as u32;

@@ -36,17 +36,24 @@ struct Inner {
     remote: Mutex<HashMap<String, (Arc<Remote>, DropGuard)>>,
 }
 
-/// The two links to another node. Each connects on its first request.
+/// The links to another node. Each connects on its first request.
 struct Remote {
     main: Arc<RemoteNode>,
     /// Carries the pages of listings at a revision. Their megabytes would delay small replies on the main link.
     bulk: Arc<RemoteNode>,
+    /// Carries liveness requests while the main link has a backlog. Their replies thus pass that backlog too.
+    liveness: Arc<RemoteNode>,
 }
 
 impl Remote {
     fn submit(&self, request: Request) -> Result<Pending, CallError> {
         let node = match &request.body {
             Some(RequestBody::List(list)) if list.revision > 0 && !list.count_only => &self.bulk,
+            Some(body)
+                if body.is_liveness() && self.main.has_backlog() && self.liveness.is_up() =>
+            {
+                &self.liveness
+            }
             _ => &self.main,
         };
         let is_cancellable = request.is_cancellable();
@@ -121,6 +128,7 @@ impl NodeLinks {
         let node = Arc::new(Remote {
             main: start(),
             bulk: start(),
+            liveness: start(),
         });
         remote.insert(addr.to_owned(), (node.clone(), stop.drop_guard()));
         NodeHandle(LinkTarget::Remote(node))
@@ -153,7 +161,7 @@ enum LinkTarget {
 impl NodeHandle {
     /// Assigns the request's [`Request::call`] and queues it without blocking. An error means that the request was not
     /// sent. The returned future resolves to the reply; dropping it abandons the request, and cancels the request if it
-    /// is a scan.
+    /// is a scan. An abandoned request is not sent, unless it is a step of a latch or a watch session.
     pub fn submit(&self, request: Request) -> Result<Pending, CallError> {
         match &self.0 {
             LinkTarget::Local(local) => Ok(local.submit(request)),

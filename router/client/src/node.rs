@@ -11,7 +11,10 @@
 use std::sync::{Arc, MutexGuard};
 
 use bytes::{Bytes, BytesMut};
-use caucus_api::shard::{Replies, Request};
+use caucus_api::latches::LatchStep;
+use caucus_api::shard::{Replies, Reply, Request, Write};
+use caucus_api::{Failure, ReplyBody, RequestBody};
+use caucus_metrics::overload::{RequestQueue, ShedCause};
 use caucus_peer::{Batching, Frame, Handler, Link, Peer, Service};
 use caucus_sync::Mutex;
 use caucus_sync::atomic::{AtomicU64, Ordering};
@@ -30,6 +33,18 @@ const FRAME_BYTES_AIM: usize = 256 << 10;
 /// The maximum queue capacity that is kept after a burst.
 const QUEUE_KEPT: usize = 4096;
 
+/// The number of in-flight requests from which a link has a backlog.
+const BACKLOG_REQUESTS_MIN: usize = 32;
+
+/// A full link accepts this fraction of its limits in addition, for the requests that [may use it](may_use_reserve).
+const RESERVE_DIVISOR: usize = 16;
+
+/// A request that waits for the sender task.
+struct UnsentRequest {
+    request: Request,
+    queued_at: Instant,
+}
+
 pub(crate) struct RemoteNode {
     addr: Arc<str>,
     peer: Arc<Peer>,
@@ -44,13 +59,76 @@ pub(crate) struct RemoteNode {
 #[derive(Default)]
 struct State {
     calls: CallTable,
-    queue: Vec<Request>,
+    queue: Vec<UnsentRequest>,
     /// Scans that their callers abandoned. The next frame cancels them.
     cancelled: Vec<u64>,
     /// After a failed connection attempt: the time until which requests fail fast, and the error.
     down: Option<(Instant, Arc<str>)>,
     /// Whether the sender task has stopped.
     stopped: bool,
+}
+
+impl State {
+    /// The queue also holds abandoned requests, so it can be longer than the call table.
+    fn requests(&self) -> usize {
+        self.calls.open().max(self.queue.len())
+    }
+}
+
+impl UnsentRequest {
+    /// Deducts the wait from the request's timeout. Returns `false` if the request is abandoned or expired.
+    fn prepare(&mut self, calls: &mut CallTable, now: Instant) -> bool {
+        let request = &mut self.request;
+        if is_session_step(request) {
+            return true;
+        }
+        if !calls.contains(request.call) {
+            RequestQueue::Link.count_shed(ShedCause::Abandoned);
+            return false;
+        }
+        // A timeout of 0 selects the node's default.
+        if request.deadline_ms == 0 {
+            return true;
+        }
+        let waited_ms = u32::try_from((now - self.queued_at).as_millis()).unwrap_or(u32::MAX);
+        request.deadline_ms = request.deadline_ms.saturating_sub(waited_ms);
+        if request.deadline_ms > 0 {
+            return true;
+        }
+        RequestQueue::Link.count_shed(ShedCause::Expired);
+        let expired = Reply {
+            call: request.call,
+            body: Some(ReplyBody::Error(
+                Failure::Deadline { unknown: false }.into(),
+            )),
+            ..Reply::default()
+        };
+        if let Some(waiting) = calls.remove(request.call) {
+            // The caller may be abandoning the request concurrently.
+            let _ = waiting.send(Ok(expired));
+        }
+        false
+    }
+}
+
+/// Whether a request is a step of a latch or a watch session. Steps keep their order, and some have no waiting caller.
+fn is_session_step(request: &Request) -> bool {
+    matches!(
+        request.body,
+        Some(RequestBody::Latch(_) | RequestBody::Follow(_))
+    )
+}
+
+/// Whether a request may use the reserve of a full link. Only this check pays for decoding a write.
+fn may_use_reserve(request: &Request) -> bool {
+    match &request.body {
+        Some(RequestBody::Write(encoded)) => {
+            Write::decode(encoded.clone()).is_ok_and(|write| write.is_liveness())
+        }
+        Some(RequestBody::Latch(call)) => call.step() == LatchStep::Release,
+        Some(RequestBody::Follow(_)) => true,
+        _ => request.is_liveness(),
+    }
 }
 
 /// A queued request and the receiver of its reply.
@@ -77,8 +155,9 @@ impl RemoteNode {
     }
 
     pub(crate) fn submit(&self, request: Request) -> Result<QueuedCall, CallError> {
+        let now = Instant::now();
         let mut state = self.lock();
-        let noted = self.note(&mut state, request)?;
+        let noted = self.note(&mut state, request, now)?;
         let was_idle = state.queue.len() == 1;
         drop(state);
         if was_idle {
@@ -92,10 +171,11 @@ impl RemoteNode {
         requests: impl Iterator<Item = Request>,
         mut noted: impl FnMut(Result<QueuedCall, CallError>),
     ) {
+        let now = Instant::now();
         let mut state = self.lock();
         let was_idle = state.queue.is_empty();
         for request in requests {
-            noted(self.note(&mut state, request));
+            noted(self.note(&mut state, request, now));
         }
         drop(state);
         if was_idle {
@@ -103,9 +183,27 @@ impl RemoteNode {
         }
     }
 
-    fn note(&self, state: &mut State, mut request: Request) -> Result<QueuedCall, CallError> {
+    /// Whether a request or its reply could wait behind many others.
+    pub(crate) fn has_backlog(&self) -> bool {
+        let state = self.lock();
+        state.requests() >= BACKLOG_REQUESTS_MIN || state.calls.bytes() >= FRAME_BYTES_AIM
+    }
+
+    /// Returns `false` while requests fail fast after a failed connection attempt.
+    pub(crate) fn is_up(&self) -> bool {
+        let state = self.lock();
+        let down = state.down.as_ref();
+        down.is_none_or(|(until, _)| *until <= Instant::now())
+    }
+
+    fn note(
+        &self,
+        state: &mut State,
+        mut request: Request,
+        queued_at: Instant,
+    ) -> Result<QueuedCall, CallError> {
         if let Some((until, reason)) = &state.down {
-            if Instant::now() < *until {
+            if queued_at < *until {
                 return Err(self.unreachable(reason.clone()));
             }
             state.down = None;
@@ -118,11 +216,14 @@ impl RemoteNode {
             };
             return Err(self.unreachable(reason.into()));
         }
-        // The queue also holds abandoned requests, so it can be longer than the call table.
-        if state.calls.open() >= self.options.open_requests_max
-            || state.queue.len() >= self.options.open_requests_max
-            || state.calls.bytes() + bytes > self.options.open_bytes_max
-        {
+        let fits = |limit: fn(usize) -> usize| {
+            state.requests() < limit(self.options.open_requests_max)
+                && state.calls.bytes() + bytes <= limit(self.options.open_bytes_max)
+        };
+        let has_room = fits(|max| max)
+            || (fits(|max| max + max / RESERVE_DIVISOR) && may_use_reserve(&request));
+        if !has_room {
+            RequestQueue::Link.count_shed(ShedCause::Full);
             return Err(CallError::Busy {
                 addr: self.addr.clone(),
             });
@@ -130,7 +231,7 @@ impl RemoteNode {
         let (sender, answer) = oneshot::channel();
         let call = state.calls.insert(sender, bytes);
         request.call = call;
-        state.queue.push(request);
+        state.queue.push(UnsentRequest { request, queued_at });
         Ok(QueuedCall { call, answer })
     }
 
@@ -202,10 +303,12 @@ impl RemoteNode {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut requests = Vec::new();
         let mut buffer = BytesMut::new();
-        let mut batching = Batching::default();
+        let (mut batching, connected_at) = (Batching::default(), Instant::now());
         loop {
             batching.collect().await;
-            while let Some(cancelled) = self.take(&mut requests) {
+            // Behind a slow socket, requests stay in the queue, from which they can still be dropped.
+            let mut is_congested = link.is_congested();
+            while !is_congested && let Some(cancelled) = self.take(&mut requests, connected_at) {
                 batching.record(requests.len());
                 silence.sent = true;
                 for frame in self.frames(&mut requests, &cancelled, &mut buffer) {
@@ -213,11 +316,13 @@ impl RemoteNode {
                         return;
                     }
                 }
+                is_congested = link.is_congested();
             }
             tokio::select! {
                 biased;
                 () = &mut gone => return,
-                () = self.wake.notified() => {}
+                () = self.wake.notified(), if !is_congested => {}
+                Ok(()) = link.uncongested(), if is_congested => {}
                 _ = ticks.tick() => {
                     let frames_received = self.frames_received.load(Ordering::Relaxed);
                     if silence.is_longer_than(self.options.silence_max, frames_received) {
@@ -248,8 +353,8 @@ impl RemoteNode {
         self.close_frame(buffer)
     }
 
-    /// Takes the queued requests and returns the calls to cancel, or `None` if there is nothing to send.
-    fn take(&self, requests: &mut Vec<Request>) -> Option<Vec<u64>> {
+    /// Takes the queued requests that are still needed, and returns the calls to cancel, or `None` if there is nothing to send.
+    fn take(&self, requests: &mut Vec<UnsentRequest>, connected_at: Instant) -> Option<Vec<u64>> {
         requests.clear();
         if requests.capacity() > QUEUE_KEPT {
             *requests = Vec::new();
@@ -257,17 +362,25 @@ impl RemoteNode {
         let mut state = self.lock();
         std::mem::swap(&mut state.queue, requests);
         let cancelled = std::mem::take(&mut state.cancelled);
+        if let Some(oldest) = requests.first() {
+            let now = Instant::now();
+            // The wait for a connection is not load.
+            let delay = now - oldest.queued_at.max(connected_at);
+            requests.retain_mut(|unsent| unsent.prepare(&mut state.calls, now));
+            drop(state);
+            RequestQueue::Link.record_delay(delay);
+        }
         (!requests.is_empty() || !cancelled.is_empty()).then_some(cancelled)
     }
 
     fn frames(
         &self,
-        requests: &mut Vec<Request>,
+        requests: &mut Vec<UnsentRequest>,
         cancelled: &[u64],
         buffer: &mut BytesMut,
     ) -> Vec<Frame> {
         let mut frames = Vec::with_capacity(1);
-        for request in requests.drain(..) {
+        for UnsentRequest { request, .. } in requests.drain(..) {
             message::encode(1, &request, buffer);
             if buffer.len() >= FRAME_BYTES_AIM {
                 frames.push(self.close_frame(buffer));
@@ -290,7 +403,7 @@ impl RemoteNode {
     fn fail_sent(&self) {
         let sent = {
             let mut state = self.lock();
-            let queued = state.queue.iter().map(|request| request.call).collect();
+            let queued = state.queue.iter().map(|it| it.request.call).collect();
             state.calls.drain_but(&queued)
         };
         for waiting in sent {
@@ -306,7 +419,7 @@ impl RemoteNode {
             let queue = std::mem::take(&mut state.queue);
             queue
                 .iter()
-                .filter_map(|request| state.calls.remove(request.call))
+                .filter_map(|unsent| state.calls.remove(unsent.request.call))
                 .collect()
         };
         for waiting in failed {
@@ -380,7 +493,6 @@ impl Silence {
 
 /// Returns the size of a request, including its variable-length fields.
 fn payload_bytes(request: &Request) -> usize {
-    use caucus_api::RequestBody;
     let body = match &request.body {
         Some(RequestBody::Write(write)) => write.len(),
         Some(RequestBody::Get(get)) => get.key.len(),

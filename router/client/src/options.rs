@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// Options of the links to nodes. Limits apply per node.
+/// Options of the links to nodes. Limits apply per link.
 #[derive(Debug, Clone)]
 pub struct LinksOptions {
     /// The maximum number of in-flight requests.

@@ -13,7 +13,7 @@ use caucus_api::recovery::{RecoveryRequest, RecoveryResponse};
 use caucus_api::shard::EarlyGrant;
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_peer::{Peers, Service};
-use caucus_sync::Mutex;
+use caucus_sync::{Backoff, Mutex};
 use futures::future::BoxFuture;
 use prost::Message;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -350,7 +350,7 @@ impl PlacementClient {
             if all_seeds || (2 * foreign.len() > addrs.len() && 2 * foreign_seeds >= seeds.len()) {
                 return Err(PlacementError::Refused(std::mem::take(&mut search.last)));
             }
-            sleep(PAUSE).await;
+            sleep(Backoff::jitter(PAUSE)).await;
         }
     }
 

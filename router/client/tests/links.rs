@@ -6,8 +6,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_api::shard::{Get, List, Replies, Reply, Request, Requests, SessionProgress};
-use caucus_api::{Groups, ReplyTo, RequestBody};
+use caucus_api::latches::LatchStep;
+use caucus_api::shard::lease_call::Call;
+use caucus_api::shard::{
+    Get, LatchCall, LeaseCall, List, Replies, Reply, Request, Requests, SessionProgress,
+};
+use caucus_api::{Failure, Groups, ReplyBody, ReplyTo, RequestBody};
 use caucus_client::{CallError, LinksOptions, NodeHandle, NodeLinks};
 use caucus_peer::{Frame, Service};
 use caucus_ring::NodeId;
@@ -200,6 +204,70 @@ async fn in_flight_bytes_are_bounded() {
     let _first = node.submit(get(&"a".repeat(400))).unwrap();
     let second = node.submit(get(&"b".repeat(400)));
     assert!(matches!(second, Err(CallError::Busy { .. })));
+}
+
+fn latch_release() -> Request {
+    Request {
+        body: Some(RequestBody::Latch(LatchCall {
+            step: LatchStep::Release.into(),
+            ..LatchCall::default()
+        })),
+        ..Request::default()
+    }
+}
+
+#[tokio::test]
+async fn abandoned_and_expired_requests_are_not_sent() {
+    let mut server = Server::start().await;
+    let links = links(LinksOptions::default());
+    let node = node(&links, &server);
+    drop(node.submit(get("abandoned")));
+    drop(node.submit(latch_release()));
+    let [expired, _waiting] = [50, 60_000].map(|deadline_ms| {
+        node.submit(Request {
+            deadline_ms,
+            ..get("a")
+        })
+        .unwrap()
+    });
+    // The clock moves before the sender task first runs.
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_millis(100)).await;
+    tokio::time::resume();
+    let sent = requests(&server.next().await.1).requests;
+    assert_eq!(sent.len(), 2, "{sent:?}");
+    assert_eq!(sent[0].body, latch_release().body);
+    assert!((51..=59_900).contains(&sent[1].deadline_ms), "{sent:?}");
+    let unsent = ReplyBody::Error(Failure::Deadline { unknown: false }.into());
+    assert_eq!(expired.await.unwrap().body, Some(unsent));
+}
+
+#[tokio::test]
+async fn keepalives_and_releases_pass_a_full_link_within_their_own_bounds() {
+    let mut server = Server::start().await;
+    let links = links(LinksOptions {
+        open_requests_max: 32,
+        ..LinksOptions::default()
+    });
+    let node = node(&links, &server);
+    let fill = |request: Request| {
+        Vec::from_iter((0..100).filter_map(|_| node.submit(request.clone()).ok()))
+    };
+    let (gets, releases) = (fill(get("a")), fill(latch_release()));
+    let (main, _) = server.next().await;
+    let call = Some(Call::KeepAlive(Default::default()));
+    let keepalives = fill(Request {
+        body: Some(RequestBody::Lease(LeaseCall { call })),
+        ..Request::default()
+    });
+    assert_eq!((gets.len(), releases.len(), keepalives.len()), (32, 2, 34));
+    loop {
+        let (link, frame) = server.next().await;
+        if requests(&frame).requests[0].is_liveness() {
+            assert_ne!(link.id(), main.id());
+            break;
+        }
+    }
 }
 
 #[tokio::test]

@@ -16,6 +16,8 @@ use crate::{Batching, FRAME_BYTES_MAX, Frame, Gone, Hello, Socket};
 
 /// The maximum number of frames in the send queue of a link.
 const QUEUE_FRAMES_MAX: usize = 8192;
+/// The number of queued frames from which a link counts as congested.
+const CONGESTED_FRAMES_MIN: usize = 16;
 /// The maximum number of frames written with one system call.
 const WRITE_FRAMES_MAX: usize = 512;
 /// The maximum capacity of the write buffer that is kept between writes.
@@ -134,6 +136,18 @@ impl Link {
             self.close();
             Gone
         })
+    }
+
+    /// Whether frames are waiting for the socket. A sender can then keep its messages, and drop those that become obsolete.
+    pub fn is_congested(&self) -> bool {
+        QUEUE_FRAMES_MAX - self.queue.capacity() >= CONGESTED_FRAMES_MIN
+    }
+
+    /// Completes when the link is no longer congested. The wait reserves the queue, so the link must have no other sender.
+    pub async fn uncongested(&self) -> Result<(), Gone> {
+        let free = QUEUE_FRAMES_MAX - CONGESTED_FRAMES_MIN + 1;
+        let reserved = self.queue.reserve_many(free).await;
+        reserved.map(drop).map_err(|_| Gone)
     }
 
     /// Stops both tasks and closes the connection.
@@ -324,6 +338,25 @@ mod tests {
         let written = write_batch(&mut socket, &mut frames, &mut out).await;
         assert!(written.is_ok() && socket == expected);
         assert!(out.is_empty() && out.capacity() < 1024);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_link_is_congested_until_its_peer_reads() {
+        let (ours, mut theirs) = tokio::io::duplex(64);
+        let end = LinkEnd::Dialing(Arc::default());
+        let link = Link::start(Box::new(ours), end, |_, _| true, || ());
+        // The writer takes the first frame, and blocks.
+        for _ in 0..=CONGESTED_FRAMES_MIN {
+            assert!(!link.is_congested());
+            let frame = Frame::new(crate::Service::Shard, 1, vec![7; 100].into());
+            link.send_now(frame).unwrap();
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+        let blocked = tokio::time::timeout(Duration::from_secs(1), link.uncongested()).await;
+        assert!(blocked.is_err() && link.is_congested());
+        theirs.read_exact(&mut [0; 200]).await.unwrap();
+        assert_eq!(link.uncongested().await, Ok(()));
+        assert!(!link.is_congested());
     }
 
     #[tokio::test(start_paused = true)]
