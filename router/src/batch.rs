@@ -12,6 +12,7 @@ use futures::future::join_all;
 use prost::Message;
 use tokio::time::Instant;
 
+use crate::attempt::repeats::OverdueAttempt;
 use crate::attempt::{RequestError, RouteTarget, Sent, Submission};
 use crate::failure_streak::TrackedKind;
 use crate::get::read;
@@ -95,25 +96,37 @@ impl Router {
         answers: &mut [Option<Result<OpAnswer, Error>>],
     ) {
         let now = Instant::now();
+        if now >= deadline {
+            for &at in due {
+                let is_write = matches!(ops[at].body, RequestBody::Write(_));
+                answers[at] = Some(Err(Retry::new(is_write, 0).expired()));
+            }
+            return;
+        }
         let firsts = self.send_first(ops, due, now, deadline);
         let mut again = Vec::new();
         // The attempts are awaited sequentially. They still run concurrently, and only the awaited response wakes this
         // task.
         for (at, first) in firsts {
+            let mut overdue = OverdueAttempt::default();
             let failed = match first {
                 Err(failed) => failed,
                 Ok((sent, mut pending)) => {
                     let answer = self.await_attempt(&sent, &mut pending, now, deadline).await;
+                    let is_open = answer.is_err();
                     match self.judge(&sent, answer, now) {
                         Ok(reply) => {
                             answers[at] = Some(answer_of(&ops[at], reply));
                             continue;
                         }
-                        Err(error) => (Some(sent), error),
+                        Err(error) => {
+                            overdue.record((&sent, pending), is_open, &error);
+                            (Some(sent), error)
+                        }
                     }
                 }
             };
-            again.push((at, failed));
+            again.push((at, Box::new((failed, overdue))));
         }
         let retried = again.into_iter().map(|(at, failed)| async move {
             let op = &ops[at];

@@ -80,7 +80,7 @@ impl Router {
         if let Some(table) = self.table() {
             let group = table.map().locate(key).1;
             let read = self.read_locally((&table, group), body, mode, at_least, deadline);
-            if let Some(reply) = read.await {
+            if let Some(reply) = read.await? {
                 return Ok(reply);
             }
         }

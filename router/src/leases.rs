@@ -207,7 +207,8 @@ impl Router {
     ) -> Result<Vec<LeaseNow>, crate::Error> {
         let call = call_of(LeaseIds { ids: ids.clone() });
         let body = RequestBody::Lease(LeaseCall { call: Some(call) });
-        let (target, retry) = (RouteTarget::Group(table, group), Retry::new(false, 0));
+        let retry = Retry::new(false, ids.first().copied().unwrap_or(0));
+        let target = RouteTarget::Group(table, group);
         let sent = self.run_target(target, &body, 0, retry, deadline, None);
         match sent.await {
             Ok(reply) => return leases_of((group, reply.body)),
@@ -285,7 +286,7 @@ impl Router {
         let is_write = matches!(call, Call::Revoke(_) | Call::RevokeChecked(_));
         let body = RequestBody::Lease(LeaseCall { call: Some(call) });
         // A revocation may wait for locks, and a second attempt would report the lease as missing.
-        let mut retry = Retry::new(is_write, 0).with_queueing(is_write);
+        let mut retry = Retry::new(is_write, id).with_queueing(is_write);
         loop {
             let table = self.serving_table(deadline).await?;
             let group = home(&table, id);

@@ -191,7 +191,9 @@ impl Router {
                     | Failure::Compacted { .. }
                     | Failure::Invalid(_),
                 ) => return Err(request_error(failed)),
-                AttemptError::Failure(failure) if failure.is_too_many_listings() => {
+                AttemptError::Failure(failure)
+                    if failure.is_too_many_listings() || failure.is_overloaded() =>
+                {
                     overloaded.get_or_insert(node);
                 }
                 AttemptError::NoAnswer | AttemptError::Failure(Failure::Deadline { .. }) => {
@@ -234,7 +236,7 @@ impl Router {
             let now = Instant::now();
             let until = deadline.min(now + self.attempt_timeout(&sent, now) / 2);
             probes.push(Box::pin(async move {
-                match timeout_at(until, self.still_leads(&sent, until)).await {
+                match timeout_at(until, self.still_leads(&sent)).await {
                     Ok(true) => Ok(node),
                     Ok(false) | Err(_) => Err(()),
                 }
@@ -251,9 +253,13 @@ impl Router {
         deadline: Instant,
     ) -> Result<Reply, AttemptError> {
         let (_, handle) = table.node(node).ok_or(AttemptError::NoGroup)?;
+        let now = Instant::now();
+        if now >= deadline {
+            return Err(AttemptError::NoAnswer);
+        }
         let request = Request {
             any_replica: true,
-            ..self.request(table, group, body, 0, Instant::now(), deadline)
+            ..self.request(table, group, body, 0, now, deadline)
         };
         let pending = handle.submit(request).map_err(AttemptError::Call)?;
         match timeout_at(deadline, pending).await {

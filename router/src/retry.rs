@@ -10,6 +10,7 @@ use caucus_api::shard::NoOpMode;
 use caucus_client::CallError;
 use caucus_planted as planted;
 use caucus_ring::{Epoch, NodeId};
+use caucus_sync::Backoff;
 use tokio::time::Instant;
 
 use crate::{Error, Outcome, Reason};
@@ -236,14 +237,15 @@ impl Retry {
     }
 
     /// Returns the next backoff, of which half is fixed and half is random jitter.
-    fn next_pause(&mut self) -> Duration {
-        let whole = PAUSE_MIN
-            .saturating_mul(1 << self.pauses.min(16))
-            .min(PAUSE_MAX);
+    pub(crate) fn next_pause(&mut self) -> Duration {
+        let pause = Backoff::new(PAUSE_MIN, PAUSE_MAX).seeded_delay(self.pauses, self.seed);
         self.pauses += 1;
-        let chance = scramble(self.seed.wrapping_add(u64::from(self.pauses)));
-        let half = whole / 2;
-        half + half.mul_f64((chance >> 11) as f64 / (1u64 << 53) as f64)
+        pause
+    }
+
+    /// Returns the error of a request whose deadline has passed before its next attempt.
+    pub(crate) fn expired(&self) -> Error {
+        self.error(self.seen.clone().unwrap_or(Reason::Deadline))
     }
 
     /// Replaces the next step of a write that needs a revision, because the cluster follows another store.
@@ -255,13 +257,17 @@ impl Retry {
     }
 
     fn give_up(&self, reason: Reason) -> RetryStep {
+        RetryStep::GiveUp(self.error(reason))
+    }
+
+    fn error(&self, reason: Reason) -> Error {
         let outcome = match (self.is_write, self.unknown) {
             (false, _) => Outcome::Read,
             (true, false) => Outcome::NotApplied,
             (true, true) if planted::is(planted::UNKNOWN_TOLD_AS_FAILED) => Outcome::NotApplied,
             (true, true) => Outcome::Unknown,
         };
-        RetryStep::GiveUp(Error { reason, outcome })
+        Error { reason, outcome }
     }
 }
 
@@ -295,7 +301,7 @@ impl AttemptError {
     }
 }
 
-fn may_have_been_applied(error: &AttemptError) -> bool {
+pub(crate) fn may_have_been_applied(error: &AttemptError) -> bool {
     match error {
         AttemptError::Failure(failure) => failure.is_unknown(),
         AttemptError::Call(error) => !error.is_unsent(),
@@ -321,7 +327,7 @@ fn final_reason(error: &AttemptError) -> Option<Reason> {
             Failure::NameTaken => Some(Reason::NameTaken),
             Failure::Invalid(why) => Some(Reason::Invalid(why.clone())),
             Failure::Deadline { .. } => Some(Reason::Deadline),
-            Failure::Busy(queue) if failure.is_too_many_listings() => {
+            Failure::Busy(queue) if failure.is_too_many_listings() || failure.is_overloaded() => {
                 Some(Reason::Busy(queue.clone()))
             }
             Failure::NotLeader { .. }
@@ -348,14 +354,6 @@ fn reason(error: &AttemptError) -> Reason {
             Reason::Unavailable("no group is known to serve the key yet".to_owned())
         }
     }
-}
-
-/// SplitMix64's output function.
-fn scramble(seed: u64) -> u64 {
-    let mut z = seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ (z >> 31)
 }
 
 #[cfg(test)]

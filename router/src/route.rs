@@ -10,6 +10,8 @@ use caucus_sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use crate::failure_streak::{FailureStreak, TrackedKind};
 use crate::passed_probe::PassedProbe;
+use crate::retry_budget::RetryBudget;
+use crate::shared_probes::SharedProbes;
 
 /// The routing state, built once per map. State that changes between maps is kept in atomics.
 pub(crate) struct RoutingTable {
@@ -32,12 +34,18 @@ pub(crate) struct GroupRoute {
     answered_ms: AtomicU64,
     /// The time until which all reads go to the leader, on the same clock.
     leader_only_until_ms: AtomicU64,
+    /// The time at which a replica last served a read or a probe in place of the leader, on the same clock. The order is
+    /// that of `replicas`.
+    served_ms: Vec<AtomicU64>,
     /// The leader's latest invitation to send an early grant, which serves one write.
     read_mark: ArcSwapOption<ReadMark>,
     /// The last successful probe.
     probe: ArcSwapOption<PassedProbe>,
     /// Indexed by [`TrackedKind`], and shared with the tables of earlier maps.
     streaks: Arc<[FailureStreak; 2]>,
+    /// Shared with the tables of earlier maps.
+    budget: Arc<RetryBudget>,
+    open_probes: SharedProbes,
 }
 
 impl RoutingTable {
@@ -60,9 +68,12 @@ impl RoutingTable {
                     leader: AtomicU32::new(known.map_or(0, |known| known.leader_number())),
                     answered_ms: AtomicU64::new(known.map_or(0, GroupRoute::answered_ms)),
                     leader_only_until_ms: AtomicU64::new(0),
+                    served_ms: voters(group).iter().map(|_| AtomicU64::new(0)).collect(),
                     read_mark: ArcSwapOption::empty(),
                     probe: ArcSwapOption::new(known.and_then(|known| known.probe.load_full())),
                     streaks: known.map_or_else(Arc::default, |known| known.streaks.clone()),
+                    budget: known.map_or_else(Arc::default, |known| known.budget.clone()),
+                    open_probes: SharedProbes::default(),
                 }
             })
             .collect();
@@ -195,6 +206,14 @@ impl GroupRoute {
         &self.streaks[kind as usize]
     }
 
+    pub(crate) fn budget(&self) -> &RetryBudget {
+        &self.budget
+    }
+
+    pub(crate) fn open_probes(&self) -> &SharedProbes {
+        &self.open_probes
+    }
+
     /// Records a successful probe of a node.
     pub(crate) fn record_probe(&self, probe: PassedProbe) {
         self.probe.store(Some(Arc::new(probe)));
@@ -257,6 +276,26 @@ impl GroupRoute {
         let at = self.replicas.iter().position(|replica| *replica == node);
         let next = at.map_or(0, |at| (at + 1) % self.replicas.len());
         self.replicas.get(next).copied()
+    }
+
+    fn served_ms(&self, node: NodeId) -> Option<&AtomicU64> {
+        let index = self.replicas.iter().position(|replica| *replica == node)?;
+        self.served_ms.get(index)
+    }
+
+    /// Records that a replica has served a read. Loads before storing, because all cores share this cache line.
+    pub(crate) fn record_served(&self, node: NodeId, now_ms: u64) {
+        if let Some(served_ms) = self.served_ms(node)
+            && served_ms.load(Ordering::Relaxed) < now_ms
+        {
+            served_ms.store(now_ms, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether a replica has served a read at or after the given time.
+    pub(crate) fn has_served_since(&self, node: NodeId, time_ms: u64) -> bool {
+        let served_ms = self.served_ms(node);
+        served_ms.is_some_and(|served_ms| served_ms.load(Ordering::Relaxed) >= time_ms)
     }
 
     /// Sends all reads to the leader until the given time.

@@ -1,7 +1,10 @@
 //! The retry loop for one request to one group, which runs until a response, a final error or the deadline.
 
 pub(crate) mod progress;
+pub(crate) mod repeats;
 pub(crate) mod slow;
+#[cfg(test)]
+mod tests;
 
 use std::sync::Arc;
 
@@ -15,6 +18,7 @@ use prost::Message;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, sleep, timeout};
 
+use self::repeats::{OverdueAttempt, back_off, pollers_of};
 use crate::failure_streak::TrackedKind;
 use crate::retry::{AttemptError, Retry, RetryStep};
 use crate::route::{GroupRoute, RoutingTable};
@@ -27,6 +31,16 @@ pub(crate) enum RouteTarget<'a> {
     Key(&'a Bytes),
     /// A fixed group in a fixed table, for a request that names vnodes of that map.
     Group(&'a Arc<RoutingTable>, GroupId),
+}
+
+impl RouteTarget<'_> {
+    /// Returns the target's group, if that group is serving.
+    fn group_in(self, table: &RoutingTable) -> Option<&GroupRoute> {
+        match self {
+            RouteTarget::Key(key) => table.route(key),
+            RouteTarget::Group(_, group) => table.group(group).filter(|group| group.can_serve()),
+        }
+    }
 }
 
 /// The failure of a request to one group.
@@ -98,7 +112,7 @@ impl Router {
         OpenRequestGuard(self, count)
     }
 
-    /// Sends the request and retries until it gets a response. `failed` is an earlier attempt that has already failed.
+    /// Sends the request and retries until it gets a response. `first` is an attempt that has already failed.
     pub(crate) async fn run_target(
         &self,
         target: RouteTarget<'_>,
@@ -106,9 +120,11 @@ impl Router {
         at_least: u64,
         mut retry: Retry,
         deadline: Instant,
-        mut failed: Option<FailedAttempt>,
+        first: Option<Box<(FailedAttempt, OverdueAttempt)>>,
     ) -> Result<Reply, RequestError> {
         let mut body = std::borrow::Cow::Borrowed(body);
+        let (mut failed, overdue) = first.map(|first| *first).unzip();
+        let mut overdue = overdue.unwrap_or_default();
         loop {
             let mut wanted = None;
             if let Some((sent, error)) = failed {
@@ -124,7 +140,14 @@ impl Router {
                 }
             }
             let (now, input) = (Instant::now(), (&*body, retry.no_op_mode()));
-            failed = match self.submit(target, input, at_least, wanted, now, deadline) {
+            if now >= deadline {
+                return Err(RequestError::Failed(retry.expired()));
+            }
+            let submission = match self.resume_overdue(&mut overdue, target, &mut wanted) {
+                Some(attempt) => Ok(attempt),
+                None => self.submit(target, input, at_least, wanted, now, deadline),
+            };
+            failed = match submission {
                 Err(failed) => Some(failed),
                 Ok((sent, mut pending)) => {
                     let extended = match slow::is_scan(&body) || retry.may_queue() {
@@ -135,13 +158,17 @@ impl Router {
                     };
                     let answer = match extended {
                         Some(ends) => {
-                            Box::pin(self.await_slow(&sent, pending, &mut retry, ends)).await
+                            Box::pin(self.await_slow(&sent, &mut pending, &mut retry, ends)).await
                         }
                         None => self.await_attempt(&sent, &mut pending, now, deadline).await,
                     };
+                    let is_open = answer.is_err();
                     match self.judge(&sent, answer, now) {
                         Ok(reply) => return Ok(reply),
-                        Err(error) => Some((Some(sent), error)),
+                        Err(error) => {
+                            overdue.record((&sent, pending), is_open, &error);
+                            Some((Some(sent), error))
+                        }
                     }
                 }
             };
@@ -180,6 +207,13 @@ impl Router {
         RequestBody::Write(Write { id, ..write }.encode_to_vec().into())
     }
 
+    fn table_of(&self, target: RouteTarget<'_>) -> Option<Arc<RoutingTable>> {
+        match target {
+            RouteTarget::Key(_) => self.table(),
+            RouteTarget::Group(table, _) => Some(table.clone()),
+        }
+    }
+
     /// Selects the group and node, and queues the request on that node's link.
     pub(crate) fn submit(
         &self,
@@ -190,14 +224,8 @@ impl Router {
         now: Instant,
         deadline: Instant,
     ) -> Submission {
-        let table = match target {
-            RouteTarget::Key(_) => self.table().ok_or((None, AttemptError::NoGroup))?,
-            RouteTarget::Group(table, _) => table.clone(),
-        };
-        let group = match target {
-            RouteTarget::Key(key) => table.route(key),
-            RouteTarget::Group(_, group) => table.group(group).filter(|group| group.can_serve()),
-        };
+        let table = self.table_of(target).ok_or((None, AttemptError::NoGroup))?;
+        let group = target.group_in(&table);
         let group = group.ok_or((None, AttemptError::NoGroup))?;
         let picked = table.pick(group, wanted);
         let (node, handle) = picked.ok_or((None, AttemptError::NoGroup))?;
@@ -313,6 +341,7 @@ impl Router {
         planted::at(planted::ROUTER_RETRYING);
         let used = sent.as_ref().map(|sent| sent.table.epoch());
         let next = sent.as_ref().and_then(|sent| learn(sent, &error));
+        let pollers = sent.as_ref().and_then(|sent| pollers_of(sent, &error));
         let is_unavailable = matches!(error, AttemptError::Failure(Failure::Unavailable { .. }));
         let mut step = retry.step(error, Instant::now(), deadline);
         if is_unavailable && let Some(refusal) = self.shared.following.load_full() {
@@ -328,7 +357,7 @@ impl Router {
             _ if is_gone => Err(RequestError::Stale { is_unknown }),
             RetryStep::Redirect(leader) => Ok(leader.or(next)),
             RetryStep::Pause(pause) => {
-                sleep(pause).await;
+                back_off(pause, pollers, retry, deadline).await;
                 Ok(next)
             }
             RetryStep::Refresh(epoch, pause) => {

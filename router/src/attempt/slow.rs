@@ -5,23 +5,23 @@
 //! transactions, and other requests after their first timeout, the router therefore keeps waiting while the node
 //! confirms its leadership for cheap reads. A slow quorum also delays these probes, so the timeout follows their latency.
 
-use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_api::shard::{List, NoOpMode, Reply};
+use caucus_api::shard::{List, ReadMode, Reply};
 use caucus_api::{ReplyBody, RequestBody};
 use caucus_client::{CallError, Pending};
 use caucus_ring::VnodeSet;
+use futures::FutureExt as _;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout_at};
 
-use super::{RouteTarget, Sent};
+use super::Sent;
 use crate::Router;
 use crate::passed_probe::{GROWTH_MAX, PassedProbe};
 use crate::retry::Retry;
 
-/// A successful probe serves all waiting requests for this fraction of the attempt timeout.
+/// A probe serves all waiting requests for this fraction of the attempt timeout.
 const PROBE_SHARING_DIVISOR: u32 = 16;
 
 /// Whether a request's duration depends on the amount of stored data.
@@ -91,16 +91,15 @@ impl Router {
     pub(crate) async fn await_slow(
         &self,
         sent: &Sent,
-        pending: Pending,
+        pending: &mut Pending,
         retry: &mut Retry,
         deadline: Instant,
     ) -> Result<Result<Reply, CallError>, Elapsed> {
         let least = self.shared.options.attempt_timeout;
         let extended = doubled_timeout(retry, least);
-        let mut pending = pin!(pending);
         loop {
             let probe_at = deadline.min(Instant::now() + least / 2);
-            let response = timeout_at(probe_at, &mut pending).await;
+            let response = timeout_at(probe_at, &mut *pending).await;
             if response.is_ok() || probe_at == deadline {
                 return response;
             }
@@ -108,38 +107,65 @@ impl Router {
             let ends = deadline.min(probe_at + limit / 2);
             tokio::select! {
                 biased;
-                response = timeout_at(ends, &mut pending) => return response,
-                true = Box::pin(self.still_leads(sent, ends)) => retry.leader_confirmed(),
+                response = timeout_at(ends, &mut *pending) => return response,
+                true = Box::pin(self.still_leads(sent)) => retry.leader_confirmed(),
             }
         }
     }
 
     /// Whether the node of an attempt confirms its leadership. The caller enforces the deadline.
-    pub(crate) async fn still_leads(&self, sent: &Sent, deadline: Instant) -> bool {
-        let (target, now) = (RouteTarget::Group(&sent.table, sent.group), Instant::now());
-        let Some(group) = sent.table.group(sent.group) else {
+    pub(crate) async fn still_leads(&self, sent: &Sent) -> bool {
+        let group = sent.table.group(sent.group);
+        let passed = group.and_then(|group| group.passed_probe(sent.node));
+        passed.is_some_and(|passed| passed.sent_at.elapsed() < self.probe_interval())
+            || self.passes_probe(sent, ReadMode::Leader).await
+    }
+
+    /// Returns the time for which a probe is shared.
+    pub(crate) fn probe_interval(&self) -> Duration {
+        self.shared.options.attempt_timeout / PROBE_SHARING_DIVISOR
+    }
+
+    /// Whether the node of an attempt serves a cheap read in this mode. The caller enforces the deadline.
+    pub(crate) async fn passes_probe(&self, sent: &Sent, mode: ReadMode) -> bool {
+        let Some(group) = sent.table.group(sent.group).filter(|it| it.can_serve()) else {
             return false;
         };
-        let shared_for = self.shared.options.attempt_timeout / PROBE_SHARING_DIVISOR;
-        let passed = group.passed_probe(sent.node);
-        if passed.is_some_and(|passed| now < passed.sent_at + shared_for) {
-            return true;
-        }
-        let input = (&probe(&VnodeSet::new()), NoOpMode::Execute);
-        let Ok((to, pending)) = self.submit(target, input, 0, Some(sent.node), now, deadline)
-        else {
+        let start = || self.clone().send_probe(sent.clone(), mode).boxed();
+        let probes = group.open_probes();
+        let shared = probes.join((sent.node, mode), self.probe_interval(), start);
+        shared.await
+    }
+
+    async fn send_probe(self, sent: Sent, mode: ReadMode) -> bool {
+        let (table, node, sent_at) = (&sent.table, sent.node, Instant::now());
+        let Some((group, (_, handle))) = table.group(sent.group).zip(table.node(node)) else {
+            return false;
+        };
+        // The probe outlasts all of its waiters.
+        let deadline = sent_at + self.shared.options.attempt_timeout * GROWTH_MAX;
+        let body = probe(&VnodeSet::new());
+        let mut request = self.request(table, sent.group, &body, 0, sent_at, deadline);
+        request.set_read_mode(mode);
+        let Ok(pending) = handle.submit(request) else {
             return false;
         };
         let is_listed = |reply: Reply| matches!(reply.body, Some(ReplyBody::Listed(_)));
-        let leads = to.node == sent.node && pending.await.is_ok_and(is_listed);
-        if leads {
-            group.record_probe(PassedProbe {
-                node: sent.node,
-                sent_at: now,
-                took: now.elapsed(),
-            });
+        if !pending.await.is_ok_and(is_listed) {
+            return false;
         }
-        leads
+        let took = sent_at.elapsed();
+        match mode {
+            ReadMode::Leader => group.record_probe(PassedProbe {
+                node,
+                sent_at,
+                took,
+            }),
+            ReadMode::Local | ReadMode::Sequential => {
+                group.record_served(node, self.age_ms(sent_at + took));
+            }
+        }
+        true
     }
 }
 

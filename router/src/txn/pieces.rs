@@ -19,6 +19,7 @@ use caucus_api::txn::{TxnBuilder, only};
 use caucus_api::{ProblemKind, TxnOp, TxnOpAnswer};
 use caucus_metrics::BackgroundTask;
 use caucus_ring::Revision;
+use caucus_sync::Backoff;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
@@ -190,7 +191,7 @@ impl LargeDeletion {
                 return;
             }
             self.result = None;
-            sleep(RETRY_DELAY).await;
+            sleep(Backoff::jitter(RETRY_DELAY)).await;
         }
     }
 

@@ -8,6 +8,7 @@ use caucus_api::shard::{Follow, Followed, Interest, List, NoOpMode, Replay};
 use caucus_api::{Failure, ReplyBody, RequestBody};
 use caucus_client::Pending;
 use caucus_ring::{ClusterMap, GroupId, NodeId};
+use caucus_sync::Backoff;
 use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -30,6 +31,8 @@ const RESPONSE_LIMIT: Duration = Duration::from_secs(4);
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay between the requests to a group that has other routing rules.
 const RULES_PAUSE: Duration = Duration::from_millis(20);
+/// The delays between the requests that an overloaded group refuses.
+const BUSY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 
 /// An in-flight follow request.
 pub(super) struct PendingFollow {
@@ -137,7 +140,7 @@ impl Router {
     fn abandonment(&self, sent: Sent, sent_at: Instant) -> BoxFuture<'static, ()> {
         let (router, limit) = (self.clone(), sent_at + PROBE_LIMIT);
         Box::pin(async move {
-            if timeout_at(limit, router.still_leads(&sent, limit)).await == Ok(true) {
+            if timeout_at(limit, router.still_leads(&sent)).await == Ok(true) {
                 sleep_until(sent_at + RESPONSE_LIMIT).await;
             }
         })
@@ -214,6 +217,7 @@ impl Router {
         body: &RequestBody,
         salt: u64,
     ) -> Result<Option<ReplyBody>, RequestError> {
+        let mut backoff = BUSY_BACKOFF;
         loop {
             let deadline = Instant::now() + REPLAY_TIMEOUT;
             let no_map = || RequestError::Failed(Error::no_map(Outcome::Read));
@@ -228,7 +232,11 @@ impl Router {
             match call.await {
                 Ok(reply) => return Ok(reply.body),
                 Err(RequestError::Failed(Error {
-                    reason: Reason::Unavailable(_) | Reason::Busy(_) | Reason::Deadline,
+                    reason: Reason::Busy(_),
+                    ..
+                })) => tokio::time::sleep(backoff.next_delay()).await,
+                Err(RequestError::Failed(Error {
+                    reason: Reason::Unavailable(_) | Reason::Deadline,
                     ..
                 })) => {}
                 // The group and this router receive new rules at different times.

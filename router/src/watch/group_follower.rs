@@ -7,6 +7,7 @@ use caucus_api::shard::{Follow, Span};
 use caucus_metrics::BackgroundTask;
 use caucus_planted as planted;
 use caucus_ring::{ClusterMap, GroupId, NodeId, VnodeRanges};
+use caucus_sync::Backoff;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 
@@ -58,7 +59,7 @@ impl GroupFollowers {
             wanted: None,
             not_before: Instant::now(),
             paced_from: None,
-            move_pause: MOVE_PAUSE_MIN,
+            move_backoff: Backoff::gradual(MOVE_PAUSE_MIN, PAUSE),
             promoting: Vec::new(),
             unregistered: BTreeMap::new(),
             reviewed: (0, 0, 0),
@@ -103,7 +104,7 @@ struct GroupFollower {
     not_before: Instant,
     /// The time of the last request, or `None` after a large response, which more events are likely to follow.
     paced_from: Option<Instant>,
-    move_pause: Duration,
+    move_backoff: Backoff,
     promoting: Vec<Promoting>,
     /// The promotions that wait for the leader.
     unregistered: BTreeMap<GroupWatchId, Promoting>,
@@ -334,7 +335,8 @@ impl GroupFollower {
             turn > self.answered,
             "the responses of a leader must be handled once and in order (protocols.md §7)"
         );
-        (self.answered, self.move_pause) = (turn, MOVE_PAUSE_MIN);
+        self.answered = turn;
+        self.move_backoff.reset();
         let is_behind = response.is_held || self.requested_reach > response.position;
         if !is_behind || self.position < Some(response.position) {
             self.progress_at = Instant::now();
@@ -470,10 +472,9 @@ impl GroupFollower {
             }
             WatchError::Moved => {
                 if self.end_moved_watches() {
-                    self.move_pause = MOVE_PAUSE_MIN;
+                    self.move_backoff.reset();
                 }
-                self.not_before = Instant::now() + self.move_pause;
-                self.move_pause = (self.move_pause * 3 / 2).min(PAUSE);
+                self.not_before = Instant::now() + self.move_backoff.next_delay();
             }
             WatchError::Other { reason, next } => {
                 BackgroundTask::WatchFeed.retries(format_args!("group {}: {reason}", self.group.0));

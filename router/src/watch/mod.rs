@@ -27,7 +27,7 @@ mod merger;
 mod progress_requests;
 mod replay_batch;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod watches;
 
 pub use crate::fan_out::event::{End, Event, WatchUpdate};

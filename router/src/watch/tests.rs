@@ -146,7 +146,7 @@ impl Groups for MockLeader {
     fn progress(&self, _: SessionProgress) {}
 }
 
-fn map() -> Arc<ClusterMap> {
+pub(crate) fn map() -> Arc<ClusterMap> {
     let group = |id: u32, replicas| Group {
         id: GroupId(id),
         state: GroupState::Active,
@@ -184,15 +184,19 @@ fn play(played: MockLeaderState) -> (Watches, Arc<MockLeader>) {
 }
 
 fn play_with(played: MockLeaderState, maps: Maps) -> (Watches, Arc<MockLeader>) {
+    let leader = Arc::new(MockLeader(Mutex::new(played)));
+    maps.publish(map());
+    (local_router(leader.clone(), maps).watches(), leader)
+}
+
+/// Returns a router on the only node of the map.
+pub(crate) fn local_router(groups: Arc<dyn Groups>, maps: Maps) -> Router {
     let hello = Hello::new("test", 0);
     let peers = Peers::new(Arc::new(TcpNet::default()), hello, PeersOptions::default());
-    let leader = Arc::new(MockLeader(Mutex::new(played)));
-    let local = Some((NODE, leader.clone() as Arc<dyn Groups>));
+    let local = Some((NODE, groups));
     let links = NodeLinks::new(peers.clone(), LinksOptions::default(), 42, local);
     let placement = PlacementClient::new(peers, Vec::new());
-    maps.publish(map());
-    let router = Router::new(RouterOptions::default(), links, placement, maps);
-    (router.watches(), leader)
+    Router::new(RouterOptions::default(), links, placement, maps)
 }
 
 async fn open(watches: &mut Watches, watch: u64, from: u64, strict: bool) {
