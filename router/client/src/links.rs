@@ -161,7 +161,7 @@ enum LinkTarget {
 impl NodeHandle {
     /// Assigns the request's [`Request::call`] and queues it without blocking. An error means that the request was not
     /// sent. The returned future resolves to the reply; dropping it abandons the request, and cancels the request if it
-    /// is a scan. An abandoned request is not sent, unless it is a step of a latch or a watch session.
+    /// is a scan. An abandoned request is not sent, unless it is a keepalive or a step of a latch or a watch session.
     pub fn submit(&self, request: Request) -> Result<Pending, CallError> {
         match &self.0 {
             LinkTarget::Local(local) => Ok(local.submit(request)),

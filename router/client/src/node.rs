@@ -12,6 +12,7 @@ use std::sync::{Arc, MutexGuard};
 
 use bytes::{Bytes, BytesMut};
 use caucus_api::latches::LatchStep;
+use caucus_api::shard::lease_call::Call;
 use caucus_api::shard::{Replies, Reply, Request, Write};
 use caucus_api::{Failure, ReplyBody, RequestBody};
 use caucus_metrics::overload::{RequestQueue, ShedCause};
@@ -79,7 +80,7 @@ impl UnsentRequest {
     /// Deducts the wait from the request's timeout. Returns `false` if the request is abandoned or expired.
     fn prepare(&mut self, calls: &mut CallTable, now: Instant) -> bool {
         let request = &mut self.request;
-        if is_session_step(request) {
+        if is_always_sent(request) {
             return true;
         }
         if !calls.contains(request.call) {
@@ -111,12 +112,12 @@ impl UnsentRequest {
     }
 }
 
-/// Whether a request is a step of a latch or a watch session. Steps keep their order, and some have no waiting caller.
-fn is_session_step(request: &Request) -> bool {
-    matches!(
-        request.body,
-        Some(RequestBody::Latch(_) | RequestBody::Follow(_))
-    )
+/// Whether a request is useful without a caller: a keepalive, or a step of a latch or a watch session.
+fn is_always_sent(request: &Request) -> bool {
+    match &request.body {
+        Some(RequestBody::Lease(lease)) => matches!(lease.call, Some(Call::KeepAlive(_))),
+        body => matches!(body, Some(RequestBody::Latch(_) | RequestBody::Follow(_))),
+    }
 }
 
 /// Whether a request may use the reserve of a full link. Only this check pays for decoding a write.
