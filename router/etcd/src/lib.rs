@@ -16,7 +16,6 @@
 mod alarms;
 mod auth;
 mod cluster;
-mod coalesce;
 mod election;
 mod following;
 mod health;
@@ -59,7 +58,6 @@ use tonic::metadata::MetadataMap;
 
 pub use mount::{Mount, is_gateway, is_grpc};
 
-use self::coalesce::ReadCoalescer;
 use self::oracle::OracleLoss;
 use crate::metrics::EtcdMetrics;
 
@@ -161,7 +159,7 @@ pub(crate) struct EtcdServices {
     options: EtcdOptions,
     metrics: Arc<EtcdMetrics>,
     /// The in-flight range reads, whose encoded responses identical requests share.
-    alike: Arc<ReadCoalescer<Result<Bytes, Status>>>,
+    alike: Arc<caucus_router::ReadCoalescer<Bytes, Result<Bytes, Status>>>,
     /// Reports that the placement group has no leader.
     oracle_loss: Arc<OracleLoss>,
     /// Ends streams at shutdown.

@@ -11,9 +11,8 @@ use caucus_access::AuthAction;
 use caucus_accounts::Access;
 use caucus_etcd::codec::framed;
 use caucus_etcd::etcdserverpb::{RangeRequest, RangeResponse};
-use futures::future::BoxFuture;
 use prost::Message as _;
-use tonic::{Request, Status};
+use tonic::{Code, Request, Status};
 
 use super::reply::refused;
 use super::{CallDeadlines, EtcdServices, tree};
@@ -29,6 +28,14 @@ async fn framed_range(response: RangeResponse) -> Result<Bytes, Status> {
     }
     let encoded = tokio::task::spawn_blocking(move || framed(&response)).await;
     encoded.unwrap_or_else(|error| Err(Status::internal(error.to_string())))
+}
+
+/// Whether a result is independent of the deadline of the request that read it.
+fn is_shareable(result: &Result<Bytes, Status>) -> bool {
+    !matches!(
+        result.as_ref().map_err(Status::code),
+        Err(Code::DeadlineExceeded | Code::Unavailable | Code::ResourceExhausted)
+    )
 }
 
 impl EtcdServices {
@@ -71,16 +78,13 @@ impl EtcdServices {
             frontend: self.frontend.as_system(),
             ..self.clone()
         };
-        let reading = Arc::new(move || {
-            let (this, request) = (this.clone(), request.clone());
-            Box::pin(async move {
-                let response = this.read_range(request, call_deadlines).await?;
-                framed_range(response).await
-            }) as BoxFuture<'_, _>
-        });
+        let read = move || async move {
+            let response = this.read_range(request, call_deadlines).await?;
+            framed_range(response).await
+        };
         let answer = self
             .alike
-            .read(request_key, call_deadlines.until, reading)
+            .read(request_key, call_deadlines.until, is_shareable, read)
             .await;
         if let Some(Ok(response)) = &answer {
             charge.finish(response.len());

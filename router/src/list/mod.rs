@@ -1,5 +1,7 @@
 //! Listings: one request to each group that can hold keys of the range, merged into one page.
 
+mod coalesce;
+mod shared;
 mod split;
 
 use std::sync::Arc;
@@ -13,6 +15,8 @@ use caucus_ring::{Revision, VnodeRanges};
 use futures::future::try_join_all;
 use tokio::time::Instant;
 
+pub use self::coalesce::ReadCoalescer;
+pub(crate) use self::shared::SharedListings;
 use crate::attempt::{RequestError, RouteTarget};
 use crate::merge::merge;
 use crate::retry::Retry;
@@ -102,13 +106,8 @@ struct PageQuery<'a> {
 }
 
 impl Router {
-    /// Reads one page of a range from all groups that can hold its keys.
-    ///
-    /// Each group is read linearizably, but the groups are not read at one revision. The page's revision is therefore
-    /// the lowest of theirs, so a client that resumes from it misses no change. It is never below `at_least`, or below
-    /// the revisions of the keys that the groups returned in the first round. If the listing has a revision, all groups
-    /// are read at that revision. A page always shows a snapshot of each directory, even of a split one.
-    pub async fn list(
+    /// Performs the read of [`list`](Self::list).
+    async fn list_unshared(
         &self,
         listing: &Listing,
         at_least: Revision,
