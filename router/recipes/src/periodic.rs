@@ -6,6 +6,7 @@ use std::time::Duration;
 use caucus_access::Frontend;
 use caucus_metrics::BackgroundTask;
 use caucus_ring::{FormatLevel, NodeId};
+use caucus_sync::Backoff;
 use tokio::time::sleep;
 
 const RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -22,7 +23,12 @@ pub(crate) async fn repair_periodically<E: Display, F: Future<Output = Result<()
         // A follower copies the repairs of its source.
         let is_repaired = system.check_primary().is_ok()
             && repair().await.map_err(|error| task.retries(error)).is_ok();
-        sleep(if is_repaired { interval } else { RETRY_DELAY }).await;
+        sleep(if is_repaired {
+            interval
+        } else {
+            Backoff::jitter(RETRY_DELAY)
+        })
+        .await;
         while is_repaired && is_left_to_leader(system, since) {
             sleep(interval).await;
         }

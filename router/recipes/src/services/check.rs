@@ -12,6 +12,7 @@ use bytes::Bytes;
 use caucus_access::Frontend;
 use caucus_api::shard::Item;
 use caucus_metrics::BackgroundTask;
+use caucus_sync::Backoff;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
@@ -30,7 +31,7 @@ use crate::{Mirror, RangeChanges, directory};
 
 /// The minimum time between two probes of an instance, however often it registers.
 const PROBE_GAP_MIN: Duration = Duration::from_secs(1);
-/// The retry delay after a failure.
+/// The longest retry delay after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The read limit for the status line of a response.
 const ANSWER_BYTES_MAX: usize = 1024;
@@ -44,7 +45,7 @@ pub async fn run(frontend: Frontend, allowed: Arc<[Network]>, shutdown: Cancella
             if let Err(error) = turn(&frontend, &allowed).await {
                 BackgroundTask::HealthCheck.retries(error);
             }
-            sleep(RETRY_DELAY).await;
+            sleep(Backoff::jitter(RETRY_DELAY)).await;
         }
     };
     let work = futures::future::join(checks, reconcile_periodically(&frontend));
@@ -179,7 +180,7 @@ async fn check_periodically(
         let key = instance_key(service, id);
         // A restore would take the recorded health for the write of another client, and fail.
         if frontend.is_restoring(&key) {
-            sleep(RETRY_DELAY).await;
+            sleep(Backoff::jitter(RETRY_DELAY)).await;
             continue;
         }
         let found = frontend.get(key, false, caucus_ring::Revision(0), deadline);
@@ -187,7 +188,7 @@ async fn check_periodically(
             .await
             .inspect_err(|error| BackgroundTask::HealthCheck.retries(error));
         let Ok(found) = found else {
-            sleep(RETRY_DELAY).await;
+            sleep(Backoff::jitter(RETRY_DELAY)).await;
             continue;
         };
         let instance = found.record.as_ref().and_then(Instance::read);

@@ -10,6 +10,7 @@ use caucus_api::txn::TxnBuilder;
 use caucus_metrics::BackgroundTask;
 use caucus_ring::{FormatLevel, Revision};
 use caucus_router::{Completion, Listing, Outcome, Reason, Transacted};
+use caucus_sync::Backoff;
 use tokio::time::{Instant, sleep};
 
 use super::view::{TOMBSTONE, is_tombstone};
@@ -138,7 +139,7 @@ pub(super) async fn wait_for_purge(
             return Err(not_applied(Reason::Busy(why.to_owned())));
         }
         has_waited = true;
-        sleep(POLL_INTERVAL).await;
+        sleep(Backoff::jitter(POLL_INTERVAL)).await;
     }
     Ok(has_waited)
 }
