@@ -86,9 +86,32 @@ impl RangeChanges {
         after: Revision,
         deadline: Instant,
     ) -> Result<RangeChanges, Error> {
+        RangeChanges::of_spec(frontend, &spec_after(range, after), after, deadline).await
+    }
+
+    /// Like [`open`](Self::open), for a single key.
+    pub(crate) async fn of_key(
+        frontend: &Frontend,
+        key: &Bytes,
+        after: Revision,
+        deadline: Instant,
+    ) -> Result<RangeChanges, Error> {
+        let spec = WatchSpec {
+            end: None,
+            ..spec_after((key.clone(), Bytes::new()), after)
+        };
+        RangeChanges::of_spec(frontend, &spec, after, deadline).await
+    }
+
+    async fn of_spec(
+        frontend: &Frontend,
+        spec: &WatchSpec,
+        after: Revision,
+        deadline: Instant,
+    ) -> Result<RangeChanges, Error> {
         let mut watches = frontend.watches();
         watches.end_at_gaps();
-        watches.open(0, &spec_after(range, after), deadline).await?;
+        watches.open(0, spec, deadline).await?;
         Ok(RangeChanges {
             watches,
             ahead: VecDeque::new(),

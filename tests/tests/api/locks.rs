@@ -143,7 +143,7 @@ fn the_token_zero_releases_nothing(client: &mut Client) {
 fn a_full_semaphore_with_more_holders_than_compares_refuses() {
     let cluster = DevCluster::start(Options::nodes(1));
     let body = json!({"ttl": 600, "kind": "semaphore", "permits": 2048});
-    // Direct writes are faster, because each acquisition reads the queue.
+    // Direct writes are faster than acquisitions.
     std::thread::scope(|scope| {
         for writer in 0..16 {
             let (mut client, body) = (cluster.client(1), &body);

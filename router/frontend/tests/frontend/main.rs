@@ -8,6 +8,7 @@ mod browsers;
 mod cancellations;
 mod compactions;
 mod consumer_turns;
+mod crowds;
 mod deletion_fairness;
 mod deletions;
 mod described;

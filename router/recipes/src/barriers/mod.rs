@@ -19,7 +19,7 @@ use bytes::Bytes;
 use caucus_access::{Frontend, Upkeep};
 use caucus_api::ProblemKind;
 use caucus_api::shard::compare::{Relation, Target};
-use caucus_api::shard::{Compare, Item, Put, RangeRead};
+use caucus_api::shard::{Compare, Item, Put, RangeRead, Ranged};
 use caucus_api::txn::{TxnBuilder, below};
 use caucus_metrics::BackgroundTask;
 use caucus_ring::Revision;
@@ -27,14 +27,16 @@ use caucus_router::{Completion, IdempotencyKey, LeaseError, Transacted};
 use tokio::time::{Instant, interval_at, timeout_at};
 
 use self::round::EarlierParties;
-use super::mirror::{Mirror, RangeChanges};
-use super::queue::{HeldEntry, if_entry, remove_entry, remove_lost};
+use super::mirror::{Mirror, RangeChanges, scan_prefix};
+use super::queue::{HeldEntry, followed_ahead, if_entry, remove_entry, remove_lost};
 use super::{after_write, directory, key_in};
 
 /// The `kind` segment of the recipe's directory.
 const KIND: &str = "barrier";
 /// The maximum number of parties of a double barrier.
 pub const PARTIES_MAX: usize = 10_000;
+/// The number of parties that a new party reads. Among more, it takes its position from the router's follower.
+const SAMPLE_PARTIES: u64 = 4;
 
 /// The error of a barrier operation.
 #[derive(Debug, thiserror::Error)]
@@ -295,43 +297,70 @@ impl Party {
         until: Instant,
         deadline: Instant,
     ) -> Result<Revision, Error> {
-        let (ready, entered) = (self.under("ready"), self.under("in/"));
-        let (mut position, mut is_in, mut is_ready) = (0_usize, false, false);
-        let visit = |item: Item| {
-            let created = item.record.map_or(0, |record| record.create_revision);
-            position += usize::from(item.key.starts_with(&entered) && created <= self.created);
-            is_in |= item.key == self.key && created == self.created;
-            is_ready |= item.key == ready;
-        };
-        let (mut revision, mut changes) =
-            RangeChanges::after_scan(&self.frontend, &self.place, deadline, visit).await?;
+        let (system, ready) = (self.frontend.as_system(), self.under("ready"));
+        // A watch on all parties would be quadratic. Only one of the two watches counts toward the user's limit.
+        let after = self.frontend.granted(deadline).await?;
+        let mut round = RangeChanges::of_key(&self.frontend, &ready, after, deadline).await?;
+        let mut own = RangeChanges::of_key(&system, &self.key, after, deadline).await?;
+        // Without this party's key, `ready` would belong to a round that has not counted the party.
+        let read_ready = TxnBuilder::new()
+            .if_created(&self.key, self.created)
+            .read(&ready);
+        let steps = read_ready.clone().range(RangeRead {
+            span: Some(below(&self.under("in/"))),
+            limit: SAMPLE_PARTIES,
+            keys_only: true,
+            uncounted: true,
+            ..RangeRead::default()
+        });
+        let mut found = self.frontend.execute(steps, None, deadline).await?;
+        let mut started = found.record(0);
         // A position never rises, so only a later party can complete a round that this attempt does not start.
-        if is_in && !is_ready && position >= parties {
+        if found.held && started.is_none() && self.position(found.ranged(1)).await? >= parties {
             self.start_round(parties).await?;
         }
         let every = Duration::from_secs(ttl_s) / 3;
         let mut turns = interval_at(Instant::now() + every, every);
-        while is_in && !is_ready {
-            tokio::select! {
-                changed = changes.next() => {
-                    let (at, events) = changed?;
-                    revision = at;
-                    for event in events {
-                        let created = event.record.as_ref().map(|record| record.create_revision);
-                        is_in &= event.key != self.key || created == Some(self.created);
-                        is_ready |= event.key == ready && created.is_some();
-                    }
+        while found.held && started.is_none() {
+            let changed = tokio::select! {
+                changed = round.next() => changed,
+                changed = own.next() => changed,
+                _ = turns.tick() => {
+                    self.alive().await?;
+                    continue;
                 }
-                _ = turns.tick() => self.alive().await?,
                 () = tokio::time::sleep_until(until) => return self.time_out().await,
-            }
+            };
+            changed?;
+            // The two watches are not ordered, so one read decides.
+            found = system
+                .execute(read_ready.clone(), None, self.deadline())
+                .await?;
+            started = found.record(0);
         }
-        // Without this party's key, `ready` would belong to a round that has not counted the party.
-        if !is_in {
+        let Some(started) = started else {
             return Err(self.lost().await);
-        }
+        };
         self.alive().await?;
-        Ok(revision)
+        Ok(after.max(Revision(started.create_revision)))
+    }
+
+    /// Returns the number of parties up to this one, at some revision since it entered.
+    async fn position(&self, sample: Ranged) -> Result<usize, Error> {
+        let (entered, revisions) = (self.under("in/"), (self.created, self.modified));
+        let mut position = 0;
+        let count = |item: Item| {
+            let created = item.record.map_or(0, |record| record.create_revision);
+            position += usize::from(created <= self.created);
+        };
+        if !sample.more {
+            sample.items.into_iter().for_each(count);
+        } else if let Some(ahead) = followed_ahead(&self.frontend, &entered, revisions).await {
+            return Ok(ahead + 1);
+        } else {
+            scan_prefix(&self.frontend, &entered, self.deadline(), count).await?;
+        }
+        Ok(position)
     }
 
     /// Writes `ready`, unless too few parties remain.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use caucus_access::Frontend;
 use caucus_api::ProblemKind;
 use caucus_api::shard::{Put, RangeRead};
-use caucus_api::txn::{TxnBuilder, below};
+use caucus_api::txn::TxnBuilder;
 use caucus_metrics::BackgroundTask;
 use caucus_planted as planted;
 use caucus_ring::Revision;
@@ -14,8 +14,9 @@ use caucus_router::{Completion, IdempotencyKey, LeaseError};
 use futures::future::OptionFuture;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::sample::QueueSampler;
 use super::withdraw::{EntryClaim, Withdrawal, remove_lost};
-use super::{QueueOrder, QueueSnapshot, QueueWaitResult, WaitQueue};
+use super::{QueueOrder, QueueSnapshot, QueueWaitResult, SAMPLE_ENTRIES, WaitQueue};
 use crate::after_write;
 
 /// The minimum interval between a waiter's lease keepalives.
@@ -23,10 +24,6 @@ const KEEP_ALIVE_MIN: Duration = Duration::from_millis(300);
 
 /// The time for which the entry of a request that is cancelled during its write stays for a retry.
 const RETRY_GRACE: Duration = Duration::from_secs(5);
-
-/// The number of entries to read from a queue that is already followed: enough to see one other entry and check its
-/// kind.
-const SAMPLE: u64 = 2;
 
 /// An entry of a queue.
 #[derive(Debug)]
@@ -114,8 +111,7 @@ impl Drop for QueueAttempt {
 impl QueueAttempt {
     /// Adds an entry to a queue unless it exists, and returns it with a snapshot of the queue.
     ///
-    /// If this router already follows the queue, a waiter reads only a sample, because a full read per waiter would be
-    /// quadratic. `at_once` means that the caller will not wait, which requires the full read.
+    /// The snapshot of a long queue is only a sample. `at_once` means that the caller will not wait.
     pub async fn enter(
         frontend: &Frontend,
         queue: &WaitQueue,
@@ -124,13 +120,28 @@ impl QueueAttempt {
         name: Option<IdempotencyKey>,
         deadline: Instant,
     ) -> Result<(QueueAttempt, QueueSnapshot), AttemptFailure> {
+        let sampler = QueueSampler::new(frontend, &queue.prefix, deadline).await;
+        let sample = sampler.own_read();
         let (frontend, queue) = (frontend.clone(), queue.clone());
         let adding = async move {
-            QueueAttempt::add(&frontend, &queue, entry, at_once, name, deadline).await
+            QueueAttempt::add(&frontend, &queue, entry, sample, at_once, name, deadline).await
         };
-        let (mut attempt, seen, must_claim) = Completion::new(adding).await?;
+        let (mut attempt, mut seen, must_claim) = Completion::new(adding).await?;
         if must_claim {
             attempt = attempt.take_over(deadline).await?;
+        }
+        let shared = sampler.shared_read(deadline).await.map_err(after_write)?;
+        let sampled = shared.as_ref().unwrap_or(&seen.items).len();
+        attempt.claim.is_queue_long = !seen.whole && sampled >= SAMPLE_ENTRIES;
+        if let Some(mut items) = shared.filter(|_| !seen.whole) {
+            // A later entry of another kind must not cause the refusal of this one.
+            let created = attempt.claim.created;
+            items.retain(|item| {
+                item.record
+                    .as_ref()
+                    .is_some_and(|it| it.create_revision <= created)
+            });
+            seen.items = items;
         }
         attempt.expects_retry = false;
         attempt.done = attempt.claim.modified == 0;
@@ -142,22 +153,14 @@ impl QueueAttempt {
         frontend: &Frontend,
         queue: &WaitQueue,
         entry: QueueEntry,
+        sample: RangeRead,
         at_once: bool,
         name: Option<IdempotencyKey>,
         deadline: Instant,
     ) -> Result<(QueueAttempt, QueueSnapshot, bool), AttemptFailure> {
-        let whole = at_once || !super::followed(frontend).contains_key(&queue.prefix);
-        let some = RangeRead {
-            span: Some(below(&queue.prefix)),
-            limit: if whole { 0 } else { SAMPLE },
-            uncounted: true,
-            // From this level on, only the responding replica reads the queue.
-            aside: frontend.supports(caucus_ring::FormatLevel::Settle),
-            ..RangeRead::default()
-        };
         let QueueEntry { key, put, grant_s } = entry;
         let lease = put.lease;
-        let steps = enter_steps(&key, put, grant_s, some, at_once);
+        let steps = enter_steps(&key, put, grant_s, sample, at_once);
         let done = frontend.execute(steps, name, deadline);
         let mut done = done.await.map_err(no_lease)?;
         match done.problem.map(|problem| problem.kind()) {
@@ -173,8 +176,8 @@ impl QueueAttempt {
         let others = done.ranged(at + 1);
         let seen = QueueSnapshot {
             revision: done.revision,
-            // The result may have been truncated.
-            whole: whole && !others.more,
+            // The result may have been truncated. It is empty if this or an earlier try used a shared sample.
+            whole: !others.more && !others.items.is_empty(),
             items: others.items,
         };
         let has_written = done.held || !at_once;
@@ -189,6 +192,7 @@ impl QueueAttempt {
                 modified: if has_written { mine.mod_revision } else { 0 },
                 own_lease: grant_s.map(|_| lease),
                 found: !done.held || is_retry,
+                is_queue_long: false,
             },
             value: mine.value,
             lease,

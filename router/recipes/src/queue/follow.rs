@@ -1,6 +1,7 @@
 //! Follows a queue on behalf of all its waiters.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
+use std::time::Duration;
 
 use caucus_access::Frontend;
 use caucus_api::shard::Item;
@@ -8,15 +9,28 @@ use caucus_metrics::BackgroundTask;
 use caucus_ring::Revision;
 use caucus_router::Error;
 use caucus_router::watch::WatchUpdate;
+use caucus_sync::Backoff;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
-use super::line::QueueOrder;
-use super::{QueueSnapshot, QueueWaitResult, WaitQueue};
+use super::line::{EntryPosition, QueueOrder, SearchFrom};
+use super::{QueueSnapshot, QueueWaitResult, SAMPLE_ENTRIES, WaitQueue};
 use crate::mirror::{ended, prefix_range, scan_prefix, watch_after};
 
-/// The delay before a failed read or watch is retried.
-const RETRY_DELAY: std::time::Duration = std::time::Duration::from_millis(100);
+/// The delays before a failed read or watch is retried. They stay short, because a handoff may be waiting.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_millis(400));
+/// The time for which the follower of a long queue stays after its last command, so that new requests need no scan.
+const IDLE_MAX: Duration = Duration::from_secs(1);
+
+/// A request for the position of an entry.
+#[derive(Debug)]
+pub(super) struct PositionQuery {
+    pub(super) created: u64,
+    /// A revision that wrote the entry. The follower replies once it has seen that write.
+    pub(super) modified: u64,
+    pub(super) from: SearchFrom,
+    pub(super) reply: oneshot::Sender<Option<EntryPosition>>,
+}
 
 /// A message to a follower.
 #[derive(Debug)]
@@ -28,6 +42,7 @@ pub(super) enum Command {
     },
     /// Deregisters the cancelled waiters of an entry.
     Leave(u64),
+    Locate(PositionQuery),
 }
 
 pub(super) struct QueueFollower {
@@ -38,7 +53,10 @@ pub(super) struct QueueFollower {
     /// The revision of `line`, or 0 if it has not been read.
     position: u64,
     /// The waiters of each entry. The same lease may wait more than once.
-    waiting: HashMap<u64, Vec<oneshot::Sender<QueueWaitResult>>>,
+    waiting: BTreeMap<u64, Vec<oneshot::Sender<QueueWaitResult>>>,
+    queries: Vec<PositionQuery>,
+    last_command_at: Instant,
+    backoff: Backoff,
 }
 
 impl QueueFollower {
@@ -56,20 +74,25 @@ impl QueueFollower {
                 || QueueOrder::new(queue.share),
                 |seen| QueueOrder::of(queue.share, &seen.items),
             ),
-            waiting: HashMap::new(),
+            waiting: BTreeMap::new(),
+            queries: Vec::new(),
+            last_command_at: Instant::now(),
+            backoff: BACKOFF,
             queue,
         }
     }
 
-    /// Runs until there are no more waiters.
+    /// Runs until the follower is unused.
     pub(super) async fn run(mut self) {
         loop {
             while self.position == 0
                 && let Err(error) = self.reload().await
             {
                 BackgroundTask::LockQueue.retries(error);
-                sleep(RETRY_DELAY).await;
+                sleep(self.backoff.next_delay()).await;
                 self.take_commands();
+                // Their callers read the queue themselves.
+                self.queries.clear();
                 if self.waiting.is_empty() && self.ends() {
                     return;
                 }
@@ -78,11 +101,11 @@ impl QueueFollower {
                 return;
             }
             self.position = 0;
-            sleep(RETRY_DELAY).await;
+            sleep(self.backoff.next_delay()).await;
         }
     }
 
-    /// Watches the queue until there are no more waiters. Returns `false` if the watch fails to open or ends.
+    /// Watches the queue until the follower is unused. Returns `false` if the watch fails to open or ends.
     async fn follow(&mut self) -> bool {
         let (range, after) = (prefix_range(&self.queue.prefix), Revision(self.position));
         let opened = watch_after(&self.frontend, range, after, self.deadline());
@@ -95,7 +118,11 @@ impl QueueFollower {
         loop {
             self.take_commands();
             self.notify_holders();
-            if self.waiting.is_empty() && self.ends() {
+            self.answer_queries();
+            let idle_until = self.last_command_at + IDLE_MAX;
+            let is_useful = !self.queries.is_empty() || self.line.key_count() > SAMPLE_ENTRIES;
+            let stays = !self.waiting.is_empty() || (is_useful && Instant::now() < idle_until);
+            if !stays && self.ends() {
                 return true;
             }
             tokio::select! {
@@ -104,6 +131,7 @@ impl QueueFollower {
                     // Unreachable in practice, because the registry holds a sender while the follower runs.
                     None => return true,
                 },
+                () = sleep_until(idle_until), if self.waiting.is_empty() => {}
                 message = watches.next() => match message.update {
                     WatchUpdate::Events { events, through } => {
                         for event in events {
@@ -112,6 +140,7 @@ impl QueueFollower {
                             notify(waits.unwrap_or_default(), QueueWaitResult::Gone);
                         }
                         self.position = self.position.max(through);
+                        self.backoff.reset();
                     }
                     WatchUpdate::Ended(end) => {
                         BackgroundTask::LockQueue.retries(ended(end));
@@ -130,12 +159,13 @@ impl QueueFollower {
         let revision = scan_prefix(&self.frontend, &self.queue.prefix, deadline, insert).await?;
         (self.line, self.position) = (line, revision.0);
         let (line, position) = (&self.line, self.position);
-        let gone = self
-            .waiting
-            .extract_if(|created, _| *created <= position && !line.has(*created));
-        for (_, waits) in gone {
-            notify(waits, QueueWaitResult::Gone);
-        }
+        self.waiting.retain(|created, waits| {
+            let is_gone = *created <= position && !line.has(*created);
+            if is_gone {
+                notify(std::mem::take(waits), QueueWaitResult::Gone);
+            }
+            !is_gone
+        });
         Ok(())
     }
 
@@ -146,7 +176,9 @@ impl QueueFollower {
     }
 
     fn take(&mut self, command: Command) {
+        self.last_command_at = Instant::now();
         match command {
+            Command::Locate(query) => self.queries.push(query),
             Command::Wait { created, notify } => {
                 if created <= self.position && !self.line.has(created) {
                     _ = notify.send(QueueWaitResult::Gone);
@@ -166,9 +198,22 @@ impl QueueFollower {
     }
 
     fn notify_holders(&mut self) {
-        for holder in self.line.holders() {
+        let Some(first) = self.waiting.keys().next().copied() else {
+            return;
+        };
+        for holder in self.line.holders().filter(|holder| *holder >= first) {
             let waits = self.waiting.remove(&holder);
             notify(waits.unwrap_or_default(), QueueWaitResult::Holds);
+        }
+    }
+
+    fn answer_queries(&mut self) {
+        let revision = Revision(self.position);
+        self.queries.retain(|query| !query.reply.is_closed());
+        for query in self.queries.extract_if(.., |it| it.modified <= revision.0) {
+            let position = self.line.position(query.created, query.from, revision);
+            // The caller may have left.
+            _ = query.reply.send(position);
         }
     }
 

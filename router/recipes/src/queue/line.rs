@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
 use caucus_api::shard::{Item, Record};
+use caucus_ring::Revision;
 
 use super::HoldMode;
 
@@ -11,9 +12,29 @@ use super::HoldMode;
 #[derive(Debug)]
 pub(crate) struct QueueOrder {
     share: fn(&Record) -> HoldMode,
-    entries: BTreeMap<u64, HoldMode>,
+    entries: BTreeMap<u64, OrderedEntry>,
     /// The create revision of each key.
     created: HashMap<Bytes, u64>,
+}
+
+#[derive(Debug)]
+struct OrderedEntry {
+    key: Bytes,
+    mode: HoldMode,
+    modified: u64,
+}
+
+/// The position of an entry at one revision.
+#[derive(Debug)]
+pub(super) struct EntryPosition {
+    pub(super) revision: Revision,
+    pub(super) mode: HoldMode,
+    /// The entry's mod revision.
+    pub(super) modified: u64,
+    /// The number of earlier keys.
+    pub(super) ahead: usize,
+    /// The keys and create revisions of its [blockers](QueueOrder::blockers).
+    pub(super) blockers: Vec<(Bytes, u64)>,
 }
 
 /// The end of the queue at which a search starts.
@@ -54,17 +75,23 @@ impl QueueOrder {
     /// Applies a change to a key, and returns the create revision of the entry that it removed, if any.
     pub(super) fn set(&mut self, key: &Bytes, record: Option<&Record>) -> Option<u64> {
         let now = record.map(|record| record.create_revision);
+        // Copy, because the slice would pin a page of the listing.
+        let key = Bytes::copy_from_slice(key);
         let before = match now {
-            // Copy, because the slice would pin a page of the listing.
-            Some(created) => self.created.insert(Bytes::copy_from_slice(key), created),
-            None => self.created.remove(key),
+            Some(created) => self.created.insert(key.clone(), created),
+            None => self.created.remove(&key),
         };
         let gone = before.filter(|before| Some(*before) != now);
         if let Some(gone) = gone {
             self.entries.remove(&gone);
         }
         if let (Some(created), Some(record)) = (now, record) {
-            self.entries.insert(created, (self.share)(record));
+            let entry = OrderedEntry {
+                key,
+                mode: (self.share)(record),
+                modified: record.mod_revision,
+            };
+            self.entries.insert(created, entry);
         }
         gone
     }
@@ -79,8 +106,9 @@ impl QueueOrder {
         let mut before = 0_u32;
         // Use the lowest permit count so far, so that a later entry cannot raise the limit.
         let mut places = u32::MAX;
-        let first = self.entries.values().next().copied();
-        let holders = self.entries.iter().take_while(move |(_, share)| {
+        let first = self.entries.values().next().map(|entry| entry.mode);
+        let holders = self.entries.iter().take_while(move |(_, entry)| {
+            let share = &entry.mode;
             if let HoldMode::Permit { of } = share {
                 places = places.min(*of);
             }
@@ -104,12 +132,34 @@ impl QueueOrder {
         holders.find(|holder| *holder >= created) == Some(created)
     }
 
-    /// Returns a few earlier entries that keep this entry from holding while they all exist. The result is empty if the
-    /// entry is a holder or is not in the queue.
-    pub(super) fn blockers(&self, created: u64, from: SearchFrom) -> Vec<u64> {
-        let Some(mine) = self.entries.get(&created) else {
-            return Vec::new();
-        };
+    /// Returns the number of keys.
+    pub(super) fn key_count(&self) -> usize {
+        self.created.len()
+    }
+
+    /// Returns the position of an entry, or `None` if the queue does not contain it. `revision` is that of the queue.
+    pub(super) fn position(
+        &self,
+        created: u64,
+        from: SearchFrom,
+        revision: Revision,
+    ) -> Option<EntryPosition> {
+        let entry = self.entries.get(&created)?;
+        let blockers = self.blockers(created, entry.mode, from).into_iter();
+        Some(EntryPosition {
+            revision,
+            mode: entry.mode,
+            modified: entry.modified,
+            ahead: self.created.values().filter(|it| **it < created).count(),
+            blockers: blockers
+                .map(|it| (self.entries[&it].key.clone(), it))
+                .collect(),
+        })
+    }
+
+    /// Returns a few earlier entries that keep an entry from holding while they all exist. The result is empty if the
+    /// entry is a holder, or would be one.
+    pub(super) fn blockers(&self, created: u64, mode: HoldMode, from: SearchFrom) -> Vec<u64> {
         let mut earlier = self.entries.range(..created);
         let (mut permits, mut places) = (Vec::new(), u32::MAX);
         loop {
@@ -117,13 +167,13 @@ impl QueueOrder {
                 SearchFrom::Front => earlier.next(),
                 SearchFrom::Back => earlier.next_back(),
             };
-            let Some((other, mode)) = next else {
+            let Some((other, entry)) = next else {
                 return Vec::new();
             };
-            match (mine, mode) {
+            match (mode, entry.mode) {
                 (HoldMode::Shared, HoldMode::Shared) => {}
                 (HoldMode::Permit { of: own }, HoldMode::Permit { of }) => {
-                    places = places.min(*own).min(*of);
+                    places = places.min(own).min(of);
                     permits.push(*other);
                     if permits.len() >= places as usize {
                         return permits;
@@ -199,7 +249,7 @@ mod tests {
             let text: String = (0..5).map(letter).collect();
             for from in [SearchFrom::Front, SearchFrom::Back] {
                 let mut line = line(&text);
-                let blockers = line.blockers(5, from);
+                let blockers = line.blockers(5, line.entries[&5].mode, from);
                 assert_eq!(blockers.is_empty(), line.holds(5), "{text} {from:?}");
                 for other in (1..5).filter(|other| !blockers.contains(other)) {
                     line.set(&Bytes::from(format!("k{}", other - 1)), None);

@@ -9,15 +9,18 @@
 //! exists, and the holders' create revisions always increase (guarantees.md §10).
 //!
 //! Each router follows a queue with one watch, shared by all its waiters, and a release wakes only the new holders. A
-//! wakeup is valid as of some revision, so the waiter must verify that its entry still exists.
+//! wakeup is valid as of some revision, so the waiter must verify that its entry still exists. The requests of a
+//! long queue also take their positions from that follower, instead of reading all entries.
 
 mod attempt;
 mod follow;
 mod line;
+mod sample;
 mod withdraw;
 
 use std::collections::HashMap;
 use std::sync::MutexGuard;
+use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_access::Frontend;
@@ -27,12 +30,19 @@ use caucus_api::txn::{TxnBuilder, below};
 use caucus_ring::Revision;
 use caucus_sync::Mutex;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 pub use self::attempt::{AttemptFailure, HeldEntry, QueueAttempt, QueueEntry};
-use self::follow::{Command, QueueFollower};
+use self::follow::{Command, PositionQuery, QueueFollower};
 pub(crate) use self::line::QueueOrder;
+use self::line::{EntryPosition, SearchFrom};
 pub(crate) use self::withdraw::{if_entry, release_entry, remove_entry, remove_lost};
+
+/// The number of entries that a new request reads. A full read for each request would be quadratic.
+const SAMPLE_ENTRIES: usize = 8;
+
+/// The longest wait for a position from a follower, whose watch an unrelated transaction can delay.
+const QUERY_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The sharing mode of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -160,6 +170,55 @@ fn wait_in(
     seen: Option<QueueSnapshot>,
 ) -> QueueWaiter {
     let (notify, receiver) = oneshot::channel();
+    let commands = send_to_follower(frontend, queue, seen, Command::Wait { created, notify });
+    QueueWaiter {
+        receiver,
+        created,
+        commands,
+    }
+}
+
+/// Returns an entry's position at or after the revision `modified`, which wrote the entry. Returns `None` if the follower
+/// is late or the entry is gone, and the caller must then read the queue.
+async fn followed_position(
+    frontend: &Frontend,
+    queue: &WaitQueue,
+    (created, modified): (u64, u64),
+    from: SearchFrom,
+) -> Option<EntryPosition> {
+    let (reply, position) = oneshot::channel();
+    let query = PositionQuery {
+        created,
+        modified,
+        from,
+        reply,
+    };
+    send_to_follower(frontend, queue, None, Command::Locate(query));
+    let wait = QUERY_WAIT_MAX.min(frontend.options().timeout / 4);
+    timeout(wait, position).await.ok()?.ok()?
+}
+
+/// Like [`followed_position`], but returns only the number of earlier keys under a prefix.
+pub(crate) async fn followed_ahead(
+    frontend: &Frontend,
+    prefix: &Bytes,
+    revisions: (u64, u64),
+) -> Option<usize> {
+    let queue = WaitQueue {
+        prefix: prefix.clone(),
+        share: |_| HoldMode::Exclusive,
+    };
+    let position = followed_position(frontend, &queue, revisions, SearchFrom::Front).await?;
+    Some(position.ahead)
+}
+
+/// Sends a command to a queue's follower, which it starts if necessary, and returns the follower's channel.
+fn send_to_follower(
+    frontend: &Frontend,
+    queue: &WaitQueue,
+    seen: Option<QueueSnapshot>,
+    command: Command,
+) -> mpsc::UnboundedSender<Command> {
     let mut followed = followed(frontend);
     let known = followed.get(&queue.prefix).cloned();
     let commands = known.unwrap_or_else(|| {
@@ -171,10 +230,6 @@ fn wait_in(
         sender
     });
     // Send under the lock, because a follower checks for commands under the same lock before it stops.
-    _ = commands.send(Command::Wait { created, notify });
-    QueueWaiter {
-        receiver,
-        created,
-        commands,
-    }
+    _ = commands.send(command);
+    commands
 }

@@ -1,21 +1,31 @@
 //! Removes the queue entry of a request that does not become a holder.
 
-use std::collections::HashSet;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use caucus_access::Frontend;
 use caucus_api::limits::TXN_OPERATIONS_MAX;
-use caucus_api::shard::{Item, RangeRead, Record};
+use caucus_api::shard::RangeRead;
 use caucus_api::txn::{TxnBuilder, below};
 use caucus_ring::Revision;
-use caucus_router::{Completion, Error, IdempotencyKey, Outcome, Reason};
+use caucus_router::{Completion, Error, IdempotencyKey, Outcome, ReadCoalescer, Reason};
 use tokio::time::Instant;
 
-use super::line::SearchFrom;
-use super::{QueueOrder, QueueSnapshot, WaitQueue};
+use super::line::{EntryPosition, SearchFrom};
+use super::{HoldMode, QueueOrder, QueueSnapshot, WaitQueue, followed_position};
 
 /// The maximum number of entries that one removal can compare, beside its own compare and its two operations.
 const BLOCKERS_MAX: usize = 2 * TXN_OPERATIONS_MAX - 3;
+
+/// The number of removals that rely on the follower's view, which may be stale: one for each end of the queue.
+const FOLLOWED_REMOVALS_MAX: usize = 2;
+
+/// A whole queue, with its revision.
+type QueueRead = Result<(Arc<QueueOrder>, Revision), Error>;
+
+/// The reads of whole queues in flight, by prefix.
+#[derive(Default)]
+struct QueueReads(ReadCoalescer<Bytes, QueueRead>);
 
 /// A request's claim on a queue entry. Several requests can wait on one entry, because they share a lease or an
 /// idempotency key. Only the request that wrote the entry last may remove it.
@@ -32,6 +42,8 @@ pub(super) struct EntryClaim {
     pub(super) own_lease: Option<u64>,
     /// Whether another request may have created the entry, and reported it as held.
     pub(super) found: bool,
+    /// Whether the queue exceeded the sample when the request entered it.
+    pub(super) is_queue_long: bool,
 }
 
 /// The result of a withdrawal.
@@ -53,50 +65,67 @@ impl EntryClaim {
         mut seen: Option<QueueSnapshot>,
         deadline: Instant,
     ) -> Result<Withdrawal, Error> {
-        let mut from = SearchFrom::Front;
+        let (mut from, mut removals) = (SearchFrom::Front, 0);
         loop {
-            let QueueSnapshot {
-                revision, items, ..
-            } = match seen.take() {
-                Some(seen) => seen,
-                None => self.read_queue(deadline).await?,
+            let position = match seen.take() {
+                Some(seen) => {
+                    let line = QueueOrder::of(self.queue.share, &seen.items);
+                    line.position(self.created, from, seen.revision)
+                }
+                None => self.position(from, removals, deadline).await?,
             };
-            let is_mine = |item: &&Item| item.key == self.key && created(item) == self.created;
-            let mine = items.iter().find(is_mine);
-            let Some(mine) = mine.and_then(|item| item.record.as_ref()) else {
+            let Some(position) = position else {
                 return Ok(Withdrawal::Gone);
             };
-            let blockers = QueueOrder::of(self.queue.share, &items).blockers(self.created, from);
-            let blockers: HashSet<u64> = blockers.into_iter().collect();
-            if blockers.is_empty() {
-                return Ok(Withdrawal::Holds(revision));
+            if position.blockers.is_empty() {
+                return Ok(Withdrawal::Holds(position.revision));
             }
-            let ahead = items.iter().filter(|item| created(item) < self.created);
-            let ahead = ahead.count();
-            if blockers.len() > BLOCKERS_MAX && !self.found {
-                self.remove_then_verify(mine, deadline).await?;
+            let ahead = position.ahead;
+            if position.blockers.len() > BLOCKERS_MAX && !self.found {
+                self.remove_then_verify(position.mode, deadline).await?;
                 return Ok(Withdrawal::Left { ahead });
             }
             let mut guard = self.if_unchanged();
-            for item in items.iter().filter(|it| blockers.contains(&created(it))) {
-                guard = guard.if_created(&item.key, created(item));
+            for (key, created) in &position.blockers {
+                guard = guard.if_created(key, *created);
             }
-            if mine.mod_revision > self.modified || self.remove(guard, deadline).await? {
+            if position.modified > self.modified || self.remove(guard, deadline).await? {
                 return Ok(Withdrawal::Left { ahead });
             }
             // Holders leave from the front of a busy queue, and waiters that time out leave from anywhere.
             from = from.opposite();
+            removals += 1;
         }
+    }
+
+    /// Returns the entry's position after a number of failed removals, or `None` if the entry is gone.
+    async fn position(
+        &self,
+        from: SearchFrom,
+        removals: usize,
+        deadline: Instant,
+    ) -> Result<Option<EntryPosition>, Error> {
+        if self.is_queue_long && self.modified != 0 && removals < FOLLOWED_REMOVALS_MAX {
+            let revisions = (self.created, self.modified);
+            let followed = followed_position(&self.frontend, &self.queue, revisions, from).await;
+            // A removal that cannot compare its blockers needs the current state.
+            if let Some(position) = followed.filter(|it| it.blockers.len() <= BLOCKERS_MAX) {
+                return Ok(Some(position));
+            }
+        }
+        let (line, revision) = self.read_shared(deadline).await?;
+        Ok(line.position(self.created, from, revision))
     }
 
     /// Withdraws from a semaphore with too many holders to compare. Earlier entries only leave, so an entry that they
     /// still block after its removal was never a holder.
-    async fn remove_then_verify(&self, mine: &Record, deadline: Instant) -> Result<(), Error> {
+    async fn remove_then_verify(&self, mode: HoldMode, deadline: Instant) -> Result<(), Error> {
         self.remove(self.if_unchanged(), deadline).await?;
-        let after = self.read_queue(deadline).await?;
-        let mut line = QueueOrder::of(self.queue.share, &after.items);
-        line.set(&self.key, Some(mine));
-        if line.holds(self.created) {
+        let (line, _) = self.read_shared(deadline).await?;
+        if line
+            .blockers(self.created, mode, SearchFrom::Front)
+            .is_empty()
+        {
             return Err(Error {
                 reason: Reason::Busy("a permit was released as the wait ended".to_owned()),
                 outcome: Outcome::Unknown,
@@ -124,7 +153,18 @@ impl EntryClaim {
         Ok(removed.is_some())
     }
 
-    async fn read_queue(&self, deadline: Instant) -> Result<QueueSnapshot, Error> {
+    /// Reads the current queue, together with other withdrawals.
+    async fn read_shared(&self, deadline: Instant) -> QueueRead {
+        let QueueReads(reads) = self.frontend.extension();
+        let (prefix, read) = (self.queue.prefix.clone(), || self.read_queue(deadline));
+        let result = reads.read(prefix, deadline, QueueRead::is_ok, read).await;
+        result.unwrap_or(Err(Error {
+            reason: Reason::Deadline,
+            outcome: Outcome::Read,
+        }))
+    }
+
+    async fn read_queue(&self, deadline: Instant) -> QueueRead {
         let all = TxnBuilder::new().range(RangeRead {
             span: Some(below(&self.queue.prefix)),
             uncounted: true,
@@ -139,17 +179,9 @@ impl EntryClaim {
                 outcome: Outcome::Read,
             });
         }
-        Ok(QueueSnapshot {
-            revision: done.revision,
-            items: entries.items,
-            whole: true,
-        })
+        let line = QueueOrder::of(self.queue.share, &entries.items);
+        Ok((Arc::new(line), done.revision))
     }
-}
-
-fn created(item: &Item) -> u64 {
-    let record = item.record.as_ref();
-    record.map_or(0, |record| record.create_revision)
 }
 
 /// Requires that the entry with this token exists. No entry has the token 0, which would match a missing key.

@@ -1,0 +1,131 @@
+//! Long queues of locks and barriers, whose requests share their reads, on a node with real groups.
+
+use std::time::Duration;
+
+use caucus_api::txn::TxnBuilder;
+use caucus_frontend::Frontend;
+use caucus_recipes::barriers;
+use caucus_recipes::locks::{self, AcquireOptions, Error, HeldEntry, LockKind};
+use caucus_ring::Revision;
+use caucus_router::Listing;
+use futures::future::{join, join_all};
+use tokio::time::{Instant, sleep};
+
+use crate::disconnects::node::InProcessNode;
+
+const CROWD: usize = 20;
+const SECOND: Duration = Duration::from_secs(1);
+
+fn deadline() -> Instant {
+    Instant::now() + 30 * SECOND
+}
+
+async fn acquire(frontend: &Frontend, kind: LockKind, wait_s: u32) -> Result<HeldEntry, Error> {
+    let options = AcquireOptions {
+        kind,
+        ttl_s: 600,
+        delay_s: 0,
+        wait: wait_s * SECOND,
+        owner: String::new(),
+        lease: None,
+    };
+    locks::acquire(frontend, "job", &options, None, deadline()).await
+}
+
+async fn queue_length(frontend: &Frontend) -> usize {
+    locks::show(frontend, "job", deadline())
+        .await
+        .unwrap()
+        .0
+        .len()
+}
+
+#[tokio::test(start_paused = true)]
+async fn all_waiters_of_a_held_lock_time_out_and_leave_its_queue() {
+    let node = InProcessNode::start(&Default::default()).await;
+    let frontend = &node.frontend;
+    acquire(frontend, LockKind::Mutex, 0).await.unwrap();
+    for wait_s in [0, 3] {
+        let waiters = (0..CROWD).map(|_| acquire(frontend, LockKind::Mutex, wait_s));
+        for result in join_all(waiters).await {
+            assert!(
+                matches!(result, Err(Error::NotAcquired { ahead: 1..=CROWD })),
+                "{result:?}"
+            );
+        }
+        assert_eq!(queue_length(frontend).await, 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_queue_grants_exactly_its_free_permits() {
+    let node = InProcessNode::start(&Default::default()).await;
+    let (frontend, kind) = (
+        &node.frontend,
+        LockKind::Semaphore {
+            permits: CROWD as u32,
+        },
+    );
+    let holders = join_all((0..CROWD).map(|_| acquire(frontend, kind, 0))).await;
+    for held in holders.into_iter().map(Result::unwrap) {
+        let full = acquire(frontend, kind, 0).await;
+        assert!(
+            matches!(full, Err(Error::NotAcquired { ahead: CROWD })),
+            "{full:?}"
+        );
+        let released = locks::release(frontend, "job", &held.key, held.token, None, deadline());
+        released.await.unwrap();
+        acquire(frontend, kind, 0).await.unwrap();
+    }
+    let other = acquire(frontend, LockKind::Mutex, 0).await;
+    assert!(matches!(other, Err(Error::OtherKind { .. })), "{other:?}");
+    assert_eq!(queue_length(frontend).await, CROWD);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reader_does_not_overtake_a_writer_behind_many_readers() {
+    let node = InProcessNode::start(&Default::default()).await;
+    let frontend = &node.frontend;
+    for _ in 0..CROWD {
+        acquire(frontend, LockKind::Read, 1).await.unwrap();
+    }
+    let readers = async {
+        sleep(SECOND).await;
+        let blocked = acquire(frontend, LockKind::Read, 0).await;
+        assert!(
+            matches!(blocked, Err(Error::NotAcquired { .. })),
+            "{blocked:?}"
+        );
+        acquire(frontend, LockKind::Read, 10).await.unwrap();
+    };
+    let (writer, ()) = join(acquire(frontend, LockKind::Write, 5), readers).await;
+    assert!(
+        matches!(writer, Err(Error::NotAcquired { ahead: CROWD })),
+        "{writer:?}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_round_starts_with_its_last_party_and_without_a_deleted_one() {
+    let node = InProcessNode::start(&Default::default()).await;
+    let frontend = &node.frontend.as_system();
+    let enter = || barriers::enter(frontend, "b", (CROWD, 600), None, deadline(), deadline());
+    let last = async {
+        sleep(5 * SECOND).await;
+        let listing = Listing {
+            start: "/@barrier/b/in/".into(),
+            end: "/@barrier/b/in0".into(),
+            limit: 1,
+            ..Listing::default()
+        };
+        let page = frontend.list(&listing, Revision(0), deadline()).await;
+        let removal = TxnBuilder::new().remove(&page.unwrap().items[0].key);
+        frontend.execute(removal, None, deadline()).await.unwrap();
+        let (status, _) = barriers::show(frontend, "b", deadline()).await.unwrap();
+        assert_eq!((status.ready, status.parties), (false, CROWD - 2));
+        join_all([enter(), enter()]).await
+    };
+    let (first, last) = join(join_all((1..CROWD).map(|_| enter())), last).await;
+    let errors = Vec::from_iter(first.into_iter().chain(last).filter_map(Result::err));
+    assert!(matches!(errors[..], [barriers::Error::Lost]), "{errors:?}");
+}

@@ -1,0 +1,107 @@
+//! The first entries of a queue, which a new request reads. A burst of requests shares that read.
+
+use std::collections::HashMap;
+use std::sync::MutexGuard;
+
+use bytes::Bytes;
+use caucus_access::Frontend;
+use caucus_api::shard::{Item, RangeRead};
+use caucus_api::txn::{below, only};
+use caucus_ring::{FormatLevel, Revision};
+use caucus_router::{Error, Listing};
+use caucus_sync::Mutex;
+use tokio::time::Instant;
+
+use super::SAMPLE_ENTRIES;
+use crate::mirror::prefix_range;
+
+/// The number of concurrent requests that read their sample together with their write, which saves a round trip.
+const UNSHARED_MAX: usize = 4;
+
+/// The number of requests that are entering each queue through this router.
+#[derive(Default)]
+struct EnteringRequests(Mutex<HashMap<Bytes, usize>>);
+
+fn entering(frontend: &Frontend) -> MutexGuard<'_, HashMap<Bytes, usize>> {
+    let EnteringRequests(counts) = frontend.extension();
+    counts.lock().expect("the mutex is not poisoned")
+}
+
+/// Counts a request as entering a queue, until it is dropped.
+pub(super) struct QueueSampler<'a> {
+    frontend: &'a Frontend,
+    prefix: &'a Bytes,
+    is_shared: bool,
+}
+
+impl<'a> QueueSampler<'a> {
+    pub(super) async fn new(
+        frontend: &'a Frontend,
+        prefix: &'a Bytes,
+        deadline: Instant,
+    ) -> QueueSampler<'a> {
+        let count = *entering(frontend)
+            .entry(prefix.clone())
+            .and_modify(|it| *it += 1)
+            .or_insert(1);
+        let mut sampler = QueueSampler {
+            frontend,
+            prefix,
+            is_shared: false,
+        };
+        if count > UNSHARED_MAX && !frontend.has_cost_limit() {
+            let (start, end) = prefix_range(prefix);
+            // Without the permission, the request's own read reports the denial.
+            sampler.is_shared = frontend
+                .check_snapshot(&start, &end, deadline)
+                .await
+                .is_ok();
+        }
+        sampler
+    }
+
+    /// Returns the read for the request's transaction. With a shared sample, it returns no items, and only gives the
+    /// transaction the same structure as its retries.
+    pub(super) fn own_read(&self) -> RangeRead {
+        RangeRead {
+            span: Some(if self.is_shared {
+                only(self.prefix)
+            } else {
+                below(self.prefix)
+            }),
+            count_only: self.is_shared,
+            limit: SAMPLE_ENTRIES as u64,
+            uncounted: true,
+            // From this level on, only the responding replica reads the queue.
+            aside: self.frontend.supports(FormatLevel::Settle),
+            ..RangeRead::default()
+        }
+    }
+
+    /// Returns the shared sample, or `None` if the request has read its own.
+    pub(super) async fn shared_read(&self, deadline: Instant) -> Result<Option<Vec<Item>>, Error> {
+        if !self.is_shared {
+            return Ok(None);
+        }
+        let (start, end) = prefix_range(self.prefix);
+        let listing = Listing {
+            start,
+            end,
+            limit: SAMPLE_ENTRIES,
+            ..Listing::default()
+        };
+        let system = self.frontend.as_system();
+        let page = Box::pin(system.list(&listing, Revision(0), deadline)).await?;
+        Ok(Some(page.items))
+    }
+}
+
+impl Drop for QueueSampler<'_> {
+    fn drop(&mut self) {
+        let mut counts = entering(self.frontend);
+        match counts.get_mut(self.prefix) {
+            Some(count) if *count > 1 => *count -= 1,
+            Some(_) | None => _ = counts.remove(self.prefix),
+        }
+    }
+}
