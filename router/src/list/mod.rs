@@ -252,7 +252,7 @@ impl PageQuery<'_> {
         if parts == 1 && listing.revision.is_none() {
             let local =
                 router.read_locally((table, group), &body, listing.mode, at_least, deadline);
-            if let Some(reply) = local.await {
+            if let Some(reply) = local.await.map_err(RequestError::Failed)? {
                 return Ok(with_cost(reply));
             }
         }
