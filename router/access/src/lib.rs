@@ -16,6 +16,7 @@
 
 mod accounts;
 mod activity;
+mod admission;
 mod alarms;
 mod audit;
 mod auth_action;
@@ -65,6 +66,7 @@ use tokio::time::{Instant, sleep};
 
 pub use self::accounts::{AccountChangeError, AccountSelector};
 pub use self::activity::{RequestTiming, attempt_threshold};
+pub use self::admission::{AdmissionClass, AdmissionGate, AdmissionPermit, AdmissionTimeout};
 pub use self::audit::Audit;
 pub use self::auth_action::AuthAction;
 pub use self::budget::{BudgetReservation, ConnectionBudget, RequestCharge};

@@ -101,7 +101,12 @@ macro_rules! answers {
             ) -> RpcResult<pb::$response> {
                 type Answering<'a> = BoxFuture<'a, Result<pb::$response, Status>>;
                 let answer: for<'a> fn(&'a EtcdServices, pb::$request, Instant) -> Answering<'a> = $answer;
-                let deadline = self.deadline(request.metadata());
+                // The Go client authenticates its streams without a deadline, and ends them after a refusal.
+                let is_login = stringify!($method) == "authenticate";
+                let deadline = match is_login && crate::client_timeout(request.metadata()).is_none() {
+                    true => Instant::now() + self.frontend.options().timeout_max,
+                    false => self.deadline(request.metadata()),
+                };
                 answer(self, request.into_inner(), deadline).await.map(Response::new)
             })+
         }

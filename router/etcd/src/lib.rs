@@ -13,6 +13,7 @@
 //! The differences from etcd: revisions have gaps, `member_id` identifies the responding node, `raft_term` and `leader`
 //! are the placement group's, `HashKV` is the same on every node, and keys are limited to 4 KiB.
 
+mod admission;
 mod alarms;
 mod auth;
 mod cluster;
@@ -56,6 +57,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
+pub use admission::{admission_class, deduct_wait};
 pub use mount::{Mount, is_gateway, is_grpc};
 
 use self::oracle::OracleLoss;

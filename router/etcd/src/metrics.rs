@@ -102,7 +102,24 @@ struct PerCall {
     codes: [OnceLock<Counter>; GRPC_CODES],
 }
 
+impl EtcdMetrics {
+    /// Counts a call that the admission gate has refused.
+    pub(crate) fn count_refused(&self, call: EtcdCall) {
+        let handles = &self.calls[call as usize];
+        handles.started(call.name()).increment(1);
+        handles
+            .completed(call.name(), Code::ResourceExhausted)
+            .increment(1);
+        REQUEST_COUNTERS.count(ClientProtocol::Etcd, true, None);
+    }
+}
+
 impl PerCall {
+    fn started(&self, call: &'static str) -> &Counter {
+        self.started
+            .get_or_init(|| counter!(ETCD_REQUESTS_STARTED_TOTAL, "call" => call))
+    }
+
     fn completed(&self, call: &'static str, code: Code) -> &Counter {
         self.codes[code as usize % GRPC_CODES].get_or_init(
             || counter!(ETCD_REQUESTS_TOTAL, "call" => call, "code" => format!("{code:?}")),
@@ -148,10 +165,7 @@ struct Measured<'a> {
 impl Measured<'_> {
     fn begin(services: &EtcdServices, call: EtcdCall, key: Bytes) -> Measured<'_> {
         let handles = &services.metrics.calls[call as usize];
-        let started = handles
-            .started
-            .get_or_init(|| counter!(ETCD_REQUESTS_STARTED_TOTAL, "call" => call.name()));
-        started.increment(1);
+        handles.started(call.name()).increment(1);
         Measured {
             handles,
             frontend: &services.frontend,

@@ -36,7 +36,7 @@ use super::health::Serving;
 use super::oracle::OracleLoss;
 use super::reply::refused;
 use super::size_limit::{DEFAULT_BYTES_MAX, SizeLimit};
-use super::{EtcdOptions, EtcdServices, NodeFacts, leaderless, probes, unary};
+use super::{EtcdOptions, EtcdServices, NodeFacts, admission, leaderless, probes, unary};
 
 const BETA: &str = "/v3beta/";
 /// The gateway calls that block on other clients.
@@ -160,6 +160,17 @@ impl Mount {
         match is_grpc(parts) {
             true => status.into_http(),
             false => gateway::failure(&status),
+        }
+    }
+
+    /// Counts a request that the admission gate has refused, and returns its response.
+    pub fn overloaded(&self, parts: &Parts) -> Response<Body> {
+        if let Some(call) = admission::ordinary_call(parts.uri.path()) {
+            self.etcd.metrics.count_refused(call);
+        }
+        match is_grpc(parts) {
+            true => admission::grpc_refusal(),
+            false => gateway::failure(&caucus_etcd::Refusal::TooManyRequests.into()),
         }
     }
 

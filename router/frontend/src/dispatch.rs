@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use axum::body::Body;
-use caucus_access::Frontend;
-use caucus_etcd_server::{Mount, is_gateway, is_grpc};
+use caucus_access::{AdmissionClass, Frontend};
+use caucus_etcd_server::{Mount, admission_class, deduct_wait, is_gateway, is_grpc};
 use caucus_http::reply::Answer;
 use caucus_http::{Mounted, Mounts, Problem, RouterError};
 use futures::future::BoxFuture;
@@ -26,6 +26,18 @@ impl Mounts for Dispatch {
         } else {
             caucus_console::is_requested(parts).then_some(Mounted::Console)
         }
+    }
+
+    fn admission_class(&self, parts: &Parts) -> AdmissionClass {
+        admission_class(parts)
+    }
+
+    fn deduct_wait(&self, parts: &mut Parts, waited: Duration) {
+        deduct_wait(parts, waited);
+    }
+
+    fn overloaded(&self, parts: &Parts) -> Response<Body> {
+        self.etcd.overloaded(parts)
     }
 
     fn grpc(

@@ -4,7 +4,10 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use caucus_access::{AuthAction, ConnectionBudget, Frontend, Peer, RequestCharge};
+use caucus_access::{
+    AdmissionClass, AdmissionGate, AdmissionPermit, AuthAction, ConnectionBudget, Frontend, Peer,
+    RequestCharge,
+};
 use caucus_accounts::ClusterPrivilege;
 use caucus_router::Trace;
 use futures::future::{BoxFuture, FutureExt};
@@ -22,13 +25,15 @@ use super::payload::Payload;
 use super::problem::{Code, Problem};
 use super::reply::{Body, streamed, whole};
 use super::traces::RequestTracer;
-use super::{Hooks, Mounts, ServerOptions, batch, connection_limits, kv, listing, stream, txn};
+use super::{
+    Hooks, Mounts, ServerOptions, admission, batch, connection_limits, kv, listing, stream, txn,
+};
 use crate::contract::{
     AbandonedWrites, ClientDisconnect, IdempotencyUse, ResponseRecorder, run_steps, set_ignored,
 };
 use crate::handler::Handled;
 use crate::metrics::HttpMetrics;
-use crate::params::Params;
+use crate::params::{AdmissionWait, Params};
 use crate::recipes::config;
 use crate::route::{AUTH, Route, RoutingTable};
 use crate::services::Service;
@@ -37,9 +42,13 @@ use crate::slow::SlowRequestGuard;
 /// The size of a header field beyond its name and value, as HTTP/2 counts it.
 const FIELD_BYTES: usize = 32;
 
+/// A shorter wait at the admission gate is not worth the allocation that deducts it from the timeout.
+const DEDUCTED_WAIT_MIN: Duration = Duration::from_millis(10);
+
 /// Dispatches the requests of all connections.
 pub(super) struct Dispatcher {
     frontend: Frontend,
+    gate: AdmissionGate,
     mounts: Box<dyn Mounts>,
     routes: &'static RoutingTable,
     views: ViewSources,
@@ -65,6 +74,7 @@ impl Dispatcher {
             backups: here.backups,
         };
         Arc::new(Dispatcher {
+            gate: frontend.extension::<AdmissionGate>().clone(),
             mounts: here.mounts,
             // A retry may wait for one timeout, and then run for another.
             abandoned: AbandonedWrites::new(2 * frontend.options().timeout_max),
@@ -104,22 +114,16 @@ impl Dispatcher {
             Some((budget, Err(error))) => {
                 let refusal = self.over_budget(route, &parts, error);
                 meter.finish(refusal.status());
-                return match budget.refusal() {
-                    None => (whole(refusal.map(|_| Default::default())), None),
-                    charge => (refusal, charge),
-                };
+                return charge_refusal(budget, refusal);
             }
         };
-        let client_frontend = match self.frontend.identifies_clients() {
-            true => self
-                .frontend
-                .admit(&parts.headers, peer)
-                .await
-                .map(Frontend::for_request),
-            false => None,
-        };
+        let mut client_frontend = None;
+        if self.frontend.identifies_clients() {
+            let identified = self.frontend.admit(&parts.headers, peer).await;
+            client_frontend = identified.map(Frontend::for_request);
+        }
+        let client = client_frontend.as_ref().unwrap_or(&self.frontend);
         if peer.slot.is_provisional() {
-            let client = client_frontend.as_ref().unwrap_or(&self.frontend);
             let check = connection_limits::establish(&peer.slot, client, route, parts.uri.path());
             if let Err(error) = Box::pin(check).await {
                 let refusal = Box::pin(self.refuse_connection(route, &parts, body, error)).await;
@@ -130,6 +134,11 @@ impl Dispatcher {
         if let Some((budget, frontend)) = budget.zip(client_frontend.as_ref()) {
             budget.identify(frontend);
         }
+        let Some(permit) = self.admit(route, &mut parts, client).await else {
+            let refusal = self.refuse_overloaded(route, &parts, body).await;
+            meter.finish(refusal.status());
+            return (refusal, charge);
+        };
         let request_trace = self.tracer.begin(&parts.headers, started);
         let context = HttpRequestContext {
             route,
@@ -148,8 +157,58 @@ impl Dispatcher {
                 answer
             }
         };
+        permit.finish(admission::is_served(&answer));
         meter.finish(answer.status());
         (answer, charge)
+    }
+
+    /// Waits at the admission gate. Authentication comes first, because it raises the connection's budget.
+    async fn admit(
+        &self,
+        route: &Route,
+        parts: &mut Parts,
+        client: &Frontend,
+    ) -> Option<AdmissionPermit<'_>> {
+        let is_etcd = matches!(route.service, Service::Grpc | Service::Gateway);
+        let class = match is_etcd {
+            true => self.mounts.admission_class(parts),
+            false => admission::classify(route, parts, client.options()),
+        };
+        let mut permit = self.gate.admit(class, Instant::now()).await?;
+        // A request that waits at its user's limit must not exclude other users.
+        if client.has_cost_limit() {
+            permit.release();
+        }
+        let waited = permit.waited();
+        if waited >= DEDUCTED_WAIT_MIN && matches!(class, AdmissionClass::Ordinary(_)) {
+            match is_etcd {
+                true => self.mounts.deduct_wait(parts, waited),
+                false => _ = parts.extensions.insert(AdmissionWait(waited)),
+            }
+        }
+        Some(permit)
+    }
+
+    async fn refuse_overloaded(
+        &self,
+        route: &Route,
+        parts: &Parts,
+        body: Incoming,
+    ) -> Response<Body> {
+        if route.service == Service::Grpc {
+            return streamed(self.mounts.overloaded(parts));
+        }
+        let mut payload = Payload::new(parts, body, self.body_timeout);
+        let mut refusal = if route.service == Service::Gateway {
+            Box::pin(payload.drain()).await;
+            streamed(self.mounts.overloaded(parts))
+        } else {
+            Box::pin(refuse(payload, admission::overloaded(&parts.method))).await
+        };
+        if let Ok(Some(cross_origin)) = self.sites.examine(parts) {
+            cross_origin.show(refusal.headers_mut());
+        }
+        refusal
     }
 
     /// Counts a request against its connection's budget, before anything waits.
@@ -479,6 +538,17 @@ impl Dispatcher {
     /// Returns the frontend of the request's principal, which is anonymous if the client was not authenticated.
     fn frontend<'a>(&'a self, context: HttpRequestContext<'a>) -> &'a Frontend {
         context.client_frontend.unwrap_or(&self.frontend)
+    }
+}
+
+/// Counts a refusal against its connection's budget, and omits the body if even that does not fit.
+fn charge_refusal(
+    budget: &ConnectionBudget,
+    refusal: Response<Body>,
+) -> (Response<Body>, Option<RequestCharge>) {
+    match budget.refusal() {
+        None => (whole(refusal.map(|_| Default::default())), None),
+        charge => (refusal, charge),
     }
 }
 

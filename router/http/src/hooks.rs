@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
-use caucus_access::Frontend;
+use caucus_access::{AdmissionClass, Frontend};
 use futures::future::BoxFuture;
 use http::request::Parts;
 use http::{Request, Response};
@@ -47,6 +47,15 @@ pub enum Mounted {
 pub trait Mounts: Send + Sync {
     /// The service that a request is for; `None` selects the native API. Paths below `/v1/kv/` are never offered.
     fn select(&self, parts: &Parts) -> Option<Mounted>;
+
+    /// Classifies a gRPC call or a gateway request for the admission gate.
+    fn admission_class(&self, parts: &Parts) -> AdmissionClass;
+
+    /// Shortens the timeout of such a request by its wait at the gate.
+    fn deduct_wait(&self, parts: &mut Parts, waited: Duration);
+
+    /// Returns the response to such a request if the gate refuses it.
+    fn overloaded(&self, parts: &Parts) -> Response<Body>;
 
     /// Handles a gRPC call.
     fn grpc(

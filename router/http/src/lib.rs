@@ -12,6 +12,7 @@
 
 mod accounts;
 mod activity;
+mod admission;
 mod backup;
 mod batch;
 mod call;

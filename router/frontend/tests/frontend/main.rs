@@ -1,6 +1,7 @@
 //! Integration tests of routers over in-memory groups. They form one binary, because each additional one would link the
 //! whole router again.
 
+mod admission;
 mod assembly;
 mod barrier_memory;
 mod batches;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use caucus_ring::Revision;
 use caucus_router::RouterOptions;
+use http::HeaderName;
 use http::request::Parts;
 
 use super::key::percent_decode;
@@ -13,6 +14,11 @@ use super::problem::{Code, Problem};
 
 /// The header for the request timeout in seconds. The `timeout` parameter takes precedence.
 const TIMEOUT_HEADER: &str = "caucus-timeout";
+static CLIENT_TIMEOUT_HEADER: HeaderName = HeaderName::from_static("caucus-client-timeout-ms");
+
+/// A request extension: the wait at the admission gate, which counts against the client's timeout.
+#[derive(Debug, Clone, Copy)]
+pub struct AdmissionWait(pub Duration);
 
 /// The query parameters of one request.
 #[derive(Debug, Default)]
@@ -140,14 +146,14 @@ impl<'a> Params<'a> {
             .get(TIMEOUT_HEADER)
             .map(|value| value.as_bytes());
         let Some(value) = self.get("timeout").or(header) else {
-            return Ok(options.timeout);
+            return Ok(client_timeout(parts).map_or(options.timeout, |it| it.min(options.timeout)));
         };
         let seconds = std::str::from_utf8(value)
             .ok()
             .and_then(|value| value.parse::<f64>().ok());
         let max = options.timeout_max;
         match seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok()) {
-            Some(timeout) if !timeout.is_zero() && timeout <= max => Ok(timeout),
+            Some(timeout) if !timeout.is_zero() && timeout <= max => Ok(after_wait(parts, timeout)),
             Some(_) | None => Err(impossible(
                 "timeout",
                 &format!(
@@ -157,6 +163,29 @@ impl<'a> Params<'a> {
             )),
         }
     }
+}
+
+fn after_wait(parts: &Parts, timeout: Duration) -> Duration {
+    let waited = parts.extensions.get::<AdmissionWait>();
+    waited.map_or(timeout, |waited| timeout.saturating_sub(waited.0))
+}
+
+/// Returns the time for which the client waits. It can only shorten the default timeout, so an invalid value is ignored.
+fn client_timeout(parts: &Parts) -> Option<Duration> {
+    let value = parts.headers.get(&CLIENT_TIMEOUT_HEADER)?;
+    let timeout_ms: u64 = value.to_str().ok()?.parse().ok()?;
+    Some(after_wait(parts, Duration::from_millis(timeout_ms.max(1))))
+}
+
+/// Returns the timeout that the client has set, if it is valid. The handler reports a malformed one.
+pub fn declared_timeout(parts: &Parts, options: &RouterOptions) -> Option<Duration> {
+    let mut pairs = parts.uri.query().unwrap_or_default().split('&');
+    let pair = pairs.find(|pair| pair.starts_with("timeout="));
+    if pair.is_none() && !parts.headers.contains_key(TIMEOUT_HEADER) {
+        return client_timeout(parts);
+    }
+    let params = Params::parse(pair, &["timeout"]).ok()?;
+    params.timeout(parts, options).ok()
 }
 
 /// Returns the error for an invalid parameter value.
@@ -193,6 +222,22 @@ mod tests {
 
     fn code(query: &str) -> Code {
         Params::parse(Some(query), &["a", "b"]).unwrap_err().code
+    }
+
+    #[test]
+    fn the_timeout_of_a_client_only_shortens_the_default() {
+        for (query, sent, expected_ms) in [
+            (None, "50", 50),
+            (None, "9000", 5000),
+            (None, "x", 5000),
+            (Some("timeout=7"), "50", 7000),
+        ] {
+            let request = http::Request::builder().header("caucus-client-timeout-ms", sent);
+            let (parts, ()) = request.body(()).unwrap().into_parts();
+            let params = Params::parse(query, &["timeout"]).unwrap();
+            let timeout = params.timeout(&parts, &RouterOptions::default()).unwrap();
+            assert_eq!(timeout.as_millis(), expected_ms);
+        }
     }
 
     #[test]

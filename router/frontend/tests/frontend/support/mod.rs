@@ -34,6 +34,7 @@ const NODE: NodeId = NodeId(1);
 pub struct FrontendServer {
     pub groups: Arc<MemoryGroups>,
     pub router: Router,
+    pub frontend: Frontend,
     pub maps: Maps,
     addr: String,
     stop: CancellationToken,
@@ -107,16 +108,12 @@ impl FrontendServer {
             traces: Traces::default(),
             backups: None,
         };
-        let task = start(
-            listener,
-            Frontend::new(router.clone(), AuthCache::without_users(), None),
-            http,
-            here,
-            stop.clone(),
-        );
+        let frontend = Frontend::new(router.clone(), AuthCache::without_users(), None);
+        let task = start(listener, frontend.clone(), http, here, stop.clone());
         FrontendServer {
             groups,
             router,
+            frontend,
             maps,
             addr,
             stop,

@@ -1,0 +1,160 @@
+//! Classifies etcd calls for the node's admission gate, and builds their refusal.
+
+use std::time::Duration;
+
+use axum::body::Body;
+use caucus_access::{AdmissionClass, AdmissionTimeout};
+use http::header::CONTENT_TYPE;
+use http::request::Parts;
+use http::{HeaderName, HeaderValue, Response};
+use tonic::Status;
+use tonic::metadata::GRPC_CONTENT_TYPE;
+
+use crate::grpc_timeout;
+use crate::metrics::EtcdCall;
+
+static TIMEOUT_HEADERS: [HeaderName; 2] = [
+    HeaderName::from_static("grpc-timeout"),
+    HeaderName::from_static("grpc-metadata-grpc-timeout"),
+];
+
+/// Removes the gateway's version from a path.
+fn unversioned(path: &str) -> &str {
+    let rest = path
+        .strip_prefix("/v3/")
+        .or_else(|| path.strip_prefix("/v3beta/"));
+    rest.unwrap_or(path)
+}
+
+/// Returns the call of a path if the gate may refuse it.
+pub(crate) fn ordinary_call(path: &str) -> Option<EtcdCall> {
+    Some(match unversioned(path) {
+        "/etcdserverpb.KV/Range" | "kv/range" => EtcdCall::Range,
+        "/etcdserverpb.KV/Put" | "kv/put" => EtcdCall::Put,
+        "/etcdserverpb.KV/Txn" | "kv/txn" => EtcdCall::Txn,
+        "/etcdserverpb.Lease/LeaseGrant" | "lease/grant" => EtcdCall::LeaseGrant,
+        _ => return None,
+    })
+}
+
+fn has_priority(path: &str) -> bool {
+    const CALLS: [&str; 8] = [
+        "/LeaseKeepAlive",
+        "/keepalive",
+        "/LeaseRevoke",
+        "lease/revoke",
+        "/Unlock",
+        "/unlock",
+        "/Resign",
+        "/resign",
+    ];
+    const SERVICES: [&str; 5] = [
+        "/grpc.health.",
+        "/etcdserverpb.Cluster/",
+        "cluster/",
+        "/etcdserverpb.Maintenance/",
+        "maintenance/",
+    ];
+    let path = unversioned(path);
+    CALLS.iter().any(|it| path.ends_with(it)) || SERVICES.iter().any(|it| path.starts_with(it))
+}
+
+fn timeout(parts: &Parts) -> Option<Duration> {
+    let value = TIMEOUT_HEADERS
+        .iter()
+        .find_map(|name| parts.headers.get(name))?;
+    grpc_timeout(value.to_str().ok()?)
+}
+
+/// Classifies a gRPC call or a gateway request. Streams and `Authenticate` wait, because Go's client would not retry them.
+pub fn admission_class(parts: &Parts) -> AdmissionClass {
+    let path = parts.uri.path();
+    if ordinary_call(path).is_some() {
+        AdmissionClass::Ordinary(timeout(parts).map(AdmissionTimeout::Declared))
+    } else if matches!(
+        unversioned(path),
+        "/etcdserverpb.KV/DeleteRange" | "kv/deleterange"
+    ) {
+        // Go's mutex unlocks with a delete and does not retry it, so a refusal would leave the lock held.
+        AdmissionClass::Ordinary(None)
+    } else if has_priority(path) || crate::probes::is_one(&parts.uri) {
+        AdmissionClass::Priority
+    } else {
+        AdmissionClass::Blocking
+    }
+}
+
+/// Shortens the client's timeout by the request's wait at the gate.
+pub fn deduct_wait(parts: &mut Parts, waited: Duration) {
+    let left_ms = timeout(parts).map(|it| it.saturating_sub(waited).as_millis() + 1);
+    // The header allows eight digits.
+    if let Some(left_ms @ ..100_000_000) = left_ms
+        && let Ok(value) = HeaderValue::try_from(format!("{left_ms}m"))
+    {
+        parts.headers.remove(&TIMEOUT_HEADERS[1]);
+        parts.headers.insert(&TIMEOUT_HEADERS[0], value);
+    }
+}
+
+/// Returns `too many requests` over gRPC. The headers are constants, because an overloaded node sends mostly this response.
+pub(crate) fn grpc_refusal() -> Response<Body> {
+    let mut response = Response::new(Body::empty());
+    let headers = response.headers_mut();
+    headers.insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
+    headers.insert(Status::GRPC_STATUS, HeaderValue::from_static("8"));
+    headers.insert(
+        Status::GRPC_MESSAGE,
+        HeaderValue::from_static("etcdserver: too many requests"),
+    );
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use AdmissionClass::{Blocking, Ordinary, Priority};
+    use caucus_etcd::Refusal;
+
+    use super::*;
+
+    fn request(path: &str) -> Parts {
+        let request = http::Request::post(path).header("grpc-timeout", "1S");
+        request.body(()).unwrap().into_parts().0
+    }
+
+    #[test]
+    fn streams_wait_and_liveness_calls_have_priority() {
+        let ordinary = Ordinary(Some(AdmissionTimeout::Declared(Duration::from_secs(1))));
+        for (path, class) in [
+            ("/etcdserverpb.KV/Put", ordinary),
+            ("/v3beta/kv/range", ordinary),
+            ("/etcdserverpb.KV/DeleteRange", Ordinary(None)),
+            ("/etcdserverpb.Watch/Watch", Blocking),
+            ("/etcdserverpb.Auth/Authenticate", Blocking),
+            ("/v3lockpb.Lock/Lock", Blocking),
+            ("/v3lockpb.Lock/Unlock", Priority),
+            ("/etcdserverpb.Lease/LeaseKeepAlive", Priority),
+            ("/v3/kv/lease/revoke", Priority),
+            ("/v3/maintenance/status", Priority),
+            ("/health", Priority),
+        ] {
+            assert_eq!(admission_class(&request(path)), class, "{path}");
+        }
+    }
+
+    #[test]
+    fn the_wait_counts_against_the_timeout() {
+        let mut parts = request("/etcdserverpb.KV/Put");
+        deduct_wait(&mut parts, Duration::from_micros(300_500));
+        assert_eq!(timeout(&parts), Some(Duration::from_millis(700)));
+    }
+
+    #[test]
+    fn the_constant_refusal_equals_the_etcd_error() {
+        let sent = Status::from_header_map(grpc_refusal().headers()).unwrap();
+        let expected = Status::from(Refusal::TooManyRequests);
+        assert_eq!(
+            (sent.code(), sent.message()),
+            (expected.code(), expected.message())
+        );
+    }
+}

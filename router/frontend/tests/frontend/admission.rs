@@ -1,0 +1,44 @@
+//! The responses of a node whose admission gate has a queue.
+
+use caucus_access::AdmissionGate;
+use futures::FutureExt as _;
+
+use crate::support::FrontendServer;
+
+/// Keeps the ordinary queue occupied.
+async fn flood(gate: AdmissionGate) {
+    loop {
+        let _permit = gate.wait().await;
+    }
+}
+
+#[tokio::test]
+async fn a_queued_request_is_refused_only_if_it_misses_its_deadline() {
+    let server = FrontendServer::open().await;
+    let gate = server.frontend.extension::<AdmissionGate>();
+    let mut crowd = tokio::task::JoinSet::new();
+    for _ in 0..2000 {
+        crowd.spawn(flood(gate.clone()));
+    }
+    // A task that is spawned last runs after the whole crowd has queued.
+    tokio::spawn(async {}).await.unwrap();
+    assert!(gate.wait().now_or_never().is_none());
+
+    let mut client = server.client().await;
+    let refused = client.put("/v1/kv/a?timeout=0.000001", "1").await;
+    assert_eq!(refused.is_problem(503, "busy")["outcome"], "not_applied");
+    assert!(refused.header("retry-after").is_some());
+    assert_eq!(client.get("/v1/kv/a").await.status, 404);
+    assert!(client.put("/v1/kv/a", "2").await.status.is_success());
+
+    let headers = ["grpc-timeout: 1n", "content-type: application/grpc"];
+    let refused = client.send("POST", "/v3/kv/put", &headers[..1], "{}").await;
+    assert_eq!(refused.json()["message"], "etcdserver: too many requests");
+    let mut client = server.http2_client().await;
+    let refused = client
+        .send("POST", "/etcdserverpb.KV/Put", &headers, "")
+        .await;
+    assert_eq!(refused.header("grpc-status"), Some("8"));
+    crowd.shutdown().await;
+    server.close().await;
+}

@@ -1,0 +1,114 @@
+//! Classifies native requests for the node's admission gate.
+
+use caucus_access::{AdmissionClass, AdmissionTimeout};
+use caucus_router::{Error, Outcome, Reason, RouterOptions};
+use http::request::Parts;
+use http::{HeaderName, Method, Response, StatusCode};
+
+use crate::params::declared_timeout;
+use crate::problem::Problem;
+use crate::route::{AUTH, Route};
+use crate::services::{Service, TrafficClass};
+use crate::stream;
+
+static GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
+
+pub(crate) fn classify(route: &Route, parts: &Parts, options: &RouterOptions) -> AdmissionClass {
+    if route.service == Service::Recipe && is_liveness(parts) {
+        return AdmissionClass::Priority;
+    }
+    let is_stream = route.service == Service::Listing && stream::is_requested(&parts.headers);
+    match route.traffic {
+        TrafficClass::Timed if !is_stream => {
+            let declared = declared_timeout(parts, options).map(AdmissionTimeout::Declared);
+            AdmissionClass::Ordinary(declared.or(Some(AdmissionTimeout::Assumed(options.timeout))))
+        }
+        TrafficClass::Uncounted if route.name != AUTH && route.service != Service::Unknown => {
+            AdmissionClass::Priority
+        }
+        TrafficClass::Timed | TrafficClass::Blocking | TrafficClass::Uncounted => {
+            AdmissionClass::Blocking
+        }
+    }
+}
+
+/// Whether a recipe's request renews or releases something that the client holds.
+fn is_liveness(parts: &Parts) -> bool {
+    let mut segments = parts.uri.path().trim_end_matches('/').split('/');
+    let (recipe, verb) = (segments.nth(2), segments.next_back());
+    if parts.method == Method::DELETE {
+        return matches!(recipe, Some("leases" | "locks" | "members" | "services"));
+    }
+    !parts.method.is_safe()
+        && matches!(
+            verb,
+            Some("keepalive" | "heartbeat" | "release" | "resign" | "leave" | "check")
+        )
+}
+
+/// Whether a response counts as throughput. Only a failed gRPC call has its status in the headers.
+pub(crate) fn is_served<B>(response: &Response<B>) -> bool {
+    let status = response.status();
+    !status.is_server_error()
+        && status != StatusCode::TOO_MANY_REQUESTS
+        && !response.headers().contains_key(&GRPC_STATUS)
+}
+
+pub(crate) fn overloaded(method: &Method) -> Problem {
+    let outcome = match method.is_safe() {
+        true => Outcome::Read,
+        false => Outcome::NotApplied,
+    };
+    let reason = Reason::Busy("the node is overloaded".to_owned());
+    Problem::from(Error { reason, outcome })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use AdmissionClass::{Blocking, Ordinary, Priority};
+
+    use super::*;
+    use crate::params::AdmissionWait;
+    use crate::route::RoutingTable;
+
+    fn request(line: &str) -> Parts {
+        let (method, uri) = line.split_once(' ').unwrap();
+        let request = http::Request::builder().method(method).uri(uri);
+        request.body(()).unwrap().into_parts().0
+    }
+
+    #[test]
+    fn streams_wait_and_liveness_requests_have_priority() {
+        let options = RouterOptions::default();
+        let assumed = Ordinary(Some(AdmissionTimeout::Assumed(options.timeout)));
+        let declared = Ordinary(Some(AdmissionTimeout::Declared(Duration::from_secs(2))));
+        for (line, class) in [
+            ("PUT /v1/kv/keepalive", assumed),
+            ("GET /v1/kv?prefix=a&timeout=2", declared),
+            ("POST /v1/txn?timeout=never", assumed),
+            ("POST /v1/leases", assumed),
+            ("GET /v1/watch", Blocking),
+            ("POST /v1/locks/release/acquire", Blocking),
+            ("POST /v1/locks/a/release/", Priority),
+            ("POST /v1/leases/keepalive", Priority),
+            ("DELETE /v1/leases/1", Priority),
+            ("GET /readyz", Priority),
+        ] {
+            let parts = request(line);
+            let route = RoutingTable::get().route(&parts, |_| None);
+            assert_eq!(classify(route, &parts, &options), class, "{line}");
+        }
+    }
+
+    #[test]
+    fn the_wait_counts_against_a_declared_timeout() {
+        let mut parts = request("GET /v1/kv/a?timeout=3");
+        parts
+            .extensions
+            .insert(AdmissionWait(Duration::from_secs(1)));
+        let left = declared_timeout(&parts, &RouterOptions::default());
+        assert_eq!(left, Some(Duration::from_secs(2)));
+    }
+}
