@@ -1,99 +1,32 @@
 //! Listings: one request to each group that can hold keys of the range, merged into one page.
 
-mod coalesce;
 mod shared;
 mod split;
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use caucus_api::limits::PAGE_BYTES_MAX;
-use caucus_api::shard::{self, Filter, Item, ReadMode, Record, Reply};
+use caucus_api::shard::{self, Reply};
 use caucus_api::{ReplyBody, RequestBody};
 use caucus_planted as planted;
 use caucus_ring::{Revision, VnodeRanges};
 use futures::future::try_join_all;
 use tokio::time::Instant;
 
-pub use self::coalesce::ReadCoalescer;
-pub(crate) use self::shared::SharedListings;
 use crate::attempt::{RequestError, RouteTarget};
 use crate::merge::merge;
 use crate::retry::Retry;
 use crate::route::RoutingTable;
 use crate::router::unexpected_reply;
-use crate::{Error, Outcome, ReadAhead, Router};
+pub(crate) use crate::state::SharedListings;
+pub use crate::state::{Listing, Page, ReadCoalescer};
+use crate::{Error, Outcome, Router};
 
 /// The minimum byte budget for one group's part of a page.
 const GROUP_BYTES_MIN: usize = 64 << 10;
 /// The byte budget of a page that the caller combines with others. It leaves room for the encoding within the 4 MiB that
 /// a link reserves for a frame, because the link copies a frame that outgrows that buffer.
 const COMBINED_PAGE_BYTES: usize = PAGE_BYTES_MAX / 8 * 7;
-
-/// The parameters of a listing.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Listing {
-    /// The first key.
-    pub start: Bytes,
-    /// The exclusive end of the range. Empty means unbounded.
-    pub end: Bytes,
-    /// The maximum number of items in the page, including folded prefixes.
-    pub limit: usize,
-    /// Whether to omit values.
-    pub keys_only: bool,
-    /// Keys that contain this delimiter after the first `prefix_length` bytes are folded into a common prefix. Empty
-    /// disables folding.
-    pub delimiter: Bytes,
-    /// The length of the prefix of `start` that all keys share.
-    pub prefix_length: usize,
-    /// The revision at which all groups are read as one snapshot. `None` reads the current state of each group.
-    pub revision: Option<Revision>,
-    /// Bounds that a record must satisfy, regardless of its key.
-    pub filter: Option<Filter>,
-    /// Whether to count all keys from `start`, including those beyond the page or outside the filter.
-    pub count: bool,
-    /// Whether to return only the count.
-    pub count_only: bool,
-    /// Whether to also return the hash of all records in the range.
-    pub hash: bool,
-    /// An extra key to read atomically with the range, which must lie in the same single vnode. Empty means none.
-    pub beside: Bytes,
-    /// Whether any replica that has caught up to `revision` may respond, without a quorum.
-    pub near: bool,
-    /// The replica that serves a listing of one group's current state.
-    pub mode: ReadMode,
-    /// A buffer for paginating at a fixed revision, without a delimiter, hash or extra key.
-    pub read_ahead: Option<ReadAhead>,
-    /// Whether the page may end early, because the caller combines the pages of one revision.
-    pub may_shorten: bool,
-    /// Whether `revision` may be below the history floor. Only backups and an administrator's undo may set it.
-    pub below_floor: bool,
-}
-
-/// A page of a listing.
-#[derive(Debug, Clone, PartialEq)]
-pub struct Page {
-    /// The items in ascending order. Folded prefixes have no record.
-    pub items: Vec<Item>,
-    /// The start of the next page, or `None` on the last page.
-    pub next: Option<Bytes>,
-    /// The page reflects all changes up to this revision.
-    pub revision: Revision,
-    /// The number of keys in the range, if requested.
-    pub count: u64,
-    /// The total size in bytes of the keys and values in the range, for a count-only listing.
-    pub bytes: u64,
-    /// The bytes of metadata that count toward quotas, for a count-only listing without a hash.
-    pub metadata_bytes: u64,
-    /// The sum of the hashes of all records in the range, if requested.
-    pub hash: u64,
-    /// The highest compacted revision among the groups that were read.
-    pub compacted: Revision,
-    /// The record of the extra key that was read with the range.
-    pub beside: Option<Box<Record>>,
-    /// The [cost](caucus_api::scan_cost) of the groups' reads, including the keys that they only counted or filtered.
-    pub scanned_bytes: u64,
-}
 
 /// One attempt to read a page, with one routing table.
 #[derive(Clone, Copy)]

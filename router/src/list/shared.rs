@@ -1,40 +1,11 @@
 //! The rules by which identical listings share a page.
 
-use std::hash::{Hash, Hasher};
-
 use caucus_ring::Revision;
 use tokio::time::Instant;
 
-use super::{Listing, Page, ReadCoalescer};
+use super::{Listing, Page, SharedListings};
+use crate::state::{ListingKey, PageResult};
 use crate::{Error, Outcome, Router};
-
-/// The result of a listing, with the minimum revision that its caller required.
-type PageResult = (Revision, Result<Page, Error>);
-
-/// The listings in flight.
-#[derive(Default)]
-pub(crate) struct SharedListings(ReadCoalescer<ListingKey, PageResult>);
-
-#[derive(Clone, PartialEq, Eq)]
-struct ListingKey {
-    listing: Listing,
-    /// A minimum revision that may not exist yet. The wait for it must not delay or fail other callers.
-    unseen: Option<Revision>,
-}
-
-impl Hash for ListingKey {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        let Listing {
-            start,
-            end,
-            limit,
-            revision,
-            filter,
-            ..
-        } = &self.listing;
-        (start, end, limit, revision, filter, self.unseen).hash(state);
-    }
-}
 
 impl Router {
     /// Reads one page of a range from all groups that can hold its keys.
@@ -62,13 +33,8 @@ impl Router {
                 self.list_unshared(listing, at_least, deadline).await,
             )
         };
-        match self
-            .shared
-            .listings
-            .0
-            .read(key, deadline, accepts, read)
-            .await
-        {
+        let SharedListings(reads) = &self.shared.listings;
+        match reads.read(key, deadline, accepts, read).await {
             Some((_, result)) => result,
             None => Err(Error::unavailable(
                 "the shared listing timed out",

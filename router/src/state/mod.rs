@@ -1,11 +1,16 @@
 //! The state that the router's handle keeps for the modules that extend it.
 
+mod coalesce;
 mod departures;
+mod listings;
 mod near;
 mod opened;
 mod oracle;
 
+pub use coalesce::ReadCoalescer;
 pub(crate) use departures::KnownDepartures;
+pub use listings::{Listing, Page};
+pub(crate) use listings::{ListingKey, PageResult, SharedListings};
 pub(crate) use near::{BEHIND_MAX, Near, RoundResult};
 pub(crate) use opened::{AttachRevisions, Opened};
 pub(crate) use oracle::{OracleBatcher, OracleRevision, OracleWaiters};
