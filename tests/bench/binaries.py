@@ -7,6 +7,7 @@ import os
 import pathlib
 import re
 import subprocess
+import zlib
 
 from lib.pyharness.programs import CACHE, ROOT, Missing, asked, commit, jars, need, run
 
@@ -26,8 +27,14 @@ def coredns() -> pathlib.Path:
     return go_program("coredns", ".")
 
 
-def go_program(name: str, package: str) -> pathlib.Path:
-    program = CACHE / f"{name}-{version(name)}"
+def fleet() -> pathlib.Path:
+    """The clients of the benchmark `overload`, which are rebuilt when their source changes."""
+    source = b"".join(path.read_bytes() for path in sorted(HERE.glob("etcd/fleet/*.go")))
+    return go_program("etcd", "./fleet", f"-fleet-{zlib.crc32(source):08x}")
+
+
+def go_program(name: str, package: str, suffix: str = "") -> pathlib.Path:
+    program = CACHE / f"{name}-{version(name)}{suffix}"
     if not program.exists():
         need("go", f"required to build {name}; see tests/bench/{name}/go.mod")
         CACHE.mkdir(parents=True, exist_ok=True)

@@ -28,7 +28,8 @@ class Quotas:
                 (self.parent / "cgroup.subtree_control").write_text("+cpu")
         except OSError as error:
             self.__exit__()
-            raise Failed(f"CPU quotas require root and the cgroup controller `cpu`; use `--methods cpu`: {error}") from error
+            raise Failed(f"CPU quotas require root and the cgroup controller `cpu`: {error}; "
+                         "run `scale` with `--methods cpu`, or `overload` without the part goodput") from error
         return self
 
     def __exit__(self, *_: object) -> None:
