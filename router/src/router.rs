@@ -74,7 +74,7 @@ pub(crate) struct RouterShared {
     pub(crate) placement: PlacementClient,
     pub(crate) granted: OracleBatcher,
     pub(crate) near: Near,
-    pub(crate) listings: crate::list::SharedListings,
+    pub(crate) listings: crate::state::SharedListings,
     pub(crate) maps: Maps,
     pub(crate) followers: GroupFollowers,
     pub(crate) opened: Opened,
