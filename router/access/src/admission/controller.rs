@@ -6,24 +6,26 @@ use tokio::time::Instant;
 
 use super::slots::GENERATIONS;
 
-/// The longest sleep of the granter.
-pub(super) const TICK: Duration = Duration::from_millis(10);
+/// The longest sleep of the granter. It is short enough to reveal a CPU quota with a period of 10 ms.
+pub(super) const TICK: Duration = Duration::from_millis(3);
 /// The resolution of the history, and Linux's default period for CPU quotas.
 const INTERVAL: Duration = Duration::from_millis(100);
 /// The current interval and the complete ones before it.
 const INTERVALS: usize = 5;
 /// The limit equals the successes of this many intervals. By Little's law, an admitted request then takes about that long.
-const LIMIT_INTERVALS: usize = 4;
+const LIMIT_INTERVALS: usize = 3;
 /// The addition to the limit, which lets throughput grow from zero.
 pub(super) const LIMIT_MIN: usize = 8;
 /// The scheduling delay that counts as a stall. Its cause is a long run queue, a CPU quota or another process.
-const STALL_MIN: Duration = Duration::from_millis(20);
+const STALL_MIN: Duration = Duration::from_millis(3);
+/// The same while no request succeeds, so that an outage on a busy machine does not pass for overload.
+const OUTAGE_STALL_MIN: Duration = Duration::from_millis(25);
 /// The sum of recent stalls at which the node is short of CPU.
 const STALLS_MAX: Duration = Duration::from_millis(100);
 /// Below this mean service time no backlog exists, so any other requests in flight are blocked.
 const SERVICE_FAST: Duration = Duration::from_millis(50);
 /// Above this mean service time, the requests that fill the limit are making progress.
-const SERVICE_SLOW: Duration = Duration::from_millis(200);
+const SERVICE_SLOW: Duration = Duration::from_millis(150);
 /// Shedding can relieve this node while its peers stay saturated, so the limit may outlast the stalls by this time.
 const LIMIT_HOLD: Duration = Duration::from_secs(5);
 /// Shedding requires this many recent misses, and one for every [`SUCCESSES_PER_MISS`] successes.
@@ -93,12 +95,16 @@ impl AdmissionController {
         let delay = (now - self.previous_round).saturating_sub(TICK);
         self.previous_round = now;
         self.history[0].0.include(sample);
-        if delay >= STALL_MIN {
-            self.history[0].1 += delay;
-        }
         let mut recent = LoadSample::default();
         for (sample, _) in &self.history[..LIMIT_INTERVALS] {
             recent.include(*sample);
+        }
+        let stall_min = match recent.successes {
+            0 => OUTAGE_STALL_MIN,
+            _ => STALL_MIN,
+        };
+        if delay >= stall_min {
+            self.history[0].1 += delay;
         }
         let is_shedding = self.update_shedding(now, recent);
         let service = recent

@@ -161,6 +161,29 @@ async fn neither_queue_starves_the_other() {
 }
 
 #[test]
+fn short_stalls_limit_concurrency_only_if_requests_succeed_slowly() {
+    for (round_ms, successes, service_us, is_limited) in [
+        (10, 1, 300_000, true),
+        (4, 1, 300_000, false),
+        (10, 1, 1000, false),
+        (10, 0, 0, false),
+    ] {
+        let mut now = Instant::now();
+        let mut controller = AdmissionController::new(now);
+        let sample = LoadSample {
+            successes,
+            service_us,
+            misses: 0,
+        };
+        let has_limited = (0..200).any(|_| {
+            now += Duration::from_millis(round_ms);
+            controller.observe(now, sample).limit.is_some()
+        });
+        assert_eq!(has_limited, is_limited, "{round_ms} ms, {sample:?}");
+    }
+}
+
+#[test]
 fn a_success_is_late_only_after_a_wait_and_close_to_a_declared_deadline() {
     assert!(Declared(SECOND).is_late(4 * PERIOD, 4 * PERIOD));
     assert!(!Declared(SECOND).is_late(Duration::ZERO, SECOND));
