@@ -190,7 +190,7 @@ impl Client {
 
     /// Returns the deadline of a batch that starts now.
     fn start_clock(&self) -> Instant {
-        // A wait at a user's limit also delays the session's later requests, which may release locks.
+        // A full queue hides the client's pings, so only timely responses keep the connection open.
         self.frontend.bound_waits(self.session.session_timeout / 3);
         self.deadline()
     }

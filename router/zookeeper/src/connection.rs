@@ -180,24 +180,15 @@ impl ZkConnection {
                 return Ok(());
             }
             let (has_room, takes_events) = (self.has_room(), self.may_write() && !is_finishing);
-            // A full queue hides the client's pings. While the node causes the delay, it acts as if they arrived.
-            let is_paused = !has_room && self.wire.out.is_empty() && !self.wire.is_input_closed;
-            let timeout = self.client.session.session_timeout;
-            let hidden_ping = is_paused.then(|| sleep_until(last_activity + timeout / 4));
             tokio::select! {
                 biased;
                 moved = self.wire.transfer(has_room) => {
                     let moved = moved?;
-                    // Behind a full queue, a download proves that the client is alive.
+                    // A full queue hides the client's pings, so its download proves that it is alive.
                     if moved.has_received || (moved.has_sent && !has_room) {
                         last_activity = Instant::now();
                         self.record_activity(last_activity).await?;
                     }
-                }
-                Some(()) = OptionFuture::from(hidden_ping) => {
-                    last_activity = Instant::now();
-                    self.record_activity(last_activity).await?;
-                    self.pings += 1;
                 }
                 Some((ran, took)) = OptionFuture::from(self.run.as_mut().map(RunningZkBatch::finish)) => {
                     self.run = None;

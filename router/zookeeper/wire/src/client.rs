@@ -155,11 +155,6 @@ impl Client {
                 self.events.push_back((header.zxid, event));
                 continue;
             }
-            // A server that has paused reading responds to the pings that it cannot see.
-            let awaited = self.pending_requests.front().map(|(number, _)| *number);
-            if header.xid == xid::PING && awaited != Some(xid::PING) {
-                continue;
-            }
             let (number, request) = self
                 .pending_requests
                 .pop_front()

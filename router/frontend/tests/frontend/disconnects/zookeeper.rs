@@ -66,12 +66,12 @@ async fn a_wait_at_a_cost_limit_ends_long_before_the_session() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_paused_connection_gets_ping_responses_and_keeps_its_order() {
+async fn a_paused_connection_gets_only_the_responses_to_its_requests() {
     let requests = vec![Request::GetData(Read::default()); 1300];
     let output = output_at_a_cost_limit(&requests).await;
     let xids = Vec::from_iter(reply_headers(output).iter().map(|it| it.xid));
-    assert_eq!(xids[..2], [xid::PING, 1]);
-    assert!(xids[1..].is_sorted(), "{xids:?}");
+    assert_eq!(xids.first(), Some(&1));
+    assert!(xids.is_sorted(), "{xids:?}");
 }
 
 /// Returns the requests of each case, whose session owns a znode. The case without requests abandons the handshake.
