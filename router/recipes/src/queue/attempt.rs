@@ -130,7 +130,9 @@ impl QueueAttempt {
         if must_claim {
             attempt = attempt.take_over(deadline).await?;
         }
-        let shared = sampler.shared_read(deadline).await.map_err(after_write)?;
+        // In a burst, the write may have used most of the request's time.
+        let shared = sampler.shared_read(attempt.deadline()).await;
+        let shared = shared.map_err(after_write)?;
         let sampled = shared.as_ref().unwrap_or(&seen.items).len();
         attempt.claim.is_queue_long = !seen.whole && sampled >= SAMPLE_ENTRIES;
         if let Some(mut items) = shared.filter(|_| !seen.whole) {
