@@ -35,7 +35,11 @@ struct SequenceProgress<V> {
     started: u64,
     /// The start of the latest read, while it runs.
     running_since: Option<Instant>,
-    /// The result with the highest number.
+    /// The `arrival` of the caller of the latest read.
+    reader_arrival: u64,
+    /// The highest number of a read that has ended without a result for other callers.
+    failed: u64,
+    /// The shareable result with the highest number.
     result: Option<(u64, Arc<V>)>,
 }
 
@@ -99,7 +103,9 @@ impl<K: Hash + Eq + Clone, V: Clone> ReadCoalescer<K, V> {
         };
         caller.own_read = Some(number);
         let result = Box::pin(read()).await;
-        sequence.publish(number, &result);
+        if accepts(&result) {
+            sequence.publish(number, &result);
+        }
         Some(result)
     }
 
@@ -111,6 +117,8 @@ impl<K: Hash + Eq + Clone, V: Clone> ReadCoalescer<K, V> {
                     callers: 0,
                     started: 0,
                     running_since: None,
+                    reader_arrival: 0,
+                    failed: 0,
                     result: None,
                 }),
                 ended: Notify::new(),
@@ -150,14 +158,18 @@ impl<K: Hash + Eq, V> CoalescedCaller<'_, K, V> {
         {
             return CoalesceStep::Share(result.clone());
         }
+        // A stream of later callers that abandon their reads would otherwise starve this caller.
+        let is_overtaken = progress.failed > self.arrival && progress.reader_arrival > self.arrival;
         let now = Instant::now();
         if let Some(since) = progress.running_since
             && now < since + age_max
+            && !is_overtaken
         {
             return CoalesceStep::WaitUntil(since + age_max);
         }
         progress.started += 1;
         progress.running_since = Some(now);
+        progress.reader_arrival = self.arrival;
         CoalesceStep::Read(progress.started)
     }
 }
@@ -172,6 +184,11 @@ impl<K: Hash + Eq, V> Drop for CoalescedCaller<'_, K, V> {
         }
         if self.own_read == Some(progress.started) {
             progress.running_since = None;
+        }
+        if let Some(number) = self.own_read
+            && progress.result.as_ref().is_none_or(|it| it.0 < number)
+        {
+            progress.failed = number.max(progress.failed);
         }
         drop((progress, sequences));
         if self.own_read.is_some() {
@@ -251,6 +268,37 @@ mod tests {
             assert_eq!(others.unwrap(), [2, 2, 2]);
             assert!(locked(&reads.coalescer.0).is_empty());
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn callers_with_short_deadlines_do_not_starve_a_waiter() {
+        let reads = &NumberedReads::default();
+        let short = join_all((0..25_u32).map(|turn| async move {
+            sleep(STEP * turn).await;
+            timeout(4 * STEP, reads.call('a', 10 * STEP, 4 * STEP)).await
+        }));
+        let waiter = async {
+            sleep(STEP / 2).await;
+            timeout(20 * STEP, reads.call('a', 10 * STEP, LONG)).await
+        };
+        let (_, result) = join(short, waiter).await;
+        assert!(matches!(result, Ok(Some(_))), "{result:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_later_failure_does_not_hide_the_result_of_a_slow_read() {
+        let reads = NumberedReads {
+            rejected: 3,
+            ..NumberedReads::default()
+        };
+        let slow = join_all((0..4).map(|_| reads.call('a', 10 * STEP, LONG)));
+        let failing = async {
+            sleep(15 * STEP).await;
+            reads.call('a', STEP, 4 * STEP).await
+        };
+        let (results, failure) = join(slow, failing).await;
+        assert_eq!(failure, Some(3));
+        assert_eq!(results, [Some(1), Some(2), Some(4), Some(2)]);
     }
 
     #[tokio::test(start_paused = true)]
