@@ -14,8 +14,17 @@ const DETACHED_MAX: usize = 10_000;
 
 static DETACHED: Semaphore = Semaphore::const_new(DETACHED_MAX);
 
+tokio::task_local! {
+    static COMPLETING: ();
+}
+
+/// Whether the caller is a step of a [`Completion`].
+pub(crate) fn is_completing() -> bool {
+    COMPLETING.try_with(|_| ()).is_ok()
+}
+
 /// A future that continues in a task if it is dropped, even before its first poll. Until then, its steps run in the
-/// caller's task and belong to the caller's trace.
+/// caller's task and belong to the caller's trace. A step that an overloaded group refuses is retried until its deadline.
 ///
 /// The task drops the output, so steps that acquire something return a guard that releases it. Every step needs a
 /// deadline. A crash still interrupts the steps, and so does a drop while too many other completions continue.
@@ -39,7 +48,7 @@ impl<T: Send + 'static> Future for Completion<T> {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
         let steps = self.0.as_mut().expect("the steps have not completed");
-        let output = ready!(steps.as_mut().poll(context));
+        let output = ready!(COMPLETING.sync_scope((), || steps.as_mut().poll(context)));
         self.0 = None;
         Poll::Ready(output)
     }
@@ -57,7 +66,7 @@ impl<T: Send + 'static> Drop for Completion<T> {
             };
             runtime.spawn(async move {
                 // No client waits for the result.
-                drop(steps.await);
+                drop(COMPLETING.scope((), steps).await);
                 drop(permit);
             });
         }

@@ -78,6 +78,8 @@ pub(crate) struct Retry {
     may_queue: bool,
     /// Whether the client can send the write without its idempotency key.
     has_optional_key: bool,
+    /// Whether the request is one of several steps that belong together.
+    is_completing: bool,
 }
 
 impl Retry {
@@ -111,6 +113,16 @@ impl Retry {
             has_optional_key,
             ..self
         }
+    }
+
+    /// Sets whether the request is one of several steps that belong together.
+    pub(crate) fn set_completing(&mut self, is_completing: bool) {
+        self.is_completing = is_completing;
+    }
+
+    /// Whether a final refusal because of overload would leave work half done, or its outcome unknown.
+    fn has_begun(&self) -> bool {
+        self.is_completing || (self.is_write && self.unknown)
     }
 
     /// Returns whether the request may wait in a lock queue.
@@ -170,7 +182,8 @@ impl Retry {
         if let Some(reason) = final_reason(&error) {
             return self.give_up(reason);
         }
-        if self.has_optional_key && !self.unknown && is_key_table_full(&error) {
+        let is_shed = error.is_overloaded() && !self.has_begun();
+        if is_shed || (self.has_optional_key && !self.unknown && is_key_table_full(&error)) {
             return self.give_up(reason(&error));
         }
         let left = deadline.saturating_duration_since(now);
@@ -272,6 +285,11 @@ impl Retry {
 }
 
 impl AttemptError {
+    /// Whether an overloaded group has refused the attempt.
+    pub(crate) fn is_overloaded(&self) -> bool {
+        matches!(self, AttemptError::Failure(failure) if failure.is_overloaded())
+    }
+
     /// Returns a low-cardinality metric label.
     pub(crate) fn label(&self) -> &'static str {
         match self {
@@ -327,7 +345,7 @@ fn final_reason(error: &AttemptError) -> Option<Reason> {
             Failure::NameTaken => Some(Reason::NameTaken),
             Failure::Invalid(why) => Some(Reason::Invalid(why.clone())),
             Failure::Deadline { .. } => Some(Reason::Deadline),
-            Failure::Busy(queue) if failure.is_too_many_listings() || failure.is_overloaded() => {
+            Failure::Busy(queue) if failure.is_too_many_listings() => {
                 Some(Reason::Busy(queue.clone()))
             }
             Failure::NotLeader { .. }

@@ -19,6 +19,7 @@ use tokio::time::error::Elapsed;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::repeats::{OverdueAttempt, back_off, pollers_of};
+use crate::completion::is_completing;
 use crate::failure_streak::TrackedKind;
 use crate::retry::{AttemptError, Retry, RetryStep};
 use crate::route::{GroupRoute, RoutingTable};
@@ -143,7 +144,7 @@ impl Router {
             if now >= deadline {
                 return Err(RequestError::Failed(retry.expired()));
             }
-            let submission = match self.resume_overdue(&mut overdue, target, &mut wanted) {
+            let submission = match self.resume_overdue(&mut overdue, target, &body, &mut wanted) {
                 Some(attempt) => Ok(attempt),
                 None => self.submit(target, input, at_least, wanted, now, deadline),
             };
@@ -343,6 +344,7 @@ impl Router {
         let next = sent.as_ref().and_then(|sent| learn(sent, &error));
         let pollers = sent.as_ref().and_then(|sent| pollers_of(sent, &error));
         let is_unavailable = matches!(error, AttemptError::Failure(Failure::Unavailable { .. }));
+        retry.set_completing(is_completing());
         let mut step = retry.step(error, Instant::now(), deadline);
         if is_unavailable && let Some(refusal) = self.shared.following.load_full() {
             step = retry.refuse_write(step, &refusal);

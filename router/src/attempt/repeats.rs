@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use caucus_api::Failure;
+use caucus_api::{Failure, RequestBody};
 use caucus_client::{CallError, Pending};
 use caucus_metrics::overload::count_suppressed_retry;
 use caucus_ring::NodeId;
@@ -18,7 +18,14 @@ const SKIPS_MAX: u32 = 7;
 
 /// The attempt of a request that has timed out, if any. It stays open while the router looks for another leader.
 #[derive(Default)]
-pub(crate) struct OverdueAttempt(Option<Box<(Sent, Pending)>>);
+pub(crate) struct OverdueAttempt(Option<Box<UnansweredAttempt>>);
+
+struct UnansweredAttempt {
+    sent: Sent,
+    pending: Pending,
+    /// Whether the node has received a second copy. This attempt is then resumed only if the node sheds that copy.
+    is_repeated: bool,
+}
 
 impl OverdueAttempt {
     /// Records a failed attempt. `is_open` means that `pending` has no result yet.
@@ -28,25 +35,32 @@ impl OverdueAttempt {
         is_open: bool,
         error: &AttemptError,
     ) {
+        let is_replaced =
+            self.0.as_ref().is_some_and(|it| it.is_repeated) && !error.is_overloaded();
         if is_open {
-            self.0 = Some(Box::new((sent.clone(), pending)));
-        } else if may_have_been_applied(error) {
-            // The earlier attempt could see the changes of this one, and report a no-op.
+            self.0 = Some(Box::new(UnansweredAttempt {
+                sent: sent.clone(),
+                pending,
+                is_repeated: false,
+            }));
+        } else if is_replaced || may_have_been_applied(error) {
+            // The earlier attempt could see the changes of an applied one, and report a no-op.
             self.0 = None;
         }
     }
 }
 
 impl Router {
-    /// Returns the overdue attempt in place of a new one, if both have the same destination and the budget allows no repeat.
+    /// Returns the overdue attempt in place of a new one, if both have the same destination and no repeat is allowed.
     /// Otherwise sets `wanted` to the checked destination, because the leader hint can change.
     pub(super) fn resume_overdue(
         &self,
         overdue: &mut OverdueAttempt,
         target: RouteTarget<'_>,
+        body: &RequestBody,
         wanted: &mut Option<NodeId>,
     ) -> Option<(Sent, Pending)> {
-        let (sent, _) = overdue.0.as_deref()?;
+        let sent = &overdue.0.as_deref()?.sent;
         let table = self.table_of(target)?;
         let group = target.group_in(&table)?;
         let (node, _) = table.pick(group, *wanted)?;
@@ -54,8 +68,16 @@ impl Router {
         if (group.id(), node) != (sent.group, sent.node) {
             return None;
         }
-        let attempt = overdue.0.take()?;
-        (!group.budget().try_repeat(Instant::now())).then_some(*attempt)
+        let mut attempt = overdue.0.take()?;
+        if attempt.is_repeated || !group.budget().try_repeat(Instant::now()) {
+            let UnansweredAttempt { sent, pending, .. } = *attempt;
+            return Some((sent, pending));
+        }
+        if matches!(body, RequestBody::Write(_)) {
+            attempt.is_repeated = true;
+            overdue.0 = Some(attempt);
+        }
+        None
     }
 }
 

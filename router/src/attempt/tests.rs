@@ -5,16 +5,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_api::shard::{ReadMode, Reply, Request, SessionProgress, Write};
-use caucus_api::{Failure, Groups, ReplyBody, ReplyTo};
+use caucus_api::{Failure, Groups, ReplyBody, ReplyTo, RequestBody};
 use caucus_client::Maps;
 use caucus_ring::{ClusterMap, FormatLevel, Revision};
 use caucus_sync::Mutex;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
+use super::RouteTarget;
+use crate::retry::Retry;
 use crate::retry_budget::REPEATS_MAX;
 use crate::watch::tests::{local_router, map};
-use crate::{Error, Op, Outcome, Reason, Router};
+use crate::{Completion, Error, Op, Outcome, Reason, Router};
 
 const CROWD: usize = 500;
 const REPEATS: usize = REPEATS_MAX as usize;
@@ -188,4 +190,35 @@ async fn an_expired_write_is_not_sent() {
         );
     }
     assert_eq!(replica.count(|_| true), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_whose_repeat_is_shed_receives_its_first_result() {
+    let (router, replica) =
+        start(
+            |request, now| match request.is_liveness() || now.as_secs() == 0 {
+                true => busy(request, now),
+                false => Err(Failure::overloaded()),
+            },
+        );
+    let (key, body) = (KEY, RequestBody::Write(Bytes::new()));
+    let (retry, deadline) = (Retry::new(true, 0), Instant::now() + TIMEOUT);
+    let write = router.run_target(RouteTarget::Key(&key), &body, 0, retry, deadline, None);
+    assert!(write.await.is_ok());
+    assert_eq!(replica.leader_attempts(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_completion_outlasts_an_overload_with_and_without_its_caller() {
+    let (router, _) = start(|_, now| match now.as_secs() {
+        0 => Err(Failure::overloaded()),
+        _ => Ok(0),
+    });
+    let (sender, detached) = tokio::sync::oneshot::channel();
+    let read = get(router.clone(), ReadMode::Leader, TIMEOUT);
+    drop(Completion::new(
+        async move { sender.send(read.await.is_ok()) },
+    ));
+    let awaited = Completion::new(get(router, ReadMode::Leader, TIMEOUT));
+    assert!(awaited.await.is_ok() && detached.await.unwrap());
 }
