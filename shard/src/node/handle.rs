@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use caucus_api::shard::{Hashed, NoOpMode, ReadMode, Request, Unit};
-use caucus_api::{Failure, ReplyBody, RequestBody};
+use caucus_api::{Failure, ReplyBody, RequestBody, WriteAction};
 use caucus_metrics::overload::{RequestQueue, ShedCause};
 use caucus_raft::Leadership;
 use tokio::sync::mpsc;
@@ -84,12 +84,15 @@ impl ReplicaHandle {
             return caller.answer(ReplyBody::Skipped(Unit {}), 0);
         }
         let at_least = caller.at_least;
+        let is_own = matches!(write.action, Some(WriteAction::Own(_)));
+        let is_tracked = checked.step.is_none() && !checked.is_named && !is_own;
         let job = WriteJob {
             caller,
             keys: checked.keys,
             step: checked.step.clone(),
             session: checked.session,
-            is_liveness: write.is_liveness(),
+            sequence: write.id.filter(|_| is_tracked).map(|id| id.sequence),
+            is_liveness: self.writes.has_priority(&write, &view),
             term: None,
             encoded,
             revisions: caucus_state::txn::revision_count(&write),

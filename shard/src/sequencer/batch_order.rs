@@ -108,6 +108,7 @@ mod tests {
                     keys: WriteKeys::Many(set),
                     step: step.clone(),
                     session: place,
+                    sequence: None,
                     is_liveness: false,
                     term: None,
                     encoded: Bytes::new(),

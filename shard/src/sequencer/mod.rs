@@ -36,6 +36,7 @@ use caucus_api::range::prefix_end;
 use caucus_api::shard::{Batch, Command, SessionProgress};
 use caucus_api::{CommandBody, Failure, znode};
 use caucus_engine::SpaceState;
+use caucus_metrics::overload::{RequestQueue, ShedCause};
 use caucus_peer::Batching;
 use caucus_ring::FormatLevel;
 use caucus_state::packing::pack_batch;
@@ -55,7 +56,7 @@ use crate::replica::LocalReplica;
 use crate::replica::inflight::InFlightTicket;
 use crate::txn::TxnCoordinator;
 use crate::write::job::{Step, WriteJob};
-use crate::write::queue::WriteQueue;
+use crate::write::queue::{BACKLOG_WRITES_MIN, WriteQueue};
 use crate::write::revisions::Revisions;
 
 /// The maximum bytes that an entry may replace while disk space is low. Replaced records are retained for a while, and
@@ -82,6 +83,25 @@ impl Sessions {
         let entry = known.entry(progress.session).or_insert(progress);
         entry.finished_below = entry.finished_below.max(progress.finished_below);
         entry.stamp = entry.stamp.max(progress.stamp);
+    }
+
+    /// Fails the writes that their routers have finished. No caller waits for them, and the log would reject them too.
+    fn drop_finished(&self, jobs: &mut Vec<WriteJob>) {
+        let known = self.progress.lock().expect("the mutex is not poisoned");
+        let mut last: Option<SessionProgress> = None;
+        let is_finished = |job: &mut WriteJob| {
+            if last.is_none_or(|it| it.session != job.session) {
+                last = known.get(&job.session).copied();
+            }
+            let finished_below = last.map_or(0, |it| it.finished_below);
+            job.sequence.is_some_and(|it| it < finished_below)
+        };
+        let finished = Vec::from_iter(jobs.extract_if(.., is_finished));
+        drop(known);
+        for job in finished {
+            RequestQueue::Write.count_shed(ShedCause::Abandoned);
+            job.caller.fail(Failure::Expired);
+        }
     }
 
     fn of(&self, sessions: &HashSet<u64>) -> Vec<SessionProgress> {
@@ -136,6 +156,9 @@ impl Sequencer {
             self.gather(&slots, gathered, follows_cleanup).await;
             self.batching.record(jobs.len());
             self.queue.close_batch(&mut jobs);
+            if jobs.len() + self.queue.queued() >= BACKLOG_WRITES_MIN {
+                self.sessions.drop_finished(&mut jobs);
+            }
             let leadership = self.replica.group.leadership();
             if !leadership.here {
                 let leader = leadership.leader;

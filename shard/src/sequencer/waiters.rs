@@ -140,6 +140,7 @@ mod tests {
                 needs_revision: false,
             }),
             session: 0,
+            sequence: None,
             is_liveness: false,
             term: None,
             encoded: Bytes::new(),

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_api::shard::lease_call::Call;
-use caucus_api::shard::{LeaseCall, LeaseIds, List, Put, Request, RequestId, Unit, Write};
+use caucus_api::shard::{
+    LeaseCall, LeaseIds, List, Put, Request, RequestId, SessionProgress, Unit, Write,
+};
 use caucus_api::txn::TxnBuilder;
 use caucus_api::{Failure, Groups, ReplyBody, RequestBody, WriteAction};
 use caucus_ring::VnodeSet;
@@ -20,6 +22,7 @@ use super::transactions::done;
 use crate::Options;
 use crate::lease::CALLS_MAX;
 use crate::scans::Class;
+use crate::write::queue::BACKLOG_WRITES_MIN;
 
 const LATE: Failure = Failure::Deadline { unknown: false };
 
@@ -194,5 +197,56 @@ async fn an_overloaded_leader_refuses_puts_without_an_attempt_and_accepts_delete
         outcome(write.reply().await);
     }
     assert_eq!(value(cluster.call(cluster.get(&other)).await), None);
+    cluster.end().await;
+}
+
+#[tokio::test]
+async fn a_release_passes_a_backlog_but_not_its_own_acquisition() {
+    let cluster = TestShardCluster::start(1, without_oracle_timeout()).await;
+    let [held, queued, other] = [0, 1, 2].map(|number| cluster.key(1, number));
+    let lease = cluster.lease_id(1, 0);
+    cluster
+        .execute_in(1, TxnBuilder::new().grant(lease, 600))
+        .await;
+    let acquire = |key: &Bytes| {
+        let put = Put {
+            lease,
+            ..Put::default()
+        };
+        let write = cluster.write(key, WriteAction::Put(put)).encode_to_vec();
+        cluster.send(1, cluster.request(RequestBody::Write(write.into())))
+    };
+    outcome(acquire(&held).reply().await);
+    let [.., last] = [(); BACKLOG_WRITES_MIN].map(|()| cluster.send(1, cluster.put(&other, "x")));
+    let acquisition = acquire(&queued);
+    let [withdrawal, release] = [&queued, &held].map(|key| cluster.send(1, cluster.delete(key)));
+    let mut revisions = Vec::new();
+    for write in [release, last, acquisition, withdrawal] {
+        revisions.push(outcome(write.reply().await).revision);
+    }
+    assert!(revisions.is_sorted(), "{revisions:?}");
+    assert_eq!(value(cluster.call(cluster.get(&queued)).await), None);
+    cluster.end().await;
+}
+
+#[tokio::test]
+async fn a_backlog_of_abandoned_writes_takes_no_revision() {
+    let cluster = TestShardCluster::start(1, without_oracle_timeout()).await;
+    let key = cluster.key(1, 0);
+    let before = outcome(cluster.call(cluster.put(&key, "x")).await).revision;
+    let abandoned = [(); BACKLOG_WRITES_MIN].map(|()| cluster.send(1, cluster.put(&key, "x")));
+    let live = cluster.write(&key, WriteAction::Put(Put::default()));
+    let id = live.id.unwrap();
+    cluster.nodes[&1].shard.progress(SessionProgress {
+        session: id.session,
+        finished_below: id.sequence,
+        stamp: id.stamp,
+    });
+    let live = cluster.request(RequestBody::Write(live.encode_to_vec().into()));
+    let after = outcome(cluster.send(1, live).reply().await).revision;
+    assert!(after - before < BACKLOG_WRITES_MIN as u64);
+    for write in abandoned {
+        assert_eq!(failure(write.reply().await), Failure::Expired);
+    }
     cluster.end().await;
 }

@@ -263,6 +263,7 @@ impl TxnCoordinator {
             keys: WriteKeys::Nothing,
             step: Some(Step::Forget),
             session: 0,
+            sequence: None,
             is_liveness: false,
             term: None,
             encoded: forget.encode_to_vec().into(),

@@ -223,6 +223,7 @@ impl TxnCoordinator {
             is_liveness: step.is_none(),
             step,
             session: 0,
+            sequence: None,
             term,
             encoded,
             revisions: 1,

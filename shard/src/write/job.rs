@@ -17,6 +17,8 @@ pub(crate) struct WriteJob {
     /// The write's role in a transaction, as far as the sequencer needs it.
     pub(crate) step: Option<Step>,
     pub(crate) session: u64,
+    /// The sequence number in the session, if the log rejects the write once its router has finished that number.
+    pub(crate) sequence: Option<u64>,
     /// Whether the write [passes ordinary ones](Write::is_liveness) in the queue.
     pub(crate) is_liveness: bool,
     /// The only term in which the write may be sequenced, if restricted.

@@ -3,5 +3,6 @@
 pub(crate) mod job;
 pub(crate) mod no_op;
 pub(crate) mod queue;
+mod release;
 pub(crate) mod revisions;
 pub(crate) mod seniority;

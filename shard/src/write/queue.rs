@@ -5,11 +5,16 @@ use std::sync::Arc;
 use caucus_api::Failure;
 use caucus_api::shard::Write;
 use caucus_metrics::overload::{RequestQueue, ShedCause};
+use caucus_state::ReplicaView;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::job::WriteJob;
+use super::release::{deleted_key, is_leased};
 use crate::queue_load::QueueLoad;
+
+/// The number of waiting writes from which a group looks for releases and for abandoned writes.
+pub(crate) const BACKLOG_WRITES_MIN: usize = 64;
 
 /// The sending side of a [`WriteQueue`].
 #[derive(Clone)]
@@ -31,6 +36,14 @@ impl WriteSender {
     pub(crate) fn queued(&self) -> usize {
         let used = |lane: &mpsc::Sender<WriteJob>| lane.max_capacity() - lane.capacity();
         used(&self.ordinary) + used(&self.liveness)
+    }
+
+    /// Whether a new write uses the liveness lane.
+    pub(crate) fn has_priority(&self, write: &Write, view: &ReplicaView) -> bool {
+        write.is_liveness()
+            || deleted_key(write).is_some_and(|key| {
+                self.queued() >= BACKLOG_WRITES_MIN && is_leased(view, &key, write.rules_version)
+            })
     }
 
     /// Refuses a new write if the queue is too long for its deadline.
