@@ -22,6 +22,8 @@ pub(crate) struct RetryBudget {
     pub(crate) leader_pollers: Semaphore,
     /// A permit covers one backoff of a request that has found a full queue.
     pub(crate) queue_pollers: Semaphore,
+    /// The same for liveness requests, whose queues are separate.
+    pub(crate) liveness_pollers: Semaphore,
 }
 
 impl Default for RetryBudget {
@@ -30,6 +32,7 @@ impl Default for RetryBudget {
             full_at: Mutex::new(None),
             leader_pollers: Semaphore::new(POLLERS_MAX),
             queue_pollers: Semaphore::new(POLLERS_MAX),
+            liveness_pollers: Semaphore::new(POLLERS_MAX),
         }
     }
 }

@@ -131,7 +131,7 @@ impl Router {
             if let Some((sent, error)) = failed {
                 let is_rules_mismatch = matches!(error, AttemptError::Failure(Failure::Rules));
                 // This rare path is boxed to keep the common future small.
-                let next = self.after_error(target, sent, error, &mut retry, deadline);
+                let next = self.after_error(target, &body, sent, error, &mut retry, deadline);
                 wanted = Box::pin(next).await?;
                 if is_rules_mismatch {
                     body = std::borrow::Cow::Owned(self.with_current_rules(&body));
@@ -332,6 +332,7 @@ impl Router {
     async fn after_error(
         &self,
         target: RouteTarget<'_>,
+        body: &RequestBody,
         sent: Option<Sent>,
         error: AttemptError,
         retry: &mut Retry,
@@ -342,7 +343,9 @@ impl Router {
         planted::at(planted::ROUTER_RETRYING);
         let used = sent.as_ref().map(|sent| sent.table.epoch());
         let next = sent.as_ref().and_then(|sent| learn(sent, &error));
-        let pollers = sent.as_ref().and_then(|sent| pollers_of(sent, &error));
+        let pollers = sent
+            .as_ref()
+            .and_then(|sent| pollers_of(sent, body, &error));
         let is_unavailable = matches!(error, AttemptError::Failure(Failure::Unavailable { .. }));
         retry.set_completing(is_completing());
         let mut step = retry.step(error, Instant::now(), deadline);

@@ -82,12 +82,19 @@ impl Router {
 }
 
 /// Returns the permits for a backoff after an error that many requests of the group are likely to share.
-pub(super) fn pollers_of<'a>(sent: &'a Sent, error: &AttemptError) -> Option<&'a Semaphore> {
+pub(super) fn pollers_of<'a>(
+    sent: &'a Sent,
+    body: &RequestBody,
+    error: &AttemptError,
+) -> Option<&'a Semaphore> {
     let budget = sent.table.group(sent.group)?.budget();
     match error {
         AttemptError::Failure(Failure::NotLeader { .. } | Failure::NoReplica)
         | AttemptError::Call(CallError::Unreachable { .. } | CallError::Broken { .. }) => {
             Some(&budget.leader_pollers)
+        }
+        AttemptError::Failure(Failure::Busy(_)) if body.is_liveness() => {
+            Some(&budget.liveness_pollers)
         }
         AttemptError::Failure(Failure::Busy(_)) => Some(&budget.queue_pollers),
         AttemptError::Failure(_)

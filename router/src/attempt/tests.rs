@@ -222,3 +222,21 @@ async fn a_completion_outlasts_an_overload_with_and_without_its_caller() {
     let awaited = Completion::new(get(router, ReadMode::Leader, TIMEOUT));
     assert!(awaited.await.is_ok() && detached.await.unwrap());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_liveness_request_skips_no_retry_behind_a_busy_crowd() {
+    let (body, mut attempts) = (RequestBody::ReadIndex(Default::default()), Vec::new());
+    for others in [0, CROWD] {
+        let (router, replica) = start(|_, _| Err(Failure::Busy("reads".to_owned())));
+        for _ in 0..others {
+            tokio::spawn(get(router.clone(), ReadMode::Leader, TIMEOUT));
+        }
+        sleep(Duration::from_secs(1)).await;
+        let deadline = Instant::now() + Duration::from_secs(2);
+        let (key, retry) = (KEY, Retry::new(false, 0));
+        let call = router.run_target(RouteTarget::Key(&key), &body, 0, retry, deadline, None);
+        assert!(call.await.is_err());
+        attempts.push(replica.count(Request::is_liveness));
+    }
+    assert!(attempts[0].abs_diff(attempts[1]) <= 1, "{attempts:?}");
+}

@@ -100,8 +100,9 @@ impl Drop for QueueAttempt {
                 sleep(RETRY_GRACE).await;
             }
             let deadline = Instant::now() + claim.frontend.options().timeout;
-            // If this fails, the entry is removed when its lease expires.
-            if let Err(error) = claim.abandon(deadline).await {
+            // A completion outlasts an overload. If it fails, the entry is removed when its lease expires.
+            let removal = Completion::new(async move { claim.abandon(deadline).await });
+            if let Err(error) = removal.await {
                 BackgroundTask::Cleanup.retries(error);
             }
         });
