@@ -1,17 +1,23 @@
 //! Classifies etcd calls for the node's admission gate, and builds their refusal.
 
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use axum::body::Body;
-use caucus_access::{AdmissionClass, AdmissionTimeout};
+use caucus_access::{AdmissionClass, AdmissionTimeout, RequestCharge};
+use caucus_etcd::OpRequest;
+use caucus_etcd::etcdserverpb::{DeleteRangeRequest, TxnRequest};
 use http::header::CONTENT_TYPE;
 use http::request::Parts;
 use http::{HeaderName, HeaderValue, Response};
+use hyper::body::{Body as _, Incoming};
 use tonic::Status;
 use tonic::metadata::GRPC_CONTENT_TYPE;
 
 use crate::grpc_timeout;
 use crate::metrics::EtcdCall;
+use crate::unary::{PeekedFrame, decode, is_compressed};
 
 static TIMEOUT_HEADERS: [HeaderName; 2] = [
     HeaderName::from_static("grpc-timeout"),
@@ -82,6 +88,48 @@ pub fn admission_class(parts: &Parts) -> AdmissionClass {
     } else {
         AdmissionClass::Blocking
     }
+}
+
+/// Determines whether a gRPC call is an unlock or a resignation of Go's `concurrency` package, which only its message shows.
+pub fn poll_priority(
+    parts: &mut Parts,
+    body: &mut Incoming,
+    context: &mut Context<'_>,
+) -> Poll<bool> {
+    let is_txn = parts.uri.path() == "/etcdserverpb.KV/Txn";
+    let may_delete = is_txn || parts.uri.path() == "/etcdserverpb.KV/DeleteRange";
+    // Only the fast path of unary calls accepts a peeked frame.
+    if !may_delete || is_compressed(&parts.headers) {
+        return Poll::Ready(false);
+    }
+    let frame = ready!(Pin::new(body).poll_frame(context));
+    // The handler reports a missing message.
+    let Some(data) = frame.and_then(|frame| frame.ok()?.into_data().ok()) else {
+        return Poll::Ready(false);
+    };
+    let is_release = match is_txn {
+        true => decode::<TxnRequest>(&data).is_some_and(|txn| resigns(&txn)),
+        false => decode::<DeleteRangeRequest>(&data).is_some_and(|delete| unlocks(&delete)),
+    };
+    // A frame beyond the connection's budget must not stay in the queue. The handler refuses its request.
+    let charge = parts.extensions.get::<RequestCharge>();
+    let is_over_budget = charge.is_some_and(|charge| charge.buffer(data.len()).is_err());
+    parts.extensions.insert(PeekedFrame(data));
+    Poll::Ready(is_release || is_over_budget)
+}
+
+/// Whether the request deletes one key whose last segment looks like a hexadecimal lease ID.
+fn unlocks(delete: &DeleteRangeRequest) -> bool {
+    let is_lease = |id: &[u8]| (8..=16).contains(&id.len()) && id.iter().all(u8::is_ascii_hexdigit);
+    let mut segments = delete.key.rsplit(|byte| *byte == b'/');
+    delete.range_end.is_empty() && segments.next().is_some_and(is_lease)
+}
+
+fn resigns(txn: &TxnRequest) -> bool {
+    let ([only], []) = (&txn.success[..], &txn.failure[..]) else {
+        return false;
+    };
+    matches!(&only.request, Some(OpRequest::RequestDeleteRange(delete)) if unlocks(delete))
 }
 
 /// Shortens the client's timeout by the request's wait at the gate.

@@ -57,7 +57,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
-pub use admission::{admission_class, deduct_wait};
+pub use admission::{admission_class, deduct_wait, poll_priority};
 pub use mount::{Mount, is_gateway, is_grpc};
 
 use self::oracle::OracleLoss;

@@ -28,6 +28,10 @@ use super::size_limit::{DEFAULT_BYTES_MAX, SizeLimit};
 const SHORT_BYTES_MAX: usize = 16 << 10;
 const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 
+/// The first frame of a request's body, if it was read before the admission gate.
+#[derive(Clone)]
+pub(super) struct PeekedFrame(pub(super) Bytes);
+
 /// An in-flight call.
 pub(super) type Called = BoxFuture<'static, Response<Body>>;
 
@@ -49,9 +53,10 @@ where
     W: Future<Output = Result<Bytes, Status>> + Send,
 {
     let charge = request.extensions().get().cloned();
+    let peeked = request.extensions().get::<PeekedFrame>().cloned();
     let (Parts { headers, .. }, body) = request.into_parts();
     Box::pin(async move {
-        let mut request = match receive(body, bytes_max, charge).await {
+        let mut request = match receive(peeked, body, bytes_max, charge).await {
             Ok(message) => tonic::Request::new(message),
             Err(status) => return status.into_http(),
         };
@@ -61,6 +66,7 @@ where
 }
 
 async fn receive<Q, B>(
+    peeked: Option<PeekedFrame>,
     mut body: B,
     bytes_max: Option<usize>,
     charge: Option<RequestCharge>,
@@ -69,7 +75,10 @@ where
     Q: Message + Default + 'static,
     B: hyper::body::Body<Data = Bytes, Error: Into<axum::BoxError> + Send> + Send + Unpin + 'static,
 {
-    let first = body.frame().await;
+    let first = match peeked {
+        Some(PeekedFrame(data)) => Some(Ok(Frame::data(data))),
+        None => body.frame().await,
+    };
     if body.is_end_stream()
         && let Some(Ok(frame)) = &first
         && let Some(data) = frame.data_ref()
@@ -90,7 +99,8 @@ where
     Ok(message)
 }
 
-fn decode<Q: Message + Default>(data: &[u8]) -> Option<Q> {
+/// Decodes a frame that holds exactly one short, uncompressed message.
+pub(super) fn decode<Q: Message + Default>(data: &[u8]) -> Option<Q> {
     let (&[0, ref length @ ..], message) = data.split_first_chunk::<PREFIX_BYTES>()? else {
         return None;
     };
@@ -143,7 +153,8 @@ mod tests {
     async fn fragmented_message_decodes_and_respects_the_size_limit() {
         let received = async |pieces: &[&'static [u8]], bytes_max| {
             let pieces = stream::iter(pieces.to_vec()).map(Ok::<_, Infallible>);
-            let put = receive::<PutRequest, _>(Body::from_stream(pieces), bytes_max, None).await;
+            let put =
+                receive::<PutRequest, _>(None, Body::from_stream(pieces), bytes_max, None).await;
             put.map(|put| put.key).map_err(|status| status.code())
         };
         let whole = b"\0\0\0\0\x03\x0a\x01k";

@@ -1,10 +1,11 @@
 //! Dispatch by protocol on the client port.
 
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::body::Body;
 use caucus_access::{AdmissionClass, Frontend};
-use caucus_etcd_server::{Mount, admission_class, deduct_wait, is_gateway, is_grpc};
+use caucus_etcd_server::{Mount, admission_class, deduct_wait, is_gateway, is_grpc, poll_priority};
 use caucus_http::reply::Answer;
 use caucus_http::{Mounted, Mounts, Problem, RouterError};
 use futures::future::BoxFuture;
@@ -38,6 +39,15 @@ impl Mounts for Dispatch {
 
     fn overloaded(&self, parts: &Parts) -> Response<Body> {
         self.etcd.overloaded(parts)
+    }
+
+    fn poll_priority(
+        &self,
+        parts: &mut Parts,
+        body: &mut Incoming,
+        context: &mut Context<'_>,
+    ) -> Poll<bool> {
+        poll_priority(parts, body, context)
     }
 
     fn grpc(

@@ -1,5 +1,6 @@
 //! Dispatches requests to their handlers.
 
+use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -102,7 +103,7 @@ impl Dispatcher {
         budget: Option<&ConnectionBudget>,
     ) -> (Response<Body>, Option<RequestCharge>) {
         let started = Instant::now();
-        let (mut parts, body) = request.into_parts();
+        let (mut parts, mut body) = request.into_parts();
         let route = self.routes.route(&parts, |parts| self.mounts.select(parts));
         let meter = self.metrics.begin(route, &parts.method, started);
         if peer.is_encrypted && route.name == AUTH {
@@ -134,7 +135,7 @@ impl Dispatcher {
         if let Some((budget, frontend)) = budget.zip(client_frontend.as_ref()) {
             budget.identify(frontend);
         }
-        let Some(permit) = self.admit(route, &mut parts, client).await else {
+        let Some(permit) = self.admit(route, &mut parts, &mut body, client).await else {
             let refusal = self.refuse_overloaded(route, &parts, body).await;
             meter.finish(refusal.status());
             return (refusal, charge);
@@ -167,10 +168,15 @@ impl Dispatcher {
         &self,
         route: &Route,
         parts: &mut Parts,
+        body: &mut Incoming,
         client: &Frontend,
     ) -> Option<AdmissionPermit<'_>> {
         let is_etcd = matches!(route.service, Service::Grpc | Service::Gateway);
+        let has_priority = route.service == Service::Grpc
+            && self.gate.is_queueing()
+            && poll_fn(|context| self.mounts.poll_priority(parts, body, context)).await;
         let class = match is_etcd {
+            true if has_priority => AdmissionClass::Priority,
             true => self.mounts.admission_class(parts),
             false => admission::classify(route, parts, client.options()),
         };

@@ -1,6 +1,7 @@
 //! The parts of a node that the HTTP server calls but does not depend on.
 
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -56,6 +57,14 @@ pub trait Mounts: Send + Sync {
 
     /// Returns the response to such a request if the gate refuses it.
     fn overloaded(&self, parts: &Parts) -> Response<Body>;
+
+    /// Determines whether the message of a gRPC call gives it priority. `parts` keeps what is read of the body.
+    fn poll_priority(
+        &self,
+        parts: &mut Parts,
+        body: &mut Incoming,
+        context: &mut Context<'_>,
+    ) -> Poll<bool>;
 
     /// Handles a gRPC call.
     fn grpc(

@@ -95,6 +95,11 @@ impl AdmissionGate {
         permit
     }
 
+    /// Whether a new request would have to wait.
+    pub fn is_queueing(&self) -> bool {
+        self.0.credit.load(Relaxed) == 0
+    }
+
     /// Waits for the turn of a priority request.
     pub async fn wait_priority(&self) {
         self.admit(AdmissionClass::Priority, Instant::now()).await;

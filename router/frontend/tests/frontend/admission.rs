@@ -39,6 +39,16 @@ async fn a_queued_request_is_refused_only_if_it_misses_its_deadline() {
         .send("POST", "/etcdserverpb.KV/Put", &headers, "")
         .await;
     assert_eq!(refused.header("grpc-status"), Some("8"));
+
+    // A transaction that deletes one key of ten bytes.
+    let delete = |key: &str| format!("\0\0\0\0\x10\x12\x0e\x1a\x0c\x0a\x0a{key}");
+    let path = "/etcdserverpb.KV/Txn";
+    for (key, is_refused) in [("a/ordinary", true), ("a/694d7a1b", false)] {
+        let late = client.send("POST", path, &headers, delete(key)).await;
+        assert_eq!(late.header("grpc-status") == Some("8"), is_refused, "{key}");
+        let served = client.send("POST", path, &headers[1..], delete(key)).await;
+        assert!(matches!(served.header("grpc-status"), None | Some("0")));
+    }
     crowd.shutdown().await;
     server.close().await;
 }
