@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
+use caucus_api::shard::Put;
 use caucus_api::txn::TxnBuilder;
 use caucus_frontend::Frontend;
 use caucus_recipes::barriers;
@@ -80,6 +82,49 @@ async fn a_long_queue_grants_exactly_its_free_permits() {
     let other = acquire(frontend, LockKind::Mutex, 0).await;
     assert!(matches!(other, Err(Error::OtherKind { .. })), "{other:?}");
     assert_eq!(queue_length(frontend).await, CROWD);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_whole_burst_of_a_conflicting_kind_is_refused() {
+    let node = InProcessNode::start(&Default::default()).await;
+    let frontend = &node.frontend;
+    let semaphore = |permits| LockKind::Semaphore { permits };
+    for (used, requested, wait_s) in [
+        (LockKind::Mutex, LockKind::Write, 0),
+        (LockKind::Write, LockKind::Mutex, 3),
+        (semaphore(100), semaphore(200), 0),
+    ] {
+        let held = acquire(frontend, used, 0).await.unwrap();
+        let burst = (0..3 * CROWD).map(|_| acquire(frontend, requested, wait_s));
+        for result in join_all(burst).await {
+            assert!(matches!(result, Err(Error::OtherKind { .. })), "{result:?}");
+        }
+        assert_eq!(queue_length(frontend).await, 1);
+        let released = locks::release(frontend, "job", &held.key, held.token, None, deadline());
+        released.await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_conflicting_entry_beyond_the_sample_causes_a_refusal() {
+    let node = InProcessNode::start(&Default::default()).await;
+    let frontend = &node.frontend.as_system();
+    for _ in 0..CROWD {
+        acquire(frontend, LockKind::Read, 0).await.unwrap();
+    }
+    let mutex = Put {
+        value: r#"{"kind": "mutex", "ttl": 600}"#.into(),
+        ..Put::default()
+    };
+    let last = TxnBuilder::new().put(&Bytes::from("/@lock/job/ffffffffffffffff"), mutex);
+    frontend.execute(last, None, deadline()).await.unwrap();
+    for wait_s in [0, 3] {
+        let result = acquire(frontend, LockKind::Read, wait_s).await;
+        assert!(
+            matches!(&result, Err(Error::OtherKind { used }) if used == "mutex"),
+            "{result:?}"
+        );
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -5,7 +5,7 @@ use caucus_api::shard::Item;
 use caucus_router::IdempotencyKey;
 use tokio::time::Instant;
 
-use super::entry::{self, QueueEntry};
+use super::entry::{self, LockKind, QueueEntry};
 use super::{AcquireOptions, Error, HeldEntry};
 use crate::queue::{self, QueueAttempt};
 use crate::stored::encode;
@@ -38,29 +38,29 @@ pub async fn acquire(
     };
     let at_once = acquire_options.wait.is_zero();
     let entered = QueueAttempt::enter(frontend, &queue, entry, at_once, name, deadline);
-    let (attempt, seen) = entered.await?;
-    if let Err(refusal) = check_kinds(&attempt.value, &seen.items, acquire_options) {
+    let (mut attempt, seen) = entered.await?;
+    let mut conflict = conflicting_kind(&attempt.value, &seen.items, stored.kind);
+    if conflict.is_none() {
+        let modes = attempt.unsampled_modes(until.max(deadline)).await?;
+        let mut kinds = modes.into_iter().filter_map(LockKind::of_mode);
+        conflict = kinds.find(|kind| !kind.agrees(stored.kind));
+    }
+    if let Some(kind) = conflict {
         attempt.abandon().await?;
-        return Err(refusal);
+        return Err(Error::OtherKind { used: kind.name() });
     }
     Ok(attempt.wait(seen, Some(until)).await?)
 }
 
-/// Checks that the requested kind is compatible with the queue. `mine` is the value of the attempt's own entry: a lease
+/// Returns a kind that is incompatible with the requested one. `mine` is the value of the attempt's own entry: a lease
 /// has one entry per lock and cannot reacquire it as another kind.
-fn check_kinds(mine: &[u8], items: &[Item], acquire_options: &AcquireOptions) -> Result<(), Error> {
+fn conflicting_kind(mine: &[u8], items: &[Item], requested: LockKind) -> Option<LockKind> {
     let mine = QueueEntry::parse(mine).map(|entry| entry.kind);
-    let other = mine
-        .filter(|kind| *kind != acquire_options.kind)
-        .or_else(|| {
-            let mut kinds = items.iter().filter_map(|item| {
-                let record = item.record.as_ref()?;
-                Some(QueueEntry::read(record)?.kind)
-            });
-            kinds.find(|kind| !kind.agrees(acquire_options.kind))
+    mine.filter(|kind| *kind != requested).or_else(|| {
+        let mut kinds = items.iter().filter_map(|item| {
+            let record = item.record.as_ref()?;
+            Some(QueueEntry::read(record)?.kind)
         });
-    match other {
-        Some(kind) => Err(Error::OtherKind { used: kind.name() }),
-        None => Ok(()),
-    }
+        kinds.find(|kind| !kind.agrees(requested))
+    })
 }

@@ -28,6 +28,17 @@ pub enum LockKind {
 }
 
 impl LockKind {
+    /// Returns the kind of an entry with this mode, or `None` if this recipe did not write the entry.
+    pub(super) fn of_mode(mode: HoldMode) -> Option<LockKind> {
+        match mode {
+            HoldMode::Exclusive => None,
+            HoldMode::Mutex => Some(LockKind::Mutex),
+            HoldMode::Writer => Some(LockKind::Write),
+            HoldMode::Shared => Some(LockKind::Read),
+            HoldMode::Permit { of } => Some(LockKind::Semaphore { permits: of }),
+        }
+    }
+
     /// Whether the two kinds may be in the same lock's queue.
     pub(super) fn agrees(self, other: LockKind) -> bool {
         match (self, other) {
@@ -76,7 +87,9 @@ fn share(record: &Record) -> HoldMode {
     match QueueEntry::read(record).map(|entry| entry.kind) {
         Some(LockKind::Read) => HoldMode::Shared,
         Some(LockKind::Semaphore { permits }) => HoldMode::Permit { of: permits },
-        Some(LockKind::Mutex | LockKind::Write) | None => HoldMode::Exclusive,
+        Some(LockKind::Mutex) => HoldMode::Mutex,
+        Some(LockKind::Write) => HoldMode::Writer,
+        None => HoldMode::Exclusive,
     }
 }
 

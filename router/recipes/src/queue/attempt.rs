@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::sample::QueueSampler;
 use super::withdraw::{EntryClaim, Withdrawal, remove_lost};
-use super::{QueueOrder, QueueSnapshot, QueueWaitResult, SAMPLE_ENTRIES, WaitQueue};
+use super::{HoldMode, QueueOrder, QueueSnapshot, QueueWaitResult, SAMPLE_ENTRIES, WaitQueue};
 use crate::after_write;
 
 /// The minimum interval between a waiter's lease keepalives.
@@ -132,10 +132,10 @@ impl QueueAttempt {
             attempt = attempt.take_over(deadline).await?;
         }
         // In a burst, the write may have used most of the request's time.
-        let shared = sampler.shared_read(attempt.deadline()).await;
-        let shared = shared.map_err(after_write)?;
-        let sampled = shared.as_ref().unwrap_or(&seen.items).len();
-        attempt.claim.is_queue_long = !seen.whole && sampled >= SAMPLE_ENTRIES;
+        let shared = sampler.shared_read(attempt.deadline());
+        let shared = attempt.with_keepalives(shared).await?;
+        attempt.claim.is_queue_long =
+            !seen.whole && shared.as_ref().is_none_or(|it| it.len() >= SAMPLE_ENTRIES);
         if let Some(mut items) = shared.filter(|_| !seen.whole) {
             // A later entry of another kind must not cause the refusal of this one.
             let created = attempt.claim.created;
@@ -247,6 +247,43 @@ impl QueueAttempt {
         self.claim.modified = written.revision.0;
         self.done = false;
         Ok(self)
+    }
+
+    /// Returns the modes of all earlier entries, or nothing if the snapshot has shown all these entries.
+    pub(crate) async fn unsampled_modes(
+        &mut self,
+        until: Instant,
+    ) -> Result<Vec<HoldMode>, AttemptFailure> {
+        if !self.claim.is_queue_long {
+            return Ok(Vec::new());
+        }
+        let claim = self.claim.clone();
+        let read = Box::pin(claim.modes_ahead(until));
+        let modes = self.with_keepalives(read).await?;
+        Ok(modes.map_err(after_write)?)
+    }
+
+    /// Renews the lease during a read, which can outlast a short TTL.
+    async fn with_keepalives<T>(
+        &mut self,
+        read: impl Future<Output = T>,
+    ) -> Result<T, AttemptFailure> {
+        tokio::select! {
+            biased;
+            result = read => Ok(result),
+            failure = self.renew_until_failure() => Err(failure),
+        }
+    }
+
+    async fn renew_until_failure(&mut self) -> AttemptFailure {
+        let mut interval = KEEP_ALIVE_MIN;
+        loop {
+            sleep(interval).await;
+            match Box::pin(self.alive()).await {
+                Ok(ttl) => interval = (ttl / 3).max(KEEP_ALIVE_MIN),
+                Err(failure) => return failure,
+            }
+        }
     }
 
     fn holds_in(&self, seen: &QueueSnapshot) -> bool {

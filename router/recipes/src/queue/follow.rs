@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::line::{EntryPosition, QueueOrder, SearchFrom};
-use super::{QueueSnapshot, QueueWaitResult, SAMPLE_ENTRIES, WaitQueue};
+use super::{HoldMode, QueueSnapshot, QueueWaitResult, SAMPLE_ENTRIES, WaitQueue};
 use crate::mirror::{ended, prefix_range, scan_prefix, watch_after};
 
 /// The delays before a failed read or watch is retried. They stay short, because a handoff may be waiting.
@@ -22,14 +22,20 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from
 /// The time for which the follower of a long queue stays after its last command, so that new requests need no scan.
 const IDLE_MAX: Duration = Duration::from_secs(1);
 
-/// A request for the position of an entry.
+/// A query about an entry.
 #[derive(Debug)]
-pub(super) struct PositionQuery {
+pub(super) struct QueueQuery {
     pub(super) created: u64,
     /// A revision that wrote the entry. The follower replies once it has seen that write.
     pub(super) modified: u64,
-    pub(super) from: SearchFrom,
-    pub(super) reply: oneshot::Sender<Option<EntryPosition>>,
+    pub(super) reply: QueueQueryReply,
+}
+
+/// The subject of a query, with the channel for its response.
+#[derive(Debug)]
+pub(super) enum QueueQueryReply {
+    Position(SearchFrom, oneshot::Sender<Option<EntryPosition>>),
+    ModesAhead(oneshot::Sender<Vec<HoldMode>>),
 }
 
 /// A message to a follower.
@@ -42,7 +48,7 @@ pub(super) enum Command {
     },
     /// Deregisters the cancelled waiters of an entry.
     Leave(u64),
-    Locate(PositionQuery),
+    Query(QueueQuery),
 }
 
 pub(super) struct QueueFollower {
@@ -54,7 +60,7 @@ pub(super) struct QueueFollower {
     position: u64,
     /// The waiters of each entry. The same lease may wait more than once.
     waiting: BTreeMap<u64, Vec<oneshot::Sender<QueueWaitResult>>>,
-    queries: Vec<PositionQuery>,
+    queries: Vec<QueueQuery>,
     last_command_at: Instant,
     backoff: Backoff,
 }
@@ -178,7 +184,7 @@ impl QueueFollower {
     fn take(&mut self, command: Command) {
         self.last_command_at = Instant::now();
         match command {
-            Command::Locate(query) => self.queries.push(query),
+            Command::Query(query) => self.queries.push(query),
             Command::Wait { created, notify } => {
                 if created <= self.position && !self.line.has(created) {
                     _ = notify.send(QueueWaitResult::Gone);
@@ -209,11 +215,20 @@ impl QueueFollower {
 
     fn answer_queries(&mut self) {
         let revision = Revision(self.position);
-        self.queries.retain(|query| !query.reply.is_closed());
+        self.queries.retain(|query| match &query.reply {
+            QueueQueryReply::Position(_, reply) => !reply.is_closed(),
+            QueueQueryReply::ModesAhead(reply) => !reply.is_closed(),
+        });
         for query in self.queries.extract_if(.., |it| it.modified <= revision.0) {
-            let position = self.line.position(query.created, query.from, revision);
             // The caller may have left.
-            _ = query.reply.send(position);
+            match query.reply {
+                QueueQueryReply::Position(from, reply) => {
+                    _ = reply.send(self.line.position(query.created, from, revision));
+                }
+                QueueQueryReply::ModesAhead(reply) => {
+                    _ = reply.send(self.line.modes_ahead(query.created));
+                }
+            }
         }
     }
 

@@ -1,6 +1,6 @@
 //! The in-memory state of a queue. This module does no I/O.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use bytes::Bytes;
 use caucus_api::shard::{Item, Record};
@@ -15,6 +15,8 @@ pub(crate) struct QueueOrder {
     entries: BTreeMap<u64, OrderedEntry>,
     /// The create revision of each key.
     created: HashMap<Bytes, u64>,
+    /// The mode and the create revision of each entry.
+    modes: BTreeSet<(HoldMode, u64)>,
 }
 
 #[derive(Debug)]
@@ -60,6 +62,7 @@ impl QueueOrder {
             share,
             entries: BTreeMap::new(),
             created: HashMap::new(),
+            modes: BTreeSet::new(),
         }
     }
 
@@ -82,16 +85,22 @@ impl QueueOrder {
             None => self.created.remove(&key),
         };
         let gone = before.filter(|before| Some(*before) != now);
-        if let Some(gone) = gone {
-            self.entries.remove(&gone);
+        if let Some(gone) = gone
+            && let Some(entry) = self.entries.remove(&gone)
+        {
+            self.modes.remove(&(entry.mode, gone));
         }
         if let (Some(created), Some(record)) = (now, record) {
+            let mode = (self.share)(record);
             let entry = OrderedEntry {
                 key,
-                mode: (self.share)(record),
+                mode,
                 modified: record.mod_revision,
             };
-            self.entries.insert(created, entry);
+            if let Some(replaced) = self.entries.insert(created, entry) {
+                self.modes.remove(&(replaced.mode, created));
+            }
+            self.modes.insert((mode, created));
         }
         gone
     }
@@ -130,6 +139,18 @@ impl QueueOrder {
         let mut holders = self.holders();
         // Holders are in ascending order.
         holders.find(|holder| *holder >= created) == Some(created)
+    }
+
+    /// Returns the distinct modes of the earlier entries, oldest first. Each mode costs one lookup.
+    pub(super) fn modes_ahead(&self, created: u64) -> Vec<HoldMode> {
+        let (mut ahead, mut next) = (BTreeMap::new(), self.modes.first());
+        while let Some(&(mode, oldest)) = next {
+            if oldest < created {
+                ahead.insert(oldest, mode);
+            }
+            next = self.modes.range((mode, u64::MAX)..).next();
+        }
+        ahead.into_values().collect()
     }
 
     /// Returns the number of keys.
@@ -277,6 +298,16 @@ mod tests {
         assert_eq!(line.set(&Bytes::from("unknown"), None), None);
         assert_eq!(line.set(&Bytes::from("k3"), None), Some(4));
         assert!(line.holds(9));
+    }
+
+    #[test]
+    fn the_modes_ahead_follow_removals_and_overwrites() {
+        let (mut line, two) = (line("2r2w3"), HoldMode::Permit { of: 2 });
+        assert!(line.modes_ahead(1).is_empty());
+        assert_eq!(line.modes_ahead(4), [two, HoldMode::Shared]);
+        line.set(&Bytes::from("k0"), None);
+        line.set(&Bytes::from("k1"), Some(&record(2, b'w')));
+        assert_eq!(line.modes_ahead(5), [HoldMode::Exclusive, two]);
     }
 
     #[test]

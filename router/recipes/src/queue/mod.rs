@@ -33,7 +33,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 
 pub use self::attempt::{AttemptFailure, HeldEntry, QueueAttempt, QueueEntry};
-use self::follow::{Command, PositionQuery, QueueFollower};
+use self::follow::{Command, QueueFollower, QueueQuery, QueueQueryReply};
 pub(crate) use self::line::QueueOrder;
 use self::line::{EntryPosition, SearchFrom};
 pub(crate) use self::withdraw::{if_entry, release_entry, remove_entry, remove_lost};
@@ -45,10 +45,14 @@ const SAMPLE_ENTRIES: usize = 8;
 const QUERY_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The sharing mode of an entry.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum HoldMode {
     /// The entry must be the only holder.
     Exclusive,
+    /// The exclusive entry of a mutex.
+    Mutex,
+    /// The exclusive entry of a read-write lock.
+    Writer,
     /// The entry can hold together with other shared entries.
     Shared,
     /// The entry takes one permit of a semaphore.
@@ -187,15 +191,26 @@ async fn followed_position(
     from: SearchFrom,
 ) -> Option<EntryPosition> {
     let (reply, position) = oneshot::channel();
-    let query = PositionQuery {
+    let reply = QueueQueryReply::Position(from, reply);
+    query_follower(frontend, queue, (created, modified), reply, position).await?
+}
+
+/// Sends a query to a queue's follower, and returns its response, or `None` if the follower is late.
+async fn query_follower<T>(
+    frontend: &Frontend,
+    queue: &WaitQueue,
+    (created, modified): (u64, u64),
+    reply: QueueQueryReply,
+    response: oneshot::Receiver<T>,
+) -> Option<T> {
+    let query = QueueQuery {
         created,
         modified,
-        from,
         reply,
     };
-    send_to_follower(frontend, queue, None, Command::Locate(query));
+    send_to_follower(frontend, queue, None, Command::Query(query));
     let wait = QUERY_WAIT_MAX.min(frontend.options().timeout / 4);
-    timeout(wait, position).await.ok()?.ok()?
+    timeout(wait, response).await.ok()?.ok()
 }
 
 /// Like [`followed_position`], but returns only the number of earlier keys under a prefix.

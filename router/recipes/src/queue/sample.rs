@@ -7,8 +7,9 @@ use bytes::Bytes;
 use caucus_access::Frontend;
 use caucus_api::shard::{Item, RangeRead};
 use caucus_api::txn::{below, only};
+use caucus_metrics::BackgroundTask;
 use caucus_ring::{FormatLevel, Revision};
-use caucus_router::{Error, Listing};
+use caucus_router::Listing;
 use caucus_sync::Mutex;
 use tokio::time::Instant;
 
@@ -78,10 +79,11 @@ impl<'a> QueueSampler<'a> {
         }
     }
 
-    /// Returns the shared sample, or `None` if the request has read its own.
-    pub(super) async fn shared_read(&self, deadline: Instant) -> Result<Option<Vec<Item>>, Error> {
+    /// Returns the shared sample, or `None` if the request has read its own. A failed read also returns `None`:
+    /// the request then relies on the queue's follower, which retries.
+    pub(super) async fn shared_read(&self, deadline: Instant) -> Option<Vec<Item>> {
         if !self.is_shared {
-            return Ok(None);
+            return None;
         }
         let (start, end) = prefix_range(self.prefix);
         let listing = Listing {
@@ -91,8 +93,9 @@ impl<'a> QueueSampler<'a> {
             ..Listing::default()
         };
         let system = self.frontend.as_system();
-        let page = Box::pin(system.list(&listing, Revision(0), deadline)).await?;
-        Ok(Some(page.items))
+        let page = Box::pin(system.list(&listing, Revision(0), deadline)).await;
+        let page = page.inspect_err(|error| BackgroundTask::LockQueue.retries(error));
+        page.ok().map(|page| page.items)
     }
 }
 

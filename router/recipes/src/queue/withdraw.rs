@@ -1,6 +1,7 @@
 //! Removes the queue entry of a request that does not become a holder.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_access::Frontend;
@@ -9,16 +10,22 @@ use caucus_api::shard::RangeRead;
 use caucus_api::txn::{TxnBuilder, below};
 use caucus_ring::Revision;
 use caucus_router::{Completion, Error, IdempotencyKey, Outcome, ReadCoalescer, Reason};
-use tokio::time::Instant;
+use caucus_sync::Backoff;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep};
 
+use super::follow::QueueQueryReply;
 use super::line::{EntryPosition, SearchFrom};
-use super::{HoldMode, QueueOrder, QueueSnapshot, WaitQueue, followed_position};
+use super::{HoldMode, QueueOrder, QueueSnapshot, WaitQueue, followed_position, query_follower};
 
 /// The maximum number of entries that one removal can compare, beside its own compare and its two operations.
 const BLOCKERS_MAX: usize = 2 * TXN_OPERATIONS_MAX - 3;
 
 /// The number of removals that rely on the follower's view, which may be stale: one for each end of the queue.
 const FOLLOWED_REMOVALS_MAX: usize = 2;
+
+/// The delays before a failed read of the queue is retried.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
 
 /// A whole queue, with its revision.
 type QueueRead = Result<(Arc<QueueOrder>, Revision), Error>;
@@ -42,7 +49,7 @@ pub(super) struct EntryClaim {
     pub(super) own_lease: Option<u64>,
     /// Whether another request may have created the entry, and reported it as held.
     pub(super) found: bool,
-    /// Whether the queue exceeded the sample when the request entered it.
+    /// Whether the queue may have exceeded the sample when the request entered it.
     pub(super) is_queue_long: bool,
 }
 
@@ -115,6 +122,28 @@ impl EntryClaim {
         }
         let (line, revision) = self.read_shared(deadline).await?;
         Ok(line.position(self.created, from, revision))
+    }
+
+    /// Returns the distinct modes of all earlier entries. Transient failures are retried until `until`.
+    pub(super) async fn modes_ahead(&self, until: Instant) -> Result<Vec<HoldMode>, Error> {
+        let revisions = (self.created, self.modified.max(self.created));
+        let mut backoff = BACKOFF;
+        loop {
+            let (reply, response) = oneshot::channel();
+            let reply = QueueQueryReply::ModesAhead(reply);
+            let followed = query_follower(&self.frontend, &self.queue, revisions, reply, response);
+            if let Some(modes) = followed.await {
+                return Ok(modes);
+            }
+            let deadline = Instant::now() + self.frontend.options().timeout;
+            match self.read_shared(deadline).await {
+                Ok((line, _)) => return Ok(line.modes_ahead(self.created)),
+                Err(error) if error.is_transient() && Instant::now() < until => {
+                    sleep(backoff.next_delay()).await;
+                }
+                Err(error) => return Err(error),
+            }
+        }
     }
 
     /// Withdraws from a semaphore with too many holders to compare. Earlier entries only leave, so an entry that they
