@@ -36,6 +36,8 @@ const WAITING_BYTES_MAX: usize = 2 << 20;
 const OUTPUT_BYTES_MAX: usize = 1 << 20;
 /// The maximum number of queued events. A client that exceeds it is disconnected.
 const EVENTS_MAX: usize = 10_000;
+/// The number of session timeouts for which a paused connection renews its session without evidence of its client.
+const PAUSED_TIMEOUTS_MAX: u32 = 3;
 
 /// A connection with a session.
 struct ZkConnection {
@@ -153,6 +155,7 @@ impl ZkConnection {
     /// Returns once the input has ended, and all of its requests have their responses.
     async fn serve_requests(&mut self) -> Result<(), ZkFailure> {
         let mut last_activity = Instant::now();
+        let mut last_evidence = last_activity;
         let mut timer = pin!(sleep_until(self.check_timeouts(last_activity)?));
         loop {
             // A resumed session has closed its previous connection by now, so it can take that connection's room.
@@ -180,6 +183,7 @@ impl ZkConnection {
                 return Ok(());
             }
             let (has_room, takes_events) = (self.has_room(), self.may_write() && !is_finishing);
+            let renewal = self.paused_renewal(last_activity, last_evidence);
             tokio::select! {
                 biased;
                 moved = self.wire.transfer(has_room) => {
@@ -187,8 +191,13 @@ impl ZkConnection {
                     // A full queue hides the client's pings, so its download proves that it is alive.
                     if moved.has_received || (moved.has_sent && !has_room) {
                         last_activity = Instant::now();
+                        last_evidence = last_activity;
                         self.record_activity(last_activity).await?;
                     }
+                }
+                Some(()) = OptionFuture::from(renewal.map(sleep_until)) => {
+                    last_activity = Instant::now();
+                    self.record_activity(last_activity).await?;
                 }
                 Some((ran, took)) = OptionFuture::from(self.run.as_mut().map(RunningZkBatch::finish)) => {
                     self.run = None;
@@ -202,6 +211,16 @@ impl ZkConnection {
                 timer.as_mut().reset(self.check_timeouts(last_activity)?);
             }
         }
+    }
+
+    /// Returns the time of the next renewal while the node neither reads nor sends, and so cannot observe its client.
+    fn paused_renewal(&self, last_activity: Instant, last_evidence: Instant) -> Option<Instant> {
+        if self.has_room() || !self.wire.out.is_empty() || self.wire.is_input_closed {
+            return None;
+        }
+        let session_timeout = self.client.session.session_timeout;
+        let due = last_activity + session_timeout / 4;
+        (due <= last_evidence + session_timeout * PAUSED_TIMEOUTS_MAX).then_some(due)
     }
 
     /// Waits until the lease covers a message. The batch continues, because other sessions may share its reads.

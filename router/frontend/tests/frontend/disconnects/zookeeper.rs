@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
+use caucus_access::AdmissionGate;
 use caucus_cancellation::{CancellationTrial, ResourceGauges, SETTLE, TrialError, TrialResult};
 use caucus_zookeeper::jute::{Input, Jute as _, frame};
 use caucus_zookeeper::{
@@ -24,6 +25,7 @@ pub(crate) use crate::assembly::zookeeper_options as options;
 
 const EPHEMERAL: i32 = 1;
 const SEQUENTIAL: i32 = 2;
+const SESSION: Duration = Duration::from_secs(6);
 
 #[tokio::test(start_paused = true)]
 async fn abandoned_zookeeper_requests_leave_nothing() {
@@ -40,14 +42,18 @@ async fn abandoned_zookeeper_requests_leave_nothing() {
     }
 }
 
+fn server_of(node: &InProcessNode) -> Server {
+    let mut options = options();
+    (options.session_timeout_min, options.session_timeout_max) = (SESSION, SESSION);
+    Server::new(node.frontend.clone(), options)
+}
+
 /// Sends requests that wait at a cost limit, and returns the output of half a session timeout.
 async fn output_at_a_cost_limit(requests: &[Request]) -> Bytes {
     let node = InProcessNode::start(&Default::default()).await;
     let role = r#"{"limits": {"bytes_per_s": 1}, "permissions": [{"prefix": "/", "access": "readwrite"}]}"#;
     user_with_role(&node, role).await.charge_bytes(|| 1 << 20);
-    let (mut options, session) = (options(), Duration::from_secs(6));
-    (options.session_timeout_min, options.session_timeout_max) = (session, session);
-    let server = Server::new(node.frontend.clone(), options);
+    let server = server_of(&node);
     let (mut socket, stream, mut peer) = BlockingSocket::connect().unwrap();
     peer.certificate = Some("ann".into());
     socket
@@ -55,7 +61,7 @@ async fn output_at_a_cost_limit(requests: &[Request]) -> Bytes {
         .await
         .unwrap();
     let serving = server.serve_connection(stream, peer, CancellationToken::new());
-    assert!(timeout(session / 2, serving.boxed()).await.is_err());
+    assert!(timeout(SESSION / 2, serving.boxed()).await.is_err());
     socket.received().unwrap().into()
 }
 
@@ -72,6 +78,59 @@ async fn a_paused_connection_gets_only_the_responses_to_its_requests() {
     let xids = Vec::from_iter(reply_headers(output).iter().map(|it| it.xid));
     assert_eq!(xids.first(), Some(&1));
     assert!(xids.is_sorted(), "{xids:?}");
+}
+
+/// Returns a server whose gate admits nothing, because its granter belongs to a runtime that never runs.
+fn stalled_server(node: &InProcessNode) -> Server {
+    let gate = node.frontend.extension::<AdmissionGate>();
+    let idle = tokio::runtime::Builder::new_current_thread()
+        .build()
+        .unwrap();
+    let entered = idle.enter();
+    while gate.wait().now_or_never().is_some() {}
+    drop(entered);
+    idle.shutdown_background();
+    let server = server_of(node);
+    server.spawn_background_tasks(&TaskTracker::new(), &CancellationToken::new());
+    server
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_paused_connection_keeps_its_session_for_a_bounded_time() {
+    let node = InProcessNode::start(&Default::default()).await;
+    let server = stalled_server(&node);
+    let (mut socket, stream, peer) = BlockingSocket::connect().unwrap();
+    let requests = vec![Request::GetData(Read::default()); 1300];
+    let input = [handshake(), encode(&requests)].concat();
+    socket.send(&input).await.unwrap();
+    let mut serving = server
+        .serve_connection(stream, peer, CancellationToken::new())
+        .boxed();
+    // A connection closes before its lease can expire.
+    assert!(timeout(3 * SESSION, &mut serving).await.is_err());
+    assert!(timeout(2 * SESSION, &mut serving).await.is_ok());
+}
+
+#[tokio::test(start_paused = true)]
+async fn pings_get_responses_while_a_batch_waits_beyond_the_session_timeout() {
+    let node = InProcessNode::start(&Default::default()).await;
+    let server = stalled_server(&node);
+    let (mut socket, stream, peer) = BlockingSocket::connect().unwrap();
+    let mut serving = server
+        .serve_connection(stream, peer, CancellationToken::new())
+        .boxed();
+    let mut input = [handshake(), encode(&[create("/a", 0)])].concat();
+    for _ in 0..7 {
+        socket.send(&input).await.unwrap();
+        assert!(timeout(SESSION / 3, &mut serving).await.is_err());
+        input = encode(&[Request::Ping]);
+    }
+    drop(serving);
+    let headers = reply_headers(socket.received().unwrap().into());
+    assert_eq!(
+        Vec::from_iter(headers.iter().map(|it| it.xid)),
+        [xid::PING; 6]
+    );
 }
 
 /// Returns the requests of each case, whose session owns a znode. The case without requests abandons the handshake.
