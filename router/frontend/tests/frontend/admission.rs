@@ -3,7 +3,9 @@
 use caucus_access::AdmissionGate;
 use futures::FutureExt as _;
 
-use crate::support::FrontendServer;
+use crate::disconnects::node::InProcessNode;
+use crate::support::client::Client;
+use crate::support::listen;
 
 /// Keeps the ordinary queue occupied.
 async fn flood(gate: AdmissionGate) {
@@ -14,8 +16,9 @@ async fn flood(gate: AdmissionGate) {
 
 #[tokio::test]
 async fn a_queued_request_is_refused_only_if_it_misses_its_deadline() {
-    let server = FrontendServer::open().await;
-    let gate = server.frontend.extension::<AdmissionGate>();
+    let node = InProcessNode::start(&Default::default()).await;
+    let (addr, stop, server) = listen(&node.frontend, Default::default()).await;
+    let gate = node.frontend.extension::<AdmissionGate>();
     let mut crowd = tokio::task::JoinSet::new();
     for _ in 0..2000 {
         crowd.spawn(flood(gate.clone()));
@@ -24,7 +27,7 @@ async fn a_queued_request_is_refused_only_if_it_misses_its_deadline() {
     tokio::spawn(async {}).await.unwrap();
     assert!(gate.wait().now_or_never().is_none());
 
-    let mut client = server.client().await;
+    let mut client = Client::connect(&addr).await;
     let refused = client.put("/v1/kv/a?timeout=0.000001", "1").await;
     assert_eq!(refused.is_problem(503, "busy")["outcome"], "not_applied");
     assert!(refused.header("retry-after").is_some());
@@ -34,7 +37,7 @@ async fn a_queued_request_is_refused_only_if_it_misses_its_deadline() {
     let headers = ["grpc-timeout: 1n", "content-type: application/grpc"];
     let refused = client.send("POST", "/v3/kv/put", &headers[..1], "{}").await;
     assert_eq!(refused.json()["message"], "etcdserver: too many requests");
-    let mut client = server.http2_client().await;
+    let mut client = Client::connect_http2(&addr).await;
     let refused = client
         .send("POST", "/etcdserverpb.KV/Put", &headers, "")
         .await;
@@ -50,5 +53,6 @@ async fn a_queued_request_is_refused_only_if_it_misses_its_deadline() {
         assert!(matches!(served.header("grpc-status"), None | Some("0")));
     }
     crowd.shutdown().await;
-    server.close().await;
+    stop.cancel();
+    server.await.unwrap();
 }

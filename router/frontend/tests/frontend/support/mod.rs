@@ -86,6 +86,24 @@ fn router(options: RouterOptions, groups: &Arc<MemoryGroups>, maps: &Maps) -> Ro
     Router::new(options, links, placement, maps.clone())
 }
 
+/// Serves a frontend on loopback. Returns the address, the token that stops the server, and its task.
+pub async fn listen(
+    frontend: &Frontend,
+    http: HttpOptions,
+) -> (String, CancellationToken, JoinHandle<()>) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let addr = listener.local_addr().unwrap().to_string();
+    let stop = CancellationToken::new();
+    let here = ServingNode {
+        metrics_text: Arc::new(|| "caucus_test 1\n".to_owned()),
+        node: Arc::new(NoFacts),
+        traces: Traces::default(),
+        backups: None,
+    };
+    let task = start(listener, frontend.clone(), http, here, stop.clone());
+    (addr, stop, task)
+}
+
 impl FrontendServer {
     /// Starts a server with a cluster map and healthy groups.
     pub async fn open() -> FrontendServer {
@@ -99,17 +117,8 @@ impl FrontendServer {
         let groups = Arc::new(MemoryGroups::new(map(1)));
         let maps = Maps::default();
         let router = router(options, &groups, &maps);
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let addr = listener.local_addr().unwrap().to_string();
-        let stop = CancellationToken::new();
-        let here = ServingNode {
-            metrics_text: Arc::new(|| "caucus_test 1\n".to_owned()),
-            node: Arc::new(NoFacts),
-            traces: Traces::default(),
-            backups: None,
-        };
         let frontend = Frontend::new(router.clone(), AuthCache::without_users(), None);
-        let task = start(listener, frontend.clone(), http, here, stop.clone());
+        let (addr, stop, task) = listen(&frontend, http).await;
         FrontendServer {
             groups,
             router,
