@@ -13,12 +13,12 @@ use prost::Message;
 use tokio::time::Instant;
 
 use crate::attempt::repeats::OverdueAttempt;
-use crate::attempt::{RequestError, RouteTarget, Sent, Submission, written};
+use crate::attempt::{RequestError, RouteTarget, Sent, Submission};
 use crate::failure_streak::TrackedKind;
 use crate::get::read;
 use crate::retry::{AttemptError, Retry};
 use crate::router::SequenceTicket;
-use crate::write::Written;
+use crate::write::{Written, written};
 use crate::{Error, Read, Router};
 
 /// An operation ready to be sent.

@@ -1,5 +1,4 @@
 //! The retry loop for one request to one group, which runs until a response, a final error or the deadline.
-//! A write of one key starts here, with the request id that its retries share.
 
 pub(crate) mod progress;
 pub(crate) mod repeats;
@@ -7,15 +6,14 @@ pub(crate) mod slow;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use caucus_api::shard::{NoOpMode, Reply, Request, Write};
-use caucus_api::{Failure, ProblemKind, ReplyBody, RequestBody, WriteAction};
+use caucus_api::{Failure, ReplyBody, RequestBody};
 use caucus_client::{CallError, Pending};
 use caucus_planted as planted;
-use caucus_ring::{Epoch, GroupId, NodeId, Revision};
+use caucus_ring::{Epoch, GroupId, NodeId};
 use prost::Message;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, sleep, timeout};
@@ -23,11 +21,9 @@ use tokio::time::{Instant, sleep, timeout};
 use self::repeats::{OverdueAttempt, back_off, pollers_of};
 use crate::completion::is_completing;
 use crate::failure_streak::TrackedKind;
-use crate::lease_attach::{OPENINGS_MAX, is_not_open};
 use crate::retry::{AttemptError, Retry, RetryStep};
 use crate::route::{GroupRoute, RoutingTable};
-use crate::router::{IDS_MAX, unexpected_reply};
-use crate::{Error, IdempotencyKey, Outcome, Router, Written, trace};
+use crate::{Error, Router, trace};
 
 /// The destination of a request.
 #[derive(Clone, Copy)]
@@ -97,77 +93,6 @@ impl Sent {
 }
 
 impl Router {
-    /// Writes a key. Writes with the same idempotency key are executed once. This method assigns the request id, which
-    /// is the same for every attempt.
-    pub async fn write(
-        &self,
-        mut write: Write,
-        mut name: Option<IdempotencyKey>,
-        deadline: Instant,
-    ) -> Result<Written, Error> {
-        let key = write.key.clone();
-        let mut openings = 0;
-        loop {
-            let mut leases = BTreeSet::new();
-            if let Some(WriteAction::Put(put)) = &mut write.action
-                && put.lease != 0
-            {
-                // This rare path is boxed to keep the common future small.
-                Box::pin(self.open_for_put(&key, put, deadline)).await?;
-                leases.insert(put.lease);
-            }
-            let reply = self.write_once(&mut write, name, NoOpMode::Execute, deadline);
-            let reply = match reply.await {
-                Ok(reply) => reply,
-                Err(error) => {
-                    name = Some(IdempotencyKey::after(name, error)?);
-                    continue;
-                }
-            };
-            match &reply.body {
-                Some(ReplyBody::Txn(done)) if is_not_open(done) && openings < OPENINGS_MAX => {
-                    openings += 1;
-                    self.forget_opened(&leases);
-                }
-                _ => return written(reply),
-            }
-        }
-    }
-
-    pub(crate) async fn write_once(
-        &self,
-        write: &mut Write,
-        name: Option<IdempotencyKey>,
-        no_op_mode: NoOpMode,
-        deadline: Instant,
-    ) -> Result<Reply, Error> {
-        let key = write.key.clone();
-        write.rules_version = self.rules_version();
-        if let Some(name) = name {
-            let id = name.id(self.highest());
-            write.id = Some(id);
-            write.fingerprint = name.fingerprint();
-            let body = RequestBody::Write(write.encode_to_vec().into());
-            let retry = Retry::new(true, id.sequence).with_optional_key(name.is_optional);
-            return self.run(&key, &body, 0, retry, deadline).await;
-        }
-        let mut ids = 1;
-        loop {
-            let ticket = self.begin(1);
-            write.id = Some(ticket.id(0));
-            let body = RequestBody::Write(write.encode_to_vec().into());
-            let retry = Retry::new(true, ticket.first).with_no_op_mode(no_op_mode);
-            match self.run(&key, &body, 0, retry, deadline).await {
-                // A long-idle router has a stale stamp. The rejection carried a newer revision, and the write can no
-                // longer be applied under its old id.
-                Err(error) if error.is_stale_id() && ids < IDS_MAX && self.newer(&ticket) => {
-                    ids += 1
-                }
-                result => return result,
-            }
-        }
-    }
-
     /// Like [`run_target`](Self::run_target), for the owner of a key.
     pub(crate) async fn run(
         &self,
@@ -506,24 +431,6 @@ impl Router {
 pub(crate) fn locate_position(reply: &mut Reply, table: &RoutingTable, group: GroupId) {
     if let Some(position) = &mut reply.position {
         (position.group, position.epoch) = (group.0, table.epoch().0);
-    }
-}
-
-/// Converts the reply to a write.
-pub(crate) fn written(reply: Reply) -> Result<Written, Error> {
-    let revision = Revision(reply.revision);
-    match reply.body {
-        Some(ReplyBody::Outcome(outcome)) => Ok(Written {
-            outcome,
-            revision,
-            position: reply.position,
-        }),
-        Some(ReplyBody::Txn(done)) => Err(match done.problem.map(|problem| problem.kind()) {
-            Some(ProblemKind::Znode) => Error::node_of_tree(),
-            Some(_) => Error::lease_not_found(),
-            None => unexpected_reply(Outcome::Unknown),
-        }),
-        Some(_) | None => Err(unexpected_reply(Outcome::Unknown)),
     }
 }
 
