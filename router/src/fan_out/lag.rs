@@ -31,6 +31,20 @@ pub(crate) struct LagTable(Mutex<LagEntries>);
 /// Counts a group watch as behind until it is dropped.
 pub(crate) struct LagGuard<'a>(&'a LagTable, u64);
 
+impl LagGuard<'_> {
+    /// Stops the watch's lag clock during a wait, and does not count the watch until that wait ends.
+    pub(crate) async fn pause_during<T>(&self, wait: impl Future<Output = T>) -> T {
+        let entry = self.0.lock().catching_up.remove(&self.1);
+        let paused_at = Instant::now();
+        let output = wait.await;
+        if let Some((group, since)) = entry {
+            let entry = (group, since + paused_at.elapsed());
+            self.0.lock().catching_up.insert(self.1, entry);
+        }
+        output
+    }
+}
+
 impl Drop for LagGuard<'_> {
     fn drop(&mut self) {
         self.0.lock().catching_up.remove(&self.1);
@@ -67,5 +81,27 @@ impl LagTable {
             lag.oldest = lag.oldest.max(now - since);
         }
         lag
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::sleep;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn wait_for_a_consumer_pauses_the_lag() {
+        let table = LagTable::default();
+        let guard = table.enter(GroupId(1));
+        sleep(Duration::from_secs(7)).await;
+        let wait = async {
+            sleep(Duration::from_secs(20)).await;
+            table.summary()
+        };
+        assert_eq!(guard.pause_during(wait).await, WatchLag::default());
+        sleep(Duration::from_secs(2)).await;
+        let lag = table.summary();
+        assert_eq!((lag.behind, lag.oldest.as_secs()), (1, 9));
     }
 }

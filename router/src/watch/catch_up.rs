@@ -65,20 +65,17 @@ impl CatchUp {
         page.await.unwrap_or_else(|_| Err(lagging(at)))
     }
 
-    fn count_as_behind(&self) -> LagGuard<'_> {
-        self.router.shared.followers.lag.enter(self.group)
-    }
-
     /// Reads history until the group watch is synced or removed. Fails if the watch must end.
     async fn run(&self, marks: bool) -> Result<(), GroupWatchEnd> {
-        let (mut at, mut lag) = (self.spec.after, self.count_as_behind());
+        let mut at = self.spec.after;
+        let lag = self.router.shared.followers.lag.enter(self.group);
         if let Some(bound) = self.spec.start_bound
             && !planted::is(planted::COMPACTION_NOT_TOLD)
         {
             self.read(HistoryLane::Start(bound), at, at).await?;
         }
         if marks {
-            lag = self.deliver((Vec::new(), at), at, lag).await?;
+            self.deliver((Vec::new(), at), at, &lag).await?;
         }
         loop {
             let (reply_sender, promoted) = oneshot::channel();
@@ -96,32 +93,29 @@ impl CatchUp {
             );
             let lane = HistoryLane::of_pages(self.spec.rules, through - at);
             let (events, position) = self.read(lane, at, through).await?;
-            lag = self.deliver((events, position), at, lag).await?;
+            self.deliver((events, position), at, &lag).await?;
             at = position;
         }
     }
 
     /// Passes on the page after a revision. The watch does not count as behind while it waits for its consumer.
-    async fn deliver<'a>(
-        &'a self,
+    async fn deliver(
+        &self,
         (events, through): ReplayedPage,
         after: u64,
-        lag: LagGuard<'a>,
-    ) -> Result<LagGuard<'a>, GroupWatchEnd> {
+        lag: &LagGuard<'_>,
+    ) -> Result<(), GroupWatchEnd> {
         let mut send = pin!(
             self.spec
                 .sender
                 .send(WatchUpdate::Events { events, through })
         );
-        let (offered, lag) = match send.as_mut().now_or_never() {
-            Some(offered) => (offered, lag),
-            None => {
-                drop(lag);
-                (send.await, self.count_as_behind())
-            }
+        let offered = match send.as_mut().now_or_never() {
+            Some(offered) => offered,
+            None => lag.pause_during(send).await,
         };
         match offered {
-            Offered::Taken => Ok(lag),
+            Offered::Taken => Ok(()),
             Offered::Full | Offered::Gone => Err(lagging(after)),
         }
     }
