@@ -8,7 +8,7 @@ use caucus_ring::GroupId;
 use caucus_sync::Mutex;
 use tokio::time::Instant;
 
-/// The watches of a router that wait for history, or for a stalled group. A slow consumer causes no lag.
+/// The watches of a router that wait for history, or for a live feed that is behind or stalled. A slow consumer causes no lag.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct WatchLag {
     /// Their number. A watch counts once for each group in which it is behind.
@@ -21,8 +21,8 @@ pub struct WatchLag {
 struct LagEntries {
     last_guard: u64,
     catching_up: BTreeMap<u64, (GroupId, Instant)>,
-    /// The number of all group watches of each stalled group, and the time of its last progress.
-    stalled: BTreeMap<GroupId, (usize, Instant)>,
+    /// The number of all group watches of each feed that is behind or stalled, and the start of its lag.
+    feeds: BTreeMap<GroupId, (usize, Instant)>,
 }
 
 #[derive(Default)]
@@ -64,19 +64,19 @@ impl LagTable {
         LagGuard(self, id)
     }
 
-    pub(crate) fn set_stalled(&self, group: GroupId, stall: Option<(usize, Instant)>) {
-        match stall {
-            Some(stall) => self.lock().stalled.insert(group, stall),
-            None => self.lock().stalled.remove(&group),
+    pub(crate) fn set_feed_lag(&self, group: GroupId, lag: Option<(usize, Instant)>) {
+        match lag {
+            Some(lag) => self.lock().feeds.insert(group, lag),
+            None => self.lock().feeds.remove(&group),
         };
     }
 
     pub(crate) fn summary(&self) -> WatchLag {
         let (entries, now, mut lag) = (self.lock(), Instant::now(), WatchLag::default());
-        let count = |group: &GroupId| usize::from(!entries.stalled.contains_key(group));
+        let count = |group: &GroupId| usize::from(!entries.feeds.contains_key(group));
         let catching_up = entries.catching_up.values();
         let catching_up = catching_up.map(|(group, since)| (count(group), *since));
-        for (count, since) in catching_up.chain(entries.stalled.values().copied()) {
+        for (count, since) in catching_up.chain(entries.feeds.values().copied()) {
             lag.behind += count;
             lag.oldest = lag.oldest.max(now - since);
         }

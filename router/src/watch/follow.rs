@@ -64,6 +64,8 @@ pub(super) struct FollowResponse {
     pub(super) position: u64,
     /// Whether the leader knows that the position should be higher.
     pub(super) is_held: bool,
+    /// Whether the leader has resolved changes above the position.
+    pub(super) has_more: bool,
     pub(super) held: Option<Box<HeldPage>>,
 }
 
@@ -271,6 +273,7 @@ fn follow_response(followed: Followed) -> Option<FollowResponse> {
         events: read(followed.events)?,
         position: followed.position,
         is_held: followed.is_held,
+        has_more: followed.has_more,
         held: match followed.hold {
             Some(hold) => Some(HeldPage::decode(*hold)?),
             None => None,

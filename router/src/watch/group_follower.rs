@@ -66,6 +66,8 @@ impl GroupFollowers {
             reaching: ProgressRequests::default(),
             progress_at: Instant::now(),
             is_stalled: false,
+            behind_since: None,
+            reports_lag: false,
         };
         tokio::spawn(follower.run(commands));
         followers.insert(group, sender.clone());
@@ -114,6 +116,10 @@ struct GroupFollower {
     /// The last time at which the position advanced, or had no reason to.
     progress_at: Instant,
     is_stalled: bool,
+    /// The time since which every advance has left resolved changes unread. This is lag, but not a stall.
+    behind_since: Option<Instant>,
+    /// Whether the lag table has an entry for the group.
+    reports_lag: bool,
 }
 
 /// A group watch that has caught up to a revision.
@@ -161,13 +167,18 @@ impl GroupFollower {
         }
     }
 
-    /// Publishes whether the watches are stalled. Every poll ends within seconds, so this needs no timer.
+    /// Publishes whether the watches are behind or stalled. Every poll ends within seconds, so this needs no timer.
     fn review_progress(&mut self, router: &Router) {
         let is_stalled =
             !self.group_watches.is_empty() && self.progress_at.elapsed() >= STALLED_AFTER;
-        if is_stalled || self.is_stalled {
-            let stall = is_stalled.then_some((self.group_watches.len(), self.progress_at));
-            router.shared.followers.lag.set_stalled(self.group, stall);
+        if self.group_watches.is_empty() {
+            self.behind_since = None;
+        }
+        let stalled_since = is_stalled.then_some(self.progress_at);
+        let since = self.behind_since.into_iter().chain(stalled_since).min();
+        if std::mem::replace(&mut self.reports_lag, since.is_some()) || since.is_some() {
+            let lag = since.map(|since| (self.group_watches.len(), since));
+            router.shared.followers.lag.set_feed_lag(self.group, lag);
         }
         if std::mem::replace(&mut self.is_stalled, is_stalled) == is_stalled {
             return;
@@ -346,6 +357,11 @@ impl GroupFollower {
             self.position = Some(self.frontier);
             return self.notify_progress();
         };
+        // The responses that set up a session do not advance, and do not show whether the feed has caught up.
+        if response.position > before {
+            let since = self.behind_since.unwrap_or_else(Instant::now);
+            self.behind_since = response.has_more.then_some(since);
+        }
         // The leader's session may have started below the frontier.
         response.events.retain(|event| event.revision > before);
         let sizes = response.events.iter().map(|event| event.size());

@@ -37,8 +37,8 @@ enum WatchTaskResult {
 
 /// The result of a history read.
 enum PastEvents {
-    /// The session's next events, and the revision that they reach.
-    Resolved(Vec<Event>, u64),
+    /// The session's next events, the revision that they reach, and whether resolved changes remain above it.
+    Resolved(Vec<Event>, u64, bool),
     /// A page of held changes, which does not advance the session.
     Ahead(HoldReport),
 }
@@ -205,7 +205,7 @@ impl WatchServer {
                     PastEvents::Ahead(report)
                 } else {
                     let page = past(&view, &interests, (after, view.resolved))?;
-                    PastEvents::Resolved(page.events, page.position)
+                    PastEvents::Resolved(page.events, page.position, page.position < view.resolved)
                 };
                 Ok((events, view.scope.clone()))
             });
@@ -254,8 +254,8 @@ impl WatchServer {
                 }
                 match read {
                     Ok((_, scope)) if !session.is_here(&scope) => return self.lose(watcher),
-                    Ok((PastEvents::Resolved(events, position), _)) => {
-                        session.at = position;
+                    Ok((PastEvents::Resolved(events, position, has_more), _)) => {
+                        (session.at, session.has_more) = (position, has_more);
                         // An empty page is reported too, because the router restarts a silent session.
                         session.respond(&self.replica, events);
                     }

@@ -11,7 +11,7 @@ use caucus_state::Scope;
 use caucus_state::feed::Since;
 use tokio::time::Instant;
 
-use super::hold::{HoldReport, HoldReports};
+use super::hold::{HoldReport, HoldReports, supports_reports};
 use crate::caller::Caller;
 use crate::replica::LocalReplica;
 
@@ -75,6 +75,8 @@ pub(super) struct WatcherSession {
     pub(super) at: u64,
     /// The position of the last response.
     reported: u64,
+    /// Whether a size limit ended the last read below the resolved revision.
+    pub(super) has_more: bool,
     pub(super) waiting: Option<PendingPoll>,
     /// The sequence number of the history read in progress, if any.
     pub(super) reading: Option<u64>,
@@ -101,6 +103,7 @@ impl WatcherSession {
             scope,
             at,
             reported: at,
+            has_more: false,
             waiting: None,
             reading: None,
             deferred: None,
@@ -202,6 +205,7 @@ impl WatcherSession {
         let mut bytes = 0;
         for change in changes {
             if bytes >= ANSWER_BYTES_MAX && change.revision > self.at {
+                self.has_more = true;
                 return Ok(events);
             }
             if change.revision == self.at && planted::is(planted::REVISION_CUT) {
@@ -226,7 +230,7 @@ impl WatcherSession {
             bytes += size(&event);
             events.push(event);
         }
-        self.at = self.at.max(position);
+        (self.at, self.has_more) = (self.at.max(position), false);
         Ok(events)
     }
 
@@ -261,6 +265,7 @@ impl WatcherSession {
                 events,
                 position: self.at,
                 out_of_step: false,
+                has_more: self.has_more && supports_reports(replica),
             });
         }
     }

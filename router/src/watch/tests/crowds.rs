@@ -113,3 +113,32 @@ async fn watches_opened_before_the_first_data_group_receive_its_events() {
     let expected = [1, 2].map(|watch| (watch, Some(vec![5, 9])));
     assert_eq!(drain(&mut watches).await, BTreeMap::from(expected));
 }
+
+#[tokio::test(start_paused = true)]
+async fn live_feed_with_unread_changes_is_behind_but_not_stalled() {
+    let (maps, leader) = (Maps::default(), Arc::new(MockLeader(Mutex::new(past()))));
+    maps.publish(map());
+    let router = local_router(leader.clone(), maps);
+    let mut watches = router.watches();
+    watches.require_progress();
+    open(&mut watches, 1, 10, false).await;
+    tokio::time::sleep(Duration::from_millis(10)).await;
+    for page in 1..=9 {
+        {
+            let mut played = leader.0.lock().unwrap();
+            played.position += 100;
+            let followed = Followed {
+                position: played.position,
+                has_more: page < 9,
+                ..Followed::default()
+            };
+            let (call, reply) = played.open.take().unwrap();
+            answer(call, reply, ReplyBody::Followed(followed));
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let lag = router.watch_lag();
+        let expected = if page < 9 { (1, page) } else { (0, 0) };
+        assert_eq!((lag.behind, lag.oldest.as_secs()), expected);
+        assert!(watches.try_next().is_none());
+    }
+}
