@@ -17,6 +17,7 @@ use caucus_api::shard::Item;
 use caucus_ring::Revision;
 use caucus_router::watch::{End as WatchEnd, WatchSpec, WatchUpdate};
 use caucus_router::{Error, LeaseError, Listing, Outcome, Page, ReadAhead, Reason};
+use caucus_sync::Backoff;
 use futures::StreamExt as _;
 use futures::stream::{BoxStream, unfold};
 use tokio::time::{Duration, Instant, sleep, timeout, timeout_at};
@@ -249,6 +250,7 @@ impl Frontend {
             strict: false,
             previous: false,
             by_group: false,
+            reports_read_ahead: false,
         };
         let mut first = None;
         if until > after {
@@ -313,7 +315,7 @@ impl KeyPager {
             if !is_rejected || Instant::now() >= give_up {
                 return (page, self);
             }
-            sleep(OVERLOAD_PAUSE).await;
+            sleep(Backoff::jitter(OVERLOAD_PAUSE)).await;
         }
     }
 

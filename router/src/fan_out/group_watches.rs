@@ -39,6 +39,8 @@ pub(crate) struct GroupWatchSpec {
     pub(crate) start_bound: Option<StartBound>,
     /// The time that may pass between two polls of the group.
     pub(crate) poll_interval: Duration,
+    /// Whether a page of held changes reports its position even without events.
+    pub(crate) reports_read_ahead: bool,
     pub(crate) sender: WatchSender,
 }
 

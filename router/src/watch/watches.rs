@@ -37,6 +37,9 @@ pub struct WatchSpec {
     /// Whether each group's events are delivered without waiting for other groups. Events are then unordered across
     /// groups, and a revision that spans groups is split.
     pub by_group: bool,
+    /// Whether the watch reports progress beside undecided transactions that cannot write its keys. The progress of
+    /// client streams stays held, so only internal consumers set this.
+    pub reports_read_ahead: bool,
 }
 
 /// The watches of one consumer, multiplexed into one stream of updates.
@@ -318,6 +321,7 @@ impl Watches {
             after,
             start_bound,
             poll_interval,
+            reports_read_ahead: spec.reports_read_ahead,
             sender: sender.of(id),
         };
         let follower = followers.of(&self.router, group);

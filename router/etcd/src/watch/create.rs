@@ -98,6 +98,7 @@ fn spec(create: &WatchCreateRequest, current: Revision) -> WatchSpec {
         strict: from <= current.0,
         previous: create.prev_kv,
         by_group: false,
+        reports_read_ahead: false,
     }
 }
 

@@ -83,6 +83,7 @@ pub(super) fn parse(parts: &Parts, options: &RouterOptions) -> Result<HttpWatchR
     let spec = WatchSpec {
         previous: filter.show.previous || filter.needs_previous(),
         by_group,
+        reports_read_ahead: false,
         strict: from.is_some(),
         from,
         start,

@@ -86,7 +86,7 @@ impl ReadAhead {
                 let mut events = events.remove(id).unwrap_or_default();
                 events.retain(|event| event.revision <= through);
                 let sender = &watch.spec.sender;
-                if events.is_empty()
+                if (events.is_empty() && !watch.spec.reports_read_ahead)
                     || sender.offer(WatchUpdate::Events { events, through }) == Offered::Taken
                 {
                     (watch.spec.after, at) = (through, through);
@@ -207,6 +207,7 @@ mod tests {
                 after,
                 start_bound: None,
                 poll_interval: Duration::ZERO,
+                reports_read_ahead: false,
                 sender: if is_merged {
                     sender.for_merger()
                 } else {

@@ -88,6 +88,7 @@ fn spec(sender: WatchSender, after: u64) -> GroupWatchSpec {
         after,
         start_bound: None,
         poll_interval: Duration::ZERO,
+        reports_read_ahead: false,
         sender,
     }
 }

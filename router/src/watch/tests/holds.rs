@@ -44,3 +44,33 @@ async fn reported_hold_releases_events_but_no_progress() {
     assert_eq!(next(&mut watches).await, Ok(vec![12]));
     assert!(watches.try_next().is_none());
 }
+
+/// Returns the event revisions and the position of the next update, if one is ready.
+fn ready(watches: &mut Watches) -> Option<(Vec<u64>, u64)> {
+    let WatchUpdate::Events { events, through } = watches.try_next()?.update else {
+        panic!("the watch has ended");
+    };
+    Some((events.iter().map(|event| event.revision).collect(), through))
+}
+
+#[tokio::test(start_paused = true)]
+async fn empty_page_reports_progress_only_to_a_watch_that_opts_in() {
+    for reports_read_ahead in [false, true] {
+        let (mut watches, leader) = play(past());
+        let spec = WatchSpec {
+            start: Bytes::from_static(b"/a/b/quiet"),
+            from: Some(Revision(10)),
+            reports_read_ahead,
+            ..WatchSpec::default()
+        };
+        watches.open(1, &spec, Instant::now()).await.unwrap();
+        watches.reach(1, Revision(12));
+        tokio::time::sleep(Duration::from_millis(10)).await;
+        report_hold(&leader, false).await;
+        report_hold(&leader, true).await;
+        assert_eq!(
+            ready(&mut watches),
+            reports_read_ahead.then_some((Vec::new(), 12))
+        );
+    }
+}

@@ -94,6 +94,8 @@ impl TreeWatch {
             start: self.root.clone(),
             end: Some(prefix_end(&self.root).unwrap_or_default()),
             previous: true,
+            // Responses wait for this watch, so an unrelated transaction must not hold back its progress.
+            reports_read_ahead: true,
             ..WatchSpec::default()
         };
         let from = watches.open(WATCH, &spec, deadline).await?;
