@@ -61,6 +61,8 @@ struct GroupWatch {
     synced: bool,
     /// Whether the follower reached a requested revision while the watch was catching up.
     owes_progress: bool,
+    /// Whether the watch was told of the last reported hold.
+    knows_hold: bool,
     backlog: Option<Box<EventBacklog>>,
     /// The events queued for the next delivery.
     ready: Vec<Arc<Event>>,
@@ -209,6 +211,7 @@ impl GroupWatches {
             spec,
             synced: false,
             owes_progress: false,
+            knows_hold: false,
             backlog: None,
             ready: Vec::new(),
         };

@@ -43,6 +43,8 @@ pub(crate) enum MergeSignal {
     Unsynced,
     /// The followers of all groups have reached this position.
     Frontier,
+    /// Undecided transactions hold the group at this position, and the group watch may read ahead of it.
+    Held,
 }
 
 impl WatchMessage {

@@ -6,6 +6,8 @@
 //!
 //! A synced group watch sends nothing while it has no events. The shared frontier stands in for its position, so that an
 //! event costs a merger no work for each group. The frontier arrives through the same queue as the events that it covers.
+//!
+//! The frontier stops at a held group, whose input reads ahead instead. The merger then asks each input for its position.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -56,6 +58,12 @@ pub(super) struct Merger {
     demanded: u64,
     /// Whether an input is running out of credits.
     is_urgent: bool,
+    /// The highest position at which a group has reported a hold.
+    held_at: Option<u64>,
+    /// The last revision that the inputs were asked to reach during a hold.
+    requested: u64,
+    /// Whether read-ahead also satisfies progress requests.
+    pub(super) reports_read_ahead: bool,
 }
 
 /// Buffered events by revision, and the credits that they hold, keyed by the last revision of each message.
@@ -88,6 +96,9 @@ impl Merger {
             awaited: None,
             demanded: 0,
             is_urgent: false,
+            held_at: None,
+            requested: 0,
+            reports_read_ahead: false,
         }
     }
 
@@ -138,6 +149,7 @@ impl Merger {
                 return self.sender.end(GroupWatchEnd::moved(self.delivered + 1));
             }
             self.request_progress();
+            self.request_positions();
         }
     }
 
@@ -157,6 +169,10 @@ impl Merger {
         if signal == Some(MergeSignal::Frontier) {
             self.frontier = through;
             self.awaited.take_if(|awaited| *awaited <= through);
+            return Ok(());
+        }
+        if signal == Some(MergeSignal::Held) {
+            self.held_at = self.held_at.max(Some(through));
             return Ok(());
         }
         self.is_urgent |=
@@ -234,7 +250,11 @@ impl Merger {
                     .all(|group| self.position(*group) >= last.revision)),
             "an event must wait until all groups have reached it (protocols.md §7)"
         );
-        let later = self.wanted.split_off(&through.saturating_add(1));
+        let progress = match self.is_held() && !self.reports_read_ahead {
+            true => through.min(self.frontier),
+            false => through,
+        };
+        let later = self.wanted.split_off(&progress.saturating_add(1));
         let reached = std::mem::replace(&mut self.wanted, later);
         if events.is_empty() && reached.is_empty() {
             self.delivered = self.delivered.max(through);
@@ -250,6 +270,28 @@ impl Merger {
                 Ok(())
             }
             Offered::Full | Offered::Gone => Err(self.lagging()),
+        }
+    }
+
+    /// Whether the frontier has yet to pass a reported hold.
+    fn is_held(&self) -> bool {
+        self.held_at.is_some_and(|at| self.frontier <= at)
+    }
+
+    /// Asks the inputs to reach the buffered events during a hold, one revision at a time.
+    fn request_positions(&mut self) {
+        if !self.is_held() || self.delivered < self.requested {
+            return;
+        }
+        let event = self.pending.events.keys().next_back();
+        let wanted = self.wanted.last().filter(|_| self.reports_read_ahead);
+        let Some(target) = event.max(wanted).copied() else {
+            return;
+        };
+        self.requested = target;
+        for part in self.parts.values().filter(|part| part.position < target) {
+            // A closed channel means that the router is shutting down.
+            let _ = part.follower.send(Command::Reach(part.group_watch, target));
         }
     }
 

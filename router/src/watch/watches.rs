@@ -362,6 +362,7 @@ impl Watches {
         let rounds = followers.frontiers.of(groups.collect(), interval);
         let own_queue = WatchSender::new(name, 0, inlet.clone()).for_merger();
         let mut merger = Merger::new(merged, after, rounds, own_queue);
+        merger.reports_read_ahead = spec.reports_read_ahead;
         for (group, span) in spans.groups {
             let sender = WatchSender::new(name, group.0, inlet.clone()).for_merger();
             let place = (spans.rules, group, span);

@@ -323,9 +323,8 @@ async fn prepared_transaction_holds_back_later_changes() {
 }
 
 /// Leaves a transaction undecided in group 1, which compares key 0, and deletes key 1 in its second branch.
-/// Returns the revision of a change to key 2, which the transaction holds back.
-async fn hold_a_change(cluster: &TestShardCluster) -> u64 {
-    let [read, written, free] = [0, 1, 2].map(|number| cluster.key(1, number));
+async fn leave_undecided(cluster: &TestShardCluster) {
+    let [read, written] = [0, 1].map(|number| cluster.key(1, number));
     cluster.block_status_queries();
     let txn = TxnBuilder::new()
         .if_there(&read)
@@ -333,7 +332,37 @@ async fn hold_a_change(cluster: &TestShardCluster) -> u64 {
         .remove(&written);
     let prepare = cluster.prepare_step((1, &cluster.key(2, 0)), txn, [1000; 2], true);
     assert_prepared(cluster.call(prepare).await);
+}
+
+/// Returns the revision of a change to key 2, which an undecided transaction holds back.
+async fn hold_a_change(cluster: &TestShardCluster) -> u64 {
+    leave_undecided(cluster).await;
+    let free = cluster.key(1, 2);
     outcome(cluster.call(cluster.put(&free, "held")).await).revision
+}
+
+#[tokio::test]
+async fn quiet_held_group_confirms_the_revision_of_another_group() {
+    let cluster = TestShardCluster::one().await;
+    leave_undecided(&cluster).await;
+    let mut theirs = cluster.put(&cluster.key(2, 1), "x");
+    theirs.group = 2;
+    let reach = outcome(cluster.send(1, theirs).reply().await).revision;
+    let (mut watcher, mut through) = (MockWatchRouter::new(), 0);
+    while through < reach {
+        assert!(watcher.turn < 40, "the revision is never confirmed");
+        let poll = watcher.next(Follow {
+            reset: watcher.turn == 0,
+            now: watcher.turn == 0,
+            reach,
+            ahead_after: Some(reach - 1),
+            ..Follow::default()
+        });
+        let response = followed(cluster.call(cluster.request(poll)).await);
+        assert!(response.position < reach);
+        through = response.hold.unwrap().through;
+    }
+    cluster.end().await;
 }
 
 #[tokio::test(start_paused = true)]

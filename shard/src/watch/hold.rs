@@ -1,7 +1,7 @@
-//! Reports a *hold*: undecided transactions keep the resolved revision below the highest applied one.
+//! Reports a *hold*: undecided transactions keep the resolved revision below the highest applied or requested one.
 //!
-//! The history of a key is complete up to the highest applied revision, unless a prepared transaction may write the key.
-//! A report names these writes, so that a router can read ahead for its other watches (protocols.md §7).
+//! The history of a key is complete up to the highest applied or confirmed revision, unless a prepared transaction may
+//! write the key. A report names these writes, so that a router can read ahead for its other watches (protocols.md §7).
 
 use std::time::Duration;
 
@@ -39,14 +39,17 @@ pub(super) struct HoldReports {
 }
 
 impl HoldReports {
-    /// Returns the schedule for the latest view, or `None` if there is nothing to report.
+    /// Returns the schedule for the latest view, or `None` if there is nothing to report. `reach` is the poll's.
     pub(super) fn update(
         known: Option<HoldReports>,
         replica: &LocalReplica,
         view: &ReplicaView,
+        reach: u64,
         now: Instant,
     ) -> Option<HoldReports> {
-        if view.highest <= view.resolved {
+        let blocks_progress =
+            || reach > view.resolved && view.locks.written_ranges().next().is_some();
+        if view.highest <= view.resolved && !blocks_progress() {
             return None;
         }
         let Some(mut known) = known.filter(|known| known.resolved == view.resolved) else {
@@ -60,6 +63,11 @@ impl HoldReports {
             known.due = due;
         }
         Some(known)
+    }
+
+    /// Whether the hold has lasted long enough for a report.
+    pub(super) fn is_reported(&self) -> bool {
+        self.last.is_some()
     }
 
     /// Schedules the report that follows this one, and returns the message.
@@ -86,14 +94,14 @@ pub(super) struct HoldReport {
 }
 
 impl HoldReport {
-    /// Creates a report without a page.
-    pub(super) fn of(view: &ReplicaView) -> HoldReport {
+    /// Creates a report without a page. The confirmation of `confirmed` must precede the view.
+    pub(super) fn of(view: &ReplicaView, confirmed: u64) -> HoldReport {
         let ranges: Vec<PreparedRange> = view.locks.written_ranges().collect();
         HoldReport {
             index: view.applied.index,
             writes: ranges.len(),
             hold: Box::new(Hold {
-                highest: view.highest,
+                highest: view.highest.max(confirmed),
                 prepared: disjoint(ranges, RANGE_BYTES_MAX),
                 ..Hold::default()
             }),

@@ -12,8 +12,9 @@ use caucus_state::txn::ReadWriteSet;
 use crate::replica::LocalReplica;
 use crate::replica::inflight::Settled;
 
-/// Returns once the feed has reached `revision`, which must have been granted before this call.
-pub(crate) async fn resolve_up_to(replica: &LocalReplica, revision: u64) -> Result<(), Failure> {
+/// Establishes the first two conditions for a granted revision. In any later view, only the prepared transactions of
+/// that view can still cause a change at or below it.
+pub(super) async fn confirm_up_to(replica: &LocalReplica, revision: u64) -> Result<(), Failure> {
     let wait = replica.inflight.up_to(revision);
     if !planted::is(planted::MARK_NOT_CONFIRMED) {
         replica.confirm().await?;
@@ -21,6 +22,12 @@ pub(crate) async fn resolve_up_to(replica: &LocalReplica, revision: u64) -> Resu
     if !planted::is(planted::MARK_PASSES_GRANTS) && wait.over().await == Settled::Lost {
         return Err(Failure::NotLeader { leader: None });
     }
+    Ok(())
+}
+
+/// Returns once the feed has reached `revision`, which must have been granted before this call.
+pub(crate) async fn resolve_up_to(replica: &LocalReplica, revision: u64) -> Result<(), Failure> {
+    confirm_up_to(replica, revision).await?;
     let published = &replica.published;
     let writes = |set: &ReadWriteSet| set.writes_in(b"", b"");
     published.await_current_locks(Some(revision), writes).await;

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::hold::HoldReport;
 use super::past::past;
-use super::resolve::resolve_up_to;
+use super::resolve::{confirm_up_to, resolve_up_to};
 use super::session::{FollowJob, PendingPoll, Unserved, WatcherSession, interests};
 use crate::replica::LocalReplica;
 use crate::scans::Scans;
@@ -31,6 +31,8 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 /// The result of a background task.
 enum WatchTaskResult {
     Marked(Result<(), Failure>),
+    /// The revision that was confirmed during a hold, or 0 after a timeout.
+    Confirmed(Result<u64, Failure>),
     /// A history read, with its watcher, its sequence number and the scope of its view.
     Read(u64, u64, Result<(PastEvents, Arc<Scope>), Failure>),
 }
@@ -50,6 +52,9 @@ pub(crate) struct WatchServer {
     sessions: HashMap<u64, WatcherSession>,
     work: JoinSet<WatchTaskResult>,
     marking: bool,
+    /// The highest revision that was confirmed without waiting for prepared transactions.
+    confirmed: u64,
+    is_confirming: bool,
     /// The sequence number of the last history read.
     numbers: u64,
 }
@@ -62,6 +67,8 @@ impl WatchServer {
             sessions: HashMap::new(),
             work: JoinSet::new(),
             marking: false,
+            confirmed: 0,
+            is_confirming: false,
             numbers: 0,
         }
     }
@@ -158,6 +165,7 @@ impl WatchServer {
         }
         self.serve(follow.watcher, now);
         self.mark_if_wanted();
+        self.confirm_if_held();
     }
 
     fn serve_all(&mut self) {
@@ -173,7 +181,7 @@ impl WatchServer {
         let Some(session) = self.sessions.get_mut(&watcher) else {
             return;
         };
-        let ahead_after = match session.serve(&self.replica, now) {
+        let ahead_after = match session.serve(&self.replica, self.confirmed, now) {
             Ok(()) => return,
             Err(Unserved::Older) => None,
             Err(Unserved::Ahead(after)) => Some(after),
@@ -185,7 +193,7 @@ impl WatchServer {
         self.numbers += 1;
         let number = self.numbers;
         session.reading = Some(number);
-        let after = session.at;
+        let (after, confirmed) = (session.at, self.confirmed);
         let interests = session.interests.clone();
         let (replica, scans) = (self.replica.clone(), self.scans.clone());
         self.replica.meters.watch_past.increment(1);
@@ -198,8 +206,8 @@ impl WatchServer {
                 let view = reader.published.view();
                 let events = if let Some(after) = ahead_after {
                     // The page and the prepared writes must come from the same view.
-                    let page = past(&view, &interests, (after, view.highest))?;
-                    let mut report = HoldReport::of(&view);
+                    let mut report = HoldReport::of(&view, confirmed);
+                    let page = past(&view, &interests, (after, report.hold.highest))?;
                     (report.hold.after, report.hold.through) = (after, page.position);
                     report.hold.events = page.events;
                     PastEvents::Ahead(report)
@@ -235,12 +243,37 @@ impl WatchServer {
         });
     }
 
+    /// Starts confirming the highest revision that a poll awaits during a hold, so that a quiet group can report it.
+    fn confirm_if_held(&mut self) {
+        let reaches = self
+            .sessions
+            .values()
+            .filter_map(WatcherSession::held_reach);
+        let wanted = reaches.max().unwrap_or(0);
+        if self.is_confirming || wanted <= self.confirmed {
+            return;
+        }
+        self.is_confirming = true;
+        let replica = self.replica.clone();
+        self.work.spawn(async move {
+            let done = tokio::time::timeout(WAIT_MAX, confirm_up_to(&replica, wanted)).await;
+            WatchTaskResult::Confirmed(done.map_or(Ok(0), |done| done.map(|()| wanted)))
+        });
+    }
+
     fn finished(&mut self, done: Option<WatchTaskResult>) {
         match done {
             Some(WatchTaskResult::Marked(marked)) => {
                 self.marking = false;
                 match marked {
                     Ok(()) => self.mark_if_wanted(),
+                    Err(failure) => self.fail_reaching(&failure),
+                }
+            }
+            Some(WatchTaskResult::Confirmed(confirmed)) => {
+                self.is_confirming = false;
+                match confirmed {
+                    Ok(revision) => self.confirmed = self.confirmed.max(revision),
                     Err(failure) => self.fail_reaching(&failure),
                 }
             }

@@ -118,6 +118,12 @@ impl WatcherSession {
         Some(self.hold.as_ref().map_or(until, |hold| hold.due.min(until)))
     }
 
+    /// Returns the revision that the pending poll awaits during a reported hold.
+    pub(super) fn held_reach(&self) -> Option<u64> {
+        let is_reported = self.hold.as_ref()?.is_reported();
+        is_reported.then_some(self.waiting.as_ref()?.reach)
+    }
+
     /// Adds and removes interests.
     pub(super) fn adjust(&mut self, remove: &[Span], add: Interests<WatchInterest>) {
         if remove.is_empty() && add.is_empty() {
@@ -159,7 +165,12 @@ impl WatcherSession {
     }
 
     /// Completes the pending poll if there is something to report or its time has expired.
-    pub(super) fn serve(&mut self, replica: &LocalReplica, now: Instant) -> Result<(), Unserved> {
+    pub(super) fn serve(
+        &mut self,
+        replica: &LocalReplica,
+        confirmed: u64,
+        now: Instant,
+    ) -> Result<(), Unserved> {
         if self.reading.is_some() {
             return Ok(());
         }
@@ -176,8 +187,8 @@ impl WatcherSession {
         let has_passed = self.reported < view.compacted && view.compacted <= self.at;
         let reached = has_passed || (reach > 0 && self.at >= reach);
         let is_idle = events.is_empty() && !reached;
-        self.hold = HoldReports::update(self.hold.take(), replica, &view, now);
-        if let Some(after) = ahead_after.filter(|after| *after < view.highest)
+        self.hold = HoldReports::update(self.hold.take(), replica, &view, reach, now);
+        if let Some(after) = ahead_after.filter(|after| *after < view.highest.max(confirmed))
             && is_idle
             && self.hold.is_some()
         {
@@ -190,7 +201,11 @@ impl WatcherSession {
         match is_idle && replica.group.lacks_quorum() {
             // Another replica may lead by now.
             true => self.fail(Failure::NotLeader { leader: None }),
-            false => self.respond_with(replica, events, reports.then(|| HoldReport::of(&view))),
+            false => self.respond_with(
+                replica,
+                events,
+                reports.then(|| HoldReport::of(&view, confirmed)),
+            ),
         }
         Ok(())
     }

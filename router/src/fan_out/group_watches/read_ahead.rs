@@ -2,7 +2,7 @@
 //!
 //! A synced watch takes its events from pages of the held changes, up to the first revision at which a prepared
 //! transaction may write one of its keys. Its `spec.after` records that progress, and filters the events when the feed
-//! repeats them. The inputs of a merger do not read ahead, because a merger needs the progress of whole groups.
+//! repeats them. An input of a merger also reports the pages without events, because the other inputs wait for it.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use caucus_ring::Vnode;
 
 use super::{GroupWatch, GroupWatchId, GroupWatches};
 use crate::fan_out::event::{Event, WatchUpdate, read};
-use crate::fan_out::sender::Offered;
+use crate::fan_out::sender::{MergeSignal, Offered};
 
 /// A leader's report of a hold, with the decoded events of its page.
 pub(crate) struct HeldPage {
@@ -49,6 +49,8 @@ pub(crate) struct ReadAhead {
     /// The end of the sweep's last page.
     swept: u64,
     sweeps_next: bool,
+    /// The follower's position at the last report.
+    held_at: u64,
     next: Option<u64>,
 }
 
@@ -76,7 +78,11 @@ impl ReadAhead {
         }
         let mut events = watches.events_by_watch(page, position, vnode);
         let mut behind = Vec::new();
+        let is_new_hold = std::mem::replace(&mut self.held_at, position) != position;
         for (id, watch) in &mut watches.all {
+            if !std::mem::replace(&mut watch.knows_hold, true) || is_new_hold {
+                watch.spec.sender.signal(MergeSignal::Held, position);
+            }
             let Some(mut at) = watch.position_ahead(position) else {
                 continue;
             };
@@ -86,7 +92,8 @@ impl ReadAhead {
                 let mut events = events.remove(id).unwrap_or_default();
                 events.retain(|event| event.revision <= through);
                 let sender = &watch.spec.sender;
-                if (events.is_empty() && !watch.spec.reports_read_ahead)
+                let reports = watch.spec.reports_read_ahead || sender.is_merged();
+                if (events.is_empty() && !reports)
                     || sender.offer(WatchUpdate::Events { events, through }) == Offered::Taken
                 {
                     (watch.spec.after, at) = (through, through);
@@ -116,7 +123,7 @@ impl ReadAhead {
 impl GroupWatch {
     /// Returns the position of a watch that may read ahead of the follower's `position`.
     fn position_ahead(&self, position: u64) -> Option<u64> {
-        (self.synced && !self.spec.sender.is_merged()).then_some(self.spec.after.max(position))
+        self.synced.then_some(self.spec.after.max(position))
     }
 }
 
@@ -269,6 +276,7 @@ mod tests {
         group.prepared = vec![prepared("a", "b", 10), prepared("k", "l", 25)];
         assert_eq!(group.serve(20), [10]);
         assert_eq!(received(&mut single), [20]);
+        assert_eq!(received(&mut merged), [20]);
         assert_eq!(group.serve(30), [20]);
         assert!(received(&mut single).is_empty() && received(&mut merged).is_empty());
         assert!(group.serve(40).is_empty(), "a blocked watch causes no read");
@@ -276,7 +284,7 @@ mod tests {
             .watches
             .deliver(&[20, 27, 30].map(change_at), 30, &|_| None);
         assert_eq!(received(&mut single), [27, 30]);
-        assert_eq!(received(&mut merged), [20, 27, 30]);
+        assert_eq!(received(&mut merged), [27, 30]);
     }
 
     #[test]

@@ -74,3 +74,46 @@ async fn empty_page_reports_progress_only_to_a_watch_that_opts_in() {
         );
     }
 }
+
+/// Completes the open poll with the changes after revision 9, at position 12.
+async fn resolve(leader: &MockLeader) {
+    {
+        let mut played = leader.0.lock().unwrap();
+        played.position = 12;
+        let (call, reply) = played.open.take().unwrap();
+        answer(call, reply, played.followed(9));
+    }
+    tokio::time::sleep(Duration::from_millis(50)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn multi_group_watch_passes_a_held_group_but_its_progress_waits() {
+    let (maps, second) = (Maps::default(), Arc::new(MockLeader(Mutex::new(past()))));
+    let played = MockLeaderState {
+        second_group: Some(second.clone()),
+        ..past()
+    };
+    let (mut watches, held) = play_with(played, maps.clone());
+    maps.publish(two_groups(1, Rule::WholeKey, 0));
+    let spec = WatchSpec {
+        start: Bytes::from_static(b"/a/b/"),
+        end: Some(Bytes::from_static(b"/a/b0")),
+        from: Some(Revision(10)),
+        ..WatchSpec::default()
+    };
+    watches.open(1, &spec, Instant::now()).await.unwrap();
+    let wait = Duration::from_millis(50);
+    tokio::time::sleep(wait).await;
+    second.0.lock().unwrap().changes.push(12);
+    resolve(&second).await;
+    report_hold(&held, false).await;
+    assert_eq!(ready(&mut watches), None);
+    report_hold(&held, true).await;
+    assert_eq!(ready(&mut watches), Some((vec![12], 12)));
+
+    watches.reach(1, Revision(12));
+    tokio::time::sleep(wait).await;
+    assert_eq!(ready(&mut watches), None);
+    resolve(&held).await;
+    assert_eq!(ready(&mut watches), Some((Vec::new(), 12)));
+}

@@ -4,6 +4,8 @@
 //! unlocked, and a third key at any time. The leader reads a page of applied changes after any revision, together with
 //! the locks. The watch's queue may be full. The transaction may stay undecided for ever.
 
+mod merged;
+
 use crate::case::Expected::{Fails, Holds};
 use crate::case::{ModelCase, cases};
 use crate::checker::{TransitionSystem, steps};
@@ -253,7 +255,7 @@ pub(crate) fn cases() -> Vec<ModelCase> {
     let without = |rule| ReadAheadModel {
         without: Some(rule),
     };
-    cases! {
+    let mut all = cases! {
         "AH correct: a watch beside an undecided transaction": Holds, ReadAheadModel { without: None };
         "AH wrong: every lock holds back the watch": Fails(BLOCKED), without(IgnoresUnrelatedLocks);
         "AH wrong: a watch passes the floor of an overlapping lock": Fails(LATE), without(StopsAtFloor);
@@ -265,5 +267,7 @@ pub(crate) fn cases() -> Vec<ModelCase> {
         "AH wrong: a watch with a full queue advances": Fails(SKIPPED), without(KeepsStartIfFull);
         "AH wrong: a page advances the follower": Fails(FRONTIER), without(HoldsFollower);
         "AH wrong: a watch resumes at the follower's position": Fails(UNEXPECTED), without(ResumesAhead);
-    }
+    };
+    all.extend(merged::cases());
+    all
 }
