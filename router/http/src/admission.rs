@@ -9,7 +9,6 @@ use crate::params::declared_timeout;
 use crate::problem::Problem;
 use crate::route::{AUTH, Route};
 use crate::services::{Service, TrafficClass};
-use crate::stream;
 
 static GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 
@@ -17,18 +16,15 @@ pub(crate) fn classify(route: &Route, parts: &Parts, options: &RouterOptions) ->
     if route.service == Service::Recipe && is_liveness(parts) {
         return AdmissionClass::Priority;
     }
-    let is_stream = route.service == Service::Listing && stream::is_requested(&parts.headers);
+    if route.is_long(parts) || route.name == AUTH || route.service == Service::Unknown {
+        return AdmissionClass::Blocking;
+    }
     match route.traffic {
-        TrafficClass::Timed if !is_stream => {
+        TrafficClass::Timed | TrafficClass::Blocking => {
             let declared = declared_timeout(parts, options).map(AdmissionTimeout::Declared);
             AdmissionClass::Ordinary(declared.or(Some(AdmissionTimeout::Assumed(options.timeout))))
         }
-        TrafficClass::Uncounted if route.name != AUTH && route.service != Service::Unknown => {
-            AdmissionClass::Priority
-        }
-        TrafficClass::Timed | TrafficClass::Blocking | TrafficClass::Uncounted => {
-            AdmissionClass::Blocking
-        }
+        TrafficClass::Uncounted => AdmissionClass::Priority,
     }
 }
 
@@ -89,7 +85,16 @@ mod tests {
             ("GET /v1/kv?prefix=a&timeout=2", declared),
             ("POST /v1/txn?timeout=never", assumed),
             ("POST /v1/leases", assumed),
+            ("GET /v1/config/app/db?timeout=2", declared),
+            ("GET /v1/services/web", assumed),
+            ("PUT /v1/members/nodes/watch", assumed),
+            ("POST /v1/topics/jobs/messages", assumed),
             ("GET /v1/watch", Blocking),
+            ("GET /v1/config/app/db?watch", Blocking),
+            ("GET /v1/members/nodes/watch", Blocking),
+            ("POST /v1/topics/jobs/consumers/all/fetch", Blocking),
+            ("GET /v1/discovery/prometheus", Blocking),
+            ("POST /v1/undo", Blocking),
             ("POST /v1/locks/release/acquire", Blocking),
             ("POST /v1/locks/a/release/", Priority),
             ("POST /v1/leases/keepalive", Priority),

@@ -75,6 +75,7 @@ pub(super) fn operations() -> Vec<Operation> {
             .fails(&[Code::Unavailable]),
         openapi::get("backup", "/v1/backup", entries)
             .handler(contents::begin)
+            .long()
             .query(contents::PARAMS)
             .param(
                 "after",
@@ -98,6 +99,7 @@ pub(super) fn restore_operations() -> Vec<Operation> {
             .gives(200, fields().numbers("revision"))
             .fails(&[Code::Exists, Code::MixedVersions, Code::InvalidRequest]),
         openapi::post("restore", "/v1/restore", restore).body_bytes_max(RESTORED_BYTES_MAX).handler(self::restore)
+            .long()
             .query(TIMEOUT)
             .query(&["full", "zxids_up_to"]).unparsed()
             .param(

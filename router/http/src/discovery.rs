@@ -35,6 +35,7 @@ pub(super) fn operations() -> Vec<Operation> {
             summary,
         )
         .handler(list)
+        .long()
         .query(&["source", "service", "tag", "healthy", "port", "timeout"])
         .param(
             "source",

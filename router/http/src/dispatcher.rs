@@ -180,6 +180,15 @@ impl Dispatcher {
             true => self.mounts.admission_class(parts),
             false => admission::classify(route, parts, client.options()),
         };
+        // A request that lacks valid credentials must not start shedding, or count as load.
+        let class = match class {
+            AdmissionClass::Ordinary(_)
+                if client.is_auth_enabled() && client.user_name().is_none() =>
+            {
+                AdmissionClass::Blocking
+            }
+            class => class,
+        };
         let mut permit = self.gate.admit(class, Instant::now()).await?;
         // A request that waits at its user's limit must not exclude other users.
         if client.has_cost_limit() {

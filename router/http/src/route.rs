@@ -16,6 +16,7 @@ use crate::key::percent_decode;
 use crate::openapi::{HandlerSpec, Operation, is_name};
 use crate::problem::{Code, Problem, invalid};
 use crate::services::{Service, ServiceEntry, TrafficClass, operations};
+use crate::stream;
 
 pub(crate) const KEY_PREFIX: &str = "/v1/kv/";
 pub(crate) const AUTH: &str = "/v1/auth";
@@ -211,6 +212,20 @@ impl Route {
                 && self
                     .endpoint(parts.uri.path(), "GET")
                     .is_none_or(|it| it.serving("GET").is_some())
+    }
+
+    /// Whether a request selects a stream, a wait or bulk work.
+    pub(crate) fn is_long(&self, parts: &Parts) -> bool {
+        match self.service {
+            Service::Key => false,
+            Service::Listing => stream::is_requested(&parts.headers),
+            Service::Config => call::has_param(parts, "watch"),
+            _ => {
+                let method = parts.method.as_str();
+                let endpoint = self.endpoint(without_slash(parts.uri.path()), method);
+                endpoint.is_some_and(|it| it.serving(method).is_some_and(|it| it.is_long))
+            }
+        }
     }
 
     /// Whether a request is a write of a recipe. Its handler validates the whole request before it writes, unlike a restore.

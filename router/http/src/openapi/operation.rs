@@ -66,6 +66,7 @@ pub(crate) struct HandlerSpec {
     /// The query parameters to parse before the handler is called, or `None` to leave the query to the handler.
     pub(crate) query: Option<Vec<&'static str>>,
     pub(crate) is_view: bool,
+    pub(crate) is_long: bool,
     pub(crate) contract: WriteContract,
 }
 
@@ -116,6 +117,7 @@ impl Operation {
                 handler: None,
                 query: Some(Vec::new()),
                 is_view: false,
+                is_long: false,
                 contract: WriteContract {
                     body: Some(BodyShapes::without_fields()),
                     ..WriteContract::default()
@@ -404,6 +406,13 @@ impl Operation {
         self.answers_with(200, "text/event-stream", event)
             .answers_with(200, NDJSON, either(messages))
             .fails(&[Code::Compacted, Code::FutureRevision])
+            .long()
+    }
+
+    /// Marks a stream, a wait or bulk work. The admission gate neither refuses such a request nor gives it priority.
+    pub(crate) fn long(mut self) -> Operation {
+        self.serving.is_long = true;
+        self
     }
 
     /// Adds error codes.

@@ -69,6 +69,7 @@ pub(crate) fn operations() -> Vec<Operation> {
         openapi::post("await_barrier", wait, "Waits until a barrier is open")
             .read_only()
             .handler(pass)
+            .long()
             .takes::<WaitBody>()
             .gives(200, fields().booleans("open"))
             .fails(late),
@@ -78,6 +79,7 @@ pub(crate) fn operations() -> Vec<Operation> {
             "Enters a double barrier and waits for the other parties",
         )
         .handler(self::enter)
+        .long()
         .takes::<EnterBody>()
         .example(serde_json::json!({ "parties": 1, "ttl": 60 }))
         .named()

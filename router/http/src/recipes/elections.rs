@@ -84,6 +84,7 @@ pub(crate) fn operations() -> Vec<Operation> {
             "Campaigns and waits until the caller is the leader",
         )
         .handler(self::campaign)
+        .long()
         .takes::<CampaignBody<'_>>()
         .named()
         .gives(200, elected)

@@ -85,6 +85,7 @@ pub(crate) fn operations() -> Vec<Operation> {
         .gives(200, shown),
         openapi::post("acquire_lock", acquire, "Acquires a lock")
             .handler(self::acquire)
+            .long()
             .takes::<AcquireBody>()
             .named()
             .gives(200, attempt().numbers("ttl?").named("LockAcquired"))

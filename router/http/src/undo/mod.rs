@@ -74,6 +74,7 @@ pub(super) fn operations() -> Vec<Operation> {
         .list("changes", change.named("UndoChange"));
     vec![
         openapi::post("undo", "/v1/undo", "Returns the keys of a prefix to an earlier state").handler(undo)
+            .long()
             .more("Each request handles one page. Repeat it with the response's `to_revision`, `revision` and `cursor` until the response has no `cursor`.")
             .query(TIMEOUT)
             .takes::<UndoBody>()

@@ -202,6 +202,7 @@ fn of_their_work() -> Vec<Operation> {
         )
         .preconditions(openapi::PreconditionUse::Existing)
         .handler(consumers::fetch)
+        .long()
         .query(TIMEOUT)
         .unparsed()
         .takes::<consumers::FetchBody>()
