@@ -22,6 +22,9 @@ const STALL_MIN: Duration = Duration::from_millis(3);
 const OUTAGE_STALL_MIN: Duration = Duration::from_millis(25);
 /// The sum of recent stalls at which the node is short of CPU.
 const STALLS_MAX: Duration = Duration::from_millis(100);
+/// Workers with less recent busy time have a cause outside the node for their stalls. A limit would then only multiply the
+/// effect of a slow disk or an unavailable group.
+const BUSY_MIN: Duration = Duration::from_millis(100);
 /// Below this mean service time no backlog exists, so any other requests in flight are blocked.
 const SERVICE_FAST: Duration = Duration::from_millis(50);
 /// Above this mean service time, the requests that fill the limit are making progress.
@@ -38,7 +41,7 @@ const SHEDDING_MAX: Duration = Duration::from_secs(20);
 /// The pause outlasts the history, so that only new misses resume shedding.
 const SHEDDING_PAUSE: Duration = Duration::from_millis(500);
 
-/// The requests that ended in a period.
+/// The requests that ended in a period, and the work of that period.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct LoadSample {
     pub(super) successes: u64,
@@ -46,6 +49,8 @@ pub(super) struct LoadSample {
     pub(super) service_us: u64,
     /// The requests that ran out of time, or were refused.
     pub(super) misses: u64,
+    /// The mean time that a worker thread spent running tasks, including the time for which it was preempted.
+    pub(super) busy: Duration,
 }
 
 impl LoadSample {
@@ -53,6 +58,7 @@ impl LoadSample {
         self.successes += other.successes;
         self.service_us += other.service_us;
         self.misses += other.misses;
+        self.busy += other.busy;
     }
 }
 
@@ -112,7 +118,8 @@ impl AdmissionController {
             .checked_div(recent.successes)
             .map(Duration::from_micros);
         let stalls: Duration = self.history.iter().map(|(_, stalls)| *stalls).sum();
-        let is_limited = if stalls >= STALLS_MAX {
+        let busy: Duration = self.history.iter().map(|(sample, _)| sample.busy).sum();
+        let is_limited = if stalls >= STALLS_MAX && busy >= BUSY_MIN {
             self.may_limit_until = now + LIMIT_HOLD;
             service.is_none_or(|mean| mean >= SERVICE_FAST)
         } else {

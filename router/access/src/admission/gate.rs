@@ -39,8 +39,11 @@ pub enum AdmissionClass {
 #[derive(Clone)]
 pub struct AdmissionGate(Arc<GateState>);
 
-#[derive(Default)]
+/// Returns the mean time for which the worker threads have been busy.
+type BusyClock = Box<dyn Fn() -> Duration + Send + Sync>;
+
 struct GateState {
+    busy_clock: BusyClock,
     /// The requests that may start before the next round.
     credit: AtomicUsize,
     slots: InFlightSlots,
@@ -63,14 +66,30 @@ struct GateQueues {
 
 impl Default for AdmissionGate {
     fn default() -> AdmissionGate {
-        AdmissionGate(Arc::new(GateState {
-            credit: AtomicUsize::new(BURST),
-            ..GateState::default()
+        AdmissionGate::new(Box::new(|| {
+            let runtime = Handle::current().metrics();
+            let busy = (0..runtime.num_workers()).map(|it| runtime.worker_total_busy_duration(it));
+            busy.sum::<Duration>() / runtime.num_workers() as u32
         }))
     }
 }
 
 impl AdmissionGate {
+    pub(super) fn new(busy_clock: BusyClock) -> AdmissionGate {
+        AdmissionGate(Arc::new(GateState {
+            busy_clock,
+            credit: AtomicUsize::new(BURST),
+            slots: InFlightSlots::default(),
+            successes: AtomicU64::new(0),
+            service_us: AtomicU64::new(0),
+            misses: AtomicU64::new(0),
+            needs_slot: AtomicBool::new(false),
+            has_granter: AtomicBool::new(false),
+            wakeup: Notify::new(),
+            queues: Mutex::default(),
+        }))
+    }
+
     /// Waits for a request's turn. Returns `None` if the request would miss its deadline.
     pub async fn admit(
         &self,
@@ -80,7 +99,11 @@ impl AdmissionGate {
         let mut permit = self.enter(class, arrived);
         if permit.grant.is_some() {
             permit.granted().await;
-            permit.slot?;
+            if permit.slot.is_none() {
+                permit.timeout = None;
+                self.0.misses.fetch_add(1, Relaxed);
+                return None;
+            }
         }
         if !matches!(class, AdmissionClass::Ordinary(_)) {
             permit.release();
@@ -165,8 +188,11 @@ impl GateState {
         self.queues.lock().expect("the mutex is not poisoned")
     }
 
-    fn take_sample(&self) -> LoadSample {
+    /// `busy_before` is the reading of the busy clock at the previous sample.
+    fn take_sample(&self, busy_before: &mut Duration) -> LoadSample {
+        let busy = (self.busy_clock)();
         LoadSample {
+            busy: busy.saturating_sub(std::mem::replace(busy_before, busy)),
             successes: self.successes.swap(0, Relaxed),
             service_us: self.service_us.swap(0, Relaxed),
             misses: self.misses.swap(0, Relaxed),
@@ -175,14 +201,14 @@ impl GateState {
 
     async fn run_granter(self: Arc<Self>, spawned: Instant) {
         let mut controller = AdmissionController::new(spawned);
-        let mut needed_until = spawned;
+        let (mut needed_until, mut busy) = (spawned, Duration::ZERO);
         // The counts from before this task have an unknown age.
-        self.take_sample();
+        self.take_sample(&mut busy);
         loop {
             // The tasks that are runnable now, and the I/O driver, run before the next grants.
             yield_now().await;
             let now = Instant::now();
-            let policy = controller.observe(now, self.take_sample());
+            let policy = controller.observe(now, self.take_sample(&mut busy));
             let can_continue = {
                 let mut queues = self.queues();
                 let can_continue = self.grant_round(&mut queues, policy, now);
@@ -299,9 +325,11 @@ impl Drop for AdmissionPermit<'_> {
             grant.close();
             self.slot = grant.try_recv().ok();
         }
-        // A failure is a miss only if the queue has contributed to it.
+        // An error or a cancellation is a miss only if it is late, and the queue has contributed to it.
         let has_missed = self.timeout.is_some_and(|timeout| {
-            self.grant.is_some() || (self.slot.is_some() && self.waited() > timeout.harmless_wait())
+            let was_delayed = self.grant.is_some()
+                || (self.slot.is_some() && self.waited() > timeout.harmless_wait());
+            was_delayed && self.arrived.elapsed() >= timeout.duration() / 2
         });
         if has_missed {
             self.state.misses.fetch_add(1, Relaxed);

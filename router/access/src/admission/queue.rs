@@ -40,7 +40,7 @@ impl AdmissionTimeout {
             && waited + service + TRANSIT_MARGIN.min(timeout / 4) > timeout
     }
 
-    fn duration(self) -> Duration {
+    pub(super) fn duration(self) -> Duration {
         let (Self::Declared(duration) | Self::Assumed(duration)) = self;
         duration
     }

@@ -35,8 +35,9 @@ struct ThrottledNode {
 
 impl ThrottledNode {
     fn new() -> ThrottledNode {
+        let start = Instant::now();
         ThrottledNode {
-            gate: AdmissionGate::default(),
+            gate: AdmissionGate::new(Box::new(move || start.elapsed())),
             work: Arc::new(Semaphore::new(0)),
         }
     }
@@ -126,6 +127,17 @@ async fn a_burst_that_needs_almost_its_whole_timeout_succeeds() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn early_cancellations_cause_no_refusals() {
+    let node = ThrottledNode::new();
+    node.run(10, CAPACITY, within(1)).await;
+    let burst = node.run(1, 5 * CAPACITY, within(1)).await;
+    let departed = node.run(1, CAPACITY, within(1)).await;
+    departed.iter().for_each(JoinHandle::abort);
+    node.run(10, 0, within(1)).await;
+    assert_eq!(successes(burst).await.len(), 5 * CAPACITY);
+}
+
+#[tokio::test(start_paused = true)]
 async fn blocked_requests_delay_no_others_and_leave_no_task() {
     let gate = AdmissionGate::default();
     for _ in 0..20 {
@@ -161,12 +173,13 @@ async fn neither_queue_starves_the_other() {
 }
 
 #[test]
-fn short_stalls_limit_concurrency_only_if_requests_succeed_slowly() {
-    for (round_ms, successes, service_us, is_limited) in [
-        (10, 1, 300_000, true),
-        (4, 1, 300_000, false),
-        (10, 1, 1000, false),
-        (10, 0, 0, false),
+fn short_stalls_limit_concurrency_only_if_a_busy_node_serves_requests_slowly() {
+    for (round_ms, busy_ms, successes, service_us, is_limited) in [
+        (10, 8, 1, 300_000, true),
+        (10, 1, 1, 300_000, false),
+        (4, 4, 1, 300_000, false),
+        (10, 8, 1, 1000, false),
+        (10, 8, 0, 0, false),
     ] {
         let mut now = Instant::now();
         let mut controller = AdmissionController::new(now);
@@ -174,6 +187,7 @@ fn short_stalls_limit_concurrency_only_if_requests_succeed_slowly() {
             successes,
             service_us,
             misses: 0,
+            busy: Duration::from_millis(busy_ms),
         };
         let has_limited = (0..200).any(|_| {
             now += Duration::from_millis(round_ms);
