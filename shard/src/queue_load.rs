@@ -49,13 +49,16 @@ impl QueueLoad {
         }
     }
 
-    /// Records completed work, with its service time per request if the queue had a backlog.
-    pub(crate) fn served(&self, service_time: Option<Duration>) {
+    /// Records completed work, with its service time per request. Without a backlog that time is mostly a fixed cost, so
+    /// it can only lower the estimate.
+    pub(crate) fn served(&self, service_time: Duration, had_backlog: bool) {
         let (now, mut history) = (Instant::now(), self.history());
         history.last_progress = Some(now);
-        if let Some(service_time) = service_time {
+        if had_backlog {
             history.samples.rotate_right(1);
             history.samples[0] = Some((now, service_time));
+        } else if let Some((_, newest)) = &mut history.samples[0] {
+            *newest = service_time.min(*newest);
         }
     }
 
@@ -120,7 +123,7 @@ mod tests {
     fn measured(service_times_ms: [u64; SAMPLES]) -> QueueLoad {
         let load = QueueLoad::new(RequestQueue::Write);
         for ms in service_times_ms {
-            load.served(Some(Duration::from_millis(ms)));
+            load.served(Duration::from_millis(ms), true);
         }
         load
     }
@@ -138,10 +141,19 @@ mod tests {
         assert!(!admits(&load, 251, SECOND));
         assert!(admits(&load, 10_000, 5 * SECOND));
         advance(MEMORY).await;
-        load.served(None);
+        load.served(SECOND, false);
         assert!(admits(&load, 10_000, SECOND));
         load.missed(SECOND);
         assert!(!load.is_overloaded(), "the samples are stale");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn cheap_requests_correct_an_estimate_from_expensive_ones() {
+        let load = measured([10, 10, 10]);
+        load.missed(SECOND);
+        assert!(!admits(&load, 100, SECOND));
+        load.served(Duration::from_millis(1), false);
+        assert!(admits(&load, 100, SECOND));
     }
 
     #[tokio::test(start_paused = true)]

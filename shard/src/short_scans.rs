@@ -82,7 +82,7 @@ impl ThreadWaiter<'_> {
         *sample = Some(match *sample {
             Some((start, count)) if now < start + SAMPLE_MIN => (start, count + 1),
             Some((start, count)) => {
-                self.queue.load.served(Some((now - start) / count));
+                self.queue.load.served((now - start) / count, true);
                 (now, 1)
             }
             None => (now, 1),

@@ -318,13 +318,14 @@ impl Sequencer {
         }
     }
 
-    /// Returns the number of writes in a full pipeline of such batches, or `None` for a small batch, whose cost is mostly
-    /// fixed.
-    fn pipeline_writes(&self, jobs: &[WriteJob]) -> Option<u32> {
+    /// Returns the number of writes in a full pipeline of such batches, and whether the batch is large enough to show a
+    /// backlog.
+    fn pipeline_writes(&self, jobs: &[WriteJob]) -> (u32, bool) {
         let bytes = || jobs.iter().map(|job| job.encoded.len()).sum::<usize>();
         let is_large = jobs.len() >= self.options.pipelined_writes_min
             || bytes() >= self.options.pipelined_bytes_min;
-        is_large.then_some((jobs.len() * self.options.entries_in_flight_max) as u32)
+        let writes = jobs.len() * self.options.entries_in_flight_max;
+        (writes.max(1) as u32, is_large)
     }
 
     /// Proposes an entry with its granted revisions. `slot` is its in-flight slot.
@@ -358,7 +359,8 @@ impl Sequencer {
         match answer {
             Ok(answer) => {
                 let invitation = self.invitation(term, &jobs);
-                let (load, backlog) = (self.queue.load.clone(), self.pipeline_writes(&jobs));
+                let load = self.queue.load.clone();
+                let (writes, is_large) = self.pipeline_writes(&jobs);
                 let shortest_timeout = jobs.iter().map(WriteJob::timeout).min();
                 tokio::spawn(async move {
                     let (mut jobs, result) = answered(jobs, answer).await;
@@ -369,7 +371,7 @@ impl Sequencer {
                     }
                     let latency = proposed.elapsed();
                     meters.entry_seconds.record(latency.as_secs_f64());
-                    load.served(backlog.and_then(|writes| latency.checked_div(writes)));
+                    load.served(latency / writes, is_large);
                     if jobs.iter().any(Option::is_none) {
                         load.missed(shortest_timeout.unwrap_or_default());
                     }
