@@ -8,7 +8,7 @@ use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_metrics::BackgroundTask;
 use caucus_ring::{ClusterMap, Epoch};
 use caucus_sync::atomic::{AtomicU64, Ordering};
-use caucus_sync::{PublishedU64, watch};
+use caucus_sync::{Backoff, PublishedU64, watch};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
@@ -112,7 +112,7 @@ impl Maps {
             }
             // Rotate after a stale map too: the next replica may be ahead of this one.
             turn = turn.wrapping_add(1);
-            sleep(PAUSE).await;
+            sleep(Backoff::jitter(PAUSE)).await;
         }
     }
 

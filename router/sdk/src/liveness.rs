@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
+use caucus_sync::Backoff;
 use futures::future::{join, select_all};
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use http_body_util::{BodyExt as _, Full, Limited};
@@ -218,7 +219,7 @@ impl EndpointLiveness {
     /// Probes an endpoint until it responds.
     async fn response(&self, index: usize) {
         while timeout(PROBE_TIMEOUT, self.probe(index)).await != Ok(true) {
-            sleep(RETRY_PAUSE).await;
+            sleep(Backoff::jitter(RETRY_PAUSE)).await;
         }
     }
 

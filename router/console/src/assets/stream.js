@@ -70,7 +70,7 @@ export async function follow(path, signal, listener) {
       }
       listener.state('broken', problem);
     }
-    await sleep(pause, signal);
+    await sleep(pause * (1 - Math.random() / 2), signal);
     pause = Math.min(2 * pause, PAUSE_MAX);
   }
   return undefined;
