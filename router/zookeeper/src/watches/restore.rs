@@ -78,11 +78,8 @@ impl Client {
         persistent: Option<&SetWatches2>,
         deadline: Instant,
     ) -> Result<ZkBatchResult, ZkFailure> {
-        let restored = self.restore_watches(once, request.bytes, deadline).await;
-        let restored = restored.and_then(|(missed, seen)| {
-            persistent.map_or(Ok(()), |set| self.restore_persistent(set, seen))?;
-            Ok(missed)
-        });
+        let restored = self.restore_watches(once, persistent, request.bytes, deadline);
+        let restored = restored.await;
         let mut ran = ZkBatchResult::default();
         let mut reply = PendingZkReply::new(request, Ok(ZkResponse::Empty));
         match restored {
@@ -104,13 +101,14 @@ impl Client {
         Code::AuthFailed.into()
     }
 
-    /// Restores the one-time watches, and returns the events to send before the response, with the client's clamped zxid.
+    /// Restores the watches, and returns the events to send before the response.
     async fn restore_watches(
         &self,
         set: &SetWatches,
+        persistent: Option<&SetWatches2>,
         bytes: usize,
         deadline: Instant,
-    ) -> Result<(Vec<Notification>, u64), ZkFailure> {
+    ) -> Result<Vec<Notification>, ZkFailure> {
         // The request counts once against the rate limit, so its reads run as the system.
         self.frontend
             .wait_for_rate_limit(Some((Upkeep::WatchRestoration, bytes)))
@@ -125,6 +123,8 @@ impl Client {
         let zxid = clamped.map_err(|error| ZkFailure::Store(error.to_string()))?;
         // The missed events precede those that arrive from now on.
         self.reader.events.hold();
+        // Persistent watches replay nothing, so they must not wait for a turn.
+        persistent.map_or(Ok(()), |set| self.restore_persistent(set, zxid))?;
         let mut all = Vec::new();
         for (of, paths) in [
             (WatchedState::Data, &set.data),
@@ -134,7 +134,7 @@ impl Client {
             all.extend(paths.chunks(TURN_WATCHES).map(|some| (of, some)));
         }
         let Some((_, first)) = all.first() else {
-            return Ok((Vec::new(), zxid));
+            return Ok(Vec::new());
         };
         self.tree.lane.table().reserve(&system.reader, first.len());
         let root = system
@@ -156,7 +156,7 @@ impl Client {
             };
             notifications.extend(turn.run().await?);
         }
-        Ok((notifications, zxid))
+        Ok(notifications)
     }
 
     /// Restores the persistent watches.
