@@ -410,7 +410,7 @@ impl Departure {
     fn record(&mut self, part: &mut MovePart, key: &Bytes, value: Bytes) -> Result<(), Error> {
         let storage = self.moment.storage;
         let kind = key[size_of::<keys::StorageId>()];
-        if self.after.is_none() && kind != state_kind::ATTACHED {
+        if self.after.is_none() && kind != state_kind::ATTACHED && !self.is_catching_up() {
             self.progress.key = key.slice(size_of::<keys::StorageId>()..);
         }
         match kind {

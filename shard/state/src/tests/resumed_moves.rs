@@ -356,6 +356,7 @@ fn later_pass_sends_the_current_record_of_a_hot_key_once() {
     assert!(moving.send_part() && moving.change_leaders());
     assert!(moving.copy.is_catching_up());
     while moving.send_part() {}
+    assert!(moving.copy.is_catching_up());
     moving.start_next_pass(false);
     let (mut keys, mut changes) = (0, 0);
     while let Some(part) = moving.copy.read(true).unwrap() {
