@@ -98,7 +98,7 @@ impl ScriptRunner {
 
     /// Runs steps that are separated by semicolons. The body of a loop extends to the end of the line.
     fn run_line(&mut self, line: &str) {
-        if let (verb @ ("for" | "many"), rest) = split_word(line) {
+        if let (verb @ ("for" | "many" | "together"), rest) = split_word(line) {
             let (head, body) = rest.split_once(": ").expect(line);
             let (variable, count) = split_word(head);
             let mut requests = Vec::new();
@@ -110,8 +110,12 @@ impl ScriptRunner {
                     _ => requests.push(self.expand(body)),
                 }
             }
+            let concurrency = match verb {
+                "together" => usize::MAX,
+                _ => CONCURRENCY,
+            };
             requests
-                .chunks(CONCURRENCY)
+                .chunks(concurrency)
                 .for_each(|it| self.call_http(it));
         } else if let Some((first, rest)) = line.split_once("; ") {
             self.run_line(first);

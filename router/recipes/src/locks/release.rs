@@ -1,14 +1,15 @@
 //! Releases, force-releases and checks locks.
 
 use bytes::Bytes;
-use caucus_access::{Frontend, Upkeep};
+use caucus_access::{AuthAction, Frontend, Upkeep};
+use caucus_api::txn::TxnBuilder;
 use caucus_ring::Revision;
 use caucus_router::IdempotencyKey;
 use tokio::time::Instant;
 
 use super::Error;
 use super::entry;
-use crate::queue::release_entry;
+use crate::queue::{current_holders, read_sample, release_entry};
 
 /// Releases a lock or leaves its queue. A lease that was granted with the attempt is revoked, which deletes any other
 /// keys attached to it.
@@ -34,11 +35,38 @@ pub async fn force(
     deadline: Instant,
 ) -> Result<Revision, Error> {
     let frontend = &frontend.for_upkeep(Upkeep::Release);
+    let attempt = find_attempt(frontend, lock, lease, deadline).await?;
+    let (key, token) = attempt.ok_or(Error::NotHeld)?;
+    release(frontend, lock, &key, token, None, deadline).await
+}
+
+/// Returns the key and the token of a lease's oldest attempt. Requires read permission on the whole queue.
+async fn find_attempt(
+    frontend: &Frontend,
+    lock: &str,
+    lease: u64,
+    deadline: Instant,
+) -> Result<Option<(Bytes, u64)>, Error> {
+    let queue = entry::queue(lock);
+    let whole = read_sample(&queue).build();
+    frontend.allow(AuthAction::Txn(&whole), deadline).await?;
+    let keys = [true, false].map(|own| queue.key(lease, own));
+    let steps = TxnBuilder::new().read(&keys[0]).read(&keys[1]);
+    let mut done = frontend.execute(steps, None, deadline).await?;
+    frontend.check_current(deadline).await?;
+    let records = [done.record(0), done.record(1)];
+    let attempts = keys.into_iter().zip(records).filter_map(|(key, record)| {
+        let record = record.filter(|record| record.lease == lease)?;
+        Some((key, record.create_revision))
+    });
+    let oldest = attempts.min_by_key(|(_, token)| *token);
+    if oldest.is_some() {
+        return Ok(oldest);
+    }
+    // Another program may have attached any key of the queue to the lease.
     let (attempts, _) = super::show(frontend, lock, deadline).await?;
-    let mut attempts = attempts.into_iter();
-    let attempt = attempts.find(|attempt| attempt.lease == lease);
-    let attempt = attempt.ok_or(Error::NotHeld)?;
-    release(frontend, lock, &attempt.key, attempt.token, None, deadline).await
+    let attempt = attempts.into_iter().find(|attempt| attempt.lease == lease);
+    Ok(attempt.map(|attempt| (attempt.key, attempt.token)))
 }
 
 /// Checks that the attempt exists and holds the lock.
@@ -50,10 +78,9 @@ pub async fn check(
     deadline: Instant,
 ) -> Result<Revision, Error> {
     let frontend = &frontend.for_upkeep(Upkeep::HolderCheck);
-    let (attempts, revision) = super::show(frontend, lock, deadline).await?;
-    let mut attempts = attempts.into_iter();
-    match attempts.find(|attempt| attempt.key == *key && attempt.token == token) {
-        Some(attempt) if attempt.holds => Ok(revision),
-        Some(_) | None => Err(Error::NotHeld),
+    let (holders, revision) = current_holders(frontend, &entry::queue(lock), deadline).await?;
+    match holders.get(key) == Some(&token) {
+        true => Ok(revision),
+        false => Err(Error::NotHeld),
     }
 }

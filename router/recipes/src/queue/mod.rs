@@ -14,6 +14,7 @@
 
 mod attempt;
 mod follow;
+mod holders;
 mod line;
 mod sample;
 mod withdraw;
@@ -34,6 +35,7 @@ use tokio::time::{Instant, timeout};
 
 pub use self::attempt::{AttemptFailure, HeldEntry, QueueAttempt, QueueEntry};
 use self::follow::{Command, QueueFollower, QueueQuery, QueueQueryReply};
+pub(crate) use self::holders::{current_holders, read_sample};
 pub(crate) use self::line::QueueOrder;
 use self::line::{EntryPosition, SearchFrom};
 pub(crate) use self::withdraw::{if_entry, release_entry, remove_entry, remove_lost};
