@@ -140,6 +140,11 @@ impl ScriptRunner {
                 let mut stream = self.streams.remove(0);
                 self.cluster.run_until(rest, |_| stream.consume(rest));
             }
+            "take" => {
+                let mut stream = self.streams.remove(0);
+                self.cluster.run_until(step, |_| stream.receive());
+                self.last_response = stream.text;
+            }
             "sleep" => self.sleep(rest.parse().expect(step)),
             "tick" => (0..rest.parse().expect(step)).for_each(|_: u64| self.cluster.tick(1)),
             "suspend" => self.cluster.suspend(rest.parse().expect(step)),

@@ -23,19 +23,21 @@ use caucus_api::shard::{Compare, Item, Put, RangeRead, Ranged};
 use caucus_api::txn::{TxnBuilder, below};
 use caucus_metrics::BackgroundTask;
 use caucus_ring::Revision;
-use caucus_router::{Completion, IdempotencyKey, LeaseError, Transacted};
+use caucus_router::{Completion, IdempotencyKey, LeaseError, Listing, Outcome, Reason, Transacted};
 use tokio::time::{Instant, interval_at, timeout_at};
 
 use self::round::EarlierParties;
-use super::mirror::{Mirror, RangeChanges, scan_prefix};
-use super::queue::{HeldEntry, followed_ahead, if_entry, remove_entry, remove_lost};
+use super::mirror::{Mirror, RangeChanges, prefix_range, scan_prefix};
+use super::queue::{
+    HeldEntry, followed_ahead, if_entry, remove_entry, remove_lost, wait_until_drained,
+};
 use super::{after_write, directory, key_in};
 
 /// The `kind` segment of the recipe's directory.
 const KIND: &str = "barrier";
 /// The maximum number of parties of a double barrier.
 pub const PARTIES_MAX: usize = 10_000;
-/// The number of parties that a new party reads. Among more, it takes its position from the router's follower.
+/// The number of parties that an entering or leaving party reads. Among more, it relies on the router's follower.
 const SAMPLE_PARTIES: u64 = 4;
 
 /// The error of a barrier operation.
@@ -424,9 +426,9 @@ pub async fn leave(
     deadline: Instant,
 ) -> Result<Revision, Error> {
     let frontend = &frontend.for_upkeep(Upkeep::Release);
-    let (own_frontend, name, key) = (frontend.clone(), barrier.to_owned(), key.clone());
+    let (own_frontend, name, own_key) = (frontend.clone(), barrier.to_owned(), key.clone());
     let leaving = async move {
-        let left = remove_party(&own_frontend, &name, (&key, token), deadline).await?;
+        let left = remove_party(&own_frontend, &name, (&own_key, token), deadline).await?;
         let reset = Completion::new(async move {
             // The wait may have outlasted the request's deadline.
             let deadline = Instant::now() + own_frontend.options().timeout;
@@ -435,7 +437,7 @@ pub async fn leave(
         Ok::<_, Error>((left, reset))
     };
     let (left, reset) = Completion::new(leaving).await?;
-    let finished = finish_round(frontend, barrier, left, until, deadline).await;
+    let finished = finish_round(frontend, barrier, (key, left), until, deadline).await;
     let revision = finished.map_err(Error::after_write)?;
     reset.await.map_err(after_write)?;
     Ok(revision)
@@ -473,16 +475,63 @@ async fn remove_party(
 async fn finish_round(
     frontend: &Frontend,
     barrier: &str,
+    (key, left): (&Bytes, u64),
+    until: Instant,
+    deadline: Instant,
+) -> Result<Revision, Error> {
+    let prefix = inside(barrier, "in/");
+    let (start, end) = prefix_range(&prefix);
+    let listing = Listing {
+        start,
+        end,
+        limit: SAMPLE_PARTIES as usize,
+        ..Listing::default()
+    };
+    let sample = Box::pin(frontend.list(&listing, Revision(0), deadline)).await?;
+    let is_earlier = |item: &Item| {
+        item.record
+            .as_ref()
+            .is_some_and(|it| it.create_revision < left)
+    };
+    // Only a round that is known to continue uses the follower, so a wait of zero never misses the end of a round.
+    if sample.next.is_none() || !sample.items.iter().any(is_earlier) {
+        return watch_parties(frontend, &prefix, left, until, deadline).await;
+    }
+    // This watch counts toward the user's limit, and ends when the user loses the permission.
+    let after = frontend.granted(deadline).await?;
+    let mut own = RangeChanges::of_key(frontend, key, after, deadline).await?;
+    let mut drained = wait_until_drained(frontend, &prefix, left);
+    loop {
+        tokio::select! {
+            biased;
+            revision = drained.turn() => return revision.ok_or_else(stopping),
+            changed = own.next() => drop(changed?),
+            () = tokio::time::sleep_until(until) => return Err(Error::LeftEarly),
+        }
+    }
+}
+
+fn stopping() -> Error {
+    Error::Store(caucus_router::Error {
+        reason: Reason::Unavailable("the node is stopping".to_owned()),
+        outcome: Outcome::Read,
+    })
+}
+
+/// Like [`finish_round`], with the request's own scan and watch of all parties.
+async fn watch_parties(
+    frontend: &Frontend,
+    prefix: &Bytes,
     left: u64,
     until: Instant,
     deadline: Instant,
 ) -> Result<Revision, Error> {
     // A party that entered later belongs to the next round. That round can already have started, if others saw this one
     // finish first.
-    let (prefix, mut parties) = (inside(barrier, "in/"), EarlierParties::before(left));
+    let mut parties = EarlierParties::before(left);
     let visit = |item: Item| parties.load(&item.key, &item.record.unwrap_or_default());
     let (mut revision, mut changes) =
-        RangeChanges::after_scan(frontend, &prefix, deadline, visit).await?;
+        RangeChanges::after_scan(frontend, prefix, deadline, visit).await?;
     while !parties.is_empty() {
         let changed = timeout_at(until, changes.next()).await;
         let (at, events) = changed.map_err(|_| Error::LeftEarly)??;

@@ -46,7 +46,12 @@ pub(super) enum Command {
         created: u64,
         notify: oneshot::Sender<QueueWaitResult>,
     },
-    /// Deregisters the cancelled waiters of an entry.
+    /// Registers a waiter for the removal of all keys that were created before a revision, which changed the queue.
+    Drain {
+        before: u64,
+        notify: oneshot::Sender<Revision>,
+    },
+    /// Deregisters the cancelled waiters of a revision.
     Leave(u64),
     Query(QueueQuery),
 }
@@ -60,6 +65,8 @@ pub(super) struct QueueFollower {
     position: u64,
     /// The waiters of each entry. The same lease may wait more than once.
     waiting: BTreeMap<u64, Vec<oneshot::Sender<QueueWaitResult>>>,
+    /// The waiters of [`Command::Drain`], by revision.
+    draining: BTreeMap<u64, Vec<oneshot::Sender<Revision>>>,
     queries: Vec<QueueQuery>,
     last_command_at: Instant,
     backoff: Backoff,
@@ -81,6 +88,7 @@ impl QueueFollower {
                 |seen| QueueOrder::of(queue.share, &seen.items),
             ),
             waiting: BTreeMap::new(),
+            draining: BTreeMap::new(),
             queries: Vec::new(),
             last_command_at: Instant::now(),
             backoff: BACKOFF,
@@ -99,7 +107,7 @@ impl QueueFollower {
                 self.take_commands();
                 // Their callers read the queue themselves.
                 self.queries.clear();
-                if self.waiting.is_empty() && self.ends() {
+                if !self.has_waiters() && self.ends() {
                     return;
                 }
             }
@@ -124,10 +132,11 @@ impl QueueFollower {
         loop {
             self.take_commands();
             self.notify_holders();
+            self.notify_drained();
             self.answer_queries();
             let idle_until = self.last_command_at + IDLE_MAX;
             let is_useful = !self.queries.is_empty() || self.line.key_count() > SAMPLE_ENTRIES;
-            let stays = !self.waiting.is_empty() || (is_useful && Instant::now() < idle_until);
+            let stays = self.has_waiters() || (is_useful && Instant::now() < idle_until);
             if !stays && self.ends() {
                 return true;
             }
@@ -137,7 +146,7 @@ impl QueueFollower {
                     // Unreachable in practice, because the registry holds a sender while the follower runs.
                     None => return true,
                 },
-                () = sleep_until(idle_until), if self.waiting.is_empty() => {}
+                () = sleep_until(idle_until), if !self.has_waiters() => {}
                 message = watches.next() => match message.update {
                     WatchUpdate::Events { events, through } => {
                         for event in events {
@@ -192,14 +201,30 @@ impl QueueFollower {
                     self.waiting.entry(created).or_default().push(notify);
                 }
             }
-            Command::Leave(created) => {
-                if let Some(waits) = self.waiting.get_mut(&created) {
-                    waits.retain(|notify| !notify.is_closed());
-                    if waits.is_empty() {
-                        self.waiting.remove(&created);
-                    }
-                }
+            Command::Drain { before, notify } => {
+                self.draining.entry(before).or_default().push(notify);
             }
+            Command::Leave(revision) => {
+                remove_cancelled(&mut self.waiting, revision);
+                remove_cancelled(&mut self.draining, revision);
+            }
+        }
+    }
+
+    fn has_waiters(&self) -> bool {
+        !self.waiting.is_empty() || !self.draining.is_empty()
+    }
+
+    fn notify_drained(&mut self) {
+        if self.draining.is_empty() {
+            return;
+        }
+        // A key that was created after `position` may still precede a waiter's revision.
+        let drained = self.position.min(self.line.oldest().unwrap_or(u64::MAX));
+        while let Some(waits) = self.draining.first_entry()
+            && *waits.key() <= drained
+        {
+            notify(waits.remove(), Revision(self.position));
         }
     }
 
@@ -247,8 +272,17 @@ impl QueueFollower {
     }
 }
 
+fn remove_cancelled<T>(waiting: &mut BTreeMap<u64, Vec<oneshot::Sender<T>>>, revision: u64) {
+    if let Some(waits) = waiting.get_mut(&revision) {
+        waits.retain(|notify| !notify.is_closed());
+        if waits.is_empty() {
+            waiting.remove(&revision);
+        }
+    }
+}
+
 /// Notifies the waiters that are still listening.
-fn notify(waits: Vec<oneshot::Sender<QueueWaitResult>>, turn: QueueWaitResult) {
+fn notify<T: Copy>(waits: Vec<oneshot::Sender<T>>, turn: T) {
     for notify in waits {
         _ = notify.send(turn);
     }

@@ -153,6 +153,15 @@ impl QueueOrder {
         ahead.into_values().collect()
     }
 
+    /// Returns the lowest create revision of a key.
+    pub(super) fn oldest(&self) -> Option<u64> {
+        // Keys that one transaction created share an entry.
+        match self.entries.len() == self.created.len() {
+            true => self.entries.keys().next().copied(),
+            false => self.created.values().min().copied(),
+        }
+    }
+
     /// Returns the number of keys.
     pub(super) fn key_count(&self) -> usize {
         self.created.len()
@@ -308,6 +317,16 @@ mod tests {
         line.set(&Bytes::from("k0"), None);
         line.set(&Bytes::from("k1"), Some(&record(2, b'w')));
         assert_eq!(line.modes_ahead(5), [HoldMode::Exclusive, two]);
+    }
+
+    #[test]
+    fn the_oldest_key_survives_the_removal_of_a_key_with_its_revision() {
+        let mut line = line("ww");
+        line.set(&Bytes::from("twin"), Some(&record(1, b'w')));
+        for (removed, oldest) in [("k0", Some(1)), ("twin", Some(2)), ("k1", None)] {
+            line.set(&Bytes::from(removed), None);
+            assert_eq!(line.oldest(), oldest, "{removed}");
+        }
     }
 
     #[test]

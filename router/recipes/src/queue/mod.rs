@@ -127,24 +127,25 @@ fn followed(frontend: &Frontend) -> MutexGuard<'_, HashMap<Bytes, mpsc::Unbounde
 }
 
 /// A registered waiter. Dropping it cancels the wait.
-pub(crate) struct QueueWaiter {
-    receiver: oneshot::Receiver<QueueWaitResult>,
-    created: u64,
+pub(crate) struct QueueWaiter<T = QueueWaitResult> {
+    receiver: oneshot::Receiver<T>,
+    /// The revision under which the follower has registered the waiter.
+    revision: u64,
     commands: mpsc::UnboundedSender<Command>,
 }
 
-impl QueueWaiter {
+impl<T> QueueWaiter<T> {
     /// Returns the result of the wait, or `None` if the router is shutting down. Cancel safe.
-    pub(crate) async fn turn(&mut self) -> Option<QueueWaitResult> {
+    pub(crate) async fn turn(&mut self) -> Option<T> {
         (&mut self.receiver).await.ok()
     }
 }
 
-impl Drop for QueueWaiter {
+impl<T> Drop for QueueWaiter<T> {
     fn drop(&mut self) {
         self.receiver.close();
         // If the follower has stopped, there is nothing to deregister.
-        _ = self.commands.send(Command::Leave(self.created));
+        _ = self.commands.send(Command::Leave(self.revision));
     }
 }
 
@@ -179,8 +180,32 @@ fn wait_in(
     let commands = send_to_follower(frontend, queue, seen, Command::Wait { created, notify });
     QueueWaiter {
         receiver,
-        created,
+        revision: created,
         commands,
+    }
+}
+
+/// Registers a waiter for the removal of all keys under a prefix that were created before `before`, a revision that
+/// changed the prefix. The result is a revision at which none of them remains.
+pub(crate) fn wait_until_drained(
+    frontend: &Frontend,
+    prefix: &Bytes,
+    before: u64,
+) -> QueueWaiter<Revision> {
+    let (notify, receiver) = oneshot::channel();
+    let (queue, command) = (exclusive_queue(prefix), Command::Drain { before, notify });
+    QueueWaiter {
+        receiver,
+        revision: before,
+        commands: send_to_follower(frontend, &queue, None, command),
+    }
+}
+
+/// Returns a queue in which only the order of the keys matters.
+fn exclusive_queue(prefix: &Bytes) -> WaitQueue {
+    WaitQueue {
+        prefix: prefix.clone(),
+        share: |_| HoldMode::Exclusive,
     }
 }
 
@@ -221,10 +246,7 @@ pub(crate) async fn followed_ahead(
     prefix: &Bytes,
     revisions: (u64, u64),
 ) -> Option<usize> {
-    let queue = WaitQueue {
-        prefix: prefix.clone(),
-        share: |_| HoldMode::Exclusive,
-    };
+    let queue = exclusive_queue(prefix);
     let position = followed_position(frontend, &queue, revisions, SearchFrom::Front).await?;
     Some(position.ahead)
 }
