@@ -49,8 +49,9 @@ impl Remote {
     fn submit(&self, request: Request) -> Result<Pending, CallError> {
         let node = match &request.body {
             Some(RequestBody::List(list)) if list.revision > 0 && !list.count_only => &self.bulk,
+            // The backlog is tested first, because the classification decodes a write.
             Some(body)
-                if body.is_liveness() && self.main.has_backlog() && self.liveness.is_up() =>
+                if self.main.has_backlog() && body.is_liveness() && self.liveness.is_up() =>
             {
                 &self.liveness
             }

@@ -118,12 +118,16 @@ impl ReplicaHandle {
 
     /// Queues a read that requires leadership confirmation.
     pub(crate) fn read(&self, request: Request, deadline: Instant, caller: Caller) {
-        let queue = match request.is_liveness() {
-            true => &self.liveness_reads,
-            false => &self.reads,
-        };
+        let queue = self.read_lane(&request);
         if let Some(job) = read_job(request, deadline, caller) {
             enqueue(queue, job);
+        }
+    }
+
+    fn read_lane(&self, request: &Request) -> &mpsc::Sender<ReadJob> {
+        match request.is_liveness() {
+            true => &self.liveness_reads,
+            false => &self.reads,
         }
     }
 
@@ -145,6 +149,7 @@ impl ReplicaHandle {
             return caller.fail(Failure::NotLeader { leader: None });
         }
         let is_sequential = request.read_mode() == ReadMode::Sequential;
+        let leader_queue = self.read_lane(&request);
         let Some(job) = read_job(request, deadline, caller) else {
             return;
         };
@@ -152,7 +157,7 @@ impl ReplicaHandle {
             return self.reading.serve_local_state(job);
         }
         match leadership.here {
-            true => enqueue(&self.reads, job),
+            true => enqueue(leader_queue, job),
             false => enqueue(&self.local_reads.queue, job),
         }
     }

@@ -349,7 +349,7 @@ impl Shard {
             others.clone(),
             driven.clone(),
             writes.clone(),
-            reads.clone(),
+            [reads.clone(), liveness_reads.clone()],
             self.inner.revisions.clone(),
             self.inner.parts.maps.clone(),
         );

@@ -9,7 +9,7 @@ use caucus_api::shard::{
 };
 use caucus_api::txn::TxnBuilder;
 use caucus_api::{Failure, Groups, ReplyBody, RequestBody, WriteAction};
-use caucus_ring::VnodeSet;
+use caucus_ring::{GroupId, VnodeSet};
 use prost::Message;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, advance};
@@ -133,6 +133,34 @@ async fn probes_and_keepalives_pass_full_queues() {
     assert!(keys(probe.reply().await).is_empty());
     let renewed = keepalive.reply().await.body;
     assert!(matches!(renewed, Some(ReplyBody::Leases(it)) if it.leases.len() == 1));
+    cluster.end().await;
+}
+
+#[tokio::test]
+async fn point_reads_of_recipe_entries_pass_a_full_queue() {
+    let options = Options {
+        queue_reads_max: 1,
+        ..without_oracle_timeout()
+    };
+    let cluster = TestShardCluster::start(1, options).await;
+    let (map, other) = (cluster.map(), cluster.key(1, 0));
+    let mut keys = (0..1000).map(|n| Bytes::from(format!("/@service/web{n}/key")));
+    let key = keys.find(|key| map.locate(key).1 == GroupId(1)).unwrap();
+    let at_least = outcome(cluster.call(cluster.put(&key, "x")).await).revision;
+    let txn = WriteAction::Txn(TxnBuilder::new().read(&key).build());
+    let txn = cluster.write(&key, txn).encode_to_vec();
+    let txn = Request {
+        at_least,
+        ..cluster.request(RequestBody::Write(txn.into()))
+    };
+    // The transaction's task queues its read after the gets, and before the group takes them.
+    let txn = cluster.send(1, txn);
+    let [queued, refused] = [(); 2].map(|()| cluster.send(1, cluster.get(&other)));
+    assert!(matches!(failure(refused.reply().await), Failure::Busy(_)));
+    assert_eq!(done(txn.reply().await).answers.len(), 1);
+    assert_eq!(value(queued.reply().await), None);
+    let [_queued, get] = [&other, &key].map(|key| cluster.send(1, cluster.get(key)));
+    assert!(value(get.reply().await).is_some());
     cluster.end().await;
 }
 

@@ -63,6 +63,8 @@ pub(crate) struct TxnCoordinator {
     parts: Arc<Inner>,
     /// In a [`metered`](Self::metered) handle: the read cost of all its steps.
     scanned_bytes: Option<Arc<AtomicU64>>,
+    /// Whether the handle's reads use the liveness lane.
+    is_liveness: bool,
 }
 
 struct Inner {
@@ -71,11 +73,14 @@ struct Inner {
     driven: Arc<LiveAttempts>,
     writes: WriteSender,
     reads: mpsc::Sender<ReadJob>,
+    liveness_reads: mpsc::Sender<ReadJob>,
     maps: watch::Receiver<Option<Arc<ClusterMap>>>,
     names: AttemptIds,
     /// The ages of the requests that have failed recently.
     ages: Mutex<RetryMemory<TxnAge>>,
     waiting: Arc<Semaphore>,
+    /// The places of read-only liveness transactions, which ordinary ones cannot take.
+    liveness_waiting: Arc<Semaphore>,
     driving: Arc<Semaphore>,
 }
 
@@ -85,7 +90,7 @@ impl TxnCoordinator {
         others: Arc<dyn OtherGroups>,
         driven: Arc<LiveAttempts>,
         writes: WriteSender,
-        reads: mpsc::Sender<ReadJob>,
+        [reads, liveness_reads]: [mpsc::Sender<ReadJob>; 2],
         revisions: Revisions,
         maps: watch::Receiver<Option<Arc<ClusterMap>>>,
     ) -> TxnCoordinator {
@@ -96,13 +101,16 @@ impl TxnCoordinator {
                 driven,
                 writes,
                 reads,
+                liveness_reads,
                 maps,
                 names: AttemptIds::new(revisions),
                 ages: Mutex::default(),
                 waiting: Arc::new(Semaphore::new(WAITING_MAX)),
+                liveness_waiting: Arc::new(Semaphore::new(WAITING_MAX)),
                 driving: Arc::new(Semaphore::new(DRIVING_MAX)),
             }),
             scanned_bytes: None,
+            is_liveness: false,
         }
     }
 
@@ -111,6 +119,7 @@ impl TxnCoordinator {
         TxnCoordinator {
             parts: self.parts.clone(),
             scanned_bytes: Some(Arc::default()),
+            is_liveness: false,
         }
     }
 
@@ -304,7 +313,11 @@ impl TxnCoordinator {
     ) -> Result<ReplyBody, Failure> {
         let (caller, answer) = Caller::here();
         let job = ReadJob::new(caller, rules_version, what, deadline);
-        if self.parts.reads.try_send(job).is_err() {
+        let lane = match self.is_liveness {
+            true => &self.parts.liveness_reads,
+            false => &self.parts.reads,
+        };
+        if lane.try_send(job).is_err() {
             RequestQueue::Read.count_shed(ShedCause::Full);
             return Err(queue_is_full("reads"));
         }

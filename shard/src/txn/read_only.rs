@@ -19,13 +19,21 @@ impl TxnCoordinator {
     /// Serves a read-only transaction. With `unsure`, the transaction may turn out to write, which the reply then
     /// reports.
     pub(crate) fn read_only(&self, mut job: WriteJob, unsure: bool) {
-        let Ok(place) = self.parts.waiting.clone().try_acquire_owned() else {
+        let is_liveness = job.is_liveness && !unsure;
+        let places = match is_liveness {
+            true => &self.parts.liveness_waiting,
+            false => &self.parts.waiting,
+        };
+        let Ok(place) = places.clone().try_acquire_owned() else {
             RequestQueue::Transaction.count_shed(ShedCause::Full);
             return job
                 .caller
                 .fail(Failure::Busy("read-only transactions".to_owned()));
         };
-        let this = self.metered();
+        let this = TxnCoordinator {
+            is_liveness,
+            ..self.metered()
+        };
         tokio::spawn(async move {
             let (at, encoded, deadline) = (job.caller.at_least, job.encoded.clone(), job.deadline);
             let read = this.read_as_of(encoded, at, deadline).await;

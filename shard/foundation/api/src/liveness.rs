@@ -2,20 +2,24 @@
 //!
 //! A *liveness* request keeps a lease, a session or a replica from being considered dead, or releases what others wait for.
 
+use prost::Message as _;
+
 use crate::shard::lease_call::Call;
 use crate::shard::{List, Operation, Request, Txn, Write};
 use crate::{LeaseStepKind, RequestBody, TxnOp, WriteAction};
 
+/// The prefix of recorded responses.
+const RESPONSES: &str = "/@request/";
 /// The prefixes of the keys by which recipes coordinate their clients, and of recorded responses.
 const COORDINATION: [&str; 6] = [
     "/@barrier/",
     "/@election/",
     "/@lock/",
     "/@member/",
-    "/@request/",
+    RESPONSES,
     "/@service/",
 ];
-/// The maximum number of operations in a client's liveness write.
+/// The maximum number of operations in a client's liveness transaction.
 const OPERATIONS_MAX: usize = 4;
 
 impl Request {
@@ -26,7 +30,7 @@ impl Request {
 }
 
 impl RequestBody {
-    /// Whether this is a liveness request. An encoded write never is; see [`Write::is_liveness`].
+    /// Whether this is a liveness request. An encoded write is one only if it just reads; see [`Write::is_liveness`].
     pub fn is_liveness(&self) -> bool {
         match self {
             // A user's keepalive first looks up the owner of its lease.
@@ -35,6 +39,10 @@ impl RequestBody {
                 Some(Call::KeepAlive(_) | Call::Show(_) | Call::Revoke(_) | Call::RevokeChecked(_))
             ),
             RequestBody::List(list) => is_probe(list),
+            RequestBody::Get(get) => is_held(&get.key),
+            RequestBody::Write(encoded) => Write::decode(encoded.clone()).is_ok_and(
+                |write| matches!(&write.action, Some(WriteAction::Txn(txn)) if reads_held_keys(txn)),
+            ),
             body => matches!(body, RequestBody::ReadIndex(_) | RequestBody::CheckTxn(_)),
         }
     }
@@ -46,9 +54,10 @@ fn is_probe(list: &List) -> bool {
 }
 
 impl Write {
-    /// Whether the write resumes a session, releases a recipe's entry, or is a leader's step on a lease.
+    /// Whether the write resumes a session, reads or releases a recipe's entry, or is a leader's step on a lease.
     pub fn is_liveness(&self) -> bool {
         match &self.action {
+            Some(WriteAction::Txn(txn)) if reads_held_keys(txn) => true,
             Some(WriteAction::Txn(txn)) => {
                 txn.otherwise.is_empty()
                     && (1..=OPERATIONS_MAX).contains(&txn.then.len())
@@ -73,6 +82,26 @@ fn coordinates(key: &[u8]) -> bool {
     COORDINATION
         .iter()
         .any(|prefix| key.starts_with(prefix.as_bytes()))
+}
+
+/// Whether a heartbeat or a release may have to read the key first. Ordinary requests read the recorded responses.
+fn is_held(key: &[u8]) -> bool {
+    coordinates(key) && !key.starts_with(RESPONSES.as_bytes())
+}
+
+/// Whether a transaction consists of a few point reads of recipes' entries.
+fn reads_held_keys(txn: &Txn) -> bool {
+    let reads_held_key = |operation: &Operation| match &operation.operation {
+        Some(TxnOp::Range(read)) => read
+            .span
+            .as_ref()
+            .is_some_and(|span| !span.range && is_held(&span.start)),
+        Some(_) | None => false,
+    };
+    txn.compares.is_empty()
+        && txn.otherwise.is_empty()
+        && (1..=OPERATIONS_MAX).contains(&txn.then.len())
+        && txn.then.iter().all(reads_held_key)
 }
 
 fn resumes_or_releases(operation: &Operation) -> bool {
@@ -106,8 +135,35 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::shard::{Abort, Delete, Put};
-    use crate::txn::{TxnBuilder, lease_step};
+    use crate::shard::{Abort, Delete, Put, RangeRead};
+    use crate::txn::{TxnBuilder, below, lease_step};
+
+    #[test]
+    fn only_a_few_point_reads_of_recipe_entries_have_priority() {
+        let [held, response, other] = ["/@service/web/a", "/@request/a", "/a"].map(Bytes::from);
+        let reads = |count: usize| (0..count).fold(TxnBuilder::new(), |txn, _| txn.read(&held));
+        let range = RangeRead {
+            span: Some(below(&held)),
+            ..RangeRead::default()
+        };
+        for (txn, expected) in [
+            (reads(OPERATIONS_MAX), true),
+            (reads(OPERATIONS_MAX + 1), false),
+            (reads(1).read(&response), false),
+            (reads(1).read(&other), false),
+            (reads(1).range(range), false),
+            (reads(1).if_none(&other), false),
+            (reads(1).put(&held, Put::default()), false),
+        ] {
+            let write = Write {
+                action: Some(WriteAction::Txn(txn.build())),
+                ..Write::default()
+            };
+            let body = RequestBody::Write(write.encode_to_vec().into());
+            assert_eq!(write.is_liveness(), expected, "{write:?}");
+            assert_eq!(body.is_liveness(), expected, "{write:?}");
+        }
+    }
 
     #[test]
     fn lease_steps_and_releases_have_priority_and_only_ordinary_puts_are_shed() {
