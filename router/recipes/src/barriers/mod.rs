@@ -24,7 +24,7 @@ use caucus_api::txn::{TxnBuilder, below};
 use caucus_metrics::BackgroundTask;
 use caucus_ring::Revision;
 use caucus_router::{Completion, IdempotencyKey, LeaseError, Listing, Outcome, Reason, Transacted};
-use tokio::time::{Instant, interval_at, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use self::round::EarlierParties;
 use super::mirror::{Mirror, RangeChanges, prefix_range, scan_prefix};
@@ -299,6 +299,33 @@ impl Party {
         until: Instant,
         deadline: Instant,
     ) -> Result<Revision, Error> {
+        // In a crowd, the reads of the wait can outlast a short TTL.
+        let renewals = async {
+            loop {
+                sleep(Duration::from_secs(ttl_s) / 3).await;
+                if let Err(error) = self.alive().await {
+                    break error;
+                }
+            }
+        };
+        let started = tokio::select! {
+            biased;
+            started = self.await_round(parties, until, deadline) => started?,
+            error = renewals => return Err(error),
+        };
+        match started {
+            Some(revision) => self.alive().await.map(|()| revision),
+            None => self.time_out().await,
+        }
+    }
+
+    /// Returns a revision at which the round has started, or `None` at `until`.
+    async fn await_round(
+        &self,
+        parties: usize,
+        until: Instant,
+        deadline: Instant,
+    ) -> Result<Option<Revision>, Error> {
         let (system, ready) = (self.frontend.as_system(), self.under("ready"));
         // A watch on all parties would be quadratic. Only one of the two watches counts toward the user's limit.
         let after = self.frontend.granted(deadline).await?;
@@ -321,17 +348,11 @@ impl Party {
         if found.held && started.is_none() && self.position(found.ranged(1)).await? >= parties {
             self.start_round(parties).await?;
         }
-        let every = Duration::from_secs(ttl_s) / 3;
-        let mut turns = interval_at(Instant::now() + every, every);
         while found.held && started.is_none() {
             let changed = tokio::select! {
                 changed = round.next() => changed,
                 changed = own.next() => changed,
-                _ = turns.tick() => {
-                    self.alive().await?;
-                    continue;
-                }
-                () = tokio::time::sleep_until(until) => return self.time_out().await,
+                () = tokio::time::sleep_until(until) => return Ok(None),
             };
             changed?;
             // The two watches are not ordered, so one read decides.
@@ -343,8 +364,7 @@ impl Party {
         let Some(started) = started else {
             return Err(self.lost().await);
         };
-        self.alive().await?;
-        Ok(after.max(Revision(started.create_revision)))
+        Ok(Some(after.max(Revision(started.create_revision))))
     }
 
     /// Returns the number of parties up to this one, at some revision since it entered.
