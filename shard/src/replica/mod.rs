@@ -110,9 +110,14 @@ impl LocalReplica {
 
     /// Whether the cluster has the format level at which idempotency records take no memory.
     pub(crate) fn indexes_requests(&self) -> bool {
+        self.supports(FormatLevel::Release0_6)
+    }
+
+    /// Whether the cluster has reached a format level.
+    pub(crate) fn supports(&self, level: FormatLevel) -> bool {
         let map = self.maps.borrow();
         map.as_ref()
-            .is_some_and(|map| map.pending().supports(FormatLevel::Release0_6))
+            .is_some_and(|map| map.pending().supports(level))
     }
 }
 

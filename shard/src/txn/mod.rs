@@ -182,9 +182,7 @@ impl TxnCoordinator {
 
     /// Whether the cluster has reached a format level.
     pub(crate) fn supports(&self, level: FormatLevel) -> bool {
-        let map = self.parts.maps.borrow();
-        map.as_ref()
-            .is_some_and(|map| map.pending().supports(level))
+        self.parts.replica.supports(level)
     }
 
     /// Returns the format level for a new batch, or 0 while batches name none.

@@ -23,9 +23,7 @@ const RANGE_BYTES_MAX: usize = 256 << 10;
 
 /// Whether the cluster's format level allows the reports of holds and of unread changes.
 pub(super) fn supports_reports(replica: &LocalReplica) -> bool {
-    let map = replica.maps.borrow();
-    map.as_ref()
-        .is_some_and(|map| map.pending().supports(FormatLevel::Release0_6))
+    replica.supports(FormatLevel::Release0_6)
 }
 
 /// The schedule of one session's reports during a hold.
