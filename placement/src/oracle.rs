@@ -8,7 +8,7 @@
 //!
 //! A round confirms leadership for the requests that arrived before it began. Later requests wait for the next round.
 //! The ceiling is raised in the background long before it is reached, so a grant waits for the log only under a new
-//! leader whose first raise is not yet applied.
+//! leader whose first raise is not yet applied. A new leader also logs the revisions that it skips before it answers.
 //!
 //! A request that carries its own leadership confirmation bypasses the queue, unless the ceiling needs raising.
 
@@ -16,12 +16,13 @@ use std::collections::VecDeque;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
+use caucus_api::holds::{HoldCommand, SkippedRevisions};
 use caucus_metrics::BackgroundTask;
 use caucus_metrics::GaugeGuard;
 use caucus_peer::Batching;
 use caucus_planted as planted;
 use caucus_raft::{ConfirmError, Confirmed, Group};
-use caucus_ring::Revision;
+use caucus_ring::{FormatLevel, Revision};
 use caucus_sync::Mutex;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -32,7 +33,7 @@ use crate::catalog::Command;
 use crate::grants::{Block, EMPTY, Grants, Raise};
 use crate::metrics;
 use crate::parts::{PlacementClock, PlacementParts};
-use crate::propose::propose;
+use crate::propose::{ProposalError, propose};
 use crate::time_recorder::PendingMarks;
 use crate::view::CatalogView;
 
@@ -93,6 +94,35 @@ impl OracleShared {
             self.marks.granted(frontier);
         }
         grants
+    }
+
+    /// Returns the revisions that `term` skips by starting at the ceiling, unless the term has started. The last time mark
+    /// stands for the last grant of the previous leader, so the range can include grants, which only keeps more history.
+    fn skipped_by(&self, term: u64) -> Option<SkippedRevisions> {
+        if self.grants().term() == Some(term) || self.view.frontier().is_active {
+            return None;
+        }
+        let has_skips = self.view.map()?.pending().supports(FormatLevel::Release0_5);
+        let after = self.view.times().last().map_or(EMPTY, |mark| mark.revision);
+        let through = self.view.applied().ceiling.0;
+        (has_skips && after < through).then_some(SkippedRevisions { after, through })
+    }
+
+    /// Logs the skip of a new term, so that retention by count never sees the ceiling without it (protocols.md §20).
+    async fn announce_skip(&self, group: &Group, term: u64) -> Result<(), OracleError> {
+        let Some(skipped) = self.skipped_by(term) else {
+            return Ok(());
+        };
+        match propose(group, term, &Command::Holds(HoldCommand::Skip(skipped))).await {
+            Ok(_) => Ok(()),
+            Err(ProposalError::NotLeader { leader }) => Err(OracleError::NotLeader { leader }),
+            Err(error @ (ProposalError::Unknown(_) | ProposalError::Refused(_))) => {
+                BackgroundTask::Oracle.retries(format_args!("cannot record a skip: {error:?}"));
+                Err(OracleError::Unavailable(
+                    "failed to record the skipped revisions".to_owned(),
+                ))
+            }
+        }
     }
 
     /// Calls [`Grants::confirmed`]. A new term marks its starting revision, which bounds the time of the grants that
@@ -302,6 +332,10 @@ impl Rounds {
         if planted::is(planted::CONFIRMED_BY_EARLIER_ROUND) {
             let late = std::iter::from_fn(|| self.queue.try_recv().ok());
             self.waiting.extend(late);
+        }
+        let announced = self.stock.announce_skip(&self.group, confirmed.term).await;
+        if let Err(error) = announced {
+            return self.deny(&error);
         }
         if !self.stock.confirmed(confirmed.term) {
             return self.deny(&OracleError::NotLeader { leader: None });

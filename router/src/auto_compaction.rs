@@ -1,8 +1,8 @@
 //! Automatic compaction, and the samples of revisions that compaction by age needs.
 //!
 //! The *collector* runs on the node that leads the placement group. It removes history up to the retention limit or, without
-//! one, up to the floor, as far as the holds allow (protocols.md §20). The other nodes sample revisions too, so that the next
-//! leader knows their age.
+//! one, up to the floor, as far as the holds allow (protocols.md §20). Every node samples revisions in memory, and
+//! the leader also advances the catalog's retention clock, so that their age survives restarts.
 //!
 //! A recovery needs the history of all groups since the loss of a quorum. Compaction therefore pauses while a group is
 //! unavailable, and for some hours after a group recovery. If history below the floor waits for removal, a nearly full
@@ -10,6 +10,7 @@
 
 mod hold_tracker;
 mod interrupted;
+mod retention_clock;
 
 use std::collections::BTreeSet;
 use std::sync::MutexGuard;
@@ -71,6 +72,7 @@ impl Router {
             tokio::join!(
                 pause_after_recoveries,
                 self.follow_retention(keeps),
+                self.advance_retention_clock(keeps, &as_leader),
                 self.collect(&as_leader),
                 self.complete_compactions(&as_leader),
                 self.complete_recoveries(&as_leader)
@@ -109,12 +111,13 @@ impl Router {
 
     async fn update_due(&self, mut keeps: Retention, deadline: Instant) -> Result<(), Error> {
         let newest = self.granted(deadline).await?;
+        // The holds are read second, so they include every skip up to `newest`.
+        let holds = self.holds(deadline).await?;
         if keeps.revisions > 0 {
-            // The holds are read second, so they include every skip up to `newest`.
-            let holds = self.holds(deadline).await?;
             keeps.revisions = holds.distance_of(keeps.revisions, newest.0);
         }
-        let due = keeps.due(&self.shared.granted.timeline, Instant::now(), newest);
+        let aged = Revision(holds.revision_older_than(keeps.age));
+        let due = keeps.due(&self.shared.granted.timeline, aged, Instant::now(), newest);
         self.auto_compaction().due = due.unwrap_or_default();
         Ok(())
     }

@@ -38,10 +38,12 @@ impl Retention {
         turn.clamp(INTERVAL_MIN, INTERVAL_MAX)
     }
 
-    /// Records the newest revision, and returns the revision up to which history may be compacted.
+    /// Records the newest revision, and returns the revision up to which history may be compacted. `aged` is a revision
+    /// that is old enough by the retention clock.
     pub(crate) fn due(
         &self,
         timeline: &Timeline,
+        aged: Revision,
         now: Instant,
         newest: Revision,
     ) -> Option<Revision> {
@@ -50,8 +52,8 @@ impl Retention {
         let by_age = (!self.age.is_zero()).then(|| {
             timeline.record(now, newest);
             match timeline.lookup(now, self.age) {
-                AgeLookup::Found { revision, .. } => revision,
-                AgeLookup::Unknown { .. } => Revision(0),
+                AgeLookup::Found { revision, .. } => revision.max(aged),
+                AgeLookup::Unknown { .. } => aged,
             }
         });
         let due = by_count.into_iter().chain(by_age).min();
@@ -87,7 +89,7 @@ mod tests {
     /// Returns [`Retention::due`] bound to a new timeline.
     fn retention(revisions: u64, age: u64) -> impl Fn(Instant, Revision) -> Option<Revision> {
         let (age, timeline) = (Duration::from_secs(age), Timeline::default());
-        move |now, newest| Retention { revisions, age }.due(&timeline, now, newest)
+        move |now, newest| Retention { revisions, age }.due(&timeline, Revision(0), now, newest)
     }
 
     #[test]
@@ -127,6 +129,16 @@ mod tests {
         assert_eq!(due(at(60), Revision(30)), Some(Revision(10)));
         assert_eq!(due(at(99), Revision(40)), Some(Revision(10)));
         assert_eq!(due(at(100), Revision(50)), Some(Revision(20)));
+    }
+
+    #[test]
+    fn a_restarted_node_uses_the_retention_clock() {
+        let (age, now) = (Duration::from_secs(60), Instant::now());
+        for (revisions, expected) in [(0, 450), (100, 400)] {
+            let keeps = Retention { revisions, age };
+            let due = keeps.due(&Timeline::default(), Revision(450), now, Revision(500));
+            assert_eq!(due, Some(Revision(expected)));
+        }
     }
 
     #[test]

@@ -1,8 +1,9 @@
 //! Maps an age to a revision, for compaction by age.
 //!
 //! A router samples the last granted revision. A sample gets its time when the response arrives, so its revision is at least
-//! as old as the sample. The samples are in memory and use the monotonic clock, so a restart loses them. Compaction does not
-//! use the recorded times of revisions, because a wall clock that jumps forward would then discard recent history.
+//! as old as the sample. The samples are in memory and use the monotonic clock, so a restart loses them; automatic compaction
+//! therefore also uses the catalog's retention clock. Compaction does not use the recorded times of revisions, because a wall
+//! clock that jumps forward would then discard recent history.
 
 use std::sync::MutexGuard;
 use std::time::Duration;

@@ -19,6 +19,9 @@ pub(super) fn apply(cluster: &mut CatalogCluster, command: &HoldCommand) -> Hand
     if command.needs_release_0_5() {
         level::needs(cluster, FormatLevel::Release0_5)?;
     }
+    if command.needs_release_0_6() {
+        level::needs(cluster, FormatLevel::Release0_6)?;
+    }
     let change = match cluster.holds.apply(command).map_err(Refusal::Hold)? {
         true => Change::Hidden,
         false => Change::Nothing,

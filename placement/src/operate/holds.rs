@@ -24,6 +24,9 @@ impl Placement {
             if command.needs_release_0_5() {
                 self.require(FormatLevel::Release0_5)?;
             }
+            if command.needs_release_0_6() {
+                self.require(FormatLevel::Release0_6)?;
+            }
             // The leader is confirmed, so a command without an effect needs no log entry.
             let answer = match self.view.holds().apply(&command) {
                 Ok(true) => self.try_propose(&Command::Holds(command)).await?.map(drop),

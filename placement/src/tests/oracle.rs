@@ -255,6 +255,29 @@ async fn a_store_keeps_its_first_revision_through_elections_until_the_first_gran
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_term_consumes_no_retained_revisions() {
+    let engines = [MemoryEngine::new()];
+    let mut members = start(&engines, 1).await;
+    let before = client(&members);
+    register(&before, &members, 1).await;
+    map_at(&before, &members[&1].addr, |map| map.has_owners()).await;
+    let level = FormatLevel::Release0_5.number();
+    log(&members[&1], Command::RaiseLevel(level)).await;
+    let first = block(&before, 20).await;
+    for _ in 0..3 {
+        members.remove(&1).unwrap().stop().await;
+        members = start(&engines, 1).await;
+        let after = client(&members);
+        let newest = last_granted(&after).await;
+        assert!(newest > first + 1000, "{newest}");
+        let distance = members[&1].placement.view().holds().distance_of(30, newest);
+        assert!(newest.saturating_sub(distance) < first, "{distance}");
+        block(&after, 1).await;
+    }
+    members.remove(&1).unwrap().stop().await;
+}
+
 async fn log(node: &PlacementTestNode, command: Command) {
     let term = node.group.leadership().term;
     propose(&node.group, term, &command).await.unwrap();

@@ -65,7 +65,7 @@ impl TimeTable {
     }
 
     /// Returns the newest mark.
-    pub(super) fn last(&self) -> Option<TimeMark> {
+    pub(crate) fn last(&self) -> Option<TimeMark> {
         self.tiers.iter().find_map(|tier| tier.back().copied())
     }
 

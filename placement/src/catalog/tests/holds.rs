@@ -1,10 +1,12 @@
 //! History holds in the catalog.
 
-use caucus_api::holds::{HistoryHolds, HoldCommand, HoldRefusal, NewHold};
-use caucus_ring::FormatLevel;
+use std::time::Duration;
+
+use caucus_api::holds::{HistoryHolds, HoldCommand, HoldRefusal, NewHold, RetentionTick};
+use caucus_ring::{FormatLevel, Revision};
 
 use super::{apply, grouped, registered};
-use crate::catalog::{Command, Refusal};
+use crate::catalog::{Catalog, Command, Refusal};
 
 const LEVEL: u32 = FormatLevel::HoldsAndFollowing.number();
 
@@ -46,4 +48,36 @@ fn an_upgraded_cluster_stores_holds_only_after_the_operator_enables_them() {
     }
     let field = b"\xe2\x01\x11\x08\x01\x2a\x0b\x0a\x01a\x10\x07\x18\x09\x20\x09\x28\x01\x30\x01";
     assert_eq!(catalog.encode(), [&before[..], field].concat());
+}
+
+#[test]
+fn a_catalog_of_level_13_stores_the_retention_clock_only_after_finalization() {
+    let tick = |from_ms, revision| {
+        Command::Holds(HoldCommand::Tick(RetentionTick {
+            from_ms,
+            elapsed_ms: 100,
+            revision,
+        }))
+    };
+    let pinned = b"\x82\x02\x08\x5a\x06\x08\x64\x10\x64\x18\x09";
+    assert_eq!(tick(100, 9).encode(), pinned);
+    let reopen = |catalog: &Catalog| Catalog::decode(&catalog.encode(), Revision(0)).unwrap();
+    let (mut catalog, needed, level) = (grouped(), 14, 13);
+    apply(&mut catalog, Command::RaiseLevel(level));
+    let before = catalog.encode();
+    let refused = apply(&mut catalog, tick(0, 7)).answer;
+    assert_eq!(refused, Err(Refusal::Level { needed, level }));
+    assert_eq!(catalog.encode(), before);
+
+    let mut catalog = reopen(&catalog);
+    assert_eq!(catalog.holds().unwrap().clock_ms(), 0);
+    for command in [Command::RaiseLevel(needed), tick(0, 7), tick(100, 9)] {
+        assert!(apply(&mut catalog, command).answer.is_ok());
+        catalog = reopen(&catalog);
+    }
+    let holds = catalog.holds().unwrap();
+    let samples = b"\x52\x04\x08\x07\x10\x64\x52\x05\x08\x09\x10\xc8\x01";
+    assert_eq!(prost::Message::encode_to_vec(holds), samples);
+    let older = [0, 100, 101].map(|ms| holds.revision_older_than(Duration::from_millis(ms)));
+    assert_eq!(older, [9, 7, 0]);
 }

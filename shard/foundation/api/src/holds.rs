@@ -5,7 +5,12 @@
 //!        removed      │  only for backups and undo  │  for all clients
 //! ```
 
+mod ages;
+
 use prost::{Message, Oneof};
+
+use self::ages::AgeSample;
+pub use self::ages::RetentionTick;
 
 /// The maximum number of holds.
 pub const HOLDS_MAX: usize = 64;
@@ -49,9 +54,12 @@ pub struct HistoryHolds {
     /// The revision at which the last full restore began, from format level 13. No undo returns to an earlier one.
     #[prost(uint64, tag = "9")]
     pub restored_at: u64,
+    /// The samples of the retention clock, oldest first, from format level 14.
+    #[prost(message, repeated, tag = "10")]
+    ages: Vec<AgeSample>,
 }
 
-/// The revisions that an import or a restore skips.
+/// The revisions that an import, a restore or a new placement leader skips.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct SkippedRevisions {
     /// The last revision before the range.
@@ -114,7 +122,7 @@ pub struct HoldCheckpoint {
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct HoldRequest {
     /// `None` if the command comes from a later release. An empty request is a query.
-    #[prost(oneof = "HoldCommand", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
+    #[prost(oneof = "HoldCommand", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
     pub command: Option<HoldCommand>,
 }
 
@@ -151,12 +159,20 @@ pub enum HoldCommand {
     /// Records the revision at which a full restore begins.
     #[prost(uint64, tag = "10")]
     Restore(u64),
+    /// Advances the retention clock, and records a revision at the new time.
+    #[prost(message, tag = "11")]
+    Tick(RetentionTick),
 }
 
 impl HoldCommand {
     /// Whether the command requires format level 13.
     pub fn needs_release_0_5(&self) -> bool {
         matches!(self, HoldCommand::Skip(_) | HoldCommand::Restore(_))
+    }
+
+    /// Whether the command requires format level 14.
+    pub fn needs_release_0_6(&self) -> bool {
+        matches!(self, HoldCommand::Tick(_))
     }
 }
 
@@ -256,6 +272,7 @@ impl HistoryHolds {
             HoldCommand::Override(is_on) => self.is_overridden = *is_on && self.is_enabled,
             HoldCommand::Skip(range) => self.skip(*range),
             HoldCommand::Restore(revision) => self.restored_at = self.restored_at.max(*revision),
+            HoldCommand::Tick(tick) => self.tick(*tick),
         }
         // A removal raises the floor of every group too.
         self.floor = self.floor.max(self.removable);

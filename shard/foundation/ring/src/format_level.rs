@@ -79,6 +79,7 @@ pub enum FormatLevel {
     ///
     /// - Requests: idempotency records have an index on disk, and keep their age in moves and promotions. A group stores
     ///   its time, and deletes expired records in bounded steps. Nodes report their limit on these records.
+    /// - History: the catalog stores the retention clock and its samples of revisions.
     Release0_6 = 14,
 }
 

@@ -1,7 +1,9 @@
 //! Applies commands to the state machine of the placement group, which does all of their validation.
 
 use caucus_accounts::{Access, FollowEnvelope};
-use caucus_api::holds::{HOLD_TTL_S_MAX, HoldCheckpoint, HoldCommand, NewHold, SkippedRevisions};
+use caucus_api::holds::{
+    HOLD_TTL_S_MAX, HoldCheckpoint, HoldCommand, NewHold, RetentionTick, SkippedRevisions,
+};
 use caucus_api::placement::TimeMark;
 use caucus_api::recovery::{CatalogRecovery, GroupMember, NodeStorage};
 use caucus_fuzz::StepBytes;
@@ -74,6 +76,7 @@ variants! { HoldCommand, d:
     3 Take(NewHold { name: d.text(), revision: d.u64(), ttl_s: d.usually(HOLD_TTL_S_MAX.into()) as u32 }),
     1 Checkpoint(HoldCheckpoint { serial: d.id(2), remaining_s: d.u32() }),
     1 Skip(SkippedRevisions { after: d.u64(), through: d.u64() }), 1 Restore(d.u64()),
+    1 Tick(RetentionTick { from_ms: d.id(2), elapsed_ms: d.u64(), revision: d.u64() }),
     1 Release(d.text()), 1 RaiseFloor(d.u64()), 1 Remove(d.u64()), 1 Force(d.u64()), 1 Override(d.flag())
 }
 

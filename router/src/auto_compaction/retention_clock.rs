@@ -1,0 +1,129 @@
+//! Advances the catalog's retention clock on the placement leader, from format level 14 (protocols.md §20).
+
+use std::time::Duration;
+
+use caucus_api::holds::{HistoryHolds, HoldCommand, RetentionTick};
+use caucus_metrics::BackgroundTask;
+use caucus_ring::FormatLevel;
+use tokio::time::{Instant, sleep};
+
+use super::{COLLECT_INTERVAL, LIMIT};
+use crate::retention::Retention;
+use crate::{Error, Router};
+
+/// Measures the time since the last tick, during one leadership.
+struct Stopwatch {
+    leads_since: Instant,
+    /// The retention clock.
+    clock_ms: u64,
+    /// A time at which the catalog already had `clock_ms`.
+    seen_at: Instant,
+}
+
+impl Stopwatch {
+    fn start(state: &HistoryHolds, now: Instant) -> Stopwatch {
+        Stopwatch {
+            leads_since: now,
+            clock_ms: state.clock_ms(),
+            seen_at: now,
+        }
+    }
+
+    fn restart(&mut self, state: &HistoryHolds, now: Instant) {
+        (self.clock_ms, self.seen_at) = (state.clock_ms(), now);
+    }
+
+    /// The intervals double up to `interval_max`, so that about half of even a short leadership counts.
+    fn is_due(&self, interval_max: Duration, now: Instant) -> bool {
+        let interval = (self.seen_at - self.leads_since).min(interval_max);
+        now - self.seen_at >= interval.max(COLLECT_INTERVAL)
+    }
+
+    fn tick(&self, revision: u64, now: Instant) -> HoldCommand {
+        HoldCommand::Tick(RetentionTick {
+            from_ms: self.clock_ms,
+            elapsed_ms: (now - self.seen_at).as_millis() as u64,
+            revision,
+        })
+    }
+}
+
+impl Router {
+    pub(super) async fn advance_retention_clock(
+        &self,
+        keeps: Retention,
+        as_leader: impl Fn() -> Option<HistoryHolds>,
+    ) {
+        if keeps.age.is_zero() {
+            return;
+        }
+        let mut leadership = None;
+        loop {
+            sleep(COLLECT_INTERVAL).await;
+            let Some(state) = as_leader().filter(|_| self.supports_retention_clock()) else {
+                leadership = None;
+                continue;
+            };
+            let now = Instant::now();
+            let stopwatch = leadership.get_or_insert_with(|| Stopwatch::start(&state, now));
+            if stopwatch.is_due(keeps.turn(), now)
+                && let Err(error) = self.log_tick(keeps, state, stopwatch).await
+            {
+                BackgroundTask::Compaction.retries(error);
+            }
+        }
+    }
+
+    fn supports_retention_clock(&self) -> bool {
+        let map = self.map();
+        map.is_some_and(|map| map.pending().supports(FormatLevel::Release0_6))
+    }
+
+    async fn log_tick(
+        &self,
+        keeps: Retention,
+        mut state: HistoryHolds,
+        stopwatch: &mut Stopwatch,
+    ) -> Result<(), Error> {
+        let deadline = Instant::now() + LIMIT;
+        let newest = self.granted(deadline).await?.0;
+        // An idle cluster stops logging once all of its revisions are old enough.
+        if state.revision_older_than(keeps.age) < newest {
+            let tick = stopwatch.tick(newest, Instant::now());
+            state = self.change_holds(tick, deadline).await?;
+        }
+        stopwatch.restart(&state, Instant::now());
+        // A short leadership can end before the next regular check.
+        self.update_due(keeps, deadline).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn history_ages_despite_frequent_restarts_and_never_too_fast() {
+        const END_S: u64 = 3000;
+        let (keep, interval_max) = (Duration::from_secs(1200), Duration::from_secs(60));
+        for term_s in [5, 30, 200, 10_000] {
+            let (mut state, start) = (HistoryHolds::default(), Instant::now());
+            let mut stopwatch = Stopwatch::start(&state, start);
+            // The cluster grants one revision a second.
+            for second in 1..=END_S {
+                let now = start + Duration::from_secs(second);
+                if second.is_multiple_of(term_s) {
+                    stopwatch = Stopwatch::start(&state, now);
+                }
+                if stopwatch.is_due(interval_max, now) {
+                    assert_eq!(state.apply(&stopwatch.tick(second, now)), Ok(true));
+                    stopwatch.restart(&state, now);
+                }
+                let aged = state.revision_older_than(keep);
+                assert!(aged <= second.saturating_sub(keep.as_secs()), "{term_s}");
+            }
+            assert!(state.clock_ms() >= END_S * 1000 / 2, "{term_s}");
+            assert!(state.revision_older_than(keep) > 0, "{term_s}");
+        }
+    }
+}
