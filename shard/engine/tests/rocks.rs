@@ -245,6 +245,40 @@ fn interrupted_first_open_is_restarted() {
     drop(open(directory.path()).expect("open"));
 }
 
+/// RocksDB alone would take the record for a torn tail, and delete the tables that later records list.
+#[test]
+fn corrupt_record_length_in_the_manifest_deletes_no_table() {
+    let directory = tempfile::tempdir().expect("directory");
+    let (path, database) = (directory.path(), directory.path().join("db"));
+    let engine = open(path).expect("open");
+    let mut batch = WriteBatch::new();
+    batch.put(Space::State, b"key".to_vec(), b"value".to_vec());
+    engine.write(batch).expect("write");
+    engine.compact().expect("compact");
+    drop(engine);
+    let files = || {
+        let entries = fs::read_dir(&database).expect("list");
+        let mut names = Vec::from_iter(entries.map(|entry| entry.expect("entry").file_name()));
+        names.sort();
+        names
+    };
+    let current = fs::read_to_string(database.join("CURRENT")).expect("read");
+    let manifest = database.join(current.trim_end());
+    let (whole, before) = (fs::read(&manifest).expect("read"), files());
+    let mut at = 0;
+    while at < whole.len() {
+        let mut flipped = whole.clone();
+        flipped[at + 5] ^= 0x40;
+        fs::write(&manifest, flipped).expect("write");
+        let error = open(path).map(drop).expect_err("corrupt");
+        assert!(error.is_corruption(), "{at}: {error}");
+        assert_eq!(files(), before, "{at}");
+        at += 7 + usize::from(u16::from_le_bytes([whole[at + 4], whole[at + 5]]));
+    }
+    fs::write(&manifest, whole).expect("write");
+    drop(open(path).expect("the repaired store opens"));
+}
+
 #[test]
 fn an_unreadable_file_is_named() {
     for name in ["FORMAT", "MANIFEST-MARK", "db/CURRENT", "db/999999.log"] {

@@ -1,9 +1,11 @@
-//! Detects truncation of RocksDB's manifest.
+//! Detects truncation and corruption of RocksDB's manifest.
 //!
 //! The manifest lists the tables and WAL files. RocksDB cannot detect a manifest truncated at a record boundary: it
 //! opens an old set of tables and replays the current WAL on top of the gap. A mark file next to the database therefore
 //! records a length that the manifest durably had. The mark may lag, which only weakens the check, and a lost mark
 //! disables the check. It must never overstate the length.
+
+mod records;
 
 use crate::error::{AtPath, Error, Result};
 use std::fs::{self, File};
@@ -54,7 +56,7 @@ impl Length {
     }
 }
 
-/// Checks, before RocksDB opens, that the manifest is not shorter or older than the mark.
+/// Checks, before RocksDB opens, that the manifest is not shorter or older than the mark, and has no corrupt record.
 pub(super) fn check(path: &Path, database: &Path) -> Result<()> {
     let file = path.join(MARK);
     let text = match fs::read(&file).at(&file) {
@@ -78,7 +80,17 @@ pub(super) fn check(path: &Path, database: &Path) -> Result<()> {
             now.name, now.bytes, mark.name, mark.bytes
         ));
     }
-    Ok(())
+    // The mark says nothing about a newer manifest.
+    let marked = if now.name == mark.name { mark.bytes } else { 0 };
+    let manifest = database.join(&now.name);
+    let found = File::open(&manifest).and_then(|file| records::first_corrupt(file, marked));
+    match found.at(&manifest)? {
+        Some(offset) => corrupt(format!(
+            "the manifest is corrupt: {} has an invalid record at offset {offset}",
+            manifest.display()
+        )),
+        None => Ok(()),
+    }
 }
 
 /// Records the manifest's length if it differs from `known`. Blocks on disk I/O.
@@ -131,7 +143,9 @@ mod tests {
         let (path, database) = (directory.path(), directory.path().join("db"));
         fs::create_dir(&database).expect("create");
         let write = |name: &str, bytes: usize| {
-            fs::write(database.join(name), vec![0; bytes]).expect("write");
+            let mut manifest = records::tests::record(100);
+            manifest.resize(bytes, 0);
+            fs::write(database.join(name), manifest).expect("write");
             fs::write(database.join("CURRENT"), format!("{name}\n")).expect("write");
         };
         write("MANIFEST-000009", 100);

@@ -20,10 +20,10 @@ use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// The block size of a WAL file. No record crosses a block boundary.
-const BLOCK_BYTES: usize = 32 << 10;
+/// The block size of a WAL file or a manifest. No record crosses a block boundary.
+pub(super) const BLOCK_BYTES: usize = 32 << 10;
 /// The size of a record header: a checksum, a two-byte length and a type.
-const HEADER_BYTES: usize = 7;
+pub(super) const HEADER_BYTES: usize = 7;
 
 /// The type of the first record, which describes the previous WAL file and is not a batch.
 const LINK: u8 = 130;
@@ -109,7 +109,8 @@ fn link(bytes: &[u8]) -> usize {
     }
 }
 
-fn record_bytes(header: &[u8]) -> usize {
+/// Returns the size of a record, including its header.
+pub(super) fn record_bytes(header: &[u8]) -> usize {
     HEADER_BYTES + usize::from(u16::from_le_bytes([header[4], header[5]]))
 }
 
