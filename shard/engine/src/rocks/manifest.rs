@@ -25,6 +25,14 @@ pub(super) struct Length {
 impl Length {
     /// Returns the length of the current manifest.
     fn now(database: &Path) -> io::Result<Length> {
+        match Length::read(database) {
+            // A rollover can delete the manifest after `CURRENT` was read.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Length::read(database),
+            outcome => outcome,
+        }
+    }
+
+    fn read(database: &Path) -> io::Result<Length> {
         let current = database.join("CURRENT");
         let name = fs::read_to_string(&current)
             .at(&current)?
@@ -102,7 +110,17 @@ pub(super) fn note(path: &Path, database: &Path, known: &mut Option<Length>) -> 
     // RocksDB may have written the manifest but not yet synced it.
     let manifest = database.join(&now.name);
     let synced = File::open(&manifest).and_then(|file| file.sync_data());
-    synced.at(&manifest)?;
+    match synced.at(&manifest) {
+        // A rollover has deleted the manifest. The next call records its successor.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        outcome => outcome?,
+    }
+    if known.as_ref().is_none_or(|known| known.name != now.name) {
+        // RocksDB may have replaced `CURRENT` but not yet synced the directory. A power loss would then restore a
+        // manifest that is older than the mark.
+        let synced = File::open(database).and_then(|directory| directory.sync_all());
+        synced.at(database)?;
+    }
     let part = path.join(MARK_PART);
     let mut file = File::create(&part).at(&part)?;
     file.write_all(now.to_text().as_bytes()).at(&part)?;
@@ -116,6 +134,9 @@ pub(super) fn note(path: &Path, database: &Path, known: &mut Option<Length>) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::rocks::Options;
+    use rocksdb::DB;
+    use std::collections::BTreeSet;
 
     fn length(name: &str, bytes: u64) -> Length {
         Length {
@@ -162,6 +183,46 @@ mod tests {
             write(name, bytes);
             assert_eq!(is_refused(), refused, "{name} {bytes}");
         }
+    }
+
+    #[test]
+    fn rollover_bounds_the_manifest_and_keeps_the_mark_and_the_wal_tracking() {
+        let directory = tempfile::tempdir().expect("directory");
+        let (path, database) = (directory.path(), directory.path().join("db"));
+        let mut options = Options::default().database();
+        options.create_if_missing(true);
+        options.create_missing_column_families(true);
+        let open = || DB::open_cf(&options, &database, ["unflushed"]);
+        let db = open().expect("open");
+        // This write keeps the first WAL file live.
+        let family = db.cf_handle("unflushed").expect("family");
+        db.put_cf(family, "key", "value").expect("put");
+        let (mut known, mut names) = (None, BTreeSet::new());
+        for _ in 0..32 {
+            // The manifest lists the first and the last key of each new table.
+            db.put(vec![7_u8; 24 << 10], "value").expect("put");
+            db.compact_range(None::<&[u8]>, None::<&[u8]>);
+            db.flush_wal(true).expect("sync");
+            check(path, &database).expect("an outdated mark is valid");
+            note(path, &database, &mut known).expect("note");
+            check(path, &database).expect("a current mark is valid");
+            let marked = known.clone().expect("the mark is written");
+            assert!(marked.bytes < 1280 << 10, "{marked:?}");
+            names.insert(marked.name);
+        }
+        assert!(names.len() > 1, "{names:?}");
+        drop(db);
+        let entries = fs::read_dir(&database).expect("list");
+        let files = entries.map(|entry| entry.expect("entry").path());
+        let logs = files.filter(|file| file.extension().is_some_and(|end| end == "log"));
+        let (oldest, aside) = (logs.min().expect("a WAL file"), path.join("aside"));
+        fs::rename(&oldest, &aside).expect("rename");
+        let error = open().map(drop).expect_err("a WAL file is missing");
+        assert!(error.to_string().contains("Missing WAL"), "{error}");
+        fs::rename(&aside, &oldest).expect("rename");
+        let db = open().expect("open");
+        let family = db.cf_handle("unflushed").expect("family");
+        assert!(db.get_cf(family, "key").expect("get").is_some());
     }
 
     /// The input receives a valid checksum.

@@ -63,6 +63,9 @@ const CACHE_PART_BYTES: usize = 8 * MIB;
 /// The maximum number of cache shard bits, which is also RocksDB's own limit for its default.
 const CACHE_PART_BITS_MAX: u32 = 6;
 
+/// RocksDB starts a new manifest at this size, or at six times the initial size of the current one if that is larger.
+const MANIFEST_BYTES: usize = MIB;
+
 /// The smallest record in a blob file. Records with an inline value, which is below 1 KiB, stay in the tables.
 const BLOB_BYTES_MIN: u64 = 1280;
 
@@ -132,6 +135,7 @@ impl Options {
         // a missing file, or one truncated at a record boundary, would leave a gap, and the next file would still be
         // replayed.
         db.set_track_and_verify_wals_in_manifest(true);
+        db.set_max_manifest_file_size(MANIFEST_BYTES);
         // Corruption must not be hidden: RocksDB checks the files against the manifest on open, and stops writing when
         // it finds corruption. It verifies block checksums on every read regardless.
         db.set_paranoid_checks(true);
