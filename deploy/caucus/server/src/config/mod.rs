@@ -177,6 +177,7 @@ pub(crate) struct Storage {
     pub(crate) read_cache_bytes: usize,
     pub(crate) write_buffer_bytes: usize,
     pub(crate) write_buffers_bytes: usize,
+    pub(crate) background_jobs: u32,
     pub(crate) free_space_reserve_bytes: u64,
     pub(crate) check_interval_seconds: u64,
     pub(crate) check_bytes_per_second: u64,

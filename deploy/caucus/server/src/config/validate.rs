@@ -379,7 +379,11 @@ impl Storage {
                 within(field, bytes, min, usize::MAX)?;
             }
         }
-        Ok(())
+        match self.background_jobs {
+            0 => Ok(()),
+            // RocksDB always runs one flush thread and one compaction thread.
+            jobs => within("storage.background_jobs", jobs, 2, THREADS_MAX),
+        }
     }
 }
 
@@ -543,6 +547,8 @@ mod tests {
                 "storage.write_buffers_bytes=1",
                 "storage.write_buffers_bytes",
             ),
+            ("storage.background_jobs=1", "storage.background_jobs"),
+            ("storage.background_jobs=1025", "storage.background_jobs"),
             ("node.memory_bytes=512", "node.memory_bytes"),
             ("listen.dns=localhost", "listen.dns"),
             ("dns.domain=a..b", "dns.domain"),

@@ -21,6 +21,10 @@ const LOG_DIVISOR: u64 = 64;
 const LOG_BYTES_MIN: u64 = 256 << 10;
 /// The share of the memtable limits that a node uses, in percent, by its ID.
 const MEMTABLE_PERCENTS: [usize; 5] = [78, 100, 85, 71, 92];
+/// The minimum number of background jobs: one flush and one compaction.
+const JOBS_MIN: usize = 2;
+/// The maximum derived number of background jobs. Each running compaction needs memory and temporary disk space.
+const DERIVED_JOBS_MAX: usize = 8;
 
 /// Opens the configured storage engine.
 pub(super) fn open(
@@ -42,10 +46,23 @@ pub(super) fn open(
                 write_buffers_bytes: staggered(memory.write_buffers_bytes, node),
                 reserve_bytes: storage.free_space_reserve_bytes,
                 open_files_max: files_max(config),
+                background_jobs: background_jobs(
+                    storage.background_jobs,
+                    config.node.threads_wanted(),
+                ),
                 ..rocks::Options::default()
             },
         )?),
     })
+}
+
+/// Returns the number of threads for flushes and compactions. A setting of 0 derives it from the node's `threads`.
+fn background_jobs(setting: u32, threads: usize) -> i32 {
+    let jobs = match setting {
+        0 => threads.clamp(JOBS_MIN, DERIVED_JOBS_MAX),
+        jobs => jobs as usize,
+    };
+    i32::try_from(jobs).unwrap_or(i32::MAX)
 }
 
 /// Returns a node's share of a memtable limit. The replicas of a group receive the same writes, so with equal limits they
@@ -122,6 +139,14 @@ fn log_share(config: &ValidatedConfig) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn background_jobs_follow_the_cores_unless_they_are_set() {
+        let derived = [1, 2, 3, 8, 64].map(|threads| background_jobs(0, threads));
+        assert_eq!(derived, [2, 2, 3, 8, 8]);
+        assert_eq!(background_jobs(2, 64), 2);
+        assert_eq!(background_jobs(16, 2), 16);
+    }
 
     #[test]
     fn neighbouring_nodes_flush_at_different_sizes_within_the_limit() {
