@@ -6,6 +6,7 @@
 //! credits.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use caucus_sync::Mutex;
@@ -34,11 +35,11 @@ pub(crate) struct ProgressDemand {
 /// The groups and the pacing interval of a task.
 type FrontierId = (Vec<u32>, Duration);
 
+type FrontierTasks = BTreeMap<FrontierId, mpsc::WeakUnboundedSender<ProgressDemand>>;
+
 /// The running tasks. A task ends with its last merger.
-#[derive(Default)]
-pub(crate) struct SharedFrontiers(
-    Mutex<BTreeMap<FrontierId, mpsc::WeakUnboundedSender<ProgressDemand>>>,
-);
+#[derive(Clone, Default)]
+pub(crate) struct SharedFrontiers(Arc<Mutex<FrontierTasks>>);
 
 impl SharedFrontiers {
     /// Returns the channel of the task for a set of groups, spawning the task if necessary.

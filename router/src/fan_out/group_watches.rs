@@ -39,7 +39,7 @@ pub(crate) struct GroupWatchSpec {
     pub(crate) start_bound: Option<StartBound>,
     /// The time that may pass between two polls of the group.
     pub(crate) poll_interval: Duration,
-    /// Whether a page of held changes reports its position even without events.
+    /// Whether read-ahead also satisfies progress requests, as it always does for the input of a merger.
     pub(crate) reports_read_ahead: bool,
     pub(crate) sender: WatchSender,
 }
@@ -61,8 +61,12 @@ struct GroupWatch {
     synced: bool,
     /// Whether the follower reached a requested revision while the watch was catching up.
     owes_progress: bool,
-    /// Whether the watch was told of the last reported hold.
+    /// Whether the watch was told of the current hold.
     knows_hold: bool,
+    /// The highest requested revision that read-ahead may satisfy.
+    requested: u64,
+    /// The revision up to which read-ahead has satisfied the progress requests.
+    reported: u64,
     backlog: Option<Box<EventBacklog>>,
     /// The events queued for the next delivery.
     ready: Vec<Arc<Event>>,
@@ -212,6 +216,8 @@ impl GroupWatches {
             synced: false,
             owes_progress: false,
             knows_hold: false,
+            requested: 0,
+            reported: 0,
             backlog: None,
             ready: Vec::new(),
         };

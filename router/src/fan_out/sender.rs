@@ -26,7 +26,7 @@ pub struct WatchMessage {
     pub update: WatchUpdate,
     /// The serial number of the watch, which disambiguates a reused watch id.
     pub(crate) serial: u64,
-    /// The source group watch.
+    /// The source group watch, or the generation of a frontier signal.
     pub(crate) from: u64,
     /// Whether the watch ended only because its keys moved, as in [`GroupWatchEnd`].
     pub(crate) has_moved: bool,
@@ -41,10 +41,12 @@ pub(crate) enum MergeSignal {
     Synced,
     /// The group watch receives no live events above this position.
     Unsynced,
-    /// The followers of all groups have reached this position.
+    /// The followers of all groups of a shared frontier have reached this position.
     Frontier,
     /// Undecided transactions hold the group at this position, and the group watch may read ahead of it.
     Held,
+    /// The group has passed its hold, and has reached this position.
+    Released,
 }
 
 impl WatchMessage {

@@ -215,6 +215,9 @@ impl GroupFollower {
             Command::Reach(group_watch, revision) => {
                 self.reaching
                     .add(group_watch, revision, &self.group_watches);
+                let position = self.position.unwrap_or(0);
+                self.group_watches
+                    .request_ahead(group_watch, revision, position);
             }
             Command::Advance(request) => self.reaching.add_frontier(request),
             Command::Remove(group_watch) => {
@@ -384,6 +387,8 @@ impl GroupFollower {
             let watches = &mut self.group_watches;
             self.read_ahead
                 .advance(watches, page, through, &|key| map.vnode(key));
+        } else {
+            self.read_ahead.release(&mut self.group_watches, through);
         }
         self.notify_progress();
     }

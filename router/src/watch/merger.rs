@@ -7,17 +7,19 @@
 //! A synced group watch sends nothing while it has no events. The shared frontier stands in for its position, so that an
 //! event costs a merger no work for each group. The frontier arrives through the same queue as the events that it covers.
 //!
-//! The frontier stops at a held group, whose input reads ahead instead. The merger then asks each input for its position.
+//! A held group would stop the frontier, so its input reads ahead instead. The merger asks only the held inputs for their
+//! positions, and shares the frontier of the other groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use caucus_planted as planted;
 use tokio::sync::mpsc;
 
 use crate::fan_out::Command;
 use crate::fan_out::event::{End, Event, GroupWatchEnd, WatchUpdate};
-use crate::fan_out::frontier::ProgressDemand;
+use crate::fan_out::frontier::{ProgressDemand, SharedFrontiers};
 use crate::fan_out::group_watches::GroupWatchId;
 use crate::fan_out::sender::{Credit, MergeSignal, Offered, WatchMessage, WatchSender};
 
@@ -30,6 +32,7 @@ struct MergeInput {
     group_watch: GroupWatchId,
     /// The revision up to which this group has delivered all events.
     position: u64,
+    is_synced: bool,
 }
 
 /// Merges the group watches of one watch in revision order.
@@ -47,20 +50,26 @@ pub(super) struct Merger {
     /// The lowest position of an input whose keys have moved. The other groups reach it before the watch resumes,
     /// because the last delivery of an idle watch may be compacted.
     moved_at: Option<u64>,
-    /// The entries of `positions` to which the frontier does not apply.
-    unsynced: BTreeSet<(u64, u32)>,
-    /// The revision that all synced inputs have reached.
+    /// The entries of `positions` to which the frontier does not apply, because they are unsynced or held.
+    uncovered: BTreeSet<(u64, u32)>,
+    /// The revision that all other inputs have reached.
     frontier: u64,
-    rounds: mpsc::UnboundedSender<ProgressDemand>,
+    frontiers: SharedFrontiers,
+    /// The pacing interval of the frontier's rounds.
+    interval: Duration,
+    /// The frontier of the groups that are not held. The first demand of a generation selects it.
+    rounds: Option<mpsc::UnboundedSender<ProgressDemand>>,
+    /// The number of changes to the set of held groups, which identifies the signals of the current frontier.
+    generation: u64,
     own_queue: WatchSender,
     /// The lowest revision for which the frontier is awaited, and the highest one that has been demanded.
     awaited: Option<u64>,
     demanded: u64,
     /// Whether an input is running out of credits.
     is_urgent: bool,
-    /// The highest position at which a group has reported a hold.
-    held_at: Option<u64>,
-    /// The last revision that the inputs were asked to reach during a hold.
+    /// The held groups, each with the position of its follower.
+    held: BTreeMap<u32, u64>,
+    /// The last revision that the held inputs were asked to reach.
     requested: u64,
     /// Whether read-ahead also satisfies progress requests.
     pub(super) reports_read_ahead: bool,
@@ -78,7 +87,7 @@ impl Merger {
     pub(super) fn new(
         sender: WatchSender,
         after: u64,
-        rounds: mpsc::UnboundedSender<ProgressDemand>,
+        (frontiers, interval): (SharedFrontiers, Duration),
         own_queue: WatchSender,
     ) -> Merger {
         Merger {
@@ -89,14 +98,17 @@ impl Merger {
             delivered: after,
             wanted: BTreeSet::new(),
             moved_at: None,
-            unsynced: BTreeSet::new(),
+            uncovered: BTreeSet::new(),
             frontier: 0,
-            rounds,
+            frontiers,
+            interval,
+            rounds: None,
+            generation: 0,
             own_queue,
             awaited: None,
             demanded: 0,
             is_urgent: false,
-            held_at: None,
+            held: BTreeMap::new(),
             requested: 0,
             reports_read_ahead: false,
         }
@@ -113,10 +125,11 @@ impl Merger {
             follower,
             group_watch,
             position: self.delivered,
+            is_synced: false,
         };
         self.parts.insert(group, input);
         self.positions.insert((self.delivered, group));
-        self.unsynced.insert((self.delivered, group));
+        self.uncovered.insert((self.delivered, group));
     }
 
     /// Runs until the watch ends. `wants` receives the revisions of progress requests.
@@ -166,35 +179,73 @@ impl Merger {
             WatchUpdate::Ended(End::Lagging { .. }) => return Err(self.lagging()),
             WatchUpdate::Ended(end) => return Err(end.into()),
         };
-        if signal == Some(MergeSignal::Frontier) {
-            self.frontier = through;
-            self.awaited.take_if(|awaited| *awaited <= through);
-            return Ok(());
-        }
-        if signal == Some(MergeSignal::Held) {
-            self.held_at = self.held_at.max(Some(through));
-            return Ok(());
-        }
-        self.is_urgent |=
-            !events.is_empty() && message.credit.as_ref().is_some_and(Credit::is_scarce);
-        self.pending.add(events, message.credit);
-        let new = (through.max(self.position(message.group)), message.group);
-        if let Some(part) = self.parts.get_mut(&message.group) {
-            let old = (std::mem::replace(&mut part.position, new.0), message.group);
-            self.positions.remove(&old);
-            self.positions.insert(new);
-            let was_unsynced = self.unsynced.remove(&old);
-            if signal.map_or(was_unsynced, |it| it == MergeSignal::Unsynced) {
-                self.unsynced.insert(new);
+        let group = message.group;
+        match signal {
+            Some(MergeSignal::Frontier) if message.from == self.generation => {
+                self.frontier = through;
+                self.awaited.take_if(|awaited| *awaited <= through);
+            }
+            // The frontier of an earlier generation covers other groups.
+            Some(MergeSignal::Frontier) => {}
+            Some(MergeSignal::Held) => self.note_hold(group, through, true),
+            Some(MergeSignal::Released) => self.note_hold(group, through, false),
+            Some(MergeSignal::Synced) => self.advance(group, through, Some(true)),
+            Some(MergeSignal::Unsynced) => self.advance(group, through, Some(false)),
+            None => {
+                self.is_urgent |=
+                    !events.is_empty() && message.credit.as_ref().is_some_and(Credit::is_scarce);
+                self.pending.add(events, message.credit);
+                self.advance(group, through, None);
             }
         }
         Ok(())
     }
 
+    /// Raises the position of an input to `through`, and to the frontier if that has covered the input so far.
+    fn advance(&mut self, group: u32, through: u64, is_synced: Option<bool>) {
+        let new = (through.max(self.position(group)), group);
+        let Some(part) = self.parts.get_mut(&group) else {
+            return;
+        };
+        let old = (std::mem::replace(&mut part.position, new.0), group);
+        part.is_synced = is_synced.unwrap_or(part.is_synced);
+        self.positions.remove(&old);
+        self.positions.insert(new);
+        self.uncovered.remove(&old);
+        if !part.is_synced || self.held.contains_key(&group) {
+            self.uncovered.insert(new);
+        }
+    }
+
+    /// Records the hold or the release of a group whose follower is at `position`.
+    fn note_hold(&mut self, group: u32, position: u64, is_held: bool) {
+        if self.held.contains_key(&group) != is_held {
+            self.leave_frontier();
+        }
+        match is_held {
+            true => self.held.insert(group, position),
+            false => self.held.remove(&group),
+        };
+        let is_synced = self.parts.get(&group).is_some_and(|part| part.is_synced);
+        self.advance(group, if is_synced { position } else { 0 }, None);
+    }
+
+    /// Stores the frontier in the positions of the inputs that it covers, and starts a new generation.
+    fn leave_frontier(&mut self) {
+        let behind = self.positions.range(..(self.frontier, 0));
+        let behind: Vec<u32> = behind.map(|(_, group)| *group).collect();
+        for group in behind {
+            self.advance(group, 0, None);
+        }
+        self.generation += 1;
+        (self.rounds, self.awaited) = (None, None);
+        (self.frontier, self.demanded, self.requested) = (0, 0, 0);
+    }
+
     /// Returns the revision up to which a group has delivered all events.
     fn position(&self, group: u32) -> u64 {
         let own = self.parts.get(&group).map_or(0, |part| part.position);
-        match self.unsynced.contains(&(own, group)) {
+        match self.uncovered.contains(&(own, group)) {
             true => own,
             false => own.max(self.frontier),
         }
@@ -223,12 +274,12 @@ impl Merger {
             true => self.positions.last(),
             false => self.positions.first(),
         };
-        let unsynced = self
-            .unsynced
+        let uncovered = self
+            .uncovered
             .first()
             .map_or(u64::MAX, |(position, _)| *position);
         let through = through.map_or(0, |(position, _)| *position);
-        let through = through.max(self.frontier.min(unsynced));
+        let through = through.max(self.frontier.min(uncovered));
         caucus_sync::invariant!(
             self.parts.is_empty() || through >= self.delivered,
             "the position of a merged watch must never decrease (protocols.md §7)"
@@ -250,9 +301,9 @@ impl Merger {
                     .all(|group| self.position(*group) >= last.revision)),
             "an event must wait until all groups have reached it (protocols.md §7)"
         );
-        let progress = match self.is_held() && !self.reports_read_ahead {
-            true => through.min(self.frontier),
-            false => through,
+        let progress = match self.reports_read_ahead {
+            true => through,
+            false => self.held.values().copied().fold(through, u64::min),
         };
         let later = self.wanted.split_off(&progress.saturating_add(1));
         let reached = std::mem::replace(&mut self.wanted, later);
@@ -273,23 +324,20 @@ impl Merger {
         }
     }
 
-    /// Whether the frontier has yet to pass a reported hold.
-    fn is_held(&self) -> bool {
-        self.held_at.is_some_and(|at| self.frontier <= at)
-    }
-
-    /// Asks the inputs to reach the buffered events during a hold, one revision at a time.
+    /// Asks the held inputs to reach the buffered events and the progress requests, one revision at a time.
     fn request_positions(&mut self) {
-        if !self.is_held() || self.delivered < self.requested {
+        if self.held.is_empty() || self.delivered < self.requested {
             return;
         }
         let event = self.pending.events.keys().next_back();
-        let wanted = self.wanted.last().filter(|_| self.reports_read_ahead);
-        let Some(target) = event.max(wanted).copied() else {
+        let target = event.max(self.wanted.last()).copied().unwrap_or(0);
+        if target <= self.requested {
             return;
-        };
+        }
         self.requested = target;
-        for part in self.parts.values().filter(|part| part.position < target) {
+        // An input that has read ahead is also asked, because only its follower's progress releases the hold.
+        let behind = self.held.iter().filter(|(_, at)| **at < target);
+        for part in behind.filter_map(|(group, _)| self.parts.get(group)) {
             // A closed channel means that the router is shutting down.
             let _ = part.follower.send(Command::Reach(part.group_watch, target));
         }
@@ -312,12 +360,18 @@ impl Merger {
         };
         let waiter = self.awaited.is_none_or(|awaited| first < awaited).then(|| {
             self.awaited = Some(first);
-            (first, self.own_queue.clone())
+            (first, self.own_queue.clone().of(self.generation))
         });
         if waiter.is_some() || is_urgent || target > self.demanded {
             self.demanded = target;
+            let rounds = self.rounds.get_or_insert_with(|| {
+                let parts = self.parts.iter();
+                let free = parts.filter(|(group, _)| !self.held.contains_key(*group));
+                let followers = free.map(|(group, part)| (*group, part.follower.clone()));
+                self.frontiers.of(followers.collect(), self.interval)
+            });
             // A closed channel means that the router is shutting down.
-            let _ = self.rounds.send(ProgressDemand {
+            let _ = rounds.send(ProgressDemand {
                 target,
                 is_urgent,
                 waiter,

@@ -41,12 +41,14 @@ impl ProgressRequests {
         of_watches.max(self.of_frontiers.iter().map(|it| it.target).max())
     }
 
-    /// Removes the requests up to a position, and returns their group watches.
+    /// Removes the requests up to a position, and returns each of their group watches once.
     pub(super) fn take_reached(&mut self, position: u64) -> Vec<GroupWatchId> {
         let mut reached = Vec::new();
         while self.of_watches.first().is_some_and(|it| it.0 <= position) {
             reached.extend(self.of_watches.pop_first().map(|(_, id)| id));
         }
+        reached.sort_unstable();
+        reached.dedup();
         reached
     }
 
@@ -74,6 +76,16 @@ fn first_and_last(requests: &BTreeSet<(u64, GroupWatchId)>) -> BTreeSet<(u64, Gr
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn reached_requests_cost_each_watch_one_notification() {
+        let mut requests = ProgressRequests::default();
+        for revision in 1..=40 {
+            requests.of_watches.extend([(revision, 1), (revision, 2)]);
+        }
+        assert_eq!(requests.take_reached(39), [1, 2]);
+        assert_eq!(requests.highest(), Some(40));
+    }
 
     #[test]
     fn merged_progress_requests_keep_both_ends_of_each_watch() {

@@ -37,8 +37,8 @@ pub struct WatchSpec {
     /// Whether each group's events are delivered without waiting for other groups. Events are then unordered across
     /// groups, and a revision that spans groups is split.
     pub by_group: bool,
-    /// Whether the watch reports progress beside undecided transactions that cannot write its keys. The progress of
-    /// client streams stays held, so only internal consumers set this.
+    /// Whether the watch reports progress beside undecided transactions that cannot write its keys. The progress
+    /// requests of clients stay held, so only internal consumers set this.
     pub reports_read_ahead: bool,
 }
 
@@ -354,14 +354,9 @@ impl Watches {
         let (inlet, messages) = mpsc::unbounded_channel();
         let interval = pacing::interval(spans.groups.len()).max(self.interval_min);
         let merged = WatchSender::new(name, 0, self.senders.clone());
-        let followers = &self.router.shared.followers;
-        let groups = spans
-            .groups
-            .iter()
-            .map(|(id, _)| (id.0, followers.of(&self.router, *id)));
-        let rounds = followers.frontiers.of(groups.collect(), interval);
+        let frontiers = self.router.shared.followers.frontiers.clone();
         let own_queue = WatchSender::new(name, 0, inlet.clone()).for_merger();
-        let mut merger = Merger::new(merged, after, rounds, own_queue);
+        let mut merger = Merger::new(merged, after, (frontiers, interval), own_queue);
         merger.reports_read_ahead = spec.reports_read_ahead;
         for (group, span) in spans.groups {
             let sender = WatchSender::new(name, group.0, inlet.clone()).for_merger();

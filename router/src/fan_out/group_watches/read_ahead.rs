@@ -2,7 +2,7 @@
 //!
 //! A synced watch takes its events from pages of the held changes, up to the first revision at which a prepared
 //! transaction may write one of its keys. Its `spec.after` records that progress, and filters the events when the feed
-//! repeats them. An input of a merger also reports the pages without events, because the other inputs wait for it.
+//! repeats them. A page without events advances a watch silently, unless a progress request waits for it.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -49,8 +49,8 @@ pub(crate) struct ReadAhead {
     /// The end of the sweep's last page.
     swept: u64,
     sweeps_next: bool,
-    /// The follower's position at the last report.
-    held_at: u64,
+    /// The follower's position at the last report, until the follower passes it.
+    held_at: Option<u64>,
     next: Option<u64>,
 }
 
@@ -58,6 +58,18 @@ impl ReadAhead {
     /// Takes the revision after which the next poll should read ahead.
     pub(crate) fn take_request(&mut self) -> Option<u64> {
         self.next.take()
+    }
+
+    /// Signals the release of a hold once the follower's `position` has passed it.
+    pub(crate) fn release(&mut self, watches: &mut GroupWatches, position: u64) {
+        if self.held_at.take_if(|at| *at < position).is_none() {
+            return;
+        }
+        for watch in watches.all.values_mut() {
+            if std::mem::take(&mut watch.knows_hold) {
+                watch.spec.sender.signal(MergeSignal::Released, position);
+            }
+        }
     }
 
     /// Delivers a page, and chooses the next one. `position` is that of the follower.
@@ -78,7 +90,7 @@ impl ReadAhead {
         }
         let mut events = watches.events_by_watch(page, position, vnode);
         let mut behind = Vec::new();
-        let is_new_hold = std::mem::replace(&mut self.held_at, position) != position;
+        let is_new_hold = self.held_at.replace(position) != Some(position);
         for (id, watch) in &mut watches.all {
             if !std::mem::replace(&mut watch.knows_hold, true) || is_new_hold {
                 watch.spec.sender.signal(MergeSignal::Held, position);
@@ -91,14 +103,11 @@ impl ReadAhead {
             if (covered.start..through).contains(&at) {
                 let mut events = events.remove(id).unwrap_or_default();
                 events.retain(|event| event.revision <= through);
-                let sender = &watch.spec.sender;
-                let reports = watch.spec.reports_read_ahead || sender.is_merged();
-                if (events.is_empty() && !reports)
-                    || sender.offer(WatchUpdate::Events { events, through }) == Offered::Taken
-                {
+                if events.is_empty() || watch.offer_ahead(events, through) {
                     (watch.spec.after, at) = (through, through);
                 }
             }
+            watch.report_ahead(position);
             // A page for a slow consumer would be read in vain.
             if at < resolved && watch.spec.sender.is_drained() {
                 behind.push(at);
@@ -125,9 +134,40 @@ impl GroupWatch {
     fn position_ahead(&self, position: u64) -> Option<u64> {
         self.synced.then_some(self.spec.after.max(position))
     }
+
+    /// Returns whether the consumer took the update. A full queue does not make the watch unsynced.
+    fn offer_ahead(&mut self, events: Vec<Arc<Event>>, through: u64) -> bool {
+        let update = WatchUpdate::Events { events, through };
+        let is_taken = self.spec.sender.offer(update) == Offered::Taken;
+        if is_taken {
+            self.reported = through;
+        }
+        is_taken
+    }
+
+    /// Reports a new position if a progress request waits. If the queue is full, the next report of the hold retries.
+    fn report_ahead(&mut self, position: u64) {
+        let known = self.reported.max(position);
+        if self.synced && self.knows_hold && known < self.requested.min(self.spec.after) {
+            self.offer_ahead(Vec::new(), self.spec.after);
+        }
+    }
 }
 
 impl GroupWatches {
+    /// Records a progress request that read-ahead may satisfy, and reports a position that was reached silently.
+    pub(crate) fn request_ahead(&mut self, id: GroupWatchId, revision: u64, position: u64) {
+        let Some(watch) = self.all.get_mut(&id) else {
+            return;
+        };
+        if watch.spec.reports_read_ahead || watch.spec.sender.is_merged() {
+            watch.requested = watch.requested.max(revision);
+            // A request for a revision that was already reported also receives a response.
+            watch.reported = watch.reported.min(revision.saturating_sub(1));
+            watch.report_ahead(position);
+        }
+    }
+
     /// Returns the new events of each watch whose position lies within the page.
     fn events_by_watch(
         &self,
@@ -202,7 +242,33 @@ mod tests {
         revisions
     }
 
+    /// Returns the signal and the position of each queued message.
+    fn messages(
+        queue: &mut mpsc::UnboundedReceiver<WatchMessage>,
+    ) -> Vec<(Option<MergeSignal>, u64)> {
+        let mut messages = Vec::new();
+        while let Ok(message) = queue.try_recv() {
+            if let WatchUpdate::Events { through, .. } = message.update {
+                messages.push((message.signal, through));
+            }
+        }
+        messages
+    }
+
     impl HeldGroup {
+        /// Delivers a page without events.
+        fn empty_page(&mut self, after: u64, through: u64) {
+            let hold = Hold {
+                highest: through,
+                after,
+                through,
+                ..Hold::default()
+            };
+            let page = HeldPage::decode(hold).unwrap();
+            self.ahead
+                .advance(&mut self.watches, &page, HELD_AT, &|_| Vnode(0));
+        }
+
         fn watch(&mut self, after: u64, is_merged: bool) -> mpsc::UnboundedReceiver<WatchMessage> {
             let (messages, queue) = mpsc::unbounded_channel();
             let id = self.watches.len() as u64;
@@ -285,6 +351,34 @@ mod tests {
             .deliver(&[20, 27, 30].map(change_at), 30, &|_| None);
         assert_eq!(received(&mut single), [27, 30]);
         assert_eq!(received(&mut merged), [27, 30]);
+    }
+
+    #[test]
+    fn empty_pages_send_only_requested_positions() {
+        let mut group = HeldGroup::default();
+        let mut merged = group.watch(10, true);
+        assert_eq!(messages(&mut merged), [(Some(MergeSignal::Synced), 10)]);
+        (10..50).for_each(|at| group.empty_page(at, at + 1));
+        assert_eq!(messages(&mut merged), [(Some(MergeSignal::Held), 10)]);
+        group.watches.request_ahead(0, 30, HELD_AT);
+        assert_eq!(messages(&mut merged), [(None, 50)]);
+        group.watches.request_ahead(0, 55, HELD_AT);
+        assert!(messages(&mut merged).is_empty());
+        group.empty_page(50, 60);
+        group.empty_page(60, 70);
+        assert_eq!(messages(&mut merged), [(None, 60)]);
+    }
+
+    #[test]
+    fn idle_input_receives_one_release() {
+        let mut group = HeldGroup::default();
+        let mut merged = group.watch(10, true);
+        group.empty_page(10, 20);
+        assert_eq!(messages(&mut merged).len(), 2);
+        for position in [HELD_AT, 20, 30] {
+            group.ahead.release(&mut group.watches, position);
+        }
+        assert_eq!(messages(&mut merged), [(Some(MergeSignal::Released), 20)]);
     }
 
     #[test]

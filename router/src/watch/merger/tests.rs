@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tokio::time::sleep;
 
 use super::*;
-use crate::fan_out::frontier::{FollowerSet, SharedFrontiers};
+use crate::fan_out::frontier::FollowerSet;
 use crate::watch::progress_requests::ProgressRequests;
 
 const INTERVAL: Duration = Duration::from_millis(50);
@@ -21,18 +21,31 @@ struct MockFollower {
     position: u64,
 }
 
-/// Running mergers of the groups 1 and 2, whose inputs are synced.
+/// Running mergers of groups that are numbered from 1, whose inputs are synced.
 struct MergerRig {
-    groups: [MockFollower; 2],
+    groups: Vec<MockFollower>,
     merged: mpsc::UnboundedReceiver<WatchMessage>,
     _wants: Vec<mpsc::UnboundedSender<u64>>,
 }
 
 impl MergerRig {
     fn start(mergers: u64) -> MergerRig {
+        MergerRig::with_groups(mergers, 2)
+    }
+
+    /// Starts mergers of three groups, of which group 2 is held at revision 5.
+    fn with_hold(mergers: u64) -> MergerRig {
+        let rig = MergerRig::with_groups(mergers, 3);
+        for input in &rig.groups[1].inputs {
+            input.signal(MergeSignal::Held, 5);
+        }
+        rig
+    }
+
+    fn with_groups(mergers: u64, groups: u32) -> MergerRig {
         let (outlet, merged) = mpsc::unbounded_channel();
         let (frontiers, mut followers) = (SharedFrontiers::default(), FollowerSet::new());
-        let mut groups = [1, 2].map(|group| {
+        let groups = (1..=groups).map(|group| {
             let (follower, commands) = mpsc::unbounded_channel();
             followers.insert(group, follower);
             MockFollower {
@@ -42,12 +55,12 @@ impl MergerRig {
                 position: 0,
             }
         });
+        let mut groups: Vec<MockFollower> = groups.collect();
         let start = |watch| {
             let (inlet, messages) = mpsc::unbounded_channel();
             let input = |group| WatchSender::new((watch, 1), group, inlet.clone()).for_merger();
             let output = WatchSender::new((watch, 1), 0, outlet.clone());
-            let rounds = frontiers.of(followers.clone(), INTERVAL);
-            let mut merger = Merger::new(output, 0, rounds, input(0));
+            let mut merger = Merger::new(output, 0, (frontiers.clone(), INTERVAL), input(0));
             for (mock, (group, follower)) in groups.iter_mut().zip(&followers) {
                 merger.add(*group, follower.clone(), watch);
                 input(*group).signal(MergeSignal::Synced, 0);
@@ -132,6 +145,47 @@ async fn the_frontier_does_not_pass_an_input_that_is_catching_up() {
     offer(&rig.groups[1].inputs[0], Vec::new(), 9);
     assert_eq!(rig.after(MOMENT).await, (vec![], vec![]));
     rig.groups[1].inputs[0].signal(MergeSignal::Synced, 10);
+    assert_eq!(rig.after(MOMENT).await, (vec![], vec![10]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_held_group_receives_a_request_from_each_watch() {
+    let mut rig = MergerRig::with_hold(100);
+    rig.send(1, 10);
+    let mut requests = vec![(2, 10); 100];
+    requests.push((3, 10));
+    assert_eq!(rig.after(MOMENT).await, (requests, vec![]));
+    rig.send(3, 10);
+    assert_eq!(rig.after(MOMENT).await, (vec![], vec![]));
+    for input in &rig.groups[1].inputs {
+        offer(input, Vec::new(), 10);
+    }
+    assert_eq!(rig.after(MOMENT).await, (vec![], vec![10; 100]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_watches_share_one_request_after_a_release() {
+    let mut rig = MergerRig::with_hold(100);
+    for input in &rig.groups[1].inputs {
+        input.signal(MergeSignal::Released, 6);
+    }
+    rig.send(1, 10);
+    assert_eq!(rig.after(MOMENT).await, (vec![(2, 10), (3, 10)], vec![]));
+    rig.send(2, 10);
+    rig.send(3, 10);
+    assert_eq!(rig.after(MOMENT).await, (vec![], vec![10; 100]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_earlier_frontier_does_not_pass_a_released_group() {
+    let mut rig = MergerRig::with_hold(2);
+    rig.send(1, 10);
+    assert!(rig.after(MOMENT).await.1.is_empty());
+    // The second merger keeps the frontier of the groups 1 and 3 running.
+    rig.groups[1].inputs[0].signal(MergeSignal::Released, 6);
+    rig.send(3, 10);
+    assert_eq!(rig.after(MOMENT).await, (vec![(2, 10)], vec![]));
+    rig.send(2, 10);
     assert_eq!(rig.after(MOMENT).await, (vec![], vec![10]));
 }
 
