@@ -107,11 +107,11 @@ impl ReadAhead {
                     (watch.spec.after, at) = (through, through);
                 }
             }
-            watch.report_ahead(position);
             // A page for a slow consumer would be read in vain.
             if at < resolved && watch.spec.sender.is_drained() {
                 behind.push(at);
             }
+            watch.report_ahead(position);
         }
         let lowest = |from: u64, to: u64| {
             behind
