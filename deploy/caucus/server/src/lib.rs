@@ -10,6 +10,7 @@ mod config;
 pub mod dev;
 mod exit_deadline;
 mod fatal;
+mod heap;
 mod identity;
 mod keytab;
 mod listen;

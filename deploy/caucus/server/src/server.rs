@@ -268,6 +268,7 @@ fn run_node(
     let ended = runtime.block_on(async {
         stop_on_signal(stop.clone(), rejoiner.clone()).map_err(Fatal::failed)?;
         tokio::spawn(supervisor::run_watchdog());
+        tokio::spawn(crate::heap::trim_periodically());
         let ended = node::run(config, stop, rejoiner.clone(), commit).await;
         deadline.observe_end(ended.as_ref().err());
         rejoiner.observe_end(ended)
