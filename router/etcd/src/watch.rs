@@ -94,7 +94,8 @@ struct EtcdWatchStream {
     budget: ConnectionBudget,
     /// The request stream, or `None` after the client has closed it.
     request_stream: Option<Streaming<WatchRequest>>,
-    open: HashMap<i64, OpenEtcdWatch>,
+    /// The watches are boxed, because about half of the slots of a table are empty.
+    open: HashMap<i64, Box<OpenEtcdWatch>>,
     /// The next candidate for an automatically assigned watch id.
     next_id: i64,
     confirmed: Option<ConfirmedRevision>,
@@ -239,7 +240,7 @@ impl EtcdWatchStream {
             pace: WatchProgressState::default(),
             _reservation,
         };
-        self.open.insert(id, open);
+        self.open.insert(id, Box::new(open));
         self.answers.push_back(WatchResponse {
             created: true,
             ..self.answer(id, current)

@@ -47,7 +47,8 @@ pub struct Watches {
     router: Router,
     messages: mpsc::UnboundedReceiver<WatchMessage>,
     senders: mpsc::UnboundedSender<WatchMessage>,
-    open: HashMap<u64, OpenWatch>,
+    /// The watches are boxed, because about half of the slots of a table are empty.
+    open: HashMap<u64, Box<OpenWatch>>,
     /// The serial number of the last opened watch.
     serial: u64,
     /// The groups without progress, if the consumer requires progress.
@@ -178,7 +179,7 @@ impl Watches {
             reach: None,
             pauses: self.pauses,
         };
-        self.open.insert(watch, opened);
+        self.open.insert(watch, Box::new(opened));
         if let Some(groups) = self.stalled.as_ref().map(|it| it.borrow().clone()) {
             self.end_stalled(&groups, self.open.get_key_value(&watch).into_iter());
         }
@@ -371,10 +372,10 @@ impl Watches {
 
     /// Closes a watch, so that no more of its updates are delivered. Returns whether it was open.
     pub fn close(&mut self, watch: u64) -> bool {
-        let Some(OpenWatch { open, .. }) = self.open.remove(&watch) else {
+        let Some(closed) = self.open.remove(&watch) else {
             return false;
         };
-        if let WatchSources::GroupWatches(group_watches) = open {
+        if let WatchSources::GroupWatches(group_watches) = closed.open {
             for GroupWatch { follower, id, .. } in group_watches {
                 // If the follower has exited, the group watch is already removed.
                 let _ = follower.send(Command::Remove(id));
@@ -416,7 +417,7 @@ impl Watches {
     fn end_stalled<'a>(
         &self,
         groups: &BTreeSet<GroupId>,
-        watches: impl Iterator<Item = (&'a u64, &'a OpenWatch)>,
+        watches: impl Iterator<Item = (&'a u64, &'a Box<OpenWatch>)>,
     ) {
         let is_stalled = |spans: Spans| spans.groups.iter().any(|(id, _)| groups.contains(id));
         for (watch, open) in watches.take_while(|_| !groups.is_empty()) {
