@@ -61,7 +61,7 @@ struct GroupWatch {
     synced: bool,
     /// Whether the follower reached a requested revision while the watch was catching up.
     owes_progress: bool,
-    /// Whether the watch was told of the current hold.
+    /// Whether the watch has received the current hold.
     knows_hold: bool,
     /// The highest requested revision that read-ahead may satisfy.
     requested: u64,

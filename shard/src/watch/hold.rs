@@ -21,11 +21,6 @@ const DELAY_PER_SPAN: Duration = Duration::from_micros(5);
 /// The size of a report's ranges, beyond which neighbouring ranges are merged.
 const RANGE_BYTES_MAX: usize = 256 << 10;
 
-/// Whether the cluster's format level allows the reports of holds and of unread changes.
-pub(super) fn supports_reports(replica: &LocalReplica) -> bool {
-    replica.supports(FormatLevel::Release0_6)
-}
-
 /// The schedule of one session's reports during a hold.
 pub(super) struct HoldReports {
     /// The resolved revision at which the group is held.
@@ -51,7 +46,8 @@ impl HoldReports {
             return None;
         }
         let Some(mut known) = known.filter(|known| known.resolved == view.resolved) else {
-            return supports_reports(replica).then_some(HoldReports {
+            let is_supported = replica.supports(FormatLevel::Release0_6);
+            return is_supported.then_some(HoldReports {
                 resolved: view.resolved,
                 due: now + IDLE_INTERVAL,
                 last: None,

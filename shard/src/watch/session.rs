@@ -6,12 +6,12 @@ use caucus_api::interests::Interests;
 use caucus_api::shard::{Event, Follow, Followed, Interest, Span};
 use caucus_api::{Failure, ReplyBody};
 use caucus_planted as planted;
-use caucus_ring::{Vnode, VnodeRanges};
+use caucus_ring::{FormatLevel, Vnode, VnodeRanges};
 use caucus_state::Scope;
 use caucus_state::feed::Since;
 use tokio::time::Instant;
 
-use super::hold::{HoldReport, HoldReports, supports_reports};
+use super::hold::{HoldReport, HoldReports};
 use crate::caller::Caller;
 use crate::replica::LocalReplica;
 
@@ -280,7 +280,7 @@ impl WatcherSession {
                 events,
                 position: self.at,
                 out_of_step: false,
-                has_more: self.has_more && supports_reports(replica),
+                has_more: self.has_more && replica.supports(FormatLevel::Release0_6),
             });
         }
     }
