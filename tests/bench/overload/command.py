@@ -30,6 +30,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     cli.add_selection(parser, "--workloads", ("put", "get", "list", "txn2"))
     cli.add_selection(parser, "--factors", ("1", "2", "4"))
     cli.add_selection(parser, "--protocols", saturation.TARGETS, ["grpc"])
+    cli.add_selection(parser, "--value-sizes", saturation.VALUE_SIZES, ["256"])
     parser.add_argument("--baseline", type=cli.executable, metavar="OLD", help="saturation: an older binary")
     for option, default, text in (
             ("--duration", 9, "goodput: seconds measured per overload; from 8, an overload outlasts the leases' TTL"),

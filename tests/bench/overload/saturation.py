@@ -15,15 +15,16 @@ from lib.pyharness.machine import Measurement, note
 
 WORKLOADS = ("put", "get")
 TARGETS = {"grpc": "etcd-grpc", "http": "caucus"}
+VALUE_SIZES = {"256": "256 B", "10000": "10 KB"}
 MARGIN_S = 120
 
 
-def compared(options: argparse.Namespace, clusters: list[Cluster], workload: str, protocol: str) -> list[Figure]:
-    row = f"saturated {workload}, {protocol}"
+def compared(options: argparse.Namespace, clusters: list[Cluster], workload: str, protocol: str, size: str) -> list[Figure]:
+    row = f"saturated {workload}, {VALUE_SIZES[size]}, {protocol}"
 
     def run(cluster: Cluster, *arguments: object) -> Measurement:
         return load.run(options.caucus, cluster.endpoints, workload, "--target", TARGETS[protocol], "--warmup", "500ms",
-                        "--pids", ",".join(map(str, cluster.pids())), *arguments,
+                        "--value-size", size, "--pids", ",".join(map(str, cluster.pids())), *arguments,
                         timeout_s=options.turn + MARGIN_S, check=False)
 
     def turn(cluster: Cluster) -> Measurement:
@@ -49,9 +50,9 @@ def compared(options: argparse.Namespace, clusters: list[Cluster], workload: str
 def figures(options: argparse.Namespace, directory: pathlib.Path) -> Iterator[list[Figure]]:
     if "caucus" not in options.systems:
         return
-    for workload, protocol in itertools.product(options.workloads, options.protocols):
+    for workload, protocol, size in itertools.product(options.workloads, options.protocols, options.value_sizes):
         if workload in WORKLOADS:
-            own = directory / f"{workload}-{protocol}"
+            own = directory / f"{workload}-{protocol}-{size}"
             with (Cluster("baseline", own, options.baseline, [*DEFAULT_SETTINGS, *options.set]) as old,
                   Cluster("current", own, options.caucus, [*DEFAULT_SETTINGS, *options.set]) as new):
-                yield compared(options, [old, new], workload, protocol)
+                yield compared(options, [old, new], workload, protocol, size)
