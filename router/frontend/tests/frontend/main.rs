@@ -20,6 +20,7 @@ mod keys;
 mod latches;
 mod lease_listings;
 mod listings;
+mod locks;
 mod malformed;
 mod names;
 mod operators;

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::Error;
 use super::entry;
-use crate::queue::{current_holders, read_sample, release_entry};
+use crate::queue::{read_current, read_sample, release_entry};
 
 /// Releases a lock or leaves its queue. A lease that was granted with the attempt is revoked, which deletes any other
 /// keys attached to it.
@@ -63,10 +63,9 @@ async fn find_attempt(
     if oldest.is_some() {
         return Ok(oldest);
     }
-    // Another program may have attached any key of the queue to the lease.
-    let (attempts, _) = super::show(frontend, lock, deadline).await?;
-    let attempt = attempts.into_iter().find(|attempt| attempt.lease == lease);
-    Ok(attempt.map(|attempt| (attempt.key, attempt.token)))
+    // A restore can give a lease a new ID, while the entry's key keeps the old one. Only the queue shows such an entry.
+    let current = read_current(frontend, &queue, deadline).await?;
+    Ok(current.oldest_entry_of(lease))
 }
 
 /// Checks that the attempt exists and holds the lock.
@@ -78,9 +77,9 @@ pub async fn check(
     deadline: Instant,
 ) -> Result<Revision, Error> {
     let frontend = &frontend.for_upkeep(Upkeep::HolderCheck);
-    let (holders, revision) = current_holders(frontend, &entry::queue(lock), deadline).await?;
-    match holders.get(key) == Some(&token) {
-        true => Ok(revision),
+    let current = read_current(frontend, &entry::queue(lock), deadline).await?;
+    match current.is_holder(key, token) {
+        true => Ok(current.store),
         false => Err(Error::NotHeld),
     }
 }

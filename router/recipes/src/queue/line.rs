@@ -110,6 +110,11 @@ impl QueueOrder {
         self.entries.contains_key(&created)
     }
 
+    /// Returns the create revision of a key, or `None` if the queue does not contain it.
+    pub(super) fn create_revision(&self, key: &Bytes) -> Option<u64> {
+        self.created.get(key).copied()
+    }
+
     /// Returns the holders in order: the longest prefix of the queue whose entries can hold concurrently.
     pub(crate) fn holders(&self) -> impl Iterator<Item = u64> + '_ {
         let mut before = 0_u32;

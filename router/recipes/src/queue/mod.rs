@@ -14,8 +14,8 @@
 
 mod attempt;
 mod follow;
-mod holders;
 mod line;
+mod read;
 mod sample;
 mod withdraw;
 
@@ -35,9 +35,9 @@ use tokio::time::{Instant, timeout};
 
 pub use self::attempt::{AttemptFailure, HeldEntry, QueueAttempt, QueueEntry};
 use self::follow::{Command, QueueFollower, QueueQuery, QueueQueryReply};
-pub(crate) use self::holders::{current_holders, read_sample};
 pub(crate) use self::line::QueueOrder;
 use self::line::{EntryPosition, SearchFrom};
+pub(crate) use self::read::{read_current, read_sample};
 pub(crate) use self::withdraw::{if_entry, release_entry, remove_entry, remove_lost};
 
 /// The number of entries that a new request reads. A full read for each request would be quadratic.

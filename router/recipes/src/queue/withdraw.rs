@@ -1,21 +1,20 @@
 //! Removes the queue entry of a request that does not become a holder.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_access::Frontend;
 use caucus_api::limits::TXN_OPERATIONS_MAX;
-use caucus_api::shard::RangeRead;
-use caucus_api::txn::{TxnBuilder, below};
+use caucus_api::txn::TxnBuilder;
 use caucus_ring::Revision;
-use caucus_router::{Completion, Error, IdempotencyKey, Outcome, ReadCoalescer, Reason};
+use caucus_router::{Completion, Error, IdempotencyKey, Outcome, Reason};
 use caucus_sync::Backoff;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 use super::follow::QueueQueryReply;
 use super::line::{EntryPosition, SearchFrom};
+use super::read::read_shared;
 use super::{HoldMode, QueueOrder, QueueSnapshot, WaitQueue, followed_position, query_follower};
 
 /// The maximum number of entries that one removal can compare, beside its own compare and its two operations.
@@ -26,13 +25,6 @@ const FOLLOWED_REMOVALS_MAX: usize = 2;
 
 /// The delays before a failed read of the queue is retried.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
-
-/// A whole queue, with its revision.
-type QueueRead = Result<(Arc<QueueOrder>, Revision), Error>;
-
-/// The reads of whole queues in flight, by prefix.
-#[derive(Default)]
-struct QueueReads(ReadCoalescer<Bytes, QueueRead>);
 
 /// A request's claim on a queue entry. Several requests can wait on one entry, because they share a lease or an
 /// idempotency key. Only the request that wrote the entry last may remove it.
@@ -120,8 +112,8 @@ impl EntryClaim {
                 return Ok(Some(position));
             }
         }
-        let (line, revision) = self.read_shared(deadline).await?;
-        Ok(line.position(self.created, from, revision))
+        let current = read_shared(&self.frontend, &self.queue, deadline).await?;
+        Ok(current.order.position(self.created, from, current.revision))
     }
 
     /// Returns the distinct modes of all earlier entries. Transient failures are retried until `until`.
@@ -136,8 +128,8 @@ impl EntryClaim {
                 return Ok(modes);
             }
             let deadline = Instant::now() + self.frontend.options().timeout;
-            match self.read_shared(deadline).await {
-                Ok((line, _)) => return Ok(line.modes_ahead(self.created)),
+            match read_shared(&self.frontend, &self.queue, deadline).await {
+                Ok(current) => return Ok(current.order.modes_ahead(self.created)),
                 Err(error) if error.is_transient() && Instant::now() < until => {
                     sleep(backoff.next_delay()).await;
                 }
@@ -150,8 +142,9 @@ impl EntryClaim {
     /// still block after its removal was never a holder.
     async fn remove_then_verify(&self, mode: HoldMode, deadline: Instant) -> Result<(), Error> {
         self.remove(self.if_unchanged(), deadline).await?;
-        let (line, _) = self.read_shared(deadline).await?;
-        if line
+        let current = read_shared(&self.frontend, &self.queue, deadline).await?;
+        if current
+            .order
             .blockers(self.created, mode, SearchFrom::Front)
             .is_empty()
         {
@@ -180,36 +173,6 @@ impl EntryClaim {
         let entry = (&self.key, self.own_lease);
         let removed = remove_entry(&self.frontend, guard, entry, None, deadline).await?;
         Ok(removed.is_some())
-    }
-
-    /// Reads the current queue, together with other withdrawals.
-    async fn read_shared(&self, deadline: Instant) -> QueueRead {
-        let QueueReads(reads) = self.frontend.extension();
-        let (prefix, read) = (self.queue.prefix.clone(), || self.read_queue(deadline));
-        let result = reads.read(prefix, deadline, QueueRead::is_ok, read).await;
-        result.unwrap_or(Err(Error {
-            reason: Reason::Deadline,
-            outcome: Outcome::Read,
-        }))
-    }
-
-    async fn read_queue(&self, deadline: Instant) -> QueueRead {
-        let all = TxnBuilder::new().range(RangeRead {
-            span: Some(below(&self.queue.prefix)),
-            uncounted: true,
-            ..RangeRead::default()
-        });
-        let done = self.frontend.execute(all, None, deadline).await?;
-        let mut done = done.possible()?;
-        let entries = done.ranged(0);
-        if entries.more {
-            return Err(Error {
-                reason: Reason::Busy("the queue is too long to be read at once".to_owned()),
-                outcome: Outcome::Read,
-            });
-        }
-        let line = QueueOrder::of(self.queue.share, &entries.items);
-        Ok((Arc::new(line), done.revision))
     }
 }
 
