@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use bytes::Bytes;
 use caucus_api::shard::{Answer, Item, List, Listed, Problem, Ranged, Record, Txn, TxnDone, Write};
 use caucus_api::txn::{TxnBuilder, reads_only};
 use caucus_api::{Failure, ProblemKind, ReplyBody, RequestBody, TxnOp, TxnOpAnswer, WriteAction};
@@ -19,10 +20,12 @@ use crate::disconnects::requests::{exchange, server};
 
 const GENERATION: u64 = 3;
 
-/// A topic of 2,000 messages that records its writes without applying them.
+/// A topic of 2,000 messages that records its writes, and applies only those of trimming.
 #[derive(Default)]
 struct CountedTopic {
     items: Vec<Item>,
+    /// The first key of each listing.
+    listing_starts: Vec<Bytes>,
     listed_keys: usize,
     listed_values: usize,
     writes: Vec<Txn>,
@@ -36,13 +39,11 @@ impl CountedTopic {
     fn start(batch_messages: usize) -> (Frontend, Arc<Mutex<CountedTopic>>, Instant) {
         let mut topic = CountedTopic::default();
         for offset in (0..2000).step_by(batch_messages) {
-            topic.add(
-                &format!("m/{offset:020}"),
-                &b"\x0a\x00".repeat(batch_messages),
-            );
+            topic.set(&batch_name(offset), &b"\x0a\x00".repeat(batch_messages));
         }
-        topic.add("n", b"2000");
-        topic.add("p", br#"{"messages_max": 1999}"#);
+        topic.set("b", b"4000");
+        topic.set("n", b"2000");
+        topic.set("p", br#"{"messages_max": 1999}"#);
         let topic = Arc::new(Mutex::new(topic));
         let (shared, open) = (topic.clone(), Mutex::default());
         let respond = move |request: RequestBody| match request {
@@ -58,15 +59,47 @@ impl CountedTopic {
         (frontend, topic, Instant::now() + Duration::from_secs(20))
     }
 
-    fn add(&mut self, name: &str, value: &[u8]) {
-        self.items.push(Item {
-            key: format!("/@topic/t/{name}").into(),
+    fn set(&mut self, name: &str, value: &[u8]) {
+        let item = Item {
+            key: key(name),
             record: Some(Record {
                 create_revision: GENERATION,
+                // An older retention state would be stale. A newer batch than the reply would repeat its listing.
+                mod_revision: if name == "r" { GENERATION } else { 0 },
                 value: value.to_vec().into(),
                 ..Record::default()
             }),
-        });
+        };
+        match self.items.binary_search_by(|it| it.key.cmp(&item.key)) {
+            Ok(at) => self.items[at] = item,
+            Err(at) => self.items.insert(at, item),
+        }
+    }
+
+    /// Stores a retention state, and keeps the batches from the offset `stored`.
+    fn set_first(&mut self, first: usize, stored: usize) {
+        let state = format!(
+            r#"{{"first": {first}, "bytes": {}, "first_time_ms": 0}}"#,
+            2 * first
+        );
+        self.set("r", state.as_bytes());
+        let removed = key("m/")..key(&batch_name(stored));
+        self.items.retain(|it| !removed.contains(&it.key));
+    }
+
+    fn apply_trim(&mut self, txn: &Txn) {
+        for step in &txn.then {
+            match &step.operation {
+                Some(TxnOp::Remove(remove)) => {
+                    let removed = &remove.span.as_ref().unwrap().start;
+                    self.items.retain(|it| it.key != *removed);
+                }
+                Some(TxnOp::Place(place)) if place.key == key("r") => {
+                    self.set("r", &place.put.as_ref().unwrap().value);
+                }
+                _ => {}
+            }
+        }
     }
 
     fn list(&mut self, list: &List) -> ReplyBody {
@@ -76,6 +109,7 @@ impl CountedTopic {
             .filter(|it| it.key >= list.start && it.key < list.end);
         let items = Vec::from_iter(found.by_ref().take(list.limit as usize).cloned());
         let more = found.next().is_some();
+        self.listing_starts.push(list.start.clone());
         self.listed_keys += items.len();
         self.listed_values += usize::from(!list.keys_only) * items.len();
         ReplyBody::Listed(Listed {
@@ -110,9 +144,87 @@ impl CountedTopic {
             let kind = ProblemKind::TooManyBytes as i32;
             done.problem = Some(Problem { operation: 0, kind });
         } else if !reads_only(&txn) {
+            self.apply_trim(&txn);
             self.writes.push(txn);
         }
         ReplyBody::Txn(done)
+    }
+}
+
+fn key(name: &str) -> Bytes {
+    format!("/@topic/t/{name}").into()
+}
+
+fn batch_name(offset: usize) -> String {
+    format!("m/{offset:020}")
+}
+
+/// Trims a topic to its stored policy, and returns the first retained offset.
+async fn trim(frontend: &Frontend, deadline: Instant) -> u64 {
+    let policy = Policy::default();
+    let changed = topics::set_policy(frontend, "t", &policy, None, deadline);
+    changed.await.unwrap();
+    topics::show(frontend, "t", deadline).await.unwrap().first
+}
+
+#[tokio::test]
+async fn trimming_reads_in_proportion_to_its_removals_for_every_limit() {
+    // The removed batches, and the resulting numbers of listed batches and of listings.
+    let cases = [(0, 2, 1), (1, 2, 1), (2, 4, 2), (20, 32, 5), (768, 771, 11)];
+    for (removed, listed, listings) in cases {
+        let (first, kept) = (100 + removed, 1900 - removed);
+        for policy in [
+            format!(r#"{{"messages_max": {kept}}}"#),
+            format!(r#"{{"bytes_max": {}}}"#, 2 * kept),
+            r#"{"age_seconds_max": 60}"#.to_owned(),
+        ] {
+            let (frontend, topic, deadline) = CountedTopic::start(1);
+            {
+                let mut topic = topic.lock().unwrap();
+                topic.set_first(100, 100);
+                topic.set("p", policy.as_bytes());
+                // This batch has a time in the future, and the others have the time 0.
+                topic.set(
+                    &batch_name(first),
+                    b"\x0a\x00\x10\xff\xff\xff\xff\xff\xff\x7f",
+                );
+            }
+            assert_eq!(trim(&frontend, deadline).await, first as u64, "{policy}");
+            let topic = topic.lock().unwrap();
+            let counts = (topic.listed_values, topic.listing_starts.len());
+            assert_eq!(counts, (listed, listings), "{policy}: {removed}");
+            assert_eq!(topic.listing_starts[0], key(&batch_name(100)));
+            assert_eq!(topic.items[1].key, key(&batch_name(first)));
+        }
+    }
+}
+
+#[tokio::test]
+async fn trimming_keeps_the_newest_publication() {
+    let (frontend, topic, deadline) = CountedTopic::start(400);
+    topic.lock().unwrap().set("p", br#"{"messages_max": 1}"#);
+    assert_eq!(trim(&frontend, deadline).await, 1600);
+}
+
+#[tokio::test]
+async fn trimming_removes_the_messages_below_a_stale_retention_state() {
+    let (frontend, topic, deadline) = CountedTopic::start(1);
+    topic.lock().unwrap().set_first(100, 0);
+    topic.lock().unwrap().set("p", br#"{"messages_max": 1800}"#);
+    assert_eq!(trim(&frontend, deadline).await, 200);
+    assert_eq!(topic.lock().unwrap().items[1].key, key(&batch_name(200)));
+}
+
+#[tokio::test]
+async fn a_read_searches_below_the_first_offset_only_if_that_is_inside_a_batch() {
+    for (first, lowest_start) in [(1200, 1200), (1300, 350)] {
+        let (frontend, topic, deadline) = CountedTopic::start(400);
+        topic.lock().unwrap().set_first(first, 1200);
+        let (from, any) = (StartOffset::Offset(1350), TopicGeneration::ANY);
+        let page = topics::page(&frontend, "t", from, any, (1, 1 << 20), deadline);
+        assert_eq!(page.await.unwrap().messages[0].offset, 1350);
+        let lowest = topic.lock().unwrap().listing_starts.iter().min().cloned();
+        assert_eq!(lowest, Some(key(&batch_name(lowest_start))));
     }
 }
 

@@ -8,7 +8,7 @@ use caucus_metrics::BackgroundTask;
 use caucus_sync::Mutex;
 use tokio::time::Instant;
 
-use super::retain::{self, TrimProgress};
+use super::trim::{TopicTrimmer, TrimProgress};
 use super::{Error, delete};
 
 /// Starts removing the messages beyond the retention policy, or all keys behind a tombstone.
@@ -19,9 +19,9 @@ pub(super) fn start(frontend: &Frontend, topic: &str) {
     // The task runs as the system principal, regardless of the publisher's permissions.
     let (system, topic) = (frontend.as_system(), topic.to_owned());
     tokio::spawn(async move {
-        let mut reserved = Some(turn);
+        let (mut reserved, mut trimmer) = (Some(turn), TopicTrimmer::default());
         while let Some(turn) = reserved {
-            if let Err(error) = run(&system, &topic).await {
+            if let Err(error) = run(&system, &topic, &mut trimmer).await {
                 BackgroundTask::TopicRetention.retries(format_args!("topic {topic:?}: {error}"));
             }
             reserved = turn.finish();
@@ -29,10 +29,10 @@ pub(super) fn start(frontend: &Frontend, topic: &str) {
     });
 }
 
-async fn run(system: &Frontend, topic: &str) -> Result<(), Error> {
+async fn run(system: &Frontend, topic: &str, trimmer: &mut TopicTrimmer) -> Result<(), Error> {
     loop {
         let deadline = Instant::now() + system.options().timeout;
-        match retain::trim(system, topic, deadline).await? {
+        match trimmer.step(system, topic, deadline).await? {
             TrimProgress::Partial => {}
             TrimProgress::Complete => return Ok(()),
             TrimProgress::Tombstone => return delete::purge(system, topic).await,

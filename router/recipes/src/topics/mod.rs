@@ -25,6 +25,7 @@ mod publish;
 mod read;
 mod retain;
 mod subscribe;
+mod trim;
 mod turns;
 mod view;
 

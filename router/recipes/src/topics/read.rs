@@ -130,12 +130,13 @@ impl TopicView {
         offset: u64,
         deadline: Instant,
     ) -> Result<Option<Item>, Error> {
-        if offset == 0 {
-            return Ok(None);
-        }
-        for distance in SEEK_DISTANCES {
-            let mut keys =
-                self.listing(topic, offset.saturating_sub(distance)..offset, MESSAGES_MAX);
+        let within = |distance| offset.saturating_sub(distance).max(self.retention.first);
+        let mut search_starts = Vec::from(SEEK_DISTANCES.map(within));
+        // Only a stale retention state starts inside a batch.
+        search_starts.push(offset.saturating_sub(MESSAGES_MAX as u64));
+        search_starts.dedup();
+        for from in search_starts.into_iter().filter(|from| *from < offset) {
+            let mut keys = self.listing(topic, from..offset, MESSAGES_MAX);
             keys.keys_only = true;
             let mut start: Option<u64> = None;
             let visit = |item: Item| start = offset_of(topic, &item.key).or(start);

@@ -1,24 +1,17 @@
-//! Retention of topics.
+//! The retention policy and the retention state of a topic.
 
-use caucus_access::Frontend;
-use caucus_api::range::prefix_end;
-use caucus_api::shard::{Item, Record};
+use caucus_access::{ExecutedTxn, Frontend};
+use caucus_api::shard::Record;
 use caucus_api::txn::TxnBuilder;
 use caucus_ring::Revision;
-use caucus_router::{Completion, Listing, Page};
+use caucus_router::Completion;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout_at};
 
-use super::batch::Batch;
+use super::trim::{TopicTrimmer, TrimProgress};
 use super::view::{TopicGeneration, TopicView, is_tombstone};
-use super::{Error, delete, inside, maintain, offset_of};
-use crate::stored::{decode, encode, malformed};
-
-/// The maximum number of batches removed per transaction.
-const REMOVED_MAX: usize = 256;
-/// The size after which a transaction removes no more batches. It also fits the transaction limit on a nearly full
-/// disk.
-const REMOVED_BYTES_MAX: u64 = 2 << 20;
+use super::{Error, delete, inside, maintain};
+use crate::stored::{decode, encode};
 
 /// A retention policy. Messages beyond any limit are removed, oldest first. A publication is removed as a whole, and
 /// the newest one is always retained.
@@ -113,109 +106,21 @@ pub(super) fn number(record: Option<&Record>) -> Result<u64, Error> {
     Ok(decode(record, "a counter of the topic")?.unwrap_or(0))
 }
 
-/// The result of one step of trimming.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum TrimProgress {
-    Complete,
-    /// The topic may still exceed its limits.
-    Partial,
-    Tombstone,
+/// Returns the reads of a status, which are operations 0 to 3 of a read-only transaction.
+pub(super) fn status_reads(topic: &str) -> TxnBuilder {
+    TopicView::reads(topic)
+        .read(&inside(topic, "b"))
+        .read(&inside(topic, "p"))
 }
 
-/// Removes a bounded number of the batches that exceed the retention policy. Concurrent runs are safe, because only one
-/// commits.
-pub(super) async fn trim(
+/// Takes the results of [`status_reads`], and returns the topic's status and its view.
+pub(super) async fn status_of(
     frontend: &Frontend,
     topic: &str,
-    deadline: Instant,
-) -> Result<TrimProgress, Error> {
-    let (status, view) = read_state(frontend, topic, deadline).await?;
-    if view.has_tombstone {
-        return Ok(TrimProgress::Tombstone);
-    }
-    // A missing counter identifies no generation, because it is missing again after a deletion.
-    if view.next == 0 {
-        return Ok(TrimProgress::Complete);
-    }
-    let (removed, policy) = (view.retention, &status.policy);
-    let total = status.bytes.saturating_add(removed.bytes);
-    let now_ms = (frontend.options().unix_ms)();
-    // Read one extra batch to prove that the last candidate is not the newest.
-    let mut page = oldest(frontend, topic, REMOVED_MAX + 1, deadline).await?;
-    page.items
-        .retain(|item| offset_of(topic, &item.key).is_some());
-    let mut after = removed;
-    let mut steps = view
-        .generation
-        .guard(topic)
-        .if_changed(&inside(topic, "r"), view.trimmed_at);
-    for pair in page.items.windows(2) {
-        let (item, next) = (&pair[0], &pair[1]);
-        // A malformed publication takes the time of its predecessor, so that it cannot stop the retention. Reads report it.
-        let time_ms = published_ms(topic, item).unwrap_or(after.first_time_ms);
-        after.first_time_ms = time_ms;
-        let is_enough = after.bytes - removed.bytes >= REMOVED_BYTES_MAX;
-        if is_enough || !policy.is_exceeded(status.next, total, now_ms, &after) {
-            break;
-        }
-        steps = steps.remove(&item.key);
-        after.bytes = after.bytes.saturating_add(size(item));
-        after.first = offset_of(topic, &next.key).unwrap_or(after.first);
-        after.first_time_ms = published_ms(topic, next).unwrap_or(time_ms);
-    }
-    // Without a message, the stored state would look stale again.
-    let repairs = view.needs_repair && after.first < view.next;
-    if after == removed && !repairs {
-        return Ok(TrimProgress::Complete);
-    }
-    let steps = steps.put(&inside(topic, "r"), encode(&after, 0));
-    let frontend = frontend.exempt_from_quotas();
-    let done = frontend.execute(steps, None, deadline).await?.possible()?;
-    match done.held && !policy.is_exceeded(status.next, total, now_ms, &after) {
-        true => Ok(TrimProgress::Complete),
-        false => Ok(TrimProgress::Partial),
-    }
-}
-
-/// Returns the oldest retained batches.
-async fn oldest(
-    frontend: &Frontend,
-    topic: &str,
-    limit: usize,
-    deadline: Instant,
-) -> Result<Page, Error> {
-    let start = inside(topic, "m/");
-    let listing = Listing {
-        end: prefix_end(&start).unwrap_or_default(),
-        start,
-        limit,
-        ..Listing::default()
-    };
-    Ok(frontend.list(&listing, Revision(0), deadline).await?)
-}
-
-fn size(item: &Item) -> u64 {
-    item.record.as_ref().map_or(0, |record| record.value.len()) as u64
-}
-
-fn published_ms(topic: &str, item: &Item) -> Result<u64, Error> {
-    let (first, record) = offset_of(topic, &item.key)
-        .zip(item.record.as_ref())
-        .ok_or_else(|| malformed("a publication"))?;
-    Ok(Batch::read(&record.value, first)?.time_ms)
-}
-
-/// Returns the topic's status and its view.
-async fn read_state(
-    frontend: &Frontend,
-    topic: &str,
+    done: &mut ExecutedTxn,
     deadline: Instant,
 ) -> Result<(TopicStatus, TopicView), Error> {
-    let steps = TopicView::reads(topic)
-        .read(&inside(topic, "b"))
-        .read(&inside(topic, "p"));
-    let mut done = frontend.execute(steps, None, deadline).await?;
-    let view = TopicView::of(frontend, topic, &mut done, deadline).await?;
+    let view = TopicView::of(frontend, topic, done, deadline).await?;
     let [bytes, policy] = [2, 3].map(|at| done.record(at).filter(|_| !view.has_tombstone));
     let status = TopicStatus {
         generation: view.generation,
@@ -233,7 +138,9 @@ pub async fn show(
     topic: &str,
     deadline: Instant,
 ) -> Result<TopicStatus, Error> {
-    Ok(read_state(frontend, topic, deadline).await?.0)
+    let steps = status_reads(topic);
+    let mut done = frontend.execute(steps, None, deadline).await?;
+    Ok(status_of(frontend, topic, &mut done, deadline).await?.0)
 }
 
 /// Sets the retention policy. Returns `None` if the topic's existence differs from `must_exist`. A topic exists from its
@@ -287,8 +194,8 @@ async fn trim_all(frontend: &Frontend, topic: &str, deadline: Instant) -> Result
     let system = frontend.as_system();
     let steps = async {
         // Only the first step counts against the client's rate limit.
-        let mut principal = frontend;
-        while trim(principal, topic, deadline).await? == TrimProgress::Partial {
+        let (mut principal, mut trimmer) = (frontend, TopicTrimmer::default());
+        while trimmer.step(principal, topic, deadline).await? == TrimProgress::Partial {
             principal = &system;
         }
         Ok::<(), Error>(())
