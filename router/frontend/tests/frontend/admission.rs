@@ -2,30 +2,36 @@
 
 use caucus_access::AdmissionGate;
 use futures::FutureExt as _;
+use tokio::task::JoinSet;
 
 use crate::disconnects::node::InProcessNode;
+use crate::disconnects::requests::user_with_role;
 use crate::support::client::Client;
 use crate::support::listen;
 
-/// Keeps the ordinary queue occupied.
-async fn flood(gate: AdmissionGate) {
-    loop {
-        let _permit = gate.wait().await;
+/// Keeps the ordinary queue occupied until the returned tasks end.
+async fn flood(node: &InProcessNode) -> JoinSet<()> {
+    let gate = node.frontend.extension::<AdmissionGate>();
+    let mut crowd = JoinSet::new();
+    for _ in 0..2000 {
+        let gate = gate.clone();
+        crowd.spawn(async move {
+            loop {
+                let _permit = gate.wait().await;
+            }
+        });
     }
+    // A task that is spawned last runs after the whole crowd has queued.
+    tokio::spawn(async {}).await.unwrap();
+    assert!(gate.wait().now_or_never().is_none());
+    crowd
 }
 
 #[tokio::test]
 async fn a_queued_request_is_refused_only_if_it_misses_its_deadline() {
     let node = InProcessNode::start(&Default::default()).await;
     let (addr, stop, server) = listen(&node.frontend, Default::default()).await;
-    let gate = node.frontend.extension::<AdmissionGate>();
-    let mut crowd = tokio::task::JoinSet::new();
-    for _ in 0..2000 {
-        crowd.spawn(flood(gate.clone()));
-    }
-    // A task that is spawned last runs after the whole crowd has queued.
-    tokio::spawn(async {}).await.unwrap();
-    assert!(gate.wait().now_or_never().is_none());
+    let mut crowd = flood(&node).await;
 
     let mut client = Client::connect(&addr).await;
     let refused = client.put("/v1/kv/a?timeout=0.000001", "1").await;
@@ -52,6 +58,24 @@ async fn a_queued_request_is_refused_only_if_it_misses_its_deadline() {
         let served = client.send("POST", path, &headers[1..], delete(key)).await;
         assert!(matches!(served.header("grpc-status"), None | Some("0")));
     }
+    crowd.shutdown().await;
+    stop.cancel();
+    server.await.unwrap();
+}
+
+/// A refusal counts as a missed deadline, so a client without credentials could otherwise make the node shed load.
+#[tokio::test(start_paused = true)]
+async fn the_gate_ignores_the_deadline_of_an_anonymous_request() {
+    let node = InProcessNode::start(&Default::default()).await;
+    user_with_role(&node, "{}").await;
+    // The flood never lets a paused clock advance.
+    tokio::time::resume();
+    let (addr, stop, server) = listen(&node.frontend, Default::default()).await;
+    let mut crowd = flood(&node).await;
+
+    let mut client = Client::connect(&addr).await;
+    let denied = client.put("/v1/kv/a?timeout=0.000001", "1").await;
+    assert_eq!(denied.status, 401, "{denied:?}");
     crowd.shutdown().await;
     stop.cancel();
     server.await.unwrap();

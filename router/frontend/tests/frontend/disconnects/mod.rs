@@ -6,3 +6,4 @@ pub(crate) mod requests;
 mod retries;
 pub(crate) mod socket;
 pub(crate) mod zookeeper;
+mod zookeeper_watches;

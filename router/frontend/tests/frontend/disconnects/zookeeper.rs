@@ -179,7 +179,7 @@ fn pipelines(znode: &str) -> Vec<Vec<Request>> {
     ]
 }
 
-fn create(path: &str, flags: i32) -> Request {
+pub(super) fn create(path: &str, flags: i32) -> Request {
     let open = Acl {
         permissions: 31,
         scheme: "world".to_owned(),
@@ -245,14 +245,19 @@ fn error_codes(received: Bytes) -> Vec<i32> {
 }
 
 /// Returns the header of each response after that of the handshake.
-fn reply_headers(mut received: Bytes) -> Vec<ReplyHeader> {
+fn reply_headers(received: Bytes) -> Vec<ReplyHeader> {
+    let headers = messages(received)
+        .into_iter()
+        .map(|mut it| ReplyHeader::read(&mut it).unwrap());
+    Vec::from_iter(headers.filter(|it| it.xid != xid::EVENT))
+}
+
+/// Returns the messages after the response to the handshake.
+pub(super) fn messages(mut received: Bytes) -> Vec<Input> {
     let mut messages = Vec::new();
     while !received.is_empty() {
         let length = received.get_u32() as usize;
         messages.push(Input::new(received.split_to(length)));
     }
-    let headers = messages[1..]
-        .iter_mut()
-        .map(|it| ReplyHeader::read(it).unwrap());
-    Vec::from_iter(headers.filter(|it| it.xid != xid::EVENT))
+    messages.split_off(1)
 }
