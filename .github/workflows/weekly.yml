@@ -31,10 +31,13 @@ jobs:
         job: ${{ fromJSON(needs.list.outputs.jobs) }}
     runs-on: ubuntu-24.04
     timeout-minutes: 300
-    # The tests mount file systems, trace processes and create network namespaces.
+    # The tests mount file systems, trace processes and create network namespaces. Only `full-disk` needs loop devices, which
+    # the kernel creates in the host's /dev.
     container:
       image: rust:1.95.0-bookworm
-      options: --init --cap-add SYS_ADMIN --cap-add SYS_PTRACE --cap-add NET_ADMIN --security-opt apparmor=unconfined
+      options: >-
+        --init --cap-add SYS_ADMIN --cap-add SYS_PTRACE --cap-add NET_ADMIN --security-opt apparmor=unconfined
+        ${{ matrix.job == 'full-disk' && '--privileged --volume /dev:/dev' || '' }}
     steps:
       # The upgrade and Helm tests take earlier releases from the history.
       - uses: actions/checkout@v4
