@@ -36,7 +36,7 @@ use crate::quarantine::Quarantine;
 use crate::space::SpaceReports;
 use crate::stall::NodeWaits;
 use crate::state::{
-    Adapter, CorruptionMonitor, Places, Raft, StateMachine, StateView, applied, shut_down,
+    Adapter, Places, Raft, ReadErrors, StateMachine, StateView, applied, shut_down,
 };
 use crate::{Contact, Group, HostError, Options, metrics, pulse};
 
@@ -77,6 +77,8 @@ pub struct Host {
     recovery: Recovery,
     /// The replicas whose last start failed because of their data, with the cause.
     failed_starts: Mutex<BTreeMap<(u32, u64), String>>,
+    /// The read errors of each replica that was started, until its removal.
+    read_errors: Mutex<BTreeMap<(u32, u64), ReadErrors>>,
     shutdown: CancellationToken,
 }
 
@@ -117,6 +119,7 @@ impl Host {
             groups: Mutex::new(BTreeMap::new()),
             recovery: Recovery::default(),
             failed_starts: Mutex::default(),
+            read_errors: Mutex::default(),
             shutdown: CancellationToken::new(),
         });
         tokio::spawn(host.clone().run_maintenance());
@@ -219,7 +222,7 @@ impl Host {
         let log = self
             .open_log(group, replica, place.log)
             .map_err(|error| self.refusal(group, replica, error))?;
-        let damage = CorruptionMonitor::default();
+        let damage = self.monitor(group, replica);
         let view = StateView::new(damage.watch(self.engine.clone()), place.state);
         let adapter = Adapter::open(machine, view.clone(), log.clone(), self.places.clone())?;
         log.check_reaches(adapter.applied())
@@ -281,8 +284,9 @@ impl Host {
             read_bytes_max: self.options.append_bytes_max,
             milestone_bytes: (self.options.log_bytes_kept / 16).clamp(1, MILESTONE_BYTES_MAX),
         };
-        let (engine, writer) = (self.engine.clone(), self.writer.clone());
-        Log::open(place, engine, writer, self.marks.clone())
+        // The log stops its replica by itself, so this monitor only records read errors.
+        let engine = self.monitor(group, replica).watch(self.engine.clone());
+        Log::open(place, engine, self.writer.clone(), self.marks.clone())
     }
 
     fn refusal(&self, group: u32, replica: u64, error: OpenError) -> HostError {
@@ -341,6 +345,7 @@ impl Host {
         self.marks.forget(group, replica);
         self.quarantined.forget(group, replica);
         self.failed_starts().remove(&(group, replica));
+        self.read_errors().remove(&(group, replica));
         self.write_marks(Vec::new()).await;
         Ok(!is_kept)
     }

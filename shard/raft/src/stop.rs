@@ -78,14 +78,18 @@ impl Stop {
         self.stopped_at.get().is_some()
     }
 
-    /// Whether the replica may start again after an I/O error, or after a panic, which leaves no cause.
-    pub(crate) fn is_restart_due(&self) -> bool {
-        let may_be_transient = matches!(
+    /// Whether the cause may be transient: an I/O error, or a panic, which leaves no cause.
+    pub(crate) fn may_restart(&self) -> bool {
+        matches!(
             self.cause.get(),
             None | Some(Cause::Storage(Error::Io { .. }))
-        );
+        )
+    }
+
+    /// Whether the replica may start again now.
+    pub(crate) fn is_restart_due(&self) -> bool {
         let is_due = |at: &Instant| at.elapsed() >= RESTART_DELAY;
-        may_be_transient
+        self.may_restart()
             && self.stopped_at.get().is_some_and(is_due)
             && !planted::is(planted::REPLICA_NOT_RESTARTED)
     }

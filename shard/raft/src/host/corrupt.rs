@@ -3,10 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::MutexGuard;
 
+use caucus_engine::SpaceState;
+
 use super::Host;
+use crate::state::{CorruptionMonitor, ReadErrors};
 use crate::{Group, HostError};
 
-/// A replica that is quarantined, or has stopped at corrupt data.
+/// A replica that is quarantined, has stopped at corrupt data, or cannot read its data.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CorruptReplica {
     /// The group.
@@ -24,8 +27,40 @@ impl Host {
             .expect("the mutex is not poisoned")
     }
 
+    pub(super) fn read_errors(&self) -> MutexGuard<'_, BTreeMap<(u32, u64), ReadErrors>> {
+        self.read_errors.lock().expect("the mutex is not poisoned")
+    }
+
+    /// Returns a monitor that continues the replica's record of read errors.
+    pub(super) fn monitor(&self, group: u32, replica: u64) -> CorruptionMonitor {
+        let mut all = self.read_errors();
+        CorruptionMonitor::new(all.entry((group, replica)).or_default().clone())
+    }
+
+    /// Returns the replicas with a lasting read error. Unlike the [`Host::corrupt_replicas`], they keep running or restarting,
+    /// because their data may be intact, and may be the last copy.
+    ///
+    /// The result is empty while disk space is low, because a new replica would not fit.
+    pub fn unreadable_replicas(&self) -> Vec<CorruptReplica> {
+        if self.engine.space() != SpaceState::Ok {
+            return Vec::new();
+        }
+        let all = self.read_errors();
+        let lasting = all.iter().filter_map(|(&(group, replica), errors)| {
+            Some(CorruptReplica {
+                group,
+                replica,
+                reason: errors.lasting()?,
+            })
+        });
+        lasting.collect()
+    }
+
     /// Records the result of a start.
     pub(super) fn observe_start(&self, id: (u32, u64), started: &Result<Group, HostError>) {
+        if let Err(HostError::Engine(error)) = started {
+            self.read_errors().entry(id).or_default().record(error);
+        }
         match started {
             Err(HostError::Quarantined { reason, .. }) => {
                 let reason = format!("the replica is quarantined: {reason}");

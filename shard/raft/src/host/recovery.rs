@@ -67,8 +67,8 @@ impl Host {
     /// The reason to restart the whole node, if there is one: a replica hangs, or all replicas have stopped, so the engine has
     /// failed.
     ///
-    /// A full disk, corruption and a quarantine are no such reason. A new process would repair none of them, and a running
-    /// node reports them.
+    /// A full disk, corruption, a quarantine and read errors are no such reason. A new process would repair none of them, and
+    /// a running node reports them.
     pub fn failure(&self) -> Option<String> {
         let groups = self.lock();
         let reason = |group: &Group| group.progress().stopped;
@@ -83,7 +83,12 @@ impl Host {
             let stop = &group.log.stop;
             let is_corrupt =
                 stop.is_corruption() || self.quarantined.contains(group.id(), group.replica());
-            reason(group).filter(|_| !stop.awaits_space() && !is_corrupt)
+            let errors = self
+                .read_errors()
+                .get(&(group.id(), group.replica()))
+                .cloned();
+            let is_unreadable = stop.may_restart() && errors.is_some_and(|it| it.are_recent());
+            reason(group).filter(|_| !stop.awaits_space() && !is_corrupt && !is_unreadable)
         };
         let reasons: Option<Vec<String>> = groups.values().map(failed).collect();
         reasons?.into_iter().next()

@@ -3,6 +3,8 @@
 //! A replica with a corrupt state could lead its group for a long time. The corruption may be in history, which apply
 //! never reads, and reads of it would fail permanently even though other replicas have the data. Any read that finds
 //! corruption therefore stops the replica (through [`crate::Group`]), so that the others serve instead.
+//!
+//! An I/O error may be transient, so the monitor only records it in the replica's [`ReadErrors`].
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -14,11 +16,24 @@ use caucus_engine::{
 };
 use caucus_sync::watch;
 
-/// The first corruption error found, if any.
-#[derive(Clone, Default)]
-pub(crate) struct CorruptionMonitor(Arc<watch::Sender<Option<Error>>>);
+use super::read_errors::ReadErrors;
+
+/// Observes the results of a replica's reads.
+#[derive(Clone)]
+pub(crate) struct CorruptionMonitor {
+    /// The first corruption error found, if any.
+    corruption: Arc<watch::Sender<Option<Error>>>,
+    read_errors: ReadErrors,
+}
 
 impl CorruptionMonitor {
+    pub(crate) fn new(read_errors: ReadErrors) -> CorruptionMonitor {
+        CorruptionMonitor {
+            corruption: Arc::default(),
+            read_errors,
+        }
+    }
+
     /// Wraps an engine so that its reads report corruption.
     pub(crate) fn watch(&self, engine: Arc<dyn Engine>) -> Arc<dyn Engine> {
         Arc::new(Monitored {
@@ -29,17 +44,17 @@ impl CorruptionMonitor {
 
     /// Waits until corruption is found, and returns the error.
     pub(crate) async fn found(&self) -> Error {
-        let mut damage = self.0.subscribe();
+        let mut damage = self.corruption.subscribe();
         let found = damage.wait_for(Option::is_some).await;
         let found = found.ok().and_then(|found| found.clone());
         found.expect("the sender is alive and an error is set")
     }
 
     fn observe<T>(&self, read: Result<T, Error>) -> Result<T, Error> {
-        if let Err(error) = &read
-            && error.is_corruption()
-        {
-            self.0.send_if_modified(|found| {
+        let Err(error) = &read else { return read };
+        self.read_errors.record(error);
+        if error.is_corruption() {
+            self.corruption.send_if_modified(|found| {
                 let is_first = found.is_none();
                 found.get_or_insert_with(|| error.clone());
                 is_first

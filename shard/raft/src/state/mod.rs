@@ -3,6 +3,7 @@
 mod adapter;
 pub(crate) mod applied;
 mod damage;
+mod read_errors;
 mod instance;
 mod machine;
 mod places;
@@ -13,6 +14,7 @@ mod view;
 pub(crate) use adapter::{Adapter, OpenraftSnapshot, SnapshotSource, StateSnapshot};
 pub use adapter::{Checkpoint, CheckpointSink};
 pub(crate) use damage::CorruptionMonitor;
+pub(crate) use read_errors::ReadErrors;
 pub(crate) use instance::{Raft, membership, shut_down};
 pub use machine::{Position, StateMachine};
 pub(crate) use places::{Places, ReplicaStorage, RetentionRecord};

@@ -15,6 +15,7 @@ mod flushes;
 mod members;
 mod memory;
 mod places;
+mod read_errors;
 mod read_index;
 mod reads;
 mod snapshots;

@@ -9,12 +9,15 @@ use caucus_engine::{
     Direction, Engine, Error, Reader, Scan, Snapshot, Space, SpaceState, Stats, SyncDone,
     WriteBatch,
 };
+use caucus_sync::Mutex;
 use tokio::sync::mpsc;
 
 pub(super) struct BadDisk {
     engine: MemoryEngine,
     /// The queue of pending syncs, for a slow disk.
     syncs: Option<mpsc::UnboundedSender<SyncDone>>,
+    /// The space whose reads fail.
+    unreadable: Mutex<Option<Space>>,
 }
 
 impl BadDisk {
@@ -24,6 +27,7 @@ impl BadDisk {
         Arc::new(BadDisk {
             engine,
             syncs: None,
+            unreadable: Mutex::default(),
         })
     }
 
@@ -35,7 +39,21 @@ impl BadDisk {
         Arc::new(BadDisk {
             engine,
             syncs: Some(syncs),
+            unreadable: Mutex::default(),
         })
+    }
+
+    /// Makes all reads of a space fail with an I/O error, or with `None` ends that.
+    pub(super) fn fail_reads(&self, space: Option<Space>) {
+        *self.unreadable.lock().unwrap() = space;
+    }
+
+    fn check_readable(&self, space: Space) -> Result<(), Error> {
+        let context = "a bad sector".to_owned();
+        match *self.unreadable.lock().unwrap() == Some(space) {
+            true => Err(Error::Io { context }),
+            false => Ok(()),
+        }
     }
 }
 
@@ -58,6 +76,7 @@ impl Reader for BadDisk {
     }
 
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, Error> {
+        self.check_readable(space)?;
         self.engine.get(space, key)
     }
 
@@ -68,6 +87,7 @@ impl Reader for BadDisk {
         end: &[u8],
         direction: Direction,
     ) -> Result<Box<dyn Scan + Send + 'a>, Error> {
+        self.check_readable(space)?;
         self.engine.scan(space, start, end, direction)
     }
 }
