@@ -99,10 +99,11 @@ impl Placement {
             RequestBody::RulesReport(report) => self.handle_rules_report(report).await,
             RequestBody::AccountsSince(since) => self.accounts_since(since).await,
             RequestBody::FindMember(it) => self.find_member(it.replica).await,
-            // The oracle serves the first two, and the node serves consistency checks itself.
+            // The oracle serves the first two, and the node serves the others itself.
             RequestBody::GrantRequest(_)
             | RequestBody::LastGranted(_)
-            | RequestBody::Consistency(_) => Err(unknown()),
+            | RequestBody::Consistency(_)
+            | RequestBody::Disk(_) => Err(unknown()),
         }
     }
 

@@ -44,6 +44,7 @@ mod compact;
 mod completion;
 mod consistency;
 mod cross_group;
+mod disks;
 mod error;
 mod failure_streak;
 mod fan_out;

@@ -545,6 +545,8 @@ unrestricted! {
     async fn map_after(epoch: Epoch, deadline: Instant) -> Option<Arc<ClusterMap>>;
     /// The placement leader's report on nodes and leaders; `None` after the deadline.
     async fn placement_report(deadline: Instant) -> Option<Reported>;
+    /// The disks of the nodes that respond to a direct query.
+    async fn query_disks() -> std::collections::BTreeMap<NodeId, caucus_api::placement::DiskReport>;
     /// The result contains key names, which the caller must filter with [`may_see_key`](Self::may_see_key).
     async fn load(deadline: Instant) -> Option<Load>;
     /// Whether the node has caught up and every data group responds.

@@ -170,12 +170,13 @@ fn space(metrics: &NodeMetrics) -> Option<CheckProblem> {
 
 /// Returns a problem if `left` bytes of free space are too few for `used` bytes of data.
 pub(super) fn room(left: f64, used: f64) -> Option<CheckProblem> {
-    let remedy =
-        "discard history (`caucus compact --keep 1h`, history.keep_seconds), or enlarge the disk";
     if left <= 0.0 {
         let why = "the disk is full: writes are refused".to_owned();
+        let remedy = "free or add disk space; `caucus cluster status` shows how much, and whether a compaction is enough";
         return Some((Severity::Critical, why, remedy));
     }
+    let remedy =
+        "discard history (`caucus compact --keep 1h`, history.keep_seconds), or enlarge the disk";
     let why = format!("{:.0} MiB are left until writes are refused", left / MIB);
     (left < ROOM_MIN.max(used / 10.0)).then_some((Severity::Warning, why, remedy))
 }

@@ -17,6 +17,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::activity::ActivityInbox;
 use crate::directory::AddressBook;
+use crate::disk::DiskUsage;
 use crate::fencing::StoredFence;
 use crate::last_known::LastKnown;
 use crate::placement::{OwnPlacement, PlacementProxy};
@@ -44,6 +45,7 @@ pub(crate) struct NodeContext {
     pub(crate) roles: Arc<ServingRoles>,
     pub(crate) activity: Arc<ActivityInbox>,
     pub(crate) reported: watch::Sender<ReportedState>,
+    pub(crate) disk_usage: watch::Sender<DiskUsage>,
     /// Cancelled when the node begins to transfer its leaderships before a stop.
     pub(crate) leaving: CancellationToken,
     /// Cancelled when the node learns that it was removed from the cluster.
@@ -96,6 +98,7 @@ impl NodeContext {
             roles: Arc::default(),
             activity: ActivityInbox::new(),
             reported: watch::Sender::default(),
+            disk_usage: watch::Sender::default(),
             leaving: CancellationToken::new(),
             removed: CancellationToken::new(),
             shutdown: parts.shutdown,

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use bytes::Bytes;
 use caucus_api::PlacementResponseBody;
 use caucus_api::placement::error::Code;
-use caucus_api::placement::{ConsistencyRequest, Error, Register, Response};
+use caucus_api::placement::{ConsistencyRequest, DiskQuery, Error, Register, Response};
 use caucus_peer::{Frame, Handler, Link, Peers, Service};
 use caucus_raft::Inbox;
 use caucus_shard::Server;
@@ -33,6 +33,8 @@ struct NodeRequest {
     greeting: Option<Greeting>,
     #[prost(bytes = "bytes", optional, tag = "72")]
     activity: Option<Bytes>,
+    #[prost(message, optional, tag = "73")]
+    disk: Option<DiskQuery>,
 }
 
 /// Routes each frame to the component that handles its service. Components are added as they start; until then their
@@ -73,7 +75,7 @@ impl Dispatch {
         );
     }
 
-    /// Handles a frame of the placement service, which also carries greetings, consistency checks and activity queries.
+    /// Handles a frame of the placement service, which also carries greetings, consistency checks and queries of the node.
     fn placement_frame(&self, link: &Arc<Link>, frame: Frame) {
         let request = NodeRequest::decode(&frame.body[..]).unwrap_or_default();
         if let Some(step) = request.consistency {
@@ -81,6 +83,11 @@ impl Dispatch {
         }
         if let Some(query) = request.activity {
             return self.context.activity.frame(link.clone(), frame, query);
+        }
+        if request.disk.is_some() {
+            let usage = *self.context.disk_usage.borrow();
+            let disk = usage.report(&self.context.engine.recent_stats());
+            return respond(link, &frame, PlacementResponseBody::Disk(disk));
         }
         // A node that has lost its data directory does not know the cluster ID, and is no longer the node that it
         // claims to be.

@@ -18,6 +18,7 @@ mod catch_up;
 mod consistency;
 mod context;
 mod directory;
+mod disk;
 mod dispatch;
 mod erasure;
 mod fencing;
@@ -36,6 +37,7 @@ mod topology;
 
 pub use activity::ActivityChannel;
 pub use consistency::{ConsistencyOptions, describe as describe_metrics};
+pub use disk::DiskUsage;
 pub use observer::{GroupUsage, NodeObserver, ReportedState};
 pub use parts::{AutoRejoin, Error, NodeHooks, NodeParts, NodeSettings, RandomSource};
 pub use running::RunningNode;

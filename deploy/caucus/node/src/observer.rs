@@ -9,6 +9,7 @@ use caucus_engine::Stats;
 use caucus_ring::{ClusterMap, GroupId};
 
 use crate::context::NodeContext;
+use crate::disk::DiskUsage;
 
 /// The size and the request rates of a group, from its leader's last load report.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
@@ -52,6 +53,13 @@ impl NodeObserver {
         }
         let reported = context.reported.borrow().clone();
         Some((context.engine.recent_stats(), reported))
+    }
+
+    /// Provides the sizes for the node's reports. The node does not measure them, because that may wait for the disk.
+    pub fn record_disk_usage(&self, usage: DiskUsage) {
+        if let Some(context) = self.0.upgrade() {
+            context.disk_usage.send_replace(usage);
+        }
     }
 
     /// Returns the map of the node's own placement replica, which can be newer than that of any router.

@@ -3,14 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use caucus_api::health::Kind;
 use caucus_api::placement::{
-    Contact, HealthSummary, LaggingWatches, Leads, Load, NodeStatus, ReplicaReport, Report,
-    Reported,
+    Contact, DiskReport, HealthSummary, LaggingWatches, Leads, Load, NodeStatus, ReplicaReport,
+    Report, Reported,
 };
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_engine::{SpaceState, Stats};
 use caucus_metrics::BackgroundTask;
-use caucus_raft::Group;
+use caucus_raft::{CorruptReplica, Group};
 use caucus_ring::{FormatLevel, GroupId, NodeId};
 use caucus_router::WatchLag;
 use caucus_shard::Shard;
@@ -85,7 +86,10 @@ impl Reporter {
             if is_delivered {
                 delivered = Instant::now();
             } else if delivered.elapsed() >= PLACEMENT_LOST_AFTER {
-                self.publish_health(HealthSummary::without_placement());
+                let mut health = HealthSummary::without_placement();
+                let disk_full = stats.low_space.then(|| Kind::DiskFull.name().to_owned());
+                health.kinds.extend(disk_full);
+                self.publish_health(health);
                 serving
                     .router
                     .set_placement_lost(delivered.elapsed() >= UNREADY_AFTER);
@@ -145,6 +149,7 @@ impl Reporter {
             level: FormatLevel::LATEST.number(),
             low_space: stats.low_space,
             is_out_of_space: stats.low_space && self.is_out_of_space(),
+            disk: self.low_disk(stats),
             corruption: stats.corruption.clone().unwrap_or_default(),
             audit_failure: self.serving.router.audit_failure().unwrap_or_default(),
             backup_failure: (self.context.hooks.backup_failure)().unwrap_or_default(),
@@ -201,31 +206,24 @@ impl Reporter {
             && self.context.engine.space() == SpaceState::Full
     }
 
+    fn low_disk(&self, stats: &Stats) -> Option<DiskReport> {
+        let map = self.serving.router.map()?;
+        let is_reported = stats.low_space && map.pending().supports(FormatLevel::Release0_6);
+        is_reported.then(|| self.context.disk_usage.borrow().report(stats))
+    }
+
     fn reached_connection_limits(&self) -> Vec<String> {
         let map = self.serving.router.map();
         let level = map.map_or(0, |map| map.pending().level);
         reportable_limits((self.context.hooks.reached_connection_limits)(), level)
     }
 
-    /// Lists the corrupt replicas, including those that could not start. A contradicted replica is listed separately, so
-    /// that no release of the placement leader rebuilds it.
+    /// Lists the replicas that need a rebuild, including those that could not start.
     fn add_corrupt_replicas(&self, about: &mut NodeStatus) {
-        let stopped = self.context.host.corrupt_replicas();
-        let contradicted = self.context.host.contradicted_replicas();
-        about.contradicted_groups = contradicted.iter().map(|(group, _)| *group).collect();
-        for corrupt in stopped {
-            if !contradicted.contains(&(corrupt.group, corrupt.replica)) {
-                about.corrupt_replicas.push(corrupt.replica);
-            }
-            if !about.replicas.iter().any(|r| r.replica == corrupt.replica) {
-                about.replicas.push(ReplicaReport {
-                    group: corrupt.group,
-                    replica: corrupt.replica,
-                    stopped: corrupt.reason,
-                    ..ReplicaReport::default()
-                });
-            }
-        }
+        let host = &self.context.host;
+        let mut found = host.corrupt_replicas();
+        found.extend(host.unreadable_replicas());
+        list_corrupt(about, found, &host.contradicted_replicas());
     }
 
     fn relayed_nodes(&self) -> Vec<u32> {
@@ -296,6 +294,28 @@ impl Reporter {
     }
 }
 
+/// Reports these replicas as stopped, even between their restarts, so that no rebuild or stop relies on them for a quorum. A
+/// contradicted replica is listed separately, so that no release of the placement leader rebuilds it.
+fn list_corrupt(about: &mut NodeStatus, found: Vec<CorruptReplica>, contradicted: &[(u32, u64)]) {
+    about.contradicted_groups = contradicted.iter().map(|(group, _)| *group).collect();
+    for corrupt in found {
+        let (group, replica) = (corrupt.group, corrupt.replica);
+        if !contradicted.contains(&(group, replica)) && !about.corrupt_replicas.contains(&replica) {
+            about.corrupt_replicas.push(replica);
+        }
+        match about.replicas.iter_mut().find(|it| it.replica == replica) {
+            Some(report) if report.stopped.is_empty() => report.stopped = corrupt.reason,
+            Some(_) => {}
+            None => about.replicas.push(ReplicaReport {
+                group,
+                replica,
+                stopped: corrupt.reason,
+                ..ReplicaReport::default()
+            }),
+        }
+    }
+}
+
 /// Returns the longest stall that is the node's own. The health model finds failures of the network in other reports.
 fn storage_stall(groups: &[Group]) -> Duration {
     let stalls = groups
@@ -322,7 +342,26 @@ fn reportable_lag(lag: &WatchLag, level: u32) -> Option<LaggingWatches> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Duration, WatchLag, reportable_lag, reportable_limits};
+    use super::*;
+
+    #[test]
+    fn a_replica_that_needs_a_rebuild_is_reported_as_stopped_even_while_it_runs() {
+        let mut about = NodeStatus::default();
+        about.replicas.push(ReplicaReport {
+            replica: 1,
+            ..ReplicaReport::default()
+        });
+        let found = [1, 2, 2, 3].map(|replica| CorruptReplica {
+            group: replica as u32,
+            replica,
+            reason: "unreadable".to_owned(),
+        });
+        list_corrupt(&mut about, found.to_vec(), &[(3, 3)]);
+        assert_eq!(about.corrupt_replicas, [1, 2]);
+        assert_eq!(about.contradicted_groups, [3]);
+        let reasons = Vec::from_iter(about.replicas.iter().map(|it| &*it.stopped));
+        assert_eq!(reasons, ["unreadable"; 3]);
+    }
 
     #[test]
     fn watch_lag_is_reported_only_from_level_14() {

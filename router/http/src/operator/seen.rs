@@ -1,13 +1,13 @@
 //! A point-in-time view of the cluster.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use caucus_access::Frontend;
 use caucus_accounts::Alarm;
 use caucus_api::health::{FollowerHealth, Liveness, View};
-use caucus_api::placement::{NodeReport, NodeStatus, ReplicaReport, Reported};
+use caucus_api::placement::{DiskReport, NodeReport, NodeStatus, ReplicaReport, Reported};
 use caucus_ring::{ClusterMap, Group, GroupId, Node, NodeId, Replica};
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -23,6 +23,8 @@ pub(super) struct ObservedCluster {
     pub(super) map: Arc<ClusterMap>,
     /// The nodes' reports; `None` if no placement leader responded.
     pub(super) reported: Option<Reported>,
+    /// Without a placement leader, the disks of the nodes that have responded directly.
+    disks: BTreeMap<NodeId, DiskReport>,
     alarms: Vec<Alarm>,
     unfinished_restores: usize,
     follower: FollowerHealth,
@@ -45,6 +47,7 @@ impl ObservedCluster {
         let mut seen = ObservedCluster {
             cached_leaders,
             reported: frontend.placement_report(deadline).await,
+            disks: BTreeMap::new(),
             alarms: frontend.alarms(),
             unfinished_restores: frontend.unfinished_restore_count(),
             follower: frontend.follower_health(),
@@ -56,6 +59,8 @@ impl ObservedCluster {
             let groups = seen.map.groups().iter().chain([seen.map.placement()]);
             let lost = groups.filter(|group| !view.has_quorum(group));
             seen.without_quorum = lost.map(|group| group.id).collect();
+        } else {
+            seen.disks = frontend.query_disks().await;
         }
         Ok(seen)
     }
@@ -68,7 +73,7 @@ impl ObservedCluster {
         let view = view.with_follower(self.follower.clone());
         match &self.reported {
             Some(reported) => view.with_findings(reported),
-            None => view,
+            None => view.with_queried_disks(&self.disks),
         }
     }
 
@@ -152,6 +157,7 @@ impl ObservedCluster {
             .iter()
             .filter(|group| group.replica_on(node.id).is_some());
         let is_suspect = self.is_suspect(node.id);
+        let queried_free = self.disks.get(&node.id).map(|disk| disk.free_bytes);
         json!({
             "node": node.id.0,
             "state": match is_suspect {
@@ -176,7 +182,7 @@ impl ObservedCluster {
             "leads": leads.count(),
             "in_placement": self.map.placement().replica_on(node.id).is_some(),
             "disk_bytes": about.map(|about| about.disk_bytes),
-            "free_bytes": about.map(|about| about.free_bytes),
+            "free_bytes": about.map(|about| about.free_bytes).or(queried_free),
             "set_aside_bytes": about.map(|about| about.set_aside_bytes),
         })
     }

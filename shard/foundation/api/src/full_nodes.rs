@@ -29,7 +29,7 @@ impl fmt::Display for FullNodes {
         }
         write!(
             f,
-            "; free disk space there, or delete keys and run `caucus compact`"
+            "; free disk space there, or follow the advice of `caucus cluster status`"
         )
     }
 }

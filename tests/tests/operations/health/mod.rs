@@ -1,5 +1,6 @@
 //! Health reports and readiness agree with what the cluster does, and the documented rolling restart is safe.
 
+mod disks;
 mod probes;
 mod rolling_restart;
 mod states;

@@ -120,7 +120,7 @@ const STORAGE_FAULTS: [State; 4] = [
         enter: |servers| fill_reserve(servers, 3),
         expected: degraded(
             "disk_full",
-            &["node 3", "caucus compact"],
+            &["node 3", "remove other files"],
             &[DEGRADED, "CaucusDiskFull"],
         ),
         leave: Some(|servers| servers.free_disk(3)),
@@ -130,7 +130,7 @@ const STORAGE_FAULTS: [State; 4] = [
         enter: |servers| servers.nodes().for_each(|node| fill_reserve(servers, node)),
         expected: Expected {
             status: "unavailable",
-            problem: Some(("disk_full", &["writes to group", "caucus compact"])),
+            problem: Some(("disk_full", &["writes to group", "remove other files"])),
             isro: "ro",
             alerts: &[UNAVAILABLE, "CaucusDiskFull"],
         },

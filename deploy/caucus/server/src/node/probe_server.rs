@@ -64,6 +64,7 @@ pub(super) struct ProbeServer {
     node: Arc<OnceLock<MetricSources>>,
     /// Set before the node joins its cluster, which a corrupt replica can prevent.
     observer: Arc<OnceLock<NodeObserver>>,
+    data_dir: std::path::PathBuf,
     workers: NodeWorkers,
     pub(super) metrics_text: MetricsText,
     pub(super) acceptor: ClientAcceptor,
@@ -87,6 +88,7 @@ impl ProbeServer {
                 .map_err(NodeError::System)?,
             node,
             observer,
+            data_dir: config.node.data_dir.clone(),
             workers: NodeWorkers::new(tokio::runtime::Handle::current()),
             acceptor,
             connections: ClientConnections::new(config.listen.connections_per_address_max),
@@ -106,9 +108,15 @@ impl ProbeServer {
         engine: Arc<dyn Engine>,
         router: Router,
     ) {
+        let (observer, store) = (self.observer.clone(), (engine, self.data_dir.clone()));
+        let report = move |usage| {
+            if let Some(observer) = observer.get() {
+                observer.record_disk_usage(usage);
+            }
+        };
         self.node.get_or_init(|| MetricSources {
             id,
-            data_sizes: telemetry::sample_data_sizes(host.clone(), engine),
+            data_sizes: telemetry::sample_data_sizes(host.clone(), store, report),
             host,
             router,
             quotas: OnceLock::new(),

@@ -23,6 +23,16 @@ impl FollowerHealth {
         }
     }
 
+    /// Whether the cluster accepts writes from clients.
+    pub(super) fn is_primary(&self) -> bool {
+        self.facts.phase() == Phase::Primary
+    }
+
+    /// Whether the cluster is a primary, or follows with a complete copy. Other followers may reject a compaction.
+    pub(super) fn has_all_keys(&self) -> bool {
+        self.is_primary() || self.facts.is_complete && self.facts.phase().replicates()
+    }
+
     /// Returns the problem, unless the cluster is a primary or makes progress as a follower.
     pub fn problem(&self) -> Option<HealthProblem> {
         let (kind, subject, advice) = self.outdated().or_else(|| self.delayed())?;

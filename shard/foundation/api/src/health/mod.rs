@@ -5,10 +5,13 @@
 //!                                                      └─ summary ─────▶ metrics and alerts, four-letter commands
 //! ```
 //!
+//! Without a placement leader, `/v1/cluster` queries each node for its disk, because full disks can be the cause.
+//!
 //! Reports of different nodes are up to a second apart. The rules therefore accept any sufficient evidence for a quorum, so
 //! that a leadership transfer does not look like an outage.
 
 mod alarms;
+mod disks;
 mod following;
 mod holds;
 mod idempotency;

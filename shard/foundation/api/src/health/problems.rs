@@ -16,7 +16,9 @@ impl View<'_> {
     /// All problems, the most severe first.
     pub fn problems(&self) -> Vec<HealthProblem> {
         if !self.has_reports {
-            return self.no_quorum([self.map.placement()]);
+            let mut found = self.no_quorum([self.map.placement()]);
+            found.extend(self.map.nodes().iter().filter_map(|it| self.full_disk(it)));
+            return found;
         }
         let groups = self.groups();
         let without_quorum = groups.filter(|group| !self.has_quorum(group));
@@ -24,7 +26,7 @@ impl View<'_> {
         for node in self.map.nodes() {
             found.extend(self.silence(node));
             if let Some(about) = self.about(node.id) {
-                found.extend(self.full_disk(node, about));
+                found.extend(self.full_disk(node));
                 found.extend(self.stall(node, about));
                 found.extend(self.corrupt_store(node, about));
                 found.extend(of_report(node, about));
@@ -92,14 +94,22 @@ impl View<'_> {
 
     /// The advice names no recovery command, because silent nodes may have a quorum on the other side of a partition.
     fn quorum_advice(&self, nodes: &BTreeSet<NodeId>, is_changing: bool) -> String {
-        let is_up = |node: &&NodeId| self.has_reports && self.liveness(**node) != Liveness::Silent;
+        let is_up = |node: &&NodeId| match self.has_reports {
+            true => self.liveness(**node) != Liveness::Silent,
+            false => self.queried_disk(**node).is_some(),
+        };
         let names = listed("node", nodes.iter().map(|node| node.0));
         // A membership change needs a majority of both the old and the new voters.
         let (needed, share) = match is_changing {
             true => (nodes.len(), "all"),
             false => (quorum(nodes.len()), "a majority"),
         };
+        let low = self.low_nodes(nodes);
         match nodes.iter().filter(is_up).count() >= needed {
+            true if !low.is_empty() => format!(
+                "free disk space on {} first; if no leader is elected then, check the logs and the network",
+                listed("node", low)
+            ),
             true => {
                 format!("check the logs and the disks of {names}, and the network between them")
             }
@@ -155,7 +165,11 @@ impl View<'_> {
     }
 
     /// The severity and the effect of a node's problem that makes the `affected` groups read-only.
-    fn failing_writes(&self, node: &Node, affected: impl Fn(&Group) -> bool) -> (Status, String) {
+    pub(super) fn failing_writes(
+        &self,
+        node: &Node,
+        affected: impl Fn(&Group) -> bool,
+    ) -> (Status, String) {
         let groups = self
             .groups()
             .filter(|g| g.replica_on(node.id).is_some() && affected(g));
@@ -168,24 +182,6 @@ impl View<'_> {
                 format!(": writes to {} fail", listed("group", read_only)),
             ),
         }
-    }
-
-    fn full_disk(&self, node: &Node, about: &NodeStatus) -> Option<HealthProblem> {
-        if !about.low_space {
-            return None;
-        }
-        let (status, effect) = self.failing_writes(node, |_| true);
-        let (number, free_mib) = (node.id, about.free_bytes >> 20);
-        let compact = match self.stores_history(number) {
-            true => ", or discard history with `caucus compact`",
-            false => "",
-        };
-        Some(HealthProblem {
-            status,
-            kind: Kind::DiskFull,
-            problem: format!("the disk of node {number} is full ({free_mib} MiB free){effect}"),
-            advice: format!("free or add disk space{compact}; the node recovers by itself"),
-        })
     }
 
     /// One problem for each cause, however many replicas it affects.

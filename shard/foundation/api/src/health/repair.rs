@@ -139,6 +139,9 @@ impl<'a> View<'a> {
         };
         let corrupt = groups.iter().copied().map(GroupId).filter(is_corrupt);
         match corrupt.map(|id| (self.repair(node, Some(id)), id)).max() {
+            None if about.is_some_and(|about| about.low_space) => format!(
+                "free disk space on node {node}; if the replicas do not restart then, check its log"
+            ),
             None => format!(
                 "check the log and the disk of node {node}; replace the node if its data is corrupt or incomplete"
             ),
@@ -208,6 +211,8 @@ let (id, check) = (group.id, self.mismatch(group)?);
         let nodes = self.map.nodes().iter().rev();
         let mut others = nodes.filter(|other| other.id != node && other.peer_address == address);
         let successor = others.find(|other| self.about(other.id).is_some());
+        let first = self.space_before_start(node);
+        let first = first.map_or_else(String::new, |step| step + "; then ");
         match successor.map(|other| other.id) {
             Some(other) if self.map.pending().heirs.get(&node) == Some(&other) => format!(
                 "node {other} has its address and is replacing it; wait, and keep the other nodes running"
@@ -218,12 +223,12 @@ let (id, check) = (group.id, self.mismatch(group)?);
                 )
             }
             // The placement leader would still refuse the removal.
-            None if !self.suspects.contains(&node.0) => {
-                "start it, or check its log and its network; if its disk is lost, run `caucus rejoin --data-dir DIR` \
-                 on its machine first".to_owned()
-            }
+            None if !self.suspects.contains(&node.0) => format!(
+                "{first}start it, or check its log and its network; if its disk is lost, run `caucus rejoin --data-dir DIR` \
+                 on its machine first"
+            ),
             None => format!(
-                "start it, or check its log and its network; if its disk is lost, run `caucus rejoin --data-dir DIR` \
+                "{first}start it, or check its log and its network; if its disk is lost, run `caucus rejoin --data-dir DIR` \
                  on its machine first; if the machine is lost, add a node and run `caucus node remove {node} --dead`"
             ),
         }

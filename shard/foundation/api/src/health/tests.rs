@@ -1,5 +1,6 @@
 //! Tests of the health model, on reports that differ from a healthy cluster's in one respect.
 
+mod disks;
 mod following;
 mod redundancy;
 mod repair;

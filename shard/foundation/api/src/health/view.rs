@@ -6,7 +6,7 @@ use caucus_accounts::Alarm;
 use caucus_ring::{ClusterMap, Group, GroupId, NodeId, Replica};
 
 use super::{Access, FollowerHealth};
-use crate::placement::{BlockedWork, Contact, NodeReport, NodeStatus, ReplicaReport};
+use crate::placement::{BlockedWork, Contact, DiskReport, NodeReport, NodeStatus, ReplicaReport};
 
 /// Nodes report every second. A node is silent once it has missed a report by another second.
 pub const SILENT_AFTER_MS: u64 = 2000;
@@ -43,6 +43,7 @@ pub struct View<'a> {
     pub(super) map: &'a ClusterMap,
     /// False if no placement leader has responded.
     pub(super) has_reports: bool,
+    pub(super) queried_disks: Option<&'a BTreeMap<NodeId, DiskReport>>,
     pub(super) alarms: &'a [Alarm],
     pub(super) unfinished_restores: usize,
     pub(super) follower: FollowerHealth,
@@ -70,6 +71,7 @@ impl<'a> View<'a> {
         let mut view = View {
             map,
             has_reports: reports.is_some(),
+            queried_disks: None,
             alarms: &[],
             unfinished_restores: 0,
             follower: FollowerHealth::default(),

@@ -16,7 +16,6 @@ use caucus_sync::watch;
 use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
 
-use super::data_sizes::DataSizeSample;
 use crate::config::number_after;
 use crate::node::facts::database;
 
@@ -24,7 +23,7 @@ use crate::node::facts::database;
 pub(in crate::node) struct MetricSources {
     pub(in crate::node) id: NodeId,
     pub(in crate::node) host: Arc<Host>,
-    pub(in crate::node) data_sizes: watch::Receiver<DataSizeSample>,
+    pub(in crate::node) data_sizes: watch::Receiver<caucus_node::DiskUsage>,
     pub(in crate::node) router: Router,
     /// Set once the node serves clients.
     pub(in crate::node) quotas: OnceLock<QuotaObserver>,
