@@ -41,13 +41,24 @@ impl Router {
         Ok(self.call_holds(Some(command), deadline).await?.0)
     }
 
-    /// Announces a skip before it happens, so that the collector never counts its revisions.
+    /// Announces a skip of this cluster's oracle.
     pub(crate) async fn announce_skip(&self, through: u64, deadline: Instant) -> Result<(), Error> {
+        let after = self.granted(deadline).await?.0;
+        let skipped = SkippedRevisions { after, through };
+        self.record_skip(skipped, deadline).await
+    }
+
+    /// Records a skip before it happens, so that the collector never counts its revisions. Below format level 13, the call
+    /// does nothing.
+    pub async fn record_skip(
+        &self,
+        skipped: SkippedRevisions,
+        deadline: Instant,
+    ) -> Result<(), Error> {
         let map = self.map();
         if map.is_some_and(|map| map.pending().supports(FormatLevel::Release0_5)) {
-            let after = self.granted(deadline).await?.0;
-            let skip = HoldCommand::Skip(SkippedRevisions { after, through });
-            self.call_holds(Some(skip), deadline).await?;
+            self.call_holds(Some(HoldCommand::Skip(skipped)), deadline)
+                .await?;
         }
         Ok(())
     }

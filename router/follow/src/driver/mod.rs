@@ -11,6 +11,7 @@ mod promotion;
 mod recopy;
 mod replication;
 mod requests;
+mod skips;
 
 use std::convert::Infallible;
 use std::future::pending;

@@ -11,6 +11,7 @@ use futures::{FutureExt as _, StreamExt as _};
 use metrics::counter;
 use prost::Message;
 
+use super::skips::skips_in;
 use super::{RECOVERED, Work};
 use crate::error::{FollowResult, refused};
 use crate::follower::deadline;
@@ -169,6 +170,13 @@ impl Work<'_> {
         let frontier = groups.ingester.frontier();
         admit_changes(&mut batch.changes, frontier, batch.through)?;
         if batch.through > frontier {
+            // The collector must know of a skip before the frontier passes it.
+            for skipped in skips_in(frontier, &batch) {
+                self.follower
+                    .router
+                    .record_skip(skipped, deadline())
+                    .await?;
+            }
             counter!(CHANGES).increment(batch.changes.len() as u64);
             groups.ingester.apply(batch).await?;
         }

@@ -330,3 +330,26 @@ fn the_primary_audits_each_step_of_a_promotion() {
     assert_eq!(about("demote"), planned);
     assert_eq!(about("hand_over"), planned);
 }
+
+#[test]
+fn a_leader_change_of_the_primary_consumes_no_retained_revisions_of_the_standby() {
+    let mut first = new_cluster(1);
+    let second = DevCluster::start(Options::nodes(1).set("history.keep_revisions=20"));
+    run(&second, "cluster status --wait --wait-timeout 60").succeeds();
+    let old = EtcdApi::at(&first.address(1));
+    old.put("/key", "copied");
+    let follow = format!("follow caucus --wait --from {}", first.endpoints());
+    run(&second, &follow).succeeds();
+    let revisions = [(); 20].map(|()| old.put("/key", "before"));
+    first.down();
+    first.up();
+    let (old, new) = (reconnected(old), EtcdApi::at(&second.address(1)));
+    let later = [(); 10].map(|()| old.put("/key", "after"));
+    assert!(later[0] > revisions[19] + 10_000, "{later:?}");
+    await_same_keys(&old, &new);
+    wait_until("the oldest revisions to be compacted", LIMIT, || {
+        let read = new.try_keys(revisions[5]);
+        read.is_err_and(|status| status.message().contains("compacted"))
+    });
+    assert!(new.try_keys(revisions[15]).is_ok());
+}
