@@ -43,11 +43,12 @@ impl CompactedGroups {
 }
 
 impl Router {
-    /// Discards history up to a revision in all groups, regardless of holds. Reads below that revision are then rejected.
+    /// Discards history up to a revision in all groups, regardless of holds and pins. Reads below that revision are then rejected.
     /// Fails with [`Reason::Compacted`] if all groups were already compacted that far, and with
     /// [`Reason::FutureRevision`] if the revision was never granted.
     pub async fn compact(&self, revision: Revision, deadline: Instant) -> Result<(), Error> {
         self.check_granted(revision, deadline).await?;
+        self.break_pins(revision);
         if !self.supports_holds() {
             return self.remove_history(revision, deadline).await;
         }
@@ -111,6 +112,9 @@ impl Router {
     ) -> Result<(), Error> {
         self.check_granted(revision, deadline).await?;
         let Some(mut epoch) = self.epoch_with_holds(deadline).await? else {
+            if is_physical {
+                self.break_pins(revision);
+            }
             return self.remove_history(revision, deadline).await;
         };
         if is_physical {

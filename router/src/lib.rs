@@ -62,6 +62,7 @@ mod merge;
 mod metrics;
 mod near;
 mod passed_probe;
+mod pins;
 mod read_ahead;
 mod ready;
 mod recovery;
@@ -101,6 +102,7 @@ pub use recovery::{RecoveredGroup, RecoveryError, RecoveryReport, SetAsideReplic
 pub use relations::{Disagreement, SharedState};
 pub use retention::Retention;
 pub use router::{Read, Router, RouterOptions};
+pub use state::HistoryPin;
 pub use timeline::AgeLookup;
 pub use trace::{Attempt, Trace, steps_of};
 pub use txn::pieces::with_deletion_share;

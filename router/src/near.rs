@@ -245,7 +245,7 @@ impl Router {
         select_ok(probes).await.ok().map(|(node, _)| node)
     }
 
-    async fn send_to_replica(
+    pub(crate) async fn send_to_replica(
         &self,
         table: &RoutingTable,
         (group, node): (GroupId, NodeId),

@@ -22,7 +22,7 @@ use crate::metrics::RouterMetrics;
 use crate::retention::AutoCompaction;
 use crate::route::RoutingTable;
 use crate::session::SequenceAllocator;
-use crate::state::{KnownDepartures, Near, Opened, OracleBatcher};
+use crate::state::{KnownDepartures, Near, Opened, OracleBatcher, ReaderPins};
 use crate::{Error, Outcome};
 
 /// The maximum number of request ids tried for a write whose stamp is rejected as too old.
@@ -75,6 +75,7 @@ pub(crate) struct RouterShared {
     pub(crate) granted: OracleBatcher,
     pub(crate) near: Near,
     pub(crate) listings: crate::state::SharedListings,
+    pub(crate) pins: Arc<ReaderPins>,
     pub(crate) maps: Maps,
     pub(crate) followers: GroupFollowers,
     pub(crate) opened: Opened,
@@ -144,6 +145,7 @@ impl Router {
                 granted: OracleBatcher::default(),
                 near: Near::default(),
                 listings: Default::default(),
+                pins: Arc::default(),
                 maps,
                 followers: GroupFollowers::default(),
                 opened: Opened::default(),

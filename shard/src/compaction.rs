@@ -3,7 +3,7 @@
 //! The group's log records only the compacted revision (`ReplicaView::compacted`), and reads below it are rejected
 //! immediately. Each replica removes the older records independently, in small background steps; the removal is not
 //! part of the replicated state. The changes of the compacted revision itself are kept, with the records they replaced,
-//! because a watch may start there.
+//! because a watch may start there. [Pins](crate::pins) delay the removal.
 //!
 //! The log also records the *history floor*, which is never lower. Only backups and undo read between the two
 //! (protocols.md §20).
@@ -13,19 +13,23 @@ use std::time::Duration;
 
 use caucus_api::shard::Compact;
 use caucus_api::{CommandBody, Failure, ReplyBody};
-use caucus_engine::{Error, keys};
+use caucus_engine::{Engine, Error, SpaceState, keys};
 use caucus_metrics::BackgroundTask;
 use caucus_state::COPY_LOCK;
-use caucus_state::compaction::{note_removed, remove};
+use caucus_state::changes::removed_through;
+use caucus_state::compaction::{note_removed, remove, remove_relocated};
 use tokio::time::{Instant, timeout_at};
 
+use crate::pins::{HistoryPins, PinHolder};
 use crate::replica::LocalReplica;
 use crate::watch;
 
 /// The pause between steps, which lets other writes through.
 const STEP_PAUSE: Duration = Duration::from_millis(5);
 /// The interval between checks for work.
-const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 100 } else { 5000 });
+/// Pins break when the store exceeds this multiple of the free space, like history holds.
+const STORE_TO_FREE_MAX: u64 = 4;
 
 /// Compacts the group's history up to a revision or only raises its floor, and returns once the entry is in the log. Fails
 /// with `Compacted` if the group is already that far.
@@ -60,61 +64,155 @@ pub(crate) async fn compact(
 }
 
 /// Removes the compacted records of one replica. Runs for the lifetime of the replica.
-pub(crate) async fn run(replica: Arc<LocalReplica>) {
+pub(crate) async fn run(replica: Arc<LocalReplica>, pins: Arc<HistoryPins>) {
     let group = replica.group.id();
-    let (mut noted, mut done, mut before) = (None, (0, 0), (0, 0));
+    let mut removal = HistoryRemoval {
+        replica,
+        pins,
+        noted: None,
+        before: (0, 0),
+        done: (0, 0),
+        swept: None,
+        move_pin: None,
+    };
     loop {
-        let storage = replica.group.view().storage();
-        if noted != Some(storage) {
-            // Record how much history a newly installed state already lacks, before any further compaction.
-            let published = replica.published.clone();
-            let note = replica.blocking(move |engine| note_removed(engine, &published, storage));
-            // The work is lost only if the runtime is shutting down.
-            match note.await.unwrap_or(Ok(())) {
-                Ok(()) => noted = Some(storage),
-                Err(error) => {
-                    BackgroundTask::Compaction.failed(format_args!("group {group}: {error}"))
-                }
-            }
-        }
+        // A full disk is temporary, and an engine failure is reported elsewhere.
+        let report =
+            |error| BackgroundTask::Compaction.failed(format_args!("group {group}: {error}"));
+        removal.note_storage().await.unwrap_or_else(report);
         tokio::time::sleep(CHECK_INTERVAL).await;
-        let view = replica.published.view();
-        let (now, resolved) = ((view.storage, view.compacted), view.resolved);
-        drop(view);
-        // Remove records one interval late, so that reads in progress can finish.
-        let (storage, upto) = std::mem::replace(&mut before, now);
-        if noted != Some(now.0) || storage != now.0 || upto == 0 || done == (storage, upto) {
-            continue;
-        }
-        // Granted or prepared writes may still be applied below this revision. A later pass removes the records
-        // they replace.
-        let has_all = resolved >= upto;
-        match pass(&replica, storage, upto).await {
-            Ok(()) if has_all => done = (storage, upto),
-            Ok(()) => {}
-            // A full disk is temporary, and an engine failure is reported elsewhere.
-            Err(error) => BackgroundTask::Compaction.failed(format_args!("group {group}: {error}")),
-        }
+        removal.check().await.unwrap_or_else(report);
     }
 }
 
-/// Makes one pass over the changes below `upto`.
-async fn pass(replica: &LocalReplica, storage: keys::StorageId, upto: u64) -> Result<(), Error> {
-    let mut from = 1;
-    // If the state is replaced during the pass, the remaining records are deleted with it.
-    while replica.group.view().storage() == storage {
-        // A step that overlaps a copy removes nothing.
-        replica.published.unlocked(COPY_LOCK).await;
-        let published = replica.published.clone();
-        let step = replica.blocking(move |engine| remove(engine, &published, storage, from..upto));
-        let Ok(stepped) = step.await else {
+/// The task that removes the compacted records of one replica.
+struct HistoryRemoval {
+    replica: Arc<LocalReplica>,
+    pins: Arc<HistoryPins>,
+    /// The state that is known to have a compaction marker.
+    noted: Option<keys::StorageId>,
+    /// The state and its compacted revision at the previous check.
+    before: (keys::StorageId, u64),
+    /// The state and the revision below which nothing remains to be removed.
+    done: (keys::StorageId, u64),
+    /// The state and the version of the routing rules under which it has no relocated history.
+    swept: Option<(keys::StorageId, u64)>,
+    /// The first move out of the group, and the revision that it pins.
+    move_pin: Option<(u64, u64)>,
+}
+
+impl HistoryRemoval {
+    /// Records how much history a newly installed state already lacks, before any further compaction.
+    async fn note_storage(&mut self) -> Result<(), Error> {
+        let storage = self.replica.group.view().storage();
+        if self.noted != Some(storage) {
+            let published = self.replica.published.clone();
+            let note = move |engine: &dyn Engine| note_removed(engine, &published, storage);
+            // The work is lost only if the runtime is shutting down.
+            self.replica.blocking(note).await.unwrap_or(Ok(()))?;
+            self.noted = Some(storage);
+        }
+        Ok(())
+    }
+
+    async fn check(&mut self) -> Result<(), Error> {
+        let view = self.replica.published.view();
+        let (now, resolved) = ((view.storage, view.compacted), view.resolved);
+        drop(view);
+        // Records are removed one interval late, so that a short read needs no pin, and a pin has time to arrive.
+        let (storage, compacted) = std::mem::replace(&mut self.before, now);
+        self.pin_for_move(compacted);
+        let upto = self.removable(compacted).await;
+        if self.noted != Some(now.0) || storage != now.0 || compacted == 0 {
+            return Ok(());
+        }
+        self.sweep_relocated(storage).await?;
+        if self.done.0 != storage || self.done.1 < upto {
+            let reached = self.pass(storage, upto).await?;
+            // Granted or prepared writes may still be applied below this revision. A later pass removes the records
+            // they replace.
+            if resolved >= reached {
+                self.done = (storage, reached);
+            }
+        }
+        Ok(())
+    }
+
+    /// Pins the history for the move that the group's leader performs next. Every replica does so, because any of them
+    /// may have to resume the copy. The copy of a move that is new at this check began above `compacted`.
+    fn pin_for_move(&mut self, compacted: u64) {
+        let group = self.replica.group.id();
+        let first = self.replica.maps.borrow().as_ref().and_then(|map| {
+            let mut moves = map.pending().moves.iter();
+            moves.find_map(|(number, it)| (it.from.0 == group).then_some(*number))
+        });
+        let kept = self.move_pin.filter(|(number, _)| Some(*number) == first);
+        self.move_pin = kept.or(first.map(|number| (number, compacted)));
+        match self.move_pin {
+            Some((_, revision)) => self.pins.pin(PinHolder::Move(group), revision),
+            None => self.pins.release(PinHolder::Move(group)),
+        }
+    }
+
+    /// Returns the revision below which the pins allow the removal. Low disk space breaks them.
+    async fn removable(&self, compacted: u64) -> u64 {
+        let group = self.replica.group.id();
+        if self.pins.removable(group, compacted) < compacted
+            && self.replica.blocking(is_short_of_space).await == Ok(true)
+        {
+            self.pins.break_below(compacted);
+        }
+        self.pins.removable(group, compacted)
+    }
+
+    /// Makes one pass over the changes below `upto`, and returns the revision to which new pins have lowered that limit.
+    async fn pass(&self, storage: keys::StorageId, mut upto: u64) -> Result<u64, Error> {
+        let (replica, mut from) = (&self.replica, 1);
+        // If the state is replaced during the pass, the remaining records are deleted with it.
+        while from < upto && replica.group.view().storage() == storage {
+            // A step that overlaps a copy removes nothing.
+            replica.published.unlocked(COPY_LOCK).await;
+            let published = replica.published.clone();
+            let step = replica.blocking(move |it| remove(it, &published, storage, from..upto));
+            let Ok(stepped) = step.await else { break };
+            let (removed, next) = stepped?;
+            replica.meters.compacted.increment(removed);
+            let Some(next) = next else { break };
+            tokio::time::sleep(STEP_PAUSE).await;
+            (from, upto) = (next, self.pins.removable(replica.group.id(), upto));
+        }
+        Ok(upto)
+    }
+
+    /// Removes the compacted history of the keys that a change of the routing rules has relocated.
+    async fn sweep_relocated(&mut self, storage: keys::StorageId) -> Result<(), Error> {
+        let replica = &self.replica;
+        let rules = replica.rules_change(&replica.published.view());
+        let Some((version, since)) = rules.filter(|it| self.swept != Some((storage, it.0))) else {
             return Ok(());
         };
-        let (removed, next) = stepped?;
-        replica.meters.compacted.increment(removed);
-        let Some(next) = next else { return Ok(()) };
-        from = next;
-        tokio::time::sleep(STEP_PAUSE).await;
+        // Each check sweeps before it removes, so a marker above the change shows that an earlier process has swept.
+        let marker = replica.blocking(move |engine| removed_through(engine, storage));
+        let is_new = self.swept.is_some_and(|(swept, _)| swept == storage);
+        let mut has_more = is_new || since > 0 && marker.await.unwrap_or(Ok(0))? <= since;
+        let mut from = None;
+        while has_more && replica.group.view().storage() == storage {
+            let published = replica.published.clone();
+            let step = replica.blocking(move |it| remove_relocated(it, &published, storage, from));
+            let Ok(stepped) = step.await else { break };
+            let (removed, next) = stepped?;
+            replica.meters.compacted.increment(removed);
+            (has_more, from) = (next.is_some(), next);
+            tokio::time::sleep(STEP_PAUSE).await;
+        }
+        self.swept = Some((storage, version));
+        Ok(())
     }
-    Ok(())
+}
+
+fn is_short_of_space(engine: &dyn Engine) -> bool {
+    let stats = engine.recent_stats();
+    // An engine without a disk reports no free bytes.
+    let is_nearly_full = (1..stats.disk_bytes / STORE_TO_FREE_MAX).contains(&stats.free_bytes);
+    is_nearly_full || engine.space() != SpaceState::Ok
 }

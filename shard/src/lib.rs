@@ -30,6 +30,7 @@ mod moves;
 mod node;
 mod options;
 mod other_groups;
+mod pins;
 mod queue_load;
 mod read;
 mod replica;

@@ -35,6 +35,10 @@ caucus_metrics::table! {
     TXN_SECONDS = describe_histogram "caucus_shard_transaction_seconds" in Seconds;
     /// History records removed by compaction
     COMPACTED = describe_counter "caucus_shard_compacted_records_total" in Count;
+    /// Routers and moves whose pins delay the removal of compacted history on this node
+    HISTORY_PINS = describe_gauge "caucus_shard_history_pins" in Count by "holder";
+    /// Times that low disk space or a physical compaction overrode a history pin
+    BROKEN_PINS = describe_counter "caucus_shard_broken_history_pins_total" in Count;
     /// Cross-group transactions resolved by recovery after a coordinator failure
     RECOVERED = describe_counter "caucus_shard_recovered_transactions_total" in Count;
     /// Watch reads of history that was no longer in memory
@@ -160,6 +164,14 @@ impl Meters {
 /// Returns the gauge of leases in all groups that this node leads.
 pub(crate) fn leases() -> Gauge {
     metrics::gauge!(LEASES)
+}
+
+pub(crate) fn history_pins(holder: &'static str) -> Gauge {
+    metrics::gauge!(HISTORY_PINS, "holder" => holder)
+}
+
+pub(crate) fn count_broken_pins(count: usize) {
+    metrics::counter!(BROKEN_PINS).increment(count as u64);
 }
 
 pub(crate) fn count_oracle_failure() {

@@ -109,6 +109,7 @@ impl Frontend {
         let lost_nodes = self.shared.router.lost_node_count();
         let mut leases = UnsentLeases::new(self.leases(deadline).await?);
         let (revision, restores) = self.backup_revision(wanted.revision, deadline).await?;
+        let pin = wanted.revision.is_none().then(|| self.pin(revision));
         let later = UnsentLeases::new(self.leases(deadline).await?);
         let generation = self.generation_with(&restores);
         if wanted.generation.is_some_and(|wanted| wanted != generation) {
@@ -121,7 +122,10 @@ impl Frontend {
         leases.append_live(later, revision, &mut first);
         let rest = match wanted.after {
             Some(after) => BackupRemainder::Changes(self.changes(after, revision, deadline).await?),
-            None => self.first_page(revision, wanted.from, deadline).await?,
+            None => {
+                self.first_page(revision, pin, wanted.from, deadline)
+                    .await?
+            }
         };
         let first = futures::stream::iter([first.freeze()].into_iter().filter(|b| !b.is_empty()));
         // A client reads beyond the current revision only to learn the cluster ID.
@@ -140,13 +144,14 @@ impl Frontend {
     ) -> Result<BoxStream<'static, Bytes>, Error> {
         let lost_nodes = self.shared.router.lost_node_count();
         self.check_granted(revision, deadline).await?;
-        let rest = self.first_page(revision, start, deadline).await?;
+        let rest = self.first_page(revision, None, start, deadline).await?;
         Ok(self.encode_remainder(rest, UnsentLeases::default(), lost_nodes, None))
     }
 
     async fn first_page(
         &self,
         revision: Revision,
+        pin: Option<caucus_router::HistoryPin>,
         start: Bytes,
         deadline: Instant,
     ) -> Result<BackupRemainder, Error> {
@@ -156,6 +161,7 @@ impl Frontend {
             revision: Some(revision),
             read_ahead: Some(ReadAhead::default()),
             below_floor: true,
+            pin,
             ..Listing::default()
         };
         let mut keys = KeyPager {
@@ -163,6 +169,7 @@ impl Frontend {
             listing,
         };
         let page = keys.page(deadline).await?;
+        keys.listing.pin.get_or_insert_with(|| self.pin(revision));
         Ok(BackupRemainder::Page(page, keys))
     }
 

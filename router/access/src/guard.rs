@@ -208,24 +208,6 @@ impl Frontend {
         charge.settle(self.shared.router.list(listing, at_least, deadline).await)
     }
 
-    /// Visits the items of all pages of a listing at one revision, and returns that revision.
-    pub async fn scan(
-        &self,
-        mut listing: Listing,
-        deadline: Instant,
-        mut visit: impl FnMut(shard::Item),
-    ) -> Result<Revision, Error> {
-        loop {
-            let page = self.list(&listing, Revision(0), deadline).await?;
-            let revision = *listing.revision.get_or_insert(page.revision);
-            page.items.into_iter().for_each(&mut visit);
-            match page.next {
-                Some(next) => listing.start = next,
-                None => return Ok(revision),
-            }
-        }
-    }
-
     /// Executes a transaction. The principal needs permission for every branch.
     pub async fn txn(
         &self,

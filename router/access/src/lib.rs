@@ -41,6 +41,7 @@ mod latched;
 mod leases;
 mod limits;
 mod metrics;
+mod paging;
 mod passwords;
 mod principal;
 mod progress;

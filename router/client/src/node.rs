@@ -515,6 +515,7 @@ fn payload_bytes(request: &Request) -> usize {
             | RequestBody::Resolve(_)
             | RequestBody::TransferLead(_)
             | RequestBody::ListRequests(_)
+            | RequestBody::PinHistory(_)
             | RequestBody::FindMember(_),
         )
         | None => 0,

@@ -134,16 +134,9 @@ impl EtcdServices {
         }
         let spans = [tree::span(&request.key, &request.range_end)];
         let read_mode = (request.revision, request.serializable);
-        let moment = self
-            .moment(&spans, read_mode, call_deadlines.next())
-            .await?;
-        let mut read = range::read(&self.frontend, &request, moment, call_deadlines).await;
-        if read.is_err()
-            && let Some(older) = Box::pin(self.older(&spans, moment, call_deadlines.next())).await
-        {
-            read = range::read(&self.frontend, &request, older, call_deadlines).await;
-        }
-        let response = self.range_response(read?);
+        let read = |moment| range::read(&self.frontend, &request, moment, call_deadlines);
+        let read = self.read_at_moment(&spans, read_mode, call_deadlines, read);
+        let response = self.range_response(read.await?);
         if confirms_holder(&request, &response) {
             let checked = self.frontend.check_current(call_deadlines.next());
             checked.await.map_err(refused)?;

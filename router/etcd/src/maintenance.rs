@@ -227,6 +227,7 @@ impl EtcdServices {
             .await?;
         let all = Listing {
             revision: Some(moment.revision()),
+            pin: (moment.at == 0).then(|| self.frontend.pin(moment.current)),
             near: moment.near,
             count_only: true,
             hash: true,

@@ -9,8 +9,11 @@ use caucus_ring::Revision;
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::EtcdServices;
 use super::reply::refused;
+use super::{CallDeadlines, EtcdServices};
+
+/// The maximum number of revisions that a read of the latest state tries while its history pins break.
+const ATTEMPTS_MAX: u32 = 4;
 
 /// The revision and consistency of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,7 +35,7 @@ impl ReadPoint {
         }
     }
 
-    /// Pins the read to the revision in a request, or else to the current one, instead of the latest at execution time.
+    /// Fixes the read at the revision in a request, or else to the current one, instead of the latest at execution time.
     pub(super) fn fixed(mut self, at: i64) -> Result<ReadPoint, Status> {
         self.at = named_revision(at, self.current)?;
         self.at = self.revision().0;
@@ -63,8 +66,36 @@ impl EtcdServices {
         Ok(ReadPoint { at, current, near })
     }
 
+    /// Chooses a revision like [`moment`](Self::moment), and runs a read that has sent nothing when it fails.
+    pub(super) async fn read_at_moment<T, F: Future<Output = Result<T, Status>>>(
+        &self,
+        spans: &[Span],
+        mode: (i64, bool),
+        deadlines: CallDeadlines,
+        read: impl Fn(ReadPoint) -> F,
+    ) -> Result<T, Status> {
+        let (mut moment, mut attempts) = (self.moment(spans, mode, deadlines.next()).await?, 1);
+        let mut may_fall_back = true;
+        loop {
+            let status = match read(moment).await {
+                Ok(result) => return Ok(result),
+                Err(status) => status,
+            };
+            let is_overtaken = moment.at == 0 && status.message() == Refusal::Compacted.to_string();
+            moment = if is_overtaken && attempts < ATTEMPTS_MAX {
+                attempts += 1;
+                Box::pin(self.moment(spans, mode, deadlines.next())).await?
+            } else if std::mem::take(&mut may_fall_back) {
+                let older = Box::pin(self.older(spans, moment, deadlines.next()));
+                older.await.ok_or(status)?
+            } else {
+                return Err(status);
+            };
+        }
+    }
+
     /// Returns a fallback for a failed serializable read: the latest revision that all replicas have.
-    pub(super) async fn older(
+    async fn older(
         &self,
         spans: &[Span],
         moment: ReadPoint,

@@ -100,11 +100,13 @@ async fn many(
     let is_whole = wanted == usize::MAX && range_read.filter.is_none() && !request.count_only;
     let by_value = range_read.target() == Target::Value;
     let span = range_read.span.clone().unwrap_or_default();
+    let pin = || frontend.pin(moment.revision());
     let mut listing = Listing {
         start: span.start,
         end: span.end,
         keys_only: request.keys_only && !by_value,
         revision: Some(moment.revision()),
+        pin: (request.revision <= 0).then(pin),
         near: moment.near,
         filter: range_read.filter,
         count: !is_whole,
@@ -134,6 +136,7 @@ async fn many(
             Some(_) | None => break,
         }
         listing.count = false;
+        listing.pin.get_or_insert_with(pin);
         listing.read_ahead.get_or_insert_with(ReadAhead::default);
     }
     let count = match is_whole {

@@ -59,17 +59,22 @@ impl EtcdServices {
         }
         let spans = [tree::span(&request.key, &request.range_end)];
         let read_mode = (request.revision, request.serializable);
-        let moment = self.moment(&spans, read_mode, deadline).await?;
+        let (request, deadlines) = (&request, deadline.into());
         if request.range_end.is_empty() || request.count_only {
-            let read = range::read(&self.frontend, &request, moment, deadline.into());
+            let read = |moment| range::read(&self.frontend, request, moment, deadlines);
+            let read = self.read_at_moment(&spans, read_mode, deadlines, read);
             let whole = self.range_response(read.await?);
-            if is_linearizable(&request) {
+            if is_linearizable(request) {
                 self.check_holders(&whole.kvs, until).await?;
             }
             return Ok(Box::pin(iter([Ok(piece(whole))])));
         }
-        let mut reading = RangeStreamReader::new(self.clone(), &request, moment, until);
-        let first = reading.next().await?;
+        let begin = |moment| async move {
+            let mut reading = RangeStreamReader::new(self.clone(), request, moment, until);
+            reading.next().await.map(|first| (first, reading))
+        };
+        let begun = self.read_at_moment(&spans, read_mode, deadlines, begin);
+        let (first, reading) = begun.await?;
         let rest = first.header.is_none().then_some(reading);
         let rest = try_unfold(rest, |reading| async {
             let Some(mut reading) = reading else {
@@ -182,6 +187,7 @@ impl RangeStreamReader {
             end: span.end,
             keys_only: request.keys_only,
             revision: Some(moment.revision()),
+            pin: (moment.at == 0).then(|| etcd.frontend.pin(moment.current)),
             near: moment.near,
             count: true,
             may_shorten: true,

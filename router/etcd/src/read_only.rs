@@ -42,16 +42,9 @@ impl EtcdServices {
             checked.await.map_err(reply::refused)?;
         }
         let spans = spans(request);
-        let moment = self
-            .moment(&spans, (0, true), call_deadlines.next())
-            .await?;
-        let mut read = self.read_txn_as_of(request, moment, call_deadlines).await;
-        if read.is_err()
-            && let Some(older) = self.older(&spans, moment, call_deadlines.next()).await
-        {
-            read = self.read_txn_as_of(request, older, call_deadlines).await;
-        }
-        read
+        let read = |moment| self.read_txn_as_of(request, moment, call_deadlines);
+        self.read_at_moment(&spans, (0, true), call_deadlines, read)
+            .await
     }
 
     async fn read_txn_as_of(
@@ -60,6 +53,7 @@ impl EtcdServices {
         moment: ReadPoint,
         call_deadlines: CallDeadlines,
     ) -> Result<TxnResponse, Status> {
+        let _pin = self.frontend.pin(moment.current);
         let mut succeeded = true;
         for compare in &request.compare {
             let range_request = RangeRequest {

@@ -79,12 +79,12 @@ pub(super) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
     let deadline = call.deadline_of(&params)?;
     // Read all groups, and all following pages, at one revision.
     if params.wants_global()? && listing.revision.is_none() {
-        listing.revision = Some(frontend.granted(deadline).await?);
+        listing.read_at(frontend.pin_latest(deadline).await?);
     }
     if params.wants_serializable() {
-        super::serializable::pin(frontend, &mut listing, deadline).await?;
+        super::serializable::choose_revision(frontend, &mut listing, deadline).await?;
     }
-    let page = frontend.list(&listing, Revision(0), deadline).await?;
+    let page = frontend.list_first(&mut listing, deadline).await?;
     if has_leased_key(&page.items) && wants_latest(&params) {
         frontend.check_current(deadline).await?;
     }

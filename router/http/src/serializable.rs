@@ -4,7 +4,7 @@ use bytes::Bytes;
 use caucus_access::Frontend;
 use caucus_api::shard::Span;
 use caucus_ring::Revision;
-use caucus_router::{Error, Listing, Read};
+use caucus_router::{Error, Listing, Read, Reason};
 use tokio::time::Instant;
 
 /// Reads a key at the revision `at`, or at the latest revision that the nearby replicas have.
@@ -19,6 +19,22 @@ pub(super) async fn get(
         start: key.clone(),
         ..Span::default()
     };
+    match get_once(frontend, (key.clone(), span), head, at, deadline).await {
+        // A compaction has passed the revision that this node chose.
+        Err(error) if at.is_none() && matches!(error.reason, Reason::Compacted { .. }) => {
+            Box::pin(frontend.get_at(key, head, None, Revision(0), deadline)).await
+        }
+        read => read,
+    }
+}
+
+async fn get_once(
+    frontend: &Frontend,
+    (key, span): (Bytes, Span),
+    head: bool,
+    at: Option<Revision>,
+    deadline: Instant,
+) -> Result<Read, Error> {
     match near_revision(frontend, span, at, deadline).await? {
         Some((at, true)) => frontend.get_near(key, head, at, deadline).await,
         Some((revision, false)) => {
@@ -32,8 +48,8 @@ pub(super) async fn get(
     }
 }
 
-/// Pins a listing to one revision, and directs it to the nearby replicas if they have that revision.
-pub(super) async fn pin(
+/// Gives a listing one revision, and directs it to the nearby replicas if they have that revision.
+pub(super) async fn choose_revision(
     frontend: &Frontend,
     listing: &mut Listing,
     deadline: Instant,
@@ -46,10 +62,11 @@ pub(super) async fn pin(
     };
     let found = near_revision(frontend, span, listing.revision, deadline).await?;
     listing.near = found.is_some_and(|(_, near)| near);
-    listing.revision = match found.map(|(at, _)| at).or(listing.revision) {
-        Some(revision) => Some(revision),
-        None => Some(frontend.granted(deadline).await?),
-    };
+    match (listing.revision, found) {
+        (Some(_), _) => {}
+        (None, Some((revision, _))) => listing.read_at(frontend.pin(revision)),
+        (None, None) => listing.read_at(frontend.pin_latest(deadline).await?),
+    }
     Ok(())
 }
 

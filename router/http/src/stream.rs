@@ -42,13 +42,11 @@ pub(crate) async fn begin(call: HttpCall<'_>) -> Result<Response<Body>, Problem>
     let timeout = call.timeout(&params)?;
     let deadline = Instant::now() + timeout;
     if params.wants_serializable() {
-        super::serializable::pin(frontend, &mut listing, deadline).await?;
+        super::serializable::choose_revision(frontend, &mut listing, deadline).await?;
     }
-    let revision = match listing.revision {
-        Some(revision) => revision,
-        None => frontend.granted(deadline).await?,
-    };
-    listing.revision = Some(revision);
+    if listing.revision.is_none() {
+        listing.read_at(frontend.pin_latest(deadline).await?);
+    }
     let mut rest = RemainingListing {
         frontend: frontend.clone(),
         timeout,
@@ -57,7 +55,8 @@ pub(crate) async fn begin(call: HttpCall<'_>) -> Result<Response<Body>, Problem>
         sent: 0,
         wants_latest: listing::wants_latest(&params),
     };
-    let first = rest.page(deadline).await?;
+    let first = rest.page(true, deadline).await?;
+    let revision = first.revision;
     let stream = unfold(ListingStep::Page(first, rest), next);
     let mut response = Response::new(Body::from_stream(stream.map(Ok::<_, Infallible>)));
     let headers = response.headers_mut();
@@ -84,10 +83,13 @@ enum ListingStep {
 }
 
 impl RemainingListing {
-    async fn page(&mut self, deadline: Instant) -> Result<Page, Error> {
+    async fn page(&mut self, is_first: bool, deadline: Instant) -> Result<Page, Error> {
         self.listing.limit = self.left.min(PAGE_KEYS_MAX);
-        let page = self.frontend.list(&self.listing, Revision(0), deadline);
-        let page = page.await?;
+        let (frontend, listing) = (&self.frontend, &mut self.listing);
+        let page = match is_first {
+            true => frontend.list_first(listing, deadline).await?,
+            false => frontend.list(listing, Revision(0), deadline).await?,
+        };
         if self.wants_latest && has_leased_key(&page.items) {
             self.frontend.check_current(deadline).await?;
         }
@@ -101,7 +103,7 @@ async fn next(state: ListingStep) -> Option<(Bytes, ListingStep)> {
         ListingStep::Page(page, rest) => (page, rest),
         ListingStep::Ask(mut rest) => {
             let deadline = Instant::now() + rest.timeout;
-            match rest.page(deadline).await {
+            match rest.page(false, deadline).await {
                 Ok(page) => (page, rest),
                 Err(error) => {
                     let mut line = Vec::new();

@@ -50,7 +50,7 @@ pub(crate) async fn scan_prefix(
     scan_prefix_at(frontend, prefix, revision, deadline, visit).await
 }
 
-/// Like [`scan_prefix`], at a given revision.
+/// Like [`scan_prefix`], at a revision that this node has chosen.
 pub(crate) async fn scan_prefix_at(
     frontend: &Frontend,
     prefix: &Bytes,
@@ -64,6 +64,7 @@ pub(crate) async fn scan_prefix_at(
         end,
         limit: PAGE_KEYS_MAX,
         revision: Some(revision),
+        pin: Some(frontend.pin(revision)),
         ..Listing::default()
     };
     frontend.scan(listing, deadline, visit).await

@@ -177,6 +177,7 @@ impl PageQuery<'_> {
             beside: listing.beside.clone(),
             may_shorten: listing.may_shorten,
             below_floor: listing.below_floor,
+            is_pinned: listing.pin.is_some(),
         });
         if listing.near {
             let near = router.send_to_any_replica(table, group, &body, deadline);

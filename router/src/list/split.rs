@@ -41,13 +41,14 @@ impl PageQuery<'_> {
             let revision = granted.map_err(RequestError::Failed)?;
             let listing = &Listing {
                 revision: Some(revision),
+                pin: Some(self.router.pin(revision)),
                 // The buffer serves one revision, and the next page has another.
                 read_ahead: None,
                 ..self.listing.clone()
             };
             let snapshot = PageQuery { listing, ..self };
             match snapshot.query_groups(groups.clone()).await {
-                // The client did not ask for this revision.
+                // The pin is broken, and the client did not ask for this revision.
                 Err(RequestError::Failed(error))
                     if matches!(error.reason, Reason::Compacted { .. }) => {}
                 Err(failed) => return Err(failed),

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use caucus_api::shard::{Filter, Item, ReadMode, Record};
 use caucus_ring::Revision;
 
-use super::ReadCoalescer;
+use super::{HistoryPin, ReadCoalescer};
 use crate::{Error, ReadAhead};
 
 /// The parameters of a listing.
@@ -47,6 +47,15 @@ pub struct Listing {
     pub may_shorten: bool,
     /// Whether `revision` may be below the history floor. Only backups and an administrator's undo may set it.
     pub below_floor: bool,
+    /// Keeps `revision` readable despite later compactions.
+    pub pin: Option<HistoryPin>,
+}
+
+impl Listing {
+    /// Makes the listing read at a pinned revision.
+    pub fn read_at(&mut self, pin: HistoryPin) {
+        (self.revision, self.pin) = (Some(pin.revision()), Some(pin));
+    }
 }
 
 /// A page of a listing.

@@ -6,6 +6,7 @@ mod listings;
 mod near;
 mod opened;
 mod oracle;
+mod pins;
 
 pub use coalesce::ReadCoalescer;
 pub(crate) use departures::KnownDepartures;
@@ -14,3 +15,5 @@ pub(crate) use listings::{ListingKey, PageResult, SharedListings};
 pub(crate) use near::{BEHIND_MAX, Near, RoundResult};
 pub(crate) use opened::{AttachRevisions, Opened};
 pub(crate) use oracle::{OracleBatcher, OracleRevision, OracleWaiters};
+pub use pins::HistoryPin;
+pub(crate) use pins::{ANNOUNCE_INTERVAL, Announcement, ReaderPins};

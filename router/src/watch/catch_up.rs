@@ -3,19 +3,19 @@
 use std::pin::pin;
 
 use caucus_planted as planted;
-use caucus_ring::GroupId;
+use caucus_ring::{GroupId, Revision};
 use futures::FutureExt;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::history_reader::HistoryReader;
-use crate::Router;
 use crate::fan_out::event::{End, GroupWatchEnd, WatchUpdate};
 use crate::fan_out::group_watches::{GroupWatchId, GroupWatchSpec};
 use crate::fan_out::history_queues::{HistoryLane, PageRequest, ReplayedPage};
 use crate::fan_out::lag::LagGuard;
 use crate::fan_out::sender::Offered;
 use crate::fan_out::{Command, Promoted};
+use crate::{HistoryPin, Router};
 
 /// A group watch that is reading history.
 pub(super) struct CatchUp {
@@ -30,10 +30,11 @@ impl CatchUp {
     /// Spawns the task that reads the events after `spec.after`. With `marks`, it first sends a progress notification for
     /// that revision.
     pub(super) fn spawn(self, marks: bool) {
+        let pin = self.router.pin(Revision(self.spec.after));
         tokio::spawn(async move {
             let caught_up = tokio::select! {
                 biased;
-                caught_up = self.run(marks) => caught_up,
+                caught_up = self.run(marks, &pin) => caught_up,
                 // The watch is closed, and the group may be unavailable for a long time.
                 () = self.spec.sender.closed() => Err(lagging(self.spec.after)),
             };
@@ -66,7 +67,7 @@ impl CatchUp {
     }
 
     /// Reads history until the group watch is synced or removed. Fails if the watch must end.
-    async fn run(&self, marks: bool) -> Result<(), GroupWatchEnd> {
+    async fn run(&self, marks: bool, pin: &HistoryPin) -> Result<(), GroupWatchEnd> {
         let mut at = self.spec.after;
         let lag = self.router.shared.followers.lag.enter(self.group);
         if let Some(bound) = self.spec.start_bound
@@ -95,6 +96,7 @@ impl CatchUp {
             let (events, position) = self.read(lane, at, through).await?;
             self.deliver((events, position), at, &lag).await?;
             at = position;
+            pin.advance(at);
         }
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use caucus_api::shard::{Follow, Span};
 use caucus_metrics::BackgroundTask;
 use caucus_planted as planted;
-use caucus_ring::{ClusterMap, GroupId, NodeId, VnodeRanges};
+use caucus_ring::{ClusterMap, GroupId, NodeId, Revision, VnodeRanges};
 use caucus_sync::Backoff;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
@@ -14,13 +14,13 @@ use tokio::time::{Instant, sleep_until};
 use super::catch_up::CatchUp;
 use super::follow::{FollowResponse, PendingFollow, WatchError};
 use super::progress_requests::ProgressRequests;
-use crate::Router;
 use crate::fan_out::event::GroupWatchEnd;
 use crate::fan_out::group_watches::read_ahead::ReadAhead;
 use crate::fan_out::group_watches::{GroupWatchId, GroupWatchSpec, GroupWatches, SPAN_UPDATES_MAX};
 use crate::fan_out::sender::{CREDIT_BYTES, MergeSignal};
 use crate::fan_out::{Command, GroupFollowers, Promoted};
 use crate::router::WeakRouter;
+use crate::{HistoryPin, Router};
 
 /// The delay between attempts to find the leader.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -51,6 +51,7 @@ impl GroupFollowers {
             turn: 0,
             answered: 0,
             position: None,
+            pin: None,
             frontier: 0,
             pending_follows: VecDeque::new(),
             requested_reach: 0,
@@ -90,6 +91,8 @@ struct GroupFollower {
     answered: u64,
     /// The revision up to which all events have been forwarded to the synced group watches, or `None` if not yet known.
     position: Option<u64>,
+    /// Keeps the history above the position while the follower is disconnected or behind.
+    pin: Option<HistoryPin>,
     /// The highest position so far. A new session starts no lower, because mergers may have received it.
     frontier: u64,
     /// The in-flight requests with their sequence numbers. There are at most two: the second makes the leader respond
@@ -248,7 +251,7 @@ impl GroupFollower {
             self.pending_follows.clear();
             self.reaching.clear_watches();
             self.in_session = false;
-            self.position = None;
+            (self.position, self.pin) = (None, None);
             return;
         }
         if Instant::now() < self.next_request_at() {
@@ -365,6 +368,10 @@ impl GroupFollower {
             let since = self.behind_since.unwrap_or_else(Instant::now);
             self.behind_since = response.has_more.then_some(since);
         }
+        match self.behind_since {
+            Some(_) => self.pin_position(),
+            None => self.pin = None,
+        }
         // The leader's session may have started below the frontier.
         response.events.retain(|event| event.revision > before);
         let sizes = response.events.iter().map(|event| event.size());
@@ -480,7 +487,15 @@ impl GroupFollower {
         }
     }
 
+    fn pin_position(&mut self) {
+        if let Some((position, router)) = self.position.zip(self.router.upgrade()) {
+            let new = || router.pin(Revision(position));
+            self.pin.get_or_insert_with(new).advance(position);
+        }
+    }
+
     fn failed(&mut self, error: WatchError) {
+        self.pin_position();
         self.pending_follows.clear();
         self.in_session = false;
         self.not_before = Instant::now() + PAUSE;

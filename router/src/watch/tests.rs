@@ -99,6 +99,9 @@ impl MockLeaderState {
 
 impl Groups for MockLeader {
     fn submit(&self, request: Request, reply: ReplyTo) {
+        if matches!(request.body, Some(RequestBody::PinHistory(_))) {
+            return answer(request.call, reply, ReplyBody::Outcome(Default::default()));
+        }
         let mut played = self.0.lock().unwrap();
         if let Some(leader) = played.second_group.clone().filter(|_| request.group == 2) {
             drop(played);

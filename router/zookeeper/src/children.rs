@@ -161,6 +161,7 @@ impl Client {
                 break;
             };
             listing.start = start;
+            (listing.pin).get_or_insert_with(|| self.frontend.pin(page.revision));
             page = self.frontend.list(&listing, Revision(0), deadline).await?;
         }
         *shown = record.mod_revision.max(below.mod_revision);

@@ -76,7 +76,7 @@ pub(super) struct Sender<'a> {
     /// The in-flight parts, which resolve to their result and latency.
     sent: JoinSet<(Result<MoveStepped, Failure>, Duration)>,
     leases: LeaseRegistrations<'a>,
-    /// The group's voters when this sender began, if its parts carry checkpoints.
+    /// The group's voters when this sender began, if its parts carry checkpoints and report omissions.
     voters: Option<Vec<u64>>,
 }
 
@@ -316,7 +316,7 @@ impl<'a> Sender<'a> {
         // If each new leader began gently, a copy that is catching up would lose what the previous one has gained.
         let is_behind = self.was_behind() || copy.is_catching_up();
         self.pace = Some(CopyPace::new(published.view().highest, is_behind));
-        // A gentle copy may have failed because it outlasted the history, so a repeated one yields less.
+        // A gentle copy may have failed because its history filled the disk, so a repeated one yields less.
         let is_repeated =
             self.mover.last_copied.swap(self.number, Ordering::Relaxed) == self.number;
         let (mut before, mut quick, mut number, mut short_since) = (usize::MAX, 0, 0, None);
@@ -414,6 +414,7 @@ impl<'a> Sender<'a> {
         let end = copy.end().map_err(engine_failure)?;
         self.send(Content {
             compacted: end.compacted,
+            omitted_through: end.omitted_through,
             history_floor: end.history_floor,
             request_floor: end.request_floor,
             complete: end.complete,
@@ -424,12 +425,14 @@ impl<'a> Sender<'a> {
     }
 
     fn next_pass(&self, copy: &mut Departure, is_last: bool) -> Result<(), Failure> {
-        let replica = &self.mover.replica;
-        let more = copy.start_next_pass(is_last, &replica.published.view());
+        let more = copy.start_next_pass(is_last, &self.mover.replica.published.view());
         match more.map_err(engine_failure)? {
             true => Ok(()),
-            // The required changes were compacted.
-            false => Err(Failure::Conflict),
+            false => Err(Failure::Unavailable {
+                reason: "the copy restarts, because low disk space or a physical compaction has removed its history"
+                    .to_owned(),
+                unknown: false,
+            }),
         }
     }
 
@@ -485,6 +488,7 @@ impl<'a> Sender<'a> {
             sender: self.name,
             number: self.part,
             urgent: self.pace.is_none(),
+            omitted_through: content.omitted_through.filter(|_| self.voters.is_some()),
             ..content
         };
         caucus_sync::invariant!(

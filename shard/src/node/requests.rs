@@ -194,6 +194,7 @@ pub(crate) fn read_job(request: Request, deadline: Instant, caller: Caller) -> O
             | RequestBody::ReadIndex(_)
             | RequestBody::Ingest(_)
             | RequestBody::ListRequests(_)
+            | RequestBody::PinHistory(_)
             | RequestBody::Relations(_)
             | RequestBody::Move(_),
         )

@@ -34,6 +34,7 @@ use crate::node::lead;
 use crate::node::replicas::{departed_replicas, find_member, follow_changes};
 use crate::node::samples::SizeSamples;
 use crate::other_groups::OtherGroups;
+use crate::pins::HistoryPins;
 use crate::read::{self, LocalReads, Reads};
 use crate::replica::LocalReplica;
 use crate::replica::idempotency_clock::{IdempotencyClock, MonotonicClock};
@@ -83,6 +84,7 @@ struct Inner {
     sessions: Arc<Sessions>,
     latches: Arc<LatchTable>,
     compactions: Arc<ConfirmedCompactions>,
+    pins: Arc<HistoryPins>,
     meters: Arc<Meters>,
     throttle: Arc<Throttle>,
     scans: Arc<Scans>,
@@ -106,6 +108,7 @@ impl Shard {
             sessions: Arc::new(Sessions::default()),
             latches: Arc::default(),
             compactions: Arc::default(),
+            pins: Arc::default(),
             scans: Arc::new(Scans::new(&parts.options, &throttle, &meters)),
             throttle,
             read_cache: NodeReadCache::new(parts.options.read_cache_bytes),
@@ -368,7 +371,6 @@ impl Shard {
         let removed = self.inner.parts.shutdown.child_token();
         self.spawn_until(&removed, sequencer.run());
         self.spawn_until(&removed, txns.clone().recover());
-        self.spawn_until(&removed, compaction::run(replica.clone()));
         let ticks =
             crate::idempotency::tick_while_idle(replica.clone(), options.idempotency_window);
         self.spawn_until(&removed, ticks);
@@ -397,7 +399,7 @@ impl Shard {
         });
     }
 
-    /// Spawns the replica's tasks for membership changes, vnode moves and format conversion.
+    /// Spawns the replica's tasks for membership changes, vnode moves, compaction and format conversion.
     fn follow_changes(
         &self,
         replica: &Arc<LocalReplica>,
@@ -423,6 +425,8 @@ impl Shard {
             gates_from: Mutex::default(),
         };
         self.spawn_until(removed, mover.run());
+        let pins = self.inner.pins.clone();
+        self.spawn_until(removed, compaction::run(replica.clone(), pins));
         self.spawn_until(removed, conversion::run(replica.clone(), maps.clone()));
     }
 
@@ -461,6 +465,9 @@ impl Shard {
     }
 
     fn dispatch(&self, request: Request, caller: Caller) {
+        if let Some(RequestBody::PinHistory(pin)) = &request.body {
+            return self.inner.pins.serve(pin, caller);
+        }
         let replicas = self.inner.replicas.load();
         let Some(handle) = replicas.get(&request.group) else {
             return caller.fail(Failure::NoReplica);

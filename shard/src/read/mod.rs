@@ -318,15 +318,29 @@ impl Reads {
             ReadRequest::Replay(request) => replay(request, rules_version, view, scanned),
         };
         // These refusals come last, because they apply only to keys that the group owns.
-        let below_floor = matches!(&job.what, ReadRequest::List(list) if list.below_floor);
-        let revision = view.oldest_readable(below_floor);
-        let is_compacted = at.is_some_and(|at| at < revision);
         let holder = || job.what.current_blocker(view).map(|it| it.holder);
         Some(match read {
             Ok(_) if view.is_following && holder() == Some(COPY_LOCK) => Err(following()),
-            Ok(_) if is_compacted => Err(Failure::Compacted { revision }),
-            read => read,
+            Ok(read) => self.check_history(&job.what, at, view).map(|()| read),
+            Err(failure) => Err(failure),
         })
+    }
+
+    /// Fails if a finished read was not allowed to use the history at its revision.
+    fn check_history(
+        &self,
+        what: &ReadRequest,
+        at: Option<u64>,
+        view: &ReplicaView,
+    ) -> Result<(), Failure> {
+        let below_floor = matches!(what, ReadRequest::List(list) if list.below_floor);
+        let is_pinned = matches!(what, ReadRequest::List(list) if list.is_pinned);
+        let revision = view.oldest_readable(below_floor);
+        match at.filter(|at| *at < revision) {
+            None => Ok(()),
+            Some(at) if is_pinned && self.replica.retains(view, at)? => Ok(()),
+            Some(_) => Err(Failure::Compacted { revision }),
+        }
     }
 
     fn fail(&self, job: ReadJob, failure: Failure) {

@@ -13,8 +13,9 @@ use caucus_api::{CommandBody, Failure};
 use caucus_engine::{Engine, SpaceState};
 use caucus_raft::{Group, Leadership, Reply, run_blocking};
 use caucus_ring::{ClusterMap, FormatLevel};
-use caucus_state::PublishedState;
+use caucus_state::changes::removed_through;
 use caucus_state::idempotency::indexed_time;
+use caucus_state::{PublishedState, ReplicaView};
 use caucus_sync::{Mutex, watch};
 use prost::Message;
 use tokio::time::timeout;
@@ -22,7 +23,7 @@ use tokio::time::timeout;
 use self::freeze_gate::FreezeGate;
 use self::idempotency_clock::IdempotencyClock;
 use self::inflight::InFlight;
-use crate::failure::{confirm_failure, propose_failure};
+use crate::failure::{confirm_failure, engine_failure, propose_failure};
 use crate::metrics::Meters;
 use crate::throttle::Throttle;
 
@@ -111,6 +112,26 @@ impl LocalReplica {
     /// Whether the cluster has the format level at which idempotency records take no memory.
     pub(crate) fn indexes_requests(&self) -> bool {
         self.supports(FormatLevel::Release0_6)
+    }
+
+    /// Returns the version of a view's routing rules and the revision of their last change, if the map has that version.
+    pub(crate) fn rules_change(&self, view: &ReplicaView) -> Option<(u64, u64)> {
+        let version = view.scope.routing.as_ref()?.rules.version();
+        let map = self.maps.borrow();
+        let map = map.as_ref().filter(|it| it.rules().version() == version)?;
+        Some((version, map.pending().rules.since.0))
+    }
+
+    /// Whether a view still has all history for a pinned read at a revision. Must be called after the read, because the
+    /// removal of history publishes no new view.
+    pub(crate) fn retains(&self, view: &ReplicaView, revision: u64) -> Result<bool, Failure> {
+        if revision >= view.compacted {
+            return Ok(true);
+        }
+        // A change of the rules can relocate a key whose history is compacted.
+        let is_routable = (self.rules_change(view)).is_some_and(|(_, since)| revision >= since);
+        let removed = view.engine.read(|it| removed_through(it, view.storage));
+        Ok(is_routable && removed.map_err(engine_failure)? <= revision)
     }
 
     /// Whether the cluster has reached a format level.

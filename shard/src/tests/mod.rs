@@ -18,6 +18,7 @@ mod oracle_outage;
 mod order;
 mod other_groups;
 mod overload;
+mod pins;
 mod read_waits;
 mod reads;
 mod replicas;

@@ -2,9 +2,11 @@
 
 use std::ops::Range;
 
+use bytes::Bytes;
 use caucus_engine::{Direction, Engine, Error, Space, WriteBatch, keys};
 use caucus_ring::Vnode;
 
+use crate::record::corrupt;
 use crate::values::StoredRecord;
 use crate::{PublishedState, changes};
 
@@ -36,6 +38,42 @@ pub fn remove(
     between: Range<u64>,
 ) -> Result<(u64, Option<u64>), Error> {
     RemovalStep::read(engine, published, storage, between)?.write(engine, published)
+}
+
+/// Removes the next compacted records of keys that a routing rule has relocated. The change index cannot find them,
+/// because it names no vnode. Returns the number of records removed and the engine key at which to resume.
+pub fn remove_relocated(
+    engine: &dyn Engine,
+    published: &PublishedState,
+    storage: keys::StorageId,
+    from: Option<Bytes>,
+) -> Result<(u64, Option<Bytes>), Error> {
+    let view = published.view();
+    let Some(routing) = &view.scope.routing else {
+        return Ok((0, None));
+    };
+    let range = keys::kind_range(storage, keys::state_kind::HISTORY);
+    let start = from.unwrap_or(range.start);
+    let mut scan = engine.scan(Space::State, &start, &range.end, Direction::Forward)?;
+    let (mut batch, mut looked, mut removed, mut next) = (WriteBatch::new(), 0, 0, None);
+    while let Some((at, _)) = scan.next()? {
+        if looked == STEP_RECORDS_MAX {
+            next = Some(at);
+            break;
+        }
+        looked += 1;
+        let parsed = keys::parse_history(storage, &at);
+        let (vnode, key, until) = parsed.ok_or_else(|| corrupt("the key of a history record"))?;
+        if until < view.compacted && routing.vnode(&key) != Vnode(vnode) {
+            remove_history_record(engine, storage, (Vnode(vnode), &key[..], until), &mut batch)?;
+            removed += 1;
+        }
+    }
+    drop(scan);
+    if removed > 0 {
+        engine.write(batch.essential().unlogged())?;
+    }
+    Ok((removed, next))
 }
 
 /// The deletes of one step.

@@ -220,6 +220,9 @@ pub(super) struct Arrival {
     /// The checkpoint of the last part. Always empty below format level 14.
     #[prost(bytes = "bytes", tag = "8")]
     pub(super) checkpoint: Bytes,
+    /// The highest revision of a change that the copy may lack. Always `None` below format level 14.
+    #[prost(uint64, optional, tag = "9")]
+    pub(super) omitted_through: Option<u64>,
 }
 
 /// The request ids that one log entry executed, with their outcomes.

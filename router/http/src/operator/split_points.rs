@@ -39,7 +39,7 @@ pub(super) async fn choose(
             );
             return Err(Problem::new(Code::Deadline, why));
         }
-        // Compaction has overtaken the scan, and a retry reads at a newer revision.
+        // The scan's pin is broken, and a retry reads at a newer revision.
         Err(error) => match Problem::from(error) {
             problem if problem.code == Code::Compacted => {
                 let why = "the revision was compacted during the scan of the directory";
@@ -91,12 +91,14 @@ async fn scan(
     ranges: u64,
     deadline: Instant,
 ) -> Result<Vec<Bytes>, Error> {
+    let pin = frontend.pin_latest(deadline).await?;
     let all = Listing {
         start: prefix.clone(),
         end: prefix_end(prefix).unwrap_or_default(),
         limit: PAGE_KEYS_MAX,
         keys_only: true,
-        revision: Some(frontend.granted(deadline).await?),
+        revision: Some(pin.revision()),
+        pin: Some(pin),
         ..Listing::default()
     };
     let counting = Listing {

@@ -156,7 +156,7 @@ impl HttpWatch {
             // An `EventSource` stops after an error status, but reconnects after any stream that has ended.
             self.frontend.check_watch(spec, deadline).await?;
             let revision = self.frontend.granted(deadline).await?;
-            listing.revision = Some(revision);
+            listing.read_at(self.frontend.pin(revision));
             spec.from = Some(Revision(revision.0 + 1));
             return Ok(revision);
         }

@@ -8,7 +8,7 @@ use caucus_api::limits::PAGE_KEYS_MAX;
 use caucus_api::shard::{RangeRead, Record, Span};
 use caucus_api::txn::{TxnBuilder, below};
 use caucus_ring::Revision;
-use caucus_router::Listing;
+use caucus_router::{HistoryPin, Listing};
 use prost::Message;
 use tokio::time::Instant;
 
@@ -169,7 +169,21 @@ pub async fn list(
     revision: Option<Revision>,
     deadline: Instant,
 ) -> Result<Listed, caucus_router::Error> {
-    let listed = list_with_cost(frontend, prefix, after, limit, revision, deadline);
+    let listed = list_with_cost(frontend, prefix, after, limit, (revision, None), deadline);
+    Ok(listed.await?.0)
+}
+
+/// Like [`list`], at a pinned revision.
+pub(super) async fn list_pinned(
+    frontend: &Frontend,
+    prefix: &Path,
+    after: Option<&Path>,
+    limit: usize,
+    pin: &HistoryPin,
+    deadline: Instant,
+) -> Result<Listed, caucus_router::Error> {
+    let at = (Some(pin.revision()), Some(pin.clone()));
+    let listed = list_with_cost(frontend, prefix, after, limit, at, deadline);
     Ok(listed.await?.0)
 }
 
@@ -179,7 +193,7 @@ pub(super) async fn list_with_cost(
     prefix: &Path,
     after: Option<&Path>,
     limit: usize,
-    revision: Option<Revision>,
+    (revision, pin): (Option<Revision>, Option<HistoryPin>),
     deadline: Instant,
 ) -> Result<(Listed, ReadCost), caucus_router::Error> {
     let mut cost = ReadCost::default();
@@ -190,6 +204,7 @@ pub(super) async fn list_with_cost(
         // Two keys per value (the value and its metadata), plus one to detect further values.
         limit: (2 * limit + 1).min(PAGE_KEYS_MAX),
         revision,
+        pin,
         ..Listing::default()
     };
     let mut entries: Vec<ConfigEntry> = Vec::new();
@@ -211,6 +226,7 @@ pub(super) async fn list_with_cost(
         match next {
             Some(next) if !cut && (bytes < LIST_BYTES_MAX || entries.len() < 2) => {
                 (listing.start, listing.revision) = (next, Some(page.revision));
+                (listing.pin).get_or_insert_with(|| frontend.pin(page.revision));
             }
             next => {
                 if next.is_some() && !cut {
@@ -252,18 +268,19 @@ pub async fn effective(
     layers: &[Path],
     deadline: Instant,
 ) -> Result<(BTreeMap<String, ConfigEntry>, Revision), Error> {
-    let revision = frontend.granted(deadline).await?;
+    let pin = frontend.pin_latest(deadline).await?;
+    let revision = pin.revision();
     let mut merged: BTreeMap<String, ConfigEntry> = BTreeMap::new();
     let mut bytes = 0;
     for layer in layers {
         let mut after: Option<Path> = None;
         loop {
-            let listed = list(
+            let listed = list_pinned(
                 frontend,
                 layer,
                 after.as_ref(),
                 EFFECTIVE_MAX,
-                Some(revision),
+                &pin,
                 deadline,
             );
             let listed = listed.await?;

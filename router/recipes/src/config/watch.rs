@@ -36,6 +36,8 @@ pub struct ConfigWatch {
     progress: ProgressTimer,
     /// The revision of the start, the snapshot or the last returned publication.
     revision: Revision,
+    /// Keeps the revision of a snapshot readable between its pages.
+    pin: Option<caucus_router::HistoryPin>,
 }
 
 impl ConfigWatch {
@@ -52,6 +54,7 @@ impl ConfigWatch {
             work: SharedWork::join(frontend, KIND, path.span()),
             progress: ProgressTimer::default(),
             revision: after,
+            pin: None,
         })
     }
 
@@ -60,7 +63,7 @@ impl ConfigWatch {
         let frontend = &self.work.frontend;
         let at = frontend.granted(deadline).await?;
         self.changes = RangeChanges::open(frontend, self.path.span(), at, deadline).await?;
-        self.revision = at;
+        (self.revision, self.pin) = (at, None);
         Ok(())
     }
 
@@ -79,7 +82,7 @@ impl ConfigWatch {
                 path,
                 after,
                 PAGE_VALUES_MAX,
-                Some(revision),
+                (Some(revision), Some(frontend.pin(revision))),
                 deadline,
             );
             let (listed, cost) = listed.await?;
@@ -95,6 +98,7 @@ impl ConfigWatch {
             .read(revisions, cursor(after), deadline, load)
             .await?;
         self.revision = listed.revision;
+        self.pin = (listed.more).then(|| self.work.frontend.pin(listed.revision));
         Ok(listed)
     }
 

@@ -100,6 +100,7 @@ impl<'a> RegistryScan<'a> {
             end,
             limit: PAGE_KEYS,
             revision: Some(revision),
+            pin: Some(frontend.pin(revision)),
             near,
             ..Listing::default()
         };

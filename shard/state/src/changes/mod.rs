@@ -273,13 +273,13 @@ impl OpenRecord {
     }
 }
 
-/// Records that imported changes are complete only from `compacted`, the higher compacted revision of the two groups.
+/// Records that imported changes are complete only from a revision on.
 pub(super) fn import_removed(
     txn: &mut Txn,
     gate: &RemovalGate,
-    compacted: u64,
+    complete_from: u64,
 ) -> Result<(), Error> {
-    let missing = compacted.saturating_sub(1);
+    let missing = complete_from.saturating_sub(1);
     gate.raise_marker(missing);
     let storage = txn.storage();
     let through = removed_through(txn, storage)?.max(missing);

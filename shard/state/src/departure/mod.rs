@@ -7,19 +7,20 @@
 //! ```
 //!
 //! Parts carry state, not operations, so sending an item twice is harmless. A pass starts with the changes above the
-//! feed's position at the previous pass, because everything applied later lies above that position.
+//! feed's position at the previous pass, because everything applied later lies above that position. The copy omits
+//! the changes that are compacted by the time it reads them, because the destination could not serve them.
 
 mod checkpoint;
+mod index;
 mod part;
+mod requests;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use caucus_api::shard::{
-    Content, Lease, MovedChange, MovedKey, MovedLease, MovedRequest, MovedVersion, SessionProgress,
-};
+use caucus_api::shard::{Content, Lease, MovedChange, MovedKey, MovedLease, MovedVersion};
 use caucus_engine::keys::{self, state_kind};
 use caucus_engine::{Direction, Error, Snapshot, Space};
 use caucus_planted as planted;
@@ -27,12 +28,13 @@ use caucus_ring::{Vnode, VnodeRanges};
 use prost::Message;
 
 pub use self::checkpoint::CopyCheckpoint;
+use self::index::IndexAccess;
 use self::part::{ITEM_BYTES, MovePart};
 pub use self::part::{has_many_records, unpacked_bytes};
 use super::ReplicaView;
 use super::changes;
-use super::idempotency::{IdempotencyKeys, RequestChunk, is_indexed};
-use super::record::{self, DedupRecord, SessionRecord, corrupt};
+use super::idempotency::{IdempotencyKeys, is_indexed};
+use super::record::{self, corrupt};
 use super::scope::Routing;
 use super::values::StoredRecord;
 
@@ -104,7 +106,10 @@ pub struct Departure {
     names: IdempotencyKeys,
     /// The engine ranges that remain to be read.
     ranges: VecDeque<Range<Bytes>>,
+    index: IndexAccess,
     changes: VecDeque<MovedChange>,
+    /// The highest revision of a compacted change that this sender or an earlier one may have omitted.
+    omitted_through: u64,
     /// The lease of each key that has one. The keys are copies, because slices would pin all scanned records.
     leased: HashMap<Box<[u8]>, LeaseGrantId>,
     /// The number of those keys by lease, so that the work during the freeze does not grow with the keys.
@@ -150,7 +155,9 @@ impl Departure {
             entry: 0,
             time: 0,
             names: view.names,
+            index: IndexAccess::Undecided,
             changes: VecDeque::new(),
+            omitted_through: 0,
             leased: HashMap::new(),
             lease_keys: BTreeMap::new(),
         }
@@ -171,6 +178,7 @@ impl Departure {
             ranges.extend(Some(remainder).filter(|it| !it.is_empty()));
         }
         checkpoint.compacted = checkpoint.compacted.max(self.progress.compacted);
+        self.omitted_through = checkpoint.compacted.saturating_sub(1);
         self.history = checkpoint.compacted..=checkpoint.revision;
         (self.moment.through, self.time) = (checkpoint.revision, checkpoint.time);
         (self.ranges, self.progress) = (ranges, checkpoint);
@@ -202,7 +210,7 @@ impl Departure {
             // Later records cannot be older, so the pass skips the tombstones of expired ones.
             self.time = self.moment.time;
         }
-        self.moment = PassSnapshot::now(view);
+        (self.moment, self.index) = (PassSnapshot::now(view), IndexAccess::Scan);
         (self.after, self.history) = (Some(after), after + 1..=u64::MAX);
         (self.progress.revision, self.progress.key) = (after, Bytes::new());
         let (storage, reader) = (self.moment.storage, &*self.moment.snapshot);
@@ -227,9 +235,20 @@ impl Departure {
         Ok(true)
     }
 
-    /// Updates the time from which ages count, so that a long pass does not prolong the retention of idempotency records.
+    /// Updates the compacted revision and the time from which ages count, so that a long pass prolongs the retention of
+    /// neither history nor idempotency records.
     pub fn advance_time(&mut self, view: &ReplicaView) {
         self.names = view.names;
+        self.progress.compacted = self.progress.compacted.max(view.compacted);
+    }
+
+    /// Returns whether the copy includes a change and the record that it replaced, and otherwise notes the omission.
+    fn admit_change(&mut self, revision: u64) -> bool {
+        let is_compacted = revision < self.progress.compacted;
+        if is_compacted {
+            self.omitted_through = self.omitted_through.max(revision);
+        }
+        !is_compacted
     }
 
     /// Returns the next part, or `None` at the end of the pass. A gentle part holds fewer small records, so that its
@@ -243,6 +262,9 @@ impl Departure {
         while !part.is_full()
             && let Some(range) = self.ranges.front().cloned()
         {
+            if self.look_up_changes(&mut part, &range)? {
+                continue;
+            }
             let snapshot = self.moment.snapshot.clone();
             let mut scan =
                 snapshot.scan(Space::State, &range.start, &range.end, Direction::Forward)?;
@@ -259,6 +281,7 @@ impl Departure {
                 }
             }
         }
+        part.content.omitted_through = Some(self.omitted_through);
         Ok((part.bytes > 0).then_some(part.content))
     }
 
@@ -268,9 +291,12 @@ impl Departure {
             self.ranges.is_empty() && self.changes.is_empty(),
             "a copy is complete only when its last pass was read to the end (protocols.md §11)"
         );
-        let position = record::position(&*self.moment.snapshot, self.moment.storage)?;
+        let (storage, reader) = (self.moment.storage, &*self.moment.snapshot);
+        let position = record::position(reader, storage)?;
+        let removed = changes::removed_through(reader, storage)?;
         Ok(Content {
-            compacted: position.compacted,
+            compacted: position.compacted.max(self.progress.compacted),
+            omitted_through: Some(removed.max(self.omitted_through)),
             history_floor: position.history_floor,
             request_floor: position.floor,
             complete: true,
@@ -300,6 +326,7 @@ impl Departure {
 
     fn change(&mut self, part: &mut MovePart, change: MovedChange) -> Result<(), Error> {
         let (revision, key) = (change.revision, &change.key);
+        let is_included = self.admit_change(revision);
         // The first pass reads the records directly.
         if self.after.is_some() {
             let storage = self.moment.storage;
@@ -310,14 +337,18 @@ impl Departure {
                 self.current(part, (vnode, key.clone()), now.unwrap_or_default())?;
             }
             let past = keys::history(storage, vnode.0, key, revision);
-            if change.replaces
+            if is_included
+                && change.replaces
                 && let Some(record) = snapshot.get(Space::State, &past)?
             {
                 self.past(part, (vnode, key.clone(), revision), record)?;
             }
         }
-        part.add(key.len() + change.commit.as_ref().map_or(0, |one| one.encoded_len()));
-        part.content.changes.push(change);
+        if is_included {
+            let commit_bytes = change.commit.as_ref().map_or(0, |it| it.encoded_len());
+            part.add_history(key.len() + commit_bytes);
+            part.content.changes.push(change);
+        }
         Ok(())
     }
 
@@ -372,16 +403,16 @@ impl Departure {
     }
 
     fn past(
-        &self,
+        &mut self,
         part: &mut MovePart,
         (vnode, key, until): (Vnode, Bytes, u64),
         record: Bytes,
     ) -> Result<(), Error> {
-        if !self.history.contains(&until) {
+        if !self.admit_change(until) || !self.history.contains(&until) {
             part.bytes += SCANNED_RECORD_BYTES;
             return Ok(());
         }
-        part.add(key.len() + record.len());
+        part.add_history(key.len() + record.len());
         let stored = StoredRecord::decode(vnode, record.clone())?;
         let packed_value = self.packed_value(part, &key, &stored)?;
         part.content.past.push(MovedVersion {
@@ -430,99 +461,9 @@ impl Departure {
             state_kind::DEDUP => self.requests(part, key, value),
             state_kind::IDEMPOTENT => self.keyed_request(part, key, value),
             state_kind::LEASE => self.lease(part, key, value),
-            state_kind::SESSION => session(part, storage, key, value),
+            state_kind::SESSION => requests::session(part, storage, key, value),
             _ => Ok(()),
         }
-    }
-
-    fn note_changes(&mut self, key: &[u8], value: Bytes) -> Result<(), Error> {
-        let first = changes::first_revision(self.moment.storage, key)?;
-        let sent = first.saturating_sub(1).min(self.moment.through);
-        self.progress.revision = self.progress.revision.max(sent);
-        let record = changes::changed(value)?;
-        for of_revision in record
-            .changes
-            .chunk_by(|one, other| one.offset == other.offset)
-        {
-            let revision = first + of_revision[0].offset;
-            if !self.history.contains(&revision) {
-                continue;
-            }
-            let is_moving = |key: &[u8]| self.vnodes.contains(self.routing.vnode(key), key);
-            let moving = Vec::from_iter(of_revision.iter().filter(|change| is_moving(&change.key)));
-            let mut commit = record
-                .commits
-                .iter()
-                .find(|it| it.revision == revision)
-                .cloned();
-            if moving.len() < of_revision.len() {
-                // The move makes this a cross-group transaction, even if it ran in one group.
-                let commit = commit.get_or_insert_default();
-                commit.revision = revision;
-                commit.add_groups(&[self.groups.0]);
-            }
-            self.changes
-                .extend(moving.into_iter().map(|change| MovedChange {
-                    revision,
-                    key: change.key.clone(),
-                    replaces: change.replaces,
-                    event_order: change.event_order,
-                    commit: commit.take().map(Box::new),
-                }));
-        }
-        Ok(())
-    }
-
-    fn requests(&mut self, part: &mut MovePart, key: &[u8], value: Bytes) -> Result<(), Error> {
-        let index = key[size_of::<keys::StorageId>() + 1..].try_into();
-        let index = index.map_err(|_| corrupt("the key of a request record"))?;
-        self.entry = u64::from_be_bytes(index) + 1;
-        let executed = DedupRecord::decode(value).map_err(|_| corrupt("a request record"))?;
-        for item in executed.items {
-            if self.is_moving(item.vnode) {
-                part.add(item.results.len());
-                part.content.requests.push(MovedRequest {
-                    session: item.session,
-                    sequence: item.sequence,
-                    vnode: item.vnode,
-                    outcome: Some(item.outcome),
-                    fingerprint: 0,
-                    results: item.results,
-                    age_ms: 0,
-                });
-            }
-        }
-        Ok(())
-    }
-
-    fn keyed_request(
-        &mut self,
-        part: &mut MovePart,
-        key: &[u8],
-        value: Bytes,
-    ) -> Result<(), Error> {
-        let chunk = RequestChunk::decode(self.moment.storage, key, value)?;
-        self.time = chunk.place.time;
-        if self.after.is_none() {
-            // The copy pauses only between parts, so a long scan must end its part too.
-            part.bytes += chunk.records.len() * SCANNED_RECORD_BYTES;
-        }
-        for request in chunk.export(self.names) {
-            if request.vnode == caucus_api::standby::ANY_VNODE || self.is_moving(request.vnode) {
-                part.add(request.results.len());
-                part.content.requests.push(request);
-            }
-        }
-        Ok(())
-    }
-
-    /// Whether the requests with a home vnode are sent. Their records name no key, so a range takes a copy of all of them.
-    fn is_moving(&self, vnode: u32) -> bool {
-        let is_moving = |vnode| match planted::is(planted::RANGE_LEAVES_REQUESTS) {
-            true => self.vnodes.has_leases(vnode),
-            false => self.vnodes.vnodes().contains(vnode),
-        };
-        u16::try_from(vnode).map(Vnode).is_ok_and(is_moving)
     }
 
     /// Adds a lease whose home is moving. Its keys that stay behind are then in a group other than its home.
@@ -556,23 +497,4 @@ impl Departure {
         }
         Ok(false)
     }
-}
-
-fn session(
-    part: &mut MovePart,
-    storage: keys::StorageId,
-    key: &[u8],
-    value: Bytes,
-) -> Result<(), Error> {
-    let prefix = keys::kind_range(storage, state_kind::SESSION).start.len();
-    let session = key[prefix..].try_into();
-    let session = session.map_err(|_| corrupt("the key of a session record"))?;
-    let record = SessionRecord::decode(value).map_err(|_| corrupt("a session record"))?;
-    part.add(0);
-    part.content.sessions.push(SessionProgress {
-        session: u64::from_be_bytes(session),
-        finished_below: record.finished_below,
-        stamp: record.stamp,
-    });
-    Ok(())
 }

@@ -28,12 +28,17 @@ impl MovePart {
     pub(super) fn add(&mut self, bytes: usize) {
         self.bytes += bytes + ITEM_BYTES;
     }
+
+    /// Charges a change or a replaced record.
+    pub(super) fn add_history(&mut self, bytes: usize) {
+        self.bytes += bytes + ITEM_BYTES / 2;
+    }
 }
 
 /// Whether the cost of importing a part lies in its number of records, rather than in its bytes.
 pub fn has_many_records(content: &Content) -> bool {
-    // A change costs about half as much as a record.
-    content.keys.len() + content.past.len() + content.changes.len() / 2 >= GENTLE_RECORDS_MAX
+    // A change or a replaced record costs at most half as much as a current record, whose import reads and hashes it.
+    content.keys.len() + (content.past.len() + content.changes.len()) / 2 >= GENTLE_RECORDS_MAX
 }
 
 /// The size of a part with its values unpacked. Rate limits and metrics use it, so they do not depend on compression.

@@ -176,6 +176,8 @@ impl GroupState {
         arrival.checkpoint = Bytes::copy_from_slice(&content.checkpoint);
         arrival.compacted = arrival.compacted.max(content.compacted);
         arrival.history_floor = arrival.history_floor.max(content.history_floor);
+        let omitted = omitted_through(content, self.compacted);
+        arrival.omitted_through = arrival.omitted_through.max(omitted);
         let vnodes = VnodeRanges::from_packed(&arrival.vnodes).unwrap_or_default();
         self.store_arrivals(txn);
         let Some(routing) = self.routing.clone() else {
@@ -315,7 +317,10 @@ impl GroupState {
             self.highest = revision;
         }
         self.raise_compacted(arrival.compacted, arrival.history_floor);
-        changes::import_removed(txn, self.published.removal_gate(), self.compacted)?;
+        // Pinned readers and watches may continue below the compacted revision, as far as the copy is complete.
+        let omitted = arrival.omitted_through.unwrap_or(u64::MAX);
+        let complete_from = self.compacted.min(omitted.saturating_add(1));
+        changes::import_removed(txn, self.published.removal_gate(), complete_from)?;
         // The in-memory change feed lacks the changes of the new vnodes.
         self.resets_feed = !planted::is(planted::RING_KEPT_AT_TAKE);
         let mut changes = LeaseChanges::default();
@@ -483,6 +488,16 @@ impl GroupState {
         }
         Ok(found.len())
     }
+}
+
+/// Returns the highest revision of a change that the sender has omitted or that the import of this part discards, or
+/// `None` if the sender reports no omissions.
+fn omitted_through(content: &Content, compacted: u64) -> Option<u64> {
+    let by_sender = content.omitted_through?;
+    let past = content.past.iter().map(|it| it.until);
+    let revisions = past.chain(content.changes.iter().map(|it| it.revision));
+    let discarded = revisions.filter(|revision| *revision < compacted);
+    Some(discarded.fold(by_sender, u64::max))
 }
 
 fn arrivals(reader: &dyn Reader, storage: keys::StorageId) -> Result<ArrivalsRecord, Error> {

@@ -30,6 +30,7 @@ mod random;
 mod random_moves;
 mod results;
 mod resumed_moves;
+mod retained_history;
 mod rules;
 mod series;
 mod splits;

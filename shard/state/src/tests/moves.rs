@@ -384,14 +384,14 @@ fn changes_compacted_by_the_destination_count_as_removed() {
 
     let view = to.rig.view();
     let (reader, storage) = (&**view.engine(), view.storage());
-    assert_eq!(changes::removed_through(reader, storage).unwrap(), 19);
+    assert_eq!(changes::removed_through(reader, storage).unwrap(), 10);
     let scope = to.rig.published.view().scope.clone();
     let past = HistoryQuery {
         reader,
         storage,
         routing: scope.routing.as_ref().unwrap(),
         wants: &|_| Some(true),
-        between: 19..40,
+        between: 10..40,
         bytes_max: usize::MAX,
         looked_max: usize::MAX,
     };

@@ -90,7 +90,7 @@ impl InterruptedMove {
             sent_parts: 0,
             sent_items: 0,
         };
-        this.write_batches(30, KEYS);
+        this.write_batches(45, KEYS);
         assert!(!this.change_leaders());
         this
     }

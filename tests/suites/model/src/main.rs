@@ -23,6 +23,7 @@ mod marks;
 mod moved_leases;
 mod moves;
 mod oracle;
+mod pins;
 mod promotion;
 mod ranges;
 mod read_ahead;
@@ -68,7 +69,7 @@ macro_rules! families {
     };
 }
 
-families!(oracle store lease entries attempts requests key_ages ranges history feed marks revoke moves moved_leases replicas rollbacks routing_rules relocated_history settle recovery splits follower_reads global_reads lock_waits unnumbered_steps early_grants lock_fairness lock_places latches holds followed_changes promotion timelines read_waits shared_catch_up shared_frontier read_ahead resumed_copy);
+families!(oracle store lease entries attempts requests key_ages ranges history feed marks revoke moves moved_leases replicas rollbacks routing_rules relocated_history settle recovery splits follower_reads global_reads lock_waits unnumbered_steps early_grants lock_fairness lock_places latches holds followed_changes promotion timelines read_waits shared_catch_up shared_frontier read_ahead resumed_copy pins);
 
 fn main() {
     let filter = std::env::args().nth(1).unwrap_or_default();

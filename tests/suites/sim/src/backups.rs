@@ -38,7 +38,7 @@ pub(crate) async fn save(scene: Arc<Scene>, router: Router, mut random: fastrand
         .expect("the mutex is not poisoned")
         .take();
     let frontend = Frontend::new(router.clone(), AuthCache::without_users(), None);
-    let Some(saved) = add(&frontend, before).await else {
+    let Some(saved) = add(&scene, &frontend, before).await else {
         return;
     };
     let revision = random.u64(saved.first..=saved.last);
@@ -56,7 +56,7 @@ pub(crate) async fn save(scene: Arc<Scene>, router: Router, mut random: fastrand
 }
 
 /// Extends the backup. Returns `None` if the cluster failed to provide the data.
-async fn add(frontend: &Frontend, before: Option<Saved>) -> Option<Saved> {
+async fn add(scene: &Scene, frontend: &Frontend, before: Option<Saved>) -> Option<Saved> {
     let mut saved = before.unwrap_or_default();
     let wanted = BackupSelection {
         after: (saved.last > 0).then_some(Revision(saved.last)),
@@ -89,7 +89,15 @@ async fn add(frontend: &Frontend, before: Option<Saved>) -> Option<Saved> {
                 saved.last = revision.0.max(saved.last);
                 return Some(saved);
             }
-            Some(Kind::Failed(_)) => return None,
+            Some(Kind::Failed(failure)) => {
+                let needed = wanted.after.filter(|_| saved.last > 0).unwrap_or(revision);
+                assert!(
+                    !format!("{failure:?}").contains("compacted")
+                        || scene.highest_compaction() > needed.0,
+                    "a backup failed without a compaction above {needed:?}: {failure:?}"
+                );
+                return None;
+            }
             _ => saved.entries.push(entry),
         }
     }

@@ -265,7 +265,7 @@ impl Client {
                     }
                 }
                 Err(error) if error.outcome == Outcome::Read => {
-                    return TxnCompletion::NotApplied(error.to_string());
+                    return TxnCompletion::NotApplied(crate::scene::latest_read_failure(&error));
                 }
                 Err(error) => unknown = Some(error.to_string()),
             }

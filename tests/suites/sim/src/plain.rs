@@ -91,7 +91,7 @@ async fn get(scene: &Scene, router: &Router, key: &str) {
         }
         Err(error) => Line {
             kind: Type::Fail,
-            error: Some(error.to_string()),
+            error: Some(crate::scene::latest_read_failure(&error)),
             ..begin
         },
     });

@@ -171,6 +171,7 @@ fn simulate(order: &RunOptions) -> SeedReport {
     }
     trace.record_event(0, format!("{plan:?}"));
     let mut world = SimWorld::new(plan, trace);
+    (world.scene.records_compactions).store(true, std::sync::atomic::Ordering::Relaxed);
     crowds::install(&mut world);
     let names: Vec<&str> = world.plan.kinds.iter().map(|kind| kind.name()).collect();
     let rates = world.plan.rates.iter().any(|rate| *rate != 1000);

@@ -1,6 +1,7 @@
 //! The state and helpers that all workloads share.
 
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use caucus_api::shard::{self, Put};
 use caucus_api::txn::TxnBuilder;
 use caucus_history::Recorder;
 use caucus_history::history::{Position, Type};
-use caucus_router::{Outcome, Router, Transacted};
+use caucus_router::{Error, Outcome, Reason, Router, Transacted};
 use tokio::time::Instant;
 
 use crate::backups::Saved;
@@ -43,6 +44,8 @@ pub(crate) struct Scene {
     pub(crate) floor: AtomicU64,
     /// The highest revision of any physical compaction that has started.
     pub(crate) discarded: AtomicU64,
+    /// Whether `requested_floor` and `discarded` cover all compactions of the run.
+    pub(crate) records_compactions: AtomicBool,
 }
 
 impl Scene {
@@ -62,8 +65,37 @@ impl Scene {
             requested_floor: AtomicU64::new(0),
             floor: AtomicU64::new(0),
             discarded: AtomicU64::new(0),
+            records_compactions: AtomicBool::new(false),
         })
     }
+
+    /// Returns an upper bound of all floors and compacted revisions.
+    pub(crate) fn highest_compaction(&self) -> u64 {
+        let requested = self.requested_floor.load(Relaxed);
+        match self.records_compactions.load(Relaxed) {
+            true => requested.max(self.discarded.load(Relaxed)),
+            false => u64::MAX - 1,
+        }
+    }
+
+    /// Requires a compaction that justifies the end of a watch, which has all events up to `through`.
+    pub(crate) fn check_compacted_watch(&self, name: &str, through: u64, revision: u64) {
+        let requested = self.highest_compaction();
+        // A replica without a compaction marker also refuses the compacted revision itself.
+        assert!(
+            (through + 2..=requested + 1).contains(&revision),
+            "{name} at revision {through} ended as compacted below {revision}; the highest compaction is {requested}"
+        );
+    }
+}
+
+/// Returns the message of a failed read that names no revision. No compaction may be its cause.
+pub(crate) fn latest_read_failure(error: &Error) -> String {
+    assert!(
+        !matches!(error.reason, Reason::Compacted { .. }),
+        "a read without a revision failed: {error}"
+    );
+    error.to_string()
 }
 
 pub(crate) fn deadline() -> Instant {

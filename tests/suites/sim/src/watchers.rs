@@ -148,6 +148,7 @@ fn take(scene: &Scene, watch: &mut SimWatchState, received: WatchUpdate) -> bool
             true
         }
         WatchUpdate::Ended(End::Compacted { revision }) => {
+            scene.check_compacted_watch(&watch.name(), watch.through, revision);
             watch.begun += 1;
             watch.from = revision + 1;
             watch.through = revision;

@@ -139,6 +139,7 @@ impl MemoryGroups {
                 | RequestBody::ReadIndex(_)
                 | RequestBody::Ingest(_)
                 | RequestBody::ListRequests(_)
+                | RequestBody::PinHistory(_)
                 | RequestBody::Relations(_)
                 | RequestBody::Move(_),
             )

@@ -257,15 +257,16 @@ async fn validate_current(
     deadline: Instant,
 ) -> Result<Compare, Error> {
     let scope = path.schema_scope();
-    let revision = frontend.granted(deadline).await?;
+    let pin = frontend.pin_latest(deadline).await?;
+    let revision = pin.revision();
     let mut after = None;
     loop {
-        let page = read::list(
+        let page = read::list_pinned(
             frontend,
             &scope,
             after.as_ref(),
             PAGE_VALUES,
-            Some(revision),
+            &pin,
             deadline,
         )
         .await?;

@@ -120,15 +120,7 @@ impl CrowdWatch {
                 return true;
             }
             WatchUpdate::Ended(End::Compacted { revision }) => {
-                let discarded = scene.discarded.load(Relaxed);
-                let requested = discarded.max(scene.requested_floor.load(Relaxed));
-                // A replica without a compaction marker also refuses the compacted revision itself.
-                assert!(
-                    (self.through + 2..=requested + 1).contains(&revision),
-                    "{} at revision {} ended as compacted below {revision}; the highest compaction is {requested}",
-                    self.name(),
-                    self.through
-                );
+                scene.check_compacted_watch(&self.name(), self.through, revision);
                 scene.crowds.compacted.fetch_add(1, Relaxed);
                 self.restart(scene, revision - 1);
             }

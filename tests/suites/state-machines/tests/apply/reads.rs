@@ -34,6 +34,7 @@ pub(crate) fn some(d: &mut StepChoices<'_>, published: &PublishedState, reader: 
         beside: key.clone(),
         may_shorten: d.flag(),
         below_floor: d.flag(),
+        is_pinned: false,
     };
     trace(&request);
     let when = d.pick(&[ReadAt::Now, ReadAt::Revision(request.revision)]);

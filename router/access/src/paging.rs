@@ -1,0 +1,60 @@
+//! Listings whose pages share one pinned revision.
+
+use caucus_api::shard::Item;
+use caucus_ring::Revision;
+use caucus_router::{Error, HistoryPin, Listing, Page, Reason};
+use tokio::time::Instant;
+
+use crate::frontend::Frontend;
+
+impl Frontend {
+    /// Pins a revision that this node has chosen, or one at which the reader has already succeeded.
+    pub fn pin(&self, revision: Revision) -> HistoryPin {
+        self.shared.router.pin(revision)
+    }
+
+    /// Pins the last revision that the oracle has granted.
+    pub async fn pin_latest(&self, deadline: Instant) -> Result<HistoryPin, Error> {
+        Ok(self.pin(self.granted(deadline).await?))
+    }
+
+    /// Reads the first page of a listing. If the listing's pin is broken, the listing moves to the latest revision.
+    pub async fn list_first(
+        &self,
+        listing: &mut Listing,
+        deadline: Instant,
+    ) -> Result<Page, Error> {
+        loop {
+            match self.list(listing, Revision(0), deadline).await {
+                Err(Error {
+                    reason: Reason::Compacted { .. },
+                    ..
+                }) if listing.pin.is_some() => {
+                    listing.read_at(self.pin_latest(deadline).await?);
+                    listing.near = false;
+                }
+                page => return page,
+            }
+        }
+    }
+
+    /// Visits the items of all pages of a listing at one revision, and returns that revision.
+    pub async fn scan(
+        &self,
+        mut listing: Listing,
+        deadline: Instant,
+        mut visit: impl FnMut(Item),
+    ) -> Result<Revision, Error> {
+        let mut page = self.list(&listing, Revision(0), deadline).await?;
+        let revision = page.revision;
+        loop {
+            page.items.into_iter().for_each(&mut visit);
+            let Some(next) = page.next else {
+                return Ok(revision);
+            };
+            (listing.start, listing.revision) = (next, Some(revision));
+            listing.pin.get_or_insert_with(|| self.pin(revision));
+            page = self.list(&listing, Revision(0), deadline).await?;
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! Announces the history pins of this router's readers to all nodes (protocols.md §20).
+//!
+//! One message covers all readers of the router and all replicas of a node, so a pin survives leader changes. A lost
+//! message only leaves a reader to fail as compacted.
+
+use caucus_api::RequestBody;
+use caucus_api::shard::PinHistory;
+use caucus_ring::{FormatLevel, GroupId, Revision};
+use futures::future::join_all;
+use tokio::time::{Instant, sleep};
+
+use crate::Router;
+use crate::router::WeakRouter;
+use crate::state::{ANNOUNCE_INTERVAL, Announcement, HistoryPin};
+
+impl Router {
+    /// Pins the history from a revision on. A [`Listing`](crate::Listing) with the pin can read below the floor, so the
+    /// revision must be one that this node has chosen, or one at which the reader has already succeeded.
+    pub fn pin(&self, revision: Revision) -> HistoryPin {
+        let (pin, is_first) = self.shared.pins.add(revision);
+        if is_first {
+            tokio::spawn(announce(self.downgrade()));
+        }
+        pin
+    }
+
+    /// Asks all nodes to remove the compacted history below a revision despite their pins.
+    pub(crate) fn break_pins(&self, revision: Revision) {
+        self.send_pins(None, revision.0);
+    }
+
+    /// Sends a request to all nodes, without waiting for them.
+    fn send_pins(&self, revision: Option<u64>, break_below: u64) {
+        let table = self.table();
+        let Some(table) = table.filter(|it| it.map().pending().supports(FormatLevel::Release0_6))
+        else {
+            return;
+        };
+        let body = RequestBody::PinHistory(PinHistory {
+            router: self.session_number(),
+            revision,
+            break_below,
+        });
+        let (router, deadline) = (self.clone(), Instant::now() + ANNOUNCE_INTERVAL);
+        tokio::spawn(async move {
+            let nodes = table.map().nodes().iter().map(|it| (GroupId(0), it.id));
+            join_all(nodes.map(|node| router.send_to_replica(&table, node, &body, deadline))).await;
+        });
+    }
+}
+
+/// Runs while the router has pins.
+async fn announce(router: WeakRouter) {
+    loop {
+        sleep(ANNOUNCE_INTERVAL).await;
+        let Some(router) = router.upgrade() else {
+            return;
+        };
+        match router.shared.pins.next_announcement() {
+            Announcement::Pin(revision) => router.send_pins(Some(revision), 0),
+            Announcement::Wait => {}
+            Announcement::Stop => return,
+        }
+    }
+}
