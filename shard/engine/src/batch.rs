@@ -57,6 +57,7 @@ pub struct WriteBatch {
     puts: usize,
     freed_bytes: u64,
     essential: bool,
+    deferrable: bool,
     unlogged: bool,
     /// Whether any operation targets [`Space::Log`].
     is_in_log: bool,
@@ -116,6 +117,7 @@ impl WriteBatch {
     /// rejected for sharing a batch with a user's entry. The result is logged if either batch was.
     pub fn append(&mut self, other: WriteBatch) {
         self.essential |= other.essential;
+        self.deferrable &= other.deferrable;
         self.unlogged &= other.unlogged;
         self.is_in_log |= other.is_in_log;
         self.size_bytes += other.size_bytes;
@@ -125,7 +127,7 @@ impl WriteBatch {
     }
 
     /// Marks the batch as essential, so that it is written even when disk space is low. This is for votes, purges,
-    /// internal records and writes that eventually free space.
+    /// internal records and writes that eventually free space. The last sixteenth of the reserve admits only small batches.
     #[must_use]
     pub fn essential(mut self) -> Self {
         self.essential = true;
@@ -135,6 +137,19 @@ impl WriteBatch {
     /// Returns whether the batch is accepted when disk space is low: it is marked essential or contains only deletes.
     pub fn is_essential(&self) -> bool {
         self.essential || self.puts == 0
+    }
+
+    /// Lets the engine refuse the batch with [`Error::NoSpace`](crate::Error::NoSpace) until earlier deletes have freed their
+    /// space. This is for bulk deletes that the caller retries, whose tombstones could otherwise exhaust the reserve.
+    #[must_use]
+    pub fn deferrable(mut self) -> Self {
+        self.deferrable = true;
+        self
+    }
+
+    /// Returns whether the batch is marked [`deferrable`](Self::deferrable).
+    pub fn is_deferrable(&self) -> bool {
+        self.deferrable
     }
 
     /// Makes the batch bypass the WAL, for changes to [`Space::State`] that can be replayed from logged data. A crash

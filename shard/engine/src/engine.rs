@@ -104,7 +104,7 @@ pub trait Engine: Reader + Send + Sync + 'static {
     fn sync(&self, done: SyncDone);
 
     /// Makes all earlier writes to [`Space::State`] durable, including unlogged batches. Blocks while up to tens of
-    /// megabytes are written.
+    /// megabytes are written. A flush that does not fit on the disk fails with [`Error::NoSpace`], and changes nothing.
     fn flush(&self) -> Result<()>;
 
     /// Returns a value of a key in [`Space::State`] that survives any crash, even if unlogged batches are lost. If a
@@ -116,7 +116,7 @@ pub trait Engine: Reader + Send + Sync + 'static {
     fn snapshot(&self) -> Arc<dyn Snapshot>;
 
     /// Rewrites all data files to reclaim the space of deleted data. Blocks for a time proportional to the data size.
-    /// Returns `false` if the log was skipped, because the disk has no room for a copy of it.
+    /// Returns `false` if the log was skipped, because the disk has no room for a step.
     fn compact(&self) -> Result<bool>;
 
     /// Returns the sequence numbers of the writes since the oldest open snapshot. [`Engine::compact`] may keep the data that
@@ -188,6 +188,14 @@ pub struct Stats {
     pub free_bytes: u64,
     /// The free space below which user writes are rejected.
     pub reserve_bytes: u64,
+    /// The space that an incoming snapshot may take, or `None` if there is no limit.
+    pub bulk_room_bytes: Option<u64>,
+    /// Whether the memtables do not fit on the disk, and stay in memory.
+    pub flushes_paused: bool,
+    /// Whether the disk lacks the space for automatic compactions, so that the engine compacts in small steps.
+    pub compactions_paused: bool,
+    /// The number of flushes, compaction steps and deferrable batches that did not start for lack of space.
+    pub deferrals: u64,
     /// The total number of sync requests.
     pub sync_requests: u64,
     /// The total number of fsyncs. The difference from `sync_requests` is the saving from group commit.

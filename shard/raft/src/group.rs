@@ -25,6 +25,8 @@ use crate::{Backing, ConfirmError, Confirmed, GroupSpace, Leadership, ProposeErr
 
 /// The factor by which a log may exceed its limit to retain entries for replicas that are receiving a snapshot.
 const NEEDED_FACTOR: u64 = 16;
+/// On a disk that is low on space, the limits of a log are divided by this number.
+const LOW_SPACE_DIVISOR: u64 = 16;
 
 /// The log and apply progress of a replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -276,14 +278,15 @@ impl Group {
 
     /// Purges the log down to about `log_bytes_kept` if it exceeds `log_bytes_max`. While disk space allows, the
     /// entries after a snapshot in transfer are retained, up to [`NEEDED_FACTOR`] times the limit or the size of the
-    /// snapshot.
+    /// snapshot. Low disk space shrinks both limits, because no compaction of history frees the logs.
     pub(crate) async fn trim_log(&self, log_bytes_max: u64, log_bytes_kept: u64) {
-        let (bytes, cut) = self.log.purgeable(log_bytes_kept);
-        let Some(cut) = cut.filter(|_| bytes > log_bytes_max && !self.log.stop.has_stopped())
-        else {
+        let is_low = self.view.engine().space() != SpaceState::Ok;
+        let divisor = if is_low { LOW_SPACE_DIVISOR } else { 1 };
+        let (bytes, cut) = self.log.purgeable(log_bytes_kept / divisor);
+        let is_due = bytes > log_bytes_max / divisor && !self.log.stop.has_stopped();
+        let Some(cut) = cut.filter(|_| is_due) else {
             return;
         };
-        let is_low = self.view.engine().space() != SpaceState::Ok;
         let needed_bytes_max = (NEEDED_FACTOR * log_bytes_max).max(self.log.needed.sent_bytes());
         let is_urgent = is_low || bytes > needed_bytes_max;
         self.purge_log(cut, is_urgent).await;

@@ -267,6 +267,9 @@ pub(crate) struct SnapshotChunk {
     /// A summary of the transfer, set in the last chunk.
     #[prost(message, optional, tag = "5")]
     pub(crate) end: Option<SnapshotEnd>,
+    /// The estimated size of the whole state on disk, set in the first chunk. Zero is unknown.
+    #[prost(uint64, tag = "6")]
+    pub(crate) state_bytes: u64,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]

@@ -307,17 +307,22 @@ fn replicas_restart_automatically_after_a_failed_flush() {
     let mut client = cluster.client(1);
     let revision = kv::put(&mut client, "/kept/a", &json!("here before"))["revision"].clone();
 
-    // The SST file that a flush writes no longer fits, and RocksDB then rejects every write. The first flush may still
-    // succeed by using the space that the WAL had preallocated.
+    // The node starts only a flush that fits. Links to `/dev/full` in place of the next tables act like another program that
+    // takes the space during the flush. RocksDB then rejects every write until 8 MiB are free.
+    put_all(&mut client, 0..16);
+    let database = cluster.node_dir(1).join("store/db");
+    let tables = Vec::from_iter((1..500).map(|number| database.join(format!("{number:06}.sst"))));
     wait_until("a flush to fail", LIMIT, || {
-        await_room(&mut client, 0);
-        put_all(&mut client, DIRECTORIES..16);
-        leave_free(&cluster, 1, 256 << 10);
-        let has_failed = client.post("/v3/maintenance/defragment", &json!({})).status != 200;
-        if !has_failed {
-            remove_ballast(&cluster, 1);
+        leave_free(&cluster, 1, 4 << 20);
+        for table in &tables {
+            // Existing tables stay.
+            _ = std::os::unix::fs::symlink("/dev/full", table);
         }
-        has_failed
+        // These requests give the flush some data.
+        client.post("/v1/rebalance/pause?timeout=2", &json!({}));
+        client.post("/v1/rebalance/resume?timeout=2", &json!({}));
+        client.post("/v3/maintenance/defragment", &json!({}));
+        metric(&cluster, 1, "caucus_engine_background_errors_total") > Some(0.0)
     });
     // Both requests are admitted despite the full disk. One writes to the data group, the other to the placement group.
     client.post("/v1/compact?timeout=2", &json!({ "revision": revision }));
@@ -330,6 +335,9 @@ fn replicas_restart_automatically_after_a_failed_flush() {
     });
 
     let process = cluster.pid(1);
+    for link in tables.iter().filter(|table| table.is_symlink()) {
+        std::fs::remove_file(link).expect("failed to remove a link");
+    }
     remove_ballast(&cluster, 1);
     let written = await_room(&mut client, 16);
     await_metric(&cluster, 1, "caucus_raft_stopped_replicas", 0.0);

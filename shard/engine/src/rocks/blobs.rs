@@ -13,6 +13,7 @@ use caucus_metrics::BackgroundTask;
 use caucus_sync::Mutex;
 use caucus_sync::atomic::{AtomicBool, Ordering::SeqCst};
 use rocksdb::properties;
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
@@ -81,17 +82,12 @@ impl RocksStore {
             if !request.is_requested.load(SeqCst) || request.is_applied.load(SeqCst) {
                 continue;
             }
-            match self.set_state_options(&[option]) {
+            match self.set_options(Space::State, &[option]) {
                 Ok(()) => request.is_applied.store(true, SeqCst),
                 Err(error) => BackgroundTask::Storage
                     .failed(format_args!("cannot configure blob files: {error}")),
             }
         }
-    }
-
-    fn set_state_options(&self, options: &[(&str, &str)]) -> Result<()> {
-        let family = self.family(Space::State)?;
-        self.db().set_options_cf(family, options).map_err(failure)
     }
 
     /// Makes compactions relocate the records in the oldest `share` of the files. RocksDB also starts compactions for that
@@ -103,11 +99,14 @@ impl RocksStore {
             _exclusive: exclusive.unwrap_or_else(PoisonError::into_inner),
         };
         let (share, garbage_ratio) = (share.to_string(), garbage_ratio.to_string());
-        self.set_state_options(&[
-            ("enable_blob_garbage_collection", "true"),
-            ("blob_garbage_collection_age_cutoff", &share),
-            ("blob_garbage_collection_force_threshold", &garbage_ratio),
-        ])?;
+        self.set_options(
+            Space::State,
+            &[
+                ("enable_blob_garbage_collection", "true"),
+                ("blob_garbage_collection_age_cutoff", &share),
+                ("blob_garbage_collection_force_threshold", &garbage_ratio),
+            ],
+        )?;
         Ok(collection)
     }
 
@@ -125,12 +124,27 @@ impl RocksStore {
         self.number(Space::State, c"rocksdb.live-blob-file-garbage-size")
     }
 
-    /// The current blob files, oldest first. The binding exposes them only as text.
+    /// The current blob files, oldest first.
     pub(super) fn blob_files(&self) -> Result<Vec<BlobFile>> {
+        let text = self.state_files()?;
+        Ok(text.lines().filter_map(BlobFile::parse).collect())
+    }
+
+    /// The names of the tables that refer to a blob file with a number up to `last`.
+    pub(super) fn tables_with_blobs_up_to(&self, last: u64) -> Result<BTreeSet<String>> {
+        let name = |line: &str| {
+            let table: u64 = line.split_once(':')?.0.trim().parse().ok()?;
+            let oldest = line.split_once(" blob_file:")?.1.split('(').next()?;
+            (oldest.parse::<u64>().ok()? <= last).then(|| format!("/{table:06}.sst"))
+        };
+        Ok(self.state_files()?.lines().filter_map(name).collect())
+    }
+
+    /// The files of the state, one on each line. The binding exposes blob files only in this text.
+    fn state_files(&self) -> Result<String> {
         let family = self.family(Space::State)?;
         let text = self.db().property_value_cf(family, properties::SSTABLES);
-        let text = text.map_err(failure)?.unwrap_or_default();
-        Ok(text.lines().filter_map(BlobFile::parse).collect())
+        Ok(text.map_err(failure)?.unwrap_or_default())
     }
 
     /// Fails if a blob file is missing or truncated. RocksDB makes this check at open only for tables.
@@ -164,7 +178,7 @@ impl Drop for Collection<'_> {
     fn drop(&mut self) {
         // RocksDB applies an option even if it cannot write its options file.
         let off = [("enable_blob_garbage_collection", "false")];
-        if let Err(error) = self.store.set_state_options(&off) {
+        if let Err(error) = self.store.set_options(Space::State, &off) {
             tracing::debug!(%error, "cannot save the options after blob garbage collection");
         }
     }

@@ -38,12 +38,12 @@
 //! failure only once and may drop the pages, and RocksDB may have lost its buffer, so a successful retry would not
 //! prove durability. Reads continue. Reopen the engine to recover what is on disk.
 //!
-//! **Disk full.** A free-space guard rejects user writes early ([`Options::reserve_bytes`]), so that deletes, votes and
-//! compaction still have space. The guard lifts automatically once space is freed, for example by deletes (see
-//! `reclaim`). If a flush or compaction hits a full disk, RocksDB rejects writes until it finds space again, which it
-//! checks every few seconds. The engine also rejects writes that RocksDB would stall, and `resume` detects the end of
-//! that state. If the WAL itself hits a full disk, the engine is poisoned as above, and the next open recovers the
-//! synced data.
+//! **Disk full.** One account (`space`) rejects user writes early ([`Options::reserve_bytes`]), so that deletes, votes and
+//! compaction still have space. It also admits all flushes and compactions: RocksDB's own through its options (`limits`),
+//! and forced ones step by step (`reclaim`). A flush can therefore fail only if another program takes its space. RocksDB
+//! then rejects writes until it finds space again, which it checks every few seconds. The engine also rejects writes that
+//! RocksDB would stall, and `resume` detects the end of that state. If the WAL itself hits a full disk, the engine is
+//! poisoned as above, and the next open recovers the synced data.
 //!
 //! **Deleted data** is removed from disk by compactions that `reclaim` forces. Large records may be stored in blob
 //! files (`blobs`).
@@ -55,7 +55,10 @@ mod blobs;
 mod corruption;
 mod format;
 mod keeper;
+mod levels;
+mod limits;
 mod manifest;
+mod native;
 mod options;
 mod read;
 mod reclaim;
@@ -157,10 +160,7 @@ impl Engine for RocksEngine {
 
     fn pinned_writes(&self) -> Range<u64> {
         let last = self.store.db().latest_sequence_number();
-        match self
-            .store
-            .number(Space::State, c"rocksdb.oldest-snapshot-sequence")
-        {
+        match self.store.oldest_snapshot() {
             0 => last..last,
             oldest => oldest.min(last)..last,
         }
@@ -234,9 +234,11 @@ impl Reader for RocksEngine {
 /// Converts a RocksDB error. RocksDB has no error kind for a full disk, so its message is matched; a test pins that
 /// text.
 fn failure(error: rocksdb::Error) -> Error {
+    classify(error.kind(), error.into_string())
+}
+
+fn classify(kind: rocksdb::ErrorKind, context: String) -> Error {
     use rocksdb::ErrorKind;
-    let kind = error.kind();
-    let context = error.into_string();
     match kind {
         ErrorKind::Corruption => Error::Corruption { context },
         ErrorKind::InvalidArgument | ErrorKind::NotSupported => Error::Format { context },

@@ -2,7 +2,7 @@
 
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, DBRecoveryMode, LogLevel,
-    LruCacheOptions, WriteBufferManager,
+    LruCacheOptions,
 };
 
 const KIB: usize = 1 << 10;
@@ -11,7 +11,8 @@ const MIB: usize = 1 << 20;
 const RESERVE_DIVISOR: u64 = 4;
 
 /// The options of a [`RocksEngine`](super::RocksEngine). With the defaults, an idle node uses far less than 100 MiB,
-/// and a busy one about `block_cache_bytes` plus `write_buffers_bytes`.
+/// and a busy one about `block_cache_bytes` plus `write_buffers_bytes`. The limits of the memtables and of the WAL shrink
+/// as the free disk space falls.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// The size of the block cache, which includes indexes and filters.
@@ -31,8 +32,6 @@ pub struct Options {
     pub table_bytes: u64,
     /// The size of the first level below level 0. Each further level is ten times larger.
     pub level_bytes: u64,
-    /// A soft limit on the bytes that one compaction rewrites. `None` uses RocksDB's default.
-    pub compaction_bytes_max: Option<u64>,
     /// The free space reserved for essential writes and compaction. It is capped at a quarter of the file system, so
     /// that small disks remain usable. Zero disables the guard.
     pub reserve_bytes: u64,
@@ -49,7 +48,6 @@ impl Default for Options {
             background_jobs: 2,
             table_bytes: 16 * MIB as u64,
             level_bytes: 64 * MIB as u64,
-            compaction_bytes_max: None,
             reserve_bytes: 64 * MIB as u64,
         }
     }
@@ -76,33 +74,25 @@ const LOG_FACTOR_MAX: u64 = 6;
 /// The factor grows only while level 0 of the log stays within this fraction of the file system.
 const LOG_DISK_DIVISOR: u64 = 32;
 
-/// The file system size below which all sizes are scaled down.
-const SMALL_DISK_BYTES: u64 = 1 << 30;
-/// The smallest useful buffer size.
-const BUFFER_BYTES_MIN: u64 = 64 * KIB as u64;
+/// The smallest useful size of a table or a level.
+const TABLE_BYTES_MIN: u64 = 64 * KIB as u64;
 
 impl Options {
-    /// Scales the options for a file system of `total` bytes. Data that awaits a flush or compaction must fit in the
-    /// reserve, including at the next open, so a small disk gets smaller buffers. From 1 GiB, the defaults are
-    /// unchanged.
+    /// Limits the reserve, a table and the base level to fractions of a file system of `total` bytes. A table then takes at
+    /// most a quarter of the default reserve, so that a compaction step fits into that reserve.
     pub(super) fn fitted(&self, total: u64) -> Options {
-        let part = |divisor: u64| (total / divisor).max(BUFFER_BYTES_MIN);
-        let buffer = |bytes: usize, divisor| {
-            usize::try_from(part(divisor)).map_or(bytes, |part| part.min(bytes))
-        };
+        let part = |divisor: u64| (total / divisor).max(TABLE_BYTES_MIN);
         Options {
-            write_buffer_bytes: buffer(self.write_buffer_bytes, 32),
-            write_buffers_bytes: buffer(self.write_buffers_bytes, 16),
-            wal_bytes_max: self.wal_bytes_max.min(part(8)),
             table_bytes: self.table_bytes.min(part(64)),
             level_bytes: self.level_bytes.min(part(16)),
-            compaction_bytes_max: match total < SMALL_DISK_BYTES {
-                true => Some(part(16)),
-                false => self.compaction_bytes_max,
-            },
             reserve_bytes: self.reserve_bytes.min(total / RESERVE_DIVISOR),
             ..self.clone()
         }
+    }
+
+    /// The largest target size of the base level in either column family.
+    pub(super) fn base_level_bytes_max(&self) -> u64 {
+        LOG_FACTOR_MAX * self.level_bytes
     }
 
     /// Creates the block cache. Each shard has its own lock, and entries larger than a shard are not cached.
@@ -122,12 +112,15 @@ impl Options {
             "track_and_verify_wals=true",
             // A flush waits for its previous writeback. Otherwise it can queue a whole file ahead of a WAL fsync.
             "strict_bytes_per_sync=true",
+            // RocksDB would reserve a memtable's size for each WAL file, 4 MiB for the manifest and a table's size for each
+            // output. On ext4, even a failed reservation keeps the blocks that it has obtained.
+            "allow_fallocate=false",
         ];
         let options = rocksdb::Options::default().get_options_from_string(settings.join(";"));
         options.expect("RocksDB supports these options")
     }
 
-    /// Returns the database-wide options.
+    /// Returns the database-wide options, without those that follow the free space.
     pub(super) fn database(&self) -> rocksdb::Options {
         let mut db = Self::without_setters();
         db.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
@@ -141,11 +134,6 @@ impl Options {
         db.set_paranoid_checks(true);
         // Writes only fill a buffer, which the sync thread writes and syncs (see `syncer`).
         db.set_manual_wal_flush(true);
-        db.set_max_total_wal_size(self.wal_bytes_max);
-        db.set_write_buffer_manager(&WriteBufferManager::new_write_buffer_manager(
-            self.write_buffers_bytes,
-            false,
-        ));
         db.set_max_open_files(self.open_files_max);
         db.set_max_background_jobs(self.background_jobs);
         // SST files are synced incrementally, so that a flush does not delay a WAL fsync.
@@ -171,8 +159,7 @@ impl Options {
         let mut table = Self::table(cache);
         table.set_block_size(32 * KIB);
         cf.set_block_based_table_factory(&table);
-        // Merging two memtables per flush would have the same effect, but an awaited flush might then never start.
-        cf.set_write_buffer_size(2 * self.write_buffer_bytes);
+        // Merging two memtables per flush would act like a larger memtable, but an awaited flush might then never start.
         cf.set_max_write_buffer_number(2);
         let factor = (total / LOG_DISK_DIVISOR / self.level_bytes).clamp(1, LOG_FACTOR_MAX);
         let tables = (LOG_TABLES * factor.max(2)) as i32;
@@ -211,12 +198,8 @@ impl Options {
         let cf = rocksdb::Options::default().get_options_from_string(hint);
         let mut cf = cf.expect("RocksDB supports this option");
         cf.set_compression_type(DBCompressionType::Lz4);
-        cf.set_write_buffer_size(self.write_buffer_bytes);
         cf.set_target_file_size_base(self.table_bytes);
         cf.set_max_bytes_for_level_base(self.level_bytes);
-        if let Some(bytes) = self.compaction_bytes_max {
-            cf.set_max_compaction_bytes(bytes);
-        }
         cf
     }
 
@@ -241,12 +224,11 @@ mod tests {
     use std::fs;
 
     #[test]
-    fn buffers_are_scaled_down_on_a_small_disk() {
+    fn the_reserve_and_the_tables_are_limited_by_the_disk_size() {
         let small = Options::default().fitted(32 * MIB as u64);
         assert_eq!(small.reserve_bytes, 8 * MIB as u64);
-        assert_eq!(small.wal_bytes_max, 4 * MIB as u64);
-        assert_eq!(small.write_buffers_bytes, 2 * MIB);
-        assert_eq!(small.write_buffer_bytes, MIB);
+        assert_eq!(small.table_bytes, 512 * KIB as u64);
+        assert_eq!(small.level_bytes, 2 * MIB as u64);
         let all = Options::default();
         let large = all.fitted(1 << 30);
         assert_eq!(format!("{large:?}"), format!("{all:?}"));

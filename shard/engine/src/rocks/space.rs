@@ -1,94 +1,273 @@
-//! The free-space guard, which stops user writes while there is still space for deletes.
+//! The account of disk space, from which all writes and all background work are admitted.
 //!
-//! A full disk is hard to recover from. Freeing space requires writes (a delete is a WAL record, and compaction needs
-//! space for its output), and a failed WAL write requires reopening the engine. User writes are therefore rejected
-//! while some free space remains, and essential writes continue.
+//! Freeing space requires writes: a delete is a WAL record, and a compaction needs space for its output. User writes are
+//! therefore rejected while the reserve is still free. The account counts the memtables as used, because their flush is
+//! still to come. RocksDB's preallocation is off, so the WAL and the manifest take only what was written to them.
 
 use caucus_metrics::BackgroundTask;
+use caucus_sync::Mutex;
 use caucus_sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
-use crate::SpaceState;
 use crate::error::{AtPath, Result};
+use crate::{SpaceState, Stats, WriteBatch};
 use std::path::{Path, PathBuf};
+use std::sync::{MutexGuard, PoisonError};
 
-/// Deletes are rejected too when less than this fraction of the reserve is free.
-const FULL_DIVISOR: u64 = 4;
+/// The minimum number of written bytes after which a writer queries the file system itself.
+const CHECK_BYTES_MIN: u64 = 64 << 10;
+/// An essential batch up to this size is written however little space is free.
+const SMALL_BATCH_BYTES_MAX: u64 = 4 << 10;
+/// The bytes of deferrable batches that are accepted between two sweeps, however little space is free.
+const UNSWEPT_BYTES_MIN: u64 = 256 << 10;
 
-/// The cached free space of a file system. The fields are independent hints, so relaxed ordering suffices.
-pub(super) struct SpaceGuard {
-    path: PathBuf,
-    reserve_bytes: u64,
-    free_bytes: AtomicU64,
-    /// The bytes written since the last check, so that a fast writer cannot exhaust the reserve within one refresh
-    /// period.
-    written_bytes: AtomicU64,
-    low: AtomicBool,
+/// The result of one measurement, and the room that it leaves for each kind of work.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Balance {
+    pub(super) reserve_bytes: u64,
+    /// The free space of the file system.
+    pub(super) free_bytes: u64,
+    /// The size of the memtables, which bounds the output of their flush.
+    pub(super) unflushed_bytes: u64,
+    /// The space that a running step has taken and will return.
+    borrowed_bytes: u64,
+    /// The space that a running step may still take.
+    promised_bytes: u64,
 }
 
-impl SpaceGuard {
-    pub(super) fn new(path: &Path, reserve_bytes: u64) -> Result<Self> {
-        let guard = Self {
+impl Balance {
+    /// The free space after all flushes, and after the end of a running step.
+    fn available_bytes(&self) -> u64 {
+        (self.free_bytes + self.borrowed_bytes).saturating_sub(self.unflushed_bytes)
+    }
+
+    /// The available space above the level at which a disk stops being low. Work within it never affects clients.
+    pub(super) fn headroom_bytes(&self) -> u64 {
+        let recovered = self.reserve_bytes + self.reserve_bytes / 4;
+        self.available_bytes().saturating_sub(recovered)
+    }
+
+    /// The space that one step of a compaction may borrow.
+    pub(super) fn step_room_bytes(&self) -> u64 {
+        let reserve = self.available_bytes().min(self.reserve_bytes);
+        let quarters = if self.is_full() { 1 } else { 3 };
+        (self.headroom_bytes() / 2).max(reserve / 4 * quarters)
+    }
+
+    /// The largest flush that fits. Only a tiny one may use the space that keeps deletes working.
+    pub(super) fn flush_room_bytes(&self) -> u64 {
+        let (free, quarter) = (self.free_bytes, self.reserve_bytes / 4);
+        if free < quarter {
+            return free / 2;
+        }
+        let kept = (quarter + quarter / 4).max(free / 8);
+        free.saturating_sub(kept).max(free / 16)
+    }
+
+    /// The space for an incoming snapshot. It includes a part of the reserve, because the snapshot may replace a larger state.
+    fn bulk_room_bytes(&self) -> u64 {
+        let used = self.unflushed_bytes + self.promised_bytes;
+        let above = |kept: u64| self.free_bytes.saturating_sub(used + kept);
+        above(self.reserve_bytes / 2).max(above(self.reserve_bytes / 4) / 2)
+    }
+
+    /// Leaving the low state requires 25 % more space than entering it.
+    fn is_low(&self, was_low: bool) -> bool {
+        let margin = if was_low { self.reserve_bytes / 4 } else { 0 };
+        self.available_bytes() < self.reserve_bytes + margin
+    }
+
+    /// Memtables do not count here: a flush that does not fit is deferred, and deletes need space only in the WAL.
+    fn is_full(&self) -> bool {
+        self.free_bytes + self.borrowed_bytes < self.reserve_bytes / 4
+    }
+}
+
+/// The space that a running step may use temporarily.
+#[derive(Clone, Copy)]
+struct Loan {
+    bytes: u64,
+    /// The free space and the total of the charges at the start of the step.
+    free_bytes: u64,
+    charged_bytes: u64,
+}
+
+/// Ends a loan when it is dropped.
+pub(super) struct Borrowed<'a>(&'a SpaceAccount);
+
+/// The account of one store. Its atomics are independent hints, so relaxed ordering suffices.
+pub(super) struct SpaceAccount {
+    path: PathBuf,
+    balance: Mutex<Balance>,
+    loan: Mutex<Option<Loan>>,
+    /// A copy of the balance's free space for the write path.
+    free_bytes: AtomicU64,
+    low: AtomicBool,
+    full: AtomicBool,
+    /// The total space that all writes take, and the total at which the balance is too old for further writes.
+    charged_bytes: AtomicU64,
+    stale_at_bytes: AtomicU64,
+    /// The size of the deferrable batches whose tombstones no sweep has removed yet.
+    unswept_bytes: AtomicU64,
+    deferrals: AtomicU64,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    // No code that can panic runs under these locks.
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl SpaceAccount {
+    pub(super) fn new(path: &Path, reserve_bytes: u64) -> Self {
+        let account = Self {
             path: path.to_owned(),
-            reserve_bytes,
+            balance: Mutex::new(Balance {
+                reserve_bytes,
+                ..Balance::default()
+            }),
+            loan: Mutex::default(),
             free_bytes: AtomicU64::new(0),
-            written_bytes: AtomicU64::new(0),
             low: AtomicBool::new(false),
+            full: AtomicBool::new(false),
+            charged_bytes: AtomicU64::new(0),
+            stale_at_bytes: AtomicU64::new(0),
+            unswept_bytes: AtomicU64::new(0),
+            deferrals: AtomicU64::new(0),
         };
-        guard.refresh();
-        Ok(guard)
+        account.refresh(0);
+        account
+    }
+
+    pub(super) fn balance(&self) -> Balance {
+        *lock(&self.balance)
     }
 
     pub(super) fn free_bytes(&self) -> u64 {
         self.free_bytes.load(Relaxed)
     }
 
-    pub(super) fn reserve_bytes(&self) -> u64 {
-        self.reserve_bytes
-    }
-
-    /// Returns whether space was low at the last check.
-    pub(super) fn is_low(&self) -> bool {
-        self.low.load(Relaxed)
-    }
-
-    /// Counts bytes that are about to be written.
-    pub(super) fn written(&self, bytes: u64) {
-        self.written_bytes.fetch_add(bytes, Relaxed);
-    }
-
-    /// Returns the state, refreshing it if too much was written since the last check.
+    /// The state at the last measurement.
     pub(super) fn state(&self) -> SpaceState {
-        if self.written_bytes.load(Relaxed) > self.reserve_bytes / 4 {
-            self.refresh();
-        }
         match self.low.load(Relaxed) {
-            true if self.free_bytes.load(Relaxed) < self.reserve_bytes / FULL_DIVISOR => {
-                SpaceState::Full
-            }
+            true if self.full.load(Relaxed) => SpaceState::Full,
             true => SpaceState::Low,
             false => SpaceState::Ok,
         }
     }
 
+    /// Whether so much was written since the last measurement that a fast writer could exhaust the reserve before the next.
+    pub(super) fn is_stale(&self) -> bool {
+        self.charged_bytes.load(Relaxed) > self.stale_at_bytes.load(Relaxed)
+    }
+
+    /// Counts a batch that is about to be written. A logged batch takes space in the WAL and in a table.
+    pub(super) fn charge(&self, batch: &WriteBatch) {
+        let bytes = batch.size_bytes() as u64 * (1 + u64::from(batch.is_logged()));
+        self.charged_bytes.fetch_add(bytes, Relaxed);
+    }
+
+    /// Whether a batch must leave the last free space to votes and purges. A refusal stops only the writing replica, but a
+    /// failed write of the WAL poisons the engine.
+    pub(super) fn endangers_wal(&self, batch: &WriteBatch) -> bool {
+        let (balance, bytes) = (self.balance(), batch.size_bytes() as u64);
+        let flush = balance.unflushed_bytes.min(balance.flush_room_bytes());
+        let kept = flush + balance.promised_bytes + balance.reserve_bytes / 16;
+        let fits = bytes + kept <= balance.free_bytes;
+        batch.is_logged() && bytes > SMALL_BATCH_BYTES_MAX && !fits
+    }
+
+    /// Counts a deferrable batch, unless the tombstones of earlier ones need a sweep first.
+    pub(super) fn admit_deferrable(&self, batch: &WriteBatch) -> bool {
+        if self.awaits_sweep() {
+            self.count_deferral();
+            return false;
+        }
+        let bytes = batch.size_bytes() as u64;
+        self.unswept_bytes.fetch_add(bytes, Relaxed);
+        true
+    }
+
+    /// Whether deferrable batches are refused until the end of a sweep.
+    pub(super) fn awaits_sweep(&self) -> bool {
+        let allowance = (self.balance().step_room_bytes() / 4).max(UNSWEPT_BYTES_MIN);
+        self.unswept_bytes.load(Relaxed) >= allowance
+    }
+
+    pub(super) fn record_sweep(&self) {
+        self.unswept_bytes.store(0, Relaxed);
+    }
+
+    /// Counts work that did not start for lack of space.
+    pub(super) fn count_deferral(&self) {
+        self.deferrals.fetch_add(1, Relaxed);
+    }
+
+    /// Lends space to the only running step. The step's output does not make the disk low, because its inputs are deleted.
+    pub(super) fn lend(&self, bytes: u64) -> Borrowed<'_> {
+        *lock(&self.loan) = Some(Loan {
+            bytes,
+            free_bytes: self.free_bytes(),
+            charged_bytes: self.charged_bytes.load(Relaxed),
+        });
+        Borrowed(self)
+    }
+
     /// Queries the file system, which may block.
-    pub(super) fn refresh(&self) {
-        self.written_bytes.store(0, Relaxed);
-        match file_system(&self.path) {
-            Ok((free, _)) => {
-                self.free_bytes.store(free, Relaxed);
-                // Hysteresis: leaving the low state requires 25% more free space than entering it.
-                let was_low = self.low.load(Relaxed);
-                let margin = if was_low { self.reserve_bytes / 4 } else { 0 };
-                let low = free < self.reserve_bytes + margin;
-                if low != was_low {
-                    self.low.store(low, Relaxed);
-                    tracing::warn!(low, free_bytes = free, "storage space state changed");
-                }
-            }
+    pub(super) fn refresh(&self, unflushed_bytes: u64) {
+        let (earlier_loan, charged) = (*lock(&self.loan), self.charged_bytes.load(Relaxed));
+        let mut balance = Balance {
+            reserve_bytes: self.balance().reserve_bytes,
+            unflushed_bytes,
+            ..Balance::default()
+        };
+        let measured = file_system(&self.path);
+        balance.free_bytes = measured.as_ref().map_or(0, |(free, _)| *free);
+        let mut is_overdrawn = false;
+        if let Some(loan) = earlier_loan.or(*lock(&self.loan)) {
+            let written = charged.saturating_sub(loan.charged_bytes);
+            let taken = loan.free_bytes.saturating_sub(balance.free_bytes + written);
+            balance.borrowed_bytes = taken.min(loan.bytes);
+            balance.promised_bytes = loan.bytes - balance.borrowed_bytes;
+            // Replication must pause before it takes the space that the step still needs.
+            is_overdrawn = written > loan.free_bytes.saturating_sub(loan.bytes) / 4 * 3;
+        }
+        let interval = (balance.headroom_bytes() / 4).max(balance.reserve_bytes / 16);
+        let stale_at = charged + interval.max(CHECK_BYTES_MIN);
+        self.stale_at_bytes.store(stale_at, Relaxed);
+        match measured {
+            Ok(_) => self.publish(balance, is_overdrawn),
             Err(error) => BackgroundTask::Storage.failed(format_args!(
                 "failed to determine the free disk space: {error}"
             )),
         }
+    }
+
+    fn publish(&self, balance: Balance, is_overdrawn: bool) {
+        *lock(&self.balance) = balance;
+        self.free_bytes.store(balance.free_bytes, Relaxed);
+        self.full.store(balance.is_full() || is_overdrawn, Relaxed);
+        let low = balance.is_low(self.low.load(Relaxed));
+        if self.low.swap(low, Relaxed) != low {
+            tracing::warn!(
+                low,
+                free_bytes = balance.free_bytes,
+                unflushed_bytes = balance.unflushed_bytes,
+                "storage space state changed"
+            );
+        }
+    }
+
+    pub(super) fn stats(&self, stats: &mut Stats) {
+        let balance = self.balance();
+        stats.free_bytes = balance.free_bytes;
+        stats.reserve_bytes = balance.reserve_bytes;
+        stats.bulk_room_bytes = Some(balance.bulk_room_bytes());
+        stats.deferrals = self.deferrals.load(Relaxed);
+    }
+}
+
+impl Drop for Borrowed<'_> {
+    fn drop(&mut self) {
+        *lock(&self.0.loan) = None;
     }
 }
 
@@ -97,8 +276,60 @@ pub(super) fn file_system(path: &Path) -> Result<(u64, u64)> {
     let fs = rustix::fs::statvfs(path)
         .map_err(std::io::Error::from)
         .at(path)?;
-    Ok((
-        fs.f_bavail.saturating_mul(fs.f_frsize),
-        fs.f_blocks.saturating_mul(fs.f_frsize),
-    ))
+    // The limit keeps sums from overflowing on file systems that report a fictitious size.
+    let bytes = |blocks: u64| blocks.saturating_mul(fs.f_frsize).min(1 << 60);
+    Ok((bytes(fs.f_bavail), bytes(fs.f_blocks)))
+}
+
+#[cfg(test)]
+impl Balance {
+    /// A balance with the default reserve, from sizes in MiB.
+    pub(super) fn of_mib(free: u64, unflushed: u64) -> Balance {
+        Balance {
+            reserve_bytes: 64 << 20,
+            free_bytes: free << 20,
+            unflushed_bytes: unflushed << 20,
+            ..Balance::default()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_room_for_work_follows_the_free_space() {
+        // Free and unflushed MiB; low and full; the room for a step, a flush and a snapshot.
+        let cases = [
+            ((1104, 0), (false, false), [512, 966, 1072]),
+            ((64, 0), (false, false), [48, 44, 32]),
+            ((100, 40), (true, false), [45, 80, 28]),
+            ((20, 42), (true, false), [0, 1, 0]),
+            ((32, 0), (true, false), [24, 12, 8]),
+            ((12, 0), (true, true), [3, 6, 0]),
+        ];
+        for ((free, unflushed), states, rooms) in cases {
+            let it = Balance::of_mib(free, unflushed);
+            let found = [
+                it.step_room_bytes(),
+                it.flush_room_bytes(),
+                it.bulk_room_bytes(),
+            ];
+            assert_eq!((it.is_low(false), it.is_full()), states, "{it:?}");
+            assert_eq!(found.map(|bytes| bytes >> 20), rooms, "{it:?}");
+        }
+        assert!(Balance::of_mib(79, 0).is_low(true) && !Balance::of_mib(80, 0).is_low(true));
+    }
+
+    #[test]
+    fn borrowed_space_counts_as_free_for_clients_but_not_for_a_snapshot() {
+        let balance = Balance {
+            borrowed_bytes: 40 << 20,
+            promised_bytes: 8 << 20,
+            ..Balance::of_mib(24, 0)
+        };
+        assert!(!balance.is_low(false));
+        assert_eq!(balance.bulk_room_bytes(), 0);
+    }
 }

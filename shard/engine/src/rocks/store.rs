@@ -2,18 +2,21 @@
 
 use super::blobs::BlobSettings;
 use super::corruption::CorruptionRecord;
+use super::levels::Levels;
+use super::limits::Governor;
 use super::options::Options;
-use super::space::{SpaceGuard, file_system};
-use super::{failure, format, manifest, stall, wal};
+use super::space::{SpaceAccount, file_system};
+use super::{classify, failure, format, manifest, native, stall, wal};
 use crate::error::{Error, Result};
+use crate::live_keys::LiveKeyIndex;
 use crate::{Op, Space, SpaceState, Stats, WriteBatch};
 use bytes::Bytes;
 use caucus_metrics::BackgroundTask;
 use caucus_sync::Mutex;
 use caucus_sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use rocksdb::{
-    BottommostLevelCompaction, Cache, ColumnFamily, ColumnFamilyDescriptor, CompactOptions, DB,
-    ErrorKind, ReadOptions, ReadTier, WriteOptions, properties,
+    BottommostLevelCompaction, Cache, ColumnFamily, CompactOptions, DB, ErrorKind, ReadOptions,
+    ReadTier, WriteOptions, properties,
 };
 use std::ffi::CStr;
 use std::path::{Path, PathBuf};
@@ -30,7 +33,7 @@ const MEMTABLES_MAX: u64 = 8;
 /// The delay between attempts of a stalled write.
 const STALL_RETRY_INTERVAL: Duration = Duration::from_millis(2);
 
-/// The database and its free-space guard. The engine, snapshots and the sync thread share it, and the last owner closes
+/// The database and its account of disk space. The engine, snapshots and the sync thread share it, and the last owner closes
 /// it.
 pub(super) struct RocksStore {
     db: DB,
@@ -43,23 +46,23 @@ pub(super) struct RocksStore {
     manifest: Mutex<Option<manifest::Length>>,
     /// Set once and never cleared: see [`Error::Poisoned`].
     poison: OnceLock<Error>,
-    space: SpaceGuard,
-    /// Whether the disk is small enough for forced compactions when space is low; see `reclaim`.
-    is_small: bool,
-    /// Whether a lack of space has made RocksDB compact the log early, until the next restart.
-    compacts_log_early: AtomicBool,
+    pub(super) account: SpaceAccount,
+    pub(super) governor: Governor,
+    /// Held during a series of compaction steps, so that only one step borrows space.
+    pub(super) descent: Mutex<()>,
     /// The target size of a table.
-    table_bytes: u64,
+    pub(super) table_bytes: u64,
     /// The bytes that flushes may have to write before writes are stalled.
     memtables_bytes: u64,
     /// The number of background errors after which a write has already succeeded.
     errors_recovered: AtomicU64,
     /// Whether RocksDB rejects all writes after a failure for lack of space; see `resume`.
     blocked: AtomicBool,
-    /// The free space that RocksDB waits for before it resumes: the size of the largest memtable.
+    /// The free space that RocksDB waits for before it resumes: the size of the largest memtable at the open.
     resume_bytes: u64,
     pub(super) corruption: CorruptionRecord,
     pub(super) blobs: BlobSettings,
+    pub(super) live_keys: LiveKeyIndex,
 }
 
 /// The mode in which RocksDB opens a database.
@@ -76,17 +79,29 @@ impl RocksStore {
 
     pub(super) fn open_for(mode: OpenMode, path: &Path, options: &Options) -> Result<Self> {
         let is_new = format::prepare(path)?;
-        let (_, total) = file_system(path)?;
+        let (free, total) = file_system(path)?;
         let options = &options.fitted(total);
+        let account = SpaceAccount::new(path, options.reserve_bytes);
+        let used = if is_new {
+            0
+        } else {
+            total.saturating_sub(free)
+        };
+        let (governor, limits) = Governor::new(options, account.balance(), used);
         super::threads::start_background_pools(options.background_jobs);
         let cache = options.cache();
         let mut database = options.database();
+        #[cfg(test)]
+        database.enable_statistics();
+        database.set_max_total_wal_size(limits.wal_bytes_max);
+        database.set_write_buffer_manager(&governor.memtables);
+        native::remove_compaction_buffer(&mut database).map_err(failure)?;
         database.create_if_missing(is_new);
         database.create_missing_column_families(is_new);
         let families = [
-            ColumnFamilyDescriptor::new(DEFAULT, options.log(&cache, total)),
-            ColumnFamilyDescriptor::new(LOG, options.log(&cache, total)),
-            ColumnFamilyDescriptor::new(STATE, options.state(&cache)),
+            limits.family(DEFAULT, Space::Log, options.log(&cache, total)),
+            limits.family(LOG, Space::Log, options.log(&cache, total)),
+            limits.family(STATE, Space::State, options.state(&cache)),
         ];
         let directory = format::database(path);
         if !is_new {
@@ -105,16 +120,17 @@ impl RocksStore {
             cache,
             reads: ReadOptions::default(),
             poison: OnceLock::new(),
-            space: SpaceGuard::new(path, options.reserve_bytes)?,
-            is_small: options.compaction_bytes_max.is_some(),
-            compacts_log_early: AtomicBool::new(false),
+            account,
+            governor,
+            descent: Mutex::default(),
             table_bytes: options.table_bytes,
             memtables_bytes: MEMTABLES_MAX * options.write_buffer_bytes as u64,
             errors_recovered: AtomicU64::new(0),
             blocked: AtomicBool::new(false),
-            resume_bytes: 2 * options.write_buffer_bytes as u64,
+            resume_bytes: limits.memtable_bytes(Space::Log),
             corruption: CorruptionRecord::open(path, &directory)?,
             blobs: BlobSettings::default(),
+            live_keys: LiveKeyIndex::default(),
             path: path.to_owned(),
             directory,
             manifest: Mutex::default(),
@@ -123,6 +139,7 @@ impl RocksStore {
             // A missing blob file fails only the reads that need it.
             return Ok(store);
         }
+        store.adjust_limits();
         store.check_blob_files()?;
         store.corruption.forget_missing_file();
         if is_new {
@@ -167,15 +184,12 @@ impl RocksStore {
 
     pub(super) fn write(&self, batch: &WriteBatch) -> Result<()> {
         self.check_poison()?;
-        let is_low = self.space.state() != SpaceState::Ok;
-        if is_low && !batch.is_essential() {
-            return Err(self.no_space("free disk space is too low"));
-        }
-        self.space.written(batch.size_bytes() as u64);
+        self.admit(batch)?;
+        let _indexed_write = self.live_keys.begin_write(batch);
         // A synced write would block RocksDB's write queue, and with it all other groups' applies, for an fsync.
         let mut options = WriteOptions::default();
         options.disable_wal(!batch.is_logged());
-        let written = if self.space.free_bytes() < self.memtables_bytes {
+        let written = if self.account.free_bytes() < self.memtables_bytes {
             crate::run_in_place(|| self.write_or_refuse(batch, options))
         } else {
             stall::write(&self.db, options, || self.encode(batch))
@@ -185,6 +199,24 @@ impl RocksStore {
             error @ Error::Io { .. } if !self.is_blocked() => self.poison(error),
             error => error,
         })
+    }
+
+    fn admit(&self, batch: &WriteBatch) -> Result<()> {
+        let state = self.measured_space();
+        if state != SpaceState::Ok && !batch.is_essential() {
+            return Err(self.no_space("free disk space is too low"));
+        }
+        if state == SpaceState::Full && self.account.endangers_wal(batch) {
+            return Err(self.no_space("the disk is full"));
+        }
+        if batch.is_deferrable()
+            && self.governor.pauses_compactions()
+            && !self.account.admit_deferrable(batch)
+        {
+            return Err(self.no_space("earlier deletes must be compacted first"));
+        }
+        self.account.charge(batch);
+        Ok(())
     }
 
     /// Converts an error of RocksDB, and records it if it is corruption.
@@ -219,7 +251,7 @@ impl RocksStore {
     }
 
     pub(super) fn has_room_to_resume(&self) -> bool {
-        !self.space.is_low() && self.space.free_bytes() >= self.resume_bytes
+        !self.is_low() && self.account.free_bytes() >= self.resume_bytes
     }
 
     /// Makes all later writes and syncs fail. Returns their error, which names the first cause.
@@ -251,11 +283,11 @@ impl RocksStore {
     }
 
     pub(super) fn no_space(&self, why: &str) -> Error {
+        let balance = self.account.balance();
         Error::NoSpace {
             context: format!(
                 "{why}: {} bytes free, {} kept in reserve",
-                self.space.free_bytes(),
-                self.space.reserve_bytes()
+                balance.free_bytes, balance.reserve_bytes
             ),
         }
     }
@@ -301,11 +333,25 @@ impl RocksStore {
 
     /// Flushes a space's memtables to tables and waits until they are durable.
     pub(super) fn flush(&self, space: Space) -> Result<()> {
+        match self.flush_if_it_fits(space)? {
+            true => Ok(()),
+            false => Err(self.no_space("the flush does not fit")),
+        }
+    }
+
+    /// Like `flush`, but returns whether the flush fits.
+    pub(super) fn flush_if_it_fits(&self, space: Space) -> Result<bool> {
         self.apply_blob_request();
         // Writes that the WAL has lost in a failed sync must not reach a table.
         self.check_poison()?;
+        self.refresh_space();
+        if self.unflushed_bytes(space) > self.account.balance().flush_room_bytes() {
+            self.account.count_deferral();
+            return Ok(false);
+        }
         let flushed = self.db.flush_cf(self.family(space)?);
-        flushed.map_err(|error| self.write_failed(failure(error)))
+        flushed.map_err(|error| self.write_failed(failure(error)))?;
+        Ok(true)
     }
 
     /// Returns the value in the tables. Before the first unlogged write, memtables are read too, because all their data
@@ -342,49 +388,24 @@ impl RocksStore {
     pub(super) fn space(&self) -> SpaceState {
         match self.is_blocked() {
             true => SpaceState::Full,
-            false => self.space.state(),
+            false => self.measured_space(),
         }
     }
 
+    fn measured_space(&self) -> SpaceState {
+        if self.account.is_stale() {
+            self.refresh_space();
+        }
+        self.account.state()
+    }
+
     pub(super) fn is_low(&self) -> bool {
-        self.space.is_low()
+        self.account.state() != SpaceState::Ok
     }
 
     /// The smallest amount of dead data that justifies forced work: 8 MiB by default, and less on a small disk.
     pub(super) fn reclaim_bytes_min(&self) -> u64 {
         self.table_bytes / 2
-    }
-
-    /// The disk space that forced work may use: half of the space above the reserve, or of the rest of the reserve.
-    pub(super) fn room_bytes(&self) -> u64 {
-        let reserve = if self.is_low() {
-            0
-        } else {
-            self.space.reserve_bytes()
-        };
-        self.space.free_bytes().saturating_sub(reserve) / 2
-    }
-
-    /// The part of the reserve that is free.
-    pub(super) fn free_reserve_bytes(&self) -> u64 {
-        self.space.free_bytes().min(self.space.reserve_bytes())
-    }
-
-    /// Reclaims as much space as possible from the deletes between two keys.
-    pub(super) fn reclaim(&self, space: Space, first: &[u8], last: &[u8]) -> Result<()> {
-        // Both spaces are flushed, because they share the WAL.
-        for space in Space::ALL {
-            self.flush(space)?;
-        }
-        if self.is_small {
-            self.compact(space, (first, Some(last)), None)?;
-        } else if !self.compacts_log_early.load(Relaxed) {
-            // A node that rejects writes would not reach the usual trigger, and would keep the purged entries.
-            let trigger = [("level0_file_num_compaction_trigger", "4")];
-            let changed = self.db.set_options_cf(self.family(Space::Log)?, &trigger);
-            self.compacts_log_early.store(changed.is_ok(), Relaxed);
-        }
-        Ok(())
     }
 
     /// Compacts the tables between two keys, beside RocksDB's own compactions. `last_level` forces a rewrite of that level.
@@ -406,6 +427,40 @@ impl RocksStore {
         self.check_background_errors(errors)
     }
 
+    /// Compacts tables, with those that they overlap down to `level`, into tables of about `table_bytes`. Returns `false` if
+    /// RocksDB refuses that, which it does only after a compaction has run out of space.
+    pub(super) fn compact_tables(
+        &self,
+        space: Space,
+        names: &[String],
+        level: usize,
+        table_bytes: u64,
+    ) -> Result<bool> {
+        let (family, names) = (self.family(space)?, names.iter().map(String::as_str));
+        let Err(message) = native::compact_files((&self.db, family), names, level, table_bytes)
+        else {
+            return Ok(true);
+        };
+        let kind = match message.split(':').next() {
+            Some("Compaction too large") => return Ok(false),
+            Some("Corruption") => ErrorKind::Corruption,
+            Some("Shutdown in progress") => ErrorKind::ShutdownInProgress,
+            _ => ErrorKind::IOError,
+        };
+        Err(self.corruption.observe(classify(kind, message)))
+    }
+
+    pub(super) fn levels(&self, space: Space) -> Result<Levels> {
+        let files = self.db.live_files().map_err(failure)?;
+        Ok(Levels::new(&files, Self::family_name(space)))
+    }
+
+    /// Changes options of a space. Blocks while RocksDB writes its options file.
+    pub(super) fn set_options(&self, space: Space, options: &[(&str, &str)]) -> Result<()> {
+        let family = self.family(space)?;
+        self.db.set_options_cf(family, options).map_err(failure)
+    }
+
     /// Fails if the number of background errors has risen above `before`.
     pub(super) fn check_background_errors(&self, before: u64) -> Result<()> {
         if self.background_errors() == before {
@@ -424,8 +479,18 @@ impl RocksStore {
             .unwrap_or(0)
     }
 
+    /// The sequence number of the oldest open snapshot; zero if there is none.
+    pub(super) fn oldest_snapshot(&self) -> u64 {
+        self.number(Space::State, c"rocksdb.oldest-snapshot-sequence")
+    }
+
+    fn unflushed_bytes(&self, space: Space) -> u64 {
+        self.number(space, properties::CUR_SIZE_ALL_MEM_TABLES.as_c_str())
+    }
+
     pub(super) fn refresh_space(&self) {
-        self.space.refresh();
+        let unflushed = Space::ALL.map(|space| self.unflushed_bytes(space));
+        self.account.refresh(unflushed.iter().sum());
     }
 
     /// Lists the WAL files, which may block.
@@ -456,8 +521,8 @@ impl RocksStore {
             .saturating_sub(self.blob_garbage_bytes());
         stats.disk_bytes += self.blob_disk_bytes();
         stats.block_cache_bytes = self.cache.get_usage() as u64;
-        stats.free_bytes = self.space.free_bytes();
-        stats.reserve_bytes = self.space.reserve_bytes();
+        self.account.stats(stats);
+        self.governor.stats(stats);
         stats.poisoned = self.poison.get().cloned();
         stats.low_space = self.space() != SpaceState::Ok;
         stats.corruption = self.corruption.known();
@@ -482,23 +547,5 @@ mod tests {
         store.flush(Space::State).expect_err("flush");
         let error = store.write(&batch).expect_err("write");
         assert!(error.needs_reopen() && store.is_poisoned(), "{error}");
-    }
-
-    #[test]
-    fn a_lack_of_space_frees_the_purged_log() {
-        let directory = tempfile::tempdir().expect("directory");
-        let store = RocksStore::open(directory.path(), &Options::default()).expect("open");
-        let log = store.family(Space::Log).expect("the log");
-        for number in 1..=4 {
-            let value = vec![number; 100_000];
-            store.db.put_cf(log, [number], value).expect("put");
-            store.flush(Space::Log).expect("flush");
-        }
-        store.db.delete_range_cf(log, [0], [9]).expect("delete");
-        store.reclaim(Space::Log, &[0], &[9]).expect("reclaim");
-        let compacted = store.db.wait_for_compact(&Default::default());
-        compacted.expect("compaction");
-        let bytes = store.number(Space::Log, properties::LIVE_SST_FILES_SIZE.as_c_str());
-        assert!(bytes < 100_000, "{bytes}");
     }
 }

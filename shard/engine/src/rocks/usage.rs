@@ -1,4 +1,5 @@
 //! The thread that measures the free space and the WAL, so that heartbeats, reports and scrapes do not wait for a hung disk.
+//! It also adjusts RocksDB's limits to each measurement.
 
 use super::store::RocksStore;
 use super::worker::{Mailbox, Worker};
@@ -33,6 +34,6 @@ fn run(mailbox: &Mailbox<u64>, store: &RocksStore) {
         if mailbox.is_closing() {
             return;
         }
-        store.refresh_space();
+        store.adjust_limits();
     }
 }

@@ -45,7 +45,7 @@ pub(crate) struct LogPlace {
 /// The log of one replica. Shared by openraft's core, its readers, the writer and the state machine.
 pub(crate) struct Log {
     pub(crate) place: LogPlace,
-    pub(super) engine: Arc<dyn Engine>,
+    pub(crate) engine: Arc<dyn Engine>,
     pub(super) inner: Mutex<Inner>,
     writer: LogWriterHandle,
     marks: Arc<Marks>,

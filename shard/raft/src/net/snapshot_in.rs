@@ -4,6 +4,8 @@
 //! Chunks bypass the write-ahead log, so each value is written once: by a flush, into a table or a blob file. One flush
 //! after the last chunk makes the state durable before the replica's pointer moves to it. A crash before that leaves an
 //! unreferenced storage id, which the next start removes.
+//!
+//! A transfer starts only if the announced size fits on the disk, and ends early if other writes take that space.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,17 +13,19 @@ use std::time::Duration;
 use caucus_engine::{Engine, Space, WriteBatch, keys};
 use caucus_planted as planted;
 use openraft::storage::Snapshot;
+use prost::Message;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::snapshot_out::add_to_hash;
+use super::snapshot_out::{NO_ROOM, add_to_hash};
 use super::snapshot_pace::SnapshotProgress;
 use crate::metrics;
 use crate::run_blocking::run_blocking;
 use crate::state::{Places, Raft, Staged, StateSnapshot};
 use crate::wire;
 
-/// The receiver checks the engine's backlog after this many bytes.
+/// The receiver checks the engine's backlog and free space after this many bytes, or after a fraction of that space.
 const BACKLOG_CHECK_BYTES: u64 = 8 << 20;
+const ROOM_CHECK_DIVISOR: u64 = 4;
 /// The transfer pauses at this many files in level 0. RocksDB delays all writes of the node at 20 in one column family.
 const LEVEL0_FILES_MAX: u64 = 16;
 /// The length of one pause, and the number of pauses for one check. Their product is far below the sender's timeout.
@@ -37,9 +41,9 @@ pub(super) struct Staging {
     pairs: u64,
     hash: Xxh3,
     progress: SnapshotProgress,
-    /// The bytes received so far, and at the last check of the backlog.
+    /// The bytes received so far, and the number beyond which the next check of the engine is due.
     bytes: u64,
-    checked_bytes: u64,
+    check_at_bytes: u64,
 }
 
 impl Staging {
@@ -55,7 +59,7 @@ impl Staging {
             hash: Xxh3::new(),
             progress: SnapshotProgress::new("received"),
             bytes: 0,
-            checked_bytes: 0,
+            check_at_bytes: 0,
         })
     }
 
@@ -67,7 +71,7 @@ impl Staging {
         raft: &Raft,
         chunk: wire::SnapshotChunk,
     ) -> Result<(Staging, Option<wire::Vote>), String> {
-        self.yield_to_compaction().await;
+        self.admit(&chunk).await?;
         let (vote, engine) = (chunk.vote, self.engine.clone());
         let stage = move || self.stage(chunk).map(|complete| (self, complete));
         let staged = run_blocking(engine.as_ref(), stage).await;
@@ -87,20 +91,43 @@ impl Staging {
         Ok((this, Some(installed.vote.into())))
     }
 
-    /// Pauses while compactions lag, so that the transfer does not stall the writes of other replicas.
-    async fn yield_to_compaction(&mut self) {
-        if self.bytes < self.checked_bytes + BACKLOG_CHECK_BYTES {
-            return;
+    /// Fails if a chunk, or the state that the first chunk announces, does not fit on the disk.
+    pub(super) async fn admit(&mut self, chunk: &wire::SnapshotChunk) -> Result<(), String> {
+        let chunk_bytes = chunk.encoded_len() as u64;
+        let (needed, room, fits) = if chunk.sequence == 0 {
+            let room = self.engine.stats().bulk_room_bytes.unwrap_or(u64::MAX);
+            let needed = chunk.state_bytes.max(chunk_bytes);
+            let staged = self.staged.as_mut();
+            (needed, room, staged.is_none_or(|it| it.claim(needed, room)))
+        } else if self.bytes + chunk_bytes > self.check_at_bytes {
+            let room = self.yield_to_compaction(chunk_bytes).await;
+            (chunk_bytes, room, chunk_bytes <= room)
+        } else {
+            return Ok(());
+        };
+        self.check_at_bytes = self.bytes + BACKLOG_CHECK_BYTES.min(room / ROOM_CHECK_DIVISOR);
+        if !fits {
+            return Err(format!(
+                "{NO_ROOM}: {needed} bytes are needed, and all transfers share {room}"
+            ));
         }
-        self.checked_bytes = self.bytes;
+        Ok(())
+    }
+
+    /// Pauses while compactions lag, so that the transfer does not stall the writes of other replicas, and while a compaction
+    /// may have borrowed the space for a chunk. Returns the room on the disk.
+    async fn yield_to_compaction(&mut self, chunk_bytes: u64) -> u64 {
+        let mut room = 0;
         for _ in 0..BACKLOG_PAUSES_MAX {
             let stats = self.engine.stats();
+            room = stats.bulk_room_bytes.unwrap_or(u64::MAX);
             let is_stalled = stats.writes_stopped || stats.delayed_write_bytes > 0;
-            if !is_stalled && stats.level0_files < LEVEL0_FILES_MAX {
-                return;
+            if !is_stalled && stats.level0_files < LEVEL0_FILES_MAX && chunk_bytes <= room {
+                break;
             }
             tokio::time::sleep(BACKLOG_PAUSE).await;
         }
+        room
     }
 
     /// Stores the next chunk. After the last chunk, verifies the snapshot, makes it durable and returns it.
@@ -110,7 +137,7 @@ impl Staging {
     ) -> Result<Option<(Staged, wire::Applied)>, String> {
         let Some(staged) = self
             .staged
-            .as_ref()
+            .as_mut()
             .filter(|_| chunk.sequence == self.sequence)
         else {
             return Err(format!(
@@ -119,7 +146,8 @@ impl Staging {
             ));
         };
         self.sequence += 1;
-        self.bytes = self.progress.add(&chunk);
+        let earlier_bytes = std::mem::replace(&mut self.bytes, self.progress.add(&chunk));
+        staged.release(self.bytes - earlier_bytes);
         // The sender's cluster has reached the format level of blob files, but this node may not have applied that yet.
         let is_large = |pair: &wire::Pair| pair.key.first() == Some(&keys::state_kind::VALUE);
         if chunk.pairs.iter().any(is_large) {

@@ -31,6 +31,12 @@ const WINDOW_CHUNKS_MIN: usize = 4;
 const WINDOW_CHUNKS_MAX: usize = 16;
 /// The time allowed for the receiver to write a chunk or install the snapshot.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
+/// The start of the reason with which a receiver refuses a snapshot that does not fit on its disk.
+pub(super) const NO_ROOM: &str = "the snapshot does not fit on the receiver's disk";
+/// The pause after that refusal is this multiple of the attempt's duration, within these limits.
+const NO_ROOM_PAUSE_FACTOR: u32 = 4;
+const NO_ROOM_PAUSE_MIN: Duration = Duration::from_secs(10);
+const NO_ROOM_PAUSE_MAX: Duration = Duration::from_secs(60);
 
 type SnapshotSendError = StreamingError<TypeConfig>;
 
@@ -78,16 +84,65 @@ async fn send(
     let peer = dialer.peer()?;
     let lane = peer.own_lane().await.map_err(failure)?;
     // The receiver keeps its staged copy until the link closes, also if this future is cancelled.
-    let _closing = lane.link().close_on_drop();
-    let sent = send_chunks(dialer, vote, source, sending, &lane).await;
+    let closing = lane.link().close_on_drop();
+    let sent = announce_and_send(dialer, vote, source, sending, &lane).await;
+    drop(closing);
     metrics::snapshot_sent(begun.elapsed(), sent.is_ok());
-    sent.inspect_err(|error| BackgroundTask::Membership.retries(format_args!("snapshot: {error}")))
+    if let Err(error) = &sent {
+        BackgroundTask::Membership.retries(format_args!("snapshot: {error}"));
+    }
+    if lacks_room(&sent) {
+        let pause = NO_ROOM_PAUSE_FACTOR * begun.elapsed();
+        tokio::time::sleep(pause.clamp(NO_ROOM_PAUSE_MIN, NO_ROOM_PAUSE_MAX)).await;
+    }
+    sent
+}
+
+fn lacks_room<T>(sent: &Result<T, SnapshotSendError>) -> bool {
+    matches!(sent, Err(error) if error.to_string().contains(NO_ROOM))
+}
+
+/// Announces a size that costs no read, but includes deleted data and the blob files of all groups. If the receiver lacks the
+/// room for that size, a scan measures the state for a second attempt.
+async fn announce_and_send(
+    dialer: &Dialer,
+    vote: Vote,
+    source: SnapshotSource,
+    sending: &Sending,
+    lane: &Lane,
+) -> Result<SnapshotResponse<TypeConfig>, SnapshotSendError> {
+    let (engine, range) = (
+        dialer.factory.log.engine.clone(),
+        keys::prefix_range(source.storage),
+    );
+    let estimate = run_blocking(source.engine.as_ref(), move || {
+        engine.sizes(Space::State, &[range]).iter().sum::<u64>() + engine.stats().blob_bytes
+    });
+    let estimate = estimate.await.map_err(|error| other(&error))?;
+    let reader = |state_bytes| {
+        let chunk_bytes = dialer.factory.snapshot_chunk_bytes;
+        ChunkReader {
+            state_bytes,
+            ..ChunkReader::new(dialer.to, vote.into(), source.clone(), chunk_bytes)
+        }
+    };
+    let sent = send_chunks(dialer, reader(estimate), sending, lane).await;
+    if !lacks_room(&sent) {
+        return sent;
+    }
+    let (mut scan, mut measured) = (reader(0), 0);
+    while let Some((chunk, rest)) = scan.read().await? {
+        (scan, measured) = (rest, measured + chunk.encoded_len() as u64);
+        if measured >= estimate {
+            return sent;
+        }
+    }
+    send_chunks(dialer, reader(measured), sending, lane).await
 }
 
 async fn send_chunks(
     dialer: &Dialer,
-    vote: Vote,
-    source: SnapshotSource,
+    reader: ChunkReader,
     sending: &Sending,
     lane: &Lane,
 ) -> Result<SnapshotResponse<TypeConfig>, SnapshotSendError> {
@@ -95,20 +150,12 @@ async fn send_chunks(
     let window = (WINDOW_BYTES / chunk_bytes.max(1)).clamp(WINDOW_CHUNKS_MIN, WINDOW_CHUNKS_MAX);
     let rate = dialer.factory.snapshot_rate.clone();
     let mut progress = SnapshotProgress::new("sent");
-    let reader = ChunkReader::new(dialer.to, vote.into(), source, chunk_bytes);
-    let chunks = stream::try_unfold((reader, rate), |(mut reader, rate)| async move {
-        // The scan reads the disk, so it runs on a blocking thread.
-        let engine = reader.source.engine.clone();
-        let read = run_blocking(engine.as_ref(), move || {
-            let chunk = reader.next();
-            (reader, chunk)
-        });
-        let (reader, chunk) = read.await.map_err(|error| other(&error))?;
-        let chunk = chunk.map_err(|error| other(&error))?;
-        if let Some(chunk) = &chunk {
+    let chunks = stream::try_unfold((reader, rate), |(reader, rate)| async move {
+        let read = reader.read().await?;
+        if let Some((chunk, _)) = &read {
             rate.admit(chunk.encoded_len()).await;
         }
-        Ok::<_, SnapshotSendError>(chunk.map(|chunk| (chunk, (reader, rate))))
+        Ok::<_, SnapshotSendError>(read.map(|(chunk, reader)| (chunk, (reader, rate))))
     });
     let answers = chunks
         .map(|chunk| {
@@ -155,6 +202,8 @@ pub(super) struct ChunkReader {
     source: SnapshotSource,
     next: Bytes,
     chunk_bytes: usize,
+    /// The size that the first chunk announces.
+    state_bytes: u64,
     sequence: u64,
     pairs: u64,
     hash: Xxh3,
@@ -174,11 +223,26 @@ impl ChunkReader {
             next: keys::prefix_range(source.storage).start,
             source,
             chunk_bytes,
+            state_bytes: 0,
             sequence: 0,
             pairs: 0,
             hash: Xxh3::new(),
             ended: false,
         }
+    }
+
+    /// Reads the next chunk on a blocking thread.
+    async fn read(
+        mut self,
+    ) -> Result<Option<(wire::SnapshotChunk, ChunkReader)>, SnapshotSendError> {
+        let engine = self.source.engine.clone();
+        let read = run_blocking(engine.as_ref(), move || {
+            let chunk = self.next();
+            (self, chunk)
+        });
+        let (reader, chunk) = read.await.map_err(|error| other(&error))?;
+        let chunk = chunk.map_err(|error| other(&error))?;
+        Ok(chunk.map(|chunk| (chunk, reader)))
     }
 
     pub(super) fn next(&mut self) -> Result<Option<wire::SnapshotChunk>, caucus_engine::Error> {
@@ -229,6 +293,7 @@ impl ChunkReader {
             sequence: self.sequence,
             pairs,
             end,
+            state_bytes: std::mem::take(&mut self.state_bytes),
         };
         self.sequence += 1;
         Ok(Some(chunk))

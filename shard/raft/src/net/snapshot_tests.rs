@@ -10,7 +10,7 @@ use proptest::prelude::*;
 use prost::Message;
 
 use super::snapshot_in::Staging;
-use super::snapshot_out::ChunkReader;
+use super::snapshot_out::{ChunkReader, NO_ROOM};
 use crate::state::{Places, SnapshotSource, Staged};
 use crate::wire;
 
@@ -146,6 +146,30 @@ fn large_values_bypass_the_write_ahead_log_and_reach_blob_files() {
     assert!(engine.stats().wal_bytes < 4096);
     let _staged = stage_all(&mut staging, last).unwrap().unwrap();
     assert!(engine.stats().blob_bytes > 0);
+}
+
+#[tokio::test]
+async fn a_transfer_starts_only_if_it_fits_beside_the_other_transfers() {
+    let directory = tempfile::tempdir().unwrap();
+    let engine = RocksEngine::open(directory.path(), rocks::Options::default()).unwrap();
+    let engine: Arc<dyn Engine> = Arc::new(engine);
+    let places = Places::open(engine.clone()).unwrap();
+    let room = engine.stats().bulk_room_bytes.unwrap();
+    let start = async |state_bytes| {
+        let mut staging = Staging::new(engine.clone(), &places).unwrap();
+        let chunk = wire::SnapshotChunk {
+            state_bytes,
+            ..wire::SnapshotChunk::default()
+        };
+        staging.admit(&chunk).await.map(|()| staging)
+    };
+    let is_refused =
+        |started: Result<Staging, String>| started.is_err_and(|it| it.contains(NO_ROOM));
+    assert!(is_refused(start(2 * room).await));
+    let first = start(room / 4 * 3).await.unwrap();
+    assert!(is_refused(start(room / 2).await));
+    drop(first);
+    assert!(start(room / 2).await.is_ok());
 }
 
 proptest! {

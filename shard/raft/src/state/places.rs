@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use caucus_engine::{Direction, Engine, Error, Reader, Space, WriteBatch, keys};
+use caucus_sync::atomic::AtomicU64;
 use caucus_sync::{ArcSwap, Mutex};
 use prost::Message;
 
@@ -55,6 +56,8 @@ pub(crate) struct Places {
     /// Replaced only while `inner` is locked.
     retention: ArcSwap<RetentionRecord>,
     pub(crate) unused: Arc<UnusedStates>,
+    /// The disk space that incoming snapshots have claimed, and not yet written.
+    pub(crate) claimed_bytes: Arc<AtomicU64>,
 }
 
 struct Inner {
@@ -74,6 +77,7 @@ impl Places {
         let this = Places {
             retention: ArcSwap::from_pointee(RetentionRecord::load(engine.as_ref())?),
             unused: Arc::new(UnusedStates::new(engine.clone())),
+            claimed_bytes: Arc::new(AtomicU64::new(0)),
             engine,
             inner: Mutex::new(Inner {
                 next,

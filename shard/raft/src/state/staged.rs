@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use caucus_engine::{Error, keys};
+use caucus_sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use super::places::{Places, UnusedStates};
 
@@ -14,6 +15,9 @@ pub(crate) struct Staged {
     unused: Arc<UnusedStates>,
     storage: keys::StorageId,
     kept: bool,
+    /// The disk space that this snapshot still needs, and the sum for all snapshots of the node.
+    claim_bytes: u64,
+    claimed_bytes: Arc<AtomicU64>,
 }
 
 impl Staged {
@@ -23,11 +27,34 @@ impl Staged {
             storage: places.allocate()?,
             unused: places.unused.clone(),
             kept: false,
+            claim_bytes: 0,
+            claimed_bytes: places.claimed_bytes.clone(),
         })
     }
 
     pub(crate) fn storage(&self) -> keys::StorageId {
         self.storage
+    }
+
+    /// Claims `bytes` of `room_bytes`. Returns whether they fit beside the claims of the node's other snapshots.
+    pub(crate) fn claim(&mut self, bytes: u64, room_bytes: u64) -> bool {
+        if bytes > room_bytes {
+            return false;
+        }
+        let others = self.claimed_bytes.fetch_add(bytes, Relaxed);
+        self.claim_bytes += bytes;
+        let fits = others <= room_bytes - bytes;
+        if !fits {
+            self.release(bytes);
+        }
+        fits
+    }
+
+    /// Reduces the claim by bytes that the engine now counts as used.
+    pub(crate) fn release(&mut self, bytes: u64) {
+        let bytes = bytes.min(self.claim_bytes);
+        self.claim_bytes -= bytes;
+        self.claimed_bytes.fetch_sub(bytes, Relaxed);
     }
 
     /// Keeps the data, because a replica now points to it, or may do so after a crash.
@@ -39,6 +66,7 @@ impl Staged {
 
 impl Drop for Staged {
     fn drop(&mut self) {
+        self.release(u64::MAX);
         if !self.kept {
             self.unused.delete(self.storage);
         }

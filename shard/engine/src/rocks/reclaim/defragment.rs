@@ -1,9 +1,10 @@
 //! Defragmentation: all tables, and the blob files with garbage, are rewritten in steps that fit the free disk space.
 
-use super::blob_policy::{self, BlobLimits};
+use super::blob_policy;
 use super::deletions::KeySpan;
-use super::policy::{JobOutcome, Sizes};
-use super::steps::{self, STEP_FACTOR, WaitFn};
+use super::descent::Descent;
+use super::policy::JobOutcome;
+use super::steps::{self, WaitFn};
 use crate::Space;
 use crate::error::{Error, Result};
 use crate::rocks::store::RocksStore;
@@ -15,10 +16,18 @@ const NO_ROOM: &str = "the next step of the defragmentation does not fit";
 
 /// Returns whether the log was rewritten too.
 pub(super) fn run(store: &RocksStore, wait: &WaitFn<'_>) -> Result<bool> {
-    store.refresh_space();
     let errors = store.background_errors();
-    let includes_log = rewrite_log(store, room_bytes(store))?;
-    rewrite_state(store)?;
+    // Each flushed table of the log spans all replicas, so a part of the log would cost as much as the whole.
+    let includes_log = rewrite(store, Space::Log, &KeySpan::all(), wait)?;
+    let mut rest = Some(KeySpan::all());
+    store.flush(Space::State)?;
+    while let Some(span) = rest {
+        let step;
+        (step, rest) = steps::split_off_step(store, Space::State, &span)?;
+        if !rewrite(store, Space::State, &step, wait)? {
+            return Err(store.no_space(NO_ROOM));
+        }
+    }
     // RocksDB may have skipped a step, and then recovered.
     store.check_background_errors(errors)?;
     // Only the compaction of the tables reveals the garbage.
@@ -26,53 +35,24 @@ pub(super) fn run(store: &RocksStore, wait: &WaitFn<'_>) -> Result<bool> {
     Ok(includes_log)
 }
 
-/// A disk that is just above its reserve gets as much room as one that is just below.
-fn room_bytes(store: &RocksStore) -> u64 {
-    store.room_bytes().max(store.free_reserve_bytes() / 2)
-}
-
-/// Rewrites the log only if all of it fits. Each flushed table spans all replicas, so any step can involve all tables, and
-/// so can the compaction that RocksDB starts after a flush.
-pub(super) fn rewrite_log(store: &RocksStore, room_bytes: u64) -> Result<bool> {
-    let fits = || store.table_bytes(Space::Log) <= room_bytes;
-    if !fits() {
-        return Ok(false);
-    }
-    // The memtable does not count, because its flush omits purged entries and releases the write-ahead log.
-    store.flush(Space::Log)?;
-    if !fits() {
-        return Ok(false);
-    }
-    rewrite(store, Space::Log, (&[], None))?;
-    Ok(true)
-}
-
-fn rewrite_state(store: &RocksStore) -> Result<()> {
-    store.flush(Space::State)?;
-    let mut rest = Some(KeySpan::all());
-    while let Some(span) = rest {
-        store.refresh_space();
-        let step_bytes = (STEP_FACTOR * store.reclaim_bytes_min()).min(room_bytes(store) / 2);
-        let step;
-        (step, rest) = steps::split_off_step(store, Space::State, &span, step_bytes)?;
-        let inputs = steps::tables(store, Space::State, &step)?;
-        if inputs.iter().map(|table| table.size as u64).sum::<u64>() > room_bytes(store) {
-            return Err(store.no_space(NO_ROOM));
-        }
-        let bounds = (&step.first[..], rest.as_ref().map(|_| &step.last[..]));
-        rewrite(store, Space::State, bounds)?;
-    }
-    Ok(())
-}
-
+/// Rewrites all tables of a span. Returns whether there was room.
 pub(super) fn rewrite(
     store: &RocksStore,
     space: Space,
-    bounds: (&[u8], Option<&[u8]>),
-) -> Result<()> {
-    store.compact(space, bounds, Some(BottommostLevelCompaction::Force))?;
+    span: &KeySpan,
+    wait: &WaitFn<'_>,
+) -> Result<bool> {
+    let in_steps = |descent: Descent<'_>| descent.compact(span, |_| true);
+    if let Some(is_complete) = steps::descend_if_paused(store, space, wait, in_steps)? {
+        return Ok(is_complete);
+    }
+    // Without an upper bound, RocksDB flushes first.
+    let last = Some(&span.last[..]).filter(|last| *last != KeySpan::all().last);
+    let force = Some(BottommostLevelCompaction::Force);
+    store.compact(space, (&span.first, last), force)?;
     // After an earlier failure, RocksDB skips a compaction without counting an error. A flush reports that state.
-    store.flush(space)
+    store.flush(space)?;
+    Ok(true)
 }
 
 fn collect_garbage(store: &RocksStore, wait: &WaitFn<'_>) -> Result<()> {
@@ -87,13 +67,11 @@ fn collect_garbage(store: &RocksStore, wait: &WaitFn<'_>) -> Result<()> {
             return Ok(());
         }
         store.refresh_space();
-        let limits = BlobLimits {
-            garbage_bytes_min: 1,
-            step_bytes: 2 * STEP_FACTOR * store.reclaim_bytes_min(),
-            room_bytes: room_bytes(store),
-            waste_divisor: u64::MAX,
+        let limits = steps::blob_limits(store, 1, u64::MAX);
+        let Some(step) = blob_policy::plan(&files, limits) else {
+            store.account.count_deferral();
+            return Err(store.no_space(NO_ROOM));
         };
-        let step = blob_policy::plan(&files, limits).ok_or_else(|| store.no_space(NO_ROOM))?;
         match steps::collect_blobs(store, step, wait)? {
             JobOutcome::Done => failures = 0,
             JobOutcome::Continue(_) | JobOutcome::Retry(_) => failures += 1,

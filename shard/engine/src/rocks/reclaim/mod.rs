@@ -8,36 +8,34 @@
 //! RocksDB starts these only in response to writes. Without this thread a quiet store would keep its deleted data, and its
 //! scans would keep skipping the tombstones.
 //!
-//! While the disk is nearly full, every delete is flushed at once, and on a small disk its span is also compacted. On a large
-//! disk that compaction could need more than the reserve, so the flushes must trigger RocksDB's own. One such round over
-//! both spaces follows when the deletes of clients pause. It covers the deletes from before the disk filled up.
+//! While the disk lacks the space for RocksDB's own compactions, each compaction runs in steps of a known size (`descent`), and
+//! the thread also takes over the routine work (`sweep`).
 
 mod blob_policy;
 mod defragment;
 mod deletions;
+mod descent;
 mod policy;
 #[cfg(test)]
 mod policy_tests;
 mod steps;
+mod sweep;
 #[cfg(test)]
 mod tests;
 
 use super::store::RocksStore;
 use super::worker::{Mailbox, Worker};
 use crate::error::Result;
-use crate::{Op, Space, WriteBatch};
+use crate::{Space, WriteBatch};
 use caucus_sync::atomic::{AtomicU64, Ordering::Relaxed};
-use deletions::{Deletions, KeySpan};
+use deletions::Deletions;
 use policy::ReclaimPolicy;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use sweep::Sweeper;
 
 /// The interval at which the policy is consulted.
 const TICK: Duration = Duration::from_millis(250);
-/// The minimum pause after each round on a nearly full disk.
-const PAUSE_MIN: Duration = Duration::from_millis(200);
-/// The pause is also at least this multiple of the round's duration.
-const PAUSE_FACTOR: u32 = 5;
 
 /// A handle to the reclaiming thread. Dropping it joins the thread.
 pub(super) struct Reclaim {
@@ -51,8 +49,8 @@ pub(super) struct Reclaim {
 struct ReclaimQueue {
     /// The deletes since the last tick.
     deletions: Deletions,
-    /// The spans deleted on a nearly full disk since the last tick, by space.
-    urgent: [Option<KeySpan>; Space::ALL.len()],
+    /// The bytes that those deletes have freed, by space. Deletes of an unknown size count as one byte.
+    dead_bytes: [u64; Space::ALL.len()],
     is_working: bool,
 }
 
@@ -81,11 +79,15 @@ impl Reclaim {
             let bytes = batch.size_bytes() as u64;
             self.logged_bytes.fetch_add(bytes, Relaxed);
         }
-        if !ranges.is_empty() || Deletions::concerns(batch) {
-            self.worker.mailbox.lock().deletions.add(batch, ranges);
-        }
-        if store.is_low() {
-            self.reclaim_urgently(batch);
+        let deletes_state = Deletions::concerns(batch);
+        if !ranges.is_empty() || deletes_state {
+            let mut queue = self.worker.mailbox.lock();
+            let freed_bytes = batch.freed_bytes().max(deletes_state.into());
+            queue.dead_bytes[Space::State as usize] += freed_bytes;
+            for (space, _) in &ranges {
+                queue.dead_bytes[*space as usize] += 1;
+            }
+            queue.deletions.add(batch, ranges);
         }
         Ok(())
     }
@@ -95,19 +97,6 @@ impl Reclaim {
         let done = defragment::run(&self.store, &|pause| self.worker.mailbox.sleep(pause));
         self.store.refresh_space();
         done
-    }
-
-    fn reclaim_urgently(&self, batch: &WriteBatch) {
-        for op in batch.ops() {
-            let (space, first, last) = match op {
-                Op::Put { .. } => continue,
-                Op::Delete { space, key } => (space, key, key),
-                Op::DeleteRange { space, start, end } => (space, start, end),
-            };
-            let urgent = &mut self.worker.mailbox.lock().urgent[*space as usize];
-            let span = urgent.get_or_insert_with(|| KeySpan::new(first, last));
-            span.cover(first, last);
-        }
     }
 }
 
@@ -126,21 +115,22 @@ impl Mailbox<ReclaimQueue> {
         #[allow(clippy::disallowed_methods)]
         let started = Instant::now();
         let mut policy = ReclaimPolicy::new(store.reclaim_bytes_min());
+        let mut sweepers = Space::ALL.map(Sweeper::new);
         let mut pause = TICK;
         while !self.sleep(pause) {
             let mut queue = self.lock();
             let deletions = std::mem::take(&mut queue.deletions);
-            let mut urgent = std::mem::take(&mut queue.urgent);
+            let dead_bytes = std::mem::take(&mut queue.dead_bytes);
             drop(queue);
-            let now = started.elapsed();
-            policy.observe(now, deletions, logged_bytes.swap(0, Relaxed));
-            if store.is_low() && policy.take_low_space_sweep(now) {
-                urgent = Space::ALL.map(|_| Some(KeySpan::all()));
-            }
+            policy.observe(started.elapsed(), deletions, logged_bytes.swap(0, Relaxed));
             pause = TICK;
-            if urgent.iter().any(Option::is_some) {
-                self.work(store, || steps::reclaim_urgently(store, urgent));
-                pause = PAUSE_MIN.max(PAUSE_FACTOR * (started.elapsed() - now));
+            for (sweeper, dead_bytes) in sweepers.iter_mut().zip(dead_bytes) {
+                sweeper.observe(dead_bytes);
+                let has_work = sweeper.may_have_work(store) && steps::is_healthy(store);
+                let step = || sweeper.step(store, &|| started.elapsed(), &|t| self.sleep(t));
+                if has_work && self.work(store, step) == Some(true) {
+                    pause = Duration::ZERO;
+                }
             }
             let now = started.elapsed();
             if steps::is_healthy(store)

@@ -134,8 +134,6 @@ pub(super) struct ReclaimPolicy {
     tombstones: BTreeMap<Prefix, Tombstones>,
     freed_bytes: u64,
     last_freed: Duration,
-    /// The time of the last delete of keys or history, unless a sweep on a nearly full disk has followed it.
-    unswept_delete: Option<Duration>,
     /// The time at which the freed bytes reached their threshold.
     freed_due: Option<Duration>,
     ranges: [Ranges; Space::ALL.len()],
@@ -158,7 +156,6 @@ impl ReclaimPolicy {
             tombstones: BTreeMap::new(),
             freed_bytes: 0,
             last_freed: Duration::ZERO,
-            unswept_delete: None,
             freed_due: None,
             ranges: Default::default(),
             is_purge_unflushed: false,
@@ -177,9 +174,6 @@ impl ReclaimPolicy {
         let interval = now - std::mem::replace(&mut self.last_observed, now);
         if logged_bytes as f64 > LOG_QUIET_BYTES_PER_SECOND * interval.as_secs_f64() {
             self.last_log_activity = now;
-        }
-        if deletions.freed_bytes > 0 || !deletions.tombstones.is_empty() {
-            self.unswept_delete = Some(now);
         }
         if deletions.freed_bytes > 0 {
             self.freed_bytes += deletions.freed_bytes;
@@ -217,12 +211,6 @@ impl ReclaimPolicy {
         known.last_delete = now;
         let covered = known.span.get_or_insert_with(|| span.clone());
         covered.cover(&span.first, &span.last);
-    }
-
-    /// Whether a nearly full disk is due for a sweep, which happens once after each series of deletes.
-    pub(super) fn take_low_space_sweep(&mut self, now: Duration) -> bool {
-        let has_paused = |last: &mut Duration| now >= *last + PAUSED_AFTER;
-        self.unswept_delete.take_if(has_paused).is_some()
     }
 
     /// The job whose next step is due. [`finish`](Self::finish) must follow.

@@ -212,16 +212,3 @@ fn blob_steps_follow_the_garbage_within_their_limits() {
         None
     );
 }
-
-#[test]
-fn a_nearly_full_disk_is_swept_once_after_deletes_pause() {
-    let mut simulation = Simulation::new(Fixed::default());
-    let is_due =
-        |simulation: &mut Simulation| simulation.policy.take_low_space_sweep(simulation.now);
-    assert!(!is_due(&mut simulation));
-    simulation.run(5, &deletes(1, current), 0);
-    assert!(!is_due(&mut simulation));
-    simulation.idle(2);
-    assert!(is_due(&mut simulation));
-    assert!(!is_due(&mut simulation));
-}

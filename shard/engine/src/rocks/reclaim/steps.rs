@@ -2,10 +2,12 @@
 
 use super::blob_policy::{self, BlobLimits, BlobStep};
 use super::deletions::KeySpan;
+use super::descent::Descent;
 use super::policy::{Job, JobOutcome, Sizes};
 use crate::Space;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::keys::{self, state_kind};
+use crate::rocks::levels::LAST_LEVEL;
 use crate::rocks::store::RocksStore;
 use crate::rocks::{failure, wal};
 use bytes::Bytes;
@@ -15,16 +17,14 @@ use rocksdb::{DBRawIterator, ErrorKind, LiveFile, ReadOptions, properties};
 use std::time::Duration;
 
 /// The bytes that a step rewrites, as a multiple of the smallest amount that is reclaimed: 128 MiB by default.
-pub(super) const STEP_FACTOR: u64 = 16;
-/// RocksDB's default number of levels is seven.
-const LAST_LEVEL: i32 = 6;
+const STEP_FACTOR: u64 = 16;
 /// The survey compacts a run of this many deleted entries between two live keys.
 const RUN_ENTRIES_MIN: u64 = 2000;
 /// The bytes that a step of the survey reads.
 const SURVEY_STEP_BYTES: usize = 32 << 20;
-/// The polling interval of a blob garbage collection step, and the maximum number of polls.
-const POLL_EVERY: Duration = Duration::from_millis(50);
-const POLLS_MAX: u32 = 1200;
+/// The polling interval of a wait for RocksDB's compactions, and the maximum number of polls.
+pub(super) const POLL_EVERY: Duration = Duration::from_millis(50);
+pub(super) const POLLS_MAX: u32 = 1200;
 
 /// Waits for a duration, and returns whether the engine is closing.
 pub(super) type WaitFn<'a> = dyn Fn(Duration) -> bool + 'a;
@@ -48,16 +48,33 @@ impl Sizes for RocksStore {
     }
 
     fn blob_step(&self) -> Option<BlobStep> {
-        let limits = BlobLimits {
-            garbage_bytes_min: self.reclaim_bytes_min(),
-            step_bytes: 2 * STEP_FACTOR * self.reclaim_bytes_min(),
-            room_bytes: self.room_bytes(),
-            waste_divisor: if self.is_low() { 10 } else { 3 },
+        let balance = self.account.balance();
+        // With less space, less garbage justifies the rewrite of the older files before it.
+        let waste_divisor = match balance.headroom_bytes() {
+            _ if self.is_low() => u64::MAX,
+            headroom if headroom < balance.reserve_bytes => 10,
+            _ => 3,
         };
+        let limits = blob_limits(self, self.reclaim_bytes_min(), waste_divisor);
         if self.blob_garbage_bytes() < limits.garbage_bytes_min {
             return None;
         }
         blob_policy::plan(&self.blob_files().ok()?, limits)
+    }
+}
+
+pub(super) fn blob_limits(
+    store: &RocksStore,
+    garbage_bytes_min: u64,
+    waste_divisor: u64,
+) -> BlobLimits {
+    let balance = store.account.balance();
+    BlobLimits {
+        garbage_bytes_min,
+        step_bytes: 2 * STEP_FACTOR * store.reclaim_bytes_min(),
+        // The rest is for the tables that refer to the files.
+        room_bytes: balance.step_room_bytes() / 8 * 7,
+        waste_divisor,
     }
 }
 
@@ -86,54 +103,38 @@ fn iterator<'a>(store: &'a RocksStore, end: &[u8], skipped_max: u64) -> Result<D
         .raw_iterator_cf_opt(store.family(Space::State)?, options))
 }
 
-/// Frees the space of deletes on a nearly full disk.
-pub(super) fn reclaim_urgently(store: &RocksStore, spans: [Option<KeySpan>; Space::ALL.len()]) {
-    for (space, span) in Space::ALL.into_iter().zip(spans) {
-        if let Some(span) = span
-            && let Err(error) = store.reclaim(space, &span.first, &span.last)
-        {
-            BackgroundTask::Storage.failed(format_args!(
-                "failed to reclaim the space of deleted data: {error}"
-            ));
-        }
+/// Reports the failure of a step, unless closing has aborted it.
+pub(super) fn report_failure(error: &Error, wait: &WaitFn<'_>) {
+    if !wait(Duration::ZERO) {
+        BackgroundTask::Storage.failed(format_args!("cannot reclaim deleted space: {error}"));
     }
 }
 
 /// Runs the next step of a job.
 pub(super) fn run(store: &RocksStore, job: Job, wait: &WaitFn<'_>) -> JobOutcome {
     let outcome = match &job {
-        Job::Compact(space, spans) => compact_step(store, *space, spans),
+        Job::Compact(space, spans) => compact_step(store, *space, spans, wait),
         Job::Flush => flush(store),
         Job::CollectBlobs(step) => collect_blobs(store, *step, wait),
-        Job::Survey(from) => survey(store, from),
+        Job::Survey(from) => survey(store, from, wait),
     };
     outcome.unwrap_or_else(|error| {
-        if !wait(Duration::ZERO) {
-            BackgroundTask::Storage.failed(format_args!("cannot reclaim deleted space: {error}"));
-        }
+        report_failure(&error, wait);
         JobOutcome::Retry(Some(job).filter(|job| !matches!(job, Job::CollectBlobs(_))))
     })
 }
 
-/// Whether the disk has room for a flush and for `bytes` of new tables.
-fn has_room(store: &RocksStore, bytes: u64) -> bool {
-    let memtables = |space| store.number(space, properties::CUR_SIZE_ALL_MEM_TABLES.as_c_str());
-    let needed = bytes + Space::ALL.into_iter().map(memtables).sum::<u64>();
-    !store.is_low() && needed <= store.room_bytes()
-}
-
 fn flush(store: &RocksStore) -> Result<JobOutcome> {
-    if !has_room(store, 0) {
-        return Ok(JobOutcome::Retry(Some(Job::Flush)));
-    }
     for space in Space::ALL {
-        store.flush(space)?;
+        if !store.flush_if_it_fits(space)? {
+            return Ok(JobOutcome::Retry(Some(Job::Flush)));
+        }
     }
     Ok(JobOutcome::Done)
 }
 
 /// The tables that overlap a span, sorted by their last key.
-pub(super) fn tables(store: &RocksStore, space: Space, span: &KeySpan) -> Result<Vec<LiveFile>> {
+fn tables(store: &RocksStore, space: Space, span: &KeySpan) -> Result<Vec<LiveFile>> {
     let mut tables = store.db().live_files().map_err(failure)?;
     tables.retain(|table| {
         table.column_family_name == RocksStore::family_name(space)
@@ -145,28 +146,31 @@ pub(super) fn tables(store: &RocksStore, space: Space, span: &KeySpan) -> Result
 }
 
 /// Compacts the start of the first span.
-fn compact_step(store: &RocksStore, space: Space, spans: &[KeySpan]) -> Result<JobOutcome> {
+fn compact_step(
+    store: &RocksStore,
+    space: Space,
+    spans: &[KeySpan],
+    wait: &WaitFn<'_>,
+) -> Result<JobOutcome> {
     let Some((span, others)) = spans.split_first() else {
         return Ok(JobOutcome::Done);
     };
-    let (step, remainder) =
-        split_off_step(store, space, span, STEP_FACTOR * store.reclaim_bytes_min())?;
+    let (step, remainder) = split_off_step(store, space, span)?;
     let rest = Vec::from_iter(remainder.into_iter().chain(others.iter().cloned()));
-    Ok(match compact(store, space, &step)? {
+    Ok(match compact(store, space, &step, wait)? {
         false => JobOutcome::Retry(Some(Job::Compact(space, spans.to_vec()))),
         true if rest.is_empty() => JobOutcome::Done,
         true => JobOutcome::Continue(Job::Compact(space, rest)),
     })
 }
 
-/// Divides a span into a start with about `step_bytes` of tables, and the rest.
+/// Divides a span into a start with the tables of one step, and the rest.
 pub(super) fn split_off_step(
     store: &RocksStore,
     space: Space,
     span: &KeySpan,
-    step_bytes: u64,
 ) -> Result<(KeySpan, Option<KeySpan>)> {
-    let mut bytes = 0;
+    let (step_bytes, mut bytes) = (STEP_FACTOR * store.reclaim_bytes_min(), 0);
     for table in tables(store, space, span)? {
         bytes += table.size as u64;
         if bytes >= step_bytes
@@ -179,30 +183,58 @@ pub(super) fn split_off_step(
     Ok((span.clone(), None))
 }
 
+/// Runs work as a descent while RocksDB's own compactions are paused, and returns whether all of its steps have fit.
+/// `None` leaves the work to RocksDB, which divides a manual compaction like its own ones, so that the account covers it.
+pub(super) fn descend_if_paused(
+    store: &RocksStore,
+    space: Space,
+    wait: &WaitFn<'_>,
+    work: impl FnOnce(Descent<'_>) -> Result<bool>,
+) -> Result<Option<bool>> {
+    store.adjust_limits();
+    if !store.governor.pauses_compactions() {
+        return Ok(None);
+    }
+    let is_complete = work(Descent::start(store, space, wait)?)?;
+    Ok((is_complete || store.governor.pauses_compactions()).then_some(is_complete))
+}
+
 /// Moves a span down to the last level, starting with a flush if a memtable overlaps it. Returns whether there was room.
 ///
 /// RocksDB keeps what an open snapshot can read, and compacts such tables of the last level itself after the snapshot.
-fn compact(store: &RocksStore, space: Space, span: &KeySpan) -> Result<bool> {
-    let inputs = tables(store, space, span)?;
-    if !has_room(store, inputs.iter().map(|table| table.size as u64).sum()) {
-        return Ok(false);
+pub(super) fn compact(
+    store: &RocksStore,
+    space: Space,
+    span: &KeySpan,
+    wait: &WaitFn<'_>,
+) -> Result<bool> {
+    let in_steps = |descent: Descent<'_>| descent.compact(span, |run| run.has_tombstones);
+    if let Some(is_complete) = descend_if_paused(store, space, wait, in_steps)? {
+        return Ok(is_complete);
     }
     let bounds = (&span.first[..], Some(&span.last[..]));
     store.compact(space, bounds, None)?;
     // A table that overlaps nothing below it moves down unchanged, with its tombstones.
-    let has_tombstones = |table: &LiveFile| table.level == LAST_LEVEL && table.num_deletions > 0;
+    let has_tombstones =
+        |table: &LiveFile| table.level as usize == LAST_LEVEL && table.num_deletions > 0;
     if tables(store, space, span)?.iter().any(has_tombstones) {
         store.compact(space, bounds, Some(ForceOptimized))?;
     }
     Ok(true)
 }
 
-/// Lets RocksDB rewrite the tables that refer to the files of a step, and waits until those files are gone.
+/// Rewrites the tables that refer to the files of a step, and waits until those files are gone.
 pub(super) fn collect_blobs(
     store: &RocksStore,
     step: BlobStep,
     wait: &WaitFn<'_>,
 ) -> Result<JobOutcome> {
+    let in_steps = |descent: Descent<'_>| descent.collect_blobs(step);
+    match descend_if_paused(store, Space::State, wait, in_steps)? {
+        Some(true) => return Ok(JobOutcome::Done),
+        Some(false) => return Ok(JobOutcome::Retry(None)),
+        None => {}
+    }
     // The margin covers rounding and newly flushed files. RocksDB stops by itself at files with less garbage.
     let _collection = store.collect_blobs(step.share, 0.8 * step.garbage_ratio)?;
     let activity = [
@@ -218,7 +250,7 @@ pub(super) fn collect_blobs(
         if files.first().is_none_or(|oldest| oldest.number > step.last) {
             return Ok(JobOutcome::Done);
         }
-        if is_closing || is_idle || !is_healthy(store) {
+        if is_closing || is_idle || !is_healthy(store) || store.governor.pauses_compactions() {
             break;
         }
     }
@@ -226,7 +258,7 @@ pub(super) fn collect_blobs(
 }
 
 /// Reads the current keys of one storage id, up to the first long run of tombstones, and compacts that run.
-fn survey(store: &RocksStore, from: &[u8]) -> Result<JobOutcome> {
+fn survey(store: &RocksStore, from: &[u8], wait: &WaitFn<'_>) -> Result<JobOutcome> {
     let storage = from.first_chunk().map_or(1, |id| u32::from_be_bytes(*id));
     let current = keys::kind_range(storage, state_kind::CURRENT);
     let mut position = from.max(&current.start).to_vec();
@@ -250,7 +282,7 @@ fn survey(store: &RocksStore, from: &[u8]) -> Result<JobOutcome> {
         Err(error) if error.kind() == ErrorKind::Incomplete => {
             let end = first_key(store, &keys::successor(&position), &current.end)?;
             let run = KeySpan::new(&position.into(), &end.unwrap_or(current.end));
-            if !compact(store, Space::State, &run)? {
+            if !compact(store, Space::State, &run, wait)? {
                 return Ok(JobOutcome::Retry(Some(Job::Survey(run.first.into()))));
             }
             Some(run.last)

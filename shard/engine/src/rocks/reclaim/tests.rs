@@ -1,6 +1,7 @@
 //! Reclamation on RocksDB, judged by the entries and bytes that remain.
 
-use super::defragment::{rewrite, rewrite_log};
+use super::defragment::rewrite;
+use super::deletions::KeySpan;
 use crate::rocks::{Options, RocksEngine};
 use crate::{Engine, Reader, Space, WriteBatch, keys};
 use bytes::Bytes;
@@ -182,25 +183,6 @@ fn freed_records_are_removed_from_tables_and_blob_files() {
 }
 
 #[test]
-fn defragmentation_skips_a_log_whose_tables_do_not_fit() {
-    let (_directory, engine) = open_small();
-    let entry = |n: u32| keys::entry(1 + n % 4, n.into());
-    let tables = || engine.store.db().live_files().expect("tables");
-    let names = || Vec::from_iter(tables().into_iter().map(|table| table.name));
-    fill(&engine, Space::Log, entry, 0..150, 10 * KIB);
-    assert!(!rewrite_log(&engine.store, MIB).expect("flush"));
-    assert_eq!(names().len(), 1);
-    assert!(engine.compact().expect("compact"));
-    let before = names();
-    fill(&engine, Space::Log, entry, 150..158, KIB);
-
-    assert!(!rewrite_log(&engine.store, MIB).expect("skip"));
-    assert_eq!(names(), before);
-    assert!(rewrite_log(&engine.store, 4 * MIB).expect("rewrite"));
-    assert!(before.iter().any(|name| !names().contains(name)));
-}
-
-#[test]
 fn failed_compaction_is_reported_and_fails_later_steps() {
     let (_directory, engine) = open_small();
     let store = &engine.store;
@@ -214,7 +196,7 @@ fn failed_compaction_is_reported_and_fails_later_steps() {
     }
     let compacted = store.compact(Space::State, (&[], None), None);
     let errors = engine.stats().background_errors;
-    let next_step = rewrite(store, Space::State, (&[], None));
+    let next_step = rewrite(store, Space::State, &KeySpan::all(), &|_| false);
     assert_eq!(
         (compacted.is_err(), errors, next_step.is_err()),
         (true, 1, true)

@@ -78,6 +78,12 @@ caucus_metrics::table! {
     SNAPSHOTS = describe_gauge "caucus_engine_snapshots" in Count;
     /// Errors in background flushes and compactions
     BACKGROUND_ERRORS = describe_counter "caucus_engine_background_errors_total" in Count;
+    /// 1 while the memtables do not fit on the disk, and stay in memory
+    PAUSED_FLUSHES = describe_gauge "caucus_engine_paused_flushes" in Count;
+    /// 1 while the disk lacks the space for RocksDB's own compactions, and the node compacts in small steps
+    PAUSED_COMPACTIONS = describe_gauge "caucus_engine_paused_compactions" in Count;
+    /// Flushes, compaction steps and removals of history that were deferred for lack of disk space
+    DEFERRALS = describe_counter "caucus_engine_deferrals_total" in Count;
     /// Always 1; the labels identify the binary
     BUILD = describe_gauge "caucus_build_info" in Count by "version" "commit";
     /// Memory that the caches are sized for
@@ -220,6 +226,8 @@ fn record_engine(stats: &Stats) {
         (TABLE_READERS, stats.table_readers_bytes),
         (LEVEL0_FILES, stats.level0_files),
         (SNAPSHOTS, stats.snapshots),
+        (PAUSED_FLUSHES, u64::from(stats.flushes_paused)),
+        (PAUSED_COMPACTIONS, u64::from(stats.compactions_paused)),
     ] {
         gauge!(name).set(value as f64);
     }
@@ -227,6 +235,7 @@ fn record_engine(stats: &Stats) {
     counter!(SYNCS_TOTAL).absolute(stats.syncs);
     counter!(SYNC_REQUESTS_TOTAL).absolute(stats.sync_requests);
     counter!(BACKGROUND_ERRORS).absolute(stats.background_errors);
+    counter!(DEFERRALS).absolute(stats.deferrals);
 }
 
 #[cfg(test)]
