@@ -55,6 +55,7 @@ mod engine;
 mod error;
 mod in_place;
 pub mod keys;
+pub mod live_keys;
 pub mod memory;
 pub mod record;
 pub mod rocks;

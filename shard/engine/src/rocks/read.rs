@@ -1,10 +1,14 @@
 //! Reads: gets, scans, and snapshots that keep the database open.
 
+#[cfg(test)]
+mod tests;
+
 use super::store::RocksStore;
 use crate::error::Result;
+use crate::live_keys::{LimitedScan, LiveKeyIndex, SKIPPED_ENTRIES_MAX, ViewTicket};
 use crate::{Direction, Reader, Scan, Snapshot, Space, Visitor};
 use bytes::{Bytes, BytesMut};
-use rocksdb::{DB, DBPinnableSlice, DBRawIterator, ReadOptions, ReadTier};
+use rocksdb::{DB, DBPinnableSlice, DBRawIterator, ErrorKind, ReadOptions, ReadTier};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -27,12 +31,15 @@ impl Reader for RocksStore {
         end: &[u8],
         direction: Direction,
     ) -> Result<Box<dyn Scan + Send + 'a>> {
-        let family = self.family(space)?;
-        let mut options = bounds(start, end);
-        // Logs are scanned only at startup and for lagging replicas, so their blocks are not worth caching.
-        options.fill_cache(space != Space::Log);
-        let iterator = self.db().raw_iterator_cf_opt(family, options);
-        Ok(RocksScan::boxed(self, iterator, end, direction, None))
+        // An indexed scan consists of several reads, which need a common view.
+        let view = match LiveKeyIndex::serves(space, start, end, direction) {
+            true => {
+                let ticket = self.live_keys.view_ticket();
+                ScanView::Owned(self.db().snapshot(), ticket)
+            }
+            false => ScanView::Latest,
+        };
+        RocksScan::open(self, view, space, (start, end), direction)
     }
 }
 
@@ -90,6 +97,7 @@ pub(super) struct RocksSnapshot {
     /// Declared, and so dropped, before `store`. The field is private and never exposed with its `'static` lifetime.
     snapshot: rocksdb::Snapshot<'static>,
     store: Arc<RocksStore>,
+    ticket: ViewTicket,
 }
 
 impl RocksSnapshot {
@@ -105,15 +113,12 @@ impl RocksSnapshot {
         // dropped before that count is released. The lifetime does not leak: the field is private, and every borrow
         // handed out (scans) is bound to `&self`.
         let db: &'static DB = unsafe { &*db };
+        let ticket = store.live_keys.view_ticket();
         Self {
             snapshot: db.snapshot(),
             store,
+            ticket,
         }
-    }
-
-    fn iterator(&self, space: Space, options: ReadOptions) -> Result<DBRawIterator<'_>> {
-        let family = self.store.family(space)?;
-        Ok(self.snapshot.raw_iterator_cf_opt(family, options))
     }
 }
 
@@ -146,24 +151,8 @@ impl Reader for RocksSnapshot {
         end: &[u8],
         direction: Direction,
     ) -> Result<Box<dyn Scan + Send + 'a>> {
-        let iterator = self.iterator(space, bounds(start, end))?;
-        let (from, to) = (Bytes::copy_from_slice(start), Bytes::copy_from_slice(end));
-        let uncached_iterator = move || {
-            let mut options = bounds(&from, &to);
-            options.fill_cache(false);
-            self.iterator(space, options)
-        };
-        let long = LongScanSwitch {
-            left: SHORT_SCAN_BYTES,
-            uncached_iterator: Box::new(uncached_iterator),
-        };
-        Ok(RocksScan::boxed(
-            &self.store,
-            iterator,
-            end,
-            direction,
-            Some(long),
-        ))
+        let view = ScanView::Borrowed(&self.snapshot, self.ticket);
+        RocksScan::open(&self.store, view, space, (start, end), direction)
     }
 }
 
@@ -181,21 +170,61 @@ fn bounds(start: &[u8], end: &[u8]) -> ReadOptions {
 /// blocks would evict hot ones.
 const SHORT_SCAN_BYTES: usize = 256 << 10;
 
-/// The state for switching a scan to bypass the cache once it becomes long.
-struct LongScanSwitch<'a> {
-    /// The bytes remaining until the switch.
-    left: usize,
-    /// Creates an iterator over the same view that does not fill the cache.
-    uncached_iterator: Box<dyn Fn() -> Result<DBRawIterator<'a>> + Send + 'a>,
+/// The state that a scan reads.
+enum ScanView<'a> {
+    /// The state at the creation of the scan's only iterator.
+    Latest,
+    Owned(rocksdb::Snapshot<'a>, ViewTicket),
+    Borrowed(&'a rocksdb::Snapshot<'a>, ViewTicket),
 }
 
-/// A scan over a raw iterator whose bounds are already set.
-struct RocksScan<'a> {
+/// The parameters from which a scan creates its iterators.
+struct ScanSource<'a> {
     store: &'a RocksStore,
-    iterator: DBRawIterator<'a>,
-    copies: Copies,
-    long: Option<LongScanSwitch<'a>>,
+    view: ScanView<'a>,
+    space: Space,
+    start: Box<[u8]>,
     end: Box<[u8]>,
+    fills_cache: bool,
+    /// Whether a step stops after [`SKIPPED_ENTRIES_MAX`] entries.
+    is_limited: bool,
+}
+
+impl<'a> ScanSource<'a> {
+    fn snapshot(&self) -> Option<(&rocksdb::Snapshot<'a>, ViewTicket)> {
+        match &self.view {
+            ScanView::Latest => None,
+            ScanView::Owned(snapshot, ticket) => Some((snapshot, *ticket)),
+            ScanView::Borrowed(snapshot, ticket) => Some((snapshot, *ticket)),
+        }
+    }
+
+    fn with_view(&self, mut options: ReadOptions) -> ReadOptions {
+        options.fill_cache(self.fills_cache);
+        if let Some((snapshot, _)) = self.snapshot() {
+            options.set_snapshot(snapshot);
+        }
+        options
+    }
+
+    fn iterator(&self) -> Result<DBRawIterator<'a>> {
+        let mut options = self.with_view(bounds(&self.start, &self.end));
+        if self.is_limited {
+            options.set_max_skippable_internal_keys(SKIPPED_ENTRIES_MAX);
+        }
+        let family = self.store.family(self.space)?;
+        Ok(self.store.db().raw_iterator_cf_opt(family, options))
+    }
+}
+
+/// A scan over a raw iterator.
+struct RocksScan<'a> {
+    /// Declared, and so dropped, before the snapshot in `source`.
+    iterator: DBRawIterator<'a>,
+    source: ScanSource<'a>,
+    copies: Copies,
+    /// The bytes until the scan counts as long, and bypasses the cache.
+    cached_bytes_left: Option<usize>,
     direction: Direction,
     position: IteratorPosition,
 }
@@ -238,41 +267,58 @@ enum IteratorPosition {
 }
 
 impl<'a> RocksScan<'a> {
-    fn boxed(
+    fn open(
         store: &'a RocksStore,
-        iterator: DBRawIterator<'a>,
-        end: &[u8],
+        view: ScanView<'a>,
+        space: Space,
+        (start, end): (&[u8], &[u8]),
         direction: Direction,
-        long: Option<LongScanSwitch<'a>>,
-    ) -> Box<dyn Scan + Send + 'a> {
-        // Snapshot reads are short-lived (responses and transfers), while pairs read from the engine itself may be
-        // retained for a long time.
-        let copies = match long {
-            Some(_) => Copies::Pooled(BytesMut::new()),
-            None => Copies::Separate,
-        };
-        Box::new(Self {
+    ) -> Result<Box<dyn Scan + Send + 'a>> {
+        let is_snapshot_read = matches!(view, ScanView::Borrowed(..));
+        let source = ScanSource {
             store,
-            iterator,
-            copies,
-            long,
+            view,
+            space,
+            start: start.into(),
             end: end.into(),
+            // Logs are scanned only at startup and for lagging replicas, so their blocks are not worth caching.
+            fills_cache: is_snapshot_read || space != Space::Log,
+            is_limited: LiveKeyIndex::serves(space, start, end, direction),
+        };
+        let ticket = source
+            .snapshot()
+            .filter(|_| source.is_limited)
+            .map(|it| it.1);
+        let scan = Self {
+            iterator: source.iterator()?,
+            source,
+            // Snapshot reads are short-lived (responses and transfers), while pairs read from the engine itself may be
+            // retained for a long time.
+            copies: match is_snapshot_read {
+                true => Copies::Pooled(BytesMut::new()),
+                false => Copies::Separate,
+            },
+            cached_bytes_left: is_snapshot_read.then_some(SHORT_SCAN_BYTES),
             direction,
             position: IteratorPosition::Start,
+        };
+        Ok(match ticket {
+            Some(ticket) => store.live_keys.scan(scan, ticket, start, end),
+            None => Box::new(scan),
         })
     }
 
     /// Counts a returned pair. Once the scan becomes long, it continues from that pair without filling the cache.
     fn read(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
-        let Some(long) = &mut self.long else {
+        let Some(left) = &mut self.cached_bytes_left else {
             return Ok(());
         };
-        long.left = long.left.saturating_sub(key.len() + value.len());
-        if long.left > 0 {
+        *left = left.saturating_sub(key.len() + value.len());
+        if *left > 0 {
             return Ok(());
         }
-        self.iterator = (long.uncached_iterator)()?;
-        self.long = None;
+        (self.cached_bytes_left, self.source.fills_cache) = (None, false);
+        self.iterator = self.source.iterator()?;
         match self.direction {
             Direction::Forward => self.iterator.seek(key),
             Direction::Reverse => self.iterator.seek_for_prev(key),
@@ -298,10 +344,50 @@ impl RocksScan<'_> {
         self.position = IteratorPosition::Returned;
     }
 
-    /// Distinguishes the end of the range from an error: both invalidate the iterator.
+    /// Distinguishes the end of the range, and the limit of skipped entries, from an error: all invalidate the iterator.
     fn status(&self) -> Result<()> {
-        let status = self.iterator.status();
-        status.map_err(|error| self.store.failure(error))
+        match self.iterator.status() {
+            Err(error) if !self.has_reached_limit() => Err(self.source.store.failure(error)),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl LimitedScan for RocksScan<'_> {
+    fn restrict(&mut self, end: &[u8], is_limited: bool) -> Result<()> {
+        if *self.source.end != *end || self.source.is_limited != is_limited {
+            (self.source.end, self.source.is_limited) = (end.into(), is_limited);
+            self.iterator = self.source.iterator()?;
+        }
+        Ok(())
+    }
+
+    fn has_reached_limit(&self) -> bool {
+        let is_incomplete = |error: rocksdb::Error| error.kind() == ErrorKind::Incomplete;
+        self.source.is_limited && self.iterator.status().is_err_and(is_incomplete)
+    }
+
+    fn get(&mut self, key: &[u8]) -> Result<Option<Bytes>> {
+        let ScanSource { store, space, .. } = self.source;
+        let options = self.source.with_view(ReadOptions::default());
+        store.owned(
+            store
+                .db()
+                .get_pinned_cf_opt(store.family(space)?, key, &options),
+        )
+    }
+
+    fn first_latest_key(&self, start: &[u8], end: &[u8]) -> Result<Option<Bytes>> {
+        let ScanSource { store, space, .. } = self.source;
+        let mut options = bounds(start, end);
+        // Later scans do not read these blocks.
+        options.fill_cache(false);
+        let mut iterator = store
+            .db()
+            .raw_iterator_cf_opt(store.family(space)?, options);
+        iterator.seek_to_first();
+        iterator.status().map_err(|error| store.failure(error))?;
+        Ok(iterator.key().map(Bytes::copy_from_slice))
     }
 }
 
@@ -334,7 +420,7 @@ impl Scan for RocksScan<'_> {
         self.position = IteratorPosition::Sought;
         match self.direction {
             Direction::Forward => self.iterator.seek(key),
-            Direction::Reverse if !self.end.is_empty() && key >= &*self.end => {
+            Direction::Reverse if !self.source.end.is_empty() && key >= &*self.source.end => {
                 self.iterator.seek_to_last();
             }
             Direction::Reverse => self.iterator.seek_for_prev(key),
