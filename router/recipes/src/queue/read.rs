@@ -42,9 +42,9 @@ impl CurrentQueue {
 
 type QueueRead = Result<Arc<CurrentQueue>, Error>;
 
-/// The reads of whole queues in flight, by prefix.
+/// The reads of whole queues in flight, by prefix and decoder. An etcd lock can name the prefix of a native one.
 #[derive(Default)]
-struct QueueReads(ReadCoalescer<Bytes, QueueRead>);
+struct QueueReads(ReadCoalescer<(Bytes, usize), QueueRead>);
 
 /// Returns a read of a few entries, which requires the same permission as a read of the whole queue.
 pub(crate) fn read_sample(queue: &WaitQueue) -> TxnBuilder {
@@ -86,8 +86,9 @@ pub(super) async fn read_shared(
         let why = "the queue is too long to be read at once";
         current.ok_or_else(|| failure(Reason::Busy(why.to_owned())))
     };
-    let (QueueReads(reads), prefix) = (system.extension(), queue.prefix.clone());
-    let result = reads.read(prefix, deadline, QueueRead::is_ok, read).await;
+    let QueueReads(reads) = system.extension();
+    let key = (queue.prefix.clone(), queue.share as usize);
+    let result = reads.read(key, deadline, QueueRead::is_ok, read).await;
     result.unwrap_or(Err(failure(Reason::Deadline)))
 }
 
