@@ -141,6 +141,11 @@ impl Host {
         self.places.replicas()
     }
 
+    /// Returns the total size of the incoming snapshots that this node has refused, and that each exceed `room_bytes`.
+    pub fn refused_snapshot_bytes(&self, room_bytes: u64) -> u64 {
+        self.places.refusals.bytes(room_bytes)
+    }
+
     /// Returns whether a replica was removed from this node.
     pub fn has_removed(&self, group: u32, replica: u64) -> Result<bool, HostError> {
         Ok(self.places.was_wiped(group, replica)?)
@@ -346,6 +351,7 @@ impl Host {
         self.quarantined.forget(group, replica);
         self.failed_starts().remove(&(group, replica));
         self.read_errors().remove(&(group, replica));
+        self.places.refusals.forget(group);
         self.write_marks(Vec::new()).await;
         Ok(!is_kept)
     }

@@ -46,10 +46,20 @@ class Delete:
 
 
 @dataclasses.dataclass(frozen=True)
+class Rebuild:
+    """Replication to the node is paused, so its replicas need a rebuild after a compaction, or after deletions of a total size."""
+
+    node: int
+    first: Run | Delete
+    deleted_bytes: int
+    commands: tuple[tuple[str, ...], ...]
+
+
+@dataclasses.dataclass(frozen=True)
 class AddSpace:
     node: int
     added_bytes: int
-    # Whether the advice states that a compaction cannot reach the node.
+    # Whether the advice states that a compaction cannot reach the node, or that the node needs a snapshot.
     is_only_remedy: bool = False
 
 
@@ -58,7 +68,17 @@ class Start:
     node: int
 
 
-Step = Run | Delete | AddSpace | Start
+Step = Run | Delete | Rebuild | AddSpace | Start
+
+
+def with_rebuild(step: Run | Delete, deleted_bytes: int, remedy: str) -> Step:
+    """Adds the rebuilds that a remedy names after its first step."""
+    found = re.search(rf"then {COMMAND}(?: and likewise for groups? ([\d, ]+))?", remedy)
+    if not found:
+        return step
+    command = tuple(shlex.split(found[1]))
+    others = [(*command[:2], group, *command[3:]) for group in re.findall(r"\d+", found[2] or "")]
+    return Rebuild(step.node, step, deleted_bytes, (command, *others))
 
 
 def steps(problem: Problem) -> list[Step]:
@@ -68,9 +88,10 @@ def steps(problem: Problem) -> list[Step]:
                          for mib, node in re.findall(r"at least (\d+) MiB of disk space on node (\d+)", first)]
     if problem.kind == "disk_full":
         if found := re.match(COMMAND, first):
-            return [Run(problem.node(), tuple(shlex.split(found[1])))]
-        if found := re.match(rf"delete keys, at most (\d+) MiB at a time, and {COMMAND}", first):
-            return [Delete(problem.node(), int(found[1]) * MEBIBYTE, tuple(shlex.split(found[2])))]
+            return [with_rebuild(Run(problem.node(), tuple(shlex.split(found[1]))), 0, first)]
+        if found := re.match(rf"delete (?:(\d+) MiB of )?keys, at most (\d+) MiB at a time, and {COMMAND}", first):
+            deletion = Delete(problem.node(), int(found[2]) * MEBIBYTE, tuple(shlex.split(found[3])))
+            return [with_rebuild(deletion, int(found[1] or 0) * MEBIBYTE, first)]
         if not space:
             raise Failed(f"the advice names neither a command nor an amount of space: {problem}")
     elif problem.kind == "node_silent" and re.search(r"\bstart it\b", problem.advice):

@@ -4,7 +4,7 @@ import time
 
 from lib.pyharness.machine import MEBIBYTE
 from lib.pyharness.system import Failed
-from long.full_disk.advice import AddSpace, Delete, Problem, Run, Start, steps
+from long.full_disk.advice import AddSpace, Delete, Problem, Rebuild, Run, Start, steps
 from long.full_disk.ledger import Block
 from long.full_disk.world import World
 
@@ -19,6 +19,8 @@ class Operator:
         live = [block for block in world.ledger.blocks.values() if "/live" in block.prefix]
         self.expendable = [block for number, block in enumerate(live) if number % 8 and block.acknowledged is not None]
         self.deletion: Delete | None = None
+        # The deletions so far towards the total that precedes a rebuild.
+        self.deleted_bytes = 0
         self.commands: set[tuple[str, ...]] = set()
         # The nodes for which the status has promised that Caucus can free the space itself.
         self.reclaiming: set[int] = set()
@@ -46,8 +48,8 @@ class Operator:
             self.commands.add(arguments)
             self.applied(remedy, detail)
 
-    def delete(self, step: Delete) -> None:
-        """A refused deletion is repeated after the next poll."""
+    def delete(self, step: Delete) -> int:
+        """Returns the deleted bytes. A refused deletion is repeated after the next poll."""
         deleted: list[Block] = []
         while self.expendable and sum(map(Block.size_bytes, [*deleted, self.expendable[-1]])) <= step.bytes_max:
             if not self.world.write(self.expendable[-1], None).is_ok():
@@ -57,6 +59,18 @@ class Operator:
             self.applied("deletion", f"{sum(map(Block.size_bytes, deleted))} bytes")
         if deleted or step.arguments not in self.commands:
             self.run(step.arguments, "deletion")
+        return sum(map(Block.size_bytes, deleted))
+
+    def rebuild(self, step: Rebuild) -> None:
+        """Takes the next step. The rebuilds start after the compaction, and after the advised deletions or all expendable data."""
+        if isinstance(step.first, Delete) and self.expendable and self.deleted_bytes < step.deleted_bytes:
+            self.deleted_bytes += self.delete(step.first)
+        elif step.first.arguments not in self.commands:
+            self.run(step.first.arguments, "compaction")
+        else:
+            for command in step.commands:
+                if command not in self.commands:
+                    self.run(command, "rebuild")
 
     def has_lasted(self, step: AddSpace | Start) -> bool:
         """Returns True once per period in which the advice is constant."""
@@ -78,6 +92,10 @@ class Operator:
                 case Delete():
                     self.reclaiming.add(step.node)
                     self.deletion = step
+                case Rebuild():
+                    self.reclaiming.add(step.node)
+                    self.deletion = None
+                    self.rebuild(step)
                 case AddSpace() if (step.is_only_remedy or step.node not in self.reclaiming) and self.has_lasted(step):
                     self.world.volumes[step.node].add(step.added_bytes)
                     self.applied("added space", f"{step.added_bytes // MEBIBYTE} MiB on node {step.node}")

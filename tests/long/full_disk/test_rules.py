@@ -4,13 +4,15 @@ import unittest
 
 from lib.pyharness.machine import MEBIBYTE
 from lib.pyharness.system import Failed
-from long.full_disk.advice import AddSpace, Delete, Problem, Run, Start, Step, steps
+from long.full_disk.advice import AddSpace, Delete, Problem, Rebuild, Run, Start, Step, steps
 from long.full_disk.ledger import Ledger
 from long.full_disk.plan import COMBINATIONS, ROOM_MIB_MIN, draw
 
 FULL = "the disk of node 3 is full (12 MiB free): writes to groups 1, 2 fail"
 SPACE = "free or add at least 90 MiB of disk space on node 3"
 COMPACT = ("compact", "--keep", "0s")
+REBUILD = "then run `caucus group rebuild 1 --node 3` and likewise for groups 2, 4, because replication to the node is paused"
+REBUILDS = tuple(("group", "rebuild", group, "--node", "3") for group in "124")
 
 
 class RulesTest(unittest.TestCase):
@@ -42,6 +44,11 @@ class RulesTest(unittest.TestCase):
             f"run `caucus compact --keep 0s`, which discards all history; if the problem remains, {SPACE}": Run(3, COMPACT),
             f"delete keys, at most 4 MiB at a time, and run `caucus compact --keep 0s` after each deletion; or {SPACE}":
                 Delete(3, 4 * MEBIBYTE, COMPACT),
+            f"run `caucus compact --keep 0s`, which discards all history, {REBUILD}; if the problem remains, {SPACE}":
+                Rebuild(3, Run(3, COMPACT), 0, REBUILDS),
+            f"delete 70 MiB of keys, at most 4 MiB at a time, and run `caucus compact --keep 0s` after each deletion, {REBUILD}":
+                Rebuild(3, Delete(3, 4 * MEBIBYTE, COMPACT), 70 * MEBIBYTE, REBUILDS),
+            f"{SPACE}, because the node needs 60 MiB of snapshots to catch up": AddSpace(3, 90 * MEBIBYTE, is_only_remedy=True),
             f"remove other files from the disk: {SPACE}": AddSpace(3, 90 * MEBIBYTE),
             f"{SPACE}, because the node cannot apply a compaction now": AddSpace(3, 90 * MEBIBYTE, is_only_remedy=True),
         }

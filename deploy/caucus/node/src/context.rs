@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use caucus_api::placement::DiskReport;
 use caucus_client::PlacementClient;
-use caucus_engine::Engine;
+use caucus_engine::{Engine, Stats};
 use caucus_peer::{Hello, Listener, Peers, PeersOptions};
 use caucus_raft::{Host, HostError, HostParts};
 use caucus_sync::watch;
@@ -55,6 +56,12 @@ pub(crate) struct NodeContext {
 }
 
 impl NodeContext {
+    pub(crate) fn disk_report(&self, stats: &Stats) -> DiskReport {
+        let room_bytes = stats.bulk_room_bytes.unwrap_or(u64::MAX);
+        let snapshot_bytes = self.host.refused_snapshot_bytes(room_bytes);
+        self.disk_usage.borrow().report(stats, snapshot_bytes)
+    }
+
     /// Opens the stored state. Also returns the listener of the peer port, which is not served yet.
     pub(crate) fn open(parts: NodeParts) -> Result<(Arc<NodeContext>, Box<dyn Listener>), Error> {
         let (settings, engine) = (parts.settings, parts.engine);

@@ -85,9 +85,7 @@ impl Dispatch {
             return self.context.activity.frame(link.clone(), frame, query);
         }
         if request.disk.is_some() {
-            let usage = *self.context.disk_usage.borrow();
-            let disk = usage.report(&self.context.engine.recent_stats());
-            return respond(link, &frame, PlacementResponseBody::Disk(disk));
+            return self.disk_frame(link, &frame);
         }
         // A node that has lost its data directory does not know the cluster ID, and is no longer the node that it
         // claims to be.
@@ -115,6 +113,18 @@ impl Dispatch {
             }
             _ => to_placement(&self.context, link, frame),
         }
+    }
+
+    /// A node without a cluster ID may have lost its data, and does not respond for the member whose address it has.
+    fn disk_frame(&self, link: &Link, frame: &Frame) {
+        if self.context.peers.cluster_id().is_empty() {
+            let message = "this node has not joined a cluster".to_owned();
+            return fail(link, frame, Code::Unavailable, message, String::new());
+        }
+        let disk = self
+            .context
+            .disk_report(&self.context.engine.recent_stats());
+        respond(link, frame, PlacementResponseBody::Disk(disk));
     }
 
     fn check_frame(&self, link: Arc<Link>, frame: Frame, step: ConsistencyRequest) {

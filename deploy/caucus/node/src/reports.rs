@@ -115,27 +115,29 @@ impl Reporter {
         reported.send_modify(|it| it.health = Some(health));
     }
 
+    fn replica(&self, group: &Group) -> ReplicaReport {
+        let host = &self.context.host;
+        let (progress, contact) = (group.progress(), host.contact(group));
+        ReplicaReport {
+            group: group.id(),
+            replica: group.replica(),
+            last: progress.last,
+            applied: progress.applied,
+            stopped: progress.stopped.unwrap_or_default(),
+            contact: Some(Contact {
+                term: contact.term,
+                leads: contact.leads,
+                has_leader: contact.has_leader,
+                silent: contact.silent,
+                out_of_sync: contact.out_of_sync,
+                no_space: contact.leads && group.space().quorum != SpaceState::Ok,
+            }),
+            has_read_errors: host.has_read_errors(group) && self.supports(FormatLevel::Release0_6),
+        }
+    }
+
     fn about(&self, stats: &Stats) -> NodeStatus {
         let groups = self.context.host.groups();
-        let replica = |group: &Group| {
-            let progress = group.progress();
-            let contact = self.context.host.contact(group);
-            ReplicaReport {
-                group: group.id(),
-                replica: group.replica(),
-                last: progress.last,
-                applied: progress.applied,
-                stopped: progress.stopped.unwrap_or_default(),
-                contact: Some(Contact {
-                    term: contact.term,
-                    leads: contact.leads,
-                    has_leader: contact.has_leader,
-                    silent: contact.silent,
-                    out_of_sync: contact.out_of_sync,
-                    no_space: contact.leads && group.space().quorum != SpaceState::Ok,
-                }),
-            }
-        };
         // A node without replicas has no other stall.
         let probe = self.context.host.disk_probe_stall().unwrap_or_default();
         let failing = self.serving.router.failing_groups();
@@ -145,11 +147,11 @@ impl Reporter {
             disk_bytes: stats.disk_bytes + stats.wal_bytes,
             free_bytes: stats.free_bytes,
             leaving: self.context.leaving.is_cancelled(),
-            replicas: groups.iter().map(replica).collect(),
+            replicas: groups.iter().map(|it| self.replica(it)).collect(),
             level: FormatLevel::LATEST.number(),
             low_space: stats.low_space,
             is_out_of_space: stats.low_space && self.is_out_of_space(),
-            disk: self.low_disk(stats),
+            disk: self.full_disk(stats),
             corruption: stats.corruption.clone().unwrap_or_default(),
             audit_failure: self.serving.router.audit_failure().unwrap_or_default(),
             backup_failure: (self.context.hooks.backup_failure)().unwrap_or_default(),
@@ -201,15 +203,18 @@ impl Reporter {
     }
 
     fn is_out_of_space(&self) -> bool {
-        let map = self.serving.router.map();
-        map.is_some_and(|map| map.pending().supports(FormatLevel::Release0_5))
-            && self.context.engine.space() == SpaceState::Full
+        self.supports(FormatLevel::Release0_5) && self.context.engine.space() == SpaceState::Full
     }
 
-    fn low_disk(&self, stats: &Stats) -> Option<DiskReport> {
-        let map = self.serving.router.map()?;
-        let is_reported = stats.low_space && map.pending().supports(FormatLevel::Release0_6);
-        is_reported.then(|| self.context.disk_usage.borrow().report(stats))
+    fn supports(&self, level: FormatLevel) -> bool {
+        let map = self.serving.router.map();
+        map.is_some_and(|map| map.pending().supports(level))
+    }
+
+    fn full_disk(&self, stats: &Stats) -> Option<DiskReport> {
+        let disk = self.context.disk_report(stats);
+        let is_full = disk.is_low || disk.snapshot_bytes > 0;
+        (is_full && self.supports(FormatLevel::Release0_6)).then_some(disk)
     }
 
     fn reached_connection_limits(&self) -> Vec<String> {

@@ -37,6 +37,13 @@ impl Host {
         CorruptionMonitor::new(all.entry((group, replica)).or_default().clone())
     }
 
+    /// Returns whether a read of the replica has recently failed with an I/O error.
+    pub fn has_read_errors(&self, group: &Group) -> bool {
+        let id = (group.id(), group.replica());
+        let all = self.read_errors();
+        all.get(&id).is_some_and(ReadErrors::are_recent)
+    }
+
     /// Returns the replicas with a lasting read error. Unlike the [`Host::corrupt_replicas`], they keep running or restarting,
     /// because their data may be intact, and may be the last copy.
     ///

@@ -83,11 +83,7 @@ impl Host {
             let stop = &group.log.stop;
             let is_corrupt =
                 stop.is_corruption() || self.quarantined.contains(group.id(), group.replica());
-            let errors = self
-                .read_errors()
-                .get(&(group.id(), group.replica()))
-                .cloned();
-            let is_unreadable = stop.may_restart() && errors.is_some_and(|it| it.are_recent());
+            let is_unreadable = stop.may_restart() && self.has_read_errors(group);
             reason(group).filter(|_| !stop.awaits_space() && !is_corrupt && !is_unreadable)
         };
         let reasons: Option<Vec<String>> = groups.values().map(failed).collect();

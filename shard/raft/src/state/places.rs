@@ -18,6 +18,7 @@ use prost::Message;
 pub(crate) use self::retention::RetentionRecord;
 pub use self::retention::{ProtectionCause, SetAsideCopy};
 pub(crate) use self::unused::UnusedStates;
+use super::refusals::SnapshotRefusals;
 
 /// The [`keys::node`] record of the next storage id.
 const NEXT_STORAGE: u8 = keys::NodeRecordId::NextStorage as u8;
@@ -58,6 +59,7 @@ pub(crate) struct Places {
     pub(crate) unused: Arc<UnusedStates>,
     /// The disk space that incoming snapshots have claimed, and not yet written.
     pub(crate) claimed_bytes: Arc<AtomicU64>,
+    pub(crate) refusals: Arc<SnapshotRefusals>,
 }
 
 struct Inner {
@@ -78,6 +80,7 @@ impl Places {
             retention: ArcSwap::from_pointee(RetentionRecord::load(engine.as_ref())?),
             unused: Arc::new(UnusedStates::new(engine.clone())),
             claimed_bytes: Arc::new(AtomicU64::new(0)),
+            refusals: Arc::default(),
             engine,
             inner: Mutex::new(Inner {
                 next,

@@ -9,8 +9,17 @@ use tokio::time::Instant;
 
 /// A series of errors is lasting once it spans this time.
 const LASTING_AFTER: Duration = Duration::from_secs(60);
+/// A lasting series has at least this many errors, because successful reads do not end a series.
+const LASTING_ERRORS_MIN: u32 = 10;
 /// A series ends after this time without an error. A stopped replica restarts several times within it.
 const GAP_MAX: Duration = Duration::from_secs(20);
+/// The messages of `EMFILE`, `ENFILE` and `ENOMEM` in glibc and musl. A new replica would meet the same shortage.
+const SHORTAGES: [&str; 4] = [
+    "Too many open files",
+    "No file descriptors available",
+    "Cannot allocate memory",
+    "Out of memory",
+];
 
 /// The latest series of one replica's read errors. It outlives the restarts of the replica, but not of the process.
 #[derive(Clone, Default)]
@@ -19,6 +28,7 @@ pub(crate) struct ReadErrors(Arc<Mutex<Option<Series>>>);
 struct Series {
     first_at: Instant,
     last_at: Instant,
+    count: u32,
     last: Error,
 }
 
@@ -29,13 +39,15 @@ impl ReadErrors {
         series
     }
 
-    /// Records the error of a read, if it is an I/O error.
+    /// Records the error of a read, if it is an I/O error other than a shortage of the process's resources.
     pub(crate) fn record(&self, error: &Error) {
-        if matches!(error, Error::Io { .. }) {
+        let Error::Io { context } = error else { return };
+        if !SHORTAGES.iter().any(|it| context.contains(*it)) {
             let (mut series, now) = (self.current(), Instant::now());
             *series = Some(Series {
                 first_at: series.as_ref().map_or(now, |it| it.first_at),
                 last_at: now,
+                count: series.as_ref().map_or(1, |it| it.count.saturating_add(1)),
                 last: error.clone(),
             });
         }
@@ -49,7 +61,7 @@ impl ReadErrors {
     /// Returns the reason for operators, if the errors are lasting.
     pub(crate) fn lasting(&self) -> Option<String> {
         let (series, seconds) = (self.current(), LASTING_AFTER.as_secs());
-        let lasting = series.as_ref();
+        let lasting = series.as_ref().filter(|it| it.count >= LASTING_ERRORS_MIN);
         let lasting = lasting.filter(|it| it.last_at - it.first_at >= LASTING_AFTER);
         lasting.map(|it| format!("reads have been failing for over {seconds} s: {}", it.last))
     }
@@ -62,12 +74,19 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_an_unbroken_series_of_io_errors_is_lasting() {
         let context = String::new;
+        let io = |text: &str| Error::Io {
+            context: format!("While open a file: {text}"),
+        };
         for (error, gap_s, count, is_lasting) in [
             (Error::Io { context: context() }, 4, 16, true),
             (Error::Io { context: context() }, 4, 15, false),
             (Error::Io { context: context() }, 0, 1000, false),
             (Error::Io { context: context() }, 21, 100, false),
             (Error::NoSpace { context: context() }, 4, 100, false),
+            (io("Input/output error"), 19, 9, false),
+            (io("Input/output error"), 19, 10, true),
+            (io("Too many open files in system"), 4, 100, false),
+            (io("Cannot allocate memory"), 4, 100, false),
             (Error::Closed, 4, 100, false),
         ] {
             let errors = ReadErrors::default();

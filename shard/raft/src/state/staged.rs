@@ -6,6 +6,7 @@ use caucus_engine::{Error, keys};
 use caucus_sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use super::places::{Places, UnusedStates};
+use super::refusals::SnapshotRefusals;
 
 /// A storage id that no replica points to yet. Dropping it before installation, as after an interrupted transfer or a
 /// snapshot that openraft rejected, deletes its data.
@@ -18,6 +19,7 @@ pub(crate) struct Staged {
     /// The disk space that this snapshot still needs, and the sum for all snapshots of the node.
     claim_bytes: u64,
     claimed_bytes: Arc<AtomicU64>,
+    pub(crate) refusals: Arc<SnapshotRefusals>,
 }
 
 impl Staged {
@@ -29,6 +31,7 @@ impl Staged {
             kept: false,
             claim_bytes: 0,
             claimed_bytes: places.claimed_bytes.clone(),
+            refusals: places.refusals.clone(),
         })
     }
 

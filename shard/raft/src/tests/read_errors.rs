@@ -80,9 +80,11 @@ async fn a_running_replica_keeps_running_and_its_report_ends_with_the_errors() {
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
     assert_eq!(host.unreadable_replicas().len(), 1);
+    assert!(host.has_read_errors(&group));
     assert_eq!((group.progress().stopped, host.failure()), (None, None));
     disk.fail_reads(None);
     tokio::time::sleep(Duration::from_secs(30)).await;
+    assert!(!host.has_read_errors(&group));
     assert_eq!(host.unreadable_replicas(), []);
     host.shutdown().await;
 }

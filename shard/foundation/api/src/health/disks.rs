@@ -5,11 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use caucus_accounts::AlarmKind;
 use caucus_ring::{Node, NodeId};
 
-use super::{Access, HealthProblem, Kind, View};
+use super::{Access, HealthProblem, Kind, Status, View, listed};
 use crate::placement::{DiskReport, NodeStatus};
 
 /// A longer age could keep the history that fills the disk, and is unknown to a node that has just started.
 const COMPACT: &str = "`caucus compact --keep 0s`";
+const HISTORY_LOSS: &str = "discards all history, even under a hold";
 
 impl<'a> View<'a> {
     /// Adds the responses of the nodes that were queried directly, because no placement leader has responded.
@@ -32,17 +33,19 @@ impl<'a> View<'a> {
         nodes.iter().filter(is_low).map(|node| node.0).collect()
     }
 
+    /// A disk is full if it is below its reserve, or lacks the room for a snapshot that the node needs.
     pub(super) fn full_disk(&self, node: &Node) -> Option<HealthProblem> {
-        let (free_bytes, disk) = match self.about(node.id) {
-            Some(about) => about
-                .low_space
-                .then_some((about.free_bytes, about.disk.as_ref()))?,
+        let (is_low, free_bytes, disk) = match self.about(node.id) {
+            Some(about) => (about.low_space, about.free_bytes, about.disk.as_ref()),
             None => {
-                let disk = self.queried_disk(node.id).filter(|disk| disk.is_low)?;
-                (disk.free_bytes, Some(disk))
+                let disk = self.queried_disk(node.id)?;
+                (disk.is_low, disk.free_bytes, Some(disk))
             }
         };
-        let (status, effect) = self.failing_writes(node, |_| self.has_reports);
+        if !is_low && disk.is_none_or(|it| it.snapshot_bytes == 0) {
+            return None;
+        }
+        let (status, effect) = self.failing_writes(node, |_| self.has_reports && is_low);
         let (number, free_mib) = (node.id, free_bytes >> 20);
         let sizes = disk.map(sizes).unwrap_or_default();
         Some(HealthProblem {
@@ -51,7 +54,7 @@ impl<'a> View<'a> {
             problem: format!(
                 "the disk of node {number} is full ({free_mib} MiB free{sizes}){effect}"
             ),
-            advice: self.disk_advice(number, disk),
+            advice: self.disk_advice(number, disk, status),
         })
     }
 
@@ -62,61 +65,111 @@ impl<'a> View<'a> {
         (about.low_space).then(|| format!("{space}, whose disk was full at its last report"))
     }
 
-    fn disk_advice(&self, node: NodeId, disk: Option<&DiskReport>) -> String {
+    fn disk_advice(&self, node: NodeId, disk: Option<&DiskReport>, status: Status) -> String {
         let space = add_space(node, disk);
-        if !self.stores_history(node) {
+        if let Some(bytes @ 1..) = disk.map(|it| it.snapshot_bytes) {
+            let mib = bytes.div_ceil(1 << 20);
+            return format!("{space}, because the node needs {mib} MiB of snapshots to catch up");
+        } else if !self.stores_history(node) {
             return space;
-        } else if !self.can_compact(node) {
-            return format!("{space}, because the node cannot apply a compaction now");
         }
-        let Some(disk) = disk else {
-            return format!(
-                "free or add disk space, or discard history with {COMPACT}; the node recovers by itself"
-            );
-        };
-        let live_bytes = match self.follower.is_primary() {
-            true => disk.live_bytes,
-            false => 0,
-        };
-        // A deletion first moves the values to the history, so a large one would use up the reserve.
-        let rest = if live_bytes > disk.other_bytes && live_bytes >= disk.needed_bytes {
-            format!(
-                "delete keys, at most 4 MiB at a time, and run {COMPACT} after each deletion, until the problem ends; \
-                 or {space}"
-            )
-        } else if disk.other_bytes >= disk.needed_bytes {
-            format!("remove other files from the disk: {space}")
-        } else {
-            space
-        };
-        // The size of the history is an estimate, so the advice includes the next remedy.
-        match disk.history_bytes >= disk.needed_bytes {
-            true => format!(
-                "run {COMPACT}, which discards all history, even under a hold; if the problem remains after two \
-                 minutes, {rest}"
+        let unreachable = format!("{space}, because the node cannot apply a compaction now");
+        if !self.can_compact(node) {
+            return unreachable;
+        }
+        match (disk, self.is_paused(node)) {
+            (Some(disk), false) => self.remedies(node, disk, status, None).unwrap_or(space),
+            (Some(disk), true) => self
+                .rebuild_step(node)
+                .and_then(|step| self.remedies(node, disk, status, Some(&step)))
+                .unwrap_or(unreachable),
+            (None, false) => format!(
+                "free or add disk space, or run {COMPACT}, which {HISTORY_LOSS}; the node recovers by itself"
             ),
-            false => rest,
+            (None, true) => unreachable,
         }
     }
 
-    /// Whether a client's compaction would succeed, and reach the node's replicas.
+    /// Returns the remedies in order of preference, or `None` if only more space helps. `rebuild` is the step that follows
+    /// a compaction which cannot reach the node.
+    fn remedies(
+        &self,
+        node: NodeId,
+        disk: &DiskReport,
+        status: Status,
+        rebuild: Option<&str>,
+    ) -> Option<String> {
+        let (space, then) = (add_space(node, Some(disk)), rebuild.unwrap_or_default());
+        let files = (disk.other_bytes >= disk.needed_bytes)
+            .then(|| format!("remove other files from the disk: {space}"));
+        let own_bytes = match self.follower.is_primary() {
+            true => disk.history_bytes.saturating_add(disk.live_bytes),
+            false => 0,
+        };
+        let has_history = disk.history_bytes >= disk.needed_bytes;
+        // A deletion first moves the values to the history, so a large one would use up the reserve.
+        let steps = format!("at most 4 MiB at a time, and run {COMPACT} after each deletion");
+        let rest = if own_bytes <= disk.other_bytes || own_bytes < disk.needed_bytes {
+            files.clone()
+        } else if rebuild.is_none() {
+            Some(format!(
+                "delete keys, {steps}, until the problem ends; the compaction {HISTORY_LOSS}; or {space}"
+            ))
+        } else {
+            // The node's sizes do not follow the deletions, so the advice names their total.
+            let bytes = disk.needed_bytes.saturating_sub(disk.history_bytes);
+            let mib = bytes.div_ceil(1 << 20);
+            (!has_history).then(|| {
+                format!(
+                    "delete {mib} MiB of keys, {steps}{then}; the compaction {HISTORY_LOSS}; or {space}"
+                )
+            })
+        };
+        if !has_history {
+            return rest;
+        }
+        let compaction = format!("run {COMPACT}, which {HISTORY_LOSS}{then}");
+        // While clients are unaffected, the whole cluster should not lose its history for another program's files.
+        let spares_history = status == Status::Degraded && disk.other_bytes > disk.history_bytes;
+        Some(match files.filter(|_| spares_history) {
+            Some(files) => format!("{files}; or {compaction}"),
+            // The size of the history is an estimate, so the advice includes the next remedy.
+            None => format!(
+                "{compaction}; if the problem remains after two minutes, {}",
+                rest.unwrap_or(space)
+            ),
+        })
+    }
+
+    /// A paused node receives no compaction, but a rebuild deletes its replica first, and then copies the compacted state.
+    fn rebuild_step(&self, node: NodeId) -> Option<String> {
+        let groups = self.rebuildable_groups(node);
+        let (first, others) = groups.split_first()?;
+        let others = match others.is_empty() {
+            true => String::new(),
+            false => format!(" and likewise for {}", listed("group", others.to_vec())),
+        };
+        Some(format!(
+            ", then run `caucus group rebuild {first} --node {node}`{others}, because replication to the node is paused"
+        ))
+    }
+
+    /// Whether a client's compaction would succeed, and the node's replicas are running.
     fn can_compact(&self, node: NodeId) -> bool {
         let mut alarms = self.alarms.iter();
         let is_admitted =
             self.follower.has_all_keys() && !alarms.any(|it| it.kind() == AlarmKind::Corrupt);
         let is_available = |group| self.access(group) != Access::Unavailable;
-        let is_replicating = |about| self.is_replicating(node, about);
-        is_admitted
-            && self.groups().all(is_available)
-            && self.about(node).is_some_and(is_replicating)
+        let is_running = |about: &NodeStatus| about.replicas.iter().all(|it| it.stopped.is_empty());
+        is_admitted && self.groups().all(is_available) && self.about(node).is_some_and(is_running)
     }
 
     /// A leader pauses its replication to a node that is out of space, as long as a quorum has room.
-    fn is_replicating(&self, node: NodeId, about: &NodeStatus) -> bool {
+    fn is_paused(&self, node: NodeId) -> bool {
         let groups = self.groups().filter(|it| it.replica_on(node).is_some());
         let mut leaders = groups.filter_map(|group| self.leader(group));
-        let is_paused = about.is_out_of_space && leaders.any(|(_, leader)| !leader.no_space);
-        !is_paused && about.replicas.iter().all(|it| it.stopped.is_empty())
+        self.about(node).is_some_and(|about| about.is_out_of_space)
+            && leaders.any(|(_, leader)| !leader.no_space)
     }
 }
 

@@ -94,9 +94,11 @@ impl View<'_> {
 
     /// The advice names no recovery command, because silent nodes may have a quorum on the other side of a partition.
     fn quorum_advice(&self, nodes: &BTreeSet<NodeId>, is_changing: bool) -> String {
+        let low = self.low_nodes(nodes);
         let is_up = |node: &&NodeId| match self.has_reports {
             true => self.liveness(**node) != Liveness::Silent,
-            false => self.queried_disk(**node).is_some(),
+            // A node that responds may have lost its replica, so a response counts only beside a full disk.
+            false => !low.is_empty() && self.queried_disk(**node).is_some(),
         };
         let names = listed("node", nodes.iter().map(|node| node.0));
         // A membership change needs a majority of both the old and the new voters.
@@ -104,7 +106,6 @@ impl View<'_> {
             true => (nodes.len(), "all"),
             false => (quorum(nodes.len()), "a majority"),
         };
-        let low = self.low_nodes(nodes);
         match nodes.iter().filter(is_up).count() >= needed {
             true if !low.is_empty() => format!(
                 "free disk space on {} first; if no leader is elected then, check the logs and the network",

@@ -70,6 +70,23 @@ impl<'a> View<'a> {
         about.map_or(&[], |about| &about.contradicted_groups)
     }
 
+    /// The data groups whose voter on a node an operator can safely rebuild, although the voter is not corrupt.
+    pub(super) fn rebuildable_groups(&self, node: NodeId) -> Vec<u32> {
+        let is_intact = self.about(node).is_some_and(|it| it.corruption.is_empty());
+        if !is_intact || self.map.pending().draining.contains(&node) {
+            return Vec::new();
+        }
+        let is_rebuildable = |group: &&Group| {
+            group.id != GroupId::PLACEMENT
+                && group.replica_on(node).is_some_and(|it| it.role.votes())
+                && !self.map.pending().replicas.contains_key(&group.id)
+                && self.mismatch(group).is_none()
+                && self.reasons_not_to_rebuild(node, Some(group.id)).is_empty()
+        };
+        let groups = self.groups().filter(is_rebuildable);
+        groups.map(|group| group.id.0).collect()
+    }
+
     /// Whether a mismatch is reported for `group`, or else for any group with a replica on the node.
     fn is_disputed(&self, node: NodeId, group: Option<GroupId>) -> bool {
         let mut hosted = self.groups().filter(|it| it.replica_on(node).is_some());

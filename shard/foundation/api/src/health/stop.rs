@@ -15,6 +15,8 @@ struct NodeCriteria {
     age_ms_max: u64,
     /// Whether the node's other replicas must have caught up too.
     must_be_ready: bool,
+    /// Whether a recent read error disqualifies the replica, although the error may be transient.
+    must_be_readable: bool,
 }
 
 impl<'a> View<'a> {
@@ -25,6 +27,7 @@ impl<'a> View<'a> {
         let criteria = NodeCriteria {
             age_ms_max,
             must_be_ready: true,
+            must_be_readable: false,
         };
         let mut reasons = self.losses(node, None, criteria);
         if self.about(node).is_some_and(|it| it.is_certificate_expired) {
@@ -44,6 +47,7 @@ impl<'a> View<'a> {
         let criteria = NodeCriteria {
             age_ms_max: u64::MAX,
             must_be_ready: false,
+            must_be_readable: true,
         };
         let mut reasons = self.losses(node, group, criteria);
         let contradicted = self.contradicted_groups(node).iter();
@@ -141,6 +145,10 @@ impl<'a> View<'a> {
             (
                 about.catching_up && criteria.must_be_ready,
                 "is catching up",
+            ),
+            (
+                report.is_some_and(|r| r.has_read_errors) && criteria.must_be_readable,
+                "has read errors",
             ),
             (!is_in_sync, "is not in sync with the leader"),
         ];

@@ -72,6 +72,7 @@ impl Reports {
             last: 100_000,
             applied: 100_000,
             stopped: String::new(),
+            has_read_errors: false,
             contact: Some(Contact {
                 term: 1,
                 leads: node == 1,

@@ -157,7 +157,7 @@ pub(super) fn recommended(advice: &str, factor: Option<u32>) -> RuleResult<Vec<O
             // The operator starts the node instead, as the same advice offers.
             ("group recover --all", []) => None,
             // No disk is lost in this scenario, and history is not what fills one.
-            ("rejoin --data-dir DIR" | "compact", []) => None,
+            ("rejoin --data-dir DIR" | "compact --keep 0s", []) => None,
             _ => {
                 return Err(format!(
                     "advice: the operator cannot run `caucus {command}`"

@@ -17,6 +17,7 @@ fn disk(sizes: [u64; 3]) -> DiskReport {
         history_bytes,
         live_bytes,
         other_bytes,
+        snapshot_bytes: 0,
     }
 }
 
@@ -36,7 +37,8 @@ fn advice(reports: &Reports, kind: Kind) -> String {
 fn the_advice_depends_on_what_has_filled_the_disk() {
     for (sizes, start) in [
         ([900, 5, 0], "run `caucus compact --keep 0s`"),
-        ([100, 5, 9000], "run `caucus compact --keep 0s`"),
+        ([80, 80, 0], "delete keys"),
+        ([80, 80, 120], "delete keys"),
         ([99, 900, 200], "delete keys"),
         ([99, 200, 900], "remove other files"),
         ([10, 10, 10], SPACE),
@@ -44,7 +46,56 @@ fn the_advice_depends_on_what_has_filled_the_disk() {
         let advice = advice(&low(sizes), Kind::DiskFull);
         assert!(advice.starts_with(start), "{sizes:?}: {advice}");
         assert!(advice.ends_with(SPACE), "{sizes:?}: {advice}");
+        assert_eq!(advice.contains("compact"), advice.contains("under a hold"));
     }
+}
+
+#[test]
+fn larger_other_files_precede_the_history_unless_writes_fail() {
+    let mut reports = low([100, 5, 9000]);
+    let degraded = advice(&reports, Kind::DiskFull);
+    assert!(degraded.starts_with("remove other files"), "{degraded}");
+    assert!(degraded.contains("; or run `caucus compact"), "{degraded}");
+    reports.contact(1).no_space = true;
+    assert!(advice(&reports, Kind::DiskFull).starts_with("run `caucus compact"));
+    reports.about(3).disk = None;
+    assert!(advice(&reports, Kind::DiskFull).contains("even under a hold"));
+}
+
+#[test]
+fn a_paused_node_is_rebuilt_after_the_compaction_if_the_others_form_a_quorum() {
+    for (sizes, start) in [
+        ([900, 5, 0], "run `caucus compact --keep 0s`"),
+        ([30, 900, 0], "delete 70 MiB of keys"),
+    ] {
+        let mut reports = low(sizes);
+        reports.about(3).is_out_of_space = true;
+        let found = advice(&reports, Kind::DiskFull);
+        assert!(found.starts_with(start), "{found}");
+        assert!(found.contains("then run `caucus group rebuild 1 --node 3`,"));
+        reports.replica(2).has_read_errors = true;
+        assert!(advice(&reports, Kind::DiskFull).starts_with(SPACE));
+    }
+}
+
+#[test]
+fn a_node_that_refuses_a_snapshot_has_a_full_disk_above_its_reserve() {
+    let mut reports = Reports::healthy(3);
+    reports.about(3).disk = Some(DiskReport {
+        is_low: false,
+        snapshot_bytes: 90 << 20,
+        ..disk([900, 5, 0])
+    });
+    let expected = format!("{SPACE}, because the node needs 90 MiB of snapshots to catch up");
+    assert_eq!(advice(&reports, Kind::DiskFull), expected);
+}
+
+#[test]
+fn nodes_that_respond_without_a_full_disk_may_have_lost_their_data() {
+    let disks = BTreeMap::from([1, 2, 3].map(|node| (NodeId(node), DiskReport::default())));
+    let map = map(3);
+    let problems = View::new(&map, None).with_queried_disks(&disks).problems();
+    assert!(problems[0].advice.ends_with("disaster recovery runbook"));
 }
 
 #[test]
@@ -52,7 +103,13 @@ fn no_compaction_is_advised_unless_it_can_reach_the_node() {
     let cases: [(Fault, bool); 4] = [
         (|r| r.contact(1).has_leader = false, false),
         (|r| r.replica(3).stopped = "no space".to_owned(), false),
-        (|r| r.about(3).is_out_of_space = true, false),
+        (
+            |r| {
+                r.about(3).is_out_of_space = true;
+                r.about(2).leaving = true;
+            },
+            false,
+        ),
         (
             |r| {
                 r.about(3).is_out_of_space = true;

@@ -147,3 +147,14 @@ fn data_that_is_set_aside_is_a_warning_with_its_size() {
     let warning = view.warnings().pop().expect("a warning").problem;
     assert!(warning.starts_with("node 2 has set aside 3 MiB, including group 1"));
 }
+
+#[test]
+fn a_replica_with_recent_read_errors_supports_no_rebuild() {
+    let (map, mut reports) = (upgraded(3), quarantined(3));
+    reports.replica(2).has_read_errors = true;
+    let view = View::new(&map, Some(&reports.0));
+    let reason = "group 1 would have no quorum: node 2 has read errors".to_owned();
+    assert_eq!(view.repair(NodeId(3), Some(GROUP)), Repair::Unsafe(reason));
+    assert!(view.replicas_to_rebuild().is_empty());
+    assert_eq!(reports.reasons_not_to_stop(3), "");
+}
