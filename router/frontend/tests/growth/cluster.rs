@@ -39,6 +39,7 @@ pub(crate) struct ClusterDimensions {
     /// Whether clients use an additional node without replicas, so that all requests cross the network.
     pub(crate) has_gateway: bool,
     pub(crate) is_balanced: bool,
+    pub(crate) log_bytes_max: u64,
 }
 
 struct NodeServers {
@@ -225,6 +226,8 @@ impl ClusterDimensions {
         settings.bootstrap.replication = replicas;
         settings.bootstrap.initial_nodes = self.nodes;
         settings.limits.is_auto = self.is_balanced;
+        settings.raft.log_bytes_max = self.log_bytes_max;
+        settings.raft.log_bytes_kept = self.log_bytes_max / 2;
         settings.router.unix_ms = || 1_790_000_000_000 + elapsed_ms();
         // The default depends on the number of cores.
         settings.shard.long_reads_max = 2;

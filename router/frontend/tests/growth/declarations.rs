@@ -13,7 +13,7 @@ pub(crate) const UNRELATED: [(&str, &str); 3] = [
     ("deleted", "deleted keys"),
     ("requests", "earlier requests"),
 ];
-const CLUSTER_DEFAULTS: &str = "nodes=1 groups=1 vnodes=256 gateway=1 balance=0";
+const CLUSTER_DEFAULTS: &str = "nodes=1 groups=1 vnodes=256 gateway=1 balance=0 log_kib=65536";
 
 #[derive(Default)]
 pub(crate) struct DeclaredOperation {

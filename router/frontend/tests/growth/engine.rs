@@ -1,14 +1,15 @@
 //! A wrapper that counts the work of the in-memory engine.
 //!
-//! The wrapper also models RocksDB's tombstones: a scan pays for each deleted user key that it passes. The model never
-//! reclaims them, because `shard/engine/src/rocks/reclaim/policy.rs` waits for a pause or for more deletions than any script
-//! makes. A change of that policy needs the same change here.
+//! The wrapper also models RocksDB's tombstones: an iterator pays for each deleted user key that it passes, and stops at the same
+//! limit. The model never reclaims them, because `shard/engine/src/rocks/reclaim/policy.rs` waits for a pause or for more deletions
+//! than any script makes. The real [`LiveKeyIndex`] runs on top of the model, as it does on top of RocksDB.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use caucus_engine::keys::{StorageId, log_kind, state_kind};
+use caucus_engine::live_keys::{LimitedScan, LiveKeyIndex, SKIPPED_ENTRIES_MAX, ViewTicket};
 use caucus_engine::memory::MemoryEngine;
 use caucus_engine::{
     Direction, Engine, Error, Op, Reader, Scan, Snapshot, Space, SpaceState, Stats, SyncDone,
@@ -17,19 +18,33 @@ use caucus_engine::{
 
 use crate::work::WorkCounter;
 
-type DeletedKeys = Mutex<BTreeSet<Bytes>>;
+/// The deleted keys that a limited step passes. Each has two entries in a memtable.
+const SKIPPED_KEYS_MAX: usize = SKIPPED_ENTRIES_MAX as usize / 2;
 
 /// An engine or one of its snapshots.
 pub(crate) struct CountingStore<T: ?Sized> {
     inner: Arc<T>,
-    deleted: Arc<DeletedKeys>,
+    model: Arc<TombstoneModel>,
+    /// The ticket of a snapshot.
+    ticket: Option<ViewTicket>,
+}
+
+struct TombstoneModel {
+    engine: MemoryEngine,
+    deleted: Mutex<BTreeSet<Bytes>>,
+    index: LiveKeyIndex,
 }
 
 impl CountingStore<MemoryEngine> {
     pub(crate) fn new(engine: MemoryEngine) -> Self {
         Self {
-            inner: Arc::new(engine),
-            deleted: Arc::default(),
+            inner: Arc::new(engine.clone()),
+            model: Arc::new(TombstoneModel {
+                engine,
+                deleted: Mutex::default(),
+                index: LiveKeyIndex::default(),
+            }),
+            ticket: None,
         }
     }
 }
@@ -46,15 +61,16 @@ impl Engine for CountingStore<MemoryEngine> {
             match (space, key[size_of::<StorageId>()], is_put) {
                 (Space::Log, log_kind::ENTRY, true) => WorkCounter::Log.add(1),
                 (Space::State, state_kind::CURRENT, true) => {
-                    _ = self.deleted.lock().unwrap().remove(key)
+                    _ = self.model.deleted.lock().unwrap().remove(key)
                 }
                 (Space::State, state_kind::CURRENT, false) => {
-                    _ = self.deleted.lock().unwrap().insert(key.clone())
+                    _ = self.model.deleted.lock().unwrap().insert(key.clone())
                 }
                 _ => {}
             }
         }
-        self.inner.write(batch)
+        let _indexed_write = self.model.index.begin_write(&batch);
+        self.inner.write(batch.clone())
     }
 
     fn sync(&self, done: SyncDone) {
@@ -71,8 +87,9 @@ impl Engine for CountingStore<MemoryEngine> {
 
     fn snapshot(&self) -> Arc<dyn Snapshot> {
         Arc::new(CountingStore {
+            ticket: Some(self.model.index.view_ticket()),
             inner: self.inner.snapshot(),
-            deleted: self.deleted.clone(),
+            model: self.model.clone(),
         })
     }
 
@@ -112,32 +129,56 @@ impl<T: Reader + ?Sized> Reader for CountingStore<T> {
         end: &[u8],
         direction: Direction,
     ) -> Result<Box<dyn Scan + Send + 'a>, Error> {
-        let inner = self.inner.scan(space, start, end, direction)?;
+        let index = &self.model.index;
+        let ticket = self.ticket.unwrap_or_else(|| index.view_ticket());
+        let scan = self
+            .model
+            .scan(&*self.inner, space, [start, end], direction)?;
+        Ok(match LiveKeyIndex::serves(space, start, end, direction) {
+            true => index.scan(scan, ticket, start, end),
+            false => Box::new(scan),
+        })
+    }
+}
+
+impl TombstoneModel {
+    fn scan<'a>(
+        &'a self,
+        reader: &'a (impl Reader + ?Sized),
+        space: Space,
+        [start, end]: [&[u8]; 2],
+        direction: Direction,
+    ) -> Result<CountingScan<'a>, Error> {
+        let inner = reader.scan(space, start, end, direction)?;
         let end = if end.is_empty() { &[u8::MAX; 4] } else { end };
         let bounds = match direction {
             Direction::Forward => [start, end],
             Direction::Reverse => [end, start],
         };
-        let [position, limit] = bounds.map(Bytes::copy_from_slice);
-        Ok(Box::new(CountingScan {
+        let [position, end] = bounds.map(Bytes::copy_from_slice);
+        Ok(CountingScan {
             inner,
             space,
-            deleted: &self.deleted,
+            model: self,
             direction,
             position,
-            limit,
-        }))
+            end,
+            is_limited: false,
+            has_reached_limit: false,
+        })
     }
 }
 
 struct CountingScan<'a> {
     inner: Box<dyn Scan + Send + 'a>,
     space: Space,
-    deleted: &'a DeletedKeys,
+    model: &'a TombstoneModel,
     direction: Direction,
     position: Bytes,
     /// The bound at which the scan ends.
-    limit: Bytes,
+    end: Bytes,
+    is_limited: bool,
+    has_reached_limit: bool,
 }
 
 impl Scan for CountingScan<'_> {
@@ -147,16 +188,24 @@ impl Scan for CountingScan<'_> {
         if self.space == Space::Log {
             return Ok(pair);
         }
-        WorkCounter::State.add(pair.as_ref().map_or(0, |it| it.0.len() + it.1.len()));
-        let reached = pair.as_ref().map_or(&self.limit, |it| &it.0);
+        let pair = pair.filter(|it| self.direction == Direction::Reverse || it.0 < self.end);
+        let reached = pair.as_ref().map_or(&self.end, |it| &it.0);
         let passed = match self.direction {
             Direction::Forward => &self.position..reached,
             Direction::Reverse => reached..&self.position,
         };
-        if !passed.is_empty() {
-            let deleted = self.deleted.lock().unwrap();
-            WorkCounter::Tombstones.add(deleted.range::<Bytes, _>(passed).count());
+        let deleted = self.model.deleted.lock().unwrap();
+        let skipped = match passed.is_empty() {
+            true => 0,
+            false => deleted.range::<Bytes, _>(passed).count(),
+        };
+        self.has_reached_limit = self.is_limited && skipped > SKIPPED_KEYS_MAX;
+        if self.has_reached_limit {
+            WorkCounter::Tombstones.add(SKIPPED_KEYS_MAX);
+            return Ok(None);
         }
+        WorkCounter::Tombstones.add(skipped);
+        WorkCounter::State.add(pair.as_ref().map_or(0, |it| it.0.len() + it.1.len()));
         self.position = reached.clone();
         Ok(pair)
     }
@@ -164,5 +213,30 @@ impl Scan for CountingScan<'_> {
     fn seek(&mut self, key: &[u8]) {
         self.position = Bytes::copy_from_slice(key);
         self.inner.seek(key);
+    }
+}
+
+impl LimitedScan for CountingScan<'_> {
+    fn restrict(&mut self, end: &[u8], is_limited: bool) -> Result<(), Error> {
+        (self.end, self.is_limited) = (Bytes::copy_from_slice(end), is_limited);
+        Ok(())
+    }
+
+    fn has_reached_limit(&self) -> bool {
+        self.has_reached_limit
+    }
+
+    fn get(&mut self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+        self.inner.seek(key);
+        let value = self.inner.next()?.filter(|it| it.0 == key).map(|it| it.1);
+        WorkCounter::Engine.add(1);
+        WorkCounter::State.add(key.len() + value.as_ref().map_or(0, Bytes::len));
+        Ok(value)
+    }
+
+    fn first_latest_key(&self, start: &[u8], end: &[u8]) -> Result<Option<Bytes>, Error> {
+        let model = self.model;
+        let mut scan = model.scan(&model.engine, self.space, [start, end], Direction::Forward)?;
+        Ok(scan.next()?.map(|it| it.0))
     }
 }

@@ -66,6 +66,7 @@ impl ScriptRunner {
             vnodes: number("vnodes"),
             has_gateway: number("gateway") != 0,
             is_balanced: number("balance") != 0,
+            log_bytes_max: u64::from(number("log_kib")) << 10,
         });
         let mut runner = Self {
             cluster,
