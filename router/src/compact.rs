@@ -48,9 +48,8 @@ impl Router {
     /// [`Reason::FutureRevision`] if the revision was never granted.
     pub async fn compact(&self, revision: Revision, deadline: Instant) -> Result<(), Error> {
         self.check_granted(revision, deadline).await?;
-        self.break_pins(revision);
         if !self.supports_holds() {
-            return self.remove_history(revision, deadline).await;
+            return self.discard(revision, true, deadline).await;
         }
         let now = Instant::now();
         let halfway = now + deadline.saturating_duration_since(now) / 2;
@@ -61,11 +60,11 @@ impl Router {
             Err(error) => {
                 tracing::warn!(%error, "failed to mark the holds that a compaction breaks");
                 if error.outcome != Outcome::Unknown {
-                    return self.remove_history(revision, deadline).await;
+                    return self.discard(revision, true, deadline).await;
                 }
             }
         }
-        let Err(error) = self.remove_history(revision, deadline).await else {
+        let Err(error) = self.discard(revision, true, deadline).await else {
             return Ok(());
         };
         // The collector now works towards the same revision, so it can overtake this request or complete it.
@@ -91,7 +90,7 @@ impl Router {
 
     /// Discards history that no hold can keep, and then informs the catalog.
     async fn remove_unheld(&self, revision: Revision, deadline: Instant) -> Result<(), Error> {
-        self.remove_history(revision, deadline).await?;
+        self.discard(revision, true, deadline).await?;
         let soon = deadline.min(Instant::now() + OPTIONAL_TIMEOUT);
         if let Err(error) = self
             .change_holds(HoldCommand::Force(revision.0), soon)
@@ -112,10 +111,7 @@ impl Router {
     ) -> Result<(), Error> {
         self.check_granted(revision, deadline).await?;
         let Some(mut epoch) = self.epoch_with_holds(deadline).await? else {
-            if is_physical {
-                self.break_pins(revision);
-            }
-            return self.remove_history(revision, deadline).await;
+            return self.discard(revision, is_physical, deadline).await;
         };
         if is_physical {
             let floors = self.oldest_readable(false, deadline).await?;
@@ -131,6 +127,7 @@ impl Router {
         let compact = shard::Compact {
             revision: revision.0,
             keeps_history: true,
+            breaks_pins: false,
         };
         let mut groups = CompactedGroups::default();
         // A group that is added meanwhile may take keys from a group before that one has the floor.
@@ -158,15 +155,26 @@ impl Router {
         Ok(state.and_then(|(state, epoch)| state.is_enabled.then_some(epoch)))
     }
 
-    /// Discards history up to a granted revision in all groups.
+    /// Discards history up to a granted revision in all groups. Pins can delay the removal.
     pub(crate) async fn remove_history(
         &self,
         revision: Revision,
         deadline: Instant,
     ) -> Result<(), Error> {
+        self.discard(revision, false, deadline).await
+    }
+
+    /// Like [`remove_history`](Self::remove_history), but can also break the pins, even in a group that is already that far.
+    async fn discard(
+        &self,
+        revision: Revision,
+        breaks_pins: bool,
+        deadline: Instant,
+    ) -> Result<(), Error> {
         let compact = shard::Compact {
             revision: revision.0,
             keeps_history: false,
+            breaks_pins,
         };
         let mut groups = CompactedGroups::default();
         self.compact_groups(compact, &mut groups, deadline).await?;

@@ -90,18 +90,20 @@ impl Router {
         Box::pin(call).await
     }
 
-    /// Reads a key at a revision from any replica that has caught up to that revision.
+    /// Reads a key at a revision from any replica that has caught up to that revision. `is_pinned` allows the read
+    /// below the floor until the history is removed, so it requires a revision that this node has chosen.
     pub async fn get_near(
         &self,
         key: Bytes,
         head: bool,
-        at: Revision,
+        (at, is_pinned): (Revision, bool),
         deadline: Instant,
     ) -> Result<Read, Error> {
         let body = RequestBody::Get(shard::Get {
             key: key.clone(),
             head,
             revision: at.0,
+            is_pinned,
             ..shard::Get::default()
         });
         let mut retry = Retry::new(false, key.len() as u64);

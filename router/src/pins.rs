@@ -24,13 +24,8 @@ impl Router {
         pin
     }
 
-    /// Asks all nodes to remove the compacted history below a revision despite their pins.
-    pub(crate) fn break_pins(&self, revision: Revision) {
-        self.send_pins(None, revision.0);
-    }
-
-    /// Sends a request to all nodes, without waiting for them.
-    fn send_pins(&self, revision: Option<u64>, break_below: u64) {
+    /// Sends the lowest pin to all nodes, without waiting for them.
+    fn send_pin(&self, revision: u64) {
         let table = self.table();
         let Some(table) = table.filter(|it| it.map().pending().supports(FormatLevel::Release0_6))
         else {
@@ -39,7 +34,6 @@ impl Router {
         let body = RequestBody::PinHistory(PinHistory {
             router: self.session_number(),
             revision,
-            break_below,
         });
         let (router, deadline) = (self.clone(), Instant::now() + ANNOUNCE_INTERVAL);
         tokio::spawn(async move {
@@ -57,7 +51,7 @@ async fn announce(router: WeakRouter) {
             return;
         };
         match router.shared.pins.next_announcement() {
-            Announcement::Pin(revision) => router.send_pins(Some(revision), 0),
+            Announcement::Pin(revision) => router.send_pin(revision),
             Announcement::Wait => {}
             Announcement::Stop => return,
         }

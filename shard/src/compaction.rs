@@ -11,12 +11,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use caucus_api::shard::Compact;
 use caucus_api::{CommandBody, Failure, ReplyBody};
 use caucus_engine::{Engine, Error, SpaceState, keys};
 use caucus_metrics::BackgroundTask;
+use caucus_ring::FormatLevel;
 use caucus_state::COPY_LOCK;
-use caucus_state::changes::removed_through;
 use caucus_state::compaction::{note_removed, remove, remove_relocated};
 use tokio::time::{Instant, timeout_at};
 
@@ -26,41 +27,52 @@ use crate::watch;
 
 /// The pause between steps, which lets other writes through.
 const STEP_PAUSE: Duration = Duration::from_millis(5);
+/// The pause before the repetition of a step that the engine has deferred for lack of space.
+const NO_SPACE_PAUSE: Duration = Duration::from_millis(200);
 /// The interval between checks for work.
 const CHECK_INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 100 } else { 5000 });
 /// Pins break when the store exceeds this multiple of the free space, like history holds.
 const STORE_TO_FREE_MAX: u64 = 4;
 
 /// Compacts the group's history up to a revision or only raises its floor, and returns once the entry is in the log. Fails
-/// with `Compacted` if the group is already that far.
+/// with `Compacted` if the group is already that far, but still breaks its pins if the request asks for that.
 ///
 /// Watches are advanced past the revision first. Otherwise an idle watch that has missed nothing would appear to be
 /// behind the compacted revision.
 pub(crate) async fn compact(
     replica: Arc<LocalReplica>,
     term: u64,
-    compact: Compact,
+    mut compact: Compact,
     deadline: Instant,
 ) -> Result<ReplyBody, Failure> {
     let revision = compact.revision;
-    let compacted = replica
-        .published
-        .view()
-        .oldest_readable(!compact.keeps_history);
-    if revision <= compacted {
-        return Err(Failure::Compacted {
+    compact.breaks_pins &= !compact.keeps_history && replica.supports(FormatLevel::Release0_6);
+    let (compacted, broken_below) = {
+        let view = replica.published.view();
+        let compacted = view.oldest_readable(!compact.keeps_history);
+        (compacted, view.pins_broken_below)
+    };
+    let result = match revision > compacted {
+        true => Ok(ReplyBody::Outcome(Default::default())),
+        false => Err(Failure::Compacted {
             revision: compacted,
-        });
+        }),
+    };
+    let breaks_more = compact.breaks_pins && revision > broken_below;
+    if revision <= compacted && !breaks_more {
+        return result;
     }
     let compacting = async {
-        watch::resolve_up_to(&replica, revision).await?;
+        if revision > compacted {
+            watch::resolve_up_to(&replica, revision).await?;
+        }
         let command = CommandBody::Compact(compact);
         replica.propose(term, command).await.map(drop)
     };
     // The entry may still be committed.
     let late = Failure::Deadline { unknown: true };
     timeout_at(deadline, compacting).await.or(Err(late))??;
-    Ok(ReplyBody::Outcome(Default::default()))
+    result
 }
 
 /// Removes the compacted records of one replica. Runs for the lifetime of the replica.
@@ -154,9 +166,11 @@ impl HistoryRemoval {
         }
     }
 
-    /// Returns the revision below which the pins allow the removal. Low disk space breaks them.
+    /// Returns the revision below which the pins allow the removal. A physical compaction and low disk space break them.
     async fn removable(&self, compacted: u64) -> u64 {
         let group = self.replica.group.id();
+        let broken_below = self.replica.published.view().pins_broken_below;
+        self.pins.break_below(broken_below);
         if self.pins.removable(group, compacted) < compacted
             && self.replica.blocking(is_short_of_space).await == Ok(true)
         {
@@ -175,7 +189,7 @@ impl HistoryRemoval {
             let published = replica.published.clone();
             let step = replica.blocking(move |it| remove(it, &published, storage, from..upto));
             let Ok(stepped) = step.await else { break };
-            let (removed, next) = stepped?;
+            let (removed, next) = unless_deferred(stepped).await?.unwrap_or((0, Some(from)));
             replica.meters.compacted.increment(removed);
             let Some(next) = next else { break };
             tokio::time::sleep(STEP_PAUSE).await;
@@ -191,22 +205,34 @@ impl HistoryRemoval {
         let Some((version, since)) = rules.filter(|it| self.swept != Some((storage, it.0))) else {
             return Ok(());
         };
-        // Each check sweeps before it removes, so a marker above the change shows that an earlier process has swept.
-        let marker = replica.blocking(move |engine| removed_through(engine, storage));
+        // The state does not record a finished sweep, so each process sweeps once if the rules have ever changed.
         let is_new = self.swept.is_some_and(|(swept, _)| swept == storage);
-        let mut has_more = is_new || since > 0 && marker.await.unwrap_or(Ok(0))? <= since;
-        let mut from = None;
+        let mut has_more = is_new || since > 0;
+        let mut from: Option<Bytes> = None;
         while has_more && replica.group.view().storage() == storage {
-            let published = replica.published.clone();
-            let step = replica.blocking(move |it| remove_relocated(it, &published, storage, from));
+            let (published, at) = (replica.published.clone(), from.clone());
+            let step = replica.blocking(move |it| remove_relocated(it, &published, storage, at));
             let Ok(stepped) = step.await else { break };
-            let (removed, next) = stepped?;
+            let Some((removed, next)) = unless_deferred(stepped).await? else {
+                continue;
+            };
             replica.meters.compacted.increment(removed);
             (has_more, from) = (next.is_some(), next);
             tokio::time::sleep(STEP_PAUSE).await;
         }
         self.swept = Some((storage, version));
         Ok(())
+    }
+}
+
+/// Returns the result of a step, or `None` after a pause if the engine has deferred the step for lack of space.
+async fn unless_deferred<T>(stepped: Result<T, Error>) -> Result<Option<T>, Error> {
+    match stepped {
+        Err(error) if error.is_no_space() => {
+            tokio::time::sleep(NO_SPACE_PAUSE).await;
+            Ok(None)
+        }
+        stepped => stepped.map(Some),
     }
 }
 

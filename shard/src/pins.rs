@@ -1,7 +1,8 @@
 //! The history pins of a node, which delay the removal of compacted history (protocols.md §20).
 //!
 //! A pin is local and lives in memory. It changes neither a log entry's effect nor the floor. No reader relies on it for
-//! correctness: each one checks the replica's compaction marker.
+//! correctness: each one checks the replica's compaction marker. A physical compaction breaks pins through each
+//! group's log, so the break reaches a node that was down, and survives a restart.
 
 use std::collections::BTreeMap;
 use std::sync::MutexGuard;
@@ -44,10 +45,7 @@ struct PinTable {
 impl HistoryPins {
     /// Serves the request of a router.
     pub(crate) fn serve(&self, request: &PinHistory, caller: Caller) {
-        if let Some(revision) = request.revision {
-            self.pin(PinHolder::Router(request.router), revision);
-        }
-        self.break_below(request.break_below);
+        self.pin(PinHolder::Router(request.router), request.revision);
         caller.answer(ReplyBody::Outcome(Default::default()), 0);
     }
 

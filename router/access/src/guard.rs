@@ -145,12 +145,12 @@ impl Frontend {
         charge.settle(read.await)
     }
 
-    /// Reads one key from a nearby replica. The read requires read permission.
+    /// Reads one key from a nearby replica, like [`caucus_router::Router::get_near`]. The read requires read permission.
     pub async fn get_near(
         &self,
         key: Bytes,
         head: bool,
-        at: Revision,
+        at: (Revision, bool),
         deadline: Instant,
     ) -> Result<Read, Error> {
         let charge = self.enter_get(&key, deadline).await?;

@@ -222,10 +222,10 @@ impl EtcdServices {
             range: true,
             ..Span::default()
         }];
-        let moment = self
+        let mut moment = self
             .moment(&spans, (requested_revision, true), deadline)
             .await?;
-        let all = Listing {
+        let mut all = Listing {
             revision: Some(moment.revision()),
             pin: (moment.at == 0).then(|| self.frontend.pin(moment.current)),
             near: moment.near,
@@ -233,8 +233,13 @@ impl EtcdServices {
             hash: true,
             ..Listing::default()
         };
-        let page = self.frontend.list(&all, moment.current, deadline).await;
+        let page = match all.pin.is_some() {
+            true => self.frontend.list_first(&mut all, deadline).await,
+            false => self.frontend.list(&all, moment.current, deadline).await,
+        };
         let page = page.map_err(refused)?;
+        // A broken pin moves the listing to a later revision.
+        moment.current = all.pin.map_or(moment.current, |pin| pin.revision());
         // Below level 10, a node of an older release may return 0, and all nodes must return the same hash.
         let hash = match page.hash {
             0 if self.frontend.supports(FormatLevel::Zxids) => EMPTY_HASH,

@@ -81,7 +81,7 @@ impl EtcdServices {
                 Ok(result) => return Ok(result),
                 Err(status) => status,
             };
-            let is_overtaken = moment.at == 0 && status.message() == Refusal::Compacted.to_string();
+            let is_overtaken = moment.at == 0 && is_compacted(&status);
             moment = if is_overtaken && attempts < ATTEMPTS_MAX {
                 attempts += 1;
                 Box::pin(self.moment(spans, mode, deadlines.next())).await?
@@ -112,6 +112,10 @@ impl EtcdServices {
             .max(EMPTY);
         (current != moment.current).then_some(ReadPoint { current, ..moment })
     }
+}
+
+pub(super) fn is_compacted(status: &Status) -> bool {
+    status.message() == Refusal::Compacted.to_string()
 }
 
 /// The revision of an empty store. No header reports a lower one.

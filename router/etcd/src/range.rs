@@ -42,7 +42,7 @@ async fn one(
     let head = request.keys_only || request.count_only;
     let read = match moment.near {
         true => {
-            let at = moment.revision();
+            let at = (moment.revision(), request.revision <= 0);
             frontend.get_near(key, head, at, deadline).await
         }
         false => {

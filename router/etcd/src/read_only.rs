@@ -11,7 +11,7 @@ use caucus_etcd::etcdserverpb::{
 };
 use tonic::Status;
 
-use super::moment::ReadPoint;
+use super::moment::{ReadPoint, is_compacted};
 use super::{CallDeadlines, EtcdServices, range, reply, tree};
 
 /// Whether etcd serves the transaction without a quorum. Any nested transaction rules this out.
@@ -44,15 +44,16 @@ impl EtcdServices {
         let spans = spans(request);
         let read = |moment| self.read_txn_as_of(request, moment, call_deadlines);
         self.read_at_moment(&spans, (0, true), call_deadlines, read)
-            .await
+            .await?
     }
 
+    /// Returns the inner error if an operation names a compacted revision, because no further attempt can succeed.
     async fn read_txn_as_of(
         &self,
         request: &TxnRequest,
         moment: ReadPoint,
         call_deadlines: CallDeadlines,
-    ) -> Result<TxnResponse, Status> {
+    ) -> Result<Result<TxnResponse, Status>, Status> {
         let _pin = self.frontend.pin(moment.current);
         let mut succeeded = true;
         for compare in &request.compare {
@@ -77,7 +78,12 @@ impl EtcdServices {
             let Some(OpRequest::RequestRange(range_request)) = &operation.request else {
                 return Err(reply::unexpected_response());
             };
-            let ranged = self.read_one(range_request, moment, call_deadlines).await?;
+            let ranged = match self.read_one(range_request, moment, call_deadlines).await {
+                Err(status) if range_request.revision > 0 && is_compacted(&status) => {
+                    return Ok(Err(status));
+                }
+                ranged => ranged?,
+            };
             add_result(&mut bytes, &ranged.items, groups)?;
             let mut response = reply::range(ranged);
             response.header = Some(ResponseHeader {
@@ -88,11 +94,11 @@ impl EtcdServices {
                 response: Some(OpResponse::ResponseRange(response)),
             });
         }
-        Ok(TxnResponse {
+        Ok(Ok(TxnResponse {
             header: Some(self.header(moment.current)),
             succeeded,
             responses,
-        })
+        }))
     }
 
     async fn read_one(

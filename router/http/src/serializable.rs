@@ -36,7 +36,10 @@ async fn get_once(
     deadline: Instant,
 ) -> Result<Read, Error> {
     match near_revision(frontend, span, at, deadline).await? {
-        Some((at, true)) => frontend.get_near(key, head, at, deadline).await,
+        Some((revision, true)) => {
+            let at = (revision, at.is_none());
+            frontend.get_near(key, head, at, deadline).await
+        }
         Some((revision, false)) => {
             let read = frontend.get_at(key, head, Some(revision), revision, deadline);
             Ok(Read {

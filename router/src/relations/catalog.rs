@@ -91,6 +91,7 @@ impl RelationsPass {
             SharedState::HistoryFloor => vec![RequestBody::Compact(Compact {
                 revision: catalog.holds.floor,
                 keeps_history: true,
+                breaks_pins: false,
             })],
             SharedState::Holds => {
                 let force = HoldCommand::Force(own.compacted);

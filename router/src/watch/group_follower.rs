@@ -367,10 +367,10 @@ impl GroupFollower {
         if response.position > before {
             let since = self.behind_since.unwrap_or_else(Instant::now);
             self.behind_since = response.has_more.then_some(since);
-        }
-        match self.behind_since {
-            Some(_) => self.pin_position(),
-            None => self.pin = None,
+            match response.has_more {
+                true => self.pin_position(),
+                false => self.pin = None,
+            }
         }
         // The leader's session may have started below the frontier.
         response.events.retain(|event| event.revision > before);
@@ -445,6 +445,7 @@ impl GroupFollower {
                     follower: follower.clone(),
                     group_watch: *group_watch,
                     spec,
+                    is_start_trusted: true,
                 };
                 catch_up.spawn(marks);
             }

@@ -2,6 +2,7 @@
 
 mod crowds;
 mod holds;
+mod pins;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -311,6 +311,7 @@ impl Watches {
         let followers = &self.router.shared.followers;
         let id = followers.next();
         let vnodes = VnodeRanges::from_packed(&span.vnodes).unwrap_or_default();
+        let is_start_trusted = spec.from.is_none();
         let start_bound = match spec.strict && spec.from.is_some() {
             true => Some(StartBound::Floor),
             false => (after < rules.since).then_some(StartBound::Compacted),
@@ -336,6 +337,7 @@ impl Watches {
             follower: follower.clone(),
             group_watch: id,
             spec,
+            is_start_trusted,
         };
         catch_up.spawn(false);
         Ok(GroupWatch {

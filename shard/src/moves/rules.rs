@@ -109,6 +109,7 @@ impl Mover {
             let body = RequestBody::Compact(Compact {
                 revision,
                 keeps_history: false,
+                breaks_pins: false,
             });
             let reply = self.txns.call_group(group.0, body, deadline).await;
             reply.map(drop)

@@ -334,7 +334,8 @@ impl Reads {
         view: &ReplicaView,
     ) -> Result<(), Failure> {
         let below_floor = matches!(what, ReadRequest::List(list) if list.below_floor);
-        let is_pinned = matches!(what, ReadRequest::List(list) if list.is_pinned);
+        let is_pinned = matches!(what, ReadRequest::List(list) if list.is_pinned)
+            || matches!(what, ReadRequest::Get(get) if get.is_pinned);
         let revision = view.oldest_readable(below_floor);
         match at.filter(|at| *at < revision) {
             None => Ok(()),

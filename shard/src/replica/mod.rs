@@ -128,6 +128,9 @@ impl LocalReplica {
         if revision >= view.compacted {
             return Ok(true);
         }
+        if revision < view.pins_broken_below {
+            return Ok(false);
+        }
         // A change of the rules can relocate a key whose history is compacted.
         let is_routable = (self.rules_change(view)).is_some_and(|(_, since)| revision >= since);
         let removed = view.engine.read(|it| removed_through(it, view.storage));

@@ -51,6 +51,7 @@ async fn late_compaction_has_an_unknown_outcome() {
     let compact = cluster.request(RequestBody::Compact(Compact {
         revision: outcome(cluster.call(cluster.put(&key, "x")).await).revision,
         keeps_history: false,
+        breaks_pins: false,
     }));
     cluster.oracle.set(OracleMode::Hold);
     let write = cluster.send(1, cluster.put(&key, "y"));

@@ -5,7 +5,9 @@ use caucus_api::shard::{Compact, PinHistory, Reply, Request};
 use caucus_api::{Failure, RequestBody};
 use caucus_state::changes::removed_through;
 
-use super::support::{TestShardCluster, failure, keys, outcome, until, without_oracle_timeout};
+use super::support::{
+    TestShardCluster, failure, keys, outcome, until, value, without_oracle_timeout,
+};
 use crate::Options;
 
 async fn write(cluster: &TestShardCluster, key: &Bytes) -> u64 {
@@ -16,15 +18,26 @@ async fn compact(cluster: &TestShardCluster, revision: u64) {
     let compact = RequestBody::Compact(Compact {
         revision,
         keeps_history: false,
+        breaks_pins: false,
     });
     outcome(cluster.call(cluster.request(compact)).await);
 }
 
-async fn change_pins(cluster: &TestShardCluster, revision: Option<u64>, break_below: u64) {
+/// Requests a physical compaction up to a revision that is already compacted.
+async fn break_pins(cluster: &TestShardCluster, revision: u64) {
+    let compact = RequestBody::Compact(Compact {
+        revision,
+        keeps_history: false,
+        breaks_pins: true,
+    });
+    let refusal = failure(cluster.call(cluster.request(compact)).await);
+    assert!(matches!(refusal, Failure::Compacted { .. }), "{refusal:?}");
+}
+
+async fn pin(cluster: &TestShardCluster, revision: u64) {
     let body = RequestBody::PinHistory(PinHistory {
         router: 1,
         revision,
-        break_below,
     });
     let request = cluster.request(body);
     outcome(
@@ -56,23 +69,28 @@ fn removed(cluster: &TestShardCluster, node: u32) -> u64 {
 }
 
 #[tokio::test]
-async fn only_a_pinned_listing_reads_compacted_history_until_its_pin_breaks() {
+async fn only_a_pinned_read_sees_compacted_history_until_its_pin_breaks() {
     let cluster = TestShardCluster::one().await;
     let key = cluster.key(1, 0);
     let first = write(&cluster, &key).await;
     let pinned = write(&cluster, &key).await;
     let deletion = outcome(cluster.call(cluster.delete(&key)).await).revision;
     let last = write(&cluster, &cluster.key(1, 1)).await;
-    change_pins(&cluster, Some(pinned), 0).await;
+    pin(&cluster, pinned).await;
     compact(&cluster, last).await;
     until("the removal", || removed(&cluster, 1) == first).await;
     let compacted = Failure::Compacted { revision: last };
+    let mut get = cluster.get(&key);
+    if let Some(RequestBody::Get(get)) = &mut get.body {
+        (get.revision, get.is_pinned) = (pinned, true);
+    }
+    assert_eq!(value(cluster.call(get).await), Some(Bytes::from("value")));
     assert_eq!(keys(list(&cluster, pinned, true).await), [key]);
     assert_eq!(failure(list(&cluster, pinned, false).await), compacted);
 
-    change_pins(&cluster, None, last).await;
-    until("the removal", || removed(&cluster, 1) == deletion).await;
+    break_pins(&cluster, last).await;
     assert_eq!(failure(list(&cluster, pinned, true).await), compacted);
+    until("the removal", || removed(&cluster, 1) == deletion).await;
     cluster.end().await;
 }
 
@@ -98,12 +116,8 @@ async fn every_replica_of_the_source_keeps_the_history_of_a_move() {
     }
     compact(&cluster, revisions[3]).await;
     // The partial removal shows that a pass has run, and has stopped at the pin.
+    break_pins(&cluster, revisions[1]).await;
     for node in 1..=3 {
-        let body = RequestBody::PinHistory(PinHistory {
-            break_below: revisions[1],
-            ..PinHistory::default()
-        });
-        outcome(cluster.send(node, cluster.request(body)).reply().await);
         until("the removal", || removed(&cluster, node) > 0).await;
         assert_eq!(removed(&cluster, node), revisions[0]);
     }

@@ -149,6 +149,7 @@ async fn aborting_transactions_starve_no_reader() {
         RequestBody::Compact(Compact {
             revision,
             keeps_history: false,
+            breaks_pins: false,
         }),
     ] {
         reads.push(blocked(&cluster, cluster.request(body)).await);

@@ -21,6 +21,7 @@ async fn repeat(cluster: &TestShardCluster, request: Request) -> (TxnDone, TxnDo
     let compact = RequestBody::Compact(Compact {
         revision: later.revision,
         keeps_history: false,
+        breaks_pins: false,
     });
     let compacted = cluster.call(cluster.request(compact)).await;
     assert!(matches!(compacted.body, Some(ReplyBody::Outcome(_))));
@@ -99,6 +100,7 @@ async fn a_vote_preserves_a_read_that_is_compacted_before_the_commit() {
         let mut compact = cluster.request(RequestBody::Compact(Compact {
             revision: new,
             keeps_history: false,
+            breaks_pins: false,
         }));
         compact.group = 2;
         outcome(cluster.send(node, compact).reply().await);

@@ -180,6 +180,7 @@ async fn group_compacts_the_destinations_before_it_reports() {
     let compact = cluster.request(RequestBody::Compact(Compact {
         revision,
         keeps_history: false,
+        breaks_pins: false,
     }));
     outcome(cluster.call(compact.clone()).await);
     let get = cluster.get_of(2, &other, old);
@@ -234,6 +235,7 @@ async fn idle_group_reports_its_compaction_and_completes_it_in_all_groups() {
     let mut compact = cluster.request(RequestBody::Compact(Compact {
         revision,
         keeps_history: false,
+        breaks_pins: false,
     }));
     outcome(cluster.call(compact.clone()).await);
     let mut candidates = (0..100).map(|number| {
@@ -261,6 +263,7 @@ async fn scanning_groups_on_one_node_share_their_compaction_requests() {
         let compact = cluster.request(RequestBody::Compact(Compact {
             revision,
             keeps_history: false,
+            breaks_pins: false,
         }));
         outcome(cluster.call(Request { group, ..compact }).await);
     }

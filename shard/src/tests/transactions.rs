@@ -551,6 +551,7 @@ async fn compacted_revision_cannot_be_read() {
         cluster.request(RequestBody::Compact(Compact {
             revision: second,
             keeps_history: false,
+            breaks_pins: false,
         }))
     };
     let compacted = cluster.call(compact()).await;

@@ -253,6 +253,7 @@ async fn compaction_completes_an_idle_poll() {
     let compact = RequestBody::Compact(Compact {
         revision,
         keeps_history: false,
+        breaks_pins: false,
     });
     outcome(cluster.call(cluster.request(compact)).await);
     let reply = tokio::time::timeout(wait, pending.reply()).await;
@@ -455,6 +456,7 @@ async fn changes_evicted_from_memory_are_read_from_the_index() {
     let compact = RequestBody::Compact(Compact {
         revision: expected[1].0,
         keeps_history: false,
+        breaks_pins: false,
     });
     cluster.call(cluster.request(compact)).await;
     // The changes of the compacted revision itself are kept, with their previous records.

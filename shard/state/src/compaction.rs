@@ -1,4 +1,6 @@
 //! The removal of compacted history from one replica's state, in bounded steps.
+//!
+//! A step that fails with `NoSpace` has written nothing, and the caller repeats it.
 
 use std::ops::Range;
 
@@ -71,7 +73,7 @@ pub fn remove_relocated(
     }
     drop(scan);
     if removed > 0 {
-        engine.write(batch.essential().unlogged())?;
+        engine.write(batch.essential().unlogged().deferrable())?;
     }
     Ok((removed, next))
 }
@@ -156,8 +158,9 @@ impl RemovalStep {
         if let Some((mut batch, through)) = self.batch {
             changes::note_removed(&mut batch, self.storage, through.max(gate.marker_min));
             // The batch is essential because deletes free space. It can skip the WAL, like the changes of log entries:
-            // after a crash the state is from either before or after the deletes.
-            engine.write(batch.essential().unlogged())?;
+            // after a crash the state is from either before or after the deletes. It is deferrable because its
+            // tombstones take space until the engine compacts them.
+            engine.write(batch.essential().unlogged().deferrable())?;
         }
         Ok((self.removed, self.next))
     }

@@ -72,6 +72,9 @@ pub(super) struct PositionRecord {
     /// Requires format level 14.
     #[prost(message, optional, tag = "6")]
     pub(super) idempotency: Option<IdempotencyState>,
+    /// The revision below which no pin keeps history. Always 0 below format level 14.
+    #[prost(uint64, tag = "7")]
+    pub(super) pins_broken_below: u64,
 }
 
 /// The group's time, and the totals of its indexed idempotency records.
@@ -423,9 +426,7 @@ mod tests {
             highest: 300,
             floor: 5,
             compacted: 4,
-            value_bytes: 0,
-            history_floor: 0,
-            idempotency: None,
+            ..PositionRecord::default()
         };
         assert_eq!(position.encode_to_vec(), [8, 172, 2, 16, 5, 24, 4]);
         let with_floor = PositionRecord {

@@ -37,6 +37,8 @@ pub struct ReplicaView {
     pub compacted: u64,
     /// The revision below which clients cannot read; at least `compacted`.
     pub history_floor: u64,
+    /// The revision below which no pin keeps history; at most `compacted`.
+    pub pins_broken_below: u64,
     /// The locks of the changes that may still commit.
     pub locks: ReadBlockers,
     /// The moves that the group takes part in.
@@ -108,6 +110,7 @@ impl ReplicaView {
             resolved: 0,
             compacted: 0,
             history_floor: 0,
+            pins_broken_below: 0,
             locks: ReadBlockers::default(),
             moves: Arc::default(),
             taken: 0,

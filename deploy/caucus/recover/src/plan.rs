@@ -180,10 +180,13 @@ impl OfflineRecovery {
         audit.first_partial()
     }
 
-    /// Returns the oldest revision at which all keys can be read. Compacted history counts until it is removed.
+    /// Returns the oldest revision at which all keys can be read. Compacted history counts until it is removed, unless it
+    /// precedes a change of the routing rules, which may have relocated its keys.
     fn oldest_readable(&self) -> Result<u64, Error> {
+        let rules_since = self.map().map_or(0, |map| map.pending().rules.since.0);
         let mut oldest = 0;
         for group in self.source_groups() {
+            oldest = oldest.max(group.compacted.min(rules_since));
             oldest = oldest.max(removed_through(group.reader(), group.storage())?);
             for holding in self.sources.holdings(group.id()) {
                 if let VnodeHolding::Arrived { compacted, .. } = holding {

@@ -47,7 +47,7 @@ async fn a_slow_read_waits_only_for_a_group_with_a_leader() {
         let open = Mutex::default();
         let router = router(Arc::new(CallbackGroups { respond, open }), || ());
         let deadline = Instant::now() + Duration::from_secs(10);
-        let read = router.get_near("key".into(), false, Revision(5), deadline);
+        let read = router.get_near("key".into(), false, (Revision(5), false), deadline);
         assert_eq!(read.await.is_ok(), has_leader);
     }
 }

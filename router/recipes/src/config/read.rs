@@ -8,7 +8,7 @@ use caucus_api::limits::PAGE_KEYS_MAX;
 use caucus_api::shard::{RangeRead, Record, Span};
 use caucus_api::txn::{TxnBuilder, below};
 use caucus_ring::Revision;
-use caucus_router::{HistoryPin, Listing};
+use caucus_router::{HistoryPin, Listing, Reason};
 use prost::Message;
 use tokio::time::Instant;
 
@@ -264,6 +264,20 @@ fn push_record(entries: &mut Vec<ConfigEntry>, namespace: &str, key: &[u8], reco
 
 /// Merges layers at one revision. For each name, the value in the last layer that has it wins.
 pub async fn effective(
+    frontend: &Frontend,
+    layers: &[Path],
+    deadline: Instant,
+) -> Result<(BTreeMap<String, ConfigEntry>, Revision), Error> {
+    loop {
+        match merge_layers(frontend, layers, deadline).await {
+            // The pin is broken, so the merge restarts at the latest revision.
+            Err(Error::Store(error)) if matches!(error.reason, Reason::Compacted { .. }) => {}
+            merged => return merged,
+        }
+    }
+}
+
+async fn merge_layers(
     frontend: &Frontend,
     layers: &[Path],
     deadline: Instant,

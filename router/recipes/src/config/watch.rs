@@ -98,7 +98,10 @@ impl ConfigWatch {
             .read(revisions, cursor(after), deadline, load)
             .await?;
         self.revision = listed.revision;
-        self.pin = (listed.more).then(|| self.work.frontend.pin(listed.revision));
+        // A new pin for each page would never reach the maximum age.
+        let held = (self.pin.take()).filter(|pin| pin.revision() == listed.revision);
+        let new = || self.work.frontend.pin(listed.revision);
+        self.pin = (listed.more).then(|| held.unwrap_or_else(new));
         Ok(listed)
     }
 

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use caucus_api::limits::TXN_BYTES_MAX;
-use caucus_api::shard::{Batch, Bootstrap, Command, Problem, Write};
+use caucus_api::shard::{Batch, Bootstrap, Command, Compact, Problem, Write};
 use caucus_api::{CommandBody, ProblemKind, WriteAction};
 use caucus_engine::{Engine, keys};
 use caucus_planted as planted;
@@ -77,6 +77,8 @@ pub struct GroupState {
     compacted: u64,
     /// The revision below which clients cannot read; at least `compacted`.
     history_floor: u64,
+    /// The revision below which no pin keeps history; at most `compacted`.
+    pins_broken_below: u64,
     /// Whether this round has raised `compacted` or the floor, or has advanced a move.
     is_urgent: bool,
     /// Whether the scope must be published with the next position.
@@ -116,6 +118,18 @@ impl GroupState {
         GroupState::with_read_cache(ReadCache::new(cache))
     }
 
+    fn compact(&mut self, compact: Compact) {
+        let removed = match compact.keeps_history {
+            true => 0,
+            false => compact.revision,
+        };
+        self.raise_compacted(removed, compact.revision);
+        if compact.breaks_pins {
+            self.pins_broken_below = self.pins_broken_below.max(removed);
+        }
+        self.is_urgent = true;
+    }
+
     /// Raises the compacted revision and the history floor.
     fn raise_compacted(&mut self, compacted: u64, floor: u64) {
         self.compacted = self.compacted.max(compacted);
@@ -145,6 +159,7 @@ impl GroupState {
             highest: 0,
             compacted: 0,
             history_floor: 0,
+            pins_broken_below: 0,
             is_urgent: false,
             rescoped: false,
             round_end: 0,
@@ -422,6 +437,7 @@ impl StateMachine for GroupState {
         self.highest = position.highest;
         (self.compacted, self.history_floor) = (0, 0);
         self.raise_compacted(position.compacted, position.history_floor);
+        self.pins_broken_below = position.pins_broken_below;
         self.vnodes = Ownership::load(state)?;
         self.load_layout(state)?;
         self.cache = WriteCache::default();
@@ -475,13 +491,7 @@ impl StateMachine for GroupState {
                 })
             }
             Some(CommandBody::Compact(compact)) => {
-                let removed = if compact.keeps_history {
-                    0
-                } else {
-                    compact.revision
-                };
-                self.raise_compacted(removed, compact.revision);
-                self.is_urgent = true;
+                self.compact(compact);
                 Ok(Reply::none())
             }
             Some(CommandBody::Adopt(adopt)) => Ok(Reply::new(self.adopt(txn, &adopt)?)),
@@ -517,6 +527,7 @@ impl StateMachine for GroupState {
             highest: self.highest,
             floor: self.dedup.floor(),
             compacted: self.compacted,
+            pins_broken_below: self.pins_broken_below,
             idempotency: self.idempotent.state(),
             value_bytes: self.vnodes.total_value_bytes(),
             history_floor: match self.history_floor > self.compacted {

@@ -83,6 +83,7 @@ impl GroupState {
             resolved: self.attempts.resolved(self.highest),
             compacted: self.compacted,
             history_floor: self.history_floor,
+            pins_broken_below: self.pins_broken_below,
             locks: old.locks.successor(blockers),
             moves,
             taken: self.arrivals.taken,

@@ -185,6 +185,7 @@ impl HistoryFixture {
                 self.apply(CommandBody::Compact(Compact {
                     revision: upto,
                     keeps_history: false,
+                    breaks_pins: false,
                 }));
                 self.compacted = self.compacted.max(upto);
                 self.collect_garbage();
@@ -432,6 +433,7 @@ fn compaction_is_written_promptly_on_followers() {
     let compact = command(CommandBody::Compact(Compact {
         revision: 5,
         keeps_history: false,
+        breaks_pins: false,
     }));
     let at = Position { term: 1, index: 1 };
     assert!(!state.is_followed());

@@ -290,6 +290,7 @@ impl GeneratedHistory {
                 let nothing = CommandBody::Compact(Compact {
                     revision: 0,
                     keeps_history: false,
+                    breaks_pins: false,
                 });
                 self.push(command(nothing), None);
             }
@@ -307,6 +308,7 @@ impl GeneratedHistory {
                     command(CommandBody::Compact(Compact {
                         revision,
                         keeps_history: false,
+                        breaks_pins: false,
                     })),
                     None,
                 );

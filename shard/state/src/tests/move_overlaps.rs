@@ -122,6 +122,7 @@ fn compaction_removes_the_history_of_a_move_that_is_aborted_after_any_part() {
         to.step::<()>(CommandBody::Compact(Compact {
             revision: 300,
             keeps_history: false,
+            breaks_pins: false,
         }));
         let view = to.rig.view();
         compaction::remove(&**view.engine(), &to.rig.published, view.storage(), 1..300).unwrap();

@@ -345,6 +345,7 @@ fn the_history_floor_keeps_versions_and_survives_a_move_and_a_restart() {
         from.step::<()>(CommandBody::Compact(Compact {
             revision,
             keeps_history,
+            breaks_pins: false,
         }));
     }
     assert_eq!(to.moves(adopt(&moved, 1)), MoveStep::Done);
@@ -363,6 +364,21 @@ fn the_history_floor_keeps_versions_and_survives_a_move_and_a_restart() {
     assert_eq!(to.value(&key, 10), Some(Bytes::from("first")));
 }
 
+#[test]
+fn a_break_of_the_pins_survives_a_restart() {
+    let mut group = MoveGroup::new(1, 0..8);
+    for (revision, breaks_pins) in [(30, false), (20, true), (10, true), (40, false)] {
+        group.step::<()>(CommandBody::Compact(Compact {
+            revision,
+            keeps_history: false,
+            breaks_pins,
+        }));
+    }
+    let group = group.restart();
+    let view = group.rig.published.view();
+    assert_eq!((view.compacted, view.pins_broken_below), (40, 20));
+}
+
 /// Otherwise a watch that starts among the missing changes would silently skip them.
 #[test]
 fn changes_compacted_by_the_destination_count_as_removed() {
@@ -374,6 +390,7 @@ fn changes_compacted_by_the_destination_count_as_removed() {
     to.step::<()>(CommandBody::Compact(Compact {
         revision: 20,
         keeps_history: false,
+        breaks_pins: false,
     }));
     assert_eq!(to.moves(adopt(&moved, 1)), MoveStep::Done);
     let mut reading = begin(&from, &moved);
@@ -485,6 +502,7 @@ fn a_removal_step_keeps_the_marker_of_a_concurrent_take() {
         group.step::<()>(CommandBody::Compact(Compact {
             revision,
             keeps_history: false,
+            breaks_pins: false,
         }));
     }
     assert_eq!(to.moves(adopt(&moved, 1)), MoveStep::Done);

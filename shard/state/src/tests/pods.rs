@@ -168,6 +168,7 @@ impl PodStore {
         let compact = CommandBody::Compact(Compact {
             revision,
             keeps_history: false,
+            breaks_pins: false,
         });
         self.side.step::<()>(compact);
         let (view, published) = (self.side.rig.view(), &self.side.rig.published);

@@ -328,6 +328,7 @@ fn moves_depend_only_on_the_stored_state() {
                     let compact = Compact {
                         revision: revision - 5,
                         keeps_history: false,
+                        breaks_pins: false,
                     };
                     groups[index].apply::<()>(CommandBody::Compact(compact));
                 }

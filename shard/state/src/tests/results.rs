@@ -85,6 +85,7 @@ fn results_survive_a_compaction_a_restart_a_snapshot_and_a_move() {
         from.step::<()>(CommandBody::Compact(Compact {
             revision: 20,
             keeps_history: false,
+            breaks_pins: false,
         }));
         let mut from = from.restart();
         assert_eq!(apply(&mut from, LEVEL, 30, &[&write]), repeated);

@@ -129,6 +129,7 @@ impl InterruptedMove {
             group.step::<()>(CommandBody::Compact(Compact {
                 revision,
                 keeps_history: false,
+                breaks_pins: false,
             }));
             let (view, published) = (group.rig.view(), &group.rig.published);
             let mut next = Some(1);

@@ -20,6 +20,7 @@ fn compact(group: &mut MoveGroup, revision: u64) {
     group.step::<()>(CommandBody::Compact(Compact {
         revision,
         keeps_history: false,
+        breaks_pins: false,
     }));
 }
 

@@ -20,6 +20,7 @@ fn compact(disk: &mut TestDisk, revision: u64) {
     disk.append(CommandBody::Compact(Compact {
         revision,
         keeps_history: false,
+        breaks_pins: false,
     }))
     .purge();
     compaction::remove(&disk.engine, &disk.published, STATE, 1..revision).unwrap();
@@ -167,6 +168,7 @@ fn replica_that_missed_a_compaction_is_refused() {
     disks[2].append(CommandBody::Compact(Compact {
         revision: 80,
         keeps_history: false,
+        breaks_pins: false,
     }));
     let (report, revisions) = recover(&disks);
     assert_eq!((report.complete_through, revisions), (80, [90, 2, 3]));

@@ -150,6 +150,7 @@ fn log_commands() {
             CommandBody::Compact(Compact {
                 revision: 300,
                 keeps_history: false,
+                breaks_pins: false,
             }),
             COMPACT,
         ),

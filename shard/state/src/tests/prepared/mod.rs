@@ -351,6 +351,7 @@ fn compaction_does_not_prevent_a_prepared_commit() {
         command: command(CommandBody::Compact(Compact {
             revision,
             keeps_history: false,
+            breaks_pins: false,
         })),
     };
     scenario.rig().round(&[compact]);

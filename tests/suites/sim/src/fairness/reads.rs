@@ -57,7 +57,7 @@ async fn serializable_reads(client: Prober) -> Option<()> {
     let spans = [below(&ROOT.into())];
     probe!(client.lowest_revision(&spans));
     let (revision, is_near) = probe!(client.near_revision(&spans))?;
-    probe!(client.get_near(client.key(1, HOT), false, revision));
+    probe!(client.get_near(client.key(1, HOT), false, (revision, false)));
     let mut all = listing(ROOT.into());
     (all.revision, all.near) = (Some(revision), is_near);
     probe!(client.list(&all, Revision(0)), "serializable").map(drop)

@@ -19,7 +19,7 @@ const VNODES: u32 = 4;
 variants! { CommandBody, d:
     90 Batch(batch(d)),
     12 Ingest(crate::source::ingest(d)),
-    5 Compact(Compact { revision: d.u64().min(d.now), keeps_history: d.one_in(4) }),
+    5 Compact(Compact { revision: d.u64().min(d.now), keeps_history: d.one_in(4), breaks_pins: false }),
     2 Convert(Convert { until: vec![d.below(256) as u8].into() }),
     1 Bootstrap(bootstrap(d)),
     1 Freeze(Freeze { r#move: d.id(1), vnodes: VnodeSet::full(1).to_packed().into() }),

@@ -47,6 +47,43 @@ fn watch_can_start_at_the_compacted_revision() {
     through_the_gateway(&cluster, revisions[3]);
 }
 
+/// A range that names no revision never fails as compacted, although Caucus reads it at one revision in all groups.
+#[test]
+fn range_without_a_revision_succeeds_beside_compactions() {
+    let cluster = DevCluster::start(Options::nodes(3));
+    run(async {
+        let mut exchange = WatchExchange::begin(node(&cluster, 1)).await;
+        for directory in 0..8 {
+            exchange.put(&format!("/r/{directory}/key"), "0").await;
+        }
+        let is_compacting = std::cell::Cell::new(true);
+        let compactions = async {
+            for _ in 0..40 {
+                exchange.put("/r/0/key", "1").await;
+                let last = exchange.revisions.len() - 1;
+                compact(&mut exchange, last).await;
+            }
+            is_compacting.set(false);
+        };
+        let ranges = [false, false, false, true].map(|serializable| {
+            let (mut kv, is_compacting) = (KvClient::new(node(&cluster, 2)), &is_compacting);
+            async move {
+                while is_compacting.get() {
+                    let request = RangeRequest {
+                        key: "/r/".into(),
+                        range_end: "/r0".into(),
+                        serializable,
+                        ..RangeRequest::default()
+                    };
+                    let found = kv.range(request).await.expect("a range").into_inner();
+                    assert!(serializable || found.count == 8, "{found:?}");
+                }
+            }
+        });
+        futures::future::join(futures::future::join_all(ranges), compactions).await;
+    });
+}
+
 /// Compacts up to the revision of the write with this index.
 async fn compact(exchange: &mut WatchExchange, write: usize) {
     let request = CompactionRequest {

@@ -254,6 +254,7 @@ fn the_placement_leader_repairs_leases_holds_and_the_floor() {
         let compact = RequestBody::Compact(Compact {
             revision: revisions[1],
             keeps_history: false,
+            breaks_pins: false,
         });
         router.call_group(1, &compact, deadline()).await.unwrap();
 
