@@ -88,6 +88,9 @@ impl Reports {
             liveness.record_alive(node, now);
             liveness.record_leaders(report.leads.iter().filter_map(leader));
             self.remember(&catalog, node, report.about.as_ref());
+            if let Some(about) = &report.about {
+                work.reserves.record(&catalog, node, about);
+            }
             work.colocation.record(&report.contention, now);
             if let Some(load) = &report.load {
                 work.take(node, load, now);
@@ -189,7 +192,9 @@ impl Reports {
     pub(crate) fn registered(&self, term: u64, node: NodeId, level: u32) {
         let now = (self.clock)();
         let mut current = self.lock();
-        self.of(&mut current, term, now).0.record_alive(node, now);
+        let (liveness, work) = self.of(&mut current, term, now);
+        liveness.record_alive(node, now);
+        work.reserves.forget(node);
         drop(current);
         let mut known = self.about.lock().expect("the mutex is not poisoned");
         let about = known.entry(node).or_default();
@@ -242,6 +247,8 @@ impl Reports {
             let latest = about.filter(|_| liveness.has_reported(id));
             let found = impairment(latest, liveness.silent_for(id, now));
             health.impaired.extend(found.map(|it| (id, it)));
+            let headroom = latest.and_then(|about| work.reserves.headroom(id, about));
+            health.headroom.extend(headroom.map(|it| (id, it)));
             if about.is_some_and(|about| !about.contradicted_groups.is_empty()) {
                 health.contradicted.insert(id);
             }

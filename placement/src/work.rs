@@ -12,7 +12,7 @@ use crate::catalog::Catalog;
 use crate::colocation::{ColocationInputs, ColocationTracker};
 use crate::planner::{GROUP_COST_MIN, PlannerLimits, VnodeLoad, Weights};
 use crate::progress::WorkTracker;
-use crate::scheduler::{Action, Decision, Health, Policy, Timers};
+use crate::scheduler::{Action, Decision, DiskReserves, Health, Policy, Timers};
 use crate::split_tracker::{SplitConditions, SplitTracker};
 
 /// The time constant of the moving average of request rates.
@@ -28,6 +28,7 @@ pub(crate) struct LoadTracker {
     pub(crate) splits: SplitTracker,
     pub(crate) colocation: ColocationTracker,
     pub(crate) progress: WorkTracker,
+    pub(crate) reserves: DiskReserves,
     /// By vnode and group. The group is 0 unless the vnode is split.
     vnodes: BTreeMap<(Vnode, u32), VnodeLoadRecord>,
     keys: BTreeMap<NodeId, Vec<KeyLoad>>,

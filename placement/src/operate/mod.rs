@@ -84,7 +84,7 @@ impl Placement {
             Operation::RebuildReplica(request) => self.rebuild_replica(request, term)?,
             Operation::Node(request) => self.change_node(request, term)?,
             Operation::TransferLead(request) => return Ok(self.transfer_lead(request.to).await),
-            Operation::MoveVnodes(request) => self.move_vnodes(request, term)?,
+            Operation::MoveVnodes(request) => return self.move_vnodes(request, term).await,
             Operation::AddGroups(count) => self.add_groups(*count, term)?,
             Operation::EmptyGroup(it) => Command::EmptyGroup(GroupId(it.group), !it.undo),
             Operation::Pause(is_paused) => Command::Pause(*is_paused),

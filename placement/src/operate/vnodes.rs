@@ -6,10 +6,14 @@ use caucus_api::placement::{Blocker, Error, MoveVnodes, OperationResult};
 use caucus_ring::{Epoch, FormatLevel, GroupId, PlannedMove, Vnode, VnodeSet};
 
 use super::{OperatorError, OperatorResult, Rejected};
-use crate::catalog::{Catalog, Command, MoveStep, Plan, PlanCommand, SplitCommand};
+use crate::catalog::{Catalog, Command, MoveStep, Plan, PlanCommand, PlanSteps, SplitCommand};
 use crate::controller::{adjust, next_change};
+use crate::scheduler::{Action, Health};
 use crate::service::Placement;
 use crate::{planner, progress};
+
+/// The maximum number of proposals for one manual move.
+const MOVE_ATTEMPTS_MAX: usize = 5;
 
 impl Placement {
     pub(super) fn explain(&self, term: u64) -> OperationResult {
@@ -79,8 +83,21 @@ impl Placement {
         Ok(())
     }
 
+    /// Starts or queues a manual move. A queued move is a plan, which a concurrent change of the map makes stale.
+    pub(super) async fn move_vnodes(&self, request: &MoveVnodes, term: u64) -> OperatorResult {
+        for _ in 1..MOVE_ATTEMPTS_MAX {
+            let command = self.move_command(request, term)?;
+            let result = self.done(Some(command)).await;
+            if !matches!(result, Err(Rejected("stale_plan", _))) {
+                return result;
+            }
+        }
+        let command = self.move_command(request, term)?;
+        self.done(Some(command)).await
+    }
+
     /// Builds the command that moves vnodes from one group to another.
-    pub(super) fn move_vnodes(&self, request: &MoveVnodes, term: u64) -> OperatorResult<Command> {
+    fn move_command(&self, request: &MoveVnodes, term: u64) -> OperatorResult<Command> {
         let (catalog, health) = self.adjusted_health(term);
         let mut moved = BTreeMap::<GroupId, VnodeSet>::new();
         for vnode in &request.vnodes {
@@ -103,7 +120,7 @@ impl Placement {
                 let step = PlannedMove { from, to, vnodes };
                 let command = self.admit(Command::BeginMove(step.clone()), &catalog, &health)?;
                 Ok(match catalog.pending().supports(FormatLevel::Release0_5) {
-                    true => Command::Plans(PlanCommand::MoveVnodes(step)),
+                    true => manual_move(&catalog, &health, step),
                     false => command,
                 })
             }
@@ -121,6 +138,25 @@ impl Placement {
     }
 }
 
+/// Returns the command that starts a manual move. A move that does not fit becomes a plan, which waits for the space, unless
+/// that plan would supersede another applied plan.
+fn manual_move(catalog: &Catalog, health: &Health, step: PlannedMove) -> Command {
+    let begin = Action::Command(Command::BeginMove(step.clone()));
+    let steps = PlanSteps::of_moves(vec![step.clone()]);
+    let must_wait = health
+        .copy_hold(catalog, &catalog.pending(), &begin)
+        .is_some()
+        && catalog
+            .applied_plan()
+            .is_none_or(|it| it.remaining == steps);
+    let direct = Command::Plans(PlanCommand::MoveVnodes(step));
+    let queued = Command::Plans(PlanCommand::Apply(catalog.epoch(), steps));
+    match must_wait && catalog.refusal(&direct).is_none() && catalog.refusal(&queued).is_none() {
+        true => queued,
+        false => direct,
+    }
+}
+
 fn owned(catalog: &Catalog, vnode: u32) -> OperatorResult<(Vnode, GroupId)> {
     let number = u16::try_from(vnode).ok();
     let owner = number.and_then(|number| catalog.owners().get(usize::from(number)));
@@ -132,4 +168,43 @@ fn owned(catalog: &Catalog, vnode: u32) -> OperatorResult<(Vnode, GroupId)> {
 
 pub(super) fn no_vnode(vnode: u32) -> OperatorError {
     Rejected("vnode_not_found", format!("there is no vnode {vnode}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use caucus_ring::{NodeId, Ring};
+
+    use super::*;
+    use crate::planner::tests::serving;
+    use crate::planner::{PlannerLimits, VnodeLoad, Weights};
+    use crate::scheduler::Policy;
+    use crate::scheduler::tests::{healthy, next_of};
+
+    #[test]
+    fn a_manual_move_that_does_not_fit_is_accepted_and_waits() {
+        let mut catalog = serving(64, 2);
+        let raise = Command::RaiseLevel(FormatLevel::Release0_5.number());
+        catalog.apply(raise).answer.unwrap();
+        let from = catalog.owners()[0];
+        let (to, vnodes) = (GroupId(3 - from.0), VnodeSet::single(Vnode(0)));
+        let step = PlannedMove { from, to, vnodes };
+        let load = VnodeLoad {
+            bytes: 10,
+            ..VnodeLoad::default()
+        };
+        let weights = Weights::new(&Ring::new(64).unwrap(), &[(Vnode(0), load)].into(), &[], 2);
+        let mut health = healthy(&catalog, &weights);
+        health.headroom.insert(NodeId(1), 19);
+        // A repeated request must not start the move either.
+        for _ in 0..2 {
+            let command = manual_move(&catalog, &health, step.clone());
+            catalog.apply(command).answer.unwrap();
+            assert!(catalog.pending().moves.is_empty());
+        }
+        let limits = PlannerLimits::default();
+        let next = |it: &Health| next_of(&[Policy::PlannedMoves], &catalog, it, limits);
+        assert_eq!(next(&health), None);
+        health.headroom.insert(NodeId(1), 20);
+        assert_eq!(next(&health), Some(Command::BeginMove(step)));
+    }
 }

@@ -127,7 +127,7 @@ impl Weights {
     }
 
     /// Returns the size of vnodes, without those that are split.
-    pub(super) fn bytes_of(&self, vnodes: impl Iterator<Item = Vnode>) -> u64 {
+    pub(crate) fn bytes_of(&self, vnodes: impl Iterator<Item = Vnode>) -> u64 {
         let sizes = vnodes.filter_map(|vnode| self.bytes.get(usize::from(vnode.0)));
         sizes.sum()
     }

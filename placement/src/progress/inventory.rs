@@ -124,6 +124,8 @@ fn node_remedy(node: NodeId, hold: Hold) -> String {
         impairment.remedy(node)
     } else if let Hold::Overflowed(_) = hold {
         NodeImpairment::Full.remedy(node) + " and wait for the next attempt"
+    } else if let Hold::CopyTooLarge { .. } = hold {
+        NodeImpairment::Full.remedy(node)
     } else if let Hold::Reserved { .. } = hold {
         format!("keep node {node} running")
     } else {

@@ -328,6 +328,24 @@ fn a_drain_uses_a_low_disk_as_the_last_resort_if_the_replica_fits() {
 }
 
 #[test]
+fn a_drain_waits_until_the_replica_fits_above_the_reserve() {
+    let mut cluster = OperatedCatalog::new(5, Release0_5);
+    cluster.store(100 << 20);
+    cluster.health.headroom = [4, 5].map(|id| (NodeId(id), 99 << 20)).into();
+    assert_eq!(cluster.hold(change(Some(2), Some(4))), None);
+    cluster.drain(2);
+    cluster.settle();
+    assert_eq!(cluster.nodes(GROUP), [1, 2, 3]);
+    let blocked = cluster.blocked();
+    let why = "node 4 lacks the disk space for a copy of 100 MiB";
+    assert!(blocked[0].why.contains(why), "{blocked:?}");
+    assert!(blocked[0].remedy.starts_with("give node 4 disk space"));
+    cluster.health.headroom.insert(NodeId(5), 100 << 20);
+    cluster.settle();
+    assert_eq!(cluster.nodes(GROUP), [1, 3, 5]);
+}
+
+#[test]
 fn a_reserved_stop_delays_a_drain_but_blocks_no_running_copy() {
     let mut cluster = OperatedCatalog::new(4, Release0_5);
     cluster.impair(&[4], NodeImpairment::StopReserved);

@@ -105,6 +105,7 @@ impl<'a> Constraints<'a> {
             .or_else(|| self.pin(proposal))
             .or_else(|| self.switch(proposal.policy))
             .or_else(|| self.fitness(action))
+            .or_else(|| self.health.copy_hold(self.catalog, &self.pending, action))
             .or_else(|| self.planned_change(proposal))
             .or_else(|| conditions.find(|it| self.is_in(*it)).map(Hold::Waits))
             .or_else(|| self.concurrency(action))

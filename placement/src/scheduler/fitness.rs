@@ -161,6 +161,8 @@ impl Health {
                 .or_else(|| self.space_barrier(catalog, group, from, node))
                 .or_else(|| self.delay(node)),
         };
+        let bytes = self.weights.group_bytes(catalog, group.id);
+        let hold = |it: NodeId| hold(it).or_else(|| self.replica_hold(catalog, pending, it, bytes));
         nodes.into_iter().map(|it| (it, hold(it))).collect()
     }
 

@@ -27,6 +27,8 @@ pub(crate) struct Health {
     pub(crate) impaired: BTreeMap<NodeId, NodeImpairment>,
     /// The nodes whose disk has recently filled up while they received a replica.
     pub(crate) overflowed: BTreeSet<NodeId>,
+    /// The free bytes above the reserve, for each node that has reported its free space.
+    pub(crate) headroom: BTreeMap<NodeId, u64>,
     /// The new nodes that are about to replace another node, each with that node.
     pub(crate) reserved: BTreeMap<NodeId, NodeId>,
     /// The corrupt replicas that can be rebuilt safely and automatically.

@@ -41,6 +41,11 @@ pub(crate) enum Hold {
     },
     NoQuorum(GroupId),
     NoSpace(GroupId),
+    /// The copy needs these bytes on the node, which has fewer to spare.
+    CopyTooLarge {
+        node: NodeId,
+        bytes: u64,
+    },
     Waits(Condition),
     BusyGroup(GroupId),
     /// The setting that limits the concurrency.
@@ -102,6 +107,10 @@ impl Hold {
             }
             Hold::NoQuorum(group) => return format!("group {group} lacks a quorum"),
             Hold::NoSpace(group) => return format!("group {group} is short of disk space"),
+            Hold::CopyTooLarge { node, bytes } => {
+                let mib = bytes.div_ceil(1 << 20);
+                return format!("node {node} lacks the disk space for a copy of {mib} MiB");
+            }
             Hold::Waits(Condition::ReplicaChange) => "replicas are moving to other nodes",
             Hold::Waits(Condition::Move) => "vnodes or key ranges are moving",
             Hold::Waits(Condition::Plan) => "a plan is in progress",
@@ -174,6 +183,7 @@ impl Decision {
             (Hold::Colocated, _) => "keep the keys of a transaction in one directory",
             (Hold::SplitsDisabled, _) => "caucus split --auto on",
             (Hold::Paused, _) => "caucus rebalance resume",
+            (Hold::CopyTooLarge { node, .. }, _) => return NodeImpairment::Full.remedy(node),
             // An abort does not cancel the removal of a group.
             (Hold::NoQuorum(_) | Hold::NoSpace(_), Policy::EmptyGroup) => {
                 "repair the group's nodes"

@@ -16,6 +16,7 @@ mod policy;
 mod proposals;
 mod repair;
 mod shrink;
+mod space;
 mod timers;
 
 pub(crate) use admission::{Constraints, Decision, admit};
@@ -28,6 +29,7 @@ pub(crate) use hold::Hold;
 pub(crate) use policy::{Action, Policy, Proposal};
 pub(crate) use repair::{abort_disputed_move, repair, repairs};
 pub(crate) use shrink::shrink;
+pub(crate) use space::DiskReserves;
 pub(crate) use timers::Timers;
 
 use crate::catalog::Catalog;
@@ -44,5 +46,7 @@ pub(crate) fn schedule(catalog: &Catalog, health: &Health, limits: PlannerLimits
 mod convergence_tests;
 #[cfg(test)]
 mod plan_tests;
+#[cfg(test)]
+mod space_tests;
 #[cfg(test)]
 pub(crate) mod tests;

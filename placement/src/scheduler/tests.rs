@@ -35,7 +35,7 @@ pub(crate) fn next_of(
     decisions.iter().find_map(Decision::command).cloned()
 }
 
-fn vnode_move(catalog: &Catalog, from: u32, to: u32) -> Command {
+pub(super) fn vnode_move(catalog: &Catalog, from: u32, to: u32) -> Command {
     let (from, to) = (GroupId(from), GroupId(to));
     let first = catalog.owners().iter().position(|owner| *owner == from);
     let vnodes = VnodeSet::single(Vnode(first.unwrap() as u16));

@@ -1,0 +1,93 @@
+//! Tests that no copy starts unless it fits.
+
+use caucus_api::placement::{DiskReport, NodeStatus};
+use caucus_ring::{GroupId, NodeId, Ring, Vnode};
+
+use super::policy::Condition;
+use super::tests::{healthy, vnode_move};
+use super::{Constraints, DiskReserves, Health, Hold, Policy, Proposal};
+use crate::catalog::{Catalog, Command};
+use crate::planner::tests::serving;
+use crate::planner::{PlannerLimits, VnodeLoad, Weights};
+
+const MIB: u64 = 1 << 20;
+const NODE: NodeId = NodeId(2);
+
+/// Returns the health of a cluster whose 64 vnodes have `bytes` each, and in which only `NODE` reports its disk.
+fn sized(catalog: &Catalog, bytes: u64, headroom: u64) -> Health {
+    let load = VnodeLoad {
+        bytes,
+        ..VnodeLoad::default()
+    };
+    let loads = (0..64).map(|it| (Vnode(it), load)).collect();
+    let weights = Weights::new(&Ring::new(64).unwrap(), &loads, &[], 4);
+    Health {
+        headroom: [(NODE, headroom)].into(),
+        ..healthy(catalog, &weights)
+    }
+}
+
+fn hold(catalog: &Catalog, health: &Health, policy: Policy, command: Command) -> Option<Hold> {
+    let limits = PlannerLimits {
+        moves: 2,
+        ..PlannerLimits::default()
+    };
+    Constraints::new(catalog, health, limits).hold(&Proposal::new(policy, String::new(), command))
+}
+
+#[test]
+fn a_move_needs_space_for_its_data_and_its_log() {
+    let catalog = serving(64, 4);
+    let too_large = |bytes| Some(Hold::CopyTooLarge { node: NODE, bytes });
+    for (size, headroom, expected) in [
+        (10, 20, None),
+        (10, 19, too_large(20 * MIB)),
+        (100, 164, None),
+        (100, 163, too_large(164 * MIB)),
+        (0, 0, None),
+    ] {
+        let mut health = sized(&catalog, size * MIB, headroom * MIB);
+        let of = |it: &Health, policy| hold(&catalog, it, policy, vnode_move(&catalog, 1, 2));
+        assert_eq!(of(&health, Policy::PlannedMoves), expected);
+        assert_eq!(of(&health, Policy::Operator), None);
+        health.headroom.clear();
+        assert_eq!(of(&health, Policy::PlannedMoves), None);
+    }
+}
+
+#[test]
+fn a_running_copy_to_the_same_node_counts() {
+    let mut catalog = serving(64, 4);
+    catalog.apply(vnode_move(&catalog, 1, 2)).answer.unwrap();
+    for (headroom, expected) in [(40, None), (39, Some(Hold::Waits(Condition::Move)))] {
+        let (health, command) = (sized(&catalog, 10, headroom), vnode_move(&catalog, 3, 4));
+        let found = hold(&catalog, &health, Policy::PlannedMoves, command);
+        assert_eq!(found, expected);
+    }
+}
+
+#[test]
+fn a_low_disk_reveals_its_reserve_until_the_node_restarts() {
+    let (catalog, mut reserves) = (serving(64, 1), DiskReserves::default());
+    let recovered = NodeStatus {
+        free_bytes: 1000 * MIB,
+        ..NodeStatus::default()
+    };
+    let low = NodeStatus {
+        free_bytes: 300 * MIB,
+        low_space: true,
+        disk: Some(DiskReport {
+            is_low: true,
+            free_bytes: 300 * MIB,
+            needed_bytes: 500 * MIB,
+            ..DiskReport::default()
+        }),
+        ..NodeStatus::default()
+    };
+    assert_eq!(reserves.headroom(NODE, &NodeStatus::default()), None);
+    reserves.record(&catalog, NODE, &low);
+    assert_eq!(reserves.headroom(NODE, &low), Some(0));
+    assert_eq!(reserves.headroom(NODE, &recovered), Some(500 * MIB));
+    reserves.forget(NODE);
+    assert_eq!(reserves.headroom(NODE, &recovered), Some(936 * MIB));
+}
