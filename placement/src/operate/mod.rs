@@ -177,7 +177,12 @@ impl Placement {
             CommandOutput::Changing(change) | CommandOutput::Moving(change) => change,
             _ => 0,
         };
-        let is_plan = matches!(command, Some(Command::Plans(PlanCommand::MoveVnodes(_))));
+        let is_plan = matches!(
+            command,
+            Some(Command::Plans(
+                PlanCommand::MoveVnodes(_) | PlanCommand::Apply(..)
+            ))
+        );
         let catalog = self.view.catalog();
         Ok(OperationResult {
             plan: if is_plan { change } else { 0 },
