@@ -11,7 +11,8 @@
 //!   scan    iterate ▶       get m, get t           ▶ iterate
 //! ```
 //!
-//! The index is a bounded cache in memory. It holds no values, and the loss of a range costs only one more pass.
+//! The index is a bounded cache in memory. It holds no values, and the loss of a range costs only one more pass. Scans periodically
+//! iterate over a range to probe it. A probe that reaches the limit renews the range, and a range without such a run expires.
 //!
 //! **Views.** Each write of indexed kinds takes a ticket from a counter. The [`ViewTicket`] of a view is the lowest ticket that
 //! was unfinished before the view was opened, so the view includes all writes below it. A range has a ticket too, and the

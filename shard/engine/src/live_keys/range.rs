@@ -9,9 +9,12 @@ pub(super) const KEYS_MAX: usize = 1024;
 /// The number of writes for which a deleted key stays listed, and adjacent ranges stay separate. Either change excludes older
 /// views from the range, so it waits until concurrent scans have probably finished.
 pub(super) const GRACE_WRITES: u64 = 256;
-/// A range expires after this many point reads without a deletion, because a compaction has probably removed its tombstones.
-/// The reads have then cost about as much as a new pass can.
-pub(super) const READS_MAX: u64 = 100_000;
+/// After this many lookups, scans *probe* a range: they iterate over it, because a compaction may have removed its tombstones.
+pub(super) const LOOKUPS_MAX: u64 = 1024;
+/// A range expires after this many probes that meet no run of tombstones.
+pub(super) const PROBES_MAX: u64 = 16;
+/// The number of lookups that one deletion offsets, so that a busy lock or queue needs no probes.
+const DELETION_CREDIT: u64 = 64;
 /// The approximate memory of a key and of a range, in addition to the bytes of their keys.
 pub(super) const KEY_OVERHEAD_BYTES: usize = 128;
 const RANGE_OVERHEAD_BYTES: usize = 1024;
@@ -33,8 +36,10 @@ pub(super) struct IndexedRange {
     pub(super) since: u64,
     /// The time of the last use, by the owner's counter.
     pub(super) used: u64,
-    /// The point reads since the last deletion.
-    reads: u64,
+    /// The lookups since the last renewal, minus the credit for deletions. A lookup that finds no key counts too.
+    lookups: u64,
+    /// The probes since the last renewal.
+    probes: u64,
     keys: BTreeMap<Bytes, ListedKey>,
 }
 
@@ -45,22 +50,29 @@ impl IndexedRange {
             end,
             since: u64::MAX,
             used,
-            reads: 0,
+            lookups: 0,
+            probes: 0,
             keys: BTreeMap::new(),
         }
     }
 
-    pub(super) fn put(&mut self, key: &[u8], ticket: u64) {
+    /// Lists a key, and returns whether it is new.
+    pub(super) fn put(&mut self, key: &[u8], ticket: u64) -> bool {
+        if let Some(listed) = self.keys.get_mut(key) {
+            (listed.put, listed.deleted) = (listed.put.max(ticket), None);
+            return false;
+        }
         // The key is copied, because it may be a slice of a large buffer.
         let listed = self.keys.entry(Bytes::copy_from_slice(key)).or_default();
-        (listed.put, listed.deleted) = (listed.put.max(ticket), None);
+        listed.put = ticket;
         if self.keys.len() <= KEYS_MAX {
-            return;
+            return true;
         }
         self.remove_deleted(u64::MAX);
         if let Some(end) = self.keys.keys().nth(KEYS_MAX * 3 / 4).cloned() {
             self.truncate(end);
         }
+        true
     }
 
     /// Ends the range at `end`, unless it already ends earlier.
@@ -76,9 +88,10 @@ impl IndexedRange {
         if let Some(listed) = self.keys.get_mut(key)
             && self.since <= view
             && listed.put < view
+            && listed.deleted.is_none()
         {
-            listed.deleted.get_or_insert(next_ticket);
-            self.reads = 0;
+            listed.deleted = Some(next_ticket);
+            self.lookups = self.lookups.saturating_sub(DELETION_CREDIT);
         }
     }
 
@@ -99,7 +112,7 @@ impl IndexedRange {
         if oldest + GRACE_WRITES * 5 / 4 <= view {
             self.remove_deleted(view - GRACE_WRITES);
         }
-        self.reads += u64::from(found.is_some());
+        self.lookups += 1;
         found
     }
 
@@ -121,12 +134,25 @@ impl IndexedRange {
     pub(super) fn append(&mut self, next: Self) {
         self.end = next.end;
         self.since = self.since.max(next.since);
-        self.reads = self.reads.min(next.reads);
+        self.lookups = self.lookups.min(next.lookups);
+        self.probes = self.probes.min(next.probes);
         self.keys.extend(next.keys);
     }
 
+    /// Counts a probe if one is due, and returns whether the scan must iterate.
+    pub(super) fn begin_probe(&mut self) -> bool {
+        let is_due = self.lookups >= LOOKUPS_MAX;
+        self.probes += u64::from(is_due);
+        is_due
+    }
+
+    /// Records that the range still contains a run of tombstones.
+    pub(super) fn renew(&mut self) {
+        (self.lookups, self.probes) = (0, 0);
+    }
+
     pub(super) fn has_expired(&self) -> bool {
-        self.reads > READS_MAX
+        self.probes >= PROBES_MAX
     }
 
     /// Returns the approximate memory of the range.

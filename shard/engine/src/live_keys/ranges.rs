@@ -15,7 +15,7 @@ pub(super) const BYTES_MAX: usize = 8 << 20;
 pub(super) enum Step {
     /// A point read of this key.
     Get(Bytes),
-    /// An iteration over keys that the index does not cover for the view.
+    /// An iteration over keys that the index does not cover for the view, or a probe of a range.
     Iterate(Range<Bytes>),
     End,
 }
@@ -47,8 +47,9 @@ impl IndexedRanges {
     }
 
     pub(super) fn put(&mut self, key: &[u8], ticket: u64) {
-        if let Some((_, range)) = self.containing(key) {
-            range.put(key, ticket);
+        if let Some((_, range)) = self.containing(key)
+            && range.put(key, ticket)
+        {
             self.charge(KEY_OVERHEAD_BYTES + key.len());
         }
     }
@@ -76,6 +77,9 @@ impl IndexedRanges {
                 continue;
             }
             range.used = now;
+            if range.begin_probe() {
+                return Step::Iterate(from..end.min(&range.end).clone());
+            }
             match range.next_key(&from, view) {
                 Some(key) if key < *end => return Step::Get(key),
                 Some(_) => return Step::End,
@@ -106,9 +110,13 @@ impl IndexedRanges {
         }
     }
 
-    /// Adds a pending range from `start` to `end` or to the next range, unless a range already contains `start`.
+    /// Adds a pending range from `start` to `end` or to the next range. A range that already contains `start` is renewed instead.
     pub(super) fn add(&mut self, start: &[u8], end: &Bytes) -> Option<PendingRange> {
-        if *start >= *end || self.containing(start).is_some() {
+        if *start >= *end {
+            return None;
+        }
+        if let Some((_, range)) = self.containing(start) {
+            range.renew();
             return None;
         }
         let start = Bytes::copy_from_slice(start);
@@ -160,6 +168,11 @@ impl IndexedRanges {
                 self.ranges.insert(start, range);
             }
         }
+    }
+
+    #[cfg(test)]
+    pub(super) fn charged_bytes(&self) -> usize {
+        self.charged_bytes
     }
 
     /// Returns the number of ranges and their memory.

@@ -1,6 +1,6 @@
 //! Tests of the index on a model store, in which a test decides when each write becomes visible.
 
-use super::range::{GRACE_WRITES, KEYS_MAX, READS_MAX};
+use super::range::{GRACE_WRITES, KEYS_MAX, LOOKUPS_MAX, PROBES_MAX};
 use super::ranges::BYTES_MAX;
 use super::*;
 use crate::error::Result;
@@ -19,6 +19,7 @@ type Hook<'a> = &'a (dyn Fn() + Sync);
 struct Store {
     index: LiveKeyIndex,
     contents: Mutex<Contents>,
+    point_reads: Mutex<u64>,
 }
 
 #[derive(Clone)]
@@ -154,6 +155,7 @@ impl LimitedScan for ModelScan<'_> {
     }
 
     fn get(&mut self, key: &[u8]) -> Result<Option<Bytes>> {
+        *self.store.point_reads.lock().unwrap() += 1;
         Ok((self.contents.get(key) == Some(&true)).then(Bytes::new))
     }
 
@@ -255,17 +257,51 @@ fn a_range_that_fills_with_live_keys_is_shortened() {
 }
 
 #[test]
-fn a_range_without_deletions_expires() {
+fn an_empty_range_stays_until_a_compaction_removes_its_tombstones() {
     let store = Store::default();
     store.write(0..10, false);
     store.check_latest(0..100);
-    store.write(0..100, true);
-    for _ in 0..READS_MAX / 200 {
-        assert_eq!(store.size().0, 1);
-        store.check_latest(0..100);
+    let view = store.view();
+    for _ in 0..2 * LOOKUPS_MAX {
+        store.check(&view, 0..100, &|| panic!("a scan passes the run again"));
     }
-    store.check_latest(0..100);
+    store.contents.lock().unwrap().clear();
+    // Each check scans twice.
+    (0..=(LOOKUPS_MAX + PROBES_MAX) / 2).for_each(|_| store.check_latest(0..100));
     assert_eq!(store.size().0, 0);
+}
+
+#[test]
+fn a_refilled_directory_returns_to_iteration_despite_deletions() {
+    let store = Store::default();
+    store.write(0..10, false);
+    store.check_latest(0..500);
+    store.write(0..500, true);
+    for number in 0..50 {
+        store.write(number..number + 1, false);
+        store.check_latest(0..500);
+        store.write(number..number + 1, true);
+    }
+    let point_reads = *store.point_reads.lock().unwrap();
+    assert!(
+        (500..2 * LOOKUPS_MAX).contains(&point_reads),
+        "{point_reads}"
+    );
+    assert_eq!(store.size().0, 0);
+}
+
+#[test]
+fn an_overwrite_is_not_charged_as_a_new_key() {
+    let store = Store::default();
+    store.write(0..10, false);
+    store.check_latest(0..10);
+    let charged = || store.index.lock().ranges.charged_bytes();
+    let empty = charged();
+    store.write(0..10, true);
+    let filled = charged();
+    store.write(0..10, true);
+    assert!(filled > empty);
+    assert_eq!(charged(), filled);
 }
 
 #[test]

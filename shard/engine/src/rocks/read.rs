@@ -221,6 +221,8 @@ impl<'a> ScanSource<'a> {
 struct RocksScan<'a> {
     /// Declared, and so dropped, before the snapshot in `source`.
     iterator: DBRawIterator<'a>,
+    /// The options of all point reads, which the first one creates.
+    get_options: Option<ReadOptions>,
     source: ScanSource<'a>,
     copies: Copies,
     /// The bytes until the scan counts as long, and bypasses the cache.
@@ -291,6 +293,7 @@ impl<'a> RocksScan<'a> {
             .map(|it| it.1);
         let scan = Self {
             iterator: source.iterator()?,
+            get_options: None,
             source,
             // Snapshot reads are short-lived (responses and transfers), while pairs read from the engine itself may be
             // retained for a long time.
@@ -318,6 +321,7 @@ impl<'a> RocksScan<'a> {
             return Ok(());
         }
         (self.cached_bytes_left, self.source.fills_cache) = (None, false);
+        self.get_options = None;
         self.iterator = self.source.iterator()?;
         match self.direction {
             Direction::Forward => self.iterator.seek(key),
@@ -369,19 +373,20 @@ impl LimitedScan for RocksScan<'_> {
 
     fn get(&mut self, key: &[u8]) -> Result<Option<Bytes>> {
         let ScanSource { store, space, .. } = self.source;
-        let options = self.source.with_view(ReadOptions::default());
+        let create = || self.source.with_view(ReadOptions::default());
+        let options = self.get_options.get_or_insert_with(create);
         store.owned(
             store
                 .db()
-                .get_pinned_cf_opt(store.family(space)?, key, &options),
+                .get_pinned_cf_opt(store.family(space)?, key, options),
         )
     }
 
     fn first_latest_key(&self, start: &[u8], end: &[u8]) -> Result<Option<Bytes>> {
         let ScanSource { store, space, .. } = self.source;
         let mut options = bounds(start, end);
-        // Later scans do not read these blocks.
-        options.fill_cache(false);
+        // A scan whose view is older than the new range reads the same blocks again.
+        options.fill_cache(self.source.fills_cache);
         let mut iterator = store
             .db()
             .raw_iterator_cf_opt(store.family(space)?, options);

@@ -42,19 +42,26 @@ impl Fixture {
         RocksSnapshot::new(self.store.clone())
     }
 
-    /// Returns the total of skipped entries, steps, seeks and point reads.
-    fn work(&self) -> u64 {
+    /// Returns the total of some counters in RocksDB's statistics.
+    fn total(&self, names: &[&str]) -> u64 {
         let text = self.store.db().property_value("rocksdb.options-statistics");
         let text = text.expect("property").expect("statistics");
-        let count = |name| {
-            let prefix = format!("rocksdb.number.{name} COUNT : ");
+        let count = |name: &&str| {
+            let prefix = format!("rocksdb.{name} COUNT : ");
             let count = text.lines().find_map(|line| line.strip_prefix(&prefix));
             count.expect(name).parse::<u64>().expect("a number")
         };
-        ["iter.skip", "db.next", "db.seek", "keys.read"]
-            .map(count)
-            .iter()
-            .sum()
+        names.iter().map(count).sum()
+    }
+
+    /// Returns the total of skipped entries, steps, seeks and point reads.
+    fn work(&self) -> u64 {
+        self.total(&[
+            "number.iter.skip",
+            "number.db.next",
+            "number.db.seek",
+            "number.keys.read",
+        ])
     }
 
     /// Runs rounds of cycles with a flush after every second round, and checks the mean work of a cycle in each round.
@@ -146,6 +153,22 @@ fn deletions_in_the_middle_of_a_directory_cost_the_same_at_any_age() {
             expected
         );
     });
+}
+
+#[test]
+fn a_second_pass_over_a_new_run_reads_from_the_cache() {
+    let fixture = Fixture::new();
+    (0..10_000).for_each(|name| fixture.write(None, Some(name)));
+    fixture.store.flush(Space::State).expect("flush");
+    let misses = || fixture.total(&["block.cache.data.miss"]);
+    let old = fixture.snapshot();
+    fixture.write(None, Some(0));
+    assert!(list(&fixture.snapshot(), Direction::Forward, 1).is_empty());
+    let (first_misses, work) = (misses(), fixture.work());
+    assert!(first_misses > 1, "{first_misses}");
+    assert!(list(&old, Direction::Forward, 1).is_empty());
+    assert!(fixture.work() - work >= 10_000);
+    assert_eq!(misses(), first_misses);
 }
 
 /// Reverse scans never use the index, so they are the reference.
