@@ -259,6 +259,29 @@ fn a_disk_that_another_program_has_filled_compacts_within_the_reserve() {
 }
 
 #[test]
+fn a_removed_replica_that_a_snapshot_has_kept_in_the_last_level_is_dropped() {
+    let Some(disk) = Disk::mount(4000) else {
+        return;
+    };
+    let engine = disk.open();
+    let (_, versions) = fill(&engine, 900, 128, 1000);
+    let snapshot = engine.snapshot();
+    let mut batch = WriteBatch::new();
+    batch.delete_range(Space::State, keys::prefix_range(2));
+    engine.write(batch).expect("a removal of a replica");
+    // The tombstone joins the replica's tables into one run, which exceeds the room for a step.
+    engine.compact().expect("a defragmentation");
+    disk.leave_free(60);
+    until(&engine, "compactions pause", || {
+        engine.stats().compactions_paused
+    });
+    drop(snapshot);
+    await_free(&disk, &engine, 120);
+    check(&engine, (0..versions).step_by(171), 900);
+    assert_eq!(engine.get(Space::State, &version(1)), Ok(None));
+}
+
+#[test]
 fn memtables_that_do_not_fit_stay_in_memory_until_space_returns() {
     let Some(disk) = Disk::mount(4000) else {
         return;
@@ -278,7 +301,18 @@ fn memtables_that_do_not_fit_stay_in_memory_until_space_returns() {
     remove(&engine, 0..10, 16_000);
     sync(&engine);
     assert_eq!(engine.space(), SpaceState::Low);
-    assert!(engine.stats().deferrals > 0);
+
+    // Sweeps without a flush remove no tombstone, so they admit no further ones.
+    let mut batch = WriteBatch::new();
+    (1_000_000..1_020_000).for_each(|it| batch.delete(Space::State, version(it)));
+    let batch = batch.unlogged().deferrable();
+    engine.write(batch.clone()).expect("the first deletes");
+    // A sweep of either space defers three flushes.
+    let deferrals = engine.stats().deferrals + 12;
+    until(&engine, "sweeps end", || {
+        engine.stats().deferrals > deferrals
+    });
+    assert!(engine.write(batch).is_err_and(|error| error.is_no_space()));
 
     disk.leave_free(400);
     await_free(&disk, &engine, 200);

@@ -8,10 +8,20 @@ pub(super) const LAST_LEVEL: usize = 6;
 /// The size ratio of adjacent levels.
 const LEVEL_RATIO: u64 = 10;
 
-/// Tables that a compaction can only take together: one table of level 0, or neighbours that share a boundary key.
+/// The size and the inclusive bounds of one table.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Table {
+    pub(super) bytes: u64,
+    pub(super) first: Bytes,
+    pub(super) last: Bytes,
+}
+
+/// Tables that a step can only take together: one table of level 0, or neighbours that share a boundary key. A range
+/// tombstone that a snapshot keeps joins all tables of its range in this way.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct TableRun {
     pub(super) names: Vec<String>,
+    pub(super) tables: Vec<Table>,
     pub(super) bytes: u64,
     pub(super) has_tombstones: bool,
     /// The bounds of the keys and the range tombstones, both included.
@@ -29,6 +39,7 @@ impl TableRun {
 
     fn absorb(&mut self, other: &TableRun) {
         self.names.extend_from_slice(&other.names);
+        self.tables.extend_from_slice(&other.tables);
         self.bytes += other.bytes;
         self.has_tombstones |= other.has_tombstones;
         self.first = (&self.first).min(&other.first).clone();
@@ -54,12 +65,14 @@ impl Levels {
         let mut levels = Levels::default();
         for file in files.iter().filter(|it| it.column_family_name == family) {
             let key = |key: &Option<Vec<u8>>| Bytes::from(key.clone().unwrap_or_default());
+            let (bytes, first, last) = (file.size as u64, key(&file.start_key), key(&file.end_key));
             let run = TableRun {
                 names: vec![file.name.clone()],
-                bytes: file.size as u64,
+                bytes,
                 has_tombstones: file.num_deletions > 0,
-                first: key(&file.start_key),
-                last: key(&file.end_key),
+                first: first.clone(),
+                last: last.clone(),
+                tables: vec![Table { bytes, first, last }],
             };
             let runs = &mut levels.0[file.level as usize];
             match runs.last_mut() {
@@ -100,14 +113,22 @@ impl Levels {
         sizes[0] + occupied.filter(is_base).map_or(0, |level| sizes[level])
     }
 
-    /// The smallest input with which RocksDB can compact each run below level 0.
+    /// The smallest input with which RocksDB can compact each table below level 0. Unlike a step, RocksDB's own compactions
+    /// separate the tables that a range tombstone joins.
     pub(super) fn input_bytes(&self) -> impl Iterator<Item = u64> {
         (1..=LAST_LEVEL).flat_map(move |level| {
-            self.0[level].iter().map(move |run| match level {
-                LAST_LEVEL => run.bytes,
-                _ => run.bytes + total_bytes(self.overlapping(level + 1, &run.first, &run.last)),
+            let lower = Vec::from_iter(self.tables(level + 1));
+            self.tables(level).map(move |table| {
+                let from = &lower[lower.partition_point(|it| it.last < table.first)..];
+                let overlapping = from.iter().take_while(|it| it.first <= table.last);
+                table.bytes + overlapping.map(|it| it.bytes).sum::<u64>()
             })
         })
+    }
+
+    fn tables(&self, level: usize) -> impl Iterator<Item = &Table> {
+        let runs = self.0.get(level).into_iter().flatten();
+        runs.flat_map(|run| &run.tables)
     }
 }
 
@@ -129,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn inputs_include_overlapping_tables_and_their_adjoining_neighbours() {
+    fn adjoining_tables_form_one_run_but_separate_inputs() {
         let files = [
             file(0, 1, 1, 9),
             file(0, 2, 0, 9),
@@ -144,8 +165,9 @@ mod tests {
         assert_eq!(levels.0[0][0].names, ["0-0"]);
         assert_eq!(
             Vec::from_iter(levels.input_bytes()),
-            [710, 20, 100, 600, 800]
+            [310, 20, 100, 200, 400, 800]
         );
+        assert_eq!(total_bytes(levels.overlapping(6, &[3], &[3])), 600);
         assert_eq!(levels.below(0, &levels.0[0][0]).0, 5);
         assert_eq!(levels.level0_input_bytes(150), 33);
         assert_eq!(levels.level0_input_bytes(149), 3);

@@ -119,15 +119,15 @@ struct Inputs {
 }
 
 impl Inputs {
-    fn new(families: &[Levels], options: &Options, table_bytes: u64) -> Inputs {
-        let mut largest = Vec::from_iter(families.iter().flat_map(Levels::input_bytes));
+    fn new(log: &Levels, state: &Levels, options: &Options, table_bytes: u64) -> Inputs {
+        let mut largest = Vec::from_iter(log.input_bytes().chain(state.input_bytes()));
         largest.sort_unstable_by(|a, b| b.cmp(a));
         largest.truncate(options.background_jobs.max(1) as usize);
-        let level0 = |levels: &Levels| levels.level0_input_bytes(options.base_level_bytes_max());
         Inputs {
             table_bytes,
             uses: 0,
-            level0_bytes: families.iter().map(level0).sum(),
+            level0_bytes: log.level0_input_bytes(options.log_level_bytes_max())
+                + state.level0_input_bytes(options.level_bytes),
             largest,
         }
     }
@@ -234,10 +234,12 @@ impl RocksStore {
         let growth = table_bytes.abs_diff(inputs.table_bytes);
         let is_ample = 4 * (inputs.needed_bytes(limits) + growth) < room;
         if growth > 0 && (!is_ample || inputs.uses > LISTING_USES_MAX) {
-            let [Ok(log), Ok(state)] = Space::ALL.map(|space| self.levels(space)) else {
+            let Ok(files) = self.db().live_files() else {
                 return false;
             };
-            *inputs = Inputs::new(&[log, state], &self.governor.options, table_bytes);
+            let levels = |space| Levels::new(&files, Self::family_name(space));
+            let (log, state) = (levels(Space::Log), levels(Space::State));
+            *inputs = Inputs::new(&log, &state, &self.governor.options, table_bytes);
         }
         inputs.needed_bytes(limits) < room
     }
@@ -273,6 +275,7 @@ impl RocksStore {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::rocks::levels::{LAST_LEVEL, TableRun};
 
     /// The limits of a memtable, of all memtables, of the WAL and of a compaction, in MiB.
     fn limits_mib(free: u64, unflushed: u64) -> [u64; 4] {
@@ -287,6 +290,27 @@ mod tests {
         assert_eq!(limits_mib(600, 0), [32, 64, 128, 32]);
         assert_eq!(limits_mib(300, 0), [8, 16, 32, 16]);
         assert_eq!(limits_mib(60, 0), [2, 4, 8, 16]);
+    }
+
+    #[test]
+    fn memtables_within_their_limit_fit_until_the_disk_is_full() {
+        let room = |free| Balance::of_mib(free, 0).flush_room_bytes();
+        for free in 16..2000 {
+            let [_, memtables, ..] = limits_mib(free, 0);
+            assert!(room(free) >= (2 * memtables) << 20, "{free}");
+        }
+        assert!((0..2000).map(room).is_sorted());
+    }
+
+    #[test]
+    fn each_family_has_its_own_base_level() {
+        let mut levels = Levels::default();
+        levels.0[LAST_LEVEL].push(TableRun {
+            bytes: 100 << 20,
+            ..TableRun::default()
+        });
+        let inputs = Inputs::new(&levels, &levels, &Options::default(), 0);
+        assert_eq!(inputs.level0_bytes, 100 << 20);
     }
 
     #[test]

@@ -90,8 +90,8 @@ impl Options {
         }
     }
 
-    /// The largest target size of the base level in either column family.
-    pub(super) fn base_level_bytes_max(&self) -> u64 {
+    /// The largest target size of the log's base level.
+    pub(super) fn log_level_bytes_max(&self) -> u64 {
         LOG_FACTOR_MAX * self.level_bytes
     }
 

@@ -53,14 +53,12 @@ impl Balance {
         (self.headroom_bytes() / 2).max(reserve / 4 * quarters)
     }
 
-    /// The largest flush that fits. Only a tiny one may use the space that keeps deletes working.
+    /// The largest flush that fits. Only a small one, of twice the memtables' lowest limit, may use the space that keeps
+    /// deletes working, because deletes free nothing without a flush.
     pub(super) fn flush_room_bytes(&self) -> u64 {
         let (free, quarter) = (self.free_bytes, self.reserve_bytes / 4);
-        if free < quarter {
-            return free / 2;
-        }
         let kept = (quarter + quarter / 4).max(free / 8);
-        free.saturating_sub(kept).max(free / 16)
+        free.saturating_sub(kept).max(free.min(quarter) / 2)
     }
 
     /// The space for an incoming snapshot. It includes a part of the reserve, because the snapshot may replace a larger state.
@@ -305,7 +303,7 @@ mod tests {
             ((1104, 0), (false, false), [512, 966, 1072]),
             ((64, 0), (false, false), [48, 44, 32]),
             ((100, 40), (true, false), [45, 80, 28]),
-            ((20, 42), (true, false), [0, 1, 0]),
+            ((20, 42), (true, false), [0, 8, 0]),
             ((32, 0), (true, false), [24, 12, 8]),
             ((12, 0), (true, true), [3, 6, 0]),
         ];

@@ -13,7 +13,7 @@ use super::steps::{POLL_EVERY, POLLS_MAX, WaitFn};
 use crate::Space;
 use crate::error::{Error, Result};
 use crate::keys;
-use crate::rocks::levels::{LAST_LEVEL, Levels, TableRun, total_bytes};
+use crate::rocks::levels::{LAST_LEVEL, Levels, Table, TableRun, total_bytes};
 use crate::rocks::store::RocksStore;
 use bytes::Bytes;
 use rocksdb::{ReadOptions, properties};
@@ -271,9 +271,9 @@ impl<'a> Descent<'a> {
         let (target, lower) = levels.below(level, &upper);
         let mut needed_bytes = upper.bytes + total_bytes(lower);
         if needed_bytes > room && level > 0 && runs.len() == 1 {
-            let is_covered = |run: &&TableRun| self.is_covered(levels, (level, &upper), run);
-            let covered = lower.iter().filter(is_covered);
-            needed_bytes -= covered.map(|run| run.bytes).sum::<u64>();
+            let tables = runs.iter().chain(lower).flat_map(|run| &run.tables);
+            let covered = tables.filter(|it| self.is_covered(levels, &upper, target, it));
+            needed_bytes -= covered.map(|table| table.bytes).sum::<u64>();
         }
         (needed_bytes <= room).then(|| Step {
             needed_bytes,
@@ -330,26 +330,21 @@ impl<'a> Descent<'a> {
         })
     }
 
-    /// Whether a merge with `upper` certainly drops `lower`. RocksDB does not list range tombstones, so the proof is indirect:
-    /// no key of `lower` is visible, no table above `upper` can be the cause, and no snapshot is older than the deletion.
-    fn is_covered(
-        &self,
-        levels: &Levels,
-        (level, upper): (usize, &TableRun),
-        lower: &TableRun,
-    ) -> bool {
+    /// Whether the merge of `upper` into level `target` certainly drops one of its input tables. RocksDB does not list range
+    /// tombstones, so the proof is indirect: no key of the table is visible, only the merge's inputs can be the cause, and no
+    /// snapshot is older than the deletion.
+    fn is_covered(&self, levels: &Levels, upper: &TableRun, target: usize, table: &Table) -> bool {
         let (Some((snapshot, sequence)), Ok(family)) =
             (&self.flushed, self.store.family(self.space))
         else {
             return false;
         };
-        let (first, last) = (&lower.first[..], &lower.last[..]);
+        let (first, last) = (&table.first[..], &table.last[..]);
         let is_cause =
             |run: &TableRun| self.level0.contains(&run.names[0]) && run.overlaps(first, last);
-        if first < &upper.first[..]
-            || last > &upper.last[..]
-            || levels.0[0].iter().any(is_cause)
-            || (1..level).any(|it| !levels.overlapping(it, first, last).is_empty())
+        let mut above = (1..target).flat_map(|it| levels.overlapping(it, first, last));
+        if levels.0[0].iter().any(is_cause)
+            || above.any(|run| run.names[0] != upper.names[0])
             || self.store.oldest_snapshot() < *sequence
         {
             return false;

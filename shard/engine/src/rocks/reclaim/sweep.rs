@@ -40,6 +40,8 @@ pub(super) struct Sweeper {
 struct Sweep {
     rest: KeySpan,
     started: Duration,
+    /// Whether the tombstones in the memtables have reached a table, without which the sweep cannot remove them.
+    is_flushed: bool,
     is_complete: bool,
 }
 
@@ -126,25 +128,28 @@ impl Sweeper {
 
     fn start(&mut self, store: &RocksStore, now: Duration) -> Result<()> {
         // Only a flush of both spaces deletes the WAL.
+        let mut is_flushed = false;
         for space in Space::ALL {
-            store.flush_if_it_fits(space)?;
+            is_flushed |= store.flush_if_it_fits(space)? && space == self.space;
         }
         self.dead_bytes = 0;
         self.running = Some(Sweep {
             rest: KeySpan::all(),
             started: now,
+            is_flushed,
             is_complete: true,
         });
         Ok(())
     }
 
     fn finish(&mut self, store: &RocksStore, now: Duration, is_complete: bool) {
-        let started = self.running.take().map_or(now, |sweep| sweep.started);
+        let sweep = self.running.take();
+        let (started, is_flushed) = sweep.map_or((now, false), |it| (it.started, it.is_flushed));
         let factor = if store.is_low() { 0 } else { PAUSE_FACTOR };
         let pause_min = if is_complete { PAUSE_MIN } else { RETRY_AFTER };
         self.not_before = now + pause_min.max(factor * (now - started));
         self.observe(u64::from(!is_complete));
-        if self.space == Space::State {
+        if self.space == Space::State && is_flushed {
             store.account.record_sweep();
         }
     }
