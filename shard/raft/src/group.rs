@@ -278,18 +278,36 @@ impl Group {
 
     /// Purges the log down to about `log_bytes_kept` if it exceeds `log_bytes_max`. While disk space allows, the
     /// entries after a snapshot in transfer are retained, up to [`NEEDED_FACTOR`] times the limit or the size of the
-    /// snapshot. Low disk space shrinks both limits, because no compaction of history frees the logs.
+    /// snapshot. Low disk space shrinks both limits, because no compaction of history frees the logs. Within the normal
+    /// limit, a disk that is not full keeps the entries that a voter lacks, because that voter may have no room for a snapshot.
     pub(crate) async fn trim_log(&self, log_bytes_max: u64, log_bytes_kept: u64) {
-        let is_low = self.view.engine().space() != SpaceState::Ok;
+        let space = self.view.engine().space();
+        let is_low = space != SpaceState::Ok;
         let divisor = if is_low { LOW_SPACE_DIVISOR } else { 1 };
         let (bytes, cut) = self.log.purgeable(log_bytes_kept / divisor);
         let is_due = bytes > log_bytes_max / divisor && !self.log.stop.has_stopped();
         let Some(cut) = cut.filter(|_| is_due) else {
             return;
         };
+        let cut = match space == SpaceState::Low && bytes <= log_bytes_max {
+            true => self.cut_for_voters(cut),
+            false => cut,
+        };
         let needed_bytes_max = (NEEDED_FACTOR * log_bytes_max).max(self.log.needed.sent_bytes());
         let is_urgent = is_low || bytes > needed_bytes_max;
         self.purge_log(cut, is_urgent).await;
+    }
+
+    /// Lowers a purge point to the entries that the voters have, if this replica is the leader.
+    fn cut_for_voters(&self, cut: u64) -> u64 {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let Some(replication) = &metrics.replication else {
+            return cut;
+        };
+        let voters = metrics.membership_config.membership().voter_ids();
+        let matched = voters.filter_map(|voter| Some(replication.get(&voter)?.as_ref()?.index));
+        lowest_reachable(cut, metrics.purged.map_or(0, |id| id.index), matched)
     }
 
     /// Takes a step toward purging the entries before an applied one, whatever the size of the log. Returns whether the
@@ -378,6 +396,23 @@ fn failure(error: ClientWriteError<TypeConfig>, meters: &metrics::GroupMeters) -
         // Only a membership change gets these.
         ClientWriteError::ChangeMembershipError(_) | ClientWriteError::PreconditionFailed(_) => {
             ProposeError::Stopped("it rejected a command as a membership change".to_owned())
+        }
+    }
+}
+
+/// Returns the lowest of `cut` and the match indexes. A replica behind the purged entries needs a snapshot in any case.
+fn lowest_reachable(cut: u64, purged: u64, matched: impl Iterator<Item = u64>) -> u64 {
+    matched.filter(|index| *index >= purged).fold(cut, u64::min)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::lowest_reachable;
+
+    #[test]
+    fn a_low_disk_keeps_entries_only_for_voters_that_the_log_can_reach() {
+        for (lagging, cut) in [(95, 90), (40, 40), (20, 20), (19, 90)] {
+            assert_eq!(lowest_reachable(90, 20, [100, lagging].into_iter()), cut);
         }
     }
 }

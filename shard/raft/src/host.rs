@@ -241,6 +241,7 @@ impl Host {
             heartbeat_timeout: self.options.contact_timeout(),
             snapshot_chunk_bytes: self.options.snapshot_chunk_bytes,
             snapshot_rate: self.snapshot_rate.clone(),
+            state_size: Arc::default(),
             log: log.clone(),
             acked: acked.clone(),
             space: space.clone(),

@@ -13,6 +13,7 @@ mod send;
 mod snapshot_in;
 mod snapshot_out;
 mod snapshot_pace;
+mod snapshot_size;
 #[cfg(test)]
 mod snapshot_tests;
 

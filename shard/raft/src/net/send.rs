@@ -46,6 +46,7 @@ pub(crate) struct DialerFactory {
     pub(crate) heartbeat_timeout: Duration,
     pub(crate) snapshot_chunk_bytes: usize,
     pub(crate) snapshot_rate: Arc<super::RateLimit>,
+    pub(crate) state_size: Arc<super::snapshot_size::StateSize>,
     pub(crate) log: Arc<Log>,
     pub(crate) acked: Arc<Acked>,
     pub(crate) space: Arc<SpaceReports>,

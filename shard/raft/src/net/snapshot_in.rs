@@ -97,6 +97,9 @@ impl Staging {
         let (needed, room, fits) = if chunk.sequence == 0 {
             let room = self.engine.stats().bulk_room_bytes.unwrap_or(u64::MAX);
             let needed = chunk.state_bytes.max(chunk_bytes);
+            if let Some(staged) = &self.staged {
+                staged.refusals.record(chunk.to.group, needed, room);
+            }
             let staged = self.staged.as_mut();
             (needed, room, staged.is_none_or(|it| it.claim(needed, room)))
         } else if self.bytes + chunk_bytes > self.check_at_bytes {

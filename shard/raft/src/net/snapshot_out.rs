@@ -130,14 +130,36 @@ async fn announce_and_send(
     if !lacks_room(&sent) {
         return sent;
     }
-    let (mut scan, mut measured) = (reader(0), 0);
-    while let Some((chunk, rest)) = scan.read().await? {
-        (scan, measured) = (rest, measured + chunk.encoded_len() as u64);
-        if measured >= estimate {
-            return sent;
-        }
+    let measured = measure(dialer, reader(0), estimate).await?;
+    if measured >= estimate {
+        return sent;
     }
     send_chunks(dialer, reader(measured), sending, lane).await
+}
+
+/// Returns the size of the state, or `u64::MAX` if it reaches the estimate. The scan shares the rate limit of transfers, and
+/// a recent result replaces it.
+async fn measure(
+    dialer: &Dialer,
+    mut scan: ChunkReader,
+    estimate: u64,
+) -> Result<u64, SnapshotSendError> {
+    let factory = &dialer.factory;
+    if let Some(bytes) = factory.state_size.get(estimate) {
+        return Ok(bytes);
+    }
+    let (started, mut bytes) = (Instant::now(), 0);
+    while let Some((chunk, rest)) = scan.read().await? {
+        let chunk_bytes = chunk.encoded_len();
+        factory.snapshot_rate.admit(chunk_bytes).await;
+        (scan, bytes) = (rest, bytes + chunk_bytes as u64);
+        if bytes >= estimate {
+            bytes = u64::MAX;
+            break;
+        }
+    }
+    factory.state_size.record(bytes, estimate, started);
+    Ok(bytes)
 }
 
 async fn send_chunks(

@@ -1,0 +1,64 @@
+//! The measured size of a group's state. It spares the leader a scan for each retry of a refused snapshot.
+
+use std::sync::MutexGuard;
+
+use caucus_sync::Mutex;
+use tokio::time::Instant;
+
+/// A measurement serves for this multiple of its duration.
+const LIFETIME_FACTOR: u32 = 10;
+/// A measurement expires early once the engine's estimate has changed by this fraction.
+const CHANGE_DIVISOR: u64 = 8;
+
+/// The latest measurement.
+#[derive(Default)]
+pub(crate) struct StateSize(Mutex<Option<Measurement>>);
+
+#[derive(Clone, Copy)]
+struct Measurement {
+    bytes: u64,
+    estimate: u64,
+    expires_at: Instant,
+}
+
+impl StateSize {
+    fn lock(&self) -> MutexGuard<'_, Option<Measurement>> {
+        self.0.lock().expect("the mutex is not poisoned")
+    }
+
+    /// Returns the measured size, if it is still valid for the present estimate.
+    pub(super) fn get(&self, estimate: u64) -> Option<u64> {
+        let latest = (*self.lock())?;
+        let is_similar = latest.estimate.abs_diff(estimate) <= latest.estimate / CHANGE_DIVISOR;
+        (is_similar && Instant::now() < latest.expires_at).then_some(latest.bytes)
+    }
+
+    /// Records the result of a scan that has just ended.
+    pub(super) fn record(&self, bytes: u64, estimate: u64, started: Instant) {
+        *self.lock() = Some(Measurement {
+            bytes,
+            estimate,
+            expires_at: Instant::now() + LIFETIME_FACTOR * started.elapsed(),
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+    use tokio::time::advance;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_measurement_serves_until_it_expires_or_the_estimate_changes() {
+        let (size, started) = (StateSize::default(), Instant::now());
+        assert_eq!(size.get(800), None);
+        advance(Duration::from_secs(30)).await;
+        size.record(300, 800, started);
+        advance(Duration::from_secs(299)).await;
+        let found = [699, 700, 900, 901].map(|estimate| size.get(estimate));
+        assert_eq!(found, [None, Some(300), Some(300), None]);
+        advance(Duration::from_secs(1)).await;
+        assert_eq!(size.get(800), None);
+    }
+}
