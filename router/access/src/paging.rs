@@ -18,24 +18,48 @@ impl Frontend {
         Ok(self.pin(self.granted(deadline).await?))
     }
 
+    /// Runs a read that has sent nothing to its client. If its pin is broken, the read restarts at the latest revision,
+    /// until the deadline.
+    pub async fn read_pinned<T, F>(
+        &self,
+        mut pin: HistoryPin,
+        deadline: Instant,
+        read: impl Fn(HistoryPin) -> F,
+    ) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        loop {
+            match read(pin).await {
+                Err(error) if matches!(error.reason, Reason::Compacted { .. }) => {}
+                result => return result,
+            }
+            pin = self.pin_latest(deadline).await?;
+        }
+    }
+
     /// Reads the first page of a listing. If the listing's pin is broken, the listing moves to the latest revision.
     pub async fn list_first(
         &self,
         listing: &mut Listing,
         deadline: Instant,
     ) -> Result<Page, Error> {
-        loop {
-            match self.list(listing, Revision(0), deadline).await {
-                Err(Error {
-                    reason: Reason::Compacted { .. },
-                    ..
-                }) if listing.pin.is_some() => {
-                    listing.read_at(self.pin_latest(deadline).await?);
-                    listing.near = false;
-                }
-                page => return page,
-            }
-        }
+        let Some(pin) = listing.pin.clone() else {
+            return self.list(listing, Revision(0), deadline).await;
+        };
+        let original = &*listing;
+        let read = move |pin: HistoryPin| async move {
+            let mut attempt = original.clone();
+            // The nearby replicas may not have a later revision.
+            attempt.near &= attempt.revision == Some(pin.revision());
+            attempt.read_at(pin);
+            let page = self.list(&attempt, Revision(0), deadline).await;
+            page.map(|page| (page, attempt))
+        };
+        // The box keeps this future out of the memory of listings without a pin.
+        let (page, attempt) = Box::pin(self.read_pinned(pin, deadline, read)).await?;
+        *listing = attempt;
+        Ok(page)
     }
 
     /// Visits the items of all pages of a listing at one revision, and returns that revision.

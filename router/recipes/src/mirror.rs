@@ -50,16 +50,16 @@ pub(crate) async fn scan_prefix(
     scan_prefix_at(frontend, prefix, revision, deadline, visit).await
 }
 
-/// Like [`scan_prefix`], at a revision that this node has chosen.
+/// Like [`scan_prefix`], at a revision that this node has chosen, or at a later one if the first page is compacted.
 pub(crate) async fn scan_prefix_at(
     frontend: &Frontend,
     prefix: &Bytes,
     revision: Revision,
     deadline: Instant,
-    visit: impl FnMut(Item),
+    mut visit: impl FnMut(Item),
 ) -> Result<Revision, Error> {
     let (start, end) = prefix_range(prefix);
-    let listing = Listing {
+    let mut listing = Listing {
         start,
         end,
         limit: PAGE_KEYS_MAX,
@@ -67,6 +67,12 @@ pub(crate) async fn scan_prefix_at(
         pin: Some(frontend.pin(revision)),
         ..Listing::default()
     };
+    let first = frontend.list_first(&mut listing, deadline).await?;
+    first.items.into_iter().for_each(&mut visit);
+    let Some(next) = first.next else {
+        return Ok(first.revision);
+    };
+    listing.start = next;
     frontend.scan(listing, deadline, visit).await
 }
 

@@ -49,10 +49,10 @@ impl<F: Fn(RequestBody) -> Option<ReplyBody> + Send + Sync + 'static> Groups for
     fn progress(&self, _: SessionProgress) {}
 }
 
-/// An oracle at revision 5 that calls a function for each request.
+/// An oracle whose last granted revision comes from a function.
 struct CallbackOracle<F>(F);
 
-impl<F: Fn() + Send + Sync + 'static> LocalPlacement for CallbackOracle<F> {
+impl<F: Fn() -> u64 + Send + Sync + 'static> LocalPlacement for CallbackOracle<F> {
     fn backing(&self) -> Option<Backing> {
         None
     }
@@ -69,9 +69,8 @@ impl<F: Fn() + Send + Sync + 'static> LocalPlacement for CallbackOracle<F> {
         &self,
         _: &placement::Request,
     ) -> Option<BoxFuture<'static, placement::Response>> {
-        (self.0)();
         let last = LastGrantedRevision {
-            revision: 5,
+            revision: (self.0)(),
             ..LastGrantedRevision::default()
         };
         Some(Box::pin(std::future::ready(placement::Response {
@@ -81,16 +80,27 @@ impl<F: Fn() + Send + Sync + 'static> LocalPlacement for CallbackOracle<F> {
     }
 }
 
+/// Returns a router whose oracle stays at revision 5.
 pub(crate) fn router(
     groups: Arc<dyn Groups>,
     on_oracle_request: impl Fn() + Send + Sync + 'static,
+) -> Router {
+    router_with_oracle(groups, move || {
+        on_oracle_request();
+        5
+    })
+}
+
+pub(crate) fn router_with_oracle(
+    groups: Arc<dyn Groups>,
+    last_granted: impl Fn() -> u64 + Send + Sync + 'static,
 ) -> Router {
     let hello = Hello::new("test", 0);
     let peers = Peers::new(Arc::new(TcpNet::default()), hello, PeersOptions::default());
     let local = Some((NodeId(1), groups));
     let links = NodeLinks::new(peers.clone(), LinksOptions::default(), 42, local);
     let placement = PlacementClient::new(peers, Vec::new());
-    placement.set_local(CallbackOracle(on_oracle_request));
+    placement.set_local(CallbackOracle(last_granted));
     let maps = Maps::default();
     maps.publish(map(1));
     Router::new(RouterOptions::default(), links, placement, maps)

@@ -5,6 +5,7 @@ mod admission;
 mod assembly;
 mod barrier_memory;
 mod batches;
+mod broken_pins;
 mod browsers;
 mod cancellations;
 mod compactions;

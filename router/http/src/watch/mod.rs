@@ -118,6 +118,8 @@ struct HttpWatch {
     request: HttpWatchRequest,
     /// The number of keys that the snapshot has sent.
     sent: u64,
+    /// Whether the snapshot has read no page yet, and can therefore still move to a later revision.
+    is_first_page: bool,
     /// The revision up to which all changes are written, once the watch can be resumed.
     position: Option<u64>,
     timer: ProgressTimer,
@@ -136,6 +138,7 @@ impl HttpWatch {
             frontend: frontend.clone(),
             watches,
             sent: 0,
+            is_first_page: true,
             position: None,
             timer: ProgressTimer::new(tick),
             notifications,
@@ -149,7 +152,7 @@ impl HttpWatch {
     }
 
     /// Opens the watch, or chooses the revision of the initial snapshot. Returns the revision after which changes are
-    /// delivered.
+    /// delivered, unless a broken pin moves the snapshot to a later revision.
     async fn open(&mut self, deadline: Instant) -> Result<Revision, Error> {
         let HttpWatchRequest { spec, initial, .. } = &mut self.request;
         if let Some(listing) = initial {
@@ -157,7 +160,6 @@ impl HttpWatch {
             self.frontend.check_watch(spec, deadline).await?;
             let revision = self.frontend.granted(deadline).await?;
             listing.read_at(self.frontend.pin(revision));
-            spec.from = Some(Revision(revision.0 + 1));
             return Ok(revision);
         }
         if let Some(from) = spec.from {
@@ -171,10 +173,14 @@ impl HttpWatch {
 
     /// Writes one page of the initial snapshot, and opens the watch after the last page.
     async fn state(&mut self, mut listing: Listing, frames: &mut Frames) -> Result<(), Error> {
-        let HttpWatchRequest { spec, filter, .. } = &self.request;
         let deadline = Instant::now() + self.request.timeout;
         listing.limit = PAGE_KEYS_MAX;
-        let page = self.frontend.list(&listing, Revision(0), deadline).await?;
+        let page = match std::mem::take(&mut self.is_first_page) {
+            true => self.frontend.list_first(&mut listing, deadline).await?,
+            false => self.frontend.list(&listing, Revision(0), deadline).await?,
+        };
+        self.request.spec.from = Some(Revision(page.revision.0 + 1));
+        let HttpWatchRequest { spec, filter, .. } = &self.request;
         if has_leased_key(&page.items) {
             self.frontend.check_current(deadline).await?;
         }

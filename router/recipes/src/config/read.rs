@@ -8,7 +8,7 @@ use caucus_api::limits::PAGE_KEYS_MAX;
 use caucus_api::shard::{RangeRead, Record, Span};
 use caucus_api::txn::{TxnBuilder, below};
 use caucus_ring::Revision;
-use caucus_router::{HistoryPin, Listing, Reason};
+use caucus_router::{HistoryPin, Listing};
 use prost::Message;
 use tokio::time::Instant;
 
@@ -268,21 +268,22 @@ pub async fn effective(
     layers: &[Path],
     deadline: Instant,
 ) -> Result<(BTreeMap<String, ConfigEntry>, Revision), Error> {
-    loop {
-        match merge_layers(frontend, layers, deadline).await {
-            // The pin is broken, so the merge restarts at the latest revision.
-            Err(Error::Store(error)) if matches!(error.reason, Reason::Compacted { .. }) => {}
-            merged => return merged,
-        }
-    }
+    let pin = frontend.pin_latest(deadline).await?;
+    let merge = move |pin: HistoryPin| merge_layers(frontend, layers, pin, deadline);
+    let merged = frontend.read_pinned(pin, deadline, merge).await?;
+    merged.ok_or(Error::TooLarge {
+        entries: EFFECTIVE_MAX,
+        bytes: EFFECTIVE_BYTES_MAX,
+    })
 }
 
+/// Returns `None` if the result exceeds its limits.
 async fn merge_layers(
     frontend: &Frontend,
     layers: &[Path],
+    pin: HistoryPin,
     deadline: Instant,
-) -> Result<(BTreeMap<String, ConfigEntry>, Revision), Error> {
-    let pin = frontend.pin_latest(deadline).await?;
+) -> Result<Option<(BTreeMap<String, ConfigEntry>, Revision)>, caucus_router::Error> {
     let revision = pin.revision();
     let mut merged: BTreeMap<String, ConfigEntry> = BTreeMap::new();
     let mut bytes = 0;
@@ -306,15 +307,12 @@ async fn merge_layers(
                 }
             }
             if merged.len() > EFFECTIVE_MAX || bytes > EFFECTIVE_BYTES_MAX {
-                return Err(Error::TooLarge {
-                    entries: EFFECTIVE_MAX,
-                    bytes: EFFECTIVE_BYTES_MAX,
-                });
+                return Ok(None);
             }
             if !listed.more {
                 break;
             }
         }
     }
-    Ok((merged, revision))
+    Ok(Some((merged, revision)))
 }

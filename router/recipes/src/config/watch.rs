@@ -7,6 +7,7 @@ use bytes::Bytes;
 use caucus_access::{Frontend, ProgressTimer};
 use caucus_api::shard::Record;
 use caucus_ring::Revision;
+use caucus_router::HistoryPin;
 use tokio::time::Instant;
 
 use super::KIND;
@@ -37,7 +38,7 @@ pub struct ConfigWatch {
     /// The revision of the start, the snapshot or the last returned publication.
     revision: Revision,
     /// Keeps the revision of a snapshot readable between its pages.
-    pin: Option<caucus_router::HistoryPin>,
+    pin: Option<HistoryPin>,
 }
 
 impl ConfigWatch {
@@ -77,21 +78,12 @@ impl ConfigWatch {
         let (path, at) = (&self.path, self.revision.0);
         let revisions = at..=if after.is_some() { at } else { u64::MAX };
         let load = |frontend: Frontend, revision: Revision| async move {
-            let listed = list_with_cost(
-                &frontend,
-                path,
-                after,
-                PAGE_VALUES_MAX,
-                (Some(revision), Some(frontend.pin(revision))),
-                deadline,
-            );
-            let (listed, cost) = listed.await?;
-            let value = Arc::new(Listed { revision, ..listed });
-            Ok(SharedRead {
-                value,
-                revision,
-                cost,
-            })
+            let (frontend, pin) = (&frontend, frontend.pin(revision));
+            let read = move |pin: HistoryPin| read_page(frontend, path, after, pin, deadline);
+            match after {
+                None => frontend.read_pinned(pin, deadline, read).await,
+                Some(_) => read(pin).await,
+            }
         };
         let listed: Arc<Listed> = self
             .work
@@ -145,6 +137,24 @@ impl ConfigWatch {
             }
         }
     }
+}
+
+async fn read_page(
+    frontend: &Frontend,
+    path: &Path,
+    after: Option<&Path>,
+    pin: HistoryPin,
+    deadline: Instant,
+) -> Result<SharedRead<Listed>, caucus_router::Error> {
+    let revision = pin.revision();
+    let at = (Some(revision), Some(pin));
+    let listed = list_with_cost(frontend, path, after, PAGE_VALUES_MAX, at, deadline);
+    let (listed, cost) = listed.await?;
+    Ok(SharedRead {
+        value: Arc::new(Listed { revision, ..listed }),
+        revision,
+        cost,
+    })
 }
 
 fn cursor(after: Option<&Path>) -> Bytes {

@@ -71,6 +71,7 @@ pub struct RegistryScan<'a> {
     revision: Revision,
     /// The request for the next page, if there is one.
     listing: Option<Listing>,
+    is_first_page: bool,
 }
 
 impl<'a> RegistryScan<'a> {
@@ -108,10 +109,11 @@ impl<'a> RegistryScan<'a> {
             frontend,
             revision,
             listing: Some(listing),
+            is_first_page: true,
         }
     }
 
-    /// Returns the revision of the snapshot.
+    /// Returns the revision of the snapshot, which is final after the first page.
     pub fn revision(&self) -> Revision {
         self.revision
     }
@@ -121,7 +123,11 @@ impl<'a> RegistryScan<'a> {
         let Some(listing) = &mut self.listing else {
             return Ok(None);
         };
-        let page = self.frontend.list(listing, Revision(0), deadline).await?;
+        let page = match self.is_first_page {
+            true => self.frontend.list_first(listing, deadline).await?,
+            false => self.frontend.list(listing, Revision(0), deadline).await?,
+        };
+        (self.revision, self.is_first_page) = (page.revision, false);
         match page.next {
             Some(next) => listing.start = next,
             None => self.listing = None,

@@ -105,7 +105,7 @@ impl TopicView {
         deadline: Instant,
     ) -> Result<Vec<StoredMessage>, Error> {
         let end = self.next.min(offset.saturating_add(count as u64));
-        let listing = self.listing(topic, offset..end, PAGE);
+        let listing = self.listing(frontend, topic, offset..end, PAGE);
         let mut items = frontend.list(&listing, Revision(0), deadline).await?.items;
         if items.first().is_none_or(|item| item.key != listing.start)
             && let Some(earlier) = self.batch_before(frontend, topic, offset, deadline).await?
@@ -115,7 +115,7 @@ impl TopicView {
         let mut messages = self.decode(topic, &items, offset)?;
         if messages.is_empty() && end < self.next {
             // A direct or interrupted deletion has left a hole.
-            let listing = self.listing(topic, end..self.next, 1);
+            let listing = self.listing(frontend, topic, end..self.next, 1);
             let page = frontend.list(&listing, Revision(0), deadline).await?;
             messages = self.decode(topic, &page.items, offset)?;
         }
@@ -136,13 +136,13 @@ impl TopicView {
         search_starts.push(offset.saturating_sub(MESSAGES_MAX as u64));
         search_starts.dedup();
         for from in search_starts.into_iter().filter(|from| *from < offset) {
-            let mut keys = self.listing(topic, from..offset, MESSAGES_MAX);
+            let mut keys = self.listing(frontend, topic, from..offset, MESSAGES_MAX);
             keys.keys_only = true;
             let mut start: Option<u64> = None;
             let visit = |item: Item| start = offset_of(topic, &item.key).or(start);
             frontend.scan(keys, deadline, visit).await?;
             if let Some(start) = start {
-                let listing = self.listing(topic, start..offset, 1);
+                let listing = self.listing(frontend, topic, start..offset, 1);
                 let mut page = frontend.list(&listing, Revision(0), deadline).await?;
                 return Ok(page.items.pop());
             }
@@ -150,12 +150,20 @@ impl TopicView {
         Ok(None)
     }
 
-    fn listing(&self, topic: &str, offsets: Range<u64>, limit: usize) -> Listing {
+    /// Returns a pinned listing at the revision of this view. After a broken pin, the caller must read a new view.
+    fn listing(
+        &self,
+        frontend: &Frontend,
+        topic: &str,
+        offsets: Range<u64>,
+        limit: usize,
+    ) -> Listing {
         Listing {
             start: messages_at(topic, offsets.start),
             end: messages_at(topic, offsets.end),
             limit,
             revision: Some(self.revision),
+            pin: Some(frontend.pin(self.revision)),
             ..Listing::default()
         }
     }
