@@ -242,6 +242,7 @@ fn simulated_seeds_restart_replicas_after_failed_writes() {
 fn simulated_seeds_pass_with_overlaps() {
     let (holds, output) = sim(&["--overlaps", "--from", FIRST, "--seeds", "20"]);
     assert!(holds && output.contains("interrupted-purge"), "{output}");
+    assert!(output.contains("retention-past-pins"), "{output}");
 }
 
 #[test]

@@ -1,6 +1,8 @@
 //! The scenario of overlaps that random faults miss, because they need an idle watch or a large move. It uses the cluster
 //! of the fairness phase without a load.
 
+mod retention;
+
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -37,6 +39,8 @@ const RESPONSE_DELAY_MAX: u64 = 1200;
 /// The number of keys in a large directory, which one log entry cannot delete.
 const LARGE_KEYS: usize = 2100;
 const TXN_KEYS: usize = 300;
+/// One in this many seeds runs the steps of [`retention`] instead, which vary little and wait for a long time.
+const SEEDS_PER_RETENTION_RUN: u64 = 10;
 const WATCHED: &str = "/watched/";
 const UNWATCHED: &str = "/unwatched/";
 
@@ -55,9 +59,13 @@ pub(crate) fn simulate_overlaps(seed: u64, trace: Trace) -> SimWorld {
     (plan.step, plan.sync_max) = (STEP, STEP);
     plan.link_conditions.delay_min = STEP;
     plan.link_conditions.delay_max = random.u64(STEP..=2 * STEP);
+    let is_retention_run = seed.is_multiple_of(SEEDS_PER_RETENTION_RUN);
+    if is_retention_run {
+        plan.tuning.shard.move_bytes_per_second = retention::MOVE_BYTES_PER_SECOND;
+    }
     let world = boot(plan, SteadyLoad::Committing, trace);
     let mut run = OverlapRun { world, random };
-    let result = run.play();
+    let result = run.play(is_retention_run);
     look(&mut run.world);
     match result {
         Ok(()) => judge::converge(&mut run.world),
@@ -68,8 +76,11 @@ pub(crate) fn simulate_overlaps(seed: u64, trace: Trace) -> SimWorld {
 }
 
 impl OverlapRun {
-    fn play(&mut self) -> OverlapResult {
+    fn play(&mut self, is_retention_run: bool) -> OverlapResult {
         self.until("the start", |world| world.hosts.iter().all(is_ready))?;
+        if is_retention_run {
+            return self.overtake_pinned_work();
+        }
         let watch = self.watch()?;
         for round in 0..self.random.u8(2..=4) {
             self.change_under_idle_watch(&watch, round)?;
