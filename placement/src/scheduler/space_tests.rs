@@ -1,7 +1,7 @@
 //! Tests that no copy starts unless it fits.
 
 use caucus_api::placement::{DiskReport, NodeStatus};
-use caucus_ring::{GroupId, NodeId, Ring, Vnode};
+use caucus_ring::{NodeId, Ring, Vnode};
 
 use super::policy::Condition;
 use super::tests::{healthy, vnode_move};

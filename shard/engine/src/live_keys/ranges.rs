@@ -12,7 +12,7 @@ use std::ops::Range;
 pub(super) const BYTES_MAX: usize = 8 << 20;
 
 /// The next step of a scan.
-pub(super) enum Step {
+pub(super) enum ScanStep {
     /// A point read of this key.
     Get(Bytes),
     /// An iteration over keys that the index does not cover for the view, or a probe of a range.
@@ -61,7 +61,7 @@ impl IndexedRanges {
     }
 
     /// Returns the next step of a scan that has reached `from`.
-    pub(super) fn step(&mut self, view: u64, from: &[u8], end: &Bytes) -> Step {
+    pub(super) fn step(&mut self, view: u64, from: &[u8], end: &Bytes) -> ScanStep {
         let mut from = Bytes::copy_from_slice(from);
         self.uses += 1;
         let now = self.uses;
@@ -69,7 +69,7 @@ impl IndexedRanges {
             let Some((start, range)) = self.containing(&from).filter(|it| it.1.since <= view)
             else {
                 let until = self.next_start(&from, end, view);
-                return Step::Iterate(from..until);
+                return ScanStep::Iterate(from..until);
             };
             let start = start.clone();
             if range.has_expired() {
@@ -78,16 +78,16 @@ impl IndexedRanges {
             }
             range.used = now;
             if range.begin_probe() {
-                return Step::Iterate(from..end.min(&range.end).clone());
+                return ScanStep::Iterate(from..end.min(&range.end).clone());
             }
             match range.next_key(&from, view) {
-                Some(key) if key < *end => return Step::Get(key),
-                Some(_) => return Step::End,
+                Some(key) if key < *end => return ScanStep::Get(key),
+                Some(_) => return ScanStep::End,
                 None => from = range.end.clone(),
             }
             self.merge(&start, &from, view);
         }
-        Step::End
+        ScanStep::End
     }
 
     /// Returns the start of the next range after `from` that serves a view, or `end`.

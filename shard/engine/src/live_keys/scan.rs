@@ -1,6 +1,6 @@
 //! A scan that alternates between an iterator and the point reads of indexed ranges.
 
-use super::ranges::Step;
+use super::ranges::ScanStep;
 use super::tracker::{LiveKeyIndex, ViewTicket};
 use crate::error::Result;
 use crate::{Scan, Visitor};
@@ -62,7 +62,7 @@ impl<S: LimitedScan> IndexedScan<'_, S> {
     fn next_indexed(&mut self) -> Result<Option<(Bytes, Bytes)>> {
         while self.segment.is_none() && self.position[..] < self.bounds.end {
             match self.index.step(self.view, &self.position, &self.bounds.end) {
-                Step::Get(key) => {
+                ScanStep::Get(key) => {
                     let value = self.inner.get(&key)?;
                     move_past(&mut self.position, &key);
                     match value {
@@ -70,8 +70,8 @@ impl<S: LimitedScan> IndexedScan<'_, S> {
                         None => self.index.mark_deleted(self.view, &key),
                     }
                 }
-                Step::Iterate(segment) => self.open_segment(segment, true)?,
-                Step::End => self.bounds.end[..].clone_into(&mut self.position),
+                ScanStep::Iterate(segment) => self.open_segment(segment, true)?,
+                ScanStep::End => self.bounds.end[..].clone_into(&mut self.position),
             }
         }
         Ok(None)

@@ -12,18 +12,18 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::{ControlFlow, Range};
 
 /// The keys of a view. `false` is a tombstone, which is never compacted.
-type Contents = BTreeMap<Bytes, bool>;
+type KeyValues = BTreeMap<Bytes, bool>;
 type Hook<'a> = &'a (dyn Fn() + Sync);
 
 #[derive(Default)]
 struct Store {
     index: LiveKeyIndex,
-    contents: Mutex<Contents>,
+    contents: Mutex<KeyValues>,
     point_reads: Mutex<u64>,
 }
 
 #[derive(Clone)]
-struct View(ViewTicket, Contents);
+struct IndexedView(ViewTicket, KeyValues);
 
 fn key(number: u32) -> Bytes {
     keys::current(1, 0, &number.to_be_bytes())
@@ -40,7 +40,7 @@ fn batch(numbers: Range<u32>, is_put: bool) -> WriteBatch {
     batch
 }
 
-fn live_keys(contents: &Contents, start: &[u8], end: &[u8]) -> Vec<Bytes> {
+fn live_keys(contents: &KeyValues, start: &[u8], end: &[u8]) -> Vec<Bytes> {
     let range = contents.range(Bytes::copy_from_slice(start)..Bytes::copy_from_slice(end));
     Vec::from_iter(range.filter(|it| *it.1).map(|it| it.0.clone()))
 }
@@ -63,8 +63,8 @@ impl Store {
         self.publish(&batch);
     }
 
-    fn view(&self) -> View {
-        View(
+    fn view(&self) -> IndexedView {
+        IndexedView(
             self.index.view_ticket(),
             self.contents.lock().unwrap().clone(),
         )
@@ -73,7 +73,7 @@ impl Store {
     /// Opens a scan. `hook` runs after each read of the latest state.
     fn scan<'a>(
         &'a self,
-        view: &'a View,
+        view: &'a IndexedView,
         numbers: &Range<u32>,
         hook: Hook<'a>,
     ) -> Box<dyn Scan + Send + 'a> {
@@ -90,7 +90,7 @@ impl Store {
     }
 
     /// Compares a scan with its view, once with steps and once with a visitor.
-    fn check(&self, view: &View, numbers: Range<u32>, hook: Hook<'_>) {
+    fn check(&self, view: &IndexedView, numbers: Range<u32>, hook: Hook<'_>) {
         let expected = live_keys(&view.1, &key(numbers.start), &key(numbers.end));
         let mut scan = self.scan(view, &numbers, hook);
         let found = std::iter::from_fn(|| scan.next().unwrap().map(|it| it.0));
@@ -116,7 +116,7 @@ impl Store {
 /// A scan whose limit is two tombstones, so that small cases create many ranges.
 struct ModelScan<'a> {
     store: &'a Store,
-    contents: &'a Contents,
+    contents: &'a KeyValues,
     hook: Hook<'a>,
     rest: Range<Bytes>,
     is_limited: bool,

@@ -1,6 +1,6 @@
 //! The shared index: the tickets of writes and views, and the lock around the ranges.
 
-use super::ranges::{IndexedRanges, Step};
+use super::ranges::{IndexedRanges, ScanStep};
 use crate::error::Result;
 use crate::keys::{StorageId, state_kind};
 use crate::{Direction, Op, Space, WriteBatch};
@@ -80,7 +80,7 @@ impl LiveKeyIndex {
         }
     }
 
-    pub(super) fn step(&self, view: ViewTicket, from: &[u8], end: &Bytes) -> Step {
+    pub(super) fn step(&self, view: ViewTicket, from: &[u8], end: &Bytes) -> ScanStep {
         self.lock().ranges.step(view.0, from, end)
     }
 

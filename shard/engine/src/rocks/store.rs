@@ -82,11 +82,7 @@ impl RocksStore {
         let (free, total) = file_system(path)?;
         let options = &options.fitted(total);
         let account = SpaceAccount::new(path, options.reserve_bytes);
-        let used = if is_new {
-            0
-        } else {
-            total.saturating_sub(free)
-        };
+        let used = if is_new { 0 } else { total - free.min(total) };
         let (governor, limits) = Governor::new(options, account.balance(), used);
         super::threads::start_background_pools(options.background_jobs);
         let cache = options.cache();

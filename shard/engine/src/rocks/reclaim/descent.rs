@@ -33,7 +33,7 @@ const RELEASE_POLLS_MAX: u32 = 40;
 const DEGRADED_DIVISOR: u64 = 2;
 
 /// One compaction.
-struct Step {
+struct DescentStep {
     inputs: TableRun,
     level: usize,
     table_bytes: u64,
@@ -201,7 +201,7 @@ impl<'a> Descent<'a> {
     }
 
     /// Plans a merge, or else a spill, of as many of the `count` oldest tables of level 0 as fit.
-    fn plan_level0(&self, levels: &Levels, count: usize, room: u64) -> Option<Step> {
+    fn plan_level0(&self, levels: &Levels, count: usize, room: u64) -> Option<DescentStep> {
         let candidates = (1..=count).rev().map(|it| &levels.0[0][..it]);
         let mut candidates = candidates.filter(|runs| total_bytes(runs) <= room);
         let merge = |runs| self.merge(levels, 0, runs, room);
@@ -255,9 +255,9 @@ impl<'a> Descent<'a> {
         Ok(())
     }
 
-    fn step(&self, inputs: TableRun, level: usize, room: u64) -> Step {
+    fn step(&self, inputs: TableRun, level: usize, room: u64) -> DescentStep {
         let table_bytes = (room / TABLE_DIVISOR).max(TABLE_BYTES_MIN);
-        Step {
+        DescentStep {
             needed_bytes: inputs.bytes,
             table_bytes: table_bytes.min(self.store.table_bytes),
             inputs,
@@ -266,7 +266,13 @@ impl<'a> Descent<'a> {
     }
 
     /// Plans the merge of runs with the tables below them, if it fits.
-    fn merge(&self, levels: &Levels, level: usize, runs: &[TableRun], room: u64) -> Option<Step> {
+    fn merge(
+        &self,
+        levels: &Levels,
+        level: usize,
+        runs: &[TableRun],
+        room: u64,
+    ) -> Option<DescentStep> {
         let upper = TableRun::union(runs);
         let (target, lower) = levels.below(level, &upper);
         let mut needed_bytes = upper.bytes + total_bytes(lower);
@@ -275,14 +281,20 @@ impl<'a> Descent<'a> {
             let covered = tables.filter(|it| self.is_covered(levels, &upper, target, it));
             needed_bytes -= covered.map(|table| table.bytes).sum::<u64>();
         }
-        (needed_bytes <= room).then(|| Step {
+        (needed_bytes <= room).then(|| DescentStep {
             needed_bytes,
             ..self.step(upper, target, room)
         })
     }
 
     /// Plans the move of a run to the lowest level that it reaches without a merge.
-    fn spill(&self, levels: &Levels, level: usize, run: TableRun, room: u64) -> Option<Step> {
+    fn spill(
+        &self,
+        levels: &Levels,
+        level: usize,
+        run: TableRun,
+        room: u64,
+    ) -> Option<DescentStep> {
         let target = levels.below(level, &run).0 - 1;
         (target > level && run.bytes <= room).then(|| self.step(run, target, room))
     }
@@ -294,7 +306,7 @@ impl<'a> Descent<'a> {
         level: usize,
         upper: &TableRun,
         room: u64,
-    ) -> Option<Step> {
+    ) -> Option<DescentStep> {
         let (target, lower) = levels.below(level, upper);
         // However narrow `upper` becomes, it can straddle the two runs at its ends.
         for run in lower.first().into_iter().chain(lower.last()) {
@@ -317,14 +329,14 @@ impl<'a> Descent<'a> {
         run: &TableRun,
         room: u64,
         table_bytes: Option<u64>,
-    ) -> Option<Step> {
+    ) -> Option<DescentStep> {
         let attempt = (
             level,
             run.first.clone(),
             run.last.clone(),
             table_bytes.is_none(),
         );
-        (run.bytes <= room && self.splits.insert(attempt)).then(|| Step {
+        (run.bytes <= room && self.splits.insert(attempt)).then(|| DescentStep {
             table_bytes: table_bytes.map_or(0, |bytes| bytes.max(1)),
             ..self.step(run.clone(), level, room)
         })
@@ -358,7 +370,7 @@ impl<'a> Descent<'a> {
         !keys.valid() && keys.status().is_ok()
     }
 
-    fn borrow_and_run(&mut self, step: &Step) -> Result<bool> {
+    fn borrow_and_run(&mut self, step: &DescentStep) -> Result<bool> {
         let _loan = self.store.account.lend(step.needed_bytes);
         let replaced_bytes = self.replaced_bytes();
         let has_run = self.run(step)?;
@@ -372,7 +384,7 @@ impl<'a> Descent<'a> {
     }
 
     /// Returns whether the step has run. If not, the caller must plan again.
-    fn run(&mut self, step: &Step) -> Result<bool> {
+    fn run(&mut self, step: &DescentStep) -> Result<bool> {
         let (store, names) = (self.store, &step.inputs.names);
         match store.compact_tables(self.space, names, step.level, step.table_bytes) {
             Ok(true) => Ok(true),
