@@ -20,10 +20,14 @@ jobs:
   gate:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
-    # The scripts install Debian packages. The disk tests mount file systems and trace processes.
+    # The scripts install Debian packages. The disk tests mount file systems and trace processes. The full tier also needs loop
+    # devices, which the kernel creates in the host's /dev.
     container:
       image: rust:1.95.0-bookworm
-      options: --init --cap-add SYS_ADMIN --cap-add SYS_PTRACE --security-opt apparmor=unconfined
+      options: >-
+        --init --cap-add SYS_ADMIN --cap-add SYS_PTRACE --security-opt apparmor=unconfined
+        ${{ (github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' || github.ref_type == 'tag')
+        && '--privileged --volume /dev:/dev' || '' }}
     steps:
       - uses: actions/checkout@v4
       - uses: actions/cache@v4
