@@ -2,11 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use caucus_ring::{FormatLevel, GroupId, GroupState, NodeId, PendingChanges, SplitMode};
+use caucus_ring::{
+    FormatLevel, GroupId, GroupState, NodeId, PendingChanges, PlannedMove, SplitMode,
+};
 
 use super::policy::{Condition, StoppedBy};
 use super::{Action, Health, Hold, Policy, Proposal};
-use crate::catalog::{Catalog, ChangeReplicas, Command, Refusal};
+use crate::catalog::{Catalog, ChangeReplicas, Command, PlanSteps, Refusal};
 use crate::planner::PlannerLimits;
 
 /// A proposal, and the reason why it is not admitted.
@@ -185,7 +187,10 @@ impl<'a> Constraints<'a> {
         if !is_automatic || proposal.policy == Policy::Splits {
             return None;
         }
-        if let Some(plan) = self.catalog.applied_plan() {
+        // A replica move can free the space that the plan waits for.
+        if let Some(plan) = self.catalog.applied_plan()
+            && !(proposal.policy == Policy::Replicas && self.waits_for_space(&plan.remaining))
+        {
             return Some(Hold::AppliedPlan(plan.id));
         }
         if let (Policy::Replicas, Command::ChangeReplicas(change)) = (proposal.policy, command) {
@@ -196,6 +201,19 @@ impl<'a> Constraints<'a> {
         let moves_placed =
             matches!(command, Command::BeginMove(it) if !it.vnodes.intersection(placed).is_empty());
         (moves_placed || proposal.policy == Policy::Balance).then_some(Hold::ManualPlacement)
+    }
+
+    /// Whether a plan has only vnode moves left, and none of their next batches fits on its destination.
+    fn waits_for_space(&self, steps: &PlanSteps) -> bool {
+        let is_too_large = |planned: &PlannedMove| {
+            let vnodes = self.health.weights.first(planned.vnodes.iter());
+            let begin = Action::Command(Command::BeginMove(PlannedMove { vnodes, ..*planned }));
+            let hold = self.health.copy_hold(self.catalog, &self.pending, &begin);
+            matches!(hold, Some(Hold::CopyTooLarge { .. }))
+        };
+        *steps == PlanSteps::of_moves(steps.moves.clone())
+            && !self.pending.planned.is_empty()
+            && self.pending.planned.iter().all(is_too_large)
     }
 
     fn switch(&self, policy: Policy) -> Option<Hold> {

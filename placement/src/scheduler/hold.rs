@@ -183,6 +183,9 @@ impl Decision {
             (Hold::Colocated, _) => "keep the keys of a transaction in one directory",
             (Hold::SplitsDisabled, _) => "caucus split --auto on",
             (Hold::Paused, _) => "caucus rebalance resume",
+            (Hold::CopyTooLarge { node, .. }, Policy::PlannedMoves | Policy::PlannedReplicas) => {
+                return NodeImpairment::Full.remedy(node) + ", or run `caucus rebalance abort`";
+            }
             (Hold::CopyTooLarge { node, .. }, _) => return NodeImpairment::Full.remedy(node),
             // An abort does not cancel the removal of a group.
             (Hold::NoQuorum(_) | Hold::NoSpace(_), Policy::EmptyGroup) => {

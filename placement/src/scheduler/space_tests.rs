@@ -1,12 +1,12 @@
 //! Tests that no copy starts unless it fits.
 
 use caucus_api::placement::{DiskReport, NodeStatus};
-use caucus_ring::{NodeId, Ring, Vnode};
+use caucus_ring::{FormatLevel, GroupId, NodeId, Ring, Vnode};
 
 use super::policy::Condition;
 use super::tests::{healthy, vnode_move};
-use super::{Constraints, DiskReserves, Health, Hold, Policy, Proposal};
-use crate::catalog::{Catalog, Command};
+use super::{Constraints, DiskReserves, Health, Hold, Policy, Proposal, admit};
+use crate::catalog::{Catalog, ChangeReplicas, Command, PlanCommand, PlanSteps};
 use crate::planner::tests::serving;
 use crate::planner::{PlannerLimits, VnodeLoad, Weights};
 
@@ -64,6 +64,38 @@ fn a_running_copy_to_the_same_node_counts() {
         let found = hold(&catalog, &health, Policy::PlannedMoves, command);
         assert_eq!(found, expected);
     }
+}
+
+#[test]
+fn a_plan_that_waits_for_space_lets_replicas_move() {
+    let mut catalog = serving(64, 4);
+    let raise = Command::RaiseLevel(FormatLevel::Release0_5.number());
+    catalog.apply(raise).answer.unwrap();
+    let begin = vnode_move(&catalog, 1, 2);
+    let Command::BeginMove(step) = begin.clone() else {
+        panic!("the command does not start a vnode move");
+    };
+    let apply = PlanCommand::Apply(catalog.epoch(), PlanSteps::of_moves(vec![step]));
+    catalog.apply(Command::Plans(apply)).answer.unwrap();
+    let applied = Some(Hold::AppliedPlan(catalog.applied_plan().unwrap().id));
+    // The catalog, rather than admission, validates the node.
+    let change = Command::ChangeReplicas(ChangeReplicas {
+        group: GroupId(3),
+        to: Some(NodeId(4)),
+        from: Some(NODE),
+    });
+    let (roomy, full) = (sized(&catalog, 10, 20), sized(&catalog, 10, 19));
+    let of = |health: &Health, policy| hold(&catalog, health, policy, change.clone());
+    assert_eq!(of(&roomy, Policy::Replicas), applied);
+    assert_eq!(of(&full, Policy::Replicas), None);
+    assert_eq!(of(&full, Policy::FillGroups), applied);
+
+    let constraints = Constraints::new(&catalog, &full, PlannerLimits::default());
+    let proposal = Proposal::new(Policy::PlannedMoves, String::new(), begin);
+    assert_eq!(
+        admit(vec![proposal], &constraints)[0].explain().remedy,
+        "give node 2 disk space, or run `caucus rebalance abort`"
+    );
 }
 
 #[test]
