@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_engine::{Space, SpaceState, keys};
@@ -27,6 +28,8 @@ use crate::{Backing, ConfirmError, Confirmed, GroupSpace, Leadership, ProposeErr
 const NEEDED_FACTOR: u64 = 16;
 /// On a disk that is low on space, the limits of a log are divided by this number.
 const LOW_SPACE_DIVISOR: u64 = 16;
+/// A low disk keeps no entries for a voter that has not responded for this time, which allows for a restart.
+const VOTER_SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// The log and apply progress of a replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -279,7 +282,8 @@ impl Group {
     /// Purges the log down to about `log_bytes_kept` if it exceeds `log_bytes_max`. While disk space allows, the
     /// entries after a snapshot in transfer are retained, up to [`NEEDED_FACTOR`] times the limit or the size of the
     /// snapshot. Low disk space shrinks both limits, because no compaction of history frees the logs. Within the normal
-    /// limit, a disk that is not full keeps the entries that a voter lacks, because that voter may have no room for a snapshot.
+    /// limit, a disk that is not full keeps the entries that a responsive voter lacks, because that voter may have no room
+    /// for a snapshot.
     pub(crate) async fn trim_log(&self, log_bytes_max: u64, log_bytes_kept: u64) {
         let space = self.view.engine().space();
         let is_low = space != SpaceState::Ok;
@@ -298,7 +302,7 @@ impl Group {
         self.purge_log(cut, is_urgent).await;
     }
 
-    /// Lowers a purge point to the entries that the voters have, if this replica is the leader.
+    /// Lowers a purge point to the entries that the responsive voters have, if this replica is the leader.
     fn cut_for_voters(&self, cut: u64) -> u64 {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -306,7 +310,11 @@ impl Group {
             return cut;
         };
         let voters = metrics.membership_config.membership().voter_ids();
-        let matched = voters.filter_map(|voter| Some(replication.get(&voter)?.as_ref()?.index));
+        let matched = voters.filter_map(|voter| {
+            let index = replication.get(&voter)?.as_ref()?.index;
+            // Only the leader itself has a match index without a response.
+            Some((index, self.acked.silence(voter).unwrap_or_default()))
+        });
         lowest_reachable(cut, metrics.purged.map_or(0, |id| id.index), matched)
     }
 
@@ -400,19 +408,33 @@ fn failure(error: ClientWriteError<TypeConfig>, meters: &metrics::GroupMeters) -
     }
 }
 
-/// Returns the lowest of `cut` and the match indexes. A replica behind the purged entries needs a snapshot in any case.
-fn lowest_reachable(cut: u64, purged: u64, matched: impl Iterator<Item = u64>) -> u64 {
-    matched.filter(|index| *index >= purged).fold(cut, u64::min)
+/// Returns the lowest of `cut` and the match indexes, each of which comes with the time since its voter's last response.
+/// A silent voter may never return, and a voter behind the purged entries needs a snapshot in any case.
+fn lowest_reachable(cut: u64, purged: u64, matched: impl Iterator<Item = (u64, Duration)>) -> u64 {
+    matched
+        .filter(|(index, silence)| *index >= purged && *silence <= VOTER_SILENCE_MAX)
+        .fold(cut, |cut, (index, _)| cut.min(index))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::lowest_reachable;
 
     #[test]
     fn a_low_disk_keeps_entries_only_for_voters_that_the_log_can_reach() {
         for (lagging, cut) in [(95, 90), (40, 40), (20, 20), (19, 90)] {
-            assert_eq!(lowest_reachable(90, 20, [100, lagging].into_iter()), cut);
+            let matched = [(100, Duration::ZERO), (lagging, Duration::ZERO)];
+            assert_eq!(lowest_reachable(90, 20, matched.into_iter()), cut);
+        }
+    }
+
+    #[test]
+    fn a_low_disk_keeps_no_entries_for_a_silent_voter() {
+        for (silence, cut) in [(60, 40), (61, 70)] {
+            let matched = [(70, Duration::ZERO), (40, Duration::from_secs(silence))];
+            assert_eq!(lowest_reachable(90, 20, matched.into_iter()), cut);
         }
     }
 }

@@ -17,6 +17,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::send::{Dialer, rpc_error};
 use super::snapshot_pace::SnapshotProgress;
+use super::snapshot_size::ScannedSize;
 use crate::log::Sending;
 use crate::metrics;
 use crate::run_blocking::run_blocking;
@@ -115,10 +116,11 @@ async fn announce_and_send(
         dialer.factory.log.engine.clone(),
         keys::prefix_range(source.storage),
     );
-    let estimate = run_blocking(source.engine.as_ref(), move || {
-        engine.sizes(Space::State, &[range]).iter().sum::<u64>() + engine.stats().blob_bytes
+    let sizes = run_blocking(source.engine.as_ref(), move || {
+        let table_bytes = engine.sizes(Space::State, &[range]).iter().sum::<u64>();
+        (table_bytes, table_bytes + engine.stats().blob_bytes)
     });
-    let estimate = estimate.await.map_err(|error| other(&error))?;
+    let (table_bytes, estimate) = sizes.await.map_err(|error| other(&error))?;
     let reader = |state_bytes| {
         let chunk_bytes = dialer.factory.snapshot_chunk_bytes;
         ChunkReader {
@@ -130,18 +132,19 @@ async fn announce_and_send(
     if !lacks_room(&sent) {
         return sent;
     }
-    let measured = measure(dialer, reader(0), estimate).await?;
+    let measured = measure(dialer, reader(0), table_bytes, estimate).await?;
     if measured >= estimate {
         return sent;
     }
     send_chunks(dialer, reader(measured), sending, lane).await
 }
 
-/// Returns the size of the state, or `u64::MAX` if it reaches the estimate. The scan shares the rate limit of transfers, and
-/// a recent result replaces it.
+/// Returns the disk space that the state needs, or `u64::MAX` if it reaches the estimate. The scan shares the rate limit of
+/// transfers, and a recent result replaces it.
 async fn measure(
     dialer: &Dialer,
     mut scan: ChunkReader,
+    table_bytes: u64,
     estimate: u64,
 ) -> Result<u64, SnapshotSendError> {
     let factory = &dialer.factory;
@@ -149,10 +152,11 @@ async fn measure(
         return Ok(bytes);
     }
     let (started, mut bytes) = (Instant::now(), 0);
+    let mut size = ScannedSize::new(table_bytes);
     while let Some((chunk, rest)) = scan.read().await? {
-        let chunk_bytes = chunk.encoded_len();
-        factory.snapshot_rate.admit(chunk_bytes).await;
-        (scan, bytes) = (rest, bytes + chunk_bytes as u64);
+        factory.snapshot_rate.admit(chunk.encoded_len()).await;
+        size.add(&chunk.pairs);
+        (scan, bytes) = (rest, size.bytes());
         if bytes >= estimate {
             bytes = u64::MAX;
             break;

@@ -2,13 +2,52 @@
 
 use std::sync::MutexGuard;
 
+use caucus_engine::keys;
 use caucus_sync::Mutex;
+use prost::Message;
 use tokio::time::Instant;
+
+use crate::wire;
 
 /// A measurement serves for this multiple of its duration.
 const LIFETIME_FACTOR: u32 = 10;
 /// A measurement expires early once the engine's estimate has changed by this fraction.
 const CHANGE_DIVISOR: u64 = 8;
+
+/// The sizes that a scan of the state has found so far.
+pub(super) struct ScannedSize {
+    /// The compressed size of the group's tables, without blob files.
+    table_bytes: u64,
+    total_bytes: u64,
+    /// The size of the large values, which blob files store without further compression.
+    value_bytes: u64,
+}
+
+impl ScannedSize {
+    pub(super) fn new(table_bytes: u64) -> ScannedSize {
+        ScannedSize {
+            table_bytes,
+            total_bytes: 0,
+            value_bytes: 0,
+        }
+    }
+
+    pub(super) fn add(&mut self, pairs: &[wire::Pair]) {
+        for pair in pairs {
+            let bytes = pair.encoded_len() as u64;
+            self.total_bytes += bytes;
+            if pair.key.first() == Some(&keys::state_kind::VALUE) {
+                self.value_bytes += bytes;
+            }
+        }
+    }
+
+    /// Returns the lower of two estimates: the total ignores compression, and the tables include deleted data.
+    /// The result never decreases during a scan.
+    pub(super) fn bytes(&self) -> u64 {
+        self.total_bytes.min(self.table_bytes + self.value_bytes)
+    }
+}
 
 /// The latest measurement.
 #[derive(Default)]
@@ -48,6 +87,21 @@ mod tests {
     use super::*;
     use std::time::Duration;
     use tokio::time::advance;
+
+    #[test]
+    fn a_scan_counts_compressed_tables_and_omits_deleted_data() {
+        // Each pair takes 100 bytes with its tags and lengths.
+        let pair = |kind: u8| wire::Pair {
+            key: vec![kind].into(),
+            value: vec![0u8; 95].into(),
+        };
+        for (table_bytes, expected) in [(100, 200), (400, 500), (9000, 500)] {
+            let mut size = ScannedSize::new(table_bytes);
+            size.add(&[keys::state_kind::CURRENT; 4].map(pair));
+            size.add(&[pair(keys::state_kind::VALUE)]);
+            assert_eq!(size.bytes(), expected);
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_measurement_serves_until_it_expires_or_the_estimate_changes() {
