@@ -103,7 +103,11 @@ pub(crate) fn router_with_oracle(
     placement.set_local(CallbackOracle(last_granted));
     let maps = Maps::default();
     maps.publish(map(1));
-    Router::new(RouterOptions::default(), links, placement, maps)
+    let options = RouterOptions {
+        unix_ms: || 1_000_000,
+        ..RouterOptions::default()
+    };
+    Router::new(options, links, placement, maps)
 }
 
 /// Returns the response to a transaction whose operations all have the same result.

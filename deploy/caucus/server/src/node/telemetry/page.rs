@@ -67,6 +67,7 @@ const LABELS: [(&str, &str); 28] = [
         "the gRPC service, such as `etcdserverpb.KV`",
     ),
     ("grpc_type", "`unary`, `server_stream`"),
+    ("holder", "`router`, `move`"),
     ("kind", "the [kind of problem](../operate/health.md#health)"),
     (
         "limit",
