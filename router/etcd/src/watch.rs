@@ -24,6 +24,7 @@ use caucus_etcd::{CancelReason, NO_WATCH, Refusal};
 use caucus_ring::Revision;
 use caucus_router::watch::{End, WatchMessage, WatchUpdate};
 use caucus_router::{Error, Reason};
+use futures::FutureExt;
 use futures::future::{BoxFuture, OptionFuture};
 use futures::stream::try_unfold;
 use tokio::time::{Instant, sleep_until};
@@ -39,6 +40,9 @@ use super::{EtcdServices, RpcResult};
 
 /// The minimum interval between progress notifications for an idle watch, as in etcd.
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
+
+/// The number of ready updates that a stream takes before it polls its requests and timers again.
+const BURST_UPDATES_MAX: u32 = 16;
 
 /// The metadata key with which a client requests an error instead of waiting when there is no leader.
 const REQUIRE_LEADER: &str = "hasleader";
@@ -78,8 +82,10 @@ impl Watch for EtcdServices {
             lately: PendingProgress::default(),
             leader_gone,
             unreadable: self.frontend.until_unreadable(),
+            burst: 0,
         };
-        let answers = try_unfold(session, |mut session| async {
+        // Each response moves the state and the future, so both are kept small.
+        let answers = try_unfold(Box::new(session), |mut session| async {
             let answer = session.next().await?;
             Ok::<_, Status>(answer.map(|answer| (answer, session)))
         });
@@ -112,6 +118,8 @@ struct EtcdWatchStream {
     leader_gone: OracleLoss,
     /// Completes when a follower abandons its copy.
     unreadable: BoxFuture<'static, Error>,
+    /// The number of further updates that the stream may take without polling its other sources.
+    burst: u32,
 }
 
 /// An open watch.
@@ -132,11 +140,19 @@ impl EtcdWatchStream {
             if self.request_stream.is_none() && self.open.is_empty() {
                 return Ok(None);
             }
+            if self.burst > 0
+                && let Some(message) = self.watches.next().now_or_never()
+            {
+                self.burst -= 1;
+                self.take(message).await?;
+                continue;
+            }
+            self.burst = BURST_UPDATES_MAX;
             let request = OptionFuture::from(self.request_stream.as_mut().map(Streaming::message));
             let hold = OptionFuture::from(self.progress.hold_deadline().map(sleep_until));
             tokio::select! {
                 Some(received) = request => match received? {
-                    Some(request) => self.handle_request(request).await?,
+                    Some(request) => Box::pin(self.handle_request(request)).await?,
                     // Open watches continue until the client disconnects.
                     None => self.request_stream = None,
                 },
@@ -276,7 +292,7 @@ impl EtcdWatchStream {
                     End::Denied(denial) => (0, denied(denial).to_string()),
                     End::Refused(why) => (0, format!("caucus: {why}")),
                     End::Stalled => return Err(Refusal::NoLeader.into()),
-                    End::Lagging { resume } => return self.resume(id, resume).await,
+                    End::Lagging { resume } => return Box::pin(self.resume(id, resume)).await,
                 };
                 self.ended(id, compacted, why);
                 return Ok(());
