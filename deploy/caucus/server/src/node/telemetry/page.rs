@@ -46,7 +46,7 @@ const PARTS: [(&str, &[&str]); 18] = [
 ];
 
 /// The description of each label. Label values are bounded, so clients cannot increase the cardinality.
-const LABELS: [(&str, &str); 28] = [
+const LABELS: [(&str, &str); 29] = [
     ("call", "the method of etcd's API, such as `Range`"),
     (
         "cause",
