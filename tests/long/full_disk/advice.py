@@ -47,7 +47,7 @@ class Delete:
 
 @dataclasses.dataclass(frozen=True)
 class Rebuild:
-    """Replication to the node is paused, so its replicas need a rebuild after a compaction, or after deletions of a total size."""
+    """Replication to the node is paused, so its replicas need a rebuild after a compaction or the advised deletions."""
 
     node: int
     first: Run | Delete

@@ -62,7 +62,7 @@ class Operator:
         return sum(map(Block.size_bytes, deleted))
 
     def rebuild(self, step: Rebuild) -> None:
-        """Takes the next step. The rebuilds start after the compaction, and after the advised deletions or all expendable data."""
+        """Takes the next step. The rebuilds follow the compaction, and the deletion of the advised or all expendable data."""
         if isinstance(step.first, Delete) and self.expendable and self.deleted_bytes < step.deleted_bytes:
             self.deleted_bytes += self.delete(step.first)
         elif step.first.arguments not in self.commands:

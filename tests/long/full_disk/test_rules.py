@@ -46,7 +46,8 @@ class RulesTest(unittest.TestCase):
                 Delete(3, 4 * MEBIBYTE, COMPACT),
             f"run `caucus compact --keep 0s`, which discards all history, {REBUILD}; if the problem remains, {SPACE}":
                 Rebuild(3, Run(3, COMPACT), 0, REBUILDS),
-            f"delete 70 MiB of keys, at most 4 MiB at a time, and run `caucus compact --keep 0s` after each deletion, {REBUILD}":
+            f"delete 70 MiB of keys, at most 4 MiB at a time, and run `caucus compact --keep 0s` "
+            f"after each deletion, {REBUILD}":
                 Rebuild(3, Delete(3, 4 * MEBIBYTE, COMPACT), 70 * MEBIBYTE, REBUILDS),
             f"{SPACE}, because the node needs 60 MiB of snapshots to catch up": AddSpace(3, 90 * MEBIBYTE, is_only_remedy=True),
             f"remove other files from the disk: {SPACE}": AddSpace(3, 90 * MEBIBYTE),
