@@ -99,6 +99,8 @@ pub mod node_kind {
     pub const WIPED: u8 = 3;
 }
 
+/// Inlining turns the copy of each fixed-size part into a store.
+#[inline(always)]
 fn key(storage: StorageId, kind: u8, parts: &[&[u8]]) -> Bytes {
     let len = parts.iter().map(|part| part.len()).sum::<usize>();
     let mut key = Vec::with_capacity(5 + len);

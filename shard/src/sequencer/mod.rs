@@ -28,7 +28,7 @@ mod replies;
 mod reservations;
 mod waiters;
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 use caucus_api::limits::ZNODE_BYTES_MAX;
@@ -104,7 +104,11 @@ impl Sessions {
         }
     }
 
-    fn of(&self, sessions: &HashSet<u64>) -> Vec<SessionProgress> {
+    /// Returns the known progress of the sessions that sent the writes.
+    fn of(&self, jobs: &[WriteJob]) -> Vec<SessionProgress> {
+        let mut sessions = Vec::from_iter(jobs.iter().map(|job| job.session));
+        sessions.sort_unstable();
+        sessions.dedup();
         let known = self.progress.lock().expect("the mutex is not poisoned");
         sessions
             .iter()
@@ -296,7 +300,6 @@ impl Sequencer {
     }
 
     fn batch_of(&self, term: u64, jobs: &[WriteJob], first_revision: u64) -> Batch {
-        let sessions = jobs.iter().map(|job| job.session).collect();
         let (time_ms, forget_before_ms) = self.replica.idempotency_time(term);
         let replace_max = match self.replica.group.view().engine().space() {
             SpaceState::Ok => 0,
@@ -312,7 +315,7 @@ impl Sequencer {
             replace_max,
             first_revision,
             writes: jobs.iter().map(|job| job.encoded.clone()).collect(),
-            progress: self.sessions.of(&sessions),
+            progress: self.sessions.of(jobs),
             time_ms,
             forget_before_ms,
         }

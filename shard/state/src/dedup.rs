@@ -154,6 +154,11 @@ impl Dedup {
         self.close(index);
     }
 
+    /// Reserves memory for the requests of the next entry.
+    pub(super) fn reserve(&mut self, requests: usize) {
+        self.noted.reserve_exact(requests);
+    }
+
     /// Records a request as soon as the entry at `index` has executed it, because its retry may be in the same batch.
     pub(super) fn note(&mut self, index: u64, item: DedupItem) {
         let kept = DedupOutcome {

@@ -248,8 +248,8 @@ impl Effects<'_> {
         let (record, new) = new.unzip();
         self.changes.push(FeedChange {
             revision,
-            // Copy, because the slice would pin the much larger request buffer.
-            key: Bytes::copy_from_slice(key),
+            // The engine key ends with the key. A clone of `key` would pin the much larger request buffer.
+            key: at.slice(at.len() - key.len()..),
             vnode,
             record,
             previous,

@@ -40,9 +40,11 @@ struct Key {
 
 impl From<Bytes> for Key {
     fn from(bytes: Bytes) -> Key {
-        let mut first = [0_u8; 16];
-        let length = bytes.len().min(first.len());
-        first[..length].copy_from_slice(&bytes[..length]);
+        let first = bytes.first_chunk::<16>().copied().unwrap_or_else(|| {
+            let mut padded = [0_u8; 16];
+            padded[..bytes.len()].copy_from_slice(&bytes);
+            padded
+        });
         Key {
             first: u128::from_be_bytes(first),
             bytes,

@@ -240,6 +240,7 @@ impl GroupState {
         self.idempotent
             .expire(txn, batch.forget_before_ms, batch.writes.len())?;
         self.idempotent.prefetch(txn, &batch.writes)?;
+        self.dedup.reserve(batch.writes.len());
         let changed_before = self.changes.len();
         self.set_batch_rules(batch);
         let mut verdicts = Vec::with_capacity(batch.writes.len());
