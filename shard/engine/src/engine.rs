@@ -174,6 +174,8 @@ pub struct Stats {
     pub block_cache_bytes: u64,
     /// The memory used by indexes and filters outside the cache.
     pub table_readers_bytes: u64,
+    /// An upper bound of the memory used by the index of live keys.
+    pub live_key_index_bytes: u64,
     /// The bytes that compaction still has to rewrite.
     pub pending_compaction_bytes: u64,
     /// The number of level 0 files of the state. A high number slows down reads and eventually writes.

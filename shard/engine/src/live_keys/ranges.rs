@@ -170,7 +170,6 @@ impl IndexedRanges {
         }
     }
 
-    #[cfg(test)]
     pub(super) fn charged_bytes(&self) -> usize {
         self.charged_bytes
     }

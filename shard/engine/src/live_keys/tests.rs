@@ -295,7 +295,7 @@ fn an_overwrite_is_not_charged_as_a_new_key() {
     let store = Store::default();
     store.write(0..10, false);
     store.check_latest(0..10);
-    let charged = || store.index.lock().ranges.charged_bytes();
+    let charged = || store.index.memory_bytes();
     let empty = charged();
     store.write(0..10, true);
     let filled = charged();

@@ -59,6 +59,11 @@ impl LiveKeyIndex {
         ViewTicket(self.finished_below.get())
     }
 
+    /// Returns an upper bound of the index's memory.
+    pub fn memory_bytes(&self) -> usize {
+        self.lock().ranges.charged_bytes()
+    }
+
     /// Records the puts of a batch that is about to be written.
     pub fn begin_write<'a>(&'a self, batch: &'a WriteBatch) -> WriteGuard<'a> {
         let changes_indexed_kind = batch.ops().any(|op| match op {

@@ -517,6 +517,7 @@ impl RocksStore {
             .saturating_sub(self.blob_garbage_bytes());
         stats.disk_bytes += self.blob_disk_bytes();
         stats.block_cache_bytes = self.cache.get_usage() as u64;
+        stats.live_key_index_bytes = self.live_keys.memory_bytes() as u64;
         self.account.stats(stats);
         self.governor.stats(stats);
         stats.poisoned = self.poison.get().cloned();

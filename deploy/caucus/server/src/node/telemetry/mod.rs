@@ -72,6 +72,8 @@ caucus_metrics::table! {
     RESERVE = describe_gauge "caucus_engine_reserve_bytes" in Bytes;
     /// Memory used by indexes and filters outside the block cache
     TABLE_READERS = describe_gauge "caucus_engine_table_readers_bytes" in Bytes;
+    /// Upper bound of the memory used by the index that lets scans skip deleted keys
+    LIVE_KEY_INDEX = describe_gauge "caucus_engine_live_key_index_bytes" in Bytes;
     /// Files in level 0 of the state; a high number slows down reads, and eventually writes
     LEVEL0_FILES = describe_gauge "caucus_engine_level0_files" in Count;
     /// Open engine snapshots, which pin overwritten data
@@ -224,6 +226,7 @@ fn record_engine(stats: &Stats) {
         (SYNC_REQUESTS, stats.sync_requests),
         (RESERVE, stats.reserve_bytes),
         (TABLE_READERS, stats.table_readers_bytes),
+        (LIVE_KEY_INDEX, stats.live_key_index_bytes),
         (LEVEL0_FILES, stats.level0_files),
         (SNAPSHOTS, stats.snapshots),
         (PAUSED_FLUSHES, u64::from(stats.flushes_paused)),
