@@ -173,7 +173,7 @@ impl Drop for BudgetReservation {
 }
 
 /// The share of a request in its connection's budget, which ends with the last clone. An HTTP/2 request has it as an
-/// extension.
+/// extension, unless it is a gRPC call on the fast path.
 #[derive(Debug, Clone)]
 pub struct RequestCharge(Arc<ChargedRequest>);
 

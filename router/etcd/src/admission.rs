@@ -94,6 +94,7 @@ pub fn admission_class(parts: &Parts) -> AdmissionClass {
 pub fn poll_priority(
     parts: &mut Parts,
     body: &mut Incoming,
+    charge: Option<&RequestCharge>,
     context: &mut Context<'_>,
 ) -> Poll<bool> {
     let is_txn = parts.uri.path() == "/etcdserverpb.KV/Txn";
@@ -112,7 +113,6 @@ pub fn poll_priority(
         false => decode::<DeleteRangeRequest>(&data).is_some_and(|delete| unlocks(&delete)),
     };
     // A frame beyond the connection's budget must not stay in the queue. The handler refuses its request.
-    let charge = parts.extensions.get::<RequestCharge>();
     let is_over_budget = charge.is_some_and(|charge| charge.buffer(data.len()).is_err());
     parts.extensions.insert(PeekedFrame(data));
     Poll::Ready(is_release || is_over_budget)

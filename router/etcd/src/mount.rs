@@ -94,32 +94,41 @@ impl Mount {
         &self,
         request: Request<Incoming>,
         caller: Option<&Frontend>,
+        charge: Option<RequestCharge>,
     ) -> BoxFuture<'_, Response<Body>> {
         let caller = caller.map(|frontend| self.of(frontend));
         if !leaderless::requires_leader(request.headers()) {
-            return self.call(request, caller);
+            return self.call(request, caller, charge);
         }
         if let Err(status) = self.etcd.oracle_loss.check() {
             return Box::pin(ready(status.into_http()));
         }
         let path = request.uri().path().to_owned();
-        let called = self.call(request, caller);
+        let called = self.call(request, caller, charge);
         Box::pin(called.map(move |answer| self.etcd.oracle_loss.bound(&path, answer)))
     }
 
-    fn call(&self, request: Request<Incoming>, caller: Option<Arc<EtcdServices>>) -> unary::Called {
+    fn call(
+        &self,
+        mut request: Request<Incoming>,
+        caller: Option<Arc<EtcdServices>>,
+        charge: Option<RequestCharge>,
+    ) -> unary::Called {
         let path = request.uri().path();
         let etcd = caller.unwrap_or_else(|| self.etcd.clone());
         if !unary::is_compressed(request.headers())
             && let Some(call) = fast_path(path)
         {
-            return call(etcd, request);
+            return call(etcd, request, charge);
         }
         let bytes_max = match path.starts_with("/etcdserverpb.KV/") {
             true => gateway::MAX_MESSAGE_BYTES,
             false => DEFAULT_BYTES_MAX,
         };
-        let charge = request.extensions().get().cloned();
+        // Streams find their connection's budget in the extensions.
+        if let Some(charge) = &charge {
+            request.extensions_mut().insert(charge.clone());
+        }
         let request = request.map(|body| SizeLimit::new(body, bytes_max, charge));
         boxed(match service(&request) {
             "etcdserverpb.KV" => KvServer::from_arc(etcd)
@@ -236,24 +245,26 @@ fn charged(body: Incoming, charge: Option<RequestCharge>) -> Body {
     }))
 }
 
-type FastPath = fn(Arc<EtcdServices>, Request<Incoming>) -> unary::Called;
+type FastPath = fn(Arc<EtcdServices>, Request<Incoming>, Option<RequestCharge>) -> unary::Called;
 
 /// Returns the fast-path handler for the most frequent calls.
 fn fast_path(path: &str) -> Option<FastPath> {
     const KV_MAX: Option<usize> = Some(gateway::MAX_MESSAGE_BYTES);
     macro_rules! call {
         ($method:path, $bytes_max:expr) => {
-            |etcd, request| {
+            |etcd, request, charge| {
                 let work =
                     |message| async move { framed($method(&*etcd, message).await?.get_ref()) };
-                unary::call(request, $bytes_max, work)
+                unary::call(request, charge, $bytes_max, work)
             }
         };
     }
     Some(match path {
-        "/etcdserverpb.KV/Range" => {
-            |etcd, request| unary::call(request, KV_MAX, |message| etcd.answer_range(message))
-        }
+        "/etcdserverpb.KV/Range" => |etcd, request, charge| {
+            unary::call(request, charge, KV_MAX, |message| {
+                etcd.answer_range(message)
+            })
+        },
         "/etcdserverpb.KV/Put" => call!(Kv::put, KV_MAX),
         "/etcdserverpb.KV/DeleteRange" => call!(Kv::delete_range, KV_MAX),
         "/etcdserverpb.KV/Txn" => call!(Kv::txn, KV_MAX),

@@ -45,6 +45,7 @@ pub(super) fn is_compressed(headers: &HeaderMap) -> bool {
 /// `None` selects tonic's default limit.
 pub(super) fn call<Q, W>(
     request: Request<Incoming>,
+    charge: Option<RequestCharge>,
     bytes_max: Option<usize>,
     work: impl FnOnce(tonic::Request<Q>) -> W + Send + 'static,
 ) -> Called
@@ -52,7 +53,6 @@ where
     Q: Message + Default + 'static,
     W: Future<Output = Result<Bytes, Status>> + Send,
 {
-    let charge = request.extensions().get().cloned();
     let peeked = request.extensions().get::<PeekedFrame>().cloned();
     let (Parts { headers, .. }, body) = request.into_parts();
     Box::pin(async move {

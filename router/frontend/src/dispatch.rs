@@ -4,7 +4,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::body::Body;
-use caucus_access::{AdmissionClass, Frontend};
+use caucus_access::{AdmissionClass, Frontend, RequestCharge};
 use caucus_etcd_server::{Mount, admission_class, deduct_wait, is_gateway, is_grpc, poll_priority};
 use caucus_http::reply::Answer;
 use caucus_http::{Mounted, Mounts, Problem, RouterError};
@@ -45,17 +45,19 @@ impl Mounts for Dispatch {
         &self,
         parts: &mut Parts,
         body: &mut Incoming,
+        charge: Option<&RequestCharge>,
         context: &mut Context<'_>,
     ) -> Poll<bool> {
-        poll_priority(parts, body, context)
+        poll_priority(parts, body, charge, context)
     }
 
     fn grpc(
         &self,
         request: Request<Incoming>,
         client_frontend: Option<&Frontend>,
+        charge: Option<RequestCharge>,
     ) -> BoxFuture<'_, Response<Body>> {
-        self.etcd.grpc(request, client_frontend)
+        self.etcd.grpc(request, client_frontend, charge)
     }
 
     fn json<'a>(

@@ -11,7 +11,7 @@ use caucus_access::{
 };
 use caucus_accounts::ClusterPrivilege;
 use caucus_router::Trace;
-use futures::future::{BoxFuture, FutureExt};
+use futures::future::{BoxFuture, Either, FutureExt};
 use http::header::{CONNECTION, ORIGIN};
 use http::request::Parts;
 use http::{HeaderValue, Method, Request, Response, Version};
@@ -109,7 +109,7 @@ impl Dispatcher {
         if peer.is_encrypted && route.name == AUTH {
             parts.extensions.insert(Encrypted);
         }
-        let charge = match budget.map(|budget| (budget, self.charge(budget, &mut parts))) {
+        let charge = match budget.map(|budget| (budget, self.charge(budget, route, &mut parts))) {
             None => None,
             Some((_, Ok(charge))) => Some(charge),
             Some((budget, Err(error))) => {
@@ -135,7 +135,8 @@ impl Dispatcher {
         if let Some((budget, frontend)) = budget.zip(client_frontend.as_ref()) {
             budget.identify(frontend);
         }
-        let Some(permit) = self.admit(route, &mut parts, &mut body, client).await else {
+        let admitted = self.admit(route, &mut parts, &mut body, charge.as_ref(), client);
+        let Some(permit) = admitted.await else {
             let refusal = self.refuse_overloaded(route, &parts, body).await;
             meter.finish(refusal.status());
             return (refusal, charge);
@@ -148,7 +149,7 @@ impl Dispatcher {
             trace: request_trace.as_ref().map(|traced| &*traced.trace),
         };
         let method = parts.method.clone();
-        let answering = pin!(self.answer_at(context, parts, body));
+        let answering = pin!(self.answer_at(context, parts, body, charge.clone()));
         let answer = match &request_trace {
             None => answering.await,
             Some(request_trace) => {
@@ -169,12 +170,13 @@ impl Dispatcher {
         route: &Route,
         parts: &mut Parts,
         body: &mut Incoming,
+        charge: Option<&RequestCharge>,
         client: &Frontend,
     ) -> Option<AdmissionPermit<'_>> {
         let is_etcd = matches!(route.service, Service::Grpc | Service::Gateway);
         let has_priority = route.service == Service::Grpc
             && self.gate.is_queueing()
-            && poll_fn(|context| self.mounts.poll_priority(parts, body, context)).await;
+            && poll_fn(|context| self.mounts.poll_priority(parts, body, charge, context)).await;
         let class = match is_etcd {
             true if has_priority => AdmissionClass::Priority,
             true => self.mounts.admission_class(parts),
@@ -230,6 +232,7 @@ impl Dispatcher {
     fn charge(
         &self,
         budget: &ConnectionBudget,
+        route: &Route,
         parts: &mut Parts,
     ) -> Result<RequestCharge, caucus_router::Error> {
         budget.identify(&self.frontend);
@@ -238,7 +241,9 @@ impl Dispatcher {
         let path = parts.uri.path_and_query().map_or("", |path| path.as_str());
         let host = parts.uri.authority().map_or("", |host| host.as_str());
         let charge = budget.request(fields.sum::<usize>() + path.len() + host.len())?;
-        parts.extensions.insert(charge.clone());
+        if route.service != Service::Grpc {
+            parts.extensions.insert(charge.clone());
+        }
         Ok(charge)
     }
 
@@ -279,21 +284,22 @@ impl Dispatcher {
         context: HttpRequestContext<'a>,
         parts: Parts,
         body: Incoming,
-    ) -> BoxFuture<'a, Response<Body>> {
-        match context.route.service {
+        charge: Option<RequestCharge>,
+    ) -> impl Future<Output = Response<Body>> + Send + 'a {
+        let boxed: BoxFuture<'a, Response<Body>> = match context.route.service {
             // No origin check is needed: a web page cannot send gRPC without a CORS preflight.
             Service::Grpc => {
-                let called = self
-                    .mounts
-                    .grpc(Request::from_parts(parts, body), context.client_frontend);
-                Box::pin(called.map(streamed))
+                let request = Request::from_parts(parts, body);
+                let called = self.mounts.grpc(request, context.client_frontend, charge);
+                return Either::Left(called.map(streamed));
             }
             _ if parts.headers.contains_key(ORIGIN) => {
                 Box::pin(self.answer_browser(context, parts, body))
             }
             Service::Gateway => Box::pin(self.answer_gateway(context, parts, body)),
             _ => Box::pin(self.answer_own(context, parts, body)),
-        }
+        };
+        Either::Right(boxed)
     }
 
     /// Handles a request with an `Origin` header, applying CORS and rejecting cross-site writes.

@@ -5,7 +5,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::body::Body;
-use caucus_access::{AdmissionClass, Frontend};
+use caucus_access::{AdmissionClass, Frontend, RequestCharge};
 use futures::future::BoxFuture;
 use http::request::Parts;
 use http::{Request, Response};
@@ -63,14 +63,16 @@ pub trait Mounts: Send + Sync {
         &self,
         parts: &mut Parts,
         body: &mut Incoming,
+        charge: Option<&RequestCharge>,
         context: &mut Context<'_>,
     ) -> Poll<bool>;
 
-    /// Handles a gRPC call.
+    /// Handles a gRPC call. Its `charge` is not among the request's extensions, which would cost three allocations.
     fn grpc(
         &self,
         request: Request<Incoming>,
         client_frontend: Option<&Frontend>,
+        charge: Option<RequestCharge>,
     ) -> BoxFuture<'_, Response<Body>>;
 
     /// Handles a gateway request. `limit` is its timeout, unless the request waits for a lock or an election.
