@@ -34,7 +34,6 @@ impl Router {
         mut name: Option<IdempotencyKey>,
         deadline: Instant,
     ) -> Result<Written, Error> {
-        let key = write.key.clone();
         let mut openings = 0;
         loop {
             let mut leases = BTreeSet::new();
@@ -42,7 +41,7 @@ impl Router {
                 && put.lease != 0
             {
                 // This rare path is boxed to keep the common future small.
-                Box::pin(self.open_for_put(&key, put, deadline)).await?;
+                Box::pin(self.open_for_put(&write.key, put, deadline)).await?;
                 leases.insert(put.lease);
             }
             let reply = self.write_once(&mut write, name, NoOpMode::Execute, deadline);
@@ -70,7 +69,6 @@ impl Router {
         no_op_mode: NoOpMode,
         deadline: Instant,
     ) -> Result<Reply, Error> {
-        let key = write.key.clone();
         write.rules_version = self.rules_version();
         if let Some(name) = name {
             let id = name.id(self.highest());
@@ -78,7 +76,7 @@ impl Router {
             write.fingerprint = name.fingerprint();
             let body = RequestBody::Write(write.encode_to_vec().into());
             let retry = Retry::new(true, id.sequence).with_optional_key(name.is_optional);
-            return self.run(&key, &body, 0, retry, deadline).await;
+            return self.run(&write.key, &body, 0, retry, deadline).await;
         }
         let mut ids = 1;
         loop {
@@ -86,7 +84,7 @@ impl Router {
             write.id = Some(ticket.id(0));
             let body = RequestBody::Write(write.encode_to_vec().into());
             let retry = Retry::new(true, ticket.first).with_no_op_mode(no_op_mode);
-            match self.run(&key, &body, 0, retry, deadline).await {
+            match self.run(&write.key, &body, 0, retry, deadline).await {
                 // A long-idle router has a stale stamp. The rejection carried a newer revision, and the write can no
                 // longer be applied under its old id.
                 Err(error) if error.is_stale_id() && ids < IDS_MAX && self.newer(&ticket) => {

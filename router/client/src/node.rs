@@ -381,12 +381,13 @@ impl RemoteNode {
         buffer: &mut BytesMut,
     ) -> Vec<Frame> {
         let mut frames = Vec::with_capacity(1);
-        for UnsentRequest { request, .. } in requests.drain(..) {
-            message::encode(1, &request, buffer);
+        for unsent in requests.iter() {
+            message::encode(1, &unsent.request, buffer);
             if buffer.len() >= FRAME_BYTES_AIM {
                 frames.push(self.close_frame(buffer));
             }
         }
+        requests.clear();
         uint64::encode_packed(3, cancelled, buffer);
         if !buffer.is_empty() {
             frames.push(self.close_frame(buffer));
@@ -430,18 +431,14 @@ impl RemoteNode {
 
     fn answer(&self, body: Bytes) -> Result<(), prost::DecodeError> {
         let replies = Replies::decode(body)?.replies;
-        let mut answered = Vec::with_capacity(replies.len());
-        {
-            let mut state = self.lock();
-            for reply in replies {
-                if let Some(waiting) = state.calls.remove(reply.call) {
-                    answered.push((waiting, reply));
-                }
+        let mut state = self.lock();
+        let callers = Vec::from_iter(replies.iter().map(|reply| state.calls.remove(reply.call)));
+        drop(state);
+        for (caller, reply) in callers.into_iter().zip(replies) {
+            if let Some(caller) = caller {
+                // The caller may be abandoning the request concurrently.
+                let _ = caller.send(Ok(reply));
             }
-        }
-        for (waiting, reply) in answered {
-            // The caller may be abandoning the request concurrently.
-            let _ = waiting.send(Ok(reply));
         }
         Ok(())
     }

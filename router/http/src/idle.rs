@@ -105,7 +105,9 @@ impl Drop for ActivityGuard {
     fn drop(&mut self) {
         let mut requests = self.0.requests();
         requests.open -= 1;
-        requests.ended = Instant::now();
+        if requests.open == 0 {
+            requests.ended = Instant::now();
+        }
     }
 }
 

@@ -22,6 +22,13 @@ const COORDINATION: [&str; 6] = [
 /// The maximum number of operations in a client's liveness transaction.
 const OPERATIONS_MAX: usize = 4;
 
+/// The transaction of an encoded [`Write`]. Decoding skips the other fields, so a put is cheap to classify.
+#[derive(prost::Message)]
+struct WriteTransaction {
+    #[prost(message, optional, tag = "13")]
+    txn: Option<Txn>,
+}
+
 impl Request {
     /// Calls [`RequestBody::is_liveness`].
     pub fn is_liveness(&self) -> bool {
@@ -40,9 +47,8 @@ impl RequestBody {
             ),
             RequestBody::List(list) => is_probe(list),
             RequestBody::Get(get) => is_held(&get.key),
-            RequestBody::Write(encoded) => Write::decode(encoded.clone()).is_ok_and(
-                |write| matches!(&write.action, Some(WriteAction::Txn(txn)) if reads_held_keys(txn)),
-            ),
+            RequestBody::Write(encoded) => WriteTransaction::decode(encoded.clone())
+                .is_ok_and(|write| write.txn.as_ref().is_some_and(reads_held_keys)),
             body => matches!(body, RequestBody::ReadIndex(_) | RequestBody::CheckTxn(_)),
         }
     }
