@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use caucus_api::health::is_nearly_full;
 use caucus_api::shard::Compact;
 use caucus_api::{CommandBody, Failure, ReplyBody};
 use caucus_engine::{Engine, Error, SpaceState, keys};
@@ -31,8 +32,6 @@ const STEP_PAUSE: Duration = Duration::from_millis(5);
 const NO_SPACE_PAUSE: Duration = Duration::from_millis(200);
 /// The interval between checks for work.
 const CHECK_INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 100 } else { 5000 });
-/// Pins break when the store exceeds this multiple of the free space, like history holds.
-const STORE_TO_FREE_MAX: u64 = 4;
 
 /// Compacts the group's history up to a revision or only raises its floor, and returns once the entry is in the log. Fails
 /// with `Compacted` if the group is already that far, but still breaks its pins if the request asks for that.
@@ -237,8 +236,6 @@ async fn unless_deferred<T>(stepped: Result<T, Error>) -> Result<Option<T>, Erro
 }
 
 fn is_short_of_space(engine: &dyn Engine) -> bool {
-    let stats = engine.recent_stats();
-    // An engine without a disk reports no free bytes.
-    let is_nearly_full = (1..stats.disk_bytes / STORE_TO_FREE_MAX).contains(&stats.free_bytes);
-    is_nearly_full || engine.space() != SpaceState::Ok
+    let (is_low, stats) = (engine.space() != SpaceState::Ok, engine.recent_stats());
+    is_nearly_full(is_low, stats.free_bytes, stats.disk_bytes + stats.wal_bytes)
 }

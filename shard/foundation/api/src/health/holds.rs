@@ -5,6 +5,13 @@ use super::{HealthProblem, Kind, Status, View, listed};
 /// A disk is nearly full once its free space is below this fraction of the store. The engine needs the rest to rewrite files.
 const STORE_TO_FREE_MAX: u64 = 4;
 
+/// Whether a disk is so full that history holds and pins give way. `is_low` means that the disk is below its reserve, and
+/// `store_bytes` includes the write-ahead logs.
+pub fn is_nearly_full(is_low: bool, free_bytes: u64, store_bytes: u64) -> bool {
+    // An engine without a disk reports no free bytes.
+    is_low || (1..store_bytes / STORE_TO_FREE_MAX).contains(&free_bytes)
+}
+
 impl View<'_> {
     /// Adds the override of the history holds to the view.
     #[must_use]
@@ -21,9 +28,8 @@ impl View<'_> {
             .iter()
             .filter(|node| self.stores_history(node.id));
         let full = nodes.filter(|node| {
-            self.about(node.id).is_some_and(|about| {
-                about.low_space || about.free_bytes < about.disk_bytes / STORE_TO_FREE_MAX
-            })
+            self.about(node.id)
+                .is_some_and(|it| is_nearly_full(it.low_space, it.free_bytes, it.disk_bytes))
         });
         full.map(|node| node.id.0).collect()
     }

@@ -31,6 +31,7 @@ pub use caucus_accounts::AlarmKind;
 use caucus_ring::{ClusterMap, GroupId};
 
 pub use self::following::{FollowerHealth, without_names};
+pub use self::holds::is_nearly_full;
 pub use self::redundancy::{HealthWarning, Tolerance, spread_gain};
 pub use self::repair::Repair;
 pub use self::view::{Liveness, SILENT_AFTER_MS, View};
