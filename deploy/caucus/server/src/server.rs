@@ -265,6 +265,7 @@ fn run_node(
     let rejoiner = Rejoiner::new(config.node.data_dir.clone(), stop.clone(), has_piped_input);
     let timeouts = node::shutdown_max(&config) + RUNTIME_STOP_MAX;
     let deadline = ExitDeadline::arm(&stop, timeouts).map_err(Fatal::failed)?;
+    let space = node::SpaceAdvice::new(&config);
     let ended = runtime.block_on(async {
         stop_on_signal(stop.clone(), rejoiner.clone()).map_err(Fatal::failed)?;
         tokio::spawn(supervisor::run_watchdog());
@@ -275,7 +276,7 @@ fn run_node(
     });
     // Dropping the runtime would wait forever for a backup that is blocked on a hung file server.
     runtime.shutdown_timeout(RUNTIME_STOP_MAX);
-    rejoiner.finish(ended)
+    rejoiner.finish(ended).map_err(|fatal| space.add_to(fatal))
 }
 
 /// Installs the signal handlers. SIGTERM drains the node: it transfers leaderships, then drains clients. SIGINT shuts

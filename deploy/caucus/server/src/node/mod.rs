@@ -16,6 +16,7 @@ mod holds;
 mod peer_tls;
 mod probe_runtime;
 mod probe_server;
+mod space_advice;
 mod storage;
 pub(crate) mod supervisor;
 mod telemetry;
@@ -50,6 +51,7 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::drain::Stop;
+pub(crate) use self::space_advice::SpaceAdvice;
 
 use self::activity::ActivityRecorder;
 use self::backups::BackupSchedule;

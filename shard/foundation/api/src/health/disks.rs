@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use caucus_accounts::AlarmKind;
-use caucus_ring::{Node, NodeId};
+use caucus_ring::{Group, GroupId, Node, NodeId};
 
 use super::{Access, HealthProblem, Kind, Status, View, listed};
 use crate::placement::{DiskReport, NodeStatus};
@@ -11,6 +11,8 @@ use crate::placement::{DiskReport, NodeStatus};
 /// A longer age could keep the history that fills the disk, and is unknown to a node that has just started.
 const COMPACT: &str = "`caucus compact --keep 0s`";
 const HISTORY_LOSS: &str = "discards all history, even under a hold";
+/// The advice adds this fraction of a refused snapshot, because the state grows until the leader's next attempt.
+const SNAPSHOT_GROWTH_DIVISOR: u64 = 4;
 
 impl<'a> View<'a> {
     /// Adds the responses of the nodes that were queried directly, because no placement leader has responded.
@@ -61,12 +63,53 @@ impl<'a> View<'a> {
     /// Returns the step that precedes the start of a silent node, if a full disk may have ended its process.
     pub(super) fn space_before_start(&self, node: NodeId) -> Option<String> {
         let about = self.seen(node)?.about.as_ref()?;
-        let space = add_space(node, about.disk.as_ref());
+        // A node exits only when no space is left, so the free space of its last report is gone.
+        let bytes = about.disk.as_ref().map(|disk| {
+            let own_bytes = disk.needed_bytes.saturating_add(disk.free_bytes);
+            own_bytes.saturating_add(self.catch_up_bytes(node))
+        });
+        let space = add_space(node, bytes);
         (about.low_space).then(|| format!("{space}, whose disk was full at its last report"))
     }
 
+    /// Estimates the space for the writes that a node has missed. Its store grows to the current size of the other replicas,
+    /// and holds a second copy of one group during a snapshot.
+    fn catch_up_bytes(&self, node: NodeId) -> u64 {
+        // A report has no sizes of single replicas, so each data replica counts with an equal share of its store.
+        let share = |about: &NodeStatus| {
+            let replicas = about.replicas.iter();
+            let count = replicas
+                .filter(|it| it.group != GroupId::PLACEMENT.0)
+                .count();
+            about.disk_bytes / count.max(1) as u64
+        };
+        let size = |group: &Group| {
+            let others = group.replicas.iter().filter(|it| it.node != node);
+            others.filter_map(|it| self.about(it.node)).map(share).max()
+        };
+        let groups = self.map.groups().iter();
+        let hosted = groups.filter(|it| it.replica_on(node).is_some());
+        let sizes: Vec<u64> = hosted.filter_map(size).collect();
+        let last_report = self.seen(node).and_then(|seen| seen.about.as_ref());
+        let total_bytes = sizes.iter().copied().fold(0, u64::saturating_add);
+        let growth_bytes = total_bytes.saturating_sub(last_report.map_or(0, |it| it.disk_bytes));
+        growth_bytes.saturating_add(sizes.into_iter().max().unwrap_or(0))
+    }
+
+    /// Returns the step that gives a running node enough space to recover and to catch up.
+    fn space_step(&self, node: NodeId, disk: Option<&DiskReport>) -> String {
+        let bytes = disk.map(|disk| {
+            let missed_bytes = match disk.snapshot_bytes == 0 && self.is_paused(node) {
+                true => self.catch_up_bytes(node),
+                false => disk.snapshot_bytes / SNAPSHOT_GROWTH_DIVISOR,
+            };
+            disk.needed_bytes.saturating_add(missed_bytes)
+        });
+        add_space(node, bytes)
+    }
+
     fn disk_advice(&self, node: NodeId, disk: Option<&DiskReport>, status: Status) -> String {
-        let space = add_space(node, disk);
+        let space = self.space_step(node, disk);
         if let Some(bytes @ 1..) = disk.map(|it| it.snapshot_bytes) {
             let mib = bytes.div_ceil(1 << 20);
             return format!("{space}, because the node needs {mib} MiB of snapshots to catch up");
@@ -99,7 +142,8 @@ impl<'a> View<'a> {
         status: Status,
         rebuild: Option<&str>,
     ) -> Option<String> {
-        let (space, then) = (add_space(node, Some(disk)), rebuild.unwrap_or_default());
+        let space = self.space_step(node, Some(disk));
+        let then = rebuild.unwrap_or_default();
         let files = (disk.other_bytes >= disk.needed_bytes)
             .then(|| format!("remove other files from the disk: {space}"));
         let own_bytes = match self.follower.is_primary() {
@@ -181,8 +225,8 @@ fn sizes(disk: &DiskReport) -> String {
     )
 }
 
-fn add_space(node: NodeId, disk: Option<&DiskReport>) -> String {
-    let amount = disk.map(|it| format!("at least {} MiB of ", it.needed_bytes.div_ceil(1 << 20)));
+fn add_space(node: NodeId, bytes: Option<u64>) -> String {
+    let amount = bytes.map(|it| format!("at least {} MiB of ", it.div_ceil(1 << 20)));
     let amount = amount.unwrap_or_default();
     format!("free or add {amount}disk space on node {node}")
 }

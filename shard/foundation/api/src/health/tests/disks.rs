@@ -83,10 +83,10 @@ fn a_node_that_refuses_a_snapshot_has_a_full_disk_above_its_reserve() {
     let mut reports = Reports::healthy(3);
     reports.about(3).disk = Some(DiskReport {
         is_low: false,
-        snapshot_bytes: 90 << 20,
+        snapshot_bytes: 80 << 20,
         ..disk([900, 5, 0])
     });
-    let expected = format!("{SPACE}, because the node needs 90 MiB of snapshots to catch up");
+    let expected = "free or add at least 120 MiB of disk space on node 3, because the node needs 80 MiB of snapshots to catch up";
     assert_eq!(advice(&reports, Kind::DiskFull), expected);
 }
 
@@ -139,7 +139,31 @@ fn the_advice_for_other_problems_names_the_full_disk() {
         assert!(advice.starts_with("free disk space on node 3"), "{advice}");
     }
     reports.node(3).silent_ms = 2000;
-    assert!(advice(&reports, Kind::NodeSilent).starts_with(SPACE));
+    assert!(advice(&reports, Kind::NodeSilent).starts_with("free or add at least 128 MiB"));
+}
+
+#[test]
+fn the_space_for_an_exited_or_paused_node_covers_the_writes_that_it_has_missed() {
+    // The MiB of the stores of nodes 1 to 3, and those of the growth and a snapshot.
+    for (stores, missed) in [
+        ([0_u64, 0, 0], 0_u64),
+        ([40, 30, 50], 40),
+        ([70, 80, 50], 110),
+    ] {
+        let mut reports = low([0; 3]);
+        for (node, mib) in (1..).zip(stores) {
+            reports.about(node).disk_bytes = mib << 20;
+        }
+        let amount = |mib: u64| format!("free or add at least {} MiB ", mib + missed);
+        assert!(advice(&reports, Kind::DiskFull).starts_with(SPACE));
+        reports.about(3).is_out_of_space = true;
+        let paused = advice(&reports, Kind::DiskFull);
+        assert!(paused.starts_with(&amount(100)), "{paused}");
+        // The 28 MiB that were free at the last report no longer count.
+        reports.node(3).silent_ms = 2000;
+        let exited = advice(&reports, Kind::NodeSilent);
+        assert!(exited.starts_with(&amount(128)), "{exited}");
+    }
 }
 
 #[test]
