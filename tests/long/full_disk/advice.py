@@ -71,6 +71,12 @@ class Start:
 Step = Run | Delete | Rebuild | AddSpace | Start
 
 
+def space_before_start(exit_message: str) -> int:
+    """Returns the bytes that the error of an exited node asks for, or 0."""
+    found = re.search(r"at least (\d+) MiB of disk space before the next start", exit_message)
+    return int(found[1]) * MEBIBYTE if found else 0
+
+
 def with_rebuild(step: Run | Delete, deleted_bytes: int, remedy: str) -> Step:
     """Adds the rebuilds that a remedy names after its first step."""
     found = re.search(rf"then {COMMAND}(?: and likewise for groups? ([\d, ]+))?", remedy)

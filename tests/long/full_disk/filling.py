@@ -67,7 +67,8 @@ class Filler:
                 self.world.pause()
 
     def observe(self, nodes: set[int]) -> bool:
-        """Samples the disks, and returns whether the status names all of these nodes."""
+        """Samples the disks, and returns whether the status names all of these nodes that have not exited."""
+        nodes = nodes & set(self.world.nodes)
         for node in nodes:
             metrics = fetch(f"http://{self.world.endpoints[node - 1]}/metrics")
             pending = int(metric_sum(metrics, "caucus_engine_memtable_bytes"))
@@ -142,9 +143,10 @@ class Filler:
             for _ in range(STEADY_S):
                 for node in self.plan.nodes:
                     self.world.volumes[node].leave(0)
-                self.write_round(1)
+                if self.world.nodes:
+                    self.write_round(1)
                 self.world.pause(1)
-            self.fill(set(self.plan.nodes) & set(self.world.nodes))
+            self.fill(set(self.plan.nodes))
         elif len(self.plan.nodes) == 1:
             self.write(RESERVE_BYTES // 2)
         self.world.event("the overrun has ended")

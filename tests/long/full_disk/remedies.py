@@ -4,7 +4,7 @@ import time
 
 from lib.pyharness.machine import MEBIBYTE
 from lib.pyharness.system import Failed
-from long.full_disk.advice import AddSpace, Delete, Problem, Rebuild, Run, Start, steps
+from long.full_disk.advice import AddSpace, Delete, Problem, Rebuild, Run, Start, space_before_start, steps
 from long.full_disk.ledger import Block
 from long.full_disk.world import World
 
@@ -72,17 +72,34 @@ class Operator:
                 if command not in self.commands:
                     self.run(command, "rebuild")
 
-    def has_lasted(self, step: AddSpace | Start) -> bool:
+    def add_space(self, node: int, added_bytes: int) -> None:
+        self.world.exit_messages.pop(node, None)
+        self.world.volumes[node].add(added_bytes)
+        self.applied("added space", f"{added_bytes // MEBIBYTE} MiB on node {node}")
+
+    def start(self, node: int) -> None:
+        """The node's own error counts only if the status has not led to more space since the exit."""
+        if added_bytes := space_before_start(self.world.exit_messages.pop(node, "")):
+            self.add_space(node, added_bytes)
+        self.world.launch(node)
+        self.applied("start", f"node {node}")
+
+    def has_lasted(self, step: AddSpace | Start, now: float) -> bool:
         """Returns True once per period in which the advice is constant."""
-        if time.monotonic() < self.advised_at.setdefault((type(step), step.node), time.monotonic()) + PATIENCE_S:
+        if now < self.advised_at.setdefault((type(step), step.node), now) + PATIENCE_S:
             return False
         del self.advised_at[type(step), step.node]
         return True
 
     def follow(self, problems: list[Problem]) -> None:
         advised = [step for problem in problems for step in steps(problem)]
+        # Without a running node, the only advice is in the nodes' errors.
+        if not self.world.nodes:
+            advised += [Start(node) for node in self.world.volumes]
         current = {(type(step), step.node) for step in advised}
         self.advised_at = {subject: since for subject, since in self.advised_at.items() if subject in current}
+        # Steps that were advised together become due together, in their advised order.
+        now = time.monotonic()
         for step in advised:
             match step:
                 case Run():
@@ -96,12 +113,10 @@ class Operator:
                     self.reclaiming.add(step.node)
                     self.deletion = None
                     self.rebuild(step)
-                case AddSpace() if (step.is_only_remedy or step.node not in self.reclaiming) and self.has_lasted(step):
-                    self.world.volumes[step.node].add(step.added_bytes)
-                    self.applied("added space", f"{step.added_bytes // MEBIBYTE} MiB on node {step.node}")
-                case Start() if step.node not in self.world.nodes and self.has_lasted(step):
-                    self.world.launch(step.node)
-                    self.applied("start", f"node {step.node}")
+                case AddSpace() if (step.is_only_remedy or step.node not in self.reclaiming) and self.has_lasted(step, now):
+                    self.add_space(step.node, step.added_bytes)
+                case Start() if step.node not in self.world.nodes and self.has_lasted(step, now):
+                    self.start(step.node)
         # The advice is to delete until the problem ends, whatever the status estimates meanwhile.
         if not any(problem.kind == "disk_full" and problem.node() in self.reclaiming for problem in problems):
             self.deletion = None

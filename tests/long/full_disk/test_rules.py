@@ -4,7 +4,7 @@ import unittest
 
 from lib.pyharness.machine import MEBIBYTE
 from lib.pyharness.system import Failed
-from long.full_disk.advice import AddSpace, Delete, Problem, Rebuild, Run, Start, Step, steps
+from long.full_disk.advice import AddSpace, Delete, Problem, Rebuild, Run, Start, Step, space_before_start, steps
 from long.full_disk.ledger import Ledger
 from long.full_disk.plan import COMBINATIONS, ROOM_MIB_MIN, draw
 
@@ -57,6 +57,12 @@ class RulesTest(unittest.TestCase):
             self.assertEqual(steps(Problem("disk_full", FULL, advice)), [step])
         with self.assertRaises(Failed):
             steps(Problem("disk_full", FULL, "check the disk"))
+
+    def test_the_error_of_an_exited_node_names_its_space(self) -> None:
+        error = "the node has failed and must be restarted: no space left for storage"
+        advice = "the disk is full: free or add at least 228 MiB of disk space before the next start"
+        self.assertEqual(space_before_start(f"{error}; {advice}"), 228 * MEBIBYTE)
+        self.assertEqual(space_before_start(error), 0)
 
     def test_a_node_starts_only_on_advice(self) -> None:
         silent = Problem("node_silent", "node 3 has been silent for 5 s", f"{SPACE}; then start it, or check its log")

@@ -18,7 +18,7 @@ from lib.pyharness.cluster import Cluster
 from lib.pyharness.exits import keep_log
 from lib.pyharness.machine import MEBIBYTE
 from lib.pyharness.programs import asked
-from lib.pyharness.system import REQUEST_ERRORS, Failed, fetch
+from lib.pyharness.system import REQUEST_ERRORS, Failed, fetch, tail
 from long.full_disk.advice import Problem
 from long.full_disk.ledger import Block, Ledger, Outcome, Version
 from long.full_disk.plan import Plan
@@ -55,6 +55,8 @@ class World(Cluster):
         self.events, self.begin, self.turns = directory / "events.log", time.monotonic(), itertools.count()
         # The nodes whose disks have had no space at all, which allows an exit with code 1.
         self.exhausted: set[int] = set()
+        # The end of the log of each node that has exited, until the operator has acted on it.
+        self.exit_messages: dict[int, str] = {}
         self.last_problems: list[str] | None = None
         self.last_refusal: Response | None = None
 
@@ -84,6 +86,7 @@ class World(Cluster):
                 self.event(f"node {node} has exited with {process.returncode}")
                 if node not in self.exhausted or process.returncode != 1:
                     raise Failed(f"node {node}: {keep_log(process, self.log_by_pid[process.pid])}")
+                self.exit_messages[node] = tail(self.log_by_pid[process.pid])
 
     def pause(self, seconds: float = POLL_S) -> None:
         time.sleep(seconds)
@@ -139,6 +142,8 @@ class World(Cluster):
 
     def problems(self) -> list[Problem]:
         """Returns the problems that `caucus cluster status` prints, and logs their changes other than in sizes and times."""
+        if not self.nodes:
+            return [Problem("no_status", "all nodes have exited", "")]
         done = self.run("cluster", "status", "-o", "json")
         listed = json.loads(done.stdout)["problems"] if done.stdout else [{"kind": "no_status", "problem": done.stderr.strip()}]
         found = [Problem(it["kind"], it["problem"], it.get("advice", "")) for it in listed]
