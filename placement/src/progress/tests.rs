@@ -194,6 +194,21 @@ fn a_target_that_fills_up_is_replaced_and_backs_off() {
 }
 
 #[test]
+fn overflows_during_a_backoff_do_not_extend_it() {
+    let mut cluster = OperatedCatalog::new(5, Release0_5);
+    let mut tracker = WorkTracker::default();
+    cluster.fill(4);
+    for (seconds, end) in [(0, 10), (1, 10), (10, 30)] {
+        cluster.apply(change(Some(2), Some(4)));
+        let (limits, now) = (PlannerLimits::default(), Duration::from_secs(seconds));
+        tracker.record(&cluster.catalog, &cluster.health, &[], limits, now);
+        let counts = [end - 1, end].map(|at| tracker.overflowed(Duration::from_secs(at)).len());
+        assert_eq!(counts, [1, 0], "at {seconds} s");
+        cluster.settle();
+    }
+}
+
+#[test]
 fn a_change_is_reported_when_its_target_dies_or_its_time_is_up() {
     let mut cluster = OperatedCatalog::new(4, Release0_5);
     cluster.apply(change(Some(2), Some(4)));

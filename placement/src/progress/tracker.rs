@@ -131,11 +131,12 @@ impl WorkTracker {
                 && let Some(node) = health.overflowing(catalog, group, change)
             {
                 let last = self.overflows.entry(node).or_default();
-                if change.number > last.change {
+                // The rebuilds of a full node's replicas overflow together, and count as one attempt.
+                if change.number > last.change && now >= last.at + last.backoff {
                     last.backoff = OVERFLOW_BACKOFF.ceiling(last.count);
-                    last.count += 1;
-                    (last.change, last.at) = (change.number, now);
+                    (last.count, last.at) = (last.count + 1, now);
                 }
+                last.change = last.change.max(change.number);
             }
         }
     }
