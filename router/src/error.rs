@@ -46,7 +46,7 @@ impl Error {
     }
 
     /// Returns the error for a request below the oldest available revision.
-    pub(crate) fn compacted(revision: u64) -> Error {
+    pub fn compacted(revision: u64) -> Error {
         Error {
             reason: Reason::Compacted { revision },
             outcome: Outcome::NotApplied,

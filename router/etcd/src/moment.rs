@@ -6,14 +6,12 @@
 use caucus_api::shard::Span;
 use caucus_etcd::Refusal;
 use caucus_ring::Revision;
+use caucus_router::{Error, HistoryPin};
 use tokio::time::Instant;
 use tonic::Status;
 
 use super::reply::refused;
 use super::{CallDeadlines, EtcdServices};
-
-/// The maximum number of revisions that a read of the latest state tries while its history pins break.
-const ATTEMPTS_MAX: u32 = 4;
 
 /// The revision and consistency of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -74,24 +72,44 @@ impl EtcdServices {
         deadlines: CallDeadlines,
         read: impl Fn(ReadPoint) -> F,
     ) -> Result<T, Status> {
-        let (mut moment, mut attempts) = (self.moment(spans, mode, deadlines.next()).await?, 1);
+        let mut moment = self.moment(spans, mode, deadlines.next()).await?;
         let mut may_fall_back = true;
         loop {
             let status = match read(moment).await {
                 Ok(result) => return Ok(result),
                 Err(status) => status,
             };
-            let is_overtaken = moment.at == 0 && is_compacted(&status);
-            moment = if is_overtaken && attempts < ATTEMPTS_MAX {
-                attempts += 1;
-                Box::pin(self.moment(spans, mode, deadlines.next())).await?
-            } else if std::mem::take(&mut may_fall_back) {
-                let older = Box::pin(self.older(spans, moment, deadlines.next()));
-                older.await.ok_or(status)?
-            } else {
+            if moment.at == 0 && is_compacted(&status) {
+                return Box::pin(self.restart_read(deadlines, read)).await;
+            }
+            if !std::mem::take(&mut may_fall_back) {
                 return Err(status);
-            };
+            }
+            let older = Box::pin(self.older(spans, moment, deadlines.next()));
+            moment = older.await.ok_or(status)?;
         }
+    }
+
+    /// Restarts a read whose pin is broken at the latest revision, which the nearby replicas may not have.
+    async fn restart_read<T, F: Future<Output = Result<T, Status>>>(
+        &self,
+        deadlines: CallDeadlines,
+        read: impl Fn(ReadPoint) -> F,
+    ) -> Result<T, Status> {
+        let attempt = move |pin: HistoryPin| {
+            let (at, current, near) = (0, pin.revision(), false);
+            let reading = read(ReadPoint { at, current, near });
+            async move {
+                match reading.await {
+                    Err(status) if is_compacted(&status) => Err(Error::compacted(pin.revision().0)),
+                    result => Ok(result),
+                }
+            }
+        };
+        let deadline = deadlines.next();
+        let pin = self.frontend.pin_latest(deadline).await.map_err(refused)?;
+        let result = self.frontend.read_pinned(pin, deadline, attempt).await;
+        result.map_err(refused)?
     }
 
     /// Returns a fallback for a failed serializable read: the latest revision that all replicas have.

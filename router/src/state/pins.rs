@@ -47,10 +47,11 @@ pub(crate) enum Announcement {
 impl ReaderPins {
     /// Adds a pin, and returns whether the caller must start the announcing task.
     pub(crate) fn add(self: &Arc<Self>, revision: Revision) -> (HistoryPin, bool) {
+        let (pins, now) = (self.clone(), Instant::now());
         let mut table = self.lock();
         table.last_id += 1;
-        let (pins, id) = (self.clone(), table.last_id);
-        table.pins.insert(id, (revision.0, Instant::now()));
+        let id = table.last_id;
+        table.pins.insert(id, (revision.0, now));
         let is_first = !std::mem::replace(&mut table.has_announcer, true);
         let entry = PinEntry { pins, id, revision };
         (HistoryPin(Arc::new(entry)), is_first)
