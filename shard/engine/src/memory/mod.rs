@@ -176,6 +176,11 @@ impl MemoryEngine {
         self.shared.write().map.corrupt_detectably(space, key)
     }
 
+    /// Makes all reads of a range fail with [`Error::Io`], even after a crash.
+    pub fn fail_reads(&self, space: Space, range: std::ops::Range<Bytes>) {
+        self.shared.write().map.unreadable.push((space, range));
+    }
+
     /// Returns the existing key at index `number`, modulo the number of keys.
     pub fn pick(&self, space: Space, number: u64) -> Option<Bytes> {
         self.shared.read().map.nth(space, number)

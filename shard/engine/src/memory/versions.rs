@@ -8,7 +8,7 @@ use crate::error::{Error, Result};
 use crate::{Direction, Op, Space, WriteBatch};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 
 /// The versions of one key, oldest first and never empty. `None` is a tombstone.
 type Versions = Vec<(u64, Option<Bytes>)>;
@@ -34,6 +34,8 @@ pub(super) struct VersionedMap {
     bytes: u64,
     /// The keys whose reads fail with a corruption error, by space.
     corrupt_keys: [BTreeSet<Bytes>; Space::ALL.len()],
+    /// The ranges whose reads fail with an I/O error.
+    pub(super) unreadable: Vec<(Space, Range<Bytes>)>,
 }
 
 impl VersionedMap {
@@ -185,6 +187,12 @@ impl VersionedMap {
                 context: "simulated".to_owned(),
             });
         }
+        for (failing, range) in &self.unreadable {
+            if *failing == space && (&range.start[..]..&range.end[..]).contains(&key) {
+                let context = "simulated".to_owned();
+                return Err(Error::Io { context });
+            }
+        }
         Ok(())
     }
 
@@ -244,6 +252,7 @@ impl VersionedMap {
             }
         }
         copy.corrupt_keys = self.corrupt_keys.clone();
+        copy.unreadable = self.unreadable.clone();
         copy
     }
 }

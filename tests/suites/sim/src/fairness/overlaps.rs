@@ -1,6 +1,8 @@
 //! The scenario of overlaps that random faults miss, because they need an idle watch or a large move. It uses the cluster
 //! of the fairness phase without a load.
 
+#[cfg(test)]
+mod read_errors;
 mod retention;
 
 use std::collections::BTreeMap;

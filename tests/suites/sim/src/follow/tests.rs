@@ -4,7 +4,7 @@ mod consent;
 mod health;
 mod relations;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, MutexGuard, PoisonError, mpsc};
 
 use bytes::Bytes;
 use caucus_api::placement::MoveVnodes;
@@ -14,6 +14,7 @@ use caucus_ring::GroupId;
 
 use super::link::SimSource;
 use super::store::EtcdModel;
+use crate::entropy::TURN;
 use crate::host::ProcessHandles;
 use crate::plan::SimPlan;
 use crate::scene::deadline;
@@ -21,9 +22,6 @@ use crate::trace::Trace;
 use crate::world::SimWorld;
 
 const MINUTE: u64 = 60_000;
-
-/// The simulator's wall clock and entropy are global.
-static TURN: Mutex<()> = Mutex::new(());
 
 struct FollowCase {
     world: SimWorld,
