@@ -42,7 +42,8 @@ pub(crate) async fn save(scene: Arc<Scene>, router: Router, mut random: fastrand
         return;
     };
     let revision = random.u64(saved.first..=saved.last);
-    if let Ok(there) = listed(&router, revision).await {
+    let there = listed(&router, revision).await;
+    if let Ok(there) = there.inspect_err(|error| scene.check_failed_read(revision, error)) {
         let restored = restored(&saved, revision).await;
         assert!(
             restored == there,

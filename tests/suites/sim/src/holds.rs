@@ -8,7 +8,7 @@ use bytes::Bytes;
 use caucus_api::holds::{HoldCommand, NewHold};
 use caucus_history::history::Type;
 use caucus_ring::Revision;
-use caucus_router::{Reason, Router};
+use caucus_router::{Error, Reason, Router};
 use serde_json::json;
 use tokio::time::sleep;
 
@@ -47,7 +47,9 @@ async fn check(
     random: &mut fastrand::Rng,
 ) -> Option<()> {
     let revision = router.granted(deadline()).await.ok()?.0.max(1);
-    let before = listed(router, revision).await.ok()?;
+    let check_failure = |error: &Error| scene.check_failed_read(revision, error);
+    let before = listed(router, revision).await;
+    let before = before.inspect_err(check_failure).ok()?;
     let hold = NewHold {
         name: name.to_owned(),
         revision,
@@ -71,7 +73,7 @@ async fn check(
     sleep(Duration::from_millis(random.u64(0..WAIT_MAX))).await;
     check_floor(scene, router, key).await;
 
-    match listed(router, revision).await {
+    match listed(router, revision).await.inspect_err(check_failure) {
         Ok(after) => assert!(after == before, "the held revision {revision} has changed"),
         Err(error) if matches!(error.reason, Reason::Compacted { .. }) => {
             let state = router.holds(deadline()).await.ok()?;

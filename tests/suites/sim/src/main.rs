@@ -11,6 +11,7 @@
 //! seed reproduces any failure.
 
 mod backups;
+mod calm;
 mod cancellation;
 mod careless;
 mod census;

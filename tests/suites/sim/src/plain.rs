@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use crate::clients::{read_value, register, register_text, shown};
-use crate::scene::{Scene, deadline, place, put};
+use crate::scene::{Scene, deadline, latest_read_failure, place, put};
 
 const PREFIX: &str = "/p/";
 /// A page limit that exceeds the number of keys.
@@ -91,7 +91,7 @@ async fn get(scene: &Scene, router: &Router, key: &str) {
         }
         Err(error) => Line {
             kind: Type::Fail,
-            error: Some(crate::scene::latest_read_failure(&error)),
+            error: Some(latest_read_failure(&error)),
             ..begin
         },
     });
@@ -169,7 +169,7 @@ async fn list(scene: &Scene, router: &Router, seen: Option<&mut u64>) {
     scene
         .recorder
         .record_event(Type::Invoke, &by, "list", begin.clone());
-    let Ok((items, revision)) = listed(router, near).await else {
+    let Ok((items, revision)) = listed(scene, router, near).await else {
         scene.recorder.record_event(Type::Info, &by, "list", begin);
         return;
     };
@@ -210,7 +210,7 @@ pub(crate) async fn list_directory(scene: &Scene, router: &Router, prefix: &str)
     if !has_one_vnode {
         value["unit"] = json!("key");
     }
-    let Ok(page) = page else {
+    let Ok(page) = page.map_err(|error| latest_read_failure(&error)) else {
         recorder.record_event(Type::Info, &by, "list", value);
         return;
     };
@@ -219,7 +219,7 @@ pub(crate) async fn list_directory(scene: &Scene, router: &Router, prefix: &str)
     recorder.record_event_at(Type::Ok, &by, "list", value, Some(page.revision.0));
 }
 
-async fn listed(router: &Router, near: bool) -> Result<(Vec<Value>, u64), Error> {
+async fn listed(scene: &Scene, router: &Router, near: bool) -> Result<(Vec<Value>, u64), Error> {
     let deadline = deadline();
     let span = below(&PREFIX.into());
     let (revision, near) = match near {
@@ -238,7 +238,8 @@ async fn listed(router: &Router, near: bool) -> Result<(Vec<Value>, u64), Error>
         near,
         ..Listing::default()
     };
-    let page = router.list(&listing, Revision(0), deadline).await?;
+    let page = router.list(&listing, Revision(0), deadline).await;
+    let page = page.inspect_err(|error| scene.check_failed_read(revision.0, error))?;
     assert!(page.next.is_none(), "all keys must fit in one page");
     Ok((page.items.iter().map(shown).collect(), revision.0))
 }

@@ -9,6 +9,7 @@ use caucus_history::history::Type;
 use caucus_planted::Mark;
 use serde_json::{Value, json};
 
+use crate::calm::CalmPeriods;
 use crate::cancellation;
 use crate::careless;
 use crate::crowds;
@@ -234,13 +235,17 @@ fn inject_until(
     recoveries: &mut OfflineRecoveries,
     end: u64,
 ) {
+    let mut calm = CalmPeriods::default();
     while world.now < end && world.wrong.is_empty() {
         nemesis.act(world);
         recoveries.act(world);
         crowds::disturb(world);
+        calm.observe(world, !nemesis.active.is_empty());
         world.step();
         look(world);
     }
+    // The later phases inject faults without the nemesis.
+    calm.observe(world, true);
     nemesis.heal(world);
 }
 

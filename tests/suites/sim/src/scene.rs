@@ -46,6 +46,8 @@ pub(crate) struct Scene {
     pub(crate) discarded: AtomicU64,
     /// Whether `requested_floor` and `discarded` cover all compactions of the run.
     pub(crate) records_compactions: AtomicBool,
+    /// The start of the current calm period in ms, or 0 outside one. See [`crate::calm`].
+    pub(crate) calm_since: AtomicU64,
 }
 
 impl Scene {
@@ -66,6 +68,7 @@ impl Scene {
             floor: AtomicU64::new(0),
             discarded: AtomicU64::new(0),
             records_compactions: AtomicBool::new(false),
+            calm_since: AtomicU64::new(0),
         })
     }
 
@@ -76,6 +79,15 @@ impl Scene {
             true => requested.max(self.discarded.load(Relaxed)),
             false => u64::MAX - 1,
         }
+    }
+
+    /// Requires a compaction above the revision that a read has named, if the read has failed as compacted.
+    pub(crate) fn check_failed_read(&self, revision: u64, error: &Error) {
+        let requested = self.highest_compaction();
+        assert!(
+            !matches!(error.reason, Reason::Compacted { .. }) || revision < requested,
+            "a read at revision {revision} failed: {error}; the highest compaction is {requested}"
+        );
     }
 
     /// Requires a compaction that justifies the end of a watch, which has all events up to `through`.

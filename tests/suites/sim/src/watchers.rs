@@ -12,6 +12,7 @@ use caucus_router::watch::{End, Event, WatchSpec, WatchUpdate};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
+use crate::calm::CurrentWatch;
 use crate::clients::{is_list, read_value};
 use crate::scene::{Scene, deadline};
 
@@ -79,7 +80,9 @@ pub(crate) async fn play(
             if until > 0 {
                 watches.reach(1, Revision(until));
             }
+            let mut current = CurrentWatch::default();
             while let Ok(message) = timeout(SILENCE_MAX, watches.next()).await {
+                current.check(&scene, router.highest(), &message.update);
                 let mut watch = watch.lock().expect("the mutex is not poisoned");
                 if !take(&scene, &mut watch, message.update) {
                     break;
