@@ -11,6 +11,9 @@
 //! `caucus_shard`). Because the round begins after the read arrives, the read includes all previously acknowledged
 //! writes while the cluster is healthy.
 //!
+//! Only these reads and the etcd server's poll, once per second, start rounds in a healthy cluster. A round involves no
+//! group unless a revision has been granted since the last one, or a group lags.
+//!
 //! A group that lags for a long time does not hold back the others: only reads of that group are stale. If no round has
 //! succeeded yet and the oracle is unavailable, the router queries the replicas' revisions and reads at the lowest, which
 //! again includes every local replica.
@@ -52,9 +55,19 @@ impl Router {
         found.await.has_oracle
     }
 
-    /// Like `has_oracle`, but returns a stale result rather than waiting long.
+    /// Like `has_oracle`, but returns a stale result rather than waiting long. While the oracle responds, the call involves
+    /// no data group.
     pub async fn had_oracle(&self) -> bool {
-        self.round_soon().await.has_oracle
+        let was_reachable = self.shared.near.found.borrow().has_oracle;
+        if !was_reachable {
+            return self.round_soon().await.has_oracle;
+        }
+        if self.granted(Instant::now() + ROUND_WAIT).await.is_ok() {
+            return true;
+        }
+        // The round waits longer, and its result decides whether the oracle is lost.
+        self.begin_round();
+        self.shared.near.found.borrow().has_oracle
     }
 
     /// Returns the result of a new round, or the previous result on timeout. Returns immediately if the oracle is

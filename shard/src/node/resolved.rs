@@ -5,9 +5,14 @@
 //! in any local group, the other local replicas resolve its revision with their leaders, and the node stores the result.
 //! An idle node sends and writes nothing.
 //!
+//! A node with a router already resolves all its replicas once per second (`near` in `caucus_router`). A round here
+//! therefore covers only the changes that the previous round saw, and sends nothing if the router has been faster.
+//!
 //! A stored position is valid only for a replica that has applied its log entry. After a crash, a replica reapplies its
 //! log up to the synced mark, which lags by a second, so the record keeps several positions for each replica.
 
+use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use caucus_engine::{Engine, WriteBatch};
@@ -67,13 +72,12 @@ impl Shard {
     /// Keeps the stored resolved revisions of the local replicas up to date. Never completes.
     pub async fn persist_resolved(&self, engine: &dyn Engine) {
         let mut stored = ResolvedReplicas::load(engine);
-        let (mut needs_sync, mut next_sync) = (false, Instant::now());
+        let (mut needs_sync, mut next_sync, mut due) = (false, Instant::now(), 0);
         loop {
             sleep(INTERVAL * (1 + self.replica_count() / REPLICAS_PER_INTERVAL) as u32).await;
+            due = self.resolve_replicas(due).await;
             let replicas = self.replicas();
-            let mut handles: Vec<&ReplicaHandle> = replicas.values().map(|it| &**it).collect();
-            handles.sort_unstable_by_key(|handle| handle.replica.group.id());
-            resolve_all(&handles).await;
+            let handles = by_group(&replicas);
             let now = ResolvedReplicas {
                 replicas: handles.iter().map(|it| advanced(&stored, it)).collect(),
             };
@@ -93,6 +97,23 @@ impl Shard {
             }
         }
     }
+
+    /// Brings every replica that has a leader up to the revision `due`. Returns the revision for the next round: the
+    /// highest that any replica has applied or compacted.
+    pub(crate) async fn resolve_replicas(&self, due: u64) -> u64 {
+        let replicas = self.replicas();
+        let handles = by_group(&replicas);
+        let views = handles.iter().map(|handle| handle.replica.published.view());
+        let highest = views.map(|view| view.highest.max(view.compacted)).max();
+        let highest = highest.unwrap_or(0);
+        // A recovery may have replaced the replica from which `due` came.
+        let (revision, deadline) = (due.min(highest), Instant::now() + INTERVAL);
+        let has_leader = |it: &&&ReplicaHandle| it.replica.group.leadership().leader.is_some();
+        let led = handles.iter().filter(has_leader);
+        // The next round retries the replicas that fail.
+        join_all(led.map(|it| it.reading.reach(revision, deadline))).await;
+        highest
+    }
 }
 
 /// Syncs the engine and returns the duration. A failed sync stops the node elsewhere, so the result is ignored.
@@ -103,13 +124,9 @@ async fn timed_sync(engine: &dyn Engine) -> Duration {
     begun.elapsed()
 }
 
-/// Brings every replica that has a leader up to the highest revision that any of them has applied or compacted.
-async fn resolve_all(handles: &[&ReplicaHandle]) {
-    let views = handles.iter().map(|handle| handle.replica.published.view());
-    let highest = views.map(|view| view.highest.max(view.compacted)).max();
-    let (revision, deadline) = (highest.unwrap_or(0), Instant::now() + INTERVAL);
-    let has_leader = |it: &&&ReplicaHandle| it.replica.group.leadership().leader.is_some();
-    let led = handles.iter().filter(has_leader);
-    // The next round retries the replicas that fail.
-    join_all(led.map(|it| it.reading.reach(revision, deadline))).await;
+/// Returns the replicas in the order of their groups.
+fn by_group(replicas: &HashMap<u32, Arc<ReplicaHandle>>) -> Vec<&ReplicaHandle> {
+    let mut handles: Vec<&ReplicaHandle> = replicas.values().map(|it| &**it).collect();
+    handles.sort_unstable_by_key(|handle| handle.replica.group.id());
+    handles
 }

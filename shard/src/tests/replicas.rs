@@ -1,7 +1,7 @@
 //! Tests of reads without a quorum: replicas serve revisions that they have fully applied.
 
 use bytes::Bytes;
-use caucus_api::shard::{Reply, Request, Txn};
+use caucus_api::shard::{Reply, Request, Resolve, Txn};
 use caucus_api::{RequestBody, WriteAction};
 use futures::future::join_all;
 
@@ -21,6 +21,38 @@ impl TestShardCluster {
         });
         join_all(oracle_requests).await
     }
+
+    /// Returns the resolved revision of the group's replica on node 1.
+    async fn resolved_revision(&self, group: u32) -> u64 {
+        let request = Request {
+            group,
+            any_replica: true,
+            ..self.request(RequestBody::Resolve(Resolve { revision: 0 }))
+        };
+        self.send(1, request).reply().await.revision
+    }
+}
+
+#[tokio::test]
+async fn the_periodic_round_does_not_repeat_the_work_of_a_router() {
+    let cluster = TestShardCluster::one().await;
+    let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));
+    let shard = cluster.nodes[&1].shard.clone();
+    let first = cluster.call(cluster.put(&mine, "a")).await.revision;
+    let due = shard.resolve_replicas(0).await;
+    assert!(cluster.resolved_revision(2).await < first);
+
+    // A router resolves the idle group between two rounds, and the writes continue.
+    cluster.near(2, &theirs, first).await;
+    let second = cluster.call(cluster.put(&mine, "b")).await.revision;
+    let due = shard.resolve_replicas(due).await;
+    assert_eq!(cluster.resolved_revision(2).await, first);
+
+    // Without a router, the next round resolves the group.
+    shard.resolve_replicas(due).await;
+    assert_eq!(cluster.resolved_revision(2).await, second);
+    drop(shard);
+    cluster.end().await;
 }
 
 #[tokio::test]

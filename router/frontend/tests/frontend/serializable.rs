@@ -1,6 +1,6 @@
 //! Tests of the revisions that a router chooses for serializable reads.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use caucus_api::{Failure, Groups, ReplyBody, ReplyTo, RequestBody};
 use caucus_ring::Revision;
 use tokio::time::Instant;
 
-use crate::cancellations::{CallbackGroups, router};
+use crate::cancellations::{CallbackGroups, router, router_with_oracle};
 
 #[tokio::test]
 async fn a_read_without_a_quorum_is_no_older_than_an_earlier_quorum_read() {
@@ -28,6 +28,34 @@ async fn a_read_without_a_quorum_is_no_older_than_an_earlier_quorum_read() {
     }
     chosen.dedup();
     assert_eq!(chosen, [(Revision(5), false), (Revision(5), true)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_round_after_a_write_involves_the_groups() {
+    let (requests, granted) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(5)));
+    let (counted, last_granted) = (requests.clone(), granted.clone());
+    let respond = move |_: RequestBody| {
+        counted.fetch_add(1, Ordering::Relaxed);
+        Some(ReplyBody::Outcome(Default::default()))
+    };
+    let open = Mutex::default();
+    let groups = Arc::new(CallbackGroups { respond, open });
+    let router = router_with_oracle(groups, move || last_granted.load(Ordering::Relaxed));
+    let new_requests = || requests.swap(0, Ordering::Relaxed);
+    assert!(router.has_oracle().await);
+    let per_round = new_requests();
+    assert!(per_round > 0);
+    assert!(router.has_oracle().await);
+    assert_eq!(new_requests(), 0, "a round without a write");
+
+    for revision in 6..=10 {
+        granted.store(revision, Ordering::Relaxed);
+        assert!(router.had_oracle().await);
+        assert_eq!(router.highest(), Revision(revision));
+    }
+    assert_eq!(new_requests(), 0, "status requests");
+    assert!(router.has_oracle().await);
+    assert_eq!(new_requests(), per_round, "one round for all writes");
 }
 
 #[tokio::test]
