@@ -62,6 +62,7 @@ use std::process::ExitCode;
 
 use caucus_placement::catalog::{GROUPS_MAX, NODES_MAX};
 use clap::Parser;
+use clap::builder::ArgPredicate;
 
 /// A fast allocator, because allocation dominates the simulator's run time.
 #[global_allocator]
@@ -83,9 +84,10 @@ struct Args {
     /// Print every packet, fault and history line
     #[arg(long, requires = "seed")]
     trace: bool,
-    /// Duration of the fault injection phase, in simulated seconds; 30 with `--follow`
+    /// Duration of the fault injection phase, in simulated seconds; 30 with `--follow`, and 60 with `--groups`
     #[arg(long, value_name = "SECONDS", default_value_t = 300)]
     #[arg(default_value_if("follow", "true", Some("30")))]
+    #[arg(default_value_if("groups", ArgPredicate::IsPresent, Some("60")))]
     length: u64,
     /// Wall-clock time after which no new seed is started, in seconds
     #[arg(long, value_name = "SECONDS")]
@@ -132,8 +134,10 @@ struct Args {
     #[arg(long, value_name = "NODES", value_parser = clap::value_parser!(u32).range(3..=NODES_MAX as i64))]
     #[arg(conflicts_with_all = ["seeds", "trace", "length", "report", "planted", "with", "basic"])]
     census: Option<u32>,
-    /// Number of data groups in the census; defaults to one per node
-    #[arg(long, value_name = "COUNT", requires = "census")]
+    /// Number of data groups; a seed draws 2 to 6 by default, and a census has one per node. The run omits the fairness
+    /// and cancellation phases, which have their own clusters
+    #[arg(long, value_name = "COUNT")]
+    #[arg(conflicts_with_all = ["follow", "fairness", "cancellations", "operator", "recovery", "overlaps"])]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(GROUPS_MAX)))]
     groups: Option<u32>,
     /// Phases of the census; defaults to all
@@ -191,6 +195,7 @@ fn main() -> ExitCode {
         seed,
         planted,
         length: args.length * 1000,
+        groups: args.groups,
         with: args.with,
         is_basic: args.basic,
         follows: args.follow,

@@ -199,6 +199,9 @@ fn fresh() -> u64 {
 /// bug requires, because other faults would replace the workloads and checkers that expose it.
 fn arguments(args: &Args, bug: Option<&str>, seed: u64) -> Vec<String> {
     let mut words = format!("--seed {seed} --length {}", args.length);
+    if let Some(groups) = args.groups {
+        words = format!("{words} --groups {groups}");
+    }
     if args.basic || bug.is_some() {
         words.push_str(" --basic");
     }
@@ -377,6 +380,9 @@ mod tests {
             let expected = format!("--seed 7 --length 300 {option}");
             assert_eq!(arguments(&args, None, 7).join(" "), expected);
         }
+        let args = Args::parse_from(["sim", "--groups", "30"]);
+        let expected = "--seed 7 --length 60 --groups 30";
+        assert_eq!(arguments(&args, None, 7).join(" "), expected);
         let args = Args::parse_from(["sim", "--follow"]);
         let expected = "--seed 7 --length 30 --follow";
         assert_eq!(arguments(&args, None, 7).join(" "), expected);

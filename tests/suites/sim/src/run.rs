@@ -37,6 +37,8 @@ pub(crate) struct RunOptions {
     pub(crate) seed: u64,
     /// The duration of the fault injection phase, in ms.
     pub(crate) length: u64,
+    /// The number of data groups, unless the seed draws it.
+    pub(crate) groups: Option<u32>,
     /// The faults to include regardless of the seed.
     pub(crate) with: Vec<SimFaultKind>,
     /// Whether the run keeps its basic plan.
@@ -112,7 +114,8 @@ fn simulate_phases(order: &RunOptions) -> SeedReport {
         return simulate_cancellations(order.seed, true, json!({ "seed": order.seed }));
     }
     let mut report = simulate(order);
-    if report.is_ok && !order.is_basic && !order.follows {
+    let has_later_phases = !order.is_basic && order.groups.is_none();
+    if report.is_ok && has_later_phases && !order.follows {
         let phase = simulate_fairness(order);
         report.is_ok = phase.is_ok;
         report.value["wrong"] = phase.value["wrong"].clone();
@@ -120,7 +123,7 @@ fn simulate_phases(order: &RunOptions) -> SeedReport {
         report.value["fairness"] = phase.value;
     }
     let is_exhaustive = order.with.contains(&SimFaultKind::Cancellation);
-    if report.is_ok && !order.follows && (is_exhaustive || !order.is_basic) {
+    if report.is_ok && !order.follows && (is_exhaustive || has_later_phases) {
         return simulate_cancellations(order.seed, is_exhaustive, report.value);
     }
     report
@@ -157,7 +160,8 @@ fn simulate_fairness(order: &RunOptions) -> SeedReport {
 }
 
 fn simulate(order: &RunOptions) -> SeedReport {
-    let plan = SimPlan::basic(order.seed, order.length);
+    let mut plan = SimPlan::basic(order.seed, order.length);
+    plan.groups = order.groups.unwrap_or(plan.groups);
     let plan = if order.is_basic {
         plan
     } else {
@@ -304,6 +308,7 @@ fn verdict(mut world: SimWorld, order: &RunOptions) -> SeedReport {
 fn report(world: &SimWorld, mut value: Value) -> SeedReport {
     let (digest, packets) = world.trace.digest();
     value["seed"] = json!(world.plan.seed);
+    value["groups"] = json!(world.plan.groups);
     value["simulated_ms"] = json!(world.now);
     value["packets"] = json!(packets);
     value["faults"] = json!(world.faults);

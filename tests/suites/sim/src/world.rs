@@ -255,7 +255,7 @@ pub(crate) fn settings(plan: &SimPlan, id: HostId) -> NodeSettings {
         voters: (0..plan.voters).map(voter).collect(),
         seeds: (0..plan.voters).map(address).collect(),
         bootstrap: Bootstrap {
-            vnodes: 64,
+            vnodes: (4 * plan.groups).max(64),
             groups: plan.groups,
             replication: plan.nodes.min(3) as u32,
             initial_nodes: plan.nodes as u32,

@@ -86,6 +86,14 @@ fn simulated_seeds_pass_with_crowds() {
 }
 
 #[test]
+fn simulated_seeds_pass_with_thirty_groups() {
+    for seed in ["1001", "1002", LIVENESS_SEED] {
+        let (holds, output) = sim(&["--seed", seed, "--length", "20", "--groups", "30"]);
+        assert!(holds && output.contains("\"groups\":30"), "{output}");
+    }
+}
+
+#[test]
 fn a_careless_operator_cannot_wedge_a_cluster() {
     let (holds, output) = sim(&["--operator", "--from", FIRST, "--seeds", "3"]);
     assert!(holds && output.contains("episode"), "{output}");

@@ -117,7 +117,6 @@ fn is_ready(host: &Host) -> bool {
 fn settings(plan: &SimPlan, id: HostId) -> NodeSettings {
     let mut settings = world::settings(plan, id);
     settings.roles.router = true;
-    settings.bootstrap.vnodes = settings.bootstrap.vnodes.max(4 * plan.groups);
     settings.raft = caucus_raft::Options::default();
     settings.router.timeout = RouterOptions::default().timeout;
     settings
